@@ -11,4 +11,6 @@ type listenerFlags struct {
 	ACMECA         string   `name:"acme-ca" placeholder:"URL" help:"Directory URL of the ACME CA. Default: Let's Encrypt."`
 	ACMECARoot     string   `name:"acme-ca-root" placeholder:"FILE" help:"PEM root certificates with which to verify --acme-ca. Default: the system's."`
 	ProxyProtocol  bool     `name:"proxy-protocol" help:"Accept PROXY protocol headers (v1 and v2) from --trusted-proxy networks."`
+	PeerListen     string   `name:"peer-listen" placeholder:"ADDR" help:"Listen address for requests from the gateways of peer regions, which use mutual TLS."`
+	PeerAdvertise  string   `name:"peer-advertise" placeholder:"HOST:PORT" help:"Address at which peer regions reach --peer-listen. Default: that address, with this machine's IP in place of a wildcard."`
 }

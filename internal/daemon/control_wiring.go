@@ -95,6 +95,7 @@ func (c *controlRole) wireComponents() {
 			return c.deploy.AdmitGateway(ctx, g)
 		},
 		Deregister: func(ctx context.Context, name string) error { return c.deploy.DeregisterGateway(ctx, name) },
+		Federation: &c.federation, FederationLoaded: func() bool { return c.discovery.Publishing() },
 	})
 	denials := newDenialCounter(c.p.ops.Registry())
 	watch := &viewwatch.Watch{Log: c.p.log.With("component", "views")}

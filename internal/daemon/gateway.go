@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/acme"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/crossregion"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/listener"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/routeclient"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
@@ -95,6 +97,7 @@ func openGateway(p *process, cfg gatewayConfig) (_ *gatewayRole, err error) {
 	g.gateway, err = gateway.New(gateway.Config{
 		Name: cfg.Name, Session: session, Public: cfg.public, HostListen: cfg.hostListen, Dir: dir, Tables: routes, Views: views,
 		Listeners:   listeners,
+		Regions:     crossregion.Config{State: &g.federation, Credential: g.keys},
 		MTLS:        identity.ServiceClient{Credential: g.keys, Revoked: revoked},
 		ServerCreds: g.keys.TLSServerCredentials(identity.ServerOptions{Revoked: revoked}),
 		ServerOptions: []grpc.ServerOption{
@@ -109,17 +112,21 @@ func openGateway(p *process, cfg gatewayConfig) (_ *gatewayRole, err error) {
 	if err != nil {
 		return nil, errcode.Wrap(errcode.Invalid, "", err)
 	}
-	for _, kind := range []listener.Kind{listener.HTTP, listener.HTTPS, listener.Internal} {
+	for _, kind := range []listener.Kind{listener.HTTP, listener.HTTPS, listener.Internal, listener.Peer} {
 		if addr := g.gateway.Addr(kind); addr != nil {
 			p.listenAddrs.Store(addr.String(), nil)
 		}
 	}
 	p.listenAddrs.Store(g.gateway.HostAddr().String(), nil)
-	var internalAddress string
+	var internalAddress, peerAddress string
+	if addr := g.gateway.Addr(listener.Peer); addr != nil {
+		peerAddress = cmp.Or(cfg.listeners.PeerAdvertise, addr.String())
+	}
 	if addr := g.gateway.Addr(listener.Internal); addr != nil {
 		internalAddress = addr.String()
 	}
 	g.routes, err = routeclient.Open(routeclient.Config{
+		PeerAddress: peerAddress, Federation: &g.federation, RegionTraffic: g.gateway.RegionTraffic,
 		HTTPS: g.httpsReport, InternalAddress: internalAddress, HandshakeFailures: g.gateway.HandshakeFailures,
 		Name: cfg.Name, Session: session, PublicAddress: g.gateway.PublicAddr().String(), HostAddress: g.gateway.HostAddr().String(),
 		Library: "fairlead gateway " + p.Version, Path: filepath.Join(dir, "routes"), Servers: cfg.Servers,

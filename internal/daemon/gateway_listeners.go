@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/https"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/listener"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/validate"
 )
 
 // checkListeners validates the options, files and addresses of a gateway's optional listeners.
@@ -22,7 +23,12 @@ func checkListeners(o options.Listeners, proxy options.Proxy) error {
 	if _, err := newCertificateManager(o, https.Config{}, acme.Config{}); err != nil {
 		return err
 	}
-	flags := []listenFlag{{"--https", o.HTTPS}, {"--internal-listen", o.InternalListen}}
+	if o.PeerAdvertise != "" {
+		if err := validate.Address(o.PeerAdvertise); err != nil {
+			return errcode.Wrap(errcode.Invalid, "set --peer-advertise to an address such as gateway.eu.example.com:7443", err)
+		}
+	}
+	flags := []listenFlag{{"--peer-listen", o.PeerListen}, {"--https", o.HTTPS}, {"--internal-listen", o.InternalListen}}
 	return checkListenable(slices.DeleteFunc(flags, func(f listenFlag) bool { return f.address == "" })...)
 }
 
@@ -48,7 +54,7 @@ func newCertificateManager(o options.Listeners, cfg https.Config, acmeCfg acme.C
 func (g *gatewayRole) configureListeners(cfg gatewayConfig, dir string) (listener.Config, error) {
 	o := cfg.listeners
 	out := listener.Config{
-		Internal: o.InternalListen, HTTPS: o.HTTPS, Redirect: o.HTTPSRedirect, ProxyProtocol: o.ProxyProtocol,
+		Internal: o.InternalListen, Peer: o.PeerListen, HTTPS: o.HTTPS, Redirect: o.HTTPSRedirect, ProxyProtocol: o.ProxyProtocol,
 	}
 	if o.HTTPS == "" {
 		return out, nil
@@ -73,5 +79,8 @@ func (g *gatewayRole) printListeners() {
 	}
 	if addr := g.gateway.Addr(listener.Internal); addr != nil {
 		g.p.printLine("internal requests: http://%s/", addr)
+	}
+	if addr := g.gateway.Addr(listener.Peer); addr != nil {
+		g.p.printLine("requests from peer regions: listening on %s", addr)
 	}
 }

@@ -266,8 +266,10 @@ type RouteHello struct {
 	Library string `protobuf:"bytes,8,opt,name=library,proto3" json:"library,omitempty"`
 	// The address of the listener for cluster-local services. Empty if there is none.
 	InternalAddress string `protobuf:"bytes,9,opt,name=internal_address,json=internalAddress,proto3" json:"internal_address,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The address at which the gateways of other regions reach this one. Empty if there is none.
+	PeerAddress   string `protobuf:"bytes,150,opt,name=peer_address,json=peerAddress,proto3" json:"peer_address,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RouteHello) Reset() {
@@ -359,6 +361,13 @@ func (x *RouteHello) GetLibrary() string {
 func (x *RouteHello) GetInternalAddress() string {
 	if x != nil {
 		return x.InternalAddress
+	}
+	return ""
+}
+
+func (x *RouteHello) GetPeerAddress() string {
+	if x != nil {
+		return x.PeerAddress
 	}
 	return ""
 }
@@ -588,8 +597,10 @@ type Heartbeat struct {
 	// The services that are at a limit, sorted by name. Set only by gateways.
 	Saturated         []*Saturation       `protobuf:"bytes,12,rep,name=saturated,proto3" json:"saturated,omitempty"`
 	HandshakeFailures []*HandshakeFailure `protobuf:"bytes,130,rep,name=handshake_failures,json=handshakeFailures,proto3" json:"handshake_failures,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// Set only by gateways, for the services that can fail over.
+	RegionTraffic []*RegionTraffic `protobuf:"bytes,150,rep,name=region_traffic,json=regionTraffic,proto3" json:"region_traffic,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Heartbeat) Reset() {
@@ -678,6 +689,84 @@ func (x *Heartbeat) GetHandshakeFailures() []*HandshakeFailure {
 	return nil
 }
 
+func (x *Heartbeat) GetRegionTraffic() []*RegionTraffic {
+	if x != nil {
+		return x.RegionTraffic
+	}
+	return nil
+}
+
+// RegionTraffic counts the requests for a service that a gateway sent to one region in the last 5 to
+// 10 seconds.
+type RegionTraffic struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Region   string                 `protobuf:"bytes,2,opt,name=region,proto3" json:"region,omitempty"`
+	Requests uint64                 `protobuf:"varint,3,opt,name=requests,proto3" json:"requests,omitempty"`
+	// The requests that ended in a server error.
+	Failures      uint64 `protobuf:"varint,4,opt,name=failures,proto3" json:"failures,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RegionTraffic) Reset() {
+	*x = RegionTraffic{}
+	mi := &file_fairlead_v1_view_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RegionTraffic) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RegionTraffic) ProtoMessage() {}
+
+func (x *RegionTraffic) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_view_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RegionTraffic.ProtoReflect.Descriptor instead.
+func (*RegionTraffic) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *RegionTraffic) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *RegionTraffic) GetRegion() string {
+	if x != nil {
+		return x.Region
+	}
+	return ""
+}
+
+func (x *RegionTraffic) GetRequests() uint64 {
+	if x != nil {
+		return x.Requests
+	}
+	return 0
+}
+
+func (x *RegionTraffic) GetFailures() uint64 {
+	if x != nil {
+		return x.Failures
+	}
+	return 0
+}
+
 // HTTPSReport describes a gateway's HTTPS listener and its certificates.
 type HTTPSReport struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
@@ -691,7 +780,7 @@ type HTTPSReport struct {
 
 func (x *HTTPSReport) Reset() {
 	*x = HTTPSReport{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[6]
+	mi := &file_fairlead_v1_view_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -703,7 +792,7 @@ func (x *HTTPSReport) String() string {
 func (*HTTPSReport) ProtoMessage() {}
 
 func (x *HTTPSReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[6]
+	mi := &file_fairlead_v1_view_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -716,7 +805,7 @@ func (x *HTTPSReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HTTPSReport.ProtoReflect.Descriptor instead.
 func (*HTTPSReport) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *HTTPSReport) GetPort() uint32 {
@@ -757,7 +846,7 @@ type HostCertificate struct {
 
 func (x *HostCertificate) Reset() {
 	*x = HostCertificate{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[7]
+	mi := &file_fairlead_v1_view_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -769,7 +858,7 @@ func (x *HostCertificate) String() string {
 func (*HostCertificate) ProtoMessage() {}
 
 func (x *HostCertificate) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[7]
+	mi := &file_fairlead_v1_view_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -782,7 +871,7 @@ func (x *HostCertificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostCertificate.ProtoReflect.Descriptor instead.
 func (*HostCertificate) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *HostCertificate) GetService() string {
@@ -834,7 +923,7 @@ type Saturation struct {
 
 func (x *Saturation) Reset() {
 	*x = Saturation{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[8]
+	mi := &file_fairlead_v1_view_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -846,7 +935,7 @@ func (x *Saturation) String() string {
 func (*Saturation) ProtoMessage() {}
 
 func (x *Saturation) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[8]
+	mi := &file_fairlead_v1_view_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -859,7 +948,7 @@ func (x *Saturation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Saturation.ProtoReflect.Descriptor instead.
 func (*Saturation) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Saturation) GetService() string {
@@ -897,7 +986,7 @@ type HandshakeFailure struct {
 
 func (x *HandshakeFailure) Reset() {
 	*x = HandshakeFailure{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[9]
+	mi := &file_fairlead_v1_view_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -909,7 +998,7 @@ func (x *HandshakeFailure) String() string {
 func (*HandshakeFailure) ProtoMessage() {}
 
 func (x *HandshakeFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[9]
+	mi := &file_fairlead_v1_view_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -922,7 +1011,7 @@ func (x *HandshakeFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandshakeFailure.ProtoReflect.Descriptor instead.
 func (*HandshakeFailure) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *HandshakeFailure) GetService() string {
@@ -963,7 +1052,7 @@ type WaitingRequests struct {
 
 func (x *WaitingRequests) Reset() {
 	*x = WaitingRequests{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[10]
+	mi := &file_fairlead_v1_view_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -975,7 +1064,7 @@ func (x *WaitingRequests) String() string {
 func (*WaitingRequests) ProtoMessage() {}
 
 func (x *WaitingRequests) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[10]
+	mi := &file_fairlead_v1_view_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -988,7 +1077,7 @@ func (x *WaitingRequests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitingRequests.ProtoReflect.Descriptor instead.
 func (*WaitingRequests) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *WaitingRequests) GetService() string {
@@ -1014,7 +1103,7 @@ type RouteGoodbye struct {
 
 func (x *RouteGoodbye) Reset() {
 	*x = RouteGoodbye{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[11]
+	mi := &file_fairlead_v1_view_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1026,7 +1115,7 @@ func (x *RouteGoodbye) String() string {
 func (*RouteGoodbye) ProtoMessage() {}
 
 func (x *RouteGoodbye) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[11]
+	mi := &file_fairlead_v1_view_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1039,7 +1128,7 @@ func (x *RouteGoodbye) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteGoodbye.ProtoReflect.Descriptor instead.
 func (*RouteGoodbye) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{12}
 }
 
 type WatchRoutesResponse struct {
@@ -1050,6 +1139,7 @@ type WatchRoutesResponse struct {
 	//	*WatchRoutesResponse_Routes
 	//	*WatchRoutesResponse_Heartbeat
 	//	*WatchRoutesResponse_Rejection
+	//	*WatchRoutesResponse_Federation
 	Message       isWatchRoutesResponse_Message `protobuf_oneof:"message"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1057,7 +1147,7 @@ type WatchRoutesResponse struct {
 
 func (x *WatchRoutesResponse) Reset() {
 	*x = WatchRoutesResponse{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[12]
+	mi := &file_fairlead_v1_view_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1069,7 +1159,7 @@ func (x *WatchRoutesResponse) String() string {
 func (*WatchRoutesResponse) ProtoMessage() {}
 
 func (x *WatchRoutesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[12]
+	mi := &file_fairlead_v1_view_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1082,7 +1172,7 @@ func (x *WatchRoutesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRoutesResponse.ProtoReflect.Descriptor instead.
 func (*WatchRoutesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *WatchRoutesResponse) GetMessage() isWatchRoutesResponse_Message {
@@ -1128,6 +1218,15 @@ func (x *WatchRoutesResponse) GetRejection() *StreamRejection {
 	return nil
 }
 
+func (x *WatchRoutesResponse) GetFederation() []byte {
+	if x != nil {
+		if x, ok := x.Message.(*WatchRoutesResponse_Federation); ok {
+			return x.Federation
+		}
+	}
+	return nil
+}
+
 type isWatchRoutesResponse_Message interface {
 	isWatchRoutesResponse_Message()
 }
@@ -1148,6 +1247,11 @@ type WatchRoutesResponse_Rejection struct {
 	Rejection *StreamRejection `protobuf:"bytes,4,opt,name=rejection,proto3,oneof"`
 }
 
+type WatchRoutesResponse_Federation struct {
+	// The peers, exports and region signal, as JSON. It replaces the previous value.
+	Federation []byte `protobuf:"bytes,150,opt,name=federation,proto3,oneof"`
+}
+
 func (*WatchRoutesResponse_Welcome) isWatchRoutesResponse_Message() {}
 
 func (*WatchRoutesResponse_Routes) isWatchRoutesResponse_Message() {}
@@ -1155,6 +1259,8 @@ func (*WatchRoutesResponse_Routes) isWatchRoutesResponse_Message() {}
 func (*WatchRoutesResponse_Heartbeat) isWatchRoutesResponse_Message() {}
 
 func (*WatchRoutesResponse_Rejection) isWatchRoutesResponse_Message() {}
+
+func (*WatchRoutesResponse_Federation) isWatchRoutesResponse_Message() {}
 
 // RouteWelcome carries the leader's epoch and precedes the first route table.
 type RouteWelcome struct {
@@ -1166,7 +1272,7 @@ type RouteWelcome struct {
 
 func (x *RouteWelcome) Reset() {
 	*x = RouteWelcome{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[13]
+	mi := &file_fairlead_v1_view_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1178,7 +1284,7 @@ func (x *RouteWelcome) String() string {
 func (*RouteWelcome) ProtoMessage() {}
 
 func (x *RouteWelcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[13]
+	mi := &file_fairlead_v1_view_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1191,7 +1297,7 @@ func (x *RouteWelcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteWelcome.ProtoReflect.Descriptor instead.
 func (*RouteWelcome) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RouteWelcome) GetEpoch() *Epoch {
@@ -1217,7 +1323,7 @@ type StreamRejection struct {
 
 func (x *StreamRejection) Reset() {
 	*x = StreamRejection{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[14]
+	mi := &file_fairlead_v1_view_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1229,7 +1335,7 @@ func (x *StreamRejection) String() string {
 func (*StreamRejection) ProtoMessage() {}
 
 func (x *StreamRejection) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[14]
+	mi := &file_fairlead_v1_view_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1242,7 +1348,7 @@ func (x *StreamRejection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamRejection.ProtoReflect.Descriptor instead.
 func (*StreamRejection) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *StreamRejection) GetReason() string {
@@ -1289,7 +1395,7 @@ type RouteDelta struct {
 
 func (x *RouteDelta) Reset() {
 	*x = RouteDelta{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[15]
+	mi := &file_fairlead_v1_view_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1301,7 +1407,7 @@ func (x *RouteDelta) String() string {
 func (*RouteDelta) ProtoMessage() {}
 
 func (x *RouteDelta) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[15]
+	mi := &file_fairlead_v1_view_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1314,7 +1420,7 @@ func (x *RouteDelta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteDelta.ProtoReflect.Descriptor instead.
 func (*RouteDelta) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RouteDelta) GetBase() *Version {
@@ -1377,7 +1483,7 @@ type SubscribeRequest struct {
 
 func (x *SubscribeRequest) Reset() {
 	*x = SubscribeRequest{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[16]
+	mi := &file_fairlead_v1_view_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1389,7 +1495,7 @@ func (x *SubscribeRequest) String() string {
 func (*SubscribeRequest) ProtoMessage() {}
 
 func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[16]
+	mi := &file_fairlead_v1_view_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1402,7 +1508,7 @@ func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SubscribeRequest) GetMessage() isSubscribeRequest_Message {
@@ -1538,7 +1644,7 @@ type RelayState struct {
 
 func (x *RelayState) Reset() {
 	*x = RelayState{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[17]
+	mi := &file_fairlead_v1_view_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1550,7 +1656,7 @@ func (x *RelayState) String() string {
 func (*RelayState) ProtoMessage() {}
 
 func (x *RelayState) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[17]
+	mi := &file_fairlead_v1_view_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1563,7 +1669,7 @@ func (x *RelayState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayState.ProtoReflect.Descriptor instead.
 func (*RelayState) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RelayState) GetAddress() string {
@@ -1608,7 +1714,7 @@ type SubscribeHello struct {
 
 func (x *SubscribeHello) Reset() {
 	*x = SubscribeHello{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[18]
+	mi := &file_fairlead_v1_view_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1620,7 +1726,7 @@ func (x *SubscribeHello) String() string {
 func (*SubscribeHello) ProtoMessage() {}
 
 func (x *SubscribeHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[18]
+	mi := &file_fairlead_v1_view_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1633,7 +1739,7 @@ func (x *SubscribeHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeHello.ProtoReflect.Descriptor instead.
 func (*SubscribeHello) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SubscribeHello) GetName() string {
@@ -1693,7 +1799,7 @@ type OutageReport struct {
 
 func (x *OutageReport) Reset() {
 	*x = OutageReport{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[19]
+	mi := &file_fairlead_v1_view_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1705,7 +1811,7 @@ func (x *OutageReport) String() string {
 func (*OutageReport) ProtoMessage() {}
 
 func (x *OutageReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[19]
+	mi := &file_fairlead_v1_view_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1718,7 +1824,7 @@ func (x *OutageReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutageReport.ProtoReflect.Descriptor instead.
 func (*OutageReport) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{19}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *OutageReport) GetDurationMs() uint64 {
@@ -1761,7 +1867,7 @@ type SubscriptionEdit struct {
 
 func (x *SubscriptionEdit) Reset() {
 	*x = SubscriptionEdit{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[20]
+	mi := &file_fairlead_v1_view_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1773,7 +1879,7 @@ func (x *SubscriptionEdit) String() string {
 func (*SubscriptionEdit) ProtoMessage() {}
 
 func (x *SubscriptionEdit) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[20]
+	mi := &file_fairlead_v1_view_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1786,7 +1892,7 @@ func (x *SubscriptionEdit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriptionEdit.ProtoReflect.Descriptor instead.
 func (*SubscriptionEdit) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{20}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *SubscriptionEdit) GetAdd() []*Subscription {
@@ -1814,7 +1920,7 @@ type Subscription struct {
 
 func (x *Subscription) Reset() {
 	*x = Subscription{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[21]
+	mi := &file_fairlead_v1_view_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1826,7 +1932,7 @@ func (x *Subscription) String() string {
 func (*Subscription) ProtoMessage() {}
 
 func (x *Subscription) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[21]
+	mi := &file_fairlead_v1_view_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1839,7 +1945,7 @@ func (x *Subscription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Subscription.ProtoReflect.Descriptor instead.
 func (*Subscription) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{21}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Subscription) GetService() string {
@@ -1872,7 +1978,7 @@ type ViewsApplied struct {
 
 func (x *ViewsApplied) Reset() {
 	*x = ViewsApplied{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[22]
+	mi := &file_fairlead_v1_view_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1884,7 +1990,7 @@ func (x *ViewsApplied) String() string {
 func (*ViewsApplied) ProtoMessage() {}
 
 func (x *ViewsApplied) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[22]
+	mi := &file_fairlead_v1_view_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1897,7 +2003,7 @@ func (x *ViewsApplied) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewsApplied.ProtoReflect.Descriptor instead.
 func (*ViewsApplied) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{22}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ViewsApplied) GetViews() []*AppliedView {
@@ -1935,7 +2041,7 @@ type ServiceUse struct {
 
 func (x *ServiceUse) Reset() {
 	*x = ServiceUse{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[23]
+	mi := &file_fairlead_v1_view_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1947,7 +2053,7 @@ func (x *ServiceUse) String() string {
 func (*ServiceUse) ProtoMessage() {}
 
 func (x *ServiceUse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[23]
+	mi := &file_fairlead_v1_view_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1960,7 +2066,7 @@ func (x *ServiceUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceUse.ProtoReflect.Descriptor instead.
 func (*ServiceUse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{23}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ServiceUse) GetService() string {
@@ -2011,7 +2117,7 @@ type DownstreamClient struct {
 
 func (x *DownstreamClient) Reset() {
 	*x = DownstreamClient{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[24]
+	mi := &file_fairlead_v1_view_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2023,7 +2129,7 @@ func (x *DownstreamClient) String() string {
 func (*DownstreamClient) ProtoMessage() {}
 
 func (x *DownstreamClient) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[24]
+	mi := &file_fairlead_v1_view_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2036,7 +2142,7 @@ func (x *DownstreamClient) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DownstreamClient.ProtoReflect.Descriptor instead.
 func (*DownstreamClient) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{24}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DownstreamClient) GetId() uint64 {
@@ -2109,7 +2215,7 @@ type AppliedView struct {
 
 func (x *AppliedView) Reset() {
 	*x = AppliedView{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[25]
+	mi := &file_fairlead_v1_view_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2121,7 +2227,7 @@ func (x *AppliedView) String() string {
 func (*AppliedView) ProtoMessage() {}
 
 func (x *AppliedView) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[25]
+	mi := &file_fairlead_v1_view_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2134,7 +2240,7 @@ func (x *AppliedView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppliedView.ProtoReflect.Descriptor instead.
 func (*AppliedView) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{25}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *AppliedView) GetService() string {
@@ -2184,7 +2290,7 @@ type SubscribeResponse struct {
 
 func (x *SubscribeResponse) Reset() {
 	*x = SubscribeResponse{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[26]
+	mi := &file_fairlead_v1_view_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2196,7 +2302,7 @@ func (x *SubscribeResponse) String() string {
 func (*SubscribeResponse) ProtoMessage() {}
 
 func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[26]
+	mi := &file_fairlead_v1_view_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2209,7 +2315,7 @@ func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeResponse.ProtoReflect.Descriptor instead.
 func (*SubscribeResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{26}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SubscribeResponse) GetMessage() isSubscribeResponse_Message {
@@ -2354,7 +2460,7 @@ type ViewChanges struct {
 
 func (x *ViewChanges) Reset() {
 	*x = ViewChanges{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[27]
+	mi := &file_fairlead_v1_view_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2366,7 +2472,7 @@ func (x *ViewChanges) String() string {
 func (*ViewChanges) ProtoMessage() {}
 
 func (x *ViewChanges) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[27]
+	mi := &file_fairlead_v1_view_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2379,7 +2485,7 @@ func (x *ViewChanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewChanges.ProtoReflect.Descriptor instead.
 func (*ViewChanges) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{27}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ViewChanges) GetChanges() []*ViewChange {
@@ -2408,7 +2514,7 @@ type AdmissionParams struct {
 
 func (x *AdmissionParams) Reset() {
 	*x = AdmissionParams{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[28]
+	mi := &file_fairlead_v1_view_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2420,7 +2526,7 @@ func (x *AdmissionParams) String() string {
 func (*AdmissionParams) ProtoMessage() {}
 
 func (x *AdmissionParams) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[28]
+	mi := &file_fairlead_v1_view_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2433,7 +2539,7 @@ func (x *AdmissionParams) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmissionParams.ProtoReflect.Descriptor instead.
 func (*AdmissionParams) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{28}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *AdmissionParams) GetRelays() []string {
@@ -2487,7 +2593,7 @@ type SubscribeWelcome struct {
 
 func (x *SubscribeWelcome) Reset() {
 	*x = SubscribeWelcome{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[29]
+	mi := &file_fairlead_v1_view_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2499,7 +2605,7 @@ func (x *SubscribeWelcome) String() string {
 func (*SubscribeWelcome) ProtoMessage() {}
 
 func (x *SubscribeWelcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[29]
+	mi := &file_fairlead_v1_view_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2512,7 +2618,7 @@ func (x *SubscribeWelcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeWelcome.ProtoReflect.Descriptor instead.
 func (*SubscribeWelcome) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{29}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SubscribeWelcome) GetEpoch() *Epoch {
@@ -2552,7 +2658,7 @@ type SubscriptionsRejected struct {
 
 func (x *SubscriptionsRejected) Reset() {
 	*x = SubscriptionsRejected{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[30]
+	mi := &file_fairlead_v1_view_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2564,7 +2670,7 @@ func (x *SubscriptionsRejected) String() string {
 func (*SubscriptionsRejected) ProtoMessage() {}
 
 func (x *SubscriptionsRejected) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[30]
+	mi := &file_fairlead_v1_view_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2577,7 +2683,7 @@ func (x *SubscriptionsRejected) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriptionsRejected.ProtoReflect.Descriptor instead.
 func (*SubscriptionsRejected) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{30}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SubscriptionsRejected) GetServices() []*ServiceRejection {
@@ -2622,7 +2728,7 @@ type ViewChange struct {
 
 func (x *ViewChange) Reset() {
 	*x = ViewChange{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[31]
+	mi := &file_fairlead_v1_view_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2634,7 +2740,7 @@ func (x *ViewChange) String() string {
 func (*ViewChange) ProtoMessage() {}
 
 func (x *ViewChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[31]
+	mi := &file_fairlead_v1_view_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2647,7 +2753,7 @@ func (x *ViewChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewChange.ProtoReflect.Descriptor instead.
 func (*ViewChange) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{31}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ViewChange) GetService() string {
@@ -2791,7 +2897,7 @@ type ViewAttributes struct {
 
 func (x *ViewAttributes) Reset() {
 	*x = ViewAttributes{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[32]
+	mi := &file_fairlead_v1_view_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2803,7 +2909,7 @@ func (x *ViewAttributes) String() string {
 func (*ViewAttributes) ProtoMessage() {}
 
 func (x *ViewAttributes) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[32]
+	mi := &file_fairlead_v1_view_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2816,7 +2922,7 @@ func (x *ViewAttributes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewAttributes.ProtoReflect.Descriptor instead.
 func (*ViewAttributes) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{32}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ViewAttributes) GetProtocol() string {
@@ -2925,7 +3031,7 @@ type ViewFailover struct {
 
 func (x *ViewFailover) Reset() {
 	*x = ViewFailover{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[33]
+	mi := &file_fairlead_v1_view_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2937,7 +3043,7 @@ func (x *ViewFailover) String() string {
 func (*ViewFailover) ProtoMessage() {}
 
 func (x *ViewFailover) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[33]
+	mi := &file_fairlead_v1_view_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2950,7 +3056,7 @@ func (x *ViewFailover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewFailover.ProtoReflect.Descriptor instead.
 func (*ViewFailover) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{33}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ViewFailover) GetRegions() []*RegionStatus {
@@ -2990,7 +3096,7 @@ type RegionStatus struct {
 
 func (x *RegionStatus) Reset() {
 	*x = RegionStatus{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	mi := &file_fairlead_v1_view_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3002,7 +3108,7 @@ func (x *RegionStatus) String() string {
 func (*RegionStatus) ProtoMessage() {}
 
 func (x *RegionStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	mi := &file_fairlead_v1_view_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3015,7 +3121,7 @@ func (x *RegionStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionStatus.ProtoReflect.Descriptor instead.
 func (*RegionStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RegionStatus) GetName() string {
@@ -3058,7 +3164,7 @@ type EndpointRemoval struct {
 
 func (x *EndpointRemoval) Reset() {
 	*x = EndpointRemoval{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	mi := &file_fairlead_v1_view_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3070,7 +3176,7 @@ func (x *EndpointRemoval) String() string {
 func (*EndpointRemoval) ProtoMessage() {}
 
 func (x *EndpointRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	mi := &file_fairlead_v1_view_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3083,7 +3189,7 @@ func (x *EndpointRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndpointRemoval.ProtoReflect.Descriptor instead.
 func (*EndpointRemoval) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *EndpointRemoval) GetId() string {
@@ -3111,7 +3217,7 @@ type RouteTag struct {
 
 func (x *RouteTag) Reset() {
 	*x = RouteTag{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[36]
+	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3123,7 +3229,7 @@ func (x *RouteTag) String() string {
 func (*RouteTag) ProtoMessage() {}
 
 func (x *RouteTag) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[36]
+	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3136,7 +3242,7 @@ func (x *RouteTag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteTag.ProtoReflect.Descriptor instead.
 func (*RouteTag) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{36}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RouteTag) GetName() string {
@@ -3164,7 +3270,7 @@ type RouteShare struct {
 
 func (x *RouteShare) Reset() {
 	*x = RouteShare{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[37]
+	mi := &file_fairlead_v1_view_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3176,7 +3282,7 @@ func (x *RouteShare) String() string {
 func (*RouteShare) ProtoMessage() {}
 
 func (x *RouteShare) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[37]
+	mi := &file_fairlead_v1_view_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3189,7 +3295,7 @@ func (x *RouteShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteShare.ProtoReflect.Descriptor instead.
 func (*RouteShare) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{37}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RouteShare) GetPercent() uint32 {
@@ -3220,7 +3326,7 @@ type RelayTally struct {
 
 func (x *RelayTally) Reset() {
 	*x = RelayTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[38]
+	mi := &file_fairlead_v1_view_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3232,7 +3338,7 @@ func (x *RelayTally) String() string {
 func (*RelayTally) ProtoMessage() {}
 
 func (x *RelayTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[38]
+	mi := &file_fairlead_v1_view_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3245,7 +3351,7 @@ func (x *RelayTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayTally.ProtoReflect.Descriptor instead.
 func (*RelayTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{38}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RelayTally) GetServices() []*SubscriberCounts {
@@ -3284,7 +3390,7 @@ type SubscriberCounts struct {
 
 func (x *SubscriberCounts) Reset() {
 	*x = SubscriberCounts{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[39]
+	mi := &file_fairlead_v1_view_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3296,7 +3402,7 @@ func (x *SubscriberCounts) String() string {
 func (*SubscriberCounts) ProtoMessage() {}
 
 func (x *SubscriberCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[39]
+	mi := &file_fairlead_v1_view_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3309,7 +3415,7 @@ func (x *SubscriberCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriberCounts.ProtoReflect.Descriptor instead.
 func (*SubscriberCounts) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{39}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SubscriberCounts) GetService() string {
@@ -3373,7 +3479,7 @@ type VersionTally struct {
 
 func (x *VersionTally) Reset() {
 	*x = VersionTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[40]
+	mi := &file_fairlead_v1_view_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3385,7 +3491,7 @@ func (x *VersionTally) String() string {
 func (*VersionTally) ProtoMessage() {}
 
 func (x *VersionTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[40]
+	mi := &file_fairlead_v1_view_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3398,7 +3504,7 @@ func (x *VersionTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionTally.ProtoReflect.Descriptor instead.
 func (*VersionTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{40}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *VersionTally) GetEpoch() uint64 {
@@ -3436,7 +3542,7 @@ type RosterRequest struct {
 
 func (x *RosterRequest) Reset() {
 	*x = RosterRequest{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[41]
+	mi := &file_fairlead_v1_view_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3448,7 +3554,7 @@ func (x *RosterRequest) String() string {
 func (*RosterRequest) ProtoMessage() {}
 
 func (x *RosterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[41]
+	mi := &file_fairlead_v1_view_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3461,7 +3567,7 @@ func (x *RosterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterRequest.ProtoReflect.Descriptor instead.
 func (*RosterRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{41}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RosterRequest) GetRequestId() uint64 {
@@ -3500,7 +3606,7 @@ type Roster struct {
 
 func (x *Roster) Reset() {
 	*x = Roster{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[42]
+	mi := &file_fairlead_v1_view_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3512,7 +3618,7 @@ func (x *Roster) String() string {
 func (*Roster) ProtoMessage() {}
 
 func (x *Roster) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[42]
+	mi := &file_fairlead_v1_view_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3525,7 +3631,7 @@ func (x *Roster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roster.ProtoReflect.Descriptor instead.
 func (*Roster) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{42}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Roster) GetRequestId() uint64 {
@@ -3581,7 +3687,7 @@ type RosterEntry struct {
 
 func (x *RosterEntry) Reset() {
 	*x = RosterEntry{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[43]
+	mi := &file_fairlead_v1_view_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3593,7 +3699,7 @@ func (x *RosterEntry) String() string {
 func (*RosterEntry) ProtoMessage() {}
 
 func (x *RosterEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[43]
+	mi := &file_fairlead_v1_view_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3606,7 +3712,7 @@ func (x *RosterEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterEntry.ProtoReflect.Descriptor instead.
 func (*RosterEntry) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{43}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RosterEntry) GetRole() string {
@@ -3716,7 +3822,7 @@ type Endpoint struct {
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[44]
+	mi := &file_fairlead_v1_view_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3728,7 +3834,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[44]
+	mi := &file_fairlead_v1_view_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3741,7 +3847,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{44}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Endpoint) GetId() string {
@@ -3830,7 +3936,7 @@ type ZoneStatus struct {
 
 func (x *ZoneStatus) Reset() {
 	*x = ZoneStatus{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[45]
+	mi := &file_fairlead_v1_view_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3842,7 +3948,7 @@ func (x *ZoneStatus) String() string {
 func (*ZoneStatus) ProtoMessage() {}
 
 func (x *ZoneStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[45]
+	mi := &file_fairlead_v1_view_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3855,7 +3961,7 @@ func (x *ZoneStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ZoneStatus.ProtoReflect.Descriptor instead.
 func (*ZoneStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{45}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ZoneStatus) GetGroup() string {
@@ -3903,7 +4009,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x03ack\x18\x02 \x01(\v2\x15.fairlead.v1.RouteAckH\x00R\x03ack\x126\n" +
 	"\theartbeat\x18\x03 \x01(\v2\x16.fairlead.v1.HeartbeatH\x00R\theartbeat\x125\n" +
 	"\agoodbye\x18\x04 \x01(\v2\x19.fairlead.v1.RouteGoodbyeH\x00R\agoodbyeB\t\n" +
-	"\amessage\"\xe3\x02\n" +
+	"\amessage\"\x87\x03\n" +
 	"\n" +
 	"RouteHello\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
@@ -3914,7 +4020,8 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\tpersisted\x18\x06 \x01(\v2\x18.fairlead.v1.SnapshotRefR\tpersisted\x12(\n" +
 	"\x05epoch\x18\a \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\x12\x18\n" +
 	"\alibrary\x18\b \x01(\tR\alibrary\x12)\n" +
-	"\x10internal_address\x18\t \x01(\tR\x0finternalAddress\"U\n" +
+	"\x10internal_address\x18\t \x01(\tR\x0finternalAddress\x12\"\n" +
+	"\fpeer_address\x18\x96\x01 \x01(\tR\vpeerAddress\"U\n" +
 	"\vSnapshotRef\x12.\n" +
 	"\aversion\x18\x01 \x01(\v2\x14.fairlead.v1.VersionR\aversion\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\"\xd6\x01\n" +
@@ -3928,7 +4035,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12/\n" +
 	"\x05retry\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x05retry\x12\x1a\n" +
 	"\borphaned\x18\x04 \x01(\bR\borphaned\x12\x1c\n" +
-	"\tconcealed\x18x \x01(\bR\tconcealed\"\xee\x02\n" +
+	"\tconcealed\x18x \x01(\bR\tconcealed\"\xb2\x03\n" +
 	"\tHeartbeat\x12\x14\n" +
 	"\x05hosts\x18\x01 \x03(\tR\x05hosts\x126\n" +
 	"\awaiting\x18\x02 \x03(\v2\x1c.fairlead.v1.WaitingRequestsR\awaiting\x12\x17\n" +
@@ -3938,7 +4045,13 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	" \x01(\v2\x19.google.protobuf.DurationR\x03age\x12.\n" +
 	"\x05https\x18\v \x01(\v2\x18.fairlead.v1.HTTPSReportR\x05https\x125\n" +
 	"\tsaturated\x18\f \x03(\v2\x17.fairlead.v1.SaturationR\tsaturated\x12M\n" +
-	"\x12handshake_failures\x18\x82\x01 \x03(\v2\x1d.fairlead.v1.HandshakeFailureR\x11handshakeFailures\"y\n" +
+	"\x12handshake_failures\x18\x82\x01 \x03(\v2\x1d.fairlead.v1.HandshakeFailureR\x11handshakeFailures\x12B\n" +
+	"\x0eregion_traffic\x18\x96\x01 \x03(\v2\x1a.fairlead.v1.RegionTrafficR\rregionTraffic\"y\n" +
+	"\rRegionTraffic\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
+	"\x06region\x18\x02 \x01(\tR\x06region\x12\x1a\n" +
+	"\brequests\x18\x03 \x01(\x04R\brequests\x12\x1a\n" +
+	"\bfailures\x18\x04 \x01(\x04R\bfailures\"y\n" +
 	"\vHTTPSReport\x12\x12\n" +
 	"\x04port\x18\x01 \x01(\rR\x04port\x12@\n" +
 	"\fcertificates\x18\x02 \x03(\v2\x1c.fairlead.v1.HostCertificateR\fcertificates\x12\x14\n" +
@@ -3962,12 +4075,15 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x0fWaitingRequests\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\brequests\x18\x02 \x01(\x05R\brequests\"\x0e\n" +
-	"\fRouteGoodbye\"\x80\x02\n" +
+	"\fRouteGoodbye\"\xa3\x02\n" +
 	"\x13WatchRoutesResponse\x125\n" +
 	"\awelcome\x18\x01 \x01(\v2\x19.fairlead.v1.RouteWelcomeH\x00R\awelcome\x121\n" +
 	"\x06routes\x18\x02 \x01(\v2\x17.fairlead.v1.RouteDeltaH\x00R\x06routes\x126\n" +
 	"\theartbeat\x18\x03 \x01(\v2\x16.fairlead.v1.HeartbeatH\x00R\theartbeat\x12<\n" +
-	"\trejection\x18\x04 \x01(\v2\x1c.fairlead.v1.StreamRejectionH\x00R\trejectionB\t\n" +
+	"\trejection\x18\x04 \x01(\v2\x1c.fairlead.v1.StreamRejectionH\x00R\trejection\x12!\n" +
+	"\n" +
+	"federation\x18\x96\x01 \x01(\fH\x00R\n" +
+	"federationB\t\n" +
 	"\amessage\"8\n" +
 	"\fRouteWelcome\x12(\n" +
 	"\x05epoch\x18\x01 \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\x96\x01\n" +
@@ -4226,7 +4342,7 @@ func file_fairlead_v1_view_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_view_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
+var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
 var file_fairlead_v1_view_proto_goTypes = []any{
 	(RemovalReason)(0),            // 0: fairlead.v1.RemovalReason
 	(Verdict)(0),                  // 1: fairlead.v1.Verdict
@@ -4236,138 +4352,140 @@ var file_fairlead_v1_view_proto_goTypes = []any{
 	(*RouteAck)(nil),              // 5: fairlead.v1.RouteAck
 	(*ServiceRejection)(nil),      // 6: fairlead.v1.ServiceRejection
 	(*Heartbeat)(nil),             // 7: fairlead.v1.Heartbeat
-	(*HTTPSReport)(nil),           // 8: fairlead.v1.HTTPSReport
-	(*HostCertificate)(nil),       // 9: fairlead.v1.HostCertificate
-	(*Saturation)(nil),            // 10: fairlead.v1.Saturation
-	(*HandshakeFailure)(nil),      // 11: fairlead.v1.HandshakeFailure
-	(*WaitingRequests)(nil),       // 12: fairlead.v1.WaitingRequests
-	(*RouteGoodbye)(nil),          // 13: fairlead.v1.RouteGoodbye
-	(*WatchRoutesResponse)(nil),   // 14: fairlead.v1.WatchRoutesResponse
-	(*RouteWelcome)(nil),          // 15: fairlead.v1.RouteWelcome
-	(*StreamRejection)(nil),       // 16: fairlead.v1.StreamRejection
-	(*RouteDelta)(nil),            // 17: fairlead.v1.RouteDelta
-	(*SubscribeRequest)(nil),      // 18: fairlead.v1.SubscribeRequest
-	(*RelayState)(nil),            // 19: fairlead.v1.RelayState
-	(*SubscribeHello)(nil),        // 20: fairlead.v1.SubscribeHello
-	(*OutageReport)(nil),          // 21: fairlead.v1.OutageReport
-	(*SubscriptionEdit)(nil),      // 22: fairlead.v1.SubscriptionEdit
-	(*Subscription)(nil),          // 23: fairlead.v1.Subscription
-	(*ViewsApplied)(nil),          // 24: fairlead.v1.ViewsApplied
-	(*ServiceUse)(nil),            // 25: fairlead.v1.ServiceUse
-	(*DownstreamClient)(nil),      // 26: fairlead.v1.DownstreamClient
-	(*AppliedView)(nil),           // 27: fairlead.v1.AppliedView
-	(*SubscribeResponse)(nil),     // 28: fairlead.v1.SubscribeResponse
-	(*ViewChanges)(nil),           // 29: fairlead.v1.ViewChanges
-	(*AdmissionParams)(nil),       // 30: fairlead.v1.AdmissionParams
-	(*SubscribeWelcome)(nil),      // 31: fairlead.v1.SubscribeWelcome
-	(*SubscriptionsRejected)(nil), // 32: fairlead.v1.SubscriptionsRejected
-	(*ViewChange)(nil),            // 33: fairlead.v1.ViewChange
-	(*ViewAttributes)(nil),        // 34: fairlead.v1.ViewAttributes
-	(*ViewFailover)(nil),          // 35: fairlead.v1.ViewFailover
-	(*RegionStatus)(nil),          // 36: fairlead.v1.RegionStatus
-	(*EndpointRemoval)(nil),       // 37: fairlead.v1.EndpointRemoval
-	(*RouteTag)(nil),              // 38: fairlead.v1.RouteTag
-	(*RouteShare)(nil),            // 39: fairlead.v1.RouteShare
-	(*RelayTally)(nil),            // 40: fairlead.v1.RelayTally
-	(*SubscriberCounts)(nil),      // 41: fairlead.v1.SubscriberCounts
-	(*VersionTally)(nil),          // 42: fairlead.v1.VersionTally
-	(*RosterRequest)(nil),         // 43: fairlead.v1.RosterRequest
-	(*Roster)(nil),                // 44: fairlead.v1.Roster
-	(*RosterEntry)(nil),           // 45: fairlead.v1.RosterEntry
-	(*Endpoint)(nil),              // 46: fairlead.v1.Endpoint
-	(*ZoneStatus)(nil),            // 47: fairlead.v1.ZoneStatus
-	nil,                           // 48: fairlead.v1.ViewAttributes.LabelsEntry
-	(*Epoch)(nil),                 // 49: fairlead.v1.Epoch
-	(*Version)(nil),               // 50: fairlead.v1.Version
-	(*durationpb.Duration)(nil),   // 51: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 52: google.protobuf.Timestamp
-	(*Route)(nil),                 // 53: fairlead.v1.Route
+	(*RegionTraffic)(nil),         // 8: fairlead.v1.RegionTraffic
+	(*HTTPSReport)(nil),           // 9: fairlead.v1.HTTPSReport
+	(*HostCertificate)(nil),       // 10: fairlead.v1.HostCertificate
+	(*Saturation)(nil),            // 11: fairlead.v1.Saturation
+	(*HandshakeFailure)(nil),      // 12: fairlead.v1.HandshakeFailure
+	(*WaitingRequests)(nil),       // 13: fairlead.v1.WaitingRequests
+	(*RouteGoodbye)(nil),          // 14: fairlead.v1.RouteGoodbye
+	(*WatchRoutesResponse)(nil),   // 15: fairlead.v1.WatchRoutesResponse
+	(*RouteWelcome)(nil),          // 16: fairlead.v1.RouteWelcome
+	(*StreamRejection)(nil),       // 17: fairlead.v1.StreamRejection
+	(*RouteDelta)(nil),            // 18: fairlead.v1.RouteDelta
+	(*SubscribeRequest)(nil),      // 19: fairlead.v1.SubscribeRequest
+	(*RelayState)(nil),            // 20: fairlead.v1.RelayState
+	(*SubscribeHello)(nil),        // 21: fairlead.v1.SubscribeHello
+	(*OutageReport)(nil),          // 22: fairlead.v1.OutageReport
+	(*SubscriptionEdit)(nil),      // 23: fairlead.v1.SubscriptionEdit
+	(*Subscription)(nil),          // 24: fairlead.v1.Subscription
+	(*ViewsApplied)(nil),          // 25: fairlead.v1.ViewsApplied
+	(*ServiceUse)(nil),            // 26: fairlead.v1.ServiceUse
+	(*DownstreamClient)(nil),      // 27: fairlead.v1.DownstreamClient
+	(*AppliedView)(nil),           // 28: fairlead.v1.AppliedView
+	(*SubscribeResponse)(nil),     // 29: fairlead.v1.SubscribeResponse
+	(*ViewChanges)(nil),           // 30: fairlead.v1.ViewChanges
+	(*AdmissionParams)(nil),       // 31: fairlead.v1.AdmissionParams
+	(*SubscribeWelcome)(nil),      // 32: fairlead.v1.SubscribeWelcome
+	(*SubscriptionsRejected)(nil), // 33: fairlead.v1.SubscriptionsRejected
+	(*ViewChange)(nil),            // 34: fairlead.v1.ViewChange
+	(*ViewAttributes)(nil),        // 35: fairlead.v1.ViewAttributes
+	(*ViewFailover)(nil),          // 36: fairlead.v1.ViewFailover
+	(*RegionStatus)(nil),          // 37: fairlead.v1.RegionStatus
+	(*EndpointRemoval)(nil),       // 38: fairlead.v1.EndpointRemoval
+	(*RouteTag)(nil),              // 39: fairlead.v1.RouteTag
+	(*RouteShare)(nil),            // 40: fairlead.v1.RouteShare
+	(*RelayTally)(nil),            // 41: fairlead.v1.RelayTally
+	(*SubscriberCounts)(nil),      // 42: fairlead.v1.SubscriberCounts
+	(*VersionTally)(nil),          // 43: fairlead.v1.VersionTally
+	(*RosterRequest)(nil),         // 44: fairlead.v1.RosterRequest
+	(*Roster)(nil),                // 45: fairlead.v1.Roster
+	(*RosterEntry)(nil),           // 46: fairlead.v1.RosterEntry
+	(*Endpoint)(nil),              // 47: fairlead.v1.Endpoint
+	(*ZoneStatus)(nil),            // 48: fairlead.v1.ZoneStatus
+	nil,                           // 49: fairlead.v1.ViewAttributes.LabelsEntry
+	(*Epoch)(nil),                 // 50: fairlead.v1.Epoch
+	(*Version)(nil),               // 51: fairlead.v1.Version
+	(*durationpb.Duration)(nil),   // 52: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 53: google.protobuf.Timestamp
+	(*Route)(nil),                 // 54: fairlead.v1.Route
 }
 var file_fairlead_v1_view_proto_depIdxs = []int32{
 	3,  // 0: fairlead.v1.WatchRoutesRequest.hello:type_name -> fairlead.v1.RouteHello
 	5,  // 1: fairlead.v1.WatchRoutesRequest.ack:type_name -> fairlead.v1.RouteAck
 	7,  // 2: fairlead.v1.WatchRoutesRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
-	13, // 3: fairlead.v1.WatchRoutesRequest.goodbye:type_name -> fairlead.v1.RouteGoodbye
+	14, // 3: fairlead.v1.WatchRoutesRequest.goodbye:type_name -> fairlead.v1.RouteGoodbye
 	4,  // 4: fairlead.v1.RouteHello.serving:type_name -> fairlead.v1.SnapshotRef
 	4,  // 5: fairlead.v1.RouteHello.persisted:type_name -> fairlead.v1.SnapshotRef
-	49, // 6: fairlead.v1.RouteHello.epoch:type_name -> fairlead.v1.Epoch
-	50, // 7: fairlead.v1.SnapshotRef.version:type_name -> fairlead.v1.Version
+	50, // 6: fairlead.v1.RouteHello.epoch:type_name -> fairlead.v1.Epoch
+	51, // 7: fairlead.v1.SnapshotRef.version:type_name -> fairlead.v1.Version
 	4,  // 8: fairlead.v1.RouteAck.serving:type_name -> fairlead.v1.SnapshotRef
 	4,  // 9: fairlead.v1.RouteAck.persisted:type_name -> fairlead.v1.SnapshotRef
 	6,  // 10: fairlead.v1.RouteAck.rejected:type_name -> fairlead.v1.ServiceRejection
-	51, // 11: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
-	12, // 12: fairlead.v1.Heartbeat.waiting:type_name -> fairlead.v1.WaitingRequests
-	51, // 13: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
-	8,  // 14: fairlead.v1.Heartbeat.https:type_name -> fairlead.v1.HTTPSReport
-	10, // 15: fairlead.v1.Heartbeat.saturated:type_name -> fairlead.v1.Saturation
-	11, // 16: fairlead.v1.Heartbeat.handshake_failures:type_name -> fairlead.v1.HandshakeFailure
-	9,  // 17: fairlead.v1.HTTPSReport.certificates:type_name -> fairlead.v1.HostCertificate
-	52, // 18: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
-	15, // 19: fairlead.v1.WatchRoutesResponse.welcome:type_name -> fairlead.v1.RouteWelcome
-	17, // 20: fairlead.v1.WatchRoutesResponse.routes:type_name -> fairlead.v1.RouteDelta
-	7,  // 21: fairlead.v1.WatchRoutesResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
-	16, // 22: fairlead.v1.WatchRoutesResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	49, // 23: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
-	51, // 24: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
-	50, // 25: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
-	50, // 26: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
-	49, // 27: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
-	53, // 28: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
-	20, // 29: fairlead.v1.SubscribeRequest.hello:type_name -> fairlead.v1.SubscribeHello
-	22, // 30: fairlead.v1.SubscribeRequest.edit:type_name -> fairlead.v1.SubscriptionEdit
-	24, // 31: fairlead.v1.SubscribeRequest.applied:type_name -> fairlead.v1.ViewsApplied
-	7,  // 32: fairlead.v1.SubscribeRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
-	40, // 33: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
-	44, // 34: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
-	19, // 35: fairlead.v1.SubscribeRequest.relay:type_name -> fairlead.v1.RelayState
-	21, // 36: fairlead.v1.SubscribeHello.outage:type_name -> fairlead.v1.OutageReport
-	23, // 37: fairlead.v1.SubscriptionEdit.add:type_name -> fairlead.v1.Subscription
-	4,  // 38: fairlead.v1.Subscription.cached:type_name -> fairlead.v1.SnapshotRef
-	27, // 39: fairlead.v1.ViewsApplied.views:type_name -> fairlead.v1.AppliedView
-	26, // 40: fairlead.v1.ViewsApplied.clients:type_name -> fairlead.v1.DownstreamClient
-	25, // 41: fairlead.v1.ViewsApplied.unlisted:type_name -> fairlead.v1.ServiceUse
-	27, // 42: fairlead.v1.DownstreamClient.views:type_name -> fairlead.v1.AppliedView
-	31, // 43: fairlead.v1.SubscribeResponse.welcome:type_name -> fairlead.v1.SubscribeWelcome
-	33, // 44: fairlead.v1.SubscribeResponse.change:type_name -> fairlead.v1.ViewChange
-	32, // 45: fairlead.v1.SubscribeResponse.rejected:type_name -> fairlead.v1.SubscriptionsRejected
-	7,  // 46: fairlead.v1.SubscribeResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
-	16, // 47: fairlead.v1.SubscribeResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	43, // 48: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
-	30, // 49: fairlead.v1.SubscribeResponse.admission:type_name -> fairlead.v1.AdmissionParams
-	29, // 50: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
-	33, // 51: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
-	51, // 52: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
-	49, // 53: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
-	51, // 54: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
-	30, // 55: fairlead.v1.SubscribeWelcome.admission:type_name -> fairlead.v1.AdmissionParams
-	6,  // 56: fairlead.v1.SubscriptionsRejected.services:type_name -> fairlead.v1.ServiceRejection
-	46, // 57: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
-	37, // 58: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
-	47, // 59: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
-	34, // 60: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
-	49, // 61: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
-	48, // 62: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
-	38, // 63: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
-	39, // 64: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
-	35, // 65: fairlead.v1.ViewAttributes.failover:type_name -> fairlead.v1.ViewFailover
-	36, // 66: fairlead.v1.ViewFailover.regions:type_name -> fairlead.v1.RegionStatus
-	0,  // 67: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
-	41, // 68: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
-	51, // 69: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
-	42, // 70: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
-	45, // 71: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
-	21, // 72: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
-	1,  // 73: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
-	0,  // 74: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
-	2,  // 75: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
-	18, // 76: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
-	14, // 77: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
-	28, // 78: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
-	77, // [77:79] is the sub-list for method output_type
-	75, // [75:77] is the sub-list for method input_type
-	75, // [75:75] is the sub-list for extension type_name
-	75, // [75:75] is the sub-list for extension extendee
-	0,  // [0:75] is the sub-list for field type_name
+	52, // 11: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
+	13, // 12: fairlead.v1.Heartbeat.waiting:type_name -> fairlead.v1.WaitingRequests
+	52, // 13: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
+	9,  // 14: fairlead.v1.Heartbeat.https:type_name -> fairlead.v1.HTTPSReport
+	11, // 15: fairlead.v1.Heartbeat.saturated:type_name -> fairlead.v1.Saturation
+	12, // 16: fairlead.v1.Heartbeat.handshake_failures:type_name -> fairlead.v1.HandshakeFailure
+	8,  // 17: fairlead.v1.Heartbeat.region_traffic:type_name -> fairlead.v1.RegionTraffic
+	10, // 18: fairlead.v1.HTTPSReport.certificates:type_name -> fairlead.v1.HostCertificate
+	53, // 19: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
+	16, // 20: fairlead.v1.WatchRoutesResponse.welcome:type_name -> fairlead.v1.RouteWelcome
+	18, // 21: fairlead.v1.WatchRoutesResponse.routes:type_name -> fairlead.v1.RouteDelta
+	7,  // 22: fairlead.v1.WatchRoutesResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
+	17, // 23: fairlead.v1.WatchRoutesResponse.rejection:type_name -> fairlead.v1.StreamRejection
+	50, // 24: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
+	52, // 25: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
+	51, // 26: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
+	51, // 27: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
+	50, // 28: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
+	54, // 29: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
+	21, // 30: fairlead.v1.SubscribeRequest.hello:type_name -> fairlead.v1.SubscribeHello
+	23, // 31: fairlead.v1.SubscribeRequest.edit:type_name -> fairlead.v1.SubscriptionEdit
+	25, // 32: fairlead.v1.SubscribeRequest.applied:type_name -> fairlead.v1.ViewsApplied
+	7,  // 33: fairlead.v1.SubscribeRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
+	41, // 34: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
+	45, // 35: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
+	20, // 36: fairlead.v1.SubscribeRequest.relay:type_name -> fairlead.v1.RelayState
+	22, // 37: fairlead.v1.SubscribeHello.outage:type_name -> fairlead.v1.OutageReport
+	24, // 38: fairlead.v1.SubscriptionEdit.add:type_name -> fairlead.v1.Subscription
+	4,  // 39: fairlead.v1.Subscription.cached:type_name -> fairlead.v1.SnapshotRef
+	28, // 40: fairlead.v1.ViewsApplied.views:type_name -> fairlead.v1.AppliedView
+	27, // 41: fairlead.v1.ViewsApplied.clients:type_name -> fairlead.v1.DownstreamClient
+	26, // 42: fairlead.v1.ViewsApplied.unlisted:type_name -> fairlead.v1.ServiceUse
+	28, // 43: fairlead.v1.DownstreamClient.views:type_name -> fairlead.v1.AppliedView
+	32, // 44: fairlead.v1.SubscribeResponse.welcome:type_name -> fairlead.v1.SubscribeWelcome
+	34, // 45: fairlead.v1.SubscribeResponse.change:type_name -> fairlead.v1.ViewChange
+	33, // 46: fairlead.v1.SubscribeResponse.rejected:type_name -> fairlead.v1.SubscriptionsRejected
+	7,  // 47: fairlead.v1.SubscribeResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
+	17, // 48: fairlead.v1.SubscribeResponse.rejection:type_name -> fairlead.v1.StreamRejection
+	44, // 49: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
+	31, // 50: fairlead.v1.SubscribeResponse.admission:type_name -> fairlead.v1.AdmissionParams
+	30, // 51: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
+	34, // 52: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
+	52, // 53: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
+	50, // 54: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
+	52, // 55: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
+	31, // 56: fairlead.v1.SubscribeWelcome.admission:type_name -> fairlead.v1.AdmissionParams
+	6,  // 57: fairlead.v1.SubscriptionsRejected.services:type_name -> fairlead.v1.ServiceRejection
+	47, // 58: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
+	38, // 59: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
+	48, // 60: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
+	35, // 61: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
+	50, // 62: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
+	49, // 63: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
+	39, // 64: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
+	40, // 65: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
+	36, // 66: fairlead.v1.ViewAttributes.failover:type_name -> fairlead.v1.ViewFailover
+	37, // 67: fairlead.v1.ViewFailover.regions:type_name -> fairlead.v1.RegionStatus
+	0,  // 68: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
+	42, // 69: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
+	52, // 70: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
+	43, // 71: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
+	46, // 72: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
+	22, // 73: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
+	1,  // 74: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
+	0,  // 75: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
+	2,  // 76: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
+	19, // 77: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
+	15, // 78: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
+	29, // 79: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
+	78, // [78:80] is the sub-list for method output_type
+	76, // [76:78] is the sub-list for method input_type
+	76, // [76:76] is the sub-list for extension type_name
+	76, // [76:76] is the sub-list for extension extendee
+	0,  // [0:76] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_view_proto_init() }
@@ -4382,13 +4500,14 @@ func file_fairlead_v1_view_proto_init() {
 		(*WatchRoutesRequest_Heartbeat)(nil),
 		(*WatchRoutesRequest_Goodbye)(nil),
 	}
-	file_fairlead_v1_view_proto_msgTypes[12].OneofWrappers = []any{
+	file_fairlead_v1_view_proto_msgTypes[13].OneofWrappers = []any{
 		(*WatchRoutesResponse_Welcome)(nil),
 		(*WatchRoutesResponse_Routes)(nil),
 		(*WatchRoutesResponse_Heartbeat)(nil),
 		(*WatchRoutesResponse_Rejection)(nil),
+		(*WatchRoutesResponse_Federation)(nil),
 	}
-	file_fairlead_v1_view_proto_msgTypes[16].OneofWrappers = []any{
+	file_fairlead_v1_view_proto_msgTypes[17].OneofWrappers = []any{
 		(*SubscribeRequest_Hello)(nil),
 		(*SubscribeRequest_Edit)(nil),
 		(*SubscribeRequest_Applied)(nil),
@@ -4397,7 +4516,7 @@ func file_fairlead_v1_view_proto_init() {
 		(*SubscribeRequest_Roster)(nil),
 		(*SubscribeRequest_Relay)(nil),
 	}
-	file_fairlead_v1_view_proto_msgTypes[26].OneofWrappers = []any{
+	file_fairlead_v1_view_proto_msgTypes[27].OneofWrappers = []any{
 		(*SubscribeResponse_Welcome)(nil),
 		(*SubscribeResponse_Change)(nil),
 		(*SubscribeResponse_Rejected)(nil),
@@ -4413,7 +4532,7 @@ func file_fairlead_v1_view_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_view_proto_rawDesc), len(file_fairlead_v1_view_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   47,
+			NumMessages:   48,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -12,6 +12,8 @@ type Listeners struct {
 	ACMECA            string   // directory URL; empty selects Let's Encrypt
 	ACMECARoot        string   // PEM file; empty selects the system's roots
 	ProxyProtocol     bool
+	PeerListen        string // listen address for the gateways of other regions
+	PeerAdvertise     string // the address that those gateways dial, if it differs
 }
 
 // Check returns an error if an option lacks another that it depends on.
@@ -26,6 +28,8 @@ func (l Listeners) Check(proxy Proxy) error {
 		return errors.New("--https requires --acme-email, or --tls-cert and --tls-key")
 	case l.HTTPS == "" && (hasCertificates || l.HTTPSRedirect):
 		return errors.New("--tls-cert, --acme-email and --https-redirect require --https ADDR")
+	case l.PeerAdvertise != "" && l.PeerListen == "":
+		return errors.New("--peer-advertise requires --peer-listen ADDR")
 	case l.ProxyProtocol && len(proxy.TrustedProxies) == 0:
 		return errors.New("--proxy-protocol requires --trusted-proxy CIDR")
 	}

@@ -9,12 +9,15 @@ import (
 
 // logAccess logs a finished request. It omits the query, which often contains credentials.
 func (x *exchange) logAccess(log *slog.Logger, elapsed time.Duration) {
-	r := x.r
+	r, failed := x.r, x.failures.total()
+	if x.crossing != nil {
+		failed += x.crossing.failedForwards
+	}
 	attrs := append(make([]slog.Attr, 0, 20),
 		slog.Int("status", x.result.status),
 		slog.Int64("bytes", x.result.bytes),
 		slog.Float64("duration_ms", float64(elapsed.Microseconds())/1000),
-		slog.Int("failed_attempts", x.failures.total()),
+		slog.Int("failed_attempts", failed),
 	)
 	add := func(key, value string) {
 		if value != "" {
@@ -36,6 +39,11 @@ func (x *exchange) logAccess(log *slog.Logger, elapsed time.Duration) {
 	if x.svc != nil {
 		add("service", x.svc.name)
 		add("group", x.group)
+	}
+	if c := x.crossing; c != nil && c.guest != nil {
+		add("from_region", c.guest.Region)
+	} else if c != nil {
+		add("region", c.region)
 	}
 	if inst := x.entry.inst; inst != nil {
 		add("revision", inst.Revision)

@@ -9,16 +9,18 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/crossregion"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/headers"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/upstream"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// attempt is one try at sending a request to the instance that the queue assigned to it.
+// attempt is one try at sending a request to the instance that the queue assigned to it, or to another
+// region.
 type attempt struct {
 	exchange *exchange
-	backend  *backend
+	backend  *backend // nil for another region
 	call     upstream.Call
 	url      url.URL
 	start    time.Time
@@ -61,8 +63,15 @@ func (x *exchange) runAttempt() (retry bool) {
 			return a.handleUpgradeLimit()
 		}
 	}
+	if x.crossing != nil {
+		a.call.ConnectTimeout = crossregion.Timeout
+	}
 	err := a.roundTrip()
 	x.watchdog.clear(instanceTimeout)
+	a.refused = a.call.Delivery() == upstream.Unreachable && errors.Is(err, syscall.ECONNREFUSED)
+	if x.crossing != nil {
+		x.crossing.observe(a)
+	}
 	return err != nil && a.handleError(err)
 }
 
@@ -85,7 +94,7 @@ func (a *attempt) close() {
 }
 
 func (a *attempt) releaseCredit() {
-	if a.released {
+	if a.released || a.backend == nil {
 		return
 	}
 	a.released = true
@@ -135,6 +144,11 @@ func (a *attempt) roundTrip() error {
 	if at, sent := a.call.SentAt(); sent {
 		a.latency = time.Since(at)
 	}
+	return a.handleResponse(resp)
+}
+
+// handleResponse validates a response and sends it to the client.
+func (a *attempt) handleResponse(resp *http.Response) error {
 	switch err := headers.CheckResponse(resp.Header); {
 	case err != nil:
 		return fmt.Errorf("%w: %w", upstream.ErrMalformed, err)
@@ -152,7 +166,6 @@ func (a *attempt) handleError(err error) (retry bool) {
 	if d := x.info.callDeadline; !d.IsZero() && time.Until(d) <= 0 {
 		x.watchdog.cancel(callTimeout) // the instance may have noticed first
 	}
-	a.refused = a.call.Delivery() == upstream.Unreachable && errors.Is(err, syscall.ECONNREFUSED)
 	if x.ctx.Err() == nil {
 		a.recordHandshakeFailure(err)
 	}

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/crossregion"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/listener"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/upstream"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
@@ -58,6 +59,8 @@ type Config struct {
 	Views Views
 	// MTLS secures connections to instances that serve mutual TLS. If nil, requests to those fail.
 	MTLS upstream.Handshaker
+	// Regions configures the exchange of requests with other regions.
+	Regions crossregion.Config
 	// ServerCreds secures the host listener. If nil, it uses plain text.
 	ServerCreds credentials.TransportCredentials
 	// ServerOptions are extra options for the host listener's gRPC server.
@@ -111,6 +114,7 @@ func (c *Config) validateAndSetDefaults() error {
 		return errors.New("cannot create gateway: Tables is required")
 	}
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+	c.Regions.Log = cmp.Or(c.Regions.Log, c.Logger)
 	if c.WrapListener == nil {
 		c.WrapListener = func(l net.Listener, _ string) net.Listener { return l }
 	}

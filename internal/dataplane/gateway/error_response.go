@@ -54,6 +54,9 @@ func (x *exchange) writeError(status int, code, text string) {
 	x.result.status = status
 	h := x.finalHeader()
 	h.Set(errorHeader, code)
+	if x.crossing != nil {
+		x.crossing.markIfNotExecuted(status, h)
+	}
 	if status != http.StatusNotFound {
 		h["X-Request-Id"] = x.info.id
 	}

@@ -8,7 +8,9 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/crossregion"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
 // exchange is the state of one client request across all its attempts.
@@ -29,6 +31,7 @@ type exchange struct {
 	interim  interimWriter
 	failures failureCounts
 	result   result
+	crossing *crossing // nil unless the request may go to another region, or came from one
 }
 
 // result is how a request ended.
@@ -43,6 +46,15 @@ type result struct {
 
 // ServeHTTP proxies one request.
 func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if crossregion.IsSignalRequest(r) {
+		g.regions.ServeSignal(w, r)
+		return
+	}
+	g.proxy(w, r, nil)
+}
+
+// proxy serves a request. fromPeer is nil unless it arrived on the peer listener.
+func (g *Gateway) proxy(w http.ResponseWriter, r *http.Request, fromPeer *crossing) {
 	if !g.inflight.TryRLock() { // a handler can start after the server has closed its connection
 		panic(http.ErrAbortHandler)
 	}
@@ -52,6 +64,9 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		defer c.streams.Add(-1)
 	}
 	x := &exchange{g: g, w: w, r: r, start: time.Now()}
+	if fromPeer != nil {
+		x.crossing, fromPeer.x = fromPeer, x
+	}
 	x.body.x, x.interim.x, x.entry.UserData = x, x, &x.entry
 	x.info = inspectRequest(r, x.start)
 	x.ctx = x.watchdog.start(w, r, x.start)
@@ -84,14 +99,7 @@ func (x *exchange) serve() {
 		x.fail(http.StatusServiceUnavailable, "no-table", "the gateway has no route table: none was received from the control plane and no cached copy could be read")
 		return
 	}
-	hosts := ix.hostsFor(x.r)
-	to, ok := hosts.find(x.r.Host)
-	if !ok {
-		x.fail(http.StatusNotFound, "unknown-host", unknownHostMessage(hosts, x.r))
-		return
-	}
-	x.svc, x.entry.Tag = to.svc, to.tag
-	if !x.prepareRequest() {
+	if !x.route(ix) || !x.prepareRequest() {
 		return
 	}
 	arrived := x.start
@@ -101,6 +109,10 @@ func (x *exchange) serve() {
 	x.deadline = arrived.Add(x.svc.firstByteTimeout())
 	x.entry.Arrived = arrived.Sub(x.g.start)
 	x.entry.Deadline = x.deadline.Sub(x.g.start)
+	if x.crossing != nil {
+		x.crossing.serve()
+		return
+	}
 	for retry := false; x.acquireInstance(retry); retry = true {
 		if !x.runAttempt() {
 			return
@@ -108,6 +120,29 @@ func (x *exchange) serve() {
 		x.pauseBeforeLastRetry()
 		x.g.metrics.retries.Inc()
 	}
+}
+
+// route selects the request's service. On failure, it sends an error response and returns false.
+func (x *exchange) route(ix *routeIndex) bool {
+	if x.crossing != nil {
+		return x.crossing.routeGuest(ix)
+	}
+	hosts := ix.hostsFor(x.r)
+	to, ok := hosts.find(x.r.Host)
+	if !ok { // during a failover, direct clients send the bare name even if the service is not deployed
+		if name := normalizeHostname(x.r.Host); x.g.regions.Policy(name) != nil {
+			to, ok = hosts.find(naming.InternalHost(name))
+		}
+	}
+	if !ok {
+		x.fail(http.StatusNotFound, "unknown-host", unknownHostMessage(hosts, x.r))
+		return false
+	}
+	x.svc, x.entry.Tag = to.svc, to.tag
+	if p := x.g.regions.Policy(to.svc.name); p != nil && to.tag == "" {
+		x.crossing = &crossing{x: x, policy: p, trip: crossregion.NewTrip()}
+	}
+	return true
 }
 
 // acquireInstance waits until a queue assigns the request to an instance. On failure, it sends an
@@ -162,8 +197,17 @@ func (x *exchange) awaitDecision(gq *groupQueue) (decided bool) {
 	t := &x.entry
 	timer := time.NewTimer(time.Until(x.deadline))
 	defer timer.Stop()
+	var recheck <-chan time.Time
+	if x.crossing != nil {
+		recheck = time.Tick(supplyInterval)
+	}
 	for {
 		select {
+		case <-recheck:
+			if gq.supply() != dispatch.Available && gq.cancel(t) { // another region may be able to serve it
+				t.decision = dispatch.Reroute
+				return true
+			}
 		case <-t.ready:
 			return true
 		case <-timer.C:

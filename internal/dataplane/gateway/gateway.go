@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +16,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/crossregion"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/listener"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
@@ -33,6 +35,8 @@ type Gateway struct {
 	hostListener net.Listener
 	httpServer   *http.Server
 	grpc         *grpc.Server
+	regions      *crossregion.Regions
+	peerServer   *http.Server
 
 	inflight sync.RWMutex   // read-locked by each request, and locked for good by drain
 	closing  sync.WaitGroup // goroutines waiting for upstream connections to close
@@ -51,9 +55,10 @@ func New(cfg Config) (*Gateway, error) {
 		cfg: cfg, log: cfg.Logger.With("gateway", cfg.Name), start: time.Now(),
 		metrics: m, router: newRequestRouter(cfg.Views, cfg.Zone), stopping: make(chan struct{}),
 	}
-	g.router.handshaker = cfg.MTLS
+	g.regions = crossregion.New(cfg.Regions)
+	g.router.handshaker, g.router.start, g.router.setFailover = cfg.MTLS, g.start, g.regions.SetFailover
 	if cfg.Metrics != nil {
-		if err := m.register(cfg.Metrics, g.router); err != nil {
+		if err := m.register(cfg.Metrics, g.router, g.regions.Collectors()...); err != nil {
 			return nil, fmt.Errorf("cannot register the gateway's metrics: %w", err)
 		}
 	}
@@ -68,7 +73,7 @@ func New(cfg Config) (*Gateway, error) {
 		return nil, errors.Join(err, g.public.Close(), g.dirLock.Close())
 	}
 	g.aborted, g.abort = context.WithCancel(context.Background())
-	g.httpServer, g.grpc = g.newHTTPServer(), g.newCreditGRPCServer()
+	g.httpServer, g.peerServer, g.grpc = g.newHTTPServer(), g.newPeerServer(), g.newCreditGRPCServer()
 	return g, nil
 }
 
@@ -145,6 +150,8 @@ func (g *Gateway) newCreditGRPCServer() *grpc.Server {
 // Run serves until ctx is done, then drains and releases all resources. It starts with the cached
 // route table, regardless of its age.
 func (g *Gateway) Run(ctx context.Context) error {
+	g.regions.Start()
+	defer g.regions.Close()
 	// Load views first, so that no request reaches an ejected instance.
 	if v := g.cfg.Views; v != nil {
 		defer v.OnChange(g.router.applyView)()
@@ -153,8 +160,13 @@ func (g *Gateway) Run(ctx context.Context) error {
 	cancel := g.cfg.Tables.OnChange(g.router.applyTable)
 	defer cancel()
 	g.router.applyInitialTable(g.cfg.Tables.Table())
-	failed := make(chan error, 2)
+	failed := make(chan error, 3)
 	var serving sync.WaitGroup
+	serving.Go(func() {
+		if err := g.servePeers(); err != nil {
+			failed <- err
+		}
+	})
 	serving.Go(func() {
 		if err := g.public.Serve(g.httpServer, g.wrapClientListener); !errors.Is(err, http.ErrServerClosed) {
 			failed <- fmt.Errorf("cannot serve requests: %w", err)
@@ -183,10 +195,13 @@ func (g *Gateway) Run(ctx context.Context) error {
 func (g *Gateway) drain() {
 	ctx, cancel := context.WithTimeout(context.Background(), g.cfg.Drain)
 	defer cancel()
-	if err := g.httpServer.Shutdown(ctx); err != nil {
+	g.regions.Drain()
+	peersDrained := make(chan error, 1)
+	go func() { peersDrained <- g.peerServer.Shutdown(ctx) }()
+	if err := cmp.Or(g.httpServer.Shutdown(ctx), <-peersDrained); err != nil {
 		g.abort()
 		g.log.Warn("drain timed out; aborting in-flight requests", "timeout", g.cfg.Drain, "error", err)
-		if err := g.httpServer.Close(); err != nil {
+		if err := errors.Join(g.httpServer.Close(), g.peerServer.Close()); err != nil {
 			g.log.Debug("cannot close the listener", "error", err)
 		}
 	}

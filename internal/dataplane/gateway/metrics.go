@@ -78,6 +78,9 @@ func (m *metrics) recordRequest(x *exchange, elapsed time.Duration) {
 		k.grpcCode = x.result.grpcCode.String()
 	}
 	m.byRevision.record(k, elapsed)
+	if c := x.crossing; c != nil && c.policy != nil {
+		c.policy.Record(c.region, x.result.status, x.result.failed())
+	}
 }
 
 // newGauges reports queue sizes and the view and route table versions in use.
@@ -114,11 +117,11 @@ func newGauges(rt *requestRouter) prometheus.Collector {
 	return c
 }
 
-func (m *metrics) register(r prometheus.Registerer, rt *requestRouter) error {
-	for _, c := range []prometheus.Collector{
+func (m *metrics) register(r prometheus.Registerer, rt *requestRouter, others ...prometheus.Collector) error {
+	for _, c := range append(others,
 		m.byRevision.requests, m.byRevision.calls, m.byRevision.latency,
 		m.retries, m.droppedOutcomes, m.ejections, m.unanswered, m.rejectedOffers, m.handshakeFailures, newGauges(rt),
-	} {
+	) {
 		if err := r.Register(c); err != nil {
 			return err
 		}

@@ -23,6 +23,9 @@ type outcomeCounters struct {
 // recordResponse counts a complete response as a success or failure of the instance. The gRPC
 // statuses count as they do in package grpcresolver.
 func (a *attempt) recordResponse() {
+	if a.backend == nil {
+		return
+	}
 	s := &a.backend.outcomes
 	switch r := &a.exchange.result; {
 	case r.failed():

@@ -62,7 +62,11 @@ func (x *exchange) prepareRequest() bool {
 		x.failCanceled(err)
 		return false
 	}
-	headers.TrustedProxies(x.g.cfg.TrustedProxies).Rewrite(r)
+	if x.crossing != nil && x.crossing.guest != nil {
+		headers.RewriteFromGateway(r.Header)
+	} else {
+		headers.TrustedProxies(x.g.cfg.TrustedProxies).Rewrite(r)
+	}
 	r.Header["X-Request-Id"] = x.info.id
 	return true
 }

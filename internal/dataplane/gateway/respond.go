@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/crossregion"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/headers"
 )
 
@@ -91,7 +92,9 @@ func (a *attempt) writeHeader(resp *http.Response) {
 	h := x.finalHeader()
 	headers.CopyResponse(h, resp.Header)
 	h["X-Request-Id"] = x.info.id
-	if !x.g.cfg.HideRouteHeaders {
+	if a.backend == nil {
+		crossregion.CopyResponseHeader(h, resp.Header, x.crossing.region, !x.g.cfg.HideRouteHeaders)
+	} else if !x.g.cfg.HideRouteHeaders {
 		a.routeHeaders = [2]string{a.backend.inst.Revision, x.entry.rules.VersionText}
 		h["Fairlead-Revision"], h["Fairlead-Table"] = a.routeHeaders[0:1:1], a.routeHeaders[1:2:2]
 	}

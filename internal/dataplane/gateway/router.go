@@ -26,6 +26,8 @@ type requestRouter struct {
 	viewSource    Views                    // may be nil
 	zone          string                   // preferred zone, if any
 	handshaker    upstream.Handshaker      // may be nil
+	start         time.Time                // origin of the queues' monotonic clock
+	setFailover   func(service string, f view.Failover)
 
 	index    atomic.Pointer[routeIndex]
 	outboxes atomic.Pointer[[]*outbox] // of the connected hosts; copy-on-write
@@ -59,6 +61,8 @@ type backend struct {
 	protocol view.Protocol // from the revision's template; may be empty
 	outcomes outcomeCounters
 	stall    stallTracker
+	// unreachableUntil is the uptime until which other regions are preferred to the instance, or zero.
+	unreachableUntil atomic.Int64
 }
 
 // currentProtocol returns the protocol of the instance's revision, or else that of its service.
@@ -81,8 +85,8 @@ type queueEntry struct {
 
 func newRequestRouter(views Views, zone string) *requestRouter {
 	rt := &requestRouter{
-		newQueue: dispatch.NewQueue,
-		queues:   map[dispatch.Key]*groupQueue{}, backends: map[string]*backend{},
+		newQueue: dispatch.NewQueue, setFailover: func(string, view.Failover) {},
+		queues: map[dispatch.Key]*groupQueue{}, backends: map[string]*backend{},
 		hosts: map[string]*host{}, views: map[string]*view.Service{}, viewSource: views, zone: zone,
 	}
 	rt.outboxes.Store(new([]*outbox))

@@ -15,6 +15,7 @@ func (rt *requestRouter) applyView(v *view.Service) {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	rt.views[v.Name] = v
+	rt.setFailover(v.Name, v.Failover)
 	for k, gq := range rt.queues {
 		if k.Service == v.Name {
 			gq.view.Store(v)
@@ -48,6 +49,7 @@ func (rt *requestRouter) subscribeLocked(ix *routeIndex) {
 	for name := range rt.views {
 		if _, found := slices.BinarySearch(names, name); !found {
 			delete(rt.views, name)
+			rt.setFailover(name, view.Failover{})
 		}
 	}
 }

@@ -21,6 +21,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/cachefile"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/reconnect"
+	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/fence"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
@@ -41,6 +42,12 @@ type Config struct {
 	HostAddress, PublicAddress string
 	// InternalAddress accepts requests for cluster-local services. It may be empty.
 	InternalAddress string
+	// PeerAddress accepts requests from the gateways of other regions. It may be empty.
+	PeerAddress string
+	// Federation, if set, receives the leader's multi-region state, which is cached next to Path.
+	Federation *federation.Holder
+	// RegionTraffic, if set, returns recent request counts by region, for heartbeats.
+	RegionTraffic func() []routing.RegionTraffic
 	// Library is the client software and version, for status output.
 	Library string
 	// Path is the route table's cache file, which no other process may write.
@@ -75,6 +82,7 @@ type Client struct {
 	ackNeeded     chan struct{}
 	deregister    chan *deregistration
 	running       atomic.Bool
+	federation    *federationCache
 
 	mu                  sync.Mutex
 	latest              *routetable.Cache
@@ -120,6 +128,11 @@ func Open(cfg Config) (*Client, error) {
 		c.persisted, c.lastSeen, c.fromDisk = c.latest, loaded.ModTime, c.latest.Received()
 		c.table.Store(c.latest.Serving())
 	}
+	c.federation = openFederationCache(cmp.Or(cfg.Federation, &federation.Holder{}), cfg.Path+"-federation", func(text string) {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.warnLocked(text)
+	})
 	return c, nil
 }
 
@@ -151,6 +164,7 @@ func (c *Client) Run(ctx context.Context) error {
 	flushCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var flusher sync.WaitGroup
 	flusher.Go(func() { cachefile.FlushLoop(flushCtx, c.persistNeeded, c.persist) })
+	flusher.Go(func() { c.federation.run(flushCtx) })
 	servers := func() []string { return c.cfg.Servers }
 	reconnect.Loop{Addresses: servers, Jitter: mathrand.Float64, RunStream: c.runStream, OnDisconnect: c.onDisconnect}.Run(ctx)
 	stop()

@@ -172,6 +172,13 @@ func (s *session) receiveLoop(ctx context.Context) error {
 			if err := s.handleRoutes(ctx, m.Routes); err != nil {
 				return err
 			}
+		case *pb.WatchRoutesResponse_Federation:
+			if !welcomed { // the welcome proves that the server is not an outdated leader
+				return errors.New("protocol error: received peers before the welcome message")
+			}
+			if err := s.client.federation.apply(m.Federation); err != nil {
+				s.client.federation.warn(err.Error()) // routes must keep arriving
+			}
 		case *pb.WatchRoutesResponse_Rejection:
 			return reconnect.Rejection{Reason: m.Rejection.GetReason(), Leader: m.Rejection.GetLeader()}
 		}
@@ -229,7 +236,8 @@ func (c *Client) hello() *pb.WatchRoutesRequest {
 	m := &pb.RouteHello{
 		Name: c.cfg.Name, Session: c.cfg.Session,
 		CreditAddress: c.cfg.HostAddress, PublicAddress: c.cfg.PublicAddress, InternalAddress: c.cfg.InternalAddress, Library: c.cfg.Library,
-		Serving: cachedVersionProto(c.applied), Persisted: cachedVersionProto(c.persisted), Epoch: wire.EpochProto(c.latest.Epoch()),
+		PeerAddress: c.cfg.PeerAddress,
+		Serving:     cachedVersionProto(c.applied), Persisted: cachedVersionProto(c.persisted), Epoch: wire.EpochProto(c.latest.Epoch()),
 	}
 	if c.rejectedIncarnation != "" { // send the epoch that made the last server outdated
 		m.Epoch = wire.EpochProto(c.latest.EpochOf(c.rejectedIncarnation))
@@ -257,6 +265,11 @@ func (c *Client) heartbeatMessage() *pb.WatchRoutesRequest {
 			// The error can quote a peer's certificate, and a large or invalid string would end the stream.
 			text := strings.ToValidUTF8(fmt.Sprintf("%.300s", f.Error), "?")
 			b.HandshakeFailures = append(b.HandshakeFailures, &pb.HandshakeFailure{Service: service, Instance: f.Instance, Reason: f.Reason, Error: text})
+		}
+	}
+	if c.cfg.RegionTraffic != nil {
+		for _, t := range c.cfg.RegionTraffic() {
+			b.RegionTraffic = append(b.RegionTraffic, &pb.RegionTraffic{Service: t.Service, Region: t.Region, Requests: t.Requests, Failures: t.Failures})
 		}
 	}
 	if c.cfg.QueuedRequests != nil {

@@ -248,6 +248,9 @@ func (e *Engine) setLeaderState(ls *leaderState) {
 	e.changed.Notify()
 }
 
+// Publishing reports whether this replica leads and has published the first views of its term.
+func (e *Engine) Publishing() bool { return e.currentLeaderState() != nil }
+
 func (e *Engine) currentLeaderState() *leaderState {
 	e.mu.Lock()
 	defer e.mu.Unlock()

@@ -126,6 +126,8 @@ type GatewayState struct {
 	Library       string // self-reported program name and version
 	// InternalAddress receives requests for cluster-local services. It may be empty.
 	InternalAddress string
+	// PeerAddress receives requests from the gateways of other regions. It may be empty.
+	PeerAddress string
 	// PeerIP is the address from which the gateway connected. It may be empty.
 	PeerIP    string
 	Connected bool
@@ -159,6 +161,15 @@ type GatewayState struct {
 	HandshakeFailures map[string]HandshakeFailure
 	// HTTPS is nil unless the gateway has reported an HTTPS listener.
 	HTTPS *HTTPSReport
+	// RegionTraffic covers the services that can fail over, as last reported.
+	RegionTraffic []RegionTraffic
+}
+
+// RegionTraffic counts the requests for a service that one gateway sent to a region, which may be its
+// own, in the last 5 to 10 seconds.
+type RegionTraffic struct {
+	Service, Region    string
+	Requests, Failures uint64
 }
 
 // GatewayListeners holds the sorted IP:port addresses at which clients can reach gateways.

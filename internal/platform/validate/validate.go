@@ -41,6 +41,7 @@ var stringRules = map[string]stringRule{
 	"RelayState.address":      normalizeAddress,
 	"credit_address":          normalizeAddress,
 	"internal_address":        normalizeAddress,
+	"RouteHello.peer_address": normalizeAddress,
 	"public_address":          normalizeAddress,
 
 	"JobSchedule.cron":               singleLine(maxTextBytes),

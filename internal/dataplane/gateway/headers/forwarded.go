@@ -38,6 +38,16 @@ func (t TrustedProxies) ClientIP(r *http.Request) string {
 func (t TrustedProxies) Rewrite(r *http.Request) {
 	h, peer := r.Header, peerIP(r)
 	trusted := t.contains(peer)
+	clean(h, trusted)
+	addForwarded(r, peer, trusted)
+}
+
+// RewriteFromGateway is like [TrustedProxies.Rewrite] for a request that another region's gateway has
+// already rewritten. It keeps the forwarding fields as they are, so the instance sees only one hop.
+func RewriteFromGateway(h http.Header) { clean(h, true) }
+
+// clean removes the fields that an instance must not receive.
+func clean(h http.Header, trusted bool) {
 	connection, te := h["Connection"], h["Te"]
 	for name := range h {
 		if origin := setByProxies(name); origin && !trusted || !origin && hopByHop(name, connection) {
@@ -54,7 +64,6 @@ func (t TrustedProxies) Rewrite(r *http.Request) {
 		delete(h, "Traceparent")
 		delete(h, "Tracestate")
 	}
-	addForwarded(r, peer, trusted)
 }
 
 var teTrailers = []string{"trailers"}

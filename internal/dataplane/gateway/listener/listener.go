@@ -20,6 +20,7 @@ const (
 	HTTP     Kind = "requests"
 	HTTPS    Kind = "https"
 	Internal Kind = "internal"
+	Peer     Kind = "peers"
 )
 
 // Certificates supplies the certificates of the HTTPS listener.
@@ -38,6 +39,8 @@ type Certificates interface {
 type Config struct {
 	// Internal, if set, is a plain-text address that also reaches services that are not public.
 	Internal string
+	// Peer, if set, is the address for the gateways of other regions. [Set.Serve] leaves it to the caller.
+	Peer string
 	// HTTPS, if set, is the TLS address. It requires Certificates.
 	HTTPS        string
 	Certificates Certificates
@@ -57,7 +60,7 @@ type Set struct {
 // Open listens for plain HTTP on httpAddr, and on the addresses in cfg.
 func Open(httpAddr string, cfg Config, trustedProxies []netip.Prefix) (*Set, error) {
 	s := &Set{cfg: cfg, trusted: trustedProxies, listeners: map[Kind]net.Listener{}}
-	for kind, addr := range map[Kind]string{HTTP: httpAddr, HTTPS: cfg.HTTPS, Internal: cfg.Internal} {
+	for kind, addr := range map[Kind]string{HTTP: httpAddr, HTTPS: cfg.HTTPS, Internal: cfg.Internal, Peer: cfg.Peer} {
 		if addr == "" && kind != HTTP {
 			continue
 		}
@@ -77,6 +80,9 @@ func (s *Set) Addr(kind Kind) net.Addr {
 	}
 	return nil
 }
+
+// Listener returns a listener, or nil if it is not enabled.
+func (s *Set) Listener(kind Kind) net.Listener { return s.listeners[kind] }
 
 // Close closes a set on which Serve was never called.
 func (s *Set) Close() error {
@@ -103,6 +109,9 @@ func (s *Set) Serve(srv *http.Server, wrap func(l net.Listener, name string) net
 	}
 	errs := make(chan error, len(s.listeners))
 	for kind, l := range s.listeners {
+		if kind == Peer {
+			continue
+		}
 		l = wrap(l, string(kind))
 		if s.cfg.ProxyProtocol && kind != Internal {
 			l = proxyListener{l, s.trusted}

@@ -1,6 +1,7 @@
 package upstream
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -37,6 +38,8 @@ type Call struct {
 	// VerifyIdle spends a system call to check that an idle HTTP/1.1 connection is still open.
 	// Otherwise a very recent close can go unnoticed and fail the request.
 	VerifyIdle bool
+	// ConnectTimeout limits the wait for a new connection. The default is 5s.
+	ConnectTimeout time.Duration
 	// OnInterim receives 1xx responses on another goroutine. It must not block.
 	OnInterim func(status int, header textproto.MIMEHeader) error
 
@@ -54,10 +57,11 @@ type Call struct {
 // Do sends req and waits for the final response header. Closing req.Body must interrupt its Read.
 // Canceling ctx aborts the call, including reads of the response body.
 func (c *Call) Do(ctx context.Context, p *Pool, req *http.Request) (resp *http.Response, err error) {
+	timeout := cmp.Or(c.ConnectTimeout, connectTimeout)
 	if c.HTTP2 {
-		c.conn, err = p.acquireHTTP2(ctx)
+		c.conn, err = p.acquireHTTP2(ctx, timeout)
 	} else {
-		c.conn, err = p.acquireHTTP1(ctx, c.VerifyIdle)
+		c.conn, err = p.acquireHTTP1(ctx, timeout, c.VerifyIdle)
 	}
 	if err != nil {
 		return nil, err
@@ -146,6 +150,11 @@ func streamDeclined(err error) bool {
 	// net/http exports no value or type for a stream above the last ID of a GOAWAY frame. If this
 	// text changes, such requests are no longer retried, which is safe and fails a test.
 	return err.Error() == "http2: Transport received Server's graceful shutdown GOAWAY"
+}
+
+// IsPingTimeout reports whether err means that a connection from [NewGatewayPool] went silent.
+func IsPingTimeout(err error) bool {
+	return err != nil && err.Error() == "http2: client connection lost" // net/http exports no value
 }
 
 // Delivery reports how far the request got.

@@ -20,6 +20,13 @@ var ErrNoHTTP2 = errors.New("the HTTP/2 handshake failed")
 
 var http1Transport, http2Transport = newTransport(false), newTransport(true)
 
+var gatewayTransport = func() *http.Transport {
+	t := newTransport(true)
+	t.HTTP2.SendPingTimeout, t.HTTP2.PingTimeout = 400*time.Millisecond, 1600*time.Millisecond
+	t.ExpectContinueTimeout = time.Minute // a gateway always answers, and pings detect its loss
+	return t
+}()
+
 // connKey is the context key under which a transport finds the socket for its new connection.
 type connKey struct{}
 
@@ -89,7 +96,9 @@ func dialConn(ctx context.Context, p *Pool, http2 bool) (*conn, error) {
 // handshake starts HTTP on the socket. For HTTP/2, it waits for the server's stream limit.
 func (c *conn) handshake(ctx context.Context) (err error) {
 	transport := http1Transport
-	if c.http2 {
+	if c.http2 && c.pool.toGateway {
+		transport = gatewayTransport
+	} else if c.http2 {
 		transport = http2Transport
 	}
 	c.client, err = transport.NewClientConn(context.WithValue(ctx, connKey{}, c), "http", c.pool.address)

@@ -30,6 +30,7 @@ var errPoolClosed = errors.New("the instance has exited")
 type Pool struct {
 	address   string
 	origin    *origin         // nil unless the address was given as a URL
+	toGateway bool            // see NewGatewayPool
 	ctx       context.Context // canceled by Close, with mu held
 	cancel    context.CancelFunc
 	dials     sync.WaitGroup
@@ -53,6 +54,14 @@ func NewPool(address string) *Pool {
 	return p
 }
 
+// NewGatewayPool returns a pool for a gateway in another region. Its HTTP/2 connections fail within two
+// seconds if packets are dropped in either direction.
+func NewGatewayPool(address string) *Pool {
+	p := NewPool(address)
+	p.toGateway = true
+	return p
+}
+
 // Address returns the instance's address.
 func (p *Pool) Address() string { return p.address }
 
@@ -63,14 +72,14 @@ func (p *Pool) Reads() uint64 { return p.reads.Load() }
 func (p *Pool) FlushBytes() uint64 { return p.bytes.Swap(0) }
 
 // acquireHTTP1 returns an idle or new connection. See [Call.VerifyIdle] for verify.
-func (p *Pool) acquireHTTP1(ctx context.Context, verify bool) (*conn, error) {
+func (p *Pool) acquireHTTP1(ctx context.Context, timeout time.Duration, verify bool) (*conn, error) {
 	for c := p.popIdle(); c != nil; c = p.popIdle() {
 		if time.Since(c.lastUsed) < MaxIdle && c.mtls == p.mtls.Load() && (!verify || c.quiet()) && c.client.Reserve() == nil {
 			return c, nil
 		}
 		c.Close()
 	}
-	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return p.dial(ctx, false)
 }
@@ -88,11 +97,11 @@ func (p *Pool) popIdle() *conn {
 }
 
 // acquireHTTP2 returns a connection with room for another stream.
-func (p *Pool) acquireHTTP2(ctx context.Context) (*conn, error) {
+func (p *Pool) acquireHTTP2(ctx context.Context, timeout time.Duration) (*conn, error) {
 	if c := p.reserveStream(); c != nil {
 		return c, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	select {
 	case p.http2Dial <- struct{}{}:

@@ -112,6 +112,12 @@ func (s *Server) handleHeartbeat(gs *gatewayStream, b *pb.Heartbeat) {
 		m.state.HTTPS = wire.HTTPSReport(report)
 	}
 	m.state.Waiting, m.state.Saturated, m.state.HandshakeFailures = nil, nil, nil
+	m.state.RegionTraffic = nil
+	for _, x := range b.GetRegionTraffic() {
+		m.state.RegionTraffic = append(m.state.RegionTraffic, routing.RegionTraffic{
+			Service: x.GetService(), Region: x.GetRegion(), Requests: x.GetRequests(), Failures: x.GetFailures(),
+		})
+	}
 	for _, x := range b.GetHandshakeFailures() {
 		if m.state.HandshakeFailures == nil {
 			m.state.HandshakeFailures = map[string]routing.HandshakeFailure{}

@@ -22,7 +22,12 @@ func (gs *gatewayStream) sendLoop(epoch view.Epoch, gatewayTable *pb.SnapshotRef
 	heartbeat := time.NewTicker(gs.s.cfg.HeartbeatInterval)
 	defer heartbeat.Stop()
 	var last *routetable.Table
+	regions := federationSender{gs: gs}
 	for {
+		regionsChanged, err := regions.send()
+		if err != nil {
+			return err
+		}
 		t, offered := gs.s.tableToSend(gs)
 		if t != nil && t != last {
 			m, err := gs.s.encodeUpdate(gs, last, gatewayTable, t)
@@ -37,6 +42,7 @@ func (gs *gatewayStream) sendLoop(epoch view.Epoch, gatewayTable *pb.SnapshotRef
 		}
 		select {
 		case <-offered:
+		case <-regionsChanged:
 		case <-heartbeat.C:
 			if err := gs.stream.Send(&pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Heartbeat{Heartbeat: &pb.Heartbeat{}}}); err != nil {
 				return err

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
@@ -32,6 +33,10 @@ type Config struct {
 	Deregister func(ctx context.Context, name string) error
 	// PeerName returns the stream's authenticated name, which the hello message must match.
 	PeerName func(ctx context.Context) (string, error)
+	// Federation, if set, holds the multi-region state to send to gateways. Nothing is sent until
+	// FederationLoaded returns true, so that a new leader does not erase a gateway's peers.
+	Federation       *federation.Holder
+	FederationLoaded func() bool
 	// Clock must be monotonic; nil means time.Now.
 	Clock func() time.Time
 	// HeartbeatInterval defaults to 1s.

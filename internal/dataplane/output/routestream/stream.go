@@ -109,7 +109,7 @@ func (gs *gatewayStream) awaitHello() (*pb.RouteHello, error) {
 func stateFromHello(h *pb.RouteHello) routing.GatewayState {
 	return routing.GatewayState{
 		Name: h.GetName(), Session: h.GetSession(), HostAddress: h.GetCreditAddress(), PublicAddress: h.GetPublicAddress(),
-		InternalAddress: h.GetInternalAddress(), Library: h.GetLibrary(),
+		InternalAddress: h.GetInternalAddress(), PeerAddress: h.GetPeerAddress(), Library: h.GetLibrary(),
 		Connected: true,
 		Serving:   wire.Version(h.GetServing().GetVersion()), ServingDigest: h.GetServing().GetDigest(),
 		Persisted: wire.Version(h.GetPersisted().GetVersion()), Epoch: wire.Epoch(h.GetEpoch()),

@@ -14,6 +14,7 @@ func GatewayListeners(gateways []KnownGateway) routing.GatewayListeners {
 	return routing.GatewayListeners{
 		Public:   listenerAddresses(gateways, func(g KnownGateway) string { return g.Public }),
 		Internal: listenerAddresses(gateways, func(g KnownGateway) string { return g.Internal }),
+		Peer:     listenerAddresses(gateways, func(g KnownGateway) string { return g.PeerListener }),
 	}
 }
 
@@ -37,7 +38,7 @@ func listenerAddresses(gateways []KnownGateway, listener func(KnownGateway) stri
 func (g Gateway) dialable(listen string) (address string, ok bool) {
 	a, err := netip.ParseAddrPort(listen)
 	if err != nil || !a.Addr().IsUnspecified() {
-		return listen, err == nil
+		return listen, err == nil || listen != "" && listen == g.PeerListener // which may have a host name
 	}
 	ip, _ := netip.ParseAddr(g.PeerIP)
 	// A gateway on the leader's machine connects over loopback, which other machines cannot use.

@@ -246,6 +246,8 @@ type Gateway struct {
 	Public string `json:"public"`
 	// Internal is the address that accepts requests for cluster-local services. It may be empty.
 	Internal string `json:"internal,omitempty"`
+	// PeerListener is the address that accepts requests from other regions. It may be empty.
+	PeerListener string `json:"peerListener,omitempty"`
 	// PeerIP is the address from which the gateway last connected to the leader.
 	PeerIP string `json:"peerIP,omitempty"`
 	// Serving and Persisted are the last route table versions that the gateway acknowledged as active

@@ -1,0 +1,218 @@
+package crossregion
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"net/url"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/net/http2"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/upstream"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+)
+
+const (
+	// Timeout limits connecting to a peer's gateway, and each check of it.
+	Timeout       = 2 * time.Second
+	checkInterval = 500 * time.Millisecond
+	// rampTime is how long a region's traffic takes to return after all of its gateways were unreachable.
+	rampTime = 10 * time.Second
+	// restartTime is how long after the loss of a region's last gateway requests may wait for it.
+	restartTime = 5 * time.Second
+)
+
+// peer is another region's gateways. It is safe for concurrent use.
+type peer struct {
+	regions *Regions
+	name    string
+
+	mu        sync.RWMutex
+	gateways  []*Gateway
+	reachable []*Gateway
+	confirmed bool      // a check has succeeded, so a later failure is a loss
+	lostAt    time.Time // when reachable last became empty after that
+	backAt    time.Time // when reachable last stopped being empty after a loss
+}
+
+// setGateways starts to use new addresses, and retires the gateways that are no longer listed.
+func (p *peer) setGateways(addresses []string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.gateways = slices.DeleteFunc(p.gateways, func(g *Gateway) bool {
+		retired := !slices.Contains(addresses, g.address)
+		g.retired.Store(retired)
+		return retired
+	})
+	for _, address := range addresses {
+		if !slices.ContainsFunc(p.gateways, func(g *Gateway) bool { return g.address == address }) {
+			g := newGateway(p, address)
+			p.gateways = append(p.gateways, g)
+			p.regions.checkers.Go(func() { g.run(p.regions.ctx) })
+		}
+	}
+	p.updateLocked()
+}
+
+func (p *peer) updateLocked() {
+	had := len(p.reachable) > 0
+	p.reachable = slices.DeleteFunc(slices.Clone(p.gateways), func(g *Gateway) bool { return g.up.Err() != nil })
+	switch has := len(p.reachable) > 0; {
+	case had && !has && p.confirmed:
+		p.lostAt = time.Now()
+	case has && !had && !p.lostAt.IsZero():
+		p.backAt = time.Now()
+	}
+}
+
+// admitted returns the fraction of its share that the region gets while requests have an alternative.
+func (p *peer) admitted() float64 {
+	p.mu.RLock()
+	defer p.mu.RUnlock()
+	return min(1, float64(time.Since(p.backAt))/float64(rampTime))
+}
+
+func (p *peer) justLost() bool {
+	p.mu.RLock()
+	defer p.mu.RUnlock()
+	return len(p.reachable) == 0 && time.Since(p.lostAt) < restartTime
+}
+
+// pick returns a random reachable gateway that has not refused the request, or nil.
+func (p *peer) pick(refusals map[*Gateway]Refusal) *Gateway {
+	p.mu.RLock()
+	defer p.mu.RUnlock()
+	start := rand.IntN(max(1, len(p.reachable)))
+	for i := range p.reachable {
+		if g := p.reachable[(start+i)%len(p.reachable)]; refusals[g] == "" {
+			return g
+		}
+	}
+	return nil
+}
+
+// Gateway is one gateway of a peer region. It is safe for concurrent use.
+type Gateway struct {
+	peer    *peer
+	address string
+	pool    *upstream.Pool
+	active  atomic.Int64 // requests in flight
+	retired atomic.Bool
+
+	// up is canceled while the gateway is unreachable. Both fields are guarded by peer.mu.
+	up   context.Context
+	down context.CancelCauseFunc
+}
+
+// newGateway returns a gateway that counts as reachable, so that requests need not wait for a check.
+func newGateway(p *peer, address string) *Gateway {
+	g := &Gateway{peer: p, address: address, pool: upstream.NewGatewayPool(address)}
+	g.pool.SetMTLS(&upstream.MTLS{Service: p.name, Handshaker: handshaker{p.regions}})
+	g.up, g.down = context.WithCancelCause(context.Background())
+	return g
+}
+
+// Region returns the name of the gateway's region.
+func (g *Gateway) Region() string { return g.peer.name }
+
+// run checks the gateway until it is retired, and closes its connections once they are unused. The
+// checks also keep a connection open, so that a failover does not wait for a handshake.
+func (g *Gateway) run(ctx context.Context) {
+	defer func() { <-g.pool.Close() }()
+	for !g.retired.Load() || g.active.Load() > 0 {
+		if !g.retired.Load() {
+			if err := g.check(ctx); ctx.Err() == nil {
+				g.setStatus(err)
+			}
+		}
+		g.pool.CloseExpired()
+		if !retry.Sleep(ctx, checkInterval) {
+			return
+		}
+	}
+}
+
+// check sends a request that names no service.
+func (g *Gateway) check(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, Timeout)
+	defer cancel()
+	call := upstream.Call{HTTP2: true}
+	defer call.Close()
+	resp, err := call.Do(ctx, g.pool, &http.Request{
+		Method: http.MethodGet, URL: &url.URL{Scheme: "http", Host: g.address, Path: "/"}, Header: http.Header{},
+	})
+	if err == nil && resp.StatusCode != http.StatusNoContent {
+		return fmt.Errorf("the check was refused: %q", RefusalOf(resp))
+	}
+	return err
+}
+
+// setStatus marks the gateway as reachable if err is nil, and otherwise as unreachable.
+func (g *Gateway) setStatus(err error) {
+	p := g.peer
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.confirmed = p.confirmed || err == nil
+	switch log, wasUp := p.regions.cfg.Log, g.up.Err() == nil; {
+	case wasUp && err != nil:
+		g.down(err)
+		log.Warn("cannot reach a gateway of a peer region", "region", p.name, "address", g.address, "error", err)
+	case !wasUp && err == nil:
+		g.up, g.down = context.WithCancelCause(context.Background())
+		log.Info("a gateway of a peer region is reachable", "region", p.name, "address", g.address)
+	default:
+		return
+	}
+	p.updateLocked()
+}
+
+// Do sends req, whose header must come from [RequestHeader]. The caller must call done after it has
+// closed call, even if Do fails.
+func (g *Gateway) Do(ctx context.Context, call *upstream.Call, req *http.Request) (_ *http.Response, done func(), _ error) {
+	g.active.Add(1)
+	done = func() { g.active.Add(-1) }
+	if !call.HTTP2 { // HTTP/1.1 has no pings, so the wait for the response ends when a check fails
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithCancel(ctx)
+		done = func() { cancel(); g.active.Add(-1) }
+		g.peer.mu.RLock()
+		up := g.up
+		g.peer.mu.RUnlock()
+		defer context.AfterFunc(up, func() {
+			if errors.Is(context.Cause(up), context.DeadlineExceeded) || upstream.IsPingTimeout(context.Cause(up)) {
+				cancel()
+			}
+		})()
+	}
+	call.ConnectTimeout = Timeout
+	resp, err := call.Do(ctx, g.pool, req)
+	return resp, done, err
+}
+
+// Failed records the error of an attempt that the client did not cancel. Unless the error concerns only
+// that request, the gateway is not used again until a check succeeds, and Failed returns true.
+func (g *Gateway) Failed(service string, delivery upstream.Delivery, err error) (unreachable bool) {
+	reason := "unreachable"
+	switch {
+	case delivery == upstream.Declined:
+		reason = "declined"
+	case errors.As(err, new(http2.StreamError)), errors.Is(err, upstream.ErrMalformed):
+		reason = "reset"
+	default:
+		unreachable = true
+		g.setStatus(err)
+	}
+	g.peer.regions.metrics.failedAttempts.WithLabelValues(service, g.Region(), reason).Inc()
+	return unreachable
+}
+
+// Refused records that the gateway did not execute a request.
+func (g *Gateway) Refused(service string, reason Refusal) {
+	g.peer.regions.metrics.failedAttempts.WithLabelValues(service, g.Region(), string(reason)).Inc()
+}
