@@ -106,6 +106,12 @@ func newFixture(t testing.TB, change ...func(*gateway.Config)) *fixture {
 	t.Helper()
 	leaks := goleak.IgnoreCurrent()
 	t.Cleanup(func() { goleak.VerifyNone(t, leaks) })
+	return startFixture(t, change...)
+}
+
+// startFixture is like newFixture, but does not check for leaked goroutines.
+func startFixture(t testing.TB, change ...func(*gateway.Config)) *fixture {
+	t.Helper()
 	r := &fixture{t: t, tables: &fakeTables{}, dir: t.TempDir(), reg: prometheus.NewRegistry(), logs: &logBuffer{}}
 	cfg := gateway.Config{
 		Name: "g1", Session: "s1", Public: "127.0.0.1:0", HostListen: "127.0.0.1:0", Dir: r.dir,

@@ -49,7 +49,7 @@ type testServer struct {
 }
 
 // serve starts a route server. An empty address selects a free port.
-func serve(t *testing.T, address string, admit func(routing.GatewayState) (view.Epoch, error)) *testServer {
+func serve(t *testing.T, address string, admit func(routing.GatewayState) (view.Epoch, error), changes ...func(*routestream.Config)) *testServer {
 	t.Helper()
 	if address == "" {
 		address = porttest.Free(t) // a restarted server reuses the address
@@ -59,7 +59,7 @@ func serve(t *testing.T, address string, admit func(routing.GatewayState) (view.
 		t.Fatal(err)
 	}
 	c := &testServer{address: l.Addr().String()}
-	c.Server = routestream.New(routestream.Config{
+	cfg := routestream.Config{
 		Admit: func(_ context.Context, g routing.GatewayState) (view.Epoch, error) {
 			c.last.Store(g)
 			c.hellos.Add(1)
@@ -67,7 +67,11 @@ func serve(t *testing.T, address string, admit func(routing.GatewayState) (view.
 		},
 		Deregister: func(context.Context, string) error { return nil },
 		PeerName:   func(ctx context.Context) (string, error) { return nameOf(ctx) },
-	})
+	}
+	for _, change := range changes {
+		change(&cfg)
+	}
+	c.Server = routestream.New(cfg)
 	g := grpc.NewServer()
 	c.Register(g)
 	done := make(chan error, 1)

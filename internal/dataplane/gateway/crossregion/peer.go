@@ -1,6 +1,7 @@
 package crossregion
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -41,18 +42,19 @@ type peer struct {
 	backAt    time.Time // when reachable last stopped being empty after a loss
 }
 
-// setGateways starts to use new addresses, and retires the gateways that are no longer listed.
-func (p *peer) setGateways(addresses []string) {
+// setGateways starts to use new addresses, and retires the gateways that are no longer listed. A new
+// CA bundle replaces all of them, because open connections were verified with the old one.
+func (p *peer) setGateways(addresses []string, bundle []byte) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.gateways = slices.DeleteFunc(p.gateways, func(g *Gateway) bool {
-		retired := !slices.Contains(addresses, g.address)
+		retired := !slices.Contains(addresses, g.address) || !bytes.Equal(g.bundle, bundle)
 		g.retired.Store(retired)
 		return retired
 	})
 	for _, address := range addresses {
 		if !slices.ContainsFunc(p.gateways, func(g *Gateway) bool { return g.address == address }) {
-			g := newGateway(p, address)
+			g := newGateway(p, address, bundle)
 			p.gateways = append(p.gateways, g)
 			p.regions.checkers.Go(func() { g.run(p.regions.ctx) })
 		}
@@ -101,6 +103,7 @@ func (p *peer) pick(refusals map[*Gateway]Refusal) *Gateway {
 type Gateway struct {
 	peer    *peer
 	address string
+	bundle  []byte
 	pool    *upstream.Pool
 	active  atomic.Int64 // requests in flight
 	retired atomic.Bool
@@ -111,8 +114,8 @@ type Gateway struct {
 }
 
 // newGateway returns a gateway that counts as reachable, so that requests need not wait for a check.
-func newGateway(p *peer, address string) *Gateway {
-	g := &Gateway{peer: p, address: address, pool: upstream.NewGatewayPool(address)}
+func newGateway(p *peer, address string, bundle []byte) *Gateway {
+	g := &Gateway{peer: p, address: address, bundle: bundle, pool: upstream.NewGatewayPool(address)}
 	g.pool.SetMTLS(&upstream.MTLS{Service: p.name, Handshaker: handshaker{p.regions}})
 	g.up, g.down = context.WithCancelCause(context.Background())
 	return g

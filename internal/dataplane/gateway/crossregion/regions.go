@@ -9,7 +9,6 @@ import (
 	"log/slog"
 	"maps"
 	"reflect"
-	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -150,9 +149,9 @@ func (r *Regions) publishLocked(policies map[string]*Policy) {
 	for region, p := range r.peers {
 		var addresses []string
 		if _, trusted := state.trust[region]; trusted && listed[region] && r.ctx.Err() == nil {
-			addresses = slices.Compact(slices.Clone(state.Peers[region].Gateways))
+			addresses = state.Peers[region].Gateways
 		}
-		p.setGateways(addresses)
+		p.setGateways(addresses, state.Peers[region].Bundle)
 		if !listed[region] {
 			delete(r.peers, region)
 		}

@@ -15,7 +15,7 @@ func TestPool_DrainExpiresIdleHTTP2Connections(t *testing.T) {
 	t.Cleanup(s.Close)
 	p := NewPool(s.Listener.Addr().String())
 	t.Cleanup(func() { <-p.Close() })
-	c, err := p.acquireHTTP2(t.Context())
+	c, err := p.acquireHTTP2(t.Context(), connectTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -31,7 +31,7 @@ func TestPool_DrainExpiresIdleHTTP2Connections(t *testing.T) {
 	}
 	p.release(c)
 	wantOpen("idle", 1)
-	if c, err = p.acquireHTTP2(t.Context()); err != nil {
+	if c, err = p.acquireHTTP2(t.Context(), connectTimeout); err != nil {
 		t.Fatal(err)
 	}
 	p.Drain()

@@ -32,3 +32,12 @@ func TestGatewayListeners(t *testing.T) {
 		}
 	}
 }
+
+func TestGatewayListeners_PeerAddressMayHaveAHostName(t *testing.T) {
+	got := GatewayListeners([]KnownGateway{
+		{Gateway: Gateway{PeerListener: "[::]:7443", PeerIP: "10.0.0.2"}}, {Gateway: Gateway{PeerListener: "gw.example.com:7443"}}, {},
+	})
+	if want := (routing.GatewayListeners{Peer: []string{"10.0.0.2:7443", "gw.example.com:7443"}}); !got.Equal(want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
