@@ -36,7 +36,7 @@ var rpcAccess = []struct {
 		SetSecret GetSecret ListSecrets DeleteSecret
 		CreateToken ListGateways RetireGateway ListHosts RetireHost ListProbers DrainHost
 		Expose Unexpose ListExposures
-		AddOverride ApproveOverride RemoveOverride ListOverrides SetDisruptionBudget
+		AddOverride ApproveOverride RemoveOverride ListOverrides SetDisruptionBudget SetFailover
 		SetSource DeleteSource ListSources SetServiceSources
 		DeployJob GetJob ListJobs SuspendJob DeleteJob RunJob GetRun ListRuns CancelRun StreamRunLogs
 		SetSink DeleteSink ListSinks
@@ -48,6 +48,7 @@ var rpcAccess = []struct {
 	{methods: "Join", control: "anonymous", request: `{"token": "$TOKEN"}`},
 	{methods: "SetBinding DeleteBinding ListBindings", control: "operator"},
 	{methods: "ListAuditRecords VerifyAuditLog", control: "operator"},
+	{methods: "SetSignalSources GetRegionSignal", control: "operator"},
 	{methods: "Attest GetSTSParameters", control: "anonymous"},
 	{methods: "ListAlerts SetAlertReceiver DeleteAlertReceiver ListAlertReceivers TestAlertReceiver", control: "operator"},
 	{methods: "CreateUser UpdateUser DeleteUser ListUsers CreateUserToken RevokeUserToken WhoAmI Logout", control: "operator"},

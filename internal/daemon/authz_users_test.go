@@ -31,12 +31,13 @@ var userAccess = []struct {
 	{"viewer", "cluster", `
 		ListProbers DiffRuntime GetDrill ListSources ListSinks ListGateways ListHosts ListIdentities
 		ListBindings GetDefaultAccess`},
+	{"viewer", "cluster", `GetRegionSignal`},
 	{"deployer", "object", `
 		Deploy ScaleService RestartService DeleteService SetTraffic RollbackService AbortService
 		RetryService PauseService ResumeService DeleteRevision SetContract SetPolicy Expose Unexpose Register
 		DeployJob SuspendJob DeleteJob RunJob CancelRun SetSecret DeleteSecret
 		CreateQueue UpdateQueue DeleteQueue PublishTasks ListQueueTasks RequeueTasks PurgeQueue
-		SetDisruptionBudget AllowCallers`},
+		SetDisruptionBudget SetFailover AllowCallers`},
 	{"deployer", "any", `UploadArtifact HasArtifact RenewLease Deregister`},
 	{"operator", "object", `DecideGuard ListAuditRecords AddOverride ApproveOverride RemoveOverride`},
 	{"operator", "cluster", `
@@ -44,7 +45,7 @@ var userAccess = []struct {
 		VerifyAuditLog`},
 	{"admin", "cluster", `
 		SetSource DeleteSource SetServiceSources SetSink DeleteSink SetDefaultAccess
-		SetAlertReceiver DeleteAlertReceiver TestAlertReceiver ListAlertReceivers
+		SetAlertReceiver DeleteAlertReceiver TestAlertReceiver ListAlertReceivers SetSignalSources
 		CreateToken IssueCaller RevokeIdentity SetBinding DeleteBinding GetCAStatus RotateCA RetireCA
 		CreateUser UpdateUser DeleteUser ListUsers CreateUserToken RevokeUserToken
 		SetOIDCProvider GetOIDCProvider DeleteOIDCProvider SetOIDCGroup`},

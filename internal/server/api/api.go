@@ -26,6 +26,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
+	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/settings"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease/challenge"
@@ -45,6 +46,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
 	"github.com/fairlead-platform/fairlead/internal/server/overrides"
+	"github.com/fairlead-platform/fairlead/internal/server/signals"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/users"
 	"github.com/fairlead-platform/fairlead/view"
@@ -108,6 +110,8 @@ type Config struct {
 	OnDenied func(err error)
 	// Unlisted, if set, holds the lookups that default deny affects.
 	Unlisted *defaultaccess.Observer
+	// Signals follows the region signal.
+	Signals *signals.Manager
 	// AllowedCallers, if set, returns the list of callers that applies to a name without a view.
 	AllowedCallers func(service string) (list []string, loaded bool)
 	Diagnostics    Diagnostics
@@ -138,6 +142,8 @@ type Config struct {
 	// ImageRegistry resolves image tags.
 	ImageRegistry image.Client
 	Log           *slog.Logger // optional
+	// DescribeFailover explains how a policy divides requests between regions. It may be nil.
+	DescribeFailover func(service string, p policy.Policy) []alert.Alert
 }
 
 func authenticatedName(ctx context.Context) string { return identity.PeerFromContext(ctx).ID.Name }
@@ -214,6 +220,7 @@ type API struct {
 	exposures *exposureAPI
 	sources   *sourceAPI
 	sinks     *sinkAPI
+	signals   *signalAPI
 	alerts    *alertAPI
 	admin     *adminAPI
 	discovery *discoveryAPI
@@ -260,6 +267,7 @@ func New(c Config) *API {
 	health := &healthReader{state: reader, leader: c.Leader, discovery: c.Discovery}
 
 	serviceSettings := &settings.Store{Records: c.Store, Bucket: c.Bucket}
+	failover := failoverPolicies{region: c.Region, settings: serviceSettings, describe: c.DescribeFailover}
 	access := &accessReader{state: reader, gateways: c.Gateways}
 	a.exposures = &exposureAPI{state: reader, writer: writer, access: access, views: c.Views}
 	c.Unlisted = cmp.Or(c.Unlisted, &defaultaccess.Observer{})
@@ -269,6 +277,7 @@ func New(c Config) *API {
 	}
 	a.sources = &sourceAPI{c.Sources}
 	a.sinks = &sinkAPI{c.Sinks}
+	a.signals = &signalAPI{c.Signals}
 	a.Overrides = overrides.New(c.Store, reader, c.Discovery)
 	a.alerts = &alertAPI{c.Alerts, health}
 	if c.AuditLog == nil {
@@ -279,7 +288,7 @@ func New(c Config) *API {
 		store: c.Store, state: reader, writer: writer, artifacts: a.Artifacts, secrets: c.Secrets,
 		gateways: c.Gateways, logs: c.Logs, leader: c.Leader, discovery: c.Discovery,
 		views: c.Views, health: health, access: access, sinks: c.Sinks, defaults: a.DefaultAccess,
-		overrides: a.Overrides,
+		overrides: a.Overrides, failover: failover,
 	}
 	a.jobs = &jobAPI{jobs: c.Jobs, writer: writer, secrets: c.Secrets, logs: c.Logs}
 	a.secrets = &secretAPI{secrets: c.Secrets, log: a.log}
@@ -292,7 +301,7 @@ func New(c Config) *API {
 		store: c.Store, state: reader, gateways: c.Gateways, leader: c.Leader,
 		discovery: c.Discovery, views: c.Views, health: health,
 		settings: serviceSettings, bucket: c.Bucket,
-		diagnostics: c.Diagnostics, drills: c.Drills,
+		diagnostics: c.Diagnostics, drills: c.Drills, failover: failover,
 	}
 	a.identity = &identityAPI{enrollment: a.Enrollment}
 	if a.rotation = c.Rotation; a.rotation != nil {
@@ -328,6 +337,7 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewSourceAPIServiceHandler(a.sources, opts...))
 	mux.Handle(fairleadv1connect.NewAuditAPIServiceHandler(a.audit, opts...))
 	mux.Handle(fairleadv1connect.NewSinkAPIServiceHandler(a.sinks, opts...))
+	mux.Handle(fairleadv1connect.NewSignalAPIServiceHandler(a.signals, opts...))
 	mux.Handle(fairleadv1connect.NewAlertAPIServiceHandler(a.alerts, opts...))
 	mux.Handle(fairleadv1connect.NewRegistryServiceHandler(a.Registry, opts...))
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(a.Resolver, opts...))

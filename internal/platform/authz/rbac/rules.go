@@ -141,6 +141,7 @@ var rules = map[string]Rule{
 	"ExposureAPIService/ListExposures": list(ReadServices),
 
 	"DiscoveryAPIService/SetDisruptionBudget": write(DeployServices, "service"),
+	"DiscoveryAPIService/SetFailover":         write(DeployServices, "service"),
 	"OverrideAPIService/AddOverride":          {OperateServices, ObjectScope, "service", AuditAttempts},
 	"OverrideAPIService/ApproveOverride":      {OperateServices, ObjectScope, "service", AuditAttempts},
 	"OverrideAPIService/RemoveOverride":       {OperateServices, ObjectScope, "service", AuditAttempts},
@@ -162,6 +163,9 @@ var rules = map[string]Rule{
 	"SinkAPIService/SetSink":    writeCluster(ConfigureCluster),
 	"SinkAPIService/DeleteSink": writeCluster(ConfigureCluster),
 	"SinkAPIService/ListSinks":  readCluster(ReadCluster),
+
+	"SignalAPIService/SetSignalSources": writeCluster(ConfigureCluster),
+	"SignalAPIService/GetRegionSignal":  readCluster(ReadCluster),
 
 	"AlertAPIService/ListAlerts":          {Permission: ReadServices, Scope: FilteredScope, Field: "service"},
 	"AlertAPIService/SetAlertReceiver":    writeCluster(ConfigureCluster),
