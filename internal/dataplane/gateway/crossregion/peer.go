@@ -83,7 +83,7 @@ func (p *peer) admitted() float64 {
 func (p *peer) justLost() bool {
 	p.mu.RLock()
 	defer p.mu.RUnlock()
-	return len(p.reachable) == 0 && time.Since(p.lostAt) < restartTime
+	return time.Since(p.lostAt) < restartTime
 }
 
 // pick returns a random reachable gateway that has not refused the request, or nil.

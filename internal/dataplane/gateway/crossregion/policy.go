@@ -15,6 +15,7 @@ type Policy struct {
 	// planned follows the view. stranded applies if the gateway finds no usable local instance, which the
 	// view may not show yet, or at all during a control-plane outage.
 	planned, stranded split
+	listed            []*peer // all other regions in the policy, whatever their status
 	traffic           *traffic
 	metrics           *metrics
 }
@@ -36,7 +37,11 @@ func (r *Regions) newPolicyLocked(service string, f view.Failover, t *traffic) *
 	down := f
 	down.Regions = slices.Clone(f.Regions)
 	down.Regions[0].HealthyPercent = 0
-	return &Policy{service: service, failover: f, planned: plan(f), stranded: plan(down), traffic: t, metrics: r.metrics}
+	p := &Policy{service: service, failover: f, planned: plan(f), stranded: plan(down), traffic: t, metrics: r.metrics}
+	for _, region := range f.Regions[1:] {
+		p.listed = append(p.listed, r.peerLocked(region.Name))
+	}
+	return p
 }
 
 // choose returns the index of the peer whose share contains draw, or -1 for the local region.
@@ -123,5 +128,7 @@ func (t *Trip) AwaitsPeer(p *Policy) (wait bool) {
 			wait = true
 		}
 	}
-	return wait || p.stranded.choose(t.draw) >= 0 && slices.ContainsFunc(p.stranded.peers, (*peer).justLost)
+	// While a region's only gateway restarts, the view reports no healthy instances there.
+	mayLeave := len(p.stranded.peers) == 0 || p.stranded.choose(t.draw) >= 0
+	return wait || mayLeave && slices.ContainsFunc(p.listed, (*peer).justLost)
 }
