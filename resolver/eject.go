@@ -20,6 +20,9 @@ import (
 // The duration doubles with each ejection, and resets once the endpoint has stayed in use for as long
 // as its next ejection would last. If the first request after an ejection fails, the endpoint is
 // ejected again. The last available endpoint is never ejected.
+//
+// While a service fails over to another region, gateways are compared only with each other. The last
+// one is ejected only if it cannot be reached, and the local instances are then used.
 type Ejection struct {
 	// Disabled turns ejection off.
 	Disabled bool
@@ -99,7 +102,7 @@ func (sb *serviceBalancer) maybeEject(stats *endpointStats, reason EjectionReaso
 		return
 	}
 	sb.mu.Lock()
-	s := sb.summarizeLocked()
+	s := sb.summarizeLocked(stats.isGateway())
 	ejected := sb.tryEjectLocked(stats, reason, sb.clock(), &s)
 	sb.mu.Unlock()
 	if ejected {
@@ -114,9 +117,13 @@ type endpointTotals struct {
 	results         outlier.Counts // recent successes and failures of the active endpoints
 }
 
-// summarizeLocked counts active and ejected endpoints, and sums the active ones' recent requests.
-func (sb *serviceBalancer) summarizeLocked() (s endpointTotals) {
+// summarizeLocked counts active and ejected endpoints, and sums the active ones' recent requests. It
+// covers either the gateways that choose the region, or all other endpoints.
+func (sb *serviceBalancer) summarizeLocked(gateways bool) (s endpointTotals) {
 	for _, m := range sb.endpoints {
+		if m.isGateway() != gateways {
+			continue
+		}
 		if m.ejected.Load() {
 			s.ejected++
 			continue
@@ -137,7 +144,11 @@ func (sb *serviceBalancer) tryEjectLocked(stats *endpointStats, reason EjectionR
 	others := totals.results.Minus(own)
 	limit := max(1, int(sb.ejection.MaxFraction*float64(totals.active+totals.ejected)))
 	mustBeOutlier := reason == EjectedConsecutive || reason == EjectedRate
-	if totals.active <= 1 || totals.ejected >= limit || mustBeOutlier && !stats.recentCounts().WorseThan(others, int(stats.failureStreak.Load()), stats.ejectionCount) {
+	atLimit := totals.active <= 1 || totals.ejected >= limit
+	if stats.isGateway() && reason == EjectedRefused {
+		atLimit = totals.active == 0
+	}
+	if atLimit || mustBeOutlier && !stats.recentCounts().WorseThan(others, int(stats.failureStreak.Load()), stats.ejectionCount) {
 		return false
 	}
 	if uptime-stats.restoredAt > sb.ejectionDuration(stats.ejectionCount) {
@@ -178,10 +189,10 @@ func (sb *serviceBalancer) ejectByRateLocked(uptime time.Duration) (changed bool
 	if sb.ejection.Disabled {
 		return false
 	}
-	s := sb.summarizeLocked()
+	s := sb.summarizeLocked(false)
 	for _, m := range sb.endpoints {
 		r := m.recent
-		if r.Total() >= float64(sb.ejection.MinRequests) && r.FailureRate() >= sb.ejection.FailureRate && sb.tryEjectLocked(m.endpointStats, EjectedRate, uptime, &s) {
+		if !m.isGateway() && r.Total() >= float64(sb.ejection.MinRequests) && r.FailureRate() >= sb.ejection.FailureRate && sb.tryEjectLocked(m.endpointStats, EjectedRate, uptime, &s) {
 			changed = true
 		}
 	}

@@ -72,7 +72,7 @@ func (p *Pick) Address() string {
 }
 
 // Host returns the Host header or :authority that the request must have, or "" if any will do. It is
-// set while the service is scaled to zero, because the endpoint is then a gateway.
+// set while the service is scaled to zero or fails over, because the endpoint is then a gateway.
 func (p *Pick) Host() string {
 	switch {
 	case p.endpoint == nil || !p.endpoint.IsActivator():
@@ -320,5 +320,9 @@ func (t *pickTable) pickFiltered(f *pickFilter, preferred *lbEndpoint) *lbEndpoi
 			return m
 		}
 	}
-	return t.pickByScan(f)
+	m := t.pickByScan(f)
+	if m == nil && t.standby != nil {
+		return t.standby.pickFiltered(f, nil)
+	}
+	return m
 }

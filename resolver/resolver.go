@@ -70,7 +70,7 @@ func Open(ctx context.Context, cfg Config) (*Resolver, error) {
 // options. If certDir is not nil, the resolver keeps its certificate renewed.
 func open(ctx context.Context, cfg Config, clientConfig viewclient.Config, certDir *credential.Dir) (*Resolver, error) {
 	clientConfig.Library, clientConfig.Dir, clientConfig.Servers = libraryVersion(), filepath.Join(cfg.StateDir, "fairlead", "views"), cfg.Servers
-	clientConfig.Relays = viewclient.RelaysFirst
+	clientConfig.Relays, clientConfig.Failover = viewclient.RelaysFirst, true
 	clientConfig.Log, clientConfig.MaxBackoff = cfg.Log, cmp.Or(clientConfig.MaxBackoff, maxReconnectBackoff)
 	r := &Resolver{
 		cfg: cfg, identity: certDir, startedAt: time.Now(), rebuild: make(chan struct{}, 1),

@@ -1,6 +1,7 @@
 package resolver
 
 import (
+	"cmp"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -241,6 +242,7 @@ func (sb *serviceBalancer) rebuildPickTableLocked() {
 
 // degradedZones returns the zones in which the fraction guard is ignoring health, sorted by name.
 func degradedZones(v *view.Service) []string {
+	v = cmp.Or(v.Standby, v)
 	seen := map[string]bool{}
 	var out []string
 	for i := range v.Endpoints {

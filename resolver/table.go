@@ -19,6 +19,7 @@ type pickTable struct {
 	spillover   aliasTable // zones with surplus weight
 	localChance uint32     // probability of using local, scaled to 2^32
 	revoked     bool       // the service's identity is revoked
+	standby     *pickTable // the local instances, while gateways choose the region
 }
 
 // alwaysLocal is the value of pickTable.localChance at which no request goes to another zone.
@@ -26,6 +27,14 @@ const alwaysLocal = math.MaxUint32
 
 // newPickTable builds the load-balancing table over v's endpoints for a client in the given zone.
 func newPickTable(v *view.Service, endpoints []*lbEndpoint, zone string) *pickTable {
+	t := newZonedTable(v, endpoints, zone)
+	if v != nil && v.Standby != nil {
+		t.addStandby(zone)
+	}
+	return t
+}
+
+func newZonedTable(v *view.Service, endpoints []*lbEndpoint, zone string) *pickTable {
 	t := &pickTable{view: v, endpoints: endpoints, localChance: alwaysLocal}
 	t.revoked = v != nil && slices.Contains(v.Revoked, "service/"+v.Name)
 	z := weighZones(v, withoutEjected(endpoints))

@@ -36,9 +36,9 @@ func (e Endpoint) InRotation() bool { return e.Weight > 0 }
 // ActivatorPrefix starts the ID of an activator.
 const ActivatorPrefix = "activator/"
 
-// IsActivator reports whether the endpoint is a gateway that stands in for a revision of a service
-// that is scaled to zero. It holds each request until an instance has started. The request's Host
-// header must name the service, as SERVICE or TAG---SERVICE.
+// IsActivator reports whether the endpoint is a gateway that stands in for a service's instances. It
+// either holds each request until a service that is scaled to zero has started, or chooses a region
+// for it. The request's Host header must name the service, as SERVICE or TAG---SERVICE.
 func (e Endpoint) IsActivator() bool { return strings.HasPrefix(e.ID, ActivatorPrefix) }
 
 // Verdict is the control plane's assessment of an endpoint's health. A newer server may send

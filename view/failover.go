@@ -15,6 +15,9 @@ type Failover struct {
 	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
 }
 
+// FailoverRevision is the Revision of the activators that choose a region; see [Service.Standby].
+const FailoverRevision = "@gateway"
+
 // Enabled reports whether the service can fail over to another region.
 func (f *Failover) Enabled() bool { return len(f.Regions) > 0 }
 

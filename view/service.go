@@ -24,6 +24,10 @@ type Service struct {
 	// Removed lists the endpoints dropped by the update that produced this view, sorted by ID.
 	// It is empty if the view was received in full or read from disk.
 	Removed []Removal `json:"-"`
+	// Standby is set by a client while gateways choose the region; see [Failover]. Endpoints then also
+	// lists those gateways, and Shares sends them all requests. Standby is the view without these
+	// changes, to use if no gateway is reachable.
+	Standby *Service `json:"-"`
 	// Sum caches the content digest for Fairlead's own use. Zero means not computed.
 	Sum [2]uint64 `json:"-"`
 }

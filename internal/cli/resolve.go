@@ -11,6 +11,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 type resolveCmd struct {
@@ -60,7 +61,7 @@ func (p *printer) printView(m *fairleadv1.ResolveResponse) {
 		p.line("zones     clients have no zone preference")
 	}
 	for _, s := range m.GetShares() {
-		if len(m.GetShares()) > 1 {
+		if len(m.GetShares()) > 1 && !slices.Contains(m.GetShares()[0].GetRevisions(), view.FailoverRevision) {
 			p.line("share     %d%% to %s", s.GetPercent(), strings.Join(s.GetRevisions(), ", "))
 		}
 	}
@@ -114,7 +115,7 @@ func weightText(e *fairleadv1.ResolvedEndpoint) string {
 	switch {
 	case e.GetEjected():
 		return "ejected"
-	case e.GetStandby():
+	case e.GetStandby() && e.GetWeight() > 0:
 		return "standby"
 	case e.GetRemovalReason() != "":
 		return "removed (" + e.GetRemovalReason() + ")"

@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/resolver"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // attempt is one try of a request against one instance.
@@ -92,7 +93,7 @@ func (a *attempt) classify() {
 		a.outcome, a.err = resolver.Failed, fmt.Errorf("%w: %w", errAttemptTimeout, err)
 	case cancelled(a.exchange.req.Context(), err), isResourceExhausted(err):
 		a.outcome = resolver.Unknown
-	case errors.Is(err, syscall.ECONNREFUSED):
+	case errors.Is(err, syscall.ECONNREFUSED), a.unsent && a.pick.Endpoint().Revision == view.FailoverRevision:
 		a.outcome = resolver.Refused
 	default:
 		a.outcome = resolver.Failed

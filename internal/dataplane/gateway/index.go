@@ -105,7 +105,7 @@ func indexHosts(routes []routetable.Route, services map[string]*service, limit r
 		}
 	}
 	for _, r := range routes { // clients that call instances directly send the bare name to an activator
-		if ix.exact[r.Service] == nil && r.ViewConcurrency == 0 {
+		if ix.exact[r.Service] == nil {
 			ix.exact[r.Service] = services[r.Service]
 		}
 	}

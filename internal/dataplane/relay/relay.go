@@ -106,6 +106,7 @@ func Open(cfg Config) (*Relay, error) {
 	r.client, err = viewclient.Open(viewclient.Config{
 		Name: cfg.Name, Session: cfg.Session, Library: cfg.Library, Dir: filepath.Join(cfg.Dir, "views"), Servers: cfg.Servers,
 		Dial: cfg.Dial, Authenticated: cfg.Authenticated, Clock: cfg.Clock, Log: cfg.Log, Forwarder: r,
+		Failover: true, // for its xDS and DNS clients
 	})
 	if err != nil {
 		return nil, fmt.Errorf("cannot open a relay: %w", err)

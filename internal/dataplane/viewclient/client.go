@@ -50,6 +50,9 @@ type Config struct {
 	Leader func() string
 	// Forwarder, set only by relays, receives the updates to pass on to their own subscribers.
 	Forwarder Forwarder
+	// Failover makes View and Watch list the local gateways while a service's requests go to other
+	// regions. Gateways leave it unset. It does not affect Forwarder or Received.
+	Failover bool
 	// Dial holds gRPC options, which must include transport credentials. Unused if Connect is set.
 	Dial []grpc.DialOption
 	// Authenticated reports whether the server is trusted. The default is reconnect.IsSecure.
@@ -91,6 +94,7 @@ type Client struct {
 
 	servers        serverList
 	conn           connection
+	regions        regionRouter
 	running        atomic.Bool
 	takeDownstream atomic.Pointer[func(all bool, incarnation string) []*pb.DownstreamClient] // see SetDownstream
 	unlisted       authz.UseSet                                                              // see RecordUnlisted
@@ -139,7 +143,8 @@ func Open(cfg Config) (*Client, error) {
 		entries: map[string]*serviceState{}, pendingDelete: map[string]bool{},
 	}
 	h.servers = serverList{cfg: &h.cfg, persistNeeded: h.persistNeeded, failed: map[string]bool{}}
-	h.conn = connection{cfg: &h.cfg, statusChanged: &h.statusChanged}
+	h.conn = connection{cfg: &h.cfg, statusChanged: &h.statusChanged, staleChanged: make(chan struct{}, 1)}
+	h.regions = regionRouter{wake: make(chan struct{}, 1), views: map[string]routedView{}}
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		h.recordWarningLocked("cannot create the endpoint cache directory: " + err.Error())
 	}
@@ -176,6 +181,9 @@ func (c *Config) setDefaults() {
 // View returns the cached view to route by, or nil. It never waits for the control plane.
 func (c *Client) View(service string) *view.Service {
 	_, cached := c.lookupService(service)
+	if c.cfg.Failover {
+		return c.regions.peek(service, cached.Serving())
+	}
 	return cached.Serving()
 }
 
@@ -296,14 +304,15 @@ func (c *Client) deliver(service string, kind viewdiff.ChangeKind) {
 	c.deliveryMu.Lock()
 	defer c.deliveryMu.Unlock()
 	x, cached := c.lookupService(service)
-	if cached == nil {
+	v := c.routed(service, cached.Serving())
+	if v == nil {
 		c.Watch.Forget(service)
 		return
 	}
 	// A slow consumer delays neither persistence nor callers that wait for a first view.
 	notify.Signal(c.persistNeeded)
 	defer c.statusChanged.Notify()
-	c.Watch.Deliver(cached.Serving(), kind, func() {
+	c.Watch.Deliver(v, kind, func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		x.applied = cached
@@ -340,6 +349,11 @@ func (c *Client) Run(ctx context.Context) error {
 	flusher.Go(func() {
 		c.Panics.RunWithRestart(flushCtx, "persisting views", func() { cachefile.FlushLoop(flushCtx, c.persistNeeded, c.persist) })
 	})
+	if c.cfg.Failover {
+		flusher.Go(func() {
+			c.Panics.RunWithRestart(flushCtx, "following the region signal", func() { c.followSignal(flushCtx) })
+		})
+	}
 	l := reconnect.Loop{Addresses: c.servers.addresses, Jitter: c.cfg.Jitter, MaxBackoff: c.cfg.MaxBackoff, RunStream: c.runStreamSafely, OnDisconnect: c.onDisconnect, JitterWindow: c.servers.reconnectJitter}
 	l.Run(ctx)
 	return nil

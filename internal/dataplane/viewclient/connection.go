@@ -16,6 +16,7 @@ import (
 type connection struct {
 	cfg           *Config
 	statusChanged *notify.Broadcast
+	staleChanged  chan struct{} // signaled when the result of stale may have changed
 
 	mu            sync.Mutex
 	serverAddr    string    // empty while disconnected
@@ -24,6 +25,7 @@ type connection struct {
 	revoked       bool          // a server has refused the client's identity as revoked
 	outage        *outageStart  // set from the loss of a connection until the next one
 	overloadDelay time.Duration // how long the overloaded server delays non-urgent changes
+	relayStale    bool          // the server is a relay that has lost the control plane
 }
 
 // status returns the fields of Status that describe the connection.
@@ -75,10 +77,27 @@ func (c *connection) recordContact(age time.Duration) {
 	c.lastSeen = c.cfg.Clock().Add(-max(0, age))
 }
 
+// stale reports whether the views are not being updated.
+func (c *connection) stale() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.serverAddr == "" || c.relayStale
+}
+
+func (c *connection) setRelayStale(stale bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.relayStale != stale {
+		c.relayStale = stale
+		notify.Signal(c.staleChanged)
+	}
+}
+
 func (c *connection) onConnect(address string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.serverAddr, c.outage, c.revoked = address, nil, false
+	notify.Signal(c.staleChanged)
 	c.cfg.OnEvent(Event{Kind: Connected, Server: address})
 	c.cfg.Log.Info("connected for endpoint updates", "server", address, "downtime", c.outageLog.RecordSuccess(c.cfg.Clock()).Round(time.Millisecond))
 	c.statusChanged.Notify()
@@ -89,6 +108,7 @@ func (c *connection) onDisconnect(ctx context.Context, address string, err error
 	defer c.mu.Unlock()
 	if c.serverAddr != "" {
 		c.serverAddr = ""
+		notify.Signal(c.staleChanged)
 		c.outage = &outageStart{at: c.cfg.Clock()}
 		if c.cfg.RequestCounts != nil {
 			c.outage.total, c.outage.failed, c.outage.unroutable = c.cfg.RequestCounts()

@@ -222,7 +222,11 @@ func (s *viewSession) receiveLoop(ctx context.Context) error {
 			s.idleTimeout = s.handleHeartbeat(b)
 		}
 		s.idleTimer.Reset(s.idleTimeout)
-		s.client.conn.recordContact(m.GetHeartbeat().GetAge().AsDuration() + m.GetWelcome().GetAge().AsDuration())
+		age := m.GetHeartbeat().GetAge().AsDuration() + m.GetWelcome().GetAge().AsDuration()
+		s.client.conn.recordContact(age)
+		if m.GetHeartbeat() != nil || m.GetWelcome() != nil {
+			s.client.conn.setRelayStale(age > 0)
+		}
 		if f := s.client.cfg.Forwarder; f != nil {
 			f.OnMessage(m)
 		}

@@ -25,6 +25,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
+	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
@@ -56,6 +57,9 @@ type fixture struct {
 	orchestrators *orchestrator.Manager // optional
 	retired       bool                  // whether the next leader treats the host as retired
 	checkPort     func(context.Context, string) error
+
+	region     string
+	federation federation.Holder
 }
 
 func withFixture(t *testing.T, f func(r *fixture)) {
@@ -99,7 +103,7 @@ func (r *fixture) startLeader() *runningEngine {
 		return all
 	}
 	l := &runningEngine{
-		Engine: New(Config{Store: r.store, Bucket: r.bucket, Retention: r.retention, Sources: sources, Logger: r.logger, Metrics: r.promRegistry, Publisher: r.views, Acks: r.views, Now: r.now}),
+		Engine: New(Config{Store: r.store, Bucket: r.bucket, Retention: r.retention, Sources: sources, Logger: r.logger, Metrics: r.promRegistry, Publisher: r.views, Acks: r.views, Now: r.now, Region: r.region, Federation: &r.federation}),
 		Source: leases,
 		fake:   &fakeLeader{store: r.store, number: r.epoch, version: res.Sequence, stopping: r.stopping, retired: r.retired}, cancel: end, done: make(chan struct{}),
 	}

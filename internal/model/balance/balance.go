@@ -26,7 +26,7 @@ type Target struct {
 
 // Targets returns the endpoints of v that a client in clientZone may call, sorted by ID. If tag is
 // not empty, it selects the revisions, and the traffic split and zones are ignored. An empty
-// clientZone means no zone preference.
+// clientZone means no zone preference. While gateways choose the region, the instances are standby.
 func Targets(v *view.Service, tag, clientZone string) []Target {
 	var weights, preferred []float64
 	if tag != "" {
@@ -36,6 +36,14 @@ func Targets(v *view.Service, tag, clientZone string) []Target {
 	} else {
 		weights = splitWeights(v)
 		preferred = preferZone(v, weights, clientZone)
+	}
+	if v.Standby != nil && tag == "" {
+		local := splitWeights(v.Standby)
+		for i, k := 0, 0; k < len(local); i++ { // v lists the same endpoints, and the gateways
+			if v.Endpoints[i].ID == v.Standby.Endpoints[k].ID {
+				weights[i], k = local[k], k+1
+			}
+		}
 	}
 	var targets []Target
 	for i := range v.Endpoints {

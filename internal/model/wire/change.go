@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -60,7 +61,7 @@ func Change(p *pb.ViewChange, region string, e view.Epoch) (viewdiff.Change, err
 			Callers: a.AllowedCallers, AnyZone: a.AnyZone, GuardFloor: view.GuardFloor(a.GuardFloor),
 			Tags: mapSlice(a.Tags, decodeTag), Shares: mapSlice(a.Shares, decodeShare),
 			Deployed: a.Deployed, Gateways: a.Gateways, ScaledToZero: a.ScaledToZero, Revoked: a.Revoked,
-			Failover: Failover(a.Failover),
+			Failover:     Failover(a.Failover),
 			Unrecognized: unknownFields(a),
 		}
 	}
@@ -203,7 +204,15 @@ func ResolvedProto(v *view.Service) *pb.ResolveResponse {
 		Protocol: string(v.Protocol), Owner: v.Owner, Labels: v.Labels, Region: v.Version.Region,
 	}
 	for i := range v.Endpoints {
-		m.Endpoints = append(m.Endpoints, ResolvedEndpointProto(&v.Endpoints[i]))
+		e := ResolvedEndpointProto(&v.Endpoints[i])
+		e.Standby = v.Standby != nil && !v.Endpoints[i].IsActivator()
+		m.Endpoints = append(m.Endpoints, e)
+	}
+	if f := FailoverProto(&v.Failover); f != nil {
+		m.FailoverGateways = f.GetGateways()
+		for i, share := range federation.Shares(&v.Failover) {
+			m.RegionShares = append(m.RegionShares, &pb.RegionShare{Region: f.GetRegions()[i], Share: share})
+		}
 	}
 	return m
 }

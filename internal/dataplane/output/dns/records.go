@@ -51,6 +51,9 @@ func buildRecords(v *view.Service, key recordKey, clientZone string) *recordSet 
 	if key.zone != "" {
 		clientZone = ""
 	}
+	if v.Standby != nil && (key.zone != "" || key.qtype != dns.TypeSRV && !gatewaysShareThePort(v)) {
+		v = v.Standby
+	}
 	var primary, standby []record
 	for _, t := range balance.Targets(v, key.tag, clientZone) {
 		switch r, ok := newRecord(t, key.qtype); {
@@ -68,6 +71,17 @@ func buildRecords(v *view.Service, key recordKey, clientZone string) *recordSet 
 		primary, standby = uniqueAddresses(primary, key.qtype), nil
 	}
 	return &recordSet{primary: newRecordList(primary), standby: newRecordList(standby), namesInstances: len(primary) > 0}
+}
+
+// gatewaysShareThePort reports whether a client that knows only the instances' port reaches the failover
+// gateways on it.
+func gatewaysShareThePort(v *view.Service) bool {
+	ports := map[uint16]bool{}
+	for i := range v.Endpoints {
+		_, port, _ := balance.HostPort(v.Endpoints[i].Address)
+		ports[port] = true
+	}
+	return len(ports) == 1 || len(v.Standby.Endpoints) == 0
 }
 
 // newRecord converts a target, unless DNS cannot represent its address.

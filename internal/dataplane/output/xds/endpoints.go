@@ -129,6 +129,9 @@ func (b *assignmentBuilder) add(e *view.Endpoint, priority, weight uint32, healt
 	if e.IsActivator() { // the gateway reports these requests, so they count towards no revision here
 		key.revision, hostname = "", b.out.GetClusterName()
 	}
+	if e.Revision == view.FailoverRevision { // standby instances may have no revision
+		key.revision = e.Revision
+	}
 	l := b.localities[key]
 	if l == nil {
 		l = &endpointv3.LocalityLbEndpoints{

@@ -136,7 +136,7 @@ func loadsOf(v *view.Service, c *endpointv3.ClusterStats) (loads []downstream.Lo
 	}
 	for i := range slices.Backward(v.Endpoints) { // a restarted process takes over its predecessor's address
 		e := &v.Endpoints[i]
-		if counts := byRevision[e.Revision]; counts != (downstream.Counts{}) {
+		if counts := byRevision[e.Revision]; counts != (downstream.Counts{}) && e.Revision != view.FailoverRevision {
 			loads = append(loads, downstream.Load{Service: v.Name, Revision: e.Revision, Counts: counts})
 			delete(byRevision, e.Revision)
 		}

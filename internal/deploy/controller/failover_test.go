@@ -1,0 +1,43 @@
+package controller_test
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
+	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+)
+
+func TestFailoverGateways(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		states := make(chan controller.State, 1)
+		r.start(options{peer: func(ctx context.Context, _ *leader.Term, s controller.State) {
+			states <- s
+			<-ctx.Done()
+		}})
+		state := <-states
+		public := routing.GatewayListeners{Public: []string{"public"}}
+		both := routing.GatewayListeners{Public: []string{"public"}, Internal: []string{"internal"}}
+		want := func(service string, listeners routing.GatewayListeners, want string) {
+			t.Helper()
+			time.Sleep(time.Second)
+			if got, cause := state.FailoverGateways(service, listeners); fmt.Sprint(got) != want || (cause == "") != (len(got) > 0) {
+				t.Errorf("FailoverGateways(%s, %v) = %v, %q; want %s", service, listeners, got, cause, want)
+			}
+		}
+		r.deploy("hello", "one")
+		want("hello", public, "[public]")
+		want("hello", both, "[internal]")
+		want("unexposed", both, "[]")
+		r.putRaw(store.Key{Kind: exposure.KindPolicy, Name: "hello"}, 0, []byte(`{"allowedCallers": ["caller/a"]}`))
+		want("hello", both, "[]")
+		r.put(store.Key{Kind: exposure.Kind, Name: "hello"}, 0, exposure.Exposure{Service: "hello", ClusterLocal: true})
+		want("hello", public, "[]")
+		want("hello", both, "[internal]")
+	})
+}

@@ -1,0 +1,55 @@
+package federation
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Route returns the view by which a client that calls instances directly routes, given the published
+// view and a signal that may be newer. It returns v itself, which may be nil, if nothing changes.
+//
+// While some requests go to another region, the local gateways receive all of them, as activators.
+// The instances stay listed, for tags and as standby; see [view.Service.Standby].
+func Route(v *view.Service, signal Signal) *view.Service {
+	if v == nil || !v.Failover.Enabled() || v.Deleted {
+		return v
+	}
+	f := v.Failover
+	f.Regions = slices.Clone(f.Regions)
+	if applySignal(f.Regions, signal); !slices.Equal(f.Regions, v.Failover.Regions) {
+		updated := *v
+		updated.Failover, updated.Sum = f, [2]uint64{}
+		v = &updated
+	}
+	// The endpoints of a service that is scaled to zero are gateways already.
+	if len(f.Gateways) == 0 || v.ScaledToZero || !leavesRegion(&f) || slices.ContainsFunc(v.Endpoints, func(e view.Endpoint) bool { return e.MTLS }) {
+		return v
+	}
+	out := *v
+	out.Standby, out.Empty, out.Sum = v, false, [2]uint64{}
+	out.Shares = []view.Share{{Percent: 100, Revisions: []string{view.FailoverRevision}}}
+	for _, s := range v.Shares {
+		out.Shares = append(out.Shares, view.Share{Revisions: s.Revisions})
+	}
+	out.Endpoints = slices.Clip(v.Endpoints)
+	for _, address := range f.Gateways {
+		out.Endpoints = append(out.Endpoints, view.Endpoint{
+			ID: gatewayPrefix + address, Revision: view.FailoverRevision, Address: address,
+			Region: f.Regions[0].Name, Weight: view.FullWeight, Verdict: view.Eligible,
+		})
+	}
+	slices.SortFunc(out.Endpoints, func(a, b view.Endpoint) int { return cmp.Compare(a.ID, b.ID) })
+	return &out
+}
+
+func leavesRegion(f *view.Failover) bool {
+	return slices.ContainsFunc(Plan(f, Signal{}).Peers, func(p PeerShare) bool { return p.Share > 0 })
+}
+
+const gatewayPrefix = view.ActivatorPrefix + view.FailoverRevision + "/"
+
+// IsGateway reports whether id names one of the endpoints that [Route] adds.
+func IsGateway(id string) bool { return strings.HasPrefix(id, gatewayPrefix) }
