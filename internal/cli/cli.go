@@ -96,6 +96,9 @@ type commands struct {
 	Prestop   prestopCmd   `cmd:"" minor:"" group:"Manage" help:"Withdraw this pod or task, and wait until clients have acknowledged that."`
 	Version   versionCmd   `cmd:"" minor:"" group:"Manage" help:"Print the version."`
 
+	Peer     peerCmd     `cmd:"" group:"Regions" help:"Connect this region to other regions."`
+	Export   exportCmd   `cmd:"" group:"Regions" help:"Let other regions call a service, or list exports."`
+	Unexport unexportCmd `cmd:"" minor:"" group:"Regions" help:"Withdraw a service from other regions."`
 	Signal signalCmd `cmd:"" group:"Regions" help:"Set up the signal that fails over without a control plane."`
 
 	Login    loginCmd    `cmd:"" group:"Access" help:"Log in to a cluster with OIDC or a token."`
