@@ -11,12 +11,14 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 type resolveCmd struct {
-	Name  string        `arg:"" noun:"service" help:"Name of the service."`
-	Agent string        `name:"agent" placeholder:"SOCKET" help:"Show the endpoints cached by the agent at this socket instead of querying the control plane."`
-	Wait  time.Duration `name:"wait" placeholder:"D" help:"With --agent, how long to wait if no endpoints are cached yet. At most 1s."`
+	Name   string        `arg:"" noun:"service" help:"Name of the service."`
+	Agent  string        `name:"agent" xor:"source" placeholder:"SOCKET" help:"Show the endpoints cached by the agent at this socket instead of querying the control plane."`
+	Region string        `name:"region" xor:"source" placeholder:"REGION" help:"Show the last endpoints received from this peer region, and their age."`
+	Wait   time.Duration `name:"wait" placeholder:"D" help:"With --agent, how long to wait if no endpoints are cached yet. At most 1s."`
 }
 
 func (cmd *resolveCmd) Run(c *invocation) error {
@@ -29,6 +31,9 @@ func (cmd *resolveCmd) Run(c *invocation) error {
 		return err
 	}
 	defer cl.close()
+	if cmd.Region != "" {
+		return c.resolveInPeer(cl, cmd.Name, cmd.Region)
+	}
 	req := &fairleadv1.ResolveRequest{Service: cmd.Name}
 	if cmd.Wait > 0 {
 		req.Wait = durationpb.New(cmd.Wait)
@@ -60,7 +65,7 @@ func (p *printer) printView(m *fairleadv1.ResolveResponse) {
 		p.line("zones     clients have no zone preference")
 	}
 	for _, s := range m.GetShares() {
-		if len(m.GetShares()) > 1 {
+		if len(m.GetShares()) > 1 && !slices.Contains(m.GetShares()[0].GetRevisions(), view.FailoverRevision) {
 			p.line("share     %d%% to %s", s.GetPercent(), strings.Join(s.GetRevisions(), ", "))
 		}
 	}
@@ -96,6 +101,10 @@ func viewOriginText(m *fairleadv1.ResolveResponse) string {
 	switch {
 	case m.GetSource() == "published":
 		return "published " + age + " ago"
+	case m.GetSource() == "peer" && m.GetConnected():
+		return fmt.Sprintf("read-only copy; region %s last seen %s ago", m.GetRegion(), age)
+	case m.GetSource() == "peer":
+		return fmt.Sprintf("read-only copy; region %s unreachable for %s", m.GetRegion(), age)
 	case m.GetConnected():
 		return fmt.Sprintf("from %s; control plane last seen %s ago", m.GetSource(), age)
 	}
@@ -114,7 +123,7 @@ func weightText(e *fairleadv1.ResolvedEndpoint) string {
 	switch {
 	case e.GetEjected():
 		return "ejected"
-	case e.GetStandby():
+	case e.GetStandby() && e.GetWeight() > 0:
 		return "standby"
 	case e.GetRemovalReason() != "":
 		return "removed (" + e.GetRemovalReason() + ")"

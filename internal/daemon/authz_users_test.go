@@ -24,12 +24,12 @@ var userAccess = []struct {
 		WatchDeployment GetService GetStatus ListRevisions ExplainService ListEvents StreamLogs Resolve
 		GetJob GetRun ListRuns StreamRunLogs GetSecret GetQueue
 		ListInstances ExplainInstance ListTransitions GetContract ListFlaps TestContract GetPolicy
-		ListSubscribers ListRouters GetPropagation ListOverrides ListAlerts`},
+		ListSubscribers ListRouters GetPropagation ListOverrides ListAlerts ResolvePeerService`},
 	{"viewer", "any", `
-		ListServices ListJobs ListSecrets ListQueues ListStaticServices ListExposures GetInfo
+		ListServices ListJobs ListSecrets ListQueues ListStaticServices ListExposures ListExports GetInfo
 		WhoAmI Logout GetTrustBundle`},
 	{"viewer", "cluster", `
-		ListProbers DiffRuntime GetDrill ListSources ListSinks ListGateways ListHosts ListIdentities
+		ListProbers DiffRuntime GetDrill ListSources ListSinks ListPeers ListGateways ListHosts ListIdentities
 		ListBindings GetDefaultAccess`},
 	{"viewer", "cluster", `GetRegionSignal`},
 	{"deployer", "object", `
@@ -37,6 +37,7 @@ var userAccess = []struct {
 		RetryService PauseService ResumeService DeleteRevision SetContract SetPolicy Expose Unexpose Register
 		DeployJob SuspendJob DeleteJob RunJob CancelRun SetSecret DeleteSecret
 		CreateQueue UpdateQueue DeleteQueue PublishTasks ListQueueTasks RequeueTasks PurgeQueue
+		SetExport DeleteExport
 		SetDisruptionBudget SetFailover AllowCallers`},
 	{"deployer", "any", `UploadArtifact HasArtifact RenewLease Deregister`},
 	{"operator", "object", `DecideGuard ListAuditRecords AddOverride ApproveOverride RemoveOverride`},
@@ -45,6 +46,7 @@ var userAccess = []struct {
 		VerifyAuditLog`},
 	{"admin", "cluster", `
 		SetSource DeleteSource SetServiceSources SetSink DeleteSink SetDefaultAccess
+		CreatePeerToken AddPeer RemovePeer
 		SetAlertReceiver DeleteAlertReceiver TestAlertReceiver ListAlertReceivers SetSignalSources
 		CreateToken IssueCaller RevokeIdentity SetBinding DeleteBinding GetCAStatus RotateCA RetireCA
 		CreateUser UpdateUser DeleteUser ListUsers CreateUserToken RevokeUserToken
