@@ -10,7 +10,6 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/crossregion"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
-	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
 // exchange is the state of one client request across all its attempts.
@@ -129,11 +128,6 @@ func (x *exchange) route(ix *routeIndex) bool {
 	}
 	hosts := ix.hostsFor(x.r)
 	to, ok := hosts.find(x.r.Host)
-	if !ok { // during a failover, direct clients send the bare name even if the service is not deployed
-		if name := normalizeHostname(x.r.Host); x.g.regions.Policy(name) != nil {
-			to, ok = hosts.find(naming.InternalHost(name))
-		}
-	}
 	if !ok {
 		x.fail(http.StatusNotFound, "unknown-host", unknownHostMessage(hosts, x.r))
 		return false

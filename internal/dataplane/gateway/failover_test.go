@@ -239,6 +239,13 @@ func TestPeerListener_AcceptsOnlyGatewaysOfThePeer(t *testing.T) {
 	if refusal, err := us.callAsPeer(eu.ca.issue("eu", "gateway")); refusal != crossregion.RefusedNotExposed {
 		t.Errorf("hidden service: refusal = %q, %v", refusal, err)
 	}
+	revoked := eu.asPeer()
+	revoked.Revoked = []string{"gateway/g1"}
+	us.state.Update(func(s *federation.State) { s.Peers = map[string]federation.Peer{"eu": revoked} })
+	until(t, "a revoked gateway is rejected", func() bool {
+		_, err := us.callAsPeer(eu.ca.issue("eu", "gateway"))
+		return err != nil
+	})
 }
 
 func TestFailover_SendsNothingToAnImpostor(t *testing.T) {

@@ -13,13 +13,14 @@ type GatewayPeer struct {
 	TrustDomain string   `json:"trustDomain"`
 	Bundle      []byte   `json:"bundle"`
 	Gateways    []string `json:"gateways,omitempty"`
+	Revoked     []string `json:"revoked,omitempty"`
 }
 
 // ForGateways returns the part of the leader's state that gateways need.
 func (s *State) ForGateways() GatewayState {
 	g := GatewayState{Peers: map[string]GatewayPeer{}, Exports: s.Exports, SignalSources: s.SignalSources, Signal: s.Signal}
 	for name, p := range s.Peers {
-		g.Peers[name] = GatewayPeer{TrustDomain: p.TrustDomain, Bundle: p.Bundle, Gateways: p.Gateways}
+		g.Peers[name] = GatewayPeer{TrustDomain: p.TrustDomain, Bundle: p.Bundle, Gateways: p.Gateways, Revoked: p.Revoked}
 	}
 	return g
 }
@@ -28,6 +29,6 @@ func (s *State) ForGateways() GatewayState {
 func (g GatewayState) ApplyTo(s *State) {
 	s.Peers, s.Exports, s.SignalSources, s.LeaderSignal = map[string]Peer{}, g.Exports, g.SignalSources, g.Signal
 	for name, p := range g.Peers {
-		s.Peers[name] = Peer{TrustDomain: p.TrustDomain, Bundle: p.Bundle, Gateways: p.Gateways}
+		s.Peers[name] = Peer{TrustDomain: p.TrustDomain, Bundle: p.Bundle, Gateways: p.Gateways, Revoked: p.Revoked}
 	}
 }

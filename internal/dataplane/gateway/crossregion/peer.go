@@ -1,7 +1,6 @@
 package crossregion
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -42,19 +41,19 @@ type peer struct {
 	backAt    time.Time // when reachable last stopped being empty after a loss
 }
 
-// setGateways starts to use new addresses, and retires the gateways that are no longer listed. A new
-// CA bundle replaces all of them, because open connections were verified with the old one.
-func (p *peer) setGateways(addresses []string, bundle []byte) {
+// setGateways starts to use new addresses, and retires the gateways that are no longer listed. A change
+// in trust, which describes the peer's CA and revocations, replaces all of them and their connections.
+func (p *peer) setGateways(addresses []string, trust string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.gateways = slices.DeleteFunc(p.gateways, func(g *Gateway) bool {
-		retired := !slices.Contains(addresses, g.address) || !bytes.Equal(g.bundle, bundle)
+		retired := !slices.Contains(addresses, g.address) || g.trust != trust
 		g.retired.Store(retired)
 		return retired
 	})
 	for _, address := range addresses {
 		if !slices.ContainsFunc(p.gateways, func(g *Gateway) bool { return g.address == address }) {
-			g := newGateway(p, address, bundle)
+			g := newGateway(p, address, trust)
 			p.gateways = append(p.gateways, g)
 			p.regions.checkers.Go(func() { g.run(p.regions.ctx) })
 		}
@@ -103,7 +102,7 @@ func (p *peer) pick(refusals map[*Gateway]Refusal) *Gateway {
 type Gateway struct {
 	peer    *peer
 	address string
-	bundle  []byte
+	trust   string
 	pool    *upstream.Pool
 	active  atomic.Int64 // requests in flight
 	retired atomic.Bool
@@ -114,8 +113,8 @@ type Gateway struct {
 }
 
 // newGateway returns a gateway that counts as reachable, so that requests need not wait for a check.
-func newGateway(p *peer, address string, bundle []byte) *Gateway {
-	g := &Gateway{peer: p, address: address, bundle: bundle, pool: upstream.NewGatewayPool(address)}
+func newGateway(p *peer, address, trust string) *Gateway {
+	g := &Gateway{peer: p, address: address, trust: trust, pool: upstream.NewGatewayPool(address)}
 	g.pool.SetMTLS(&upstream.MTLS{Service: p.name, Handshaker: handshaker{p.regions}})
 	g.up, g.down = context.WithCancelCause(context.Background())
 	return g

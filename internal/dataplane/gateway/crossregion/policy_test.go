@@ -19,7 +19,7 @@ func newTestPolicy(admitPercent, maxSpillPercent int) (p *Policy, us, ap *Gatewa
 		{Name: "ap", HealthyPercent: 100, AdmitPercent: 100},
 	}}, &traffic{})
 	for _, peer := range r.peers {
-		peer.gateways, peer.confirmed = []*Gateway{newGateway(peer, "", nil)}, true
+		peer.gateways, peer.confirmed = []*Gateway{newGateway(peer, "", "")}, true
 		peer.updateLocked()
 	}
 	return p, r.peers["us"].gateways[0], r.peers["ap"].gateways[0]

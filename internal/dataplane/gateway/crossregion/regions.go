@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"maps"
 	"reflect"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -151,7 +152,7 @@ func (r *Regions) publishLocked(policies map[string]*Policy) {
 		if _, trusted := state.trust[region]; trusted && listed[region] && r.ctx.Err() == nil {
 			addresses = state.Peers[region].Gateways
 		}
-		p.setGateways(addresses, state.Peers[region].Bundle)
+		p.setGateways(addresses, string(state.Peers[region].Bundle)+strings.Join(state.Peers[region].Revoked, " "))
 		if !listed[region] {
 			delete(r.peers, region)
 		}

@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
@@ -17,7 +19,12 @@ var errUnknownPeer = errors.New("the certificate does not belong to a gateway of
 
 // trust holds each peer's trust domain and CA certificates, by region. They are never pooled, so one
 // peer's CA cannot issue another region's identities. It is immutable.
-type trust map[string]credential.Verifier
+type trust map[string]peerTrust
+
+type peerTrust struct {
+	credential.Verifier
+	revoked []string // as ROLE/NAME
+}
 
 // parseTrust omits the peers that cannot be verified, and returns the reasons.
 func parseTrust(peers map[string]federation.Peer) (t trust, err error) {
@@ -30,7 +37,7 @@ func parseTrust(peers map[string]federation.Peer) (t trust, err error) {
 		case p.TrustDomain == "": // the verifier would accept any
 			err = errors.Join(err, fmt.Errorf("region %s has no trust domain", region))
 		default:
-			t[region] = credential.Verifier{TrustDomain: p.TrustDomain, Roots: roots}
+			t[region] = peerTrust{credential.Verifier{TrustDomain: p.TrustDomain, Roots: roots}, p.Revoked}
 		}
 	}
 	return t, err
@@ -45,6 +52,9 @@ func (t trust) verify(region string, chain []*x509.Certificate) error {
 	v.Now = time.Now()
 	if err := v.VerifyServer(chain, "gateway"); err != nil {
 		return err
+	}
+	if slices.Contains(v.revoked, strings.TrimPrefix(chain[0].URIs[0].Path, "/")) {
+		return credential.ErrRevoked
 	}
 	if v.Now.Before(chain[0].NotBefore) {
 		return &credential.ClockError{Cert: chain[0], Now: v.Now}
