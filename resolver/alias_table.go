@@ -85,8 +85,9 @@ func nextRandom(x uint64) uint64 {
 const maxSamples = 4
 
 // pick draws two endpoints at random and returns the one with fewer in-flight requests per unit of
-// weight. Ties go to the first, so that idle endpoints are picked in proportion to their weights. It
-// returns nil if the table is empty or repeated draws find only ejected endpoints.
+// weight. Ties go to the first, so that idle endpoints are picked in proportion to their weights. A
+// capped endpoint wins only as the first, so that it never exceeds its share.
+// It returns nil if the table is empty or repeated draws find only ejected endpoints.
 func (t *aliasTable) pick(random uint64) *lbEndpoint {
 	if len(t.entries) == 0 {
 		return nil
@@ -104,7 +105,7 @@ func (t *aliasTable) pick(random uint64) *lbEndpoint {
 		case xOut:
 			return y.endpoint
 		}
-		if y.stats.inflight.Load()*x.weight < x.stats.inflight.Load()*y.weight {
+		if y.stats.inflight.Load()*x.weight < x.stats.inflight.Load()*y.weight && !y.endpoint.Capped {
 			return y.endpoint
 		}
 		return x.endpoint

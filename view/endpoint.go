@@ -23,6 +23,9 @@ type Endpoint struct {
 	HealthUnknown bool `json:"healthUnknown,omitempty"`
 	// MTLS is set if clients must use mutual TLS, and accept only the service's identity.
 	MTLS bool `json:"mtls,omitempty"`
+	// Capped is set while traffic shifts back to the endpoint's zone. Weight is then an upper limit,
+	// however idle the endpoint is. Clients that cannot follow weights should use other endpoints.
+	Capped bool `json:"capped,omitempty"`
 
 	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
 }
@@ -32,6 +35,12 @@ const FullWeight = 1000
 
 // InRotation reports whether the endpoint may receive requests, that is, has a positive weight.
 func (e Endpoint) InRotation() bool { return e.Weight > 0 }
+
+// IsLastResort reports whether the endpoint is out of rotation only because its zone is evacuated.
+// Clients may use it if no other endpoint works.
+func (e Endpoint) IsLastResort() bool {
+	return e.RemovalReason == RemovedByEvacuation && e.Verdict.InRotation()
+}
 
 // ActivatorPrefix starts the ID of an activator.
 const ActivatorPrefix = "activator/"
@@ -55,8 +64,8 @@ const (
 // InRotation reports whether the verdict allows requests, which every verdict but Ineligible does.
 func (v Verdict) InRotation() bool { return v != Ineligible }
 
-// RemovalReason is why an endpoint stopped receiving requests. With RemovedByHealth or
-// RemovedByOverride it stays in Service.Endpoints with weight 0. Otherwise it is no longer listed.
+// RemovalReason is why an endpoint stopped receiving requests. With RemovedBySource or RemovedByPlan
+// it is no longer listed. Otherwise it stays in Service.Endpoints with weight 0.
 type RemovalReason int32
 
 const (
@@ -64,14 +73,15 @@ const (
 	RemovedBySource                            // its source no longer lists it
 	RemovedByPlan                              // it is stopping, or its revision is not routed
 	RemovedByOverride                          // an operator took it out of rotation
+	RemovedByEvacuation // its zone is evacuated
 )
 
 // String returns the reason's name, or "" if it is unspecified or unrecognized.
 func (r RemovalReason) String() string {
-	if r < RemovedByHealth || r > RemovedByOverride {
+	if r < RemovedByHealth || r > RemovedByEvacuation {
 		return ""
 	}
-	return [...]string{"health", "source", "planned", "override"}[r-1]
+	return [...]string{"health", "source", "planned", "override", "evacuation"}[r-1]
 }
 
 // Removal records why the endpoint with this ID was dropped from a service's endpoint list. Reason is

@@ -96,6 +96,8 @@ type commands struct {
 	Prestop   prestopCmd   `cmd:"" minor:"" group:"Manage" help:"Withdraw this pod or task, and wait until clients have acknowledged that."`
 	Version   versionCmd   `cmd:"" minor:"" group:"Manage" help:"Print the version."`
 
+	Failover failoverCmd `cmd:"" group:"Regions" help:"Evacuate a zone or region, and return its traffic in steps."`
+
 	Login    loginCmd    `cmd:"" group:"Access" help:"Log in to a cluster with OIDC or a token."`
 	Logout   logoutCmd   `cmd:"" minor:"" group:"Access" help:"Log out of the current context."`
 	Contexts contextCmd  `cmd:"" name:"context" group:"Access" help:"List and select the clusters that you have logged in to."`

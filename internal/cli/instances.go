@@ -29,7 +29,7 @@ func (cmd *instancesCmd) Run(c *invocation, cl *client) error {
 			if discovered {
 				origin, row = "SOURCE NAME ADDRESS", []string{i.GetId(), i.GetSource(), i.GetName(), i.GetAddress()}
 			}
-			rows = append(rows, append(row, verdictText(i), formatPercent(i.GetWeight()), i.GetZone(), formatTime(i.GetSince()), signalsText(i.GetConfidence()), i.GetRule()))
+			rows = append(rows, append(row, verdictText(i), formatPercent(i.GetWeight()), instanceZoneText(i), formatTime(i.GetSince()), signalsText(i.GetConfidence()), i.GetRule()))
 		}
 		if discovered { // their IDs are hashes
 			slices.SortFunc(rows, func(a, b []string) int { return slices.Compare(a[1:], b[1:]) })
@@ -43,6 +43,14 @@ func (cmd *instancesCmd) Run(c *invocation, cl *client) error {
 		c.out.printHealth(m.GetHealth())
 		c.out.printFractionGuards(cmd.Name, m.GetGuards())
 	})
+}
+
+// instanceZoneText returns text such as "a" or "a (evacuated)".
+func instanceZoneText(i *fairleadv1.InstanceHealth) string {
+	if i.GetEvacuation() == "" {
+		return i.GetZone()
+	}
+	return i.GetZone() + " (" + i.GetEvacuation() + ")"
 }
 
 // trafficRows formats each revision's request rate, error rate and requests in flight.
@@ -99,7 +107,7 @@ func (inv *invocation) explainInstance(cl *client, service, instance string) err
 		if s := m.GetRequestStats(); s != nil {
 			inv.out.line("requests  %s", requestStatsText(s))
 		}
-		if serving && i.GetWeight() == 0 {
+		if serving && i.GetWeight() == 0 && i.GetEvacuation() == "" {
 			inv.out.line("traffic   none; run `fairlead status %s` to check whether its revision receives traffic", m.GetService())
 		} else {
 			inv.out.line("next      %s", m.GetNext())

@@ -37,6 +37,7 @@ var rpcAccess = []struct {
 		CreateToken ListGateways RetireGateway ListHosts RetireHost ListProbers DrainHost
 		Expose Unexpose ListExposures
 		AddOverride ApproveOverride RemoveOverride ListOverrides SetDisruptionBudget
+		StartFailover RestoreFailover ConfirmFailover GetFailoverStatus
 		SetSource DeleteSource ListSources SetServiceSources
 		DeployJob GetJob ListJobs SuspendJob DeleteJob RunJob GetRun ListRuns CancelRun StreamRunLogs
 		SetSink DeleteSink ListSinks

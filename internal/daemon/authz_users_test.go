@@ -38,6 +38,8 @@ var userAccess = []struct {
 		CreateQueue UpdateQueue DeleteQueue PublishTasks ListQueueTasks RequeueTasks PurgeQueue
 		SetDisruptionBudget AllowCallers`},
 	{"deployer", "any", `UploadArtifact HasArtifact RenewLease Deregister`},
+	{"viewer", "cluster", `GetFailoverStatus`},
+	{"operator", "cluster", `StartFailover RestoreFailover ConfirmFailover`},
 	{"operator", "object", `DecideGuard ListAuditRecords AddOverride ApproveOverride RemoveOverride`},
 	{"operator", "cluster", `
 		SetStaticService PrepareDrill StartDrill StopDrill RetireGateway RetireHost DrainHost UndrainHost

@@ -43,6 +43,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/carotation"
 	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
+	"github.com/fairlead-platform/fairlead/internal/server/evacuation"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/server/region"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
@@ -77,6 +78,7 @@ type controlRole struct {
 	ingest      *ingest.Server
 	api         *api.API
 	drills      *drill.Runner
+	evacuations *evacuation.Manager
 	artifactGC  artifact.GarbageCollector
 	leaderProxy *standby.Proxy
 	revoked     *identity.RevocationList
@@ -99,6 +101,9 @@ type controlRole struct {
 
 // openControl opens a replica's store, CA and artifact storage. It does not start serving.
 func openControl(ctx context.Context, p *process, opts options.ControlPlane, apiAddr string) (*controlRole, error) {
+	if err := opts.ShiftBack.Validate(); err != nil {
+		return nil, err
+	}
 	c := &controlRole{p: p, opts: opts}
 	if err := c.open(ctx, apiAddr); err != nil {
 		return nil, errors.Join(err, c.runClosers())

@@ -48,6 +48,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/api"
 	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
+	"github.com/fairlead-platform/fairlead/internal/server/evacuation"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/server/population"
 	"github.com/fairlead-platform/fairlead/internal/server/proberrpc"
@@ -136,6 +137,11 @@ func (c *controlRole) wireComponents() {
 			}
 		},
 	})
+	c.evacuations = evacuation.New(evacuation.Config{
+		Store: c.store, Region: c.opts.Region, Federation: &c.federation, Discovery: c.discovery, Acks: tracker,
+		Defaults: c.opts.ShiftBack, Audit: c.audit, Log: c.p.log.With("component", "evacuation"),
+	})
+	c.p.ops.Registry().MustRegister(c.evacuations.Collector())
 	c.ingest = ingest.New(ingest.Config{PeerName: peerName, NewClientHandler: c.newClientOutcomeHandler, NewRelayHandler: c.newRelayOutcomeHandler, Probing: c.proberHooks()})
 	deploy := withCrashPoints(controller.Config{
 		Store: c.store, Hosts: c.hosts, Gateways: c.gateways, Verdicts: verdictAdapter{c.discovery}, Callers: c.discovery,
@@ -160,6 +166,7 @@ func (c *controlRole) wireComponents() {
 	})
 	gateways := standby.GatewayLister{Leading: c.elector.Leading, LiveStates: c.gateways.States, Store: c.store, Log: c.p.log}
 	leaderStatus := status.Reader{Audit: c.auditLog.Sealer, GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Jobs: c.jobs, Queues: c.queues, Store: c.store, Discovery: c.discovery, Sources: c.sources, Sinks: c.sinks, Rotation: c.rotation}
+	leaderStatus.Evacuations = c.evacuations
 	c.alerts = alerting.New(alerting.Config{
 		Store: c.store, Keyring: c.keyring, Region: c.opts.Region, Log: c.p.log.With("component", "alerts"),
 		Observe: func() ([]alerting.Alert, bool) { return leaderStatus.Observe(c.api.Enrollment.Alerts()...) },
@@ -167,6 +174,7 @@ func (c *controlRole) wireComponents() {
 	c.p.ops.Registry().MustRegister(c.alerts.Collector())
 	c.api = api.New(api.Config{
 		Audit: c.audit, AuditLog: c.auditLog,
+		Evacuations: c.evacuations,
 		Drills: c.drills, MinReady: c.opts.MinReady, Secrets: secrets, Queues: c.queues,
 		Store: c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts, Jobs: c.jobs,
 		Leader:    leaderStatus,
@@ -279,6 +287,8 @@ func (c *controlRole) runDiscovery(ctx context.Context, term *leader.Term) {
 	var recording sync.WaitGroup
 	defer recording.Wait()
 	recording.Go(func() { recorder.Run(ctx, known) })
+	waitForEvacuations := c.evacuations.Lead(ctx, term)
+	defer waitForEvacuations()
 	waitForSinks := c.sinks.Start(ctx, term)
 	defer waitForSinks()
 	c.discovery.Run(ctx, term, c.deploy.State())

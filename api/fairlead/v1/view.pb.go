@@ -31,6 +31,7 @@ const (
 	RemovalReason_REMOVAL_REASON_SOURCE      RemovalReason = 2
 	RemovalReason_REMOVAL_REASON_PLANNED     RemovalReason = 3
 	RemovalReason_REMOVAL_REASON_OVERRIDE    RemovalReason = 4
+	RemovalReason_REMOVAL_REASON_EVACUATION  RemovalReason = 5
 )
 
 // Enum value maps for RemovalReason.
@@ -41,6 +42,7 @@ var (
 		2: "REMOVAL_REASON_SOURCE",
 		3: "REMOVAL_REASON_PLANNED",
 		4: "REMOVAL_REASON_OVERRIDE",
+		5: "REMOVAL_REASON_EVACUATION",
 	}
 	RemovalReason_value = map[string]int32{
 		"REMOVAL_REASON_UNSPECIFIED": 0,
@@ -48,6 +50,7 @@ var (
 		"REMOVAL_REASON_SOURCE":      2,
 		"REMOVAL_REASON_PLANNED":     3,
 		"REMOVAL_REASON_OVERRIDE":    4,
+		"REMOVAL_REASON_EVACUATION":  5,
 	}
 )
 
@@ -3706,10 +3709,12 @@ type Endpoint struct {
 	Verdict       Verdict `protobuf:"varint,6,opt,name=verdict,proto3,enum=fairlead.v1.Verdict" json:"verdict,omitempty"`
 	HealthUnknown bool    `protobuf:"varint,7,opt,name=health_unknown,json=healthUnknown,proto3" json:"health_unknown,omitempty"` // The instance's source provides no health signal.
 	Region        string  `protobuf:"bytes,8,opt,name=region,proto3" json:"region,omitempty"`
-	// HEALTH or OVERRIDE if the weight is 0.
+	// HEALTH, OVERRIDE or EVACUATION if the weight is 0.
 	RemovalReason RemovalReason `protobuf:"varint,9,opt,name=removal_reason,json=removalReason,proto3,enum=fairlead.v1.RemovalReason" json:"removal_reason,omitempty"`
 	// Clients must use mutual TLS, and accept only the identity of the service.
-	Mtls          bool `protobuf:"varint,10,opt,name=mtls,proto3" json:"mtls,omitempty"`
+	Mtls bool `protobuf:"varint,10,opt,name=mtls,proto3" json:"mtls,omitempty"`
+	// The weight is an upper limit, because traffic is shifting back to the endpoint's zone.
+	Capped        bool `protobuf:"varint,11,opt,name=capped,proto3" json:"capped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3810,6 +3815,13 @@ func (x *Endpoint) GetRemovalReason() RemovalReason {
 func (x *Endpoint) GetMtls() bool {
 	if x != nil {
 		return x.Mtls
+	}
+	return false
+}
+
+func (x *Endpoint) GetCapped() bool {
+	if x != nil {
+		return x.Capped
 	}
 	return false
 }
@@ -4175,7 +4187,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"nackReason\x12\x1b\n" +
 	"\tdenied_ms\x18\v \x01(\x04R\bdeniedMs\x121\n" +
 	"\x06outage\x18\f \x01(\v2\x19.fairlead.v1.OutageReportR\x06outage\x12\x18\n" +
-	"\asession\x18\r \x01(\x06R\asession\"\xc2\x02\n" +
+	"\asession\x18\r \x01(\x06R\asession\"\xda\x02\n" +
 	"\bEndpoint\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x18\n" +
@@ -4187,7 +4199,8 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x06region\x18\b \x01(\tR\x06region\x12A\n" +
 	"\x0eremoval_reason\x18\t \x01(\x0e2\x1a.fairlead.v1.RemovalReasonR\rremovalReason\x12\x12\n" +
 	"\x04mtls\x18\n" +
-	" \x01(\bR\x04mtls\"\xa2\x01\n" +
+	" \x01(\bR\x04mtls\x12\x16\n" +
+	"\x06capped\x18\v \x01(\bR\x06capped\"\xa2\x01\n" +
 	"\n" +
 	"ZoneStatus\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
@@ -4195,13 +4208,14 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x13degraded_confidence\x18\x03 \x01(\bR\x12degradedConfidence\x12\x18\n" +
 	"\acounted\x18\x04 \x01(\rR\acounted\x12\x1f\n" +
 	"\vin_rotation\x18\x05 \x01(\rR\n" +
-	"inRotation*\x9e\x01\n" +
+	"inRotation*\xbd\x01\n" +
 	"\rRemovalReason\x12\x1e\n" +
 	"\x1aREMOVAL_REASON_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15REMOVAL_REASON_HEALTH\x10\x01\x12\x19\n" +
 	"\x15REMOVAL_REASON_SOURCE\x10\x02\x12\x1a\n" +
 	"\x16REMOVAL_REASON_PLANNED\x10\x03\x12\x1b\n" +
-	"\x17REMOVAL_REASON_OVERRIDE\x10\x04*{\n" +
+	"\x17REMOVAL_REASON_OVERRIDE\x10\x04\x12\x1d\n" +
+	"\x19REMOVAL_REASON_EVACUATION\x10\x05*{\n" +
 	"\aVerdict\x12\x17\n" +
 	"\x13VERDICT_UNSPECIFIED\x10\x00\x12\x14\n" +
 	"\x10VERDICT_ELIGIBLE\x10\x01\x12\x14\n" +

@@ -6,6 +6,8 @@ import (
 	"io"
 	"path/filepath"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/shiftback"
 )
 
 // DefaultDataDir returns the default data directory for a user.
@@ -68,6 +70,8 @@ type ControlPlane struct {
 	InsecureRegistries []string
 	// Region names the region of a new cluster. Empty accepts the stored region.
 	Region string
+	// ShiftBack overrides parts of the default schedule by which traffic returns after a failover.
+	ShiftBack shiftback.Schedule
 	// ReconnectFloor is how many clients may connect per 10 s; zero means 500. The limit rises to 5% of
 	// all clients if that is more.
 	ReconnectFloor int

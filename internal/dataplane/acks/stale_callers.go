@@ -8,6 +8,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // StaleCallers returns the clients, other than gateways, that may still route to one of instances. A
@@ -41,6 +42,27 @@ func (t *Tracker) StaleCallers(service string, instances []string) (stale routin
 	stale.Scanned += sessions.disconnectedCount()
 	stale.GraceExtended = !stale.Empty() && now >= since.At+routing.AckGracePeriod
 	return stale
+}
+
+// Unacknowledged counts the clients, including gateways, that have not applied a version of the
+// service's view. age is the time since its publication. The deadlines are those of StaleCallers.
+func (t *Tracker) Unacknowledged(service string, version view.Version, age time.Duration) int {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	svc, minVersion := t.services[service], slo.VersionKeyOf(version)
+	if svc == nil {
+		return 0
+	}
+	stale := svc.staleCallers(minVersion, routing.AckGracePeriod-age)
+	t.sessions[service].addStale(&stale, minVersion, t.Now())
+	svc.mu.Lock()
+	defer svc.mu.Unlock()
+	for _, s := range svc.subscriptions {
+		if s.sub.Role == RoleGateway && age < routing.AckGracePeriod && slo.VersionKeyOf(s.applied).Before(minVersion) {
+			stale.Callers++
+		}
+	}
+	return stale.Callers
 }
 
 // staleCallers returns the connected clients that still have time to acknowledge minVersion and have

@@ -46,6 +46,8 @@ type Result struct {
 	ActivatedGuards, ResetGuards []view.ZoneStatus
 	// NoneHealthy is true if the fraction guard counted some instances and none of them is healthy.
 	NoneHealthy bool
+	// Evacuating is true if some instance is in an evacuated zone.
+	Evacuating bool
 
 	oldEndpoints   []view.Endpoint // from the previous view; set only by AssembleIncremental
 	changedIndexes []int32         // indexes of the endpoints that may differ from oldEndpoints
@@ -55,6 +57,7 @@ type Result struct {
 type Assembler struct {
 	Policy GuardPolicy
 	guards map[guardKey]guardState // fraction guard states as of the latest view
+	zoneLimits ZoneLimits
 	cache  *viewCache              // nil if the next view must be built in full
 }
 
@@ -73,9 +76,11 @@ func (a *Assembler) Assemble(r routetable.Route, instances []Instance) Result {
 	states := map[guardKey]guardState{}
 	counted, healthy := 0, 0
 	cache := newViewCache(len(instances))
-	for _, group := range requestGroups(r) {
+	groups := requestGroups(r)
+	limits := a.zoneLimits.forInstances(groups, instances)
+	for _, group := range groups {
 		cache.warmCounts = append(cache.warmCounts, 0)
-		indexes := indexesForRevisions(instances, group.revisions)
+		indexes := limits.withoutEvacuated(indexesForRevisions(instances, group.revisions), instances, weights)
 		// Slow start applies only if some instance has finished it and can take the load.
 		anyWarm := slices.ContainsFunc(indexes, func(i int32) bool {
 			inst := &instances[i]
@@ -107,6 +112,10 @@ func (a *Assembler) Assemble(r routetable.Route, instances []Instance) Result {
 	v := out.View
 	cache.setView(&v)
 	a.cache = cache
+	if out.Evacuating = limits != nil; out.Evacuating {
+		limits.apply(groups, instances, weights, out.View.Endpoints, cache.endpointIndex)
+		a.cache = nil // a change to one instance can change every weight
+	}
 	return out
 }
 

@@ -269,6 +269,8 @@ type InstanceStatus struct {
 	PublishedWeight int
 	// RequestStats summarizes the instance's recent requests.
 	RequestStats outcome.Stats
+	// Evacuation is empty unless an evacuation of its zone affects the instance.
+	Evacuation EvacuationEffect
 }
 
 // InstanceStatuses returns a service's instances, sorted by ID. It returns false if this replica is
@@ -279,7 +281,7 @@ func (e *Engine) InstanceStatuses(name string) ([]InstanceStatus, bool) {
 		return nil, false
 	}
 	t.mu.Lock()
-	all, published := t.eval.Statuses(name), t.eval.View(name)
+	all, published, zoneLimits := t.eval.Statuses(name), t.eval.View(name), t.publisher.zoneLimits
 	selfReports, findings, declared := t.describeSelfReports(name), t.signalWarnings(name), t.settings.baseContract(name).Profile
 	for i := range all {
 		all[i].Explanation.Signals = t.appendProberInfo(all[i].ID, name, all[i].Explanation.Signals)
@@ -298,6 +300,7 @@ func (e *Engine) InstanceStatuses(name string) ([]InstanceStatus, bool) {
 		}
 	}
 	explainSkippedSlowStart(out, published)
+	explainEvacuation(out, published, zoneLimits)
 	return out, true
 }
 

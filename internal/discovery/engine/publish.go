@@ -24,6 +24,7 @@ type viewPublisher struct {
 	startedAt         time.Time
 	pending           slo.DeferredChanges // services with delayed changes
 	pacer             slo.Pacer
+	zoneLimits map[string]int // as of the last publication
 	routesSequence    uint64 // store sequence of the latest routes received
 	publishedSequence uint64 // routesSequence as of the last publication
 }
@@ -34,6 +35,7 @@ func (vp *viewPublisher) publish(onTick bool) (routesApplied bool) {
 	vp.mu.Lock()
 	defer vp.mu.Unlock()
 	routesApplied, vp.publishedSequence = vp.publishedSequence != vp.routesSequence, vp.routesSequence
+	vp.zoneLimits = vp.eval.ZoneLimits()
 	now, window := time.Since(vp.startedAt), vp.pacer.Window()
 	// Route changes wait only under overload, because rollouts depend on them.
 	due := func(name string) bool {

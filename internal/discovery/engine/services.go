@@ -66,6 +66,7 @@ func (ls *leaderState) syncRoutes() {
 		}
 	}
 	ls.syncRevocations()
+	ls.syncZoneLimits()
 	all, at := ls.leader.Routes()
 	gateways := ls.leader.GatewayListeners()
 	if at == ls.publisher.routesSequence && gateways.Equal(ls.gateways) {

@@ -71,6 +71,7 @@ type leaderState struct {
 	lastTickAt time.Time
 
 	historyAlerts *historyAlerts
+	zoneOutcomes zoneOutcomes
 
 	revocationsChanged <-chan struct{} // nil until Config.Revocations is first read
 }

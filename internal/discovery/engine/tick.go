@@ -31,6 +31,7 @@ func (ls *leaderState) tick(ctx context.Context) {
 	tick := ls.ingest.EndTick()
 	ls.checkAlerts()
 	ls.checkErrorRates(tick)
+	ls.recordZoneOutcomes(tick)
 	ls.recordTraffic(tick)
 	ls.tickCount++
 	ls.lastTickAt = ls.engine.cfg.Now()

@@ -30,6 +30,8 @@ type Evaluator struct {
 	// Shedding is true during overload. Views published while changes are delayed then have Shed set.
 	Shedding bool
 
+	zoneLimits assemble.ZoneLimits
+
 	instances       evidence.IDMap[instance]
 	services        map[string]*service // keyed by name
 	queue           map[int64][]uint32  // numeric IDs of the instances to evaluate, by tick

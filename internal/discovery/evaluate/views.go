@@ -32,7 +32,11 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 	if s == nil {
 		return PublishResult{}
 	}
+	s.assembler.SetZoneLimits(e.zoneLimits)
 	out := PublishResult{Result: s.assemble()}
+	if out.Evacuating {
+		includeNonUrgent = true // an ejection and the return to an evacuated zone must be published together
+	}
 	s.keepLastEndpoints(&out.Result)
 	target := &out.Result.View
 	target.Empty = target.Empty || (s.removalConfirmed || s.awaitingReplacements) && len(target.Endpoints) == 0

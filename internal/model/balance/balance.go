@@ -48,6 +48,32 @@ func Targets(v *view.Service, tag, clientZone string) []Target {
 	return normalize(mergeDuplicates(targets))
 }
 
+// WithoutCapped returns the targets for a client that cannot follow weights. It omits those in a zone to
+// which traffic is shifting back, unless there are no others.
+func WithoutCapped(targets []Target) []Target {
+	if !slices.ContainsFunc(targets, func(t Target) bool { return !t.Capped }) {
+		return targets
+	}
+	return slices.DeleteFunc(targets, func(t Target) bool { return t.Capped })
+}
+
+// LastResorts returns the healthy endpoints in evacuated zones that could serve a tag or, if it is
+// empty, the traffic split. They are standby targets with equal shares.
+func LastResorts(v *view.Service, tag string) (targets []Target) {
+	revisions := v.TaggedRevisions(tag)
+	for i := range v.Endpoints {
+		e := &v.Endpoints[i]
+		inSplit := func(s view.Share) bool { return s.Percent > 0 && slices.Contains(s.Revisions, e.Revision) }
+		if e.IsLastResort() && (slices.Contains(revisions, e.Revision) || tag == "" && (len(v.Shares) == 0 || slices.ContainsFunc(v.Shares, inSplit))) {
+			targets = append(targets, Target{Endpoint: e, Standby: true, Share: 1})
+		}
+	}
+	if len(targets) == 0 {
+		return nil
+	}
+	return normalize(targets)
+}
+
 // weightsOf returns the weight of each endpoint of v, or 0 if it is not selected.
 func weightsOf(v *view.Service, selected func(*view.Endpoint) bool) []float64 {
 	weights := make([]float64, len(v.Endpoints))

@@ -84,7 +84,7 @@ func endpointDigest(e *view.Endpoint) Digest {
 	return Hash(append(make(canonical.Message, 0, 256), 'e'). // type tag, then view.proto's fields
 									Text(1, e.ID).Text(2, e.Revision).Text(3, e.Address).Text(4, e.Zone).
 									Int(5, int64(e.Weight)).Int(6, int64(VerdictNumber(e.Verdict))).Bool(7, e.HealthUnknown).
-									Text(8, e.Region).Int(9, int64(e.RemovalReason)).Bool(10, e.MTLS).Raw(e.Unrecognized))
+									Text(8, e.Region).Int(9, int64(e.RemovalReason)).Bool(10, e.MTLS).Bool(11, e.Capped).Raw(e.Unrecognized))
 }
 
 // statusDigest hashes a view's name, Deleted and Empty flags, and zone statuses.

@@ -44,6 +44,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/carotation"
 	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
+	"github.com/fairlead-platform/fairlead/internal/server/evacuation"
 	"github.com/fairlead-platform/fairlead/internal/server/overrides"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/users"
@@ -102,6 +103,8 @@ type Config struct {
 	AuditLog *auditlog.Log
 	// Rotation rotates CA. If it is nil, CAAPIService is not served.
 	Rotation *carotation.Manager
+	// Evacuations is optional. If it is nil, FailoverAPIService is not served.
+	Evacuations *evacuation.Manager
 	// Revocations lists the revoked identities. If it is nil, an in-memory list is used.
 	Revocations *identity.RevocationList
 	// OnDenied, if set, is called for each request that a service's policy denies.
@@ -212,6 +215,7 @@ type API struct {
 	secrets   *secretAPI
 	queues    *queueAPI
 	exposures *exposureAPI
+	failover failoverAPI
 	sources   *sourceAPI
 	sinks     *sinkAPI
 	alerts    *alertAPI
@@ -269,6 +273,7 @@ func New(c Config) *API {
 	}
 	a.sources = &sourceAPI{c.Sources}
 	a.sinks = &sinkAPI{c.Sinks}
+	a.failover = failoverAPI{c.Evacuations}
 	a.Overrides = overrides.New(c.Store, reader, c.Discovery)
 	a.alerts = &alertAPI{c.Alerts, health}
 	if c.AuditLog == nil {
@@ -325,6 +330,9 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewExposureAPIServiceHandler(a.exposures, opts...))
 	mux.Handle(fairleadv1connect.NewCallerAPIServiceHandler(&callerAPI{a.DefaultAccess, a.discovery}, opts...))
 	mux.Handle(fairleadv1connect.NewOverrideAPIServiceHandler(&overrideAPI{a.Overrides}, opts...))
+	if a.failover.evacuations != nil {
+		mux.Handle(fairleadv1connect.NewFailoverAPIServiceHandler(&a.failover, opts...))
+	}
 	mux.Handle(fairleadv1connect.NewSourceAPIServiceHandler(a.sources, opts...))
 	mux.Handle(fairleadv1connect.NewAuditAPIServiceHandler(a.audit, opts...))
 	mux.Handle(fairleadv1connect.NewSinkAPIServiceHandler(a.sinks, opts...))

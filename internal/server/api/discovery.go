@@ -77,7 +77,7 @@ func instanceHealthProto(s engine.InstanceStatus, cluster *service.ClusterState)
 		Id: s.ID, Revision: s.Revision, Slot: s.Slot, Host: s.Host, Zone: s.Zone, Address: s.Address,
 		Verdict: string(s.Verdict), Rule: s.Rule.String(), Weight: float64(s.PublishedWeight) / view.FullWeight,
 		Since: timestampProto(s.ChangedAt), Terminating: s.Terminating, Changes: int32(s.Flaps), Confidence: confidenceProto(s),
-		HostUnreachable: s.Host != "" && cluster.HostUnreachable(s.Host),
+		HostUnreachable: s.Host != "" && cluster.HostUnreachable(s.Host), Evacuation: string(s.Evacuation),
 	}
 }
 

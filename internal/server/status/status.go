@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
 	"github.com/fairlead-platform/fairlead/internal/server/carotation"
+	"github.com/fairlead-platform/fairlead/internal/server/evacuation"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/standby"
 )
@@ -28,6 +29,7 @@ type Reader struct {
 	Discovery     *engine.Engine
 	Sources       *orchestrator.Manager
 	Sinks         *sinks.Manager
+	Evacuations   *evacuation.Manager
 	Audit         *auditlog.Sealer
 	Jobs          *jobcontroller.Controller
 	Queues        *taskqueue.Manager
@@ -45,6 +47,7 @@ func (r Reader) Alerts() []alert.Alert {
 	out := alert.List(append(r.Controller.Alerts(), r.Discovery.Alerts()...))
 	out = append(out, r.Sources.Alerts()...)
 	out = append(out, r.Sinks.Alerts()...)
+	out = append(out, r.Evacuations.Alerts()...)
 	out = append(out, r.Audit.Alerts()...)
 	out = append(out, r.Jobs.Alerts()...)
 	out = append(out, explain.CertificateFileAlerts(r.GatewayStates())...)

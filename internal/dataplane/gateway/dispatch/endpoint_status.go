@@ -51,7 +51,7 @@ func EndpointStatuses(s *view.Service, group, gatewayZone string) map[string]End
 	for _, e := range s.Endpoints {
 		out[e.ID] = EndpointStatus{
 			Weight: e.Weight, Revision: e.Revision, HealthIgnored: e.InRotation() && s.HealthIgnored(group, e.Zone),
-			RemoteZone: prefer && e.Zone != gatewayZone, Excluded: !e.InRotation() && s.GuardFloor == view.NoFloor,
+			RemoteZone: prefer && e.Zone != gatewayZone, Excluded: !e.InRotation() && !e.IsLastResort() && s.GuardFloor == view.NoFloor,
 			Overridden: e.RemovalReason == view.RemovedByOverride,
 		}
 	}

@@ -52,7 +52,11 @@ func buildRecords(v *view.Service, key recordKey, clientZone string) *recordSet 
 		clientZone = ""
 	}
 	var primary, standby []record
-	for _, t := range balance.Targets(v, key.tag, clientZone) {
+	targets := balance.Targets(v, key.tag, clientZone)
+	if key.qtype != dns.TypeSRV && key.zone == "" { // address records have no weights
+		targets = balance.WithoutCapped(targets)
+	}
+	for _, t := range targets {
 		switch r, ok := newRecord(t, key.qtype); {
 		case !ok, key.zone != "" && !strings.EqualFold(t.Zone, key.zone):
 		case t.Standby:

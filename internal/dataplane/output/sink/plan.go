@@ -109,6 +109,9 @@ func entriesFor(v *view.Service, targets []balance.Target, t Traits) (weights, [
 			Remedy: "use a destination that has ports, or point the name at the gateways",
 		}}
 	}
+	if t.MaxWeight == 0 {
+		targets = balance.WithoutCapped(targets)
+	}
 	shares, problems := representable(targets, t)
 	if len(shares) == 0 {
 		return nil, problems

@@ -59,6 +59,9 @@ func loadAssignment(v *view.Service, t target, clientZone string) (_ *endpointv3
 			priority++
 		}
 	}
+	if evacuated := balance.LastResorts(v, t.tag); len(evacuated) > 0 {
+		b.addHealthy(evacuated, priority)
+	}
 	revisions := v.TaggedRevisions(t.tag)
 	for i := range slices.Backward(v.Endpoints) {
 		if e := &v.Endpoints[i]; !e.InRotation() && (t.tag == "" || slices.Contains(revisions, e.Revision)) {

@@ -1,0 +1,116 @@
+package assemble
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// ZoneLimits holds the percentage of its usual traffic that each evacuated zone may receive, from 0 to
+// 99. It is immutable.
+type ZoneLimits map[string]int
+
+// SetZoneLimits sets the limits for the following views.
+func (a *Assembler) SetZoneLimits(limits ZoneLimits) {
+	if !maps.Equal(a.zoneLimits, limits) {
+		a.zoneLimits, a.cache = limits, nil
+	}
+}
+
+func (z ZoneLimits) percent(zone string) int {
+	if p, limited := z[zone]; limited {
+		return p
+	}
+	return 100
+}
+
+// instanceLimits holds each instance's percentage of its usual traffic. It is nil if none is limited.
+type instanceLimits []int
+
+// forInstances applies the zones' limits to a service. An evacuation is a preference: in each request
+// group, a zone is limited only if a less limited one has a healthy instance. An instance that serves
+// several groups is limited only if all of them allow it.
+func (z ZoneLimits) forInstances(groups []requestGroup, instances []Instance) instanceLimits {
+	if len(z) == 0 || !slices.ContainsFunc(instances, func(inst Instance) bool { return z.percent(inst.Zone) < 100 }) {
+		return nil
+	}
+	limits := make(instanceLimits, len(instances))
+	for _, group := range groups {
+		indexes, best := indexesForRevisions(instances, group.revisions), 0
+		for _, i := range indexes {
+			if inst := &instances[i]; inst.countsForGuard() && inst.Verdict.InRotation() {
+				best = max(best, z.percent(inst.Zone))
+			}
+		}
+		for _, i := range indexes {
+			if p := z.percent(instances[i].Zone); p < best {
+				limits[i] = max(limits[i], p)
+			} else {
+				limits[i] = 100
+			}
+		}
+	}
+	return limits
+}
+
+// withoutEvacuated removes the instances that may receive nothing from indexes, so that the fraction
+// guard neither counts nor restores them. It gives them weight 0.
+func (l instanceLimits) withoutEvacuated(indexes []int32, instances []Instance, weights []int) []int32 {
+	if l == nil {
+		return indexes
+	}
+	return slices.DeleteFunc(indexes, func(i int32) bool {
+		if inst := &instances[i]; l[i] == 0 && (inst.ejected() || inst.countsForGuard()) {
+			weights[i] = 0
+		}
+		return l[i] == 0
+	})
+}
+
+// apply lowers the weights of the endpoints in limited zones, and marks them.
+func (l instanceLimits) apply(groups []requestGroup, instances []Instance, weights []int, endpoints []view.Endpoint, endpointIndex []int32) {
+	for _, group := range groups {
+		indexes := slices.DeleteFunc(indexesForRevisions(instances, group.revisions), func(i int32) bool { return weights[i] == notInView })
+		factors := l.factors(indexes, instances, weights)
+		for _, i := range indexes {
+			switch e := &endpoints[endpointIndex[i]]; {
+			case l[i] == 0 && !instances[i].Overridden:
+				e.RemovalReason = view.RemovedByEvacuation
+			case l[i] < 100 && e.Weight > 0:
+				e.Weight, e.Capped = min(e.Weight, max(1, int(float64(weights[i])*factors[e.Zone]))), true
+			}
+		}
+	}
+}
+
+// factors returns the multiplier for the weights in each limited zone of one request group.
+//
+// A zone's share is its percentage of its usual share. Zone preference keeps all of a client's requests
+// in a zone of at least the mean weight, so a larger zone counts as one of that weight. Otherwise its
+// own clients could return to it all at once.
+func (l instanceLimits) factors(indexes []int32, instances []Instance, weights []int) map[string]float64 {
+	var total, unlimited float64
+	zones, limited, percents := map[string]bool{}, map[string]float64{}, map[string]int{}
+	for _, i := range indexes {
+		zone, w := instances[i].Zone, float64(weights[i])
+		if w == 0 {
+			continue
+		}
+		if total, zones[zone] = total+w, true; l[i] == 100 {
+			unlimited += w
+		} else {
+			limited[zone], percents[zone] = limited[zone]+w, l[i]
+		}
+	}
+	shares, rest := map[string]float64{}, 1.0
+	for _, zone := range slices.Sorted(maps.Keys(limited)) { // a fixed order gives repeatable rounding
+		shares[zone] = float64(percents[zone]) / 100 * min(limited[zone]/total, 1/float64(len(zones)))
+		rest -= shares[zone]
+	}
+	factors := map[string]float64{}
+	for zone, share := range shares {
+		factors[zone] = share / rest * unlimited / limited[zone]
+	}
+	return factors
+}

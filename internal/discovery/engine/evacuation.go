@@ -1,0 +1,129 @@
+package engine
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/model/shiftback"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// syncZoneLimits passes the evacuations of zones to the code that builds views.
+func (ls *leaderState) syncZoneLimits() {
+	if ls.engine.cfg.Federation == nil {
+		return
+	}
+	state, _ := ls.engine.cfg.Federation.Get()
+	limits := assemble.ZoneLimits{}
+	for _, e := range state.Evacuations {
+		if e.Zone != "" {
+			limits[e.Zone] = e.AdmitPercent
+		}
+	}
+	ls.eval.SetZoneLimits(limits)
+}
+
+// zoneOutcomes holds the recent outcomes in evacuated zones. The counts decay like those of errorRate.
+type zoneOutcomes map[serviceZone]outcomeCounts
+
+type (
+	serviceZone   struct{ service, zone string }
+	outcomeCounts struct{ requests, errors float64 }
+)
+
+// recordZoneOutcomes adds one tick to the outcomes in evacuated zones.
+func (ls *leaderState) recordZoneOutcomes(tick evidence.Tick) {
+	limits := ls.eval.ZoneLimits()
+	if len(limits) == 0 {
+		ls.zoneOutcomes = nil
+		return
+	}
+	if ls.zoneOutcomes == nil {
+		ls.zoneOutcomes = zoneOutcomes{}
+	}
+	for i := range tick.Instances {
+		row := &tick.Instances[i]
+		x, _ := ls.reg.ByNumericID(row.Instance)
+		if _, limited := limits[x.Zone]; !limited {
+			continue
+		}
+		key := serviceZone{x.Service, x.Zone}
+		c := ls.zoneOutcomes[key]
+		for _, o := range row.Outcomes {
+			c.requests += float64(o.OK) + float64(o.Failed)
+			c.errors += float64(o.Failed)
+		}
+		ls.zoneOutcomes[key] = c
+	}
+	for key, c := range ls.zoneOutcomes {
+		if ls.zoneOutcomes[key] = (outcomeCounts{c.requests * errorRateDecay, c.errors * errorRateDecay}); c.requests < 0.1 {
+			delete(ls.zoneOutcomes, key)
+		}
+	}
+}
+
+// Census returns the health of each service that has a view, sorted by name, and the zone limits that
+// those views apply. Only evacuated zones have counts of outcomes. ok is false unless this replica leads.
+func (e *Engine) Census() (services []shiftback.Service, zoneLimits map[string]int, ok bool) {
+	ok = e.withLeaderState(func(t *leaderState) {
+		zoneLimits = t.publisher.zoneLimits
+		for _, name := range slices.Sorted(maps.Keys(t.services)) {
+			s := shiftback.Service{View: t.eval.View(name), Zones: t.eval.ZoneHealth(name)}
+			if s.View == nil || s.View.Deleted {
+				continue
+			}
+			s.Total.Requests, s.Total.Errors = t.services[name].errors.results, t.services[name].errors.failed
+			for zone, h := range s.Zones {
+				c := t.zoneOutcomes[serviceZone{name, zone}]
+				h.Requests, h.Errors = c.requests, c.errors
+				s.Zones[zone] = h
+				s.Total.Instances += h.Instances
+				s.Total.Healthy += h.Healthy
+			}
+			services = append(services, s)
+		}
+	})
+	return services, zoneLimits, ok
+}
+
+// EvacuationEffect is how the evacuation of its zone affects an instance's traffic.
+type EvacuationEffect string
+
+const (
+	Evacuated  EvacuationEffect = "evacuated"   // it receives none
+	Restoring  EvacuationEffect = "restoring"   // it receives a part
+	LastResort EvacuationEffect = "last-resort" // it is unaffected, because no other zone can take it
+)
+
+// explainEvacuation describes the effect of an evacuation on each instance in an evacuated zone.
+func explainEvacuation(statuses []InstanceStatus, published *view.Service, limits assemble.ZoneLimits) {
+	for i := range statuses {
+		s := &statuses[i]
+		percent, limited := limits[s.Zone]
+		if !limited || published == nil {
+			continue
+		}
+		var next string
+		switch e, _ := published.Endpoint(s.ID); {
+		case e.RemovalReason == view.RemovedByEvacuation:
+			s.Evacuation = Evacuated
+			next = fmt.Sprintf("zone %s is evacuated", s.Zone)
+		case e.Capped:
+			s.Evacuation = Restoring
+			next = fmt.Sprintf("zone %s is limited to %d%% of its usual traffic", s.Zone, percent)
+		case e.InRotation():
+			s.Evacuation = LastResort
+			next = fmt.Sprintf("zone %s is evacuated, but no other zone has a healthy instance for this traffic", s.Zone)
+		default:
+			continue
+		}
+		if next += "; run `fairlead failover status`"; s.Verdict.InRotation() {
+			s.Explanation.Next = next
+		} else {
+			s.Explanation.Next += "; " + next
+		}
+	}
+}

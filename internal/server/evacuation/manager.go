@@ -1,0 +1,199 @@
+// Package evacuation stores a region's evacuations, publishes them to its federation.Holder, and drives
+// their shift-back on the leader. The rules are in package shiftback.
+package evacuation
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/federation"
+	"github.com/fairlead-platform/fairlead/internal/model/shiftback"
+	"github.com/fairlead-platform/fairlead/internal/platform/audit"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Kind is the store kind of the one document that holds a shiftback.Ledger.
+const Kind = "evacuation"
+
+// Config configures a Manager.
+type Config struct {
+	Store      store.Store
+	Region     string
+	Federation *federation.Holder
+	Discovery  Discovery
+	Acks       Acks
+	// Defaults overrides parts of shiftback.DefaultSchedule.
+	Defaults shiftback.Schedule
+	// Audit, if set, records the changes that the region signal causes.
+	Audit *audit.Recorder
+	Log   *slog.Logger // optional
+}
+
+// Discovery reports the health of the local services. See engine.Engine.
+type Discovery interface {
+	// Census returns the services, and the zone limits that their views apply. ok is false until
+	// discovery has started.
+	Census() (services []shiftback.Service, zoneLimits map[string]int, ok bool)
+}
+
+// Acks reports on clients' acknowledgements. See acks.Tracker.
+type Acks interface {
+	// Unacknowledged counts the clients that still have time to apply a view of the given age.
+	Unacknowledged(service string, version view.Version, age time.Duration) int
+}
+
+// Leader is one replica's period as leader.
+type Leader interface {
+	// Apply commits a transaction, unless leadership was lost, and returns its sequence.
+	Apply(context.Context, store.Transaction) (uint64, error)
+}
+
+// Manager starts, restores and reports evacuations. It is safe for concurrent use.
+type Manager struct {
+	cfg  Config
+	term atomic.Pointer[term] // nil unless this replica leads
+}
+
+// New returns a Manager that is idle until Lead is called.
+func New(cfg Config) *Manager {
+	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
+	cfg.Defaults = cfg.Defaults.Or(shiftback.DefaultSchedule())
+	return &Manager{cfg: cfg}
+}
+
+// Lead publishes the stored evacuations, and then drives them in the background until ctx is done. Call
+// it before views are published. It returns a function that waits for the background work.
+func (m *Manager) Lead(ctx context.Context, l Leader) (wait func()) {
+	t := &term{cfg: m.cfg, leader: l, wake: make(chan struct{}, 1), steps: map[shiftback.Target]*stepAcks{}}
+	for err := t.load(ctx); err != nil; err = t.load(ctx) {
+		m.cfg.Log.Warn("cannot load the evacuations; will retry", "error", err)
+		if !retry.Sleep(ctx, time.Second) {
+			return func() {}
+		}
+	}
+	m.term.Store(t)
+	var running sync.WaitGroup
+	running.Go(func() {
+		defer m.term.Store(nil)
+		t.run(ctx)
+	})
+	return running.Wait
+}
+
+var errUnavailable = errcode.New(errcode.Unavailable, "retry in a few seconds", "evacuations are unavailable: this server is not the leader or is still starting")
+
+// Status is an evacuation, and what must happen next.
+type Status struct {
+	shiftback.Record
+	WaitingFor alert.Alert
+}
+
+// Start evacuates a zone or region, and lists the services whose traffic does not move. With dryRun it
+// changes nothing.
+func (m *Manager) Start(ctx context.Context, req shiftback.StartRequest, dryRun bool) (s Status, staying alert.List, err error) {
+	err = m.update(ctx, func(l *shiftback.Ledger, env shiftback.Environment) (bool, error) {
+		if err := l.Start(req, env); err != nil {
+			return false, err
+		}
+		r := l.Find(req.Target)
+		s, staying = Status{*r, r.WaitingFor(env.Now, false)}, env.Staying(l, req.Target)
+		return !dryRun, nil
+	})
+	return s, staying, err
+}
+
+// Restore begins a shift-back, and takes its first step if the target is healthy. Unset parts of
+// schedule take the region's defaults.
+func (m *Manager) Restore(ctx context.Context, target shiftback.Target, schedule shiftback.Schedule, actor string) (s Status, err error) {
+	err = m.update(ctx, func(l *shiftback.Ledger, env shiftback.Environment) (bool, error) {
+		if err := l.Restore(target, schedule.Or(m.cfg.Defaults), actor, env); err != nil {
+			return false, err
+		}
+		r := l.Find(target)
+		l.Advance(target, shiftback.Observation{Problem: env.Problem(*r)}, env.Now)
+		s = Status{*r, r.WaitingFor(env.Now, false)}
+		return true, nil
+	})
+	return s, err
+}
+
+// Confirm completes a shift-back, and returns its target. See [shiftback.Ledger.Confirm].
+func (m *Manager) Confirm(ctx context.Context, target shiftback.Target, actor string) (confirmed shiftback.Target, err error) {
+	err = m.update(ctx, func(l *shiftback.Ledger, env shiftback.Environment) (_ bool, err error) {
+		confirmed, err = l.Confirm(target, actor, env.Now)
+		return true, err
+	})
+	return confirmed, err
+}
+
+// update commits the changes that edit makes to a copy of the ledger, if it returns true.
+func (m *Manager) update(ctx context.Context, edit func(*shiftback.Ledger, shiftback.Environment) (bool, error)) error {
+	t := m.term.Load()
+	if t == nil {
+		return errUnavailable
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if err := t.settle(ctx); err != nil {
+		return err
+	}
+	env, _, ok := t.observe()
+	if !ok {
+		return errUnavailable
+	}
+	next := t.published.Load().ledger.Clone()
+	if commit, err := edit(next, env); err != nil || !commit {
+		return err
+	}
+	return t.commit(ctx, next)
+}
+
+// Report is the state of a region's evacuations.
+type Report struct {
+	Region      string
+	Evacuations []Status
+	Events      []alert.Alert // the latest, oldest first
+	Federation  *federation.State
+}
+
+// Report returns the current state. It does not wait for the store.
+func (m *Manager) Report() (Report, error) {
+	t := m.term.Load()
+	if t == nil {
+		return Report{}, errUnavailable
+	}
+	p := t.published.Load()
+	out := Report{Region: m.cfg.Region, Events: p.ledger.Events}
+	out.Federation, _ = m.cfg.Federation.Get()
+	for _, r := range p.ledger.Records {
+		out.Evacuations = append(out.Evacuations, Status{r, r.WaitingFor(time.Now(), p.acknowledged[r.Target])})
+	}
+	return out, nil
+}
+
+// Alerts returns the conditions of the current evacuations. m may be nil.
+func (m *Manager) Alerts() (out alert.List) {
+	if m == nil {
+		return nil
+	}
+	t := m.term.Load()
+	if t == nil {
+		return nil
+	}
+	p := t.published.Load()
+	for _, r := range p.ledger.Records {
+		out = append(out, r.Alerts(time.Now())...)
+	}
+	if p.unreadable {
+		out.Add("UnreadableRecord", "The record {record} is corrupt, so earlier evacuations no longer apply. Start any that are still needed.", ledgerKey)
+	}
+	return out
+}
