@@ -69,11 +69,11 @@ func (v Verdict) InRotation() bool { return v != Ineligible }
 type RemovalReason int32
 
 const (
-	RemovedByHealth   RemovalReason = iota + 1 // it was judged unhealthy
-	RemovedBySource                            // its source no longer lists it
-	RemovedByPlan                              // it is stopping, or its revision is not routed
-	RemovedByOverride                          // an operator took it out of rotation
-	RemovedByEvacuation // its zone is evacuated
+	RemovedByHealth     RemovalReason = iota + 1 // it was judged unhealthy
+	RemovedBySource                              // its source no longer lists it
+	RemovedByPlan                                // it is stopping, or its revision is not routed
+	RemovedByOverride                            // an operator took it out of rotation
+	RemovedByEvacuation                          // its zone is evacuated
 )
 
 // String returns the reason's name, or "" if it is unspecified or unrecognized.

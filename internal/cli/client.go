@@ -143,7 +143,7 @@ func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 		ServiceAPIServiceClient:   fairleadv1connect.NewServiceAPIServiceClient(hc, baseURL),
 		ExposureAPIServiceClient:  fairleadv1connect.NewExposureAPIServiceClient(hc, baseURL),
 		DiscoveryAPIServiceClient: fairleadv1connect.NewDiscoveryAPIServiceClient(hc, baseURL),
-		FailoverAPIServiceClient: fairleadv1connect.NewFailoverAPIServiceClient(hc, baseURL),
+		FailoverAPIServiceClient:  fairleadv1connect.NewFailoverAPIServiceClient(hc, baseURL),
 		OverrideAPIServiceClient:  fairleadv1connect.NewOverrideAPIServiceClient(hc, baseURL),
 		SourceAPIServiceClient:    fairleadv1connect.NewSourceAPIServiceClient(hc, baseURL),
 		CallerAPIServiceClient:    fairleadv1connect.NewCallerAPIServiceClient(hc, baseURL),

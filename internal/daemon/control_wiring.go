@@ -127,7 +127,7 @@ func (c *controlRole) wireComponents() {
 	c.discovery = engine.New(engine.Config{
 		Region: c.opts.Region, Retention: history.Retention(c.opts.Retention), OnUnlisted: c.unlisted.Record,
 		Store: c.store, Bucket: c.bucket, Publisher: watch, Acks: tracker, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
-		Revocations: c.revoked.List,
+		Revocations: c.revoked.List, Federation: &c.federation,
 		Sources: func(l engine.Leader) []source.Source {
 			return []source.Source{
 				host.Source{Hosts: c.hosts.CachedLister()},
@@ -175,7 +175,7 @@ func (c *controlRole) wireComponents() {
 	c.api = api.New(api.Config{
 		Audit: c.audit, AuditLog: c.auditLog,
 		Evacuations: c.evacuations,
-		Drills: c.drills, MinReady: c.opts.MinReady, Secrets: secrets, Queues: c.queues,
+		Drills:      c.drills, MinReady: c.opts.MinReady, Secrets: secrets, Queues: c.queues,
 		Store: c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts, Jobs: c.jobs,
 		Leader:    leaderStatus,
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,

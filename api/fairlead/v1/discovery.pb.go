@@ -448,8 +448,11 @@ type InstanceHealth struct {
 	// The instance's host is unreachable. The verdict still decides whether it gets traffic.
 	HostUnreachable bool `protobuf:"varint,14,opt,name=host_unreachable,json=hostUnreachable,proto3" json:"host_unreachable,omitempty"`
 	// The Kubernetes or AWS source that reports the instance, and its name for it, such as NAMESPACE/POD.
-	Source        string `protobuf:"bytes,15,opt,name=source,proto3" json:"source,omitempty"`
-	Name          string `protobuf:"bytes,16,opt,name=name,proto3" json:"name,omitempty"`
+	Source string `protobuf:"bytes,15,opt,name=source,proto3" json:"source,omitempty"`
+	Name   string `protobuf:"bytes,16,opt,name=name,proto3" json:"name,omitempty"`
+	// Set in an evacuated zone: evacuated, restoring, or last-resort if the instance receives its usual
+	// traffic because no other zone has a healthy one.
+	Evacuation    string `protobuf:"bytes,170,opt,name=evacuation,proto3" json:"evacuation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -592,6 +595,13 @@ func (x *InstanceHealth) GetSource() string {
 func (x *InstanceHealth) GetName() string {
 	if x != nil {
 		return x.Name
+	}
+	return ""
+}
+
+func (x *InstanceHealth) GetEvacuation() string {
+	if x != nil {
+		return x.Evacuation
 	}
 	return ""
 }
@@ -6000,7 +6010,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\bdecision\x18\a \x01(\tR\bdecision\x12\x1d\n" +
 	"\n" +
 	"decided_by\x18\b \x01(\tR\tdecidedBy\x120\n" +
-	"\x05since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xd6\x03\n" +
+	"\x05since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xf7\x03\n" +
 	"\x0eInstanceHealth\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x12\n" +
@@ -6020,7 +6030,10 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"confidence\x12)\n" +
 	"\x10host_unreachable\x18\x0e \x01(\bR\x0fhostUnreachable\x12\x16\n" +
 	"\x06source\x18\x0f \x01(\tR\x06source\x12\x12\n" +
-	"\x04name\x18\x10 \x01(\tR\x04name\"z\n" +
+	"\x04name\x18\x10 \x01(\tR\x04name\x12\x1f\n" +
+	"\n" +
+	"evacuation\x18\xaa\x01 \x01(\tR\n" +
+	"evacuation\"z\n" +
 	"\n" +
 	"Confidence\x12#\n" +
 	"\rfresh_classes\x18\x01 \x03(\tR\ffreshClasses\x12\x1a\n" +

@@ -55,10 +55,10 @@ type Result struct {
 
 // Assembler builds the successive views of one service.
 type Assembler struct {
-	Policy GuardPolicy
-	guards map[guardKey]guardState // fraction guard states as of the latest view
+	Policy     GuardPolicy
+	guards     map[guardKey]guardState // fraction guard states as of the latest view
 	zoneLimits ZoneLimits
-	cache  *viewCache              // nil if the next view must be built in full
+	cache      *viewCache // nil if the next view must be built in full
 }
 
 // guardKey identifies a fraction guard by request group and zone. zone is empty for the guard that

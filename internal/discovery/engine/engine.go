@@ -22,6 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
+	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
@@ -136,6 +137,8 @@ type Config struct {
 	// Revocations returns the revoked identities, as sorted ROLE/NAME, and a channel that is closed when
 	// they next change. It may be nil.
 	Revocations func() ([]string, <-chan struct{})
+	// Federation holds the state of peers and evacuations. It may be nil.
+	Federation *federation.Holder
 	// Now returns the wall-clock time. It does not pace ticks. The default is time.Now.
 	Now     func() time.Time
 	Logger  *slog.Logger         // optional
@@ -224,6 +227,9 @@ func (ls *leaderState) run(ctx context.Context) {
 		case <-rerouted:
 			rerouted = ls.leader.RoutesChanged()
 			flushTimer = time.After(routePublishInterval - min(routePublishInterval, time.Since(lastFlush)))
+		case <-ls.zoneLimitsChanged:
+			ls.zoneLimitsChanged = nil // until the flush reads them
+			ls.requestFlush()
 		case <-ls.urgent:
 			if flushTimer == nil {
 				flushTimer = time.After(urgentPublishInterval - min(urgentPublishInterval, time.Since(lastFlush)))

@@ -16,7 +16,8 @@ func (ls *leaderState) syncZoneLimits() {
 	if ls.engine.cfg.Federation == nil {
 		return
 	}
-	state, _ := ls.engine.cfg.Federation.Get()
+	state, changed := ls.engine.cfg.Federation.Get()
+	ls.zoneLimitsChanged = changed
 	limits := assemble.ZoneLimits{}
 	for _, e := range state.Evacuations {
 		if e.Zone != "" {

@@ -24,9 +24,9 @@ type viewPublisher struct {
 	startedAt         time.Time
 	pending           slo.DeferredChanges // services with delayed changes
 	pacer             slo.Pacer
-	zoneLimits map[string]int // as of the last publication
-	routesSequence    uint64 // store sequence of the latest routes received
-	publishedSequence uint64 // routesSequence as of the last publication
+	zoneLimits        map[string]int // as of the last publication
+	routesSequence    uint64         // store sequence of the latest routes received
+	publishedSequence uint64         // routesSequence as of the last publication
 }
 
 // publish sends changed views to subscribers, and reports whether a route table change took effect.

@@ -71,8 +71,9 @@ type leaderState struct {
 	lastTickAt time.Time
 
 	historyAlerts *historyAlerts
-	zoneOutcomes zoneOutcomes
+	zoneOutcomes  zoneOutcomes
 
+	zoneLimitsChanged  <-chan struct{} // only the tick loop uses it
 	revocationsChanged <-chan struct{} // nil until Config.Revocations is first read
 }
 

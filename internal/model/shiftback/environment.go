@@ -133,7 +133,9 @@ const (
 func (e Environment) Staying(l *Ledger, t Target) (out alert.List) {
 	for _, s := range e.Services {
 		v := s.View
-		usable := func(r view.RegionStatus) bool { return r.HealthyPercent > 0 && r.AdmitPercent > 0 && e.admits(l, r.Name) }
+		usable := func(r view.RegionStatus) bool {
+			return r.HealthyPercent > 0 && r.AdmitPercent > 0 && e.admits(l, r.Name)
+		}
 		switch {
 		case t.Zone != "":
 			if confinedToZone(l, v, t.Zone) {

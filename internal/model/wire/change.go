@@ -60,7 +60,7 @@ func Change(p *pb.ViewChange, region string, e view.Epoch) (viewdiff.Change, err
 			Callers: a.AllowedCallers, AnyZone: a.AnyZone, GuardFloor: view.GuardFloor(a.GuardFloor),
 			Tags: mapSlice(a.Tags, decodeTag), Shares: mapSlice(a.Shares, decodeShare),
 			Deployed: a.Deployed, Gateways: a.Gateways, ScaledToZero: a.ScaledToZero, Revoked: a.Revoked,
-			Failover: Failover(a.Failover),
+			Failover:     Failover(a.Failover),
 			Unrecognized: unknownFields(a),
 		}
 	}

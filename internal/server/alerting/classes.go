@@ -78,9 +78,9 @@ var classes = map[alert.Reason]class{
 	"CARotationStuck":    {Warning, 0, "", "identity-certificate"},
 	"IdentityNotRenewed": {Warning, 0, "", "identity-certificate"},
 
-	"EvacuationActive": {severity: Info, subjects: "target"},
+	"EvacuationActive":     {severity: Info, subjects: "target"},
 	"EvacuationUnfinished": {Warning, 0, "target", "evacuation-unfinished"},
-	"ShiftBackPaused": {Warning, 30 * time.Second, "target", "evacuation-unfinished"},
+	"ShiftBackPaused":      {Warning, 30 * time.Second, "target", "evacuation-unfinished"},
 	"ShiftBackUnconfirmed": {Warning, 5 * time.Minute, "target", "evacuation-unfinished"},
 
 	"AllProbersUnreachable": {Critical, time.Minute, "", "health-is-not-observed"},

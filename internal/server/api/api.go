@@ -215,7 +215,7 @@ type API struct {
 	secrets   *secretAPI
 	queues    *queueAPI
 	exposures *exposureAPI
-	failover failoverAPI
+	failover  failoverAPI
 	sources   *sourceAPI
 	sinks     *sinkAPI
 	alerts    *alertAPI

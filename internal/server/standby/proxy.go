@@ -140,9 +140,9 @@ var leaderOnlyProcedures = map[string]bool{
 	fairleadv1connect.AdminAPIServiceDrainHostProcedure:           false,
 	fairleadv1connect.AdminAPIServiceUndrainHostProcedure:         false,
 
-	fairleadv1connect.FailoverAPIServiceStartFailoverProcedure: false,
-	fairleadv1connect.FailoverAPIServiceRestoreFailoverProcedure: false,
-	fairleadv1connect.FailoverAPIServiceConfirmFailoverProcedure: false,
+	fairleadv1connect.FailoverAPIServiceStartFailoverProcedure:     false,
+	fairleadv1connect.FailoverAPIServiceRestoreFailoverProcedure:   false,
+	fairleadv1connect.FailoverAPIServiceConfirmFailoverProcedure:   false,
 	fairleadv1connect.FailoverAPIServiceGetFailoverStatusProcedure: false,
 
 	fairleadv1connect.DiscoveryAPIServiceSetDisruptionBudgetProcedure: false,

@@ -146,9 +146,9 @@ var rules = map[string]Rule{
 	"OverrideAPIService/RemoveOverride":       {OperateServices, ObjectScope, "service", AuditAttempts},
 	"OverrideAPIService/ListOverrides":        {Permission: ReadServices, Scope: FilteredScope, Field: "service"},
 
-	"FailoverAPIService/StartFailover": writeCluster(OperateCluster),
-	"FailoverAPIService/RestoreFailover": writeCluster(OperateCluster),
-	"FailoverAPIService/ConfirmFailover": writeCluster(OperateCluster),
+	"FailoverAPIService/StartFailover":     writeCluster(OperateCluster),
+	"FailoverAPIService/RestoreFailover":   writeCluster(OperateCluster),
+	"FailoverAPIService/ConfirmFailover":   writeCluster(OperateCluster),
 	"FailoverAPIService/GetFailoverStatus": readCluster(ReadCluster),
 
 	"ResolveService/Resolve":     read(ReadServices, "service"),
