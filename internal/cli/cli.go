@@ -98,6 +98,8 @@ type commands struct {
 
 	Failover failoverCmd `cmd:"" group:"Regions" help:"Evacuate a zone or region, and return its traffic in steps."`
 
+	Signal signalCmd `cmd:"" group:"Regions" help:"Set up the signal that fails over without a control plane."`
+
 	Login    loginCmd    `cmd:"" group:"Access" help:"Log in to a cluster with OIDC or a token."`
 	Logout   logoutCmd   `cmd:"" minor:"" group:"Access" help:"Log out of the current context."`
 	Contexts contextCmd  `cmd:"" name:"context" group:"Access" help:"List and select the clusters that you have logged in to."`

@@ -46,6 +46,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/evacuation"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/server/region"
+	"github.com/fairlead-platform/fairlead/internal/server/signals"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/standby"
 )
@@ -74,6 +75,7 @@ type controlRole struct {
 	sources     *orchestrator.Manager
 	views       *viewstream.Server
 	sinks       *sinks.Manager
+	signals     *signals.Manager
 	alerts      *alerting.Manager
 	ingest      *ingest.Server
 	api         *api.API
