@@ -13,11 +13,7 @@ import (
 
 // syncZoneLimits passes the evacuations of zones to the code that builds views.
 func (ls *leaderState) syncZoneLimits() {
-	if ls.engine.cfg.Federation == nil {
-		return
-	}
-	state, changed := ls.engine.cfg.Federation.Get()
-	ls.zoneLimitsChanged = changed
+	state, _ := ls.engine.cfg.Federation.Get()
 	limits := assemble.ZoneLimits{}
 	for _, e := range state.Evacuations {
 		if e.Zone != "" {

@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
 	"github.com/fairlead-platform/fairlead/internal/server/carotation"
 	"github.com/fairlead-platform/fairlead/internal/server/evacuation"
+	"github.com/fairlead-platform/fairlead/internal/server/peering"
 	"github.com/fairlead-platform/fairlead/internal/server/signals"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/standby"
@@ -31,6 +32,7 @@ type Reader struct {
 	Sources       *orchestrator.Manager
 	Sinks         *sinks.Manager
 	Evacuations   *evacuation.Manager
+	Peering       *peering.Manager
 	Audit         *auditlog.Sealer
 	Signals       *signals.Manager
 	Jobs          *jobcontroller.Controller
@@ -50,6 +52,7 @@ func (r Reader) Alerts() []alert.Alert {
 	out = append(out, r.Sources.Alerts()...)
 	out = append(out, r.Sinks.Alerts()...)
 	out = append(out, r.Evacuations.Alerts()...)
+	out = append(out, r.Peering.Alerts()...)
 	out = append(out, r.Audit.Alerts()...)
 	out = append(out, r.Signals.Alerts()...)
 	out = append(out, r.Jobs.Alerts()...)

@@ -141,6 +141,7 @@ var rules = map[string]Rule{
 	"ExposureAPIService/ListExposures": list(ReadServices),
 
 	"DiscoveryAPIService/SetDisruptionBudget": write(DeployServices, "service"),
+	"DiscoveryAPIService/SetFailover":         write(DeployServices, "service"),
 	"OverrideAPIService/AddOverride":          {OperateServices, ObjectScope, "service", AuditAttempts},
 	"OverrideAPIService/ApproveOverride":      {OperateServices, ObjectScope, "service", AuditAttempts},
 	"OverrideAPIService/RemoveOverride":       {OperateServices, ObjectScope, "service", AuditAttempts},
@@ -163,6 +164,15 @@ var rules = map[string]Rule{
 
 	"AuditAPIService/ListAuditRecords": {Permission: ReadAudit, Scope: FilteredScope, Field: "service"},
 	"AuditAPIService/VerifyAuditLog":   readCluster(ReadAudit),
+
+	"PeeringAPIService/CreatePeerToken":    writeCluster(ManageIdentities),
+	"PeeringAPIService/AddPeer":            writeCluster(ManageIdentities),
+	"PeeringAPIService/RemovePeer":         writeCluster(ManageIdentities),
+	"PeeringAPIService/ListPeers":          readCluster(ReadCluster),
+	"PeeringAPIService/SetExport":          write(DeployServices, "service"),
+	"PeeringAPIService/DeleteExport":       write(DeployServices, "service"),
+	"PeeringAPIService/ListExports":        list(ReadServices),
+	"PeeringAPIService/ResolvePeerService": read(ReadServices, "service"),
 
 	"SinkAPIService/SetSink":    writeCluster(ConfigureCluster),
 	"SinkAPIService/DeleteSink": writeCluster(ConfigureCluster),
