@@ -99,7 +99,7 @@ type commands struct {
 	Peer     peerCmd     `cmd:"" group:"Regions" help:"Connect this region to other regions."`
 	Export   exportCmd   `cmd:"" group:"Regions" help:"Let other regions call a service, or list exports."`
 	Unexport unexportCmd `cmd:"" minor:"" group:"Regions" help:"Withdraw a service from other regions."`
-	Signal signalCmd `cmd:"" group:"Regions" help:"Set up the signal that fails over without a control plane."`
+	Signal   signalCmd   `cmd:"" group:"Regions" help:"Set up the signal that fails over without a control plane."`
 
 	Login    loginCmd    `cmd:"" group:"Access" help:"Log in to a cluster with OIDC or a token."`
 	Logout   logoutCmd   `cmd:"" minor:"" group:"Access" help:"Log out of the current context."`

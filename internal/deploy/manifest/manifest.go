@@ -132,7 +132,7 @@ func (f *File) addDocument(n *yaml.Node) (reports []*report) {
 	case hasWord("PersistentVolumeClaim PersistentVolume StorageClass", kind):
 		r.add(NoEffect, "kind", "%s is skipped: hosts provide storage with --volume CLAIM=DIR", kind)
 	default:
-		r.add(Unsupported, "kind", "%s %s is not supported; use a Service, Source, ExternalService, Sink, IdentityBinding, DisruptionBudget or FailoverPolicy of %s, a Service of Knative, a Job or WorkerPool of Cloud Run, a Secret or a ConfigMap",
+		r.add(Unsupported, "kind", "%s %s is not supported; use a Service, Source, ExternalService, Sink, IdentityBinding, DisruptionBudget, Export or FailoverPolicy of %s, a Service of Knative, a Job or WorkerPool of Cloud Run, a Secret or a ConfigMap",
 			header.APIVersion, kind, nativeAPIVersion)
 	}
 	return append(reports, r)

@@ -1,0 +1,92 @@
+package daemon
+
+import (
+	"context"
+	"crypto/tls"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/server/peering"
+)
+
+// newRegionControl runs a control plane in a region.
+func newRegionControl(t *testing.T, region string) *authzCluster {
+	c := &authzCluster{t: t, data: tempDataDir(t)}
+	c.control = run(t, func(ctx context.Context, p options.Process) error {
+		return Roles{}.Control(ctx, options.Control{Process: p, API: anyPort, Ops: anyPort, ControlPlane: options.ControlPlane{Region: region}})
+	}, c.data)
+	c.address = map[string]string{"control": c.control.waitFor(`control is up: API ([0-9.:]+)`)[1]}
+	dir := filepath.Join(t.TempDir(), "ca") // the control plane locks the original
+	c.copyDir(dir, filepath.Join(c.data, dirCA))
+	var err error
+	c.ca, err = identity.OpenCA(dir, identity.CAOptions{})
+	c.check(err)
+	t.Cleanup(func() { _ = c.ca.Close() })
+	c.awaitOutput("no peers", "peer", "list")
+	return c
+}
+
+// awaitOutput repeats a command until its output or error contains want.
+func (c *authzCluster) awaitOutput(want string, args ...string) {
+	c.t.Helper()
+	c.await(strings.Join(args, " ")+" prints "+want, func() bool {
+		_, out, errs := fairlead(c.t, c.data, args...)
+		return strings.Contains(out+errs, want)
+	})
+}
+
+func (c *authzCluster) tempFile(content string) string {
+	path := filepath.Join(c.t.TempDir(), "file.yaml")
+	c.check(os.WriteFile(path, []byte(content), 0o600))
+	return path
+}
+
+func TestPeering_CertificatesReachOnlyThePeerStream(t *testing.T) {
+	eu, us := newRegionControl(t, "eu"), newRegionControl(t, "us")
+	if got := eu.ca.TrustDomain(); got != "eu.fairlead" {
+		t.Errorf("trust domain = %q", got)
+	}
+	us.cli("peer", "add", "eu", "--token-file", us.tempFile(eu.cli("peer", "token", "us")))
+	eu.cli("source", "static", "set", "pay", "--endpoint", "127.0.0.1:9")
+	eu.cli("apply", "-f", eu.tempFile("apiVersion: fairlead.dev/v1\nkind: Export\nmetadata: {name: pay}\nspec: {to: [us], maxRequests: 7}\n"))
+	eu.awaitOutput(" 7 ", "export")
+	us.awaitOutput("127.0.0.1:9", "resolve", "pay", "--region", "eu")
+	eu.awaitOutput("peer/us", "audit", "list")
+
+	for _, role := range identity.Roles() {
+		for _, serverName := range []string{"localhost", peering.ServerName} {
+			client := us.client(string(role) + "/web")
+			client.authzCluster = eu
+			client.tls = &tls.Config{InsecureSkipVerify: true, ServerName: serverName, GetClientCertificate: client.tls.GetClientCertificate}
+			for method := range allRPCs() {
+				want := codes.Unimplemented
+				switch {
+				case serverName != peering.ServerName:
+					want = codes.Unavailable // the handshake fails
+				case method == "RedeemPeerToken":
+					want = codes.InvalidArgument
+				case method == "WatchPeer" && role == identity.Control:
+					want = codes.OK
+				case method == "WatchPeer":
+					want = codes.PermissionDenied
+				}
+				if got := client.call("control", method, `{}`); got != want {
+					t.Errorf("a peer's %s calling %s at %s: %v, want %v", role, method, serverName, got, want)
+				}
+			}
+		}
+	}
+
+	// The export ends with the service.
+	eu.cli("source", "static", "delete", "pay")
+	eu.awaitOutput("No services are exported", "export")
+	us.awaitOutput("does not export", "resolve", "pay", "--region", "eu")
+	eu.cli("peer", "remove", "us")
+	us.awaitOutput("rejected", "peer", "list")
+}
