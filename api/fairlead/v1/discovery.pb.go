@@ -1132,7 +1132,9 @@ type Transition struct {
 	// Whether this transition started a quarantine.
 	Quarantined bool `protobuf:"varint,9,opt,name=quarantined,proto3" json:"quarantined,omitempty"`
 	// Whether the transition took effect before it was recorded.
-	Late          bool `protobuf:"varint,10,opt,name=late,proto3" json:"late,omitempty"`
+	Late bool `protobuf:"varint,10,opt,name=late,proto3" json:"late,omitempty"`
+	// Recomputed if `fairlead recompute` made the transition. Otherwise empty.
+	Cause         string `protobuf:"bytes,200,opt,name=cause,proto3" json:"cause,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1235,6 +1237,13 @@ func (x *Transition) GetLate() bool {
 		return x.Late
 	}
 	return false
+}
+
+func (x *Transition) GetCause() string {
+	if x != nil {
+		return x.Cause
+	}
+	return ""
 }
 
 type GetContractRequest struct {
@@ -6060,7 +6069,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x02at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x16\n" +
 	"\x06author\x18\x02 \x01(\tR\x06author\x12\x12\n" +
 	"\x04kind\x18\x03 \x01(\tR\x04kind\x122\n" +
-	"\achanges\x18\x04 \x03(\v2\x18.fairlead.v1.FieldChangeR\achanges\"\x98\x02\n" +
+	"\achanges\x18\x04 \x03(\v2\x18.fairlead.v1.FieldChangeR\achanges\"\xaf\x02\n" +
 	"\n" +
 	"Transition\x12*\n" +
 	"\x02at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x1a\n" +
@@ -6073,7 +6082,8 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\bevidence\x18\b \x03(\tR\bevidence\x12 \n" +
 	"\vquarantined\x18\t \x01(\bR\vquarantined\x12\x12\n" +
 	"\x04late\x18\n" +
-	" \x01(\bR\x04late\".\n" +
+	" \x01(\bR\x04late\x12\x15\n" +
+	"\x05cause\x18\xc8\x01 \x01(\tR\x05cause\".\n" +
 	"\x12GetContractRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\"\x84\x01\n" +
 	"\x13GetContractResponse\x12\x18\n" +

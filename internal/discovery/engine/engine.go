@@ -151,6 +151,8 @@ type Engine struct {
 	cfg Config
 	log *slog.Logger
 
+	recomputing sync.Mutex // see rebuild.Leader
+
 	mu      sync.Mutex
 	state   *leaderState // nil until this replica is the leader and has loaded its state
 	changed notify.Broadcast

@@ -59,6 +59,10 @@ func (h *historyAlerts) add(r history.Record) (started alert.Alert, ok bool) {
 	case x.Terminating || r.To != eligibility.Ineligible:
 		delete(h.removals, r.Service)
 	}
+	if r.RecomputedAfter != 0 { // it replaces the flap count and any quarantine
+		delete(h.flaps, r.Instance)
+		h.quarantines[r.Service] = slices.DeleteFunc(h.quarantines[r.Service], func(q quarantine) bool { return q.instance == r.Instance })
+	}
 	if !r.IsFlap() && !r.Quarantined {
 		return started, false
 	}

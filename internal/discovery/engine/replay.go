@@ -268,7 +268,7 @@ func countReproduced(replay evaluate.ReplayResult, records []history.Record, inp
 		replayed[change{x.NumericID, x.Tick, x.To, x.Rule}] = true
 	}
 	for _, r := range records {
-		if r.Tick < input.FirstTick || r.Tick > input.LastTick {
+		if r.Tick < input.FirstTick || r.Tick > input.LastTick || r.RecomputedAfter != 0 {
 			continue
 		}
 		recorded++

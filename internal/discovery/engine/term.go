@@ -7,7 +7,6 @@ import (
 	"errors"
 	"log/slog"
 	"maps"
-	"math"
 	"slices"
 	"sync"
 	"time"
@@ -18,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
+	"github.com/fairlead-platform/fairlead/internal/discovery/rebuild"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
@@ -34,14 +34,13 @@ const (
 	bucketResponseTimeout = time.Second
 	// evidenceLoadTimeout limits how long a new leader spends reading archived evidence.
 	evidenceLoadTimeout = 5 * time.Second
-	// maxRebuildTicks limits how many seconds of that evidence it replays.
-	maxRebuildTicks = 1800
 )
 
 // leaderState holds the components of discovery for one leadership term, and runs them every tick.
 type leaderState struct {
 	engine      *Engine
 	leader      Leader
+	done <-chan struct{} // closed when the term ends
 	log         *slog.Logger
 	ingest      *evidence.Collector
 	records     *history.Writer
@@ -80,7 +79,7 @@ type leaderState struct {
 func (e *Engine) startTerm(ctx context.Context, l Leader) *leaderState {
 	start := time.Now()
 	t := &leaderState{
-		engine: e, leader: l, log: e.log, services: serviceMap{},
+		engine: e, leader: l, done: ctx.Done(), log: e.log, services: serviceMap{},
 		archiveDue: make(chan struct{}, 1), urgent: make(chan struct{}, 1),
 	}
 	t.alerts = &alertSet{active: map[alertKey]alert.Alert{}, now: e.cfg.Now, log: e.log, event: t.recordEvent}
@@ -208,7 +207,7 @@ func (ls *leaderState) rebuild(ctx context.Context, stored storedState) bool {
 	}
 	ls.reg = registry.New(top - 1)
 	e := ls.leader.Epoch()
-	from = max(from, last-maxRebuildTicks)
+	from = max(from, last-rebuild.MaxTicks)
 	ls.eval = evaluate.New(view.Version{Region: ls.engine.cfg.Region, Incarnation: e.Incarnation, Epoch: e.Number}, e, from)
 	ls.ingest = evidence.New(last, scheduler.ResultTTLTicks)
 	ls.probes = ls.newScheduler(stored.probers)
@@ -226,7 +225,7 @@ func (ls *leaderState) rebuild(ctx context.Context, stored storedState) bool {
 		ls.trackInstance(row)
 		ls.records.StageInstance(row)
 	}
-	evaluate.Rebuild(ls.eval, rows, states, retained.Ticks)
+	evaluate.Rebuild(ls.eval, rows, states, slices.Values(retained.Ticks))
 	ls.guards.restore(stored.guardedZones)
 	if at := ls.eval.Now(); at < last { // the latest ticks were lost, so advance without evidence
 		ls.eval.Advance(evidence.Tick{Number: last})
@@ -245,8 +244,6 @@ func (ls *leaderState) rebuild(ctx context.Context, stored storedState) bool {
 // restoreInstances returns the stored instances that still exist, and their health states by numeric
 // ID. oldestTick is the tick of the oldest such state. lastTick is that of the newest verdict change.
 func (ls *leaderState) restoreInstances(stored storedState, sources []source.Source) (instances []registry.Instance, states map[uint32]*eligibility.State, oldestTick, lastTick int64) {
-	states = map[uint32]*eligibility.State{}
-	oldestTick = math.MaxInt64
 	for id, x := range stored.lastTransitions {
 		stored.numericIDs[id] = x.Registration.NumericID
 		lastTick = max(lastTick, x.Tick)
@@ -264,11 +261,8 @@ func (ls *leaderState) restoreInstances(stored storedState, sources []source.Sou
 			continue
 		}
 		instances = append(instances, row)
-		if x, has := stored.lastTransitions[id]; has && x.Registration.NumericID == row.NumericID {
-			states[row.NumericID] = &x.State
-			oldestTick = min(oldestTick, x.Tick)
-		}
 	}
+	states, oldestTick = rebuild.Checkpoints(instances, stored.lastTransitions)
 	slices.SortFunc(instances, func(a, b registry.Instance) int { return cmp.Compare(a.NumericID, b.NumericID) })
 	return instances, states, min(oldestTick, lastTick), lastTick
 }
@@ -287,7 +281,7 @@ func (ls *leaderState) loadEvidence(ctx context.Context, oldestStateTick, lastVe
 		lastUsedTick = max(lastUsedTick, ls.engine.cfg.Now().Unix())
 	}
 	if err == nil {
-		archived, err = ls.archiver.Evidence.Load(loadCtx, max(oldestStateTick, lastUsedTick-maxRebuildTicks))
+		archived, err = ls.archiver.Evidence.Load(loadCtx, max(oldestStateTick, lastUsedTick-rebuild.MaxTicks))
 	}
 	if err != nil {
 		ls.log.Warn("cannot load all recorded health data; using each instance's last known health until new data arrives", "error", err)

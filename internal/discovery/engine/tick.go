@@ -90,7 +90,9 @@ func (ls *leaderState) applyTransition(x evaluate.Transition, at time.Time) []hi
 		ls.reg.Put(row)
 		ls.records.StageInstance(row)
 	}
-	ls.latency.recordEjection(x.Service, x.NumericID, x.Change, time.Now())
+	if x.RecomputedAfter == 0 {
+		ls.latency.recordEjection(x.Service, x.NumericID, x.Change, time.Now())
+	}
 	r := history.NewRecord(x, row, at)
 	r.Reason = ls.overrides.explain(row, r.Rule, r.Reason)
 	ls.log.Info("instance health changed", "service", x.Service, "instance", x.Instance, "from", x.From, "to", x.To, "rule", x.Rule, "reason", r.Reason)

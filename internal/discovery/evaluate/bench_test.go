@@ -213,7 +213,7 @@ func BenchmarkRebuild(b *testing.B) {
 					b.Fatalf("%d ticks, %v", len(loaded.Ticks), err)
 				}
 				e := newEmptyFleet()
-				Rebuild(e, slices.Clone(rows), maps.Clone(recorded), loaded.Ticks)
+				Rebuild(e, slices.Clone(rows), maps.Clone(recorded), slices.Values(loaded.Ticks))
 				if e.publish() != 450 {
 					b.Fatal("not every service has a view")
 				}

@@ -8,6 +8,7 @@ package evaluate
 
 import (
 	"maps"
+	"reflect"
 	"slices"
 	"unique"
 
@@ -35,6 +36,7 @@ type Evaluator struct {
 	queue           map[int64][]uint32  // numeric IDs of the instances to evaluate, by tick
 	now             int64               // last evaluated tick
 	resumeTick      int64               // first tick after the last leader change or gap in the evidence
+	rebuildTick int64 // first tick of the Rebuild in progress, or 0
 	viewCounter     uint64              // Counter of the latest view; shared by all services, so never reused
 	dirty           map[string]bool     // services whose view may have changed
 	lastTransitions int                 // number of transitions in the previous tick
@@ -75,6 +77,8 @@ type Transition struct {
 	State eligibility.State
 	// FirstReady reports whether the instance entered rotation for the first time.
 	FirstReady bool
+	// RecomputedAfter is the tick after which evidence was replayed, if a recomputation made the change.
+	RecomputedAfter int64
 	params     *eligibility.Params
 }
 
@@ -85,6 +89,9 @@ func (t *Transition) Explain() eligibility.Explanation { return t.State.Explain(
 // reevaluated in the next tick.
 func (e *Evaluator) SetService(name string, c eligibility.Contract, g assemble.GuardPolicy) {
 	s := e.service(name)
+	if s.signalsChangedAt != 0 && !reflect.DeepEqual(s.params.Contract, c) {
+		s.contractChangedAt = e.now
+	}
 	if s.signalsChangedAt == 0 || s.params.Profile != c.Profile {
 		s.signalsChangedAt = e.now
 	}
@@ -333,6 +340,11 @@ func (e *Evaluator) evaluate(numericID uint32, x *instance, ev eligibility.Evide
 		return out
 	}
 	s := x.service
+	if e.isWarmingUp(&x.state) {
+		x.state.Observe(s.params, ev, e.now)
+		e.schedule(numericID, x, e.rebuildTick+WarmupTicks)
+		return out
+	}
 	wasReady := x.state.Ready
 	ch, changed, due := x.state.Advance(s.params, ev, x.forcedEjection(), e.now)
 	if x.dueTick <= e.now {

@@ -272,7 +272,7 @@ func TestRebuild_RestoresVerdicts(t *testing.T) {
 		}
 		rebuilt := New(p.Version, p.Epoch, 0)
 		rebuilt.SetService("s", contract, assemble.GuardPolicy{})
-		Rebuild(rebuilt, p.reg.ByService("s"), last, p.ticks)
+		Rebuild(rebuilt, p.reg.ByService("s"), last, slices.Values(p.ticks))
 		for _, live := range p.Statuses("s") {
 			for _, again := range rebuilt.Statuses("s") {
 				if live.ID == again.ID && (live.Verdict != again.Verdict || live.Rule != again.Rule || live.Weight != again.Weight || live.Explanation.Reason != again.Explanation.Reason) {

@@ -222,16 +222,3 @@ func (e *Evaluator) Registrations(name string) (out []Registration) {
 	slices.SortFunc(out, func(a, b Registration) int { return cmp.Compare(a.NumericID, b.NumericID) })
 	return out
 }
-
-// Rebuild restores e after a leader change. It adds the instances with their saved states, which are
-// keyed by numeric ID, and then applies the archived evidence in ticks. This reproduces the previous
-// leader's verdicts. If recent evidence was lost, the saved verdicts apply until more arrives.
-func Rebuild(e *Evaluator, instances []registry.Instance, savedStates map[uint32]*eligibility.State, ticks []evidence.Tick) {
-	slices.SortFunc(ticks, func(a, b evidence.Tick) int { return cmp.Compare(a.Number, b.Number) })
-	for _, row := range instances {
-		e.SetInstance(row, savedStates[row.NumericID])
-	}
-	for _, t := range ticks {
-		e.Advance(t)
-	}
-}

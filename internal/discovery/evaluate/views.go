@@ -204,6 +204,7 @@ type service struct {
 	name             string
 	params           *eligibility.Params // thresholds from the health contract
 	signalsChangedAt int64               // tick at which the set of enabled health signals last changed
+	contractChangedAt int64 // tick at which the contract was last replaced, or 0
 	assembler        assemble.Assembler
 	route            routetable.Route
 	hasRoute         bool // SetRoute has been called

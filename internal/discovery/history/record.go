@@ -36,6 +36,9 @@ type Record struct {
 	// StoredLate is true if the change took effect before it was stored, because the store was slow.
 	StoredLate bool `json:"late,omitempty"`
 
+	// RecomputedAfter is set if a recomputation made the change. It replayed the evidence after this tick.
+	RecomputedAfter int64 `json:"recomputedAfter,omitempty"`
+
 	Registration registry.Instance `json:"row"`
 	State        eligibility.State `json:"state"`
 }
@@ -47,8 +50,19 @@ func NewRecord(change evaluate.Transition, inst registry.Instance, at time.Time)
 		Service: change.Service, Instance: change.Instance, At: at, Tick: change.Tick,
 		From: change.From, FromRule: change.FromRule, To: change.To, Rule: change.Rule, Weight: change.Weight, Quarantined: change.Quarantined,
 		Reason: explanation.Reason, EvidenceSummary: explanation.Signals, Next: explanation.Next,
-		Registration: inst, State: change.State,
+		Registration: inst, State: change.State, RecomputedAfter: change.RecomputedAfter,
 	}
+}
+
+// CauseRecomputed is the [Record.Cause] of a change that a recomputation made.
+const CauseRecomputed = "Recomputed"
+
+// Cause returns the reason code of a change that new evidence did not cause, or "".
+func (r Record) Cause() string {
+	if r.RecomputedAfter != 0 {
+		return CauseRecomputed
+	}
+	return ""
 }
 
 // Key returns the record's store key. Keys sort chronologically within a service, and are unique
@@ -124,5 +138,5 @@ func FindQuarantines(records []Record) (out []Quarantine) {
 // IsFlap reports whether r counts as flapping: an ejection or recovery caused by health signals.
 func (r Record) IsFlap() bool {
 	out := (r.From == eligibility.Ineligible) != (r.To == eligibility.Ineligible)
-	return out && r.FromRule != eligibility.Starting && r.FromRule.IsEvidenceBased() && r.Rule.IsEvidenceBased()
+	return out && r.RecomputedAfter == 0 && r.FromRule != eligibility.Starting && r.FromRule.IsEvidenceBased() && r.Rule.IsEvidenceBased()
 }

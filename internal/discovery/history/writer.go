@@ -155,6 +155,13 @@ func (wr *Writer) Queue(records []Record) (written <-chan struct{}, queued bool)
 	return wr.written, true
 }
 
+// Stored returns a channel that is closed once everything queued so far is stored.
+func (wr *Writer) Stored() <-chan struct{} {
+	wr.mu.Lock()
+	defer wr.mu.Unlock()
+	return wr.written
+}
+
 // markPendingLate notes in each pending record that the change took effect before it was stored.
 func (wr *Writer) markPendingLate() {
 	wr.mu.Lock()

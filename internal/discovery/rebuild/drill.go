@@ -1,0 +1,190 @@
+package rebuild
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+)
+
+const (
+	// Objective is the time within which a rebuild must finish.
+	Objective = 5 * time.Minute
+	// drillTimeout ends a drill that has missed the objective by far.
+	drillTimeout = 3 * Objective
+	// minCoverage is the share of the evidence without which a drill cannot pass.
+	minCoverage          = 0.95
+	maxListedDifferences = 20
+)
+
+// Result is the outcome of a drill.
+type Result string
+
+// The outcomes of a drill.
+const (
+	Passed       Result = "passed"
+	Failed       Result = "failed"
+	Inconclusive Result = "inconclusive"
+)
+
+// Reason is why a drill did not pass.
+type Reason string
+
+// The first two reasons fail a drill. The others make it inconclusive.
+const (
+	VerdictsDiffer    Reason = "VerdictsDiffer"
+	TooSlow           Reason = "TooSlow"
+	NoInstances       Reason = "NoInstances"
+	TooLittleEvidence Reason = "TooLittleEvidence"
+	StoreUnavailable  Reason = "StoreUnavailable"
+)
+
+// Report describes a finished drill.
+type Report struct {
+	Result Result `json:"result"`
+	Reason Reason `json:"reason,omitempty"`
+	// Duration is the time taken to read the store and the bucket and to replay the evidence.
+	Duration        time.Duration      `json:"duration"`
+	Compared        int                `json:"compared"`
+	Skipped         map[SkipReason]int `json:"skipped,omitempty"`
+	DifferenceCount int                `json:"differenceCount,omitempty"`
+	Differences     []Difference       `json:"differences,omitempty"` // the first maxListedDifferences
+	Coverage        Coverage           `json:"coverage"`
+}
+
+// Drill rebuilds all verdicts from the store and the bucket as a new leader would, and compares them
+// with the live verdicts at the same tick. It changes nothing, and returns an error only if ctx or
+// leadership ends.
+func (l *Leader) Drill(ctx context.Context) (Report, error) {
+	ctx, stop := l.whileLeading(ctx)
+	defer stop()
+	report := l.drill(ctx)
+	return report, context.Cause(ctx)
+}
+
+func (l *Leader) drill(ctx context.Context) Report {
+	live := l.snapshot("")
+	if len(live.instances) == 0 {
+		return Report{Result: Inconclusive, Reason: NoInstances}
+	}
+	l.FlushEvidence()
+	waitUntil(ctx, func() bool { return !l.Evidence.Buffers(live.tick) }) // a failure shows in the coverage
+	if !l.waitStored(ctx, live.tick) {
+		return Report{Result: Inconclusive, Reason: StoreUnavailable}
+	}
+	ctx, cancel := context.WithTimeout(ctx, drillTimeout)
+	defer cancel()
+	start := time.Now()
+	d := drill{live: live, after: max(live.firstTick-1, live.tick-MaxTicks)}
+	err := d.rebuild(ctx, l)
+	report := Report{Duration: time.Since(start), Coverage: d.gaps.Coverage, Skipped: map[SkipReason]int{}}
+	if err == nil && ctx.Err() == nil {
+		d.compare(l, &report)
+	}
+	switch c := report.Coverage; {
+	case report.DifferenceCount > 0:
+		report.Result, report.Reason = Failed, VerdictsDiffer
+	case report.Duration > Objective:
+		report.Result, report.Reason = Failed, TooSlow
+	case err != nil:
+		report.Result, report.Reason, report.Coverage.Error = Inconclusive, StoreUnavailable, err.Error()
+	case c.Seconds < minTicks || c.Fraction() < minCoverage || c.UnreadableFiles > 0 ||
+		d.gaps.lastMissing > live.tick-minTicks || report.Skipped[EvidenceMissing] > 0:
+		report.Result, report.Reason = Inconclusive, TooLittleEvidence
+	case report.Compared == 0:
+		report.Result, report.Reason = Inconclusive, NoInstances
+	default:
+		report.Result = Passed
+	}
+	return report
+}
+
+// drill holds the state of one drill.
+type drill struct {
+	live    snapshot
+	after   int64                     // the replay starts after this tick
+	latest  map[string]history.Record // the last stored verdict change, by instance ID
+	gaps    gapFinder
+	rebuilt *evaluate.Evaluator
+}
+
+func (d *drill) rebuild(ctx context.Context, l *Leader) error {
+	var instances []registry.Instance
+	d.latest = make(map[string]history.Record, len(d.live.instances))
+	err := scanStore(ctx, l.Store, store.Query{Kind: history.KindInstance}, func(x *registry.Instance) {
+		if !x.Gone {
+			instances = append(instances, *x)
+		}
+	})
+	if err == nil {
+		err = scanStore(ctx, l.Store, store.Query{Kind: history.KindTransition}, func(r *history.Record) {
+			if d.latest[r.Instance].Tick <= r.Tick {
+				r.Reason, r.EvidenceSummary, r.Next = "", nil, "" // to save memory
+				d.latest[r.Instance] = *r
+			}
+		})
+	}
+	if err != nil {
+		return err
+	}
+	for i, x := range instances { // a new leader renews all leases, which is not a difference
+		instances[i].Expired = d.latest[x.ID].Rule == eligibility.LeaseExpired
+	}
+	states, _ := Checkpoints(instances, d.latest)
+	d.rebuilt = d.live.newEvaluator(d.after)
+	evaluate.Rebuild(d.rebuilt, instances, states, d.gaps.read(ctx, l.Evidence.Stored, d.after, d.after, d.live.tick))
+	return nil
+}
+
+// compare adds the counts of compared and skipped instances, and the differences, to r.
+func (d *drill) compare(l *Leader, r *Report) {
+	slices.SortFunc(d.live.instances, func(a, b liveInstance) int {
+		return cmp.Or(cmp.Compare(a.service, b.service), cmp.Compare(a.id, b.id))
+	})
+	for _, x := range d.live.instances {
+		stored, state := d.latest[x.id], d.rebuilt.State(x.numericID)
+		replayedAfter := max(stored.Tick, d.after)
+		var skip SkipReason
+		switch {
+		case x.gone || x.Rule == eligibility.Starting:
+			skip = NotRunning
+		case x.ahead || stored.Tick > d.live.tick || stored.Registration.Gone || state == nil && l.hasExited(x.numericID):
+			skip = ChangedMeanwhile
+		case state == nil:
+			r.addDifference(Difference{x.service, x.id, x.Decision, eligibility.Decision{}, "the instance is not in the store"})
+		case state.Verdict == x.Verdict && state.Rule == x.Rule:
+		case d.live.contracts[x.service].ChangedAt > replayedAfter:
+			skip = ContractChanged
+		case d.gaps.lastMissing > replayedAfter:
+			skip = EvidenceMissing
+		default:
+			status, _ := d.rebuilt.Status(x.numericID)
+			r.addDifference(Difference{x.service, x.id, x.Decision, eligibility.Decision{Verdict: state.Verdict, Rule: state.Rule}, status.Explanation.Reason})
+		}
+		if skip != "" {
+			r.Skipped[skip]++
+		} else {
+			r.Compared++
+		}
+	}
+}
+
+func (r *Report) addDifference(d Difference) {
+	if r.DifferenceCount++; len(r.Differences) < maxListedDifferences {
+		r.Differences = append(r.Differences, d)
+	}
+}
+
+// hasExited reports whether an instance has exited or been removed by now.
+func (l *Leader) hasExited(numericID uint32) bool {
+	l.Lock.Lock()
+	defer l.Lock.Unlock()
+	x, ok := l.Eval.Status(numericID)
+	return !ok || x.Gone
+}
