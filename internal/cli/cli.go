@@ -86,13 +86,14 @@ type commands struct {
 	Policy    policyCmd    `cmd:"" group:"Manage" help:"Configure routing policy and allowed callers."`
 	Expose    exposeCmd    `cmd:"" group:"Manage" help:"Make a service reachable through gateways, or list exposures."`
 	Unexpose  unexposeCmd  `cmd:"" minor:"" group:"Manage" help:"Remove a service's exposure."`
+	Recompute recomputeCmd `cmd:"" minor:"" group:"Manage" help:"Rebuild health verdicts from recorded evidence, after a preview."`
 	Clients   clientsCmd   `cmd:"" group:"Manage" help:"List a service's clients and their update latency."`
 	Bootstrap bootstrapCmd `cmd:"" minor:"" group:"Manage" help:"Print the xDS configuration for Envoy or a gRPC client."`
 	Source    sourceCmd    `cmd:"" group:"Manage" help:"Discover instances on Kubernetes, AWS and elsewhere."`
 	Sink      sinkCmd      `cmd:"" minor:"" group:"Manage" help:"Keep load balancers and DNS records in step with a service."`
 	Hosts     hostsCmd     `cmd:"" group:"Manage" help:"List, drain and retire hosts."`
 	Gateways  gatewaysCmd  `cmd:"" group:"Manage" help:"List and retire gateways."`
-	Cluster   clusterCmd   `cmd:"" group:"Manage" help:"Show the leader and probers, and run outage drills."`
+	Cluster   clusterCmd   `cmd:"" group:"Manage" help:"Show the leader and probers, and run drills."`
 	Prestop   prestopCmd   `cmd:"" minor:"" group:"Manage" help:"Withdraw this pod or task, and wait until clients have acknowledged that."`
 	Version   versionCmd   `cmd:"" minor:"" group:"Manage" help:"Print the version."`
 

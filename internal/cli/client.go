@@ -42,6 +42,7 @@ type client struct {
 	fairleadv1connect.SinkAPIServiceClient
 	audit    fairleadv1connect.AuditAPIServiceClient
 	secrets  fairleadv1connect.SecretAPIServiceClient
+	rebuild  fairleadv1connect.RebuildAPIServiceClient
 	jobs     fairleadv1connect.JobAPIServiceClient
 	queues   fairleadv1connect.QueueAPIServiceClient
 	alerts   fairleadv1connect.AlertAPIServiceClient
@@ -156,6 +157,7 @@ func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 		resolve:                   fairleadv1connect.NewResolveServiceClient(hc, baseURL),
 		audit:                     fairleadv1connect.NewAuditAPIServiceClient(hc, baseURL),
 		secrets:                   fairleadv1connect.NewSecretAPIServiceClient(hc, baseURL),
+		rebuild:                   fairleadv1connect.NewRebuildAPIServiceClient(hc, baseURL),
 		jobs:                      fairleadv1connect.NewJobAPIServiceClient(hc, baseURL),
 		queues:                    fairleadv1connect.NewQueueAPIServiceClient(hc, baseURL),
 		admin:                     fairleadv1connect.NewAdminAPIServiceClient(hc, baseURL),
@@ -164,7 +166,7 @@ func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 }
 
 // slowWarningTransport calls warn once for each slow request. Streams are exempt because they may be
-// idle.
+// idle, and rebuilds because they may take minutes.
 type slowWarningTransport struct {
 	next      http.RoundTripper
 	threshold time.Duration
@@ -172,7 +174,7 @@ type slowWarningTransport struct {
 }
 
 func (t *slowWarningTransport) RoundTrip(r *http.Request) (*http.Response, error) {
-	if !strings.HasPrefix(r.Header.Get("Content-Type"), "application/connect+") {
+	if !strings.HasPrefix(r.Header.Get("Content-Type"), "application/connect+") && !strings.Contains(r.URL.Path, fairleadv1connect.RebuildAPIServiceName) {
 		defer time.AfterFunc(t.threshold, t.warn).Stop()
 	}
 	return t.next.RoundTrip(r)

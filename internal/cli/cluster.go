@@ -66,7 +66,7 @@ func (cmd *clusterProbersCmd) Run(c *invocation, cl *client) error {
 type clusterCmd struct {
 	Info    clusterInfoCmd    `cmd:"" help:"Show the leader, the store and cluster-wide alerts."`
 	Probers clusterProbersCmd `cmd:"" help:"List probers and their status."`
-	Drill   drillCmd          `cmd:"" help:"Simulate a failure on the running cluster."`
+	Drill   drillCmd          `cmd:"" help:"Simulate an outage, or test the rebuild of health verdicts."`
 }
 
 type tokenCmd struct {

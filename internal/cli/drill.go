@@ -18,7 +18,10 @@ import (
 
 type drillCmd struct {
 	ControlPlane drillControlPlaneCmd `cmd:"" name:"control-plane" help:"Simulate a control-plane outage and report whether requests failed."`
-	End          drillEndCmd          `cmd:"" help:"Stop the current drill and resume the control plane."`
+	End          drillEndCmd          `cmd:"" help:"Stop the current outage drill and resume the control plane."`
+	Rebuild      drillRebuildCmd      `cmd:"" help:"Check that the store and the bucket reproduce the live verdicts; exit 1 if not, or 4 if inconclusive."`
+	List         drillListCmd         `cmd:"" help:"Show the schedule and the latest reports of rebuild drills."`
+	Schedule     drillScheduleCmd     `cmd:"" help:"Set how often the rebuild drill runs, or turn it off."`
 }
 
 type drillControlPlaneCmd struct {
@@ -46,7 +49,7 @@ func (cmd *drillControlPlaneCmd) Run(c *invocation, cl *client) error {
 		c.out.line(drillWarning, formatDuration(cmd.For))
 		c.out.printDrillWarnings(ready.Msg)
 	}
-	if !cmd.Yes && !c.confirmDrill() {
+	if !cmd.Yes && !c.confirm("Start the drill?") {
 		return errcode.New(errcode.Invalid, "type yes at the prompt, or pass --yes", "drill not started: confirmation required")
 	}
 	if _, err := cl.StartDrill(c.ctx, connect.NewRequest(&fairleadv1.StartDrillRequest{Duration: durationpb.New(cmd.For)})); err != nil {
@@ -77,12 +80,12 @@ func (p *printer) printDrillWarnings(m *fairleadv1.PrepareDrillResponse) {
 	}
 }
 
-// confirmDrill asks whether to start the drill. It returns false if standard output is not a terminal.
-func (inv *invocation) confirmDrill() bool {
+// confirm asks a question that must be answered with yes. It returns false if standard output is not a terminal.
+func (inv *invocation) confirm(question string) bool {
 	if !inv.out.terminal {
 		return false
 	}
-	fmt.Fprint(inv.out, "Start the drill? Type yes: ")
+	fmt.Fprint(inv.out, question+" Type yes: ")
 	answer, err := bufio.NewReader(io.LimitReader(inv.env.Stdin, 100)).ReadString('\n')
 	return err == nil && strings.TrimSpace(answer) == "yes"
 }

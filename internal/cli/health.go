@@ -153,7 +153,11 @@ func historyRows(m *fairleadv1.ListTransitionsResponse) (rows [][]string) {
 		for len(policies) > 0 && !policies[0].GetAt().AsTime().After(t.GetAt().AsTime()) {
 			rows, policies = append(rows, policyChangeRow(policies[0])), policies[1:]
 		}
-		rows = append(rows, []string{formatTime(t.GetAt()), t.GetInstance(), t.GetFrom(), t.GetTo(), t.GetRule(), t.GetExplanation()})
+		reason := t.GetExplanation()
+		if t.GetCause() != "" {
+			reason = t.GetCause() + ": " + reason
+		}
+		rows = append(rows, []string{formatTime(t.GetAt()), t.GetInstance(), t.GetFrom(), t.GetTo(), t.GetRule(), reason})
 	}
 	for _, p := range policies {
 		rows = append(rows, policyChangeRow(p))

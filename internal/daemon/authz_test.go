@@ -45,6 +45,7 @@ var rpcAccess = []struct {
 		SetPolicy DecideGuard ListSubscribers ListRouters GetPropagation GetDrill StopDrill
 		IssueCaller RevokeIdentity ListIdentities RetryService`},
 	{methods: "PrepareDrill StartDrill", control: "operator", request: `{"duration": "-1s"}`},
+	{methods: "PrepareRecompute Recompute RunRebuildDrill ListRebuildDrills SetRebuildDrillSchedule", control: "operator"},
 	{methods: "Join", control: "anonymous", request: `{"token": "$TOKEN"}`},
 	{methods: "SetBinding DeleteBinding ListBindings", control: "operator"},
 	{methods: "ListAuditRecords VerifyAuditLog", control: "operator"},

@@ -37,6 +37,10 @@ var userAccess = []struct {
 		DeployJob SuspendJob DeleteJob RunJob CancelRun SetSecret DeleteSecret
 		CreateQueue UpdateQueue DeleteQueue PublishTasks ListQueueTasks RequeueTasks PurgeQueue
 		SetDisruptionBudget AllowCallers`},
+	{"viewer", "cluster", `ListRebuildDrills`},
+	{"operator", "object", `PrepareRecompute Recompute`},
+	{"operator", "cluster", `RunRebuildDrill`},
+	{"admin", "cluster", `SetRebuildDrillSchedule`},
 	{"deployer", "any", `UploadArtifact HasArtifact RenewLease Deregister`},
 	{"operator", "object", `DecideGuard ListAuditRecords AddOverride ApproveOverride RemoveOverride`},
 	{"operator", "cluster", `

@@ -44,6 +44,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
+	"github.com/fairlead-platform/fairlead/internal/server/rebuilddrill"
 	"github.com/fairlead-platform/fairlead/internal/server/region"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/standby"
@@ -53,30 +54,33 @@ import (
 type controlRole struct {
 	unlisted defaultaccess.Observer
 
-	p           *process
-	opts        options.ControlPlane
-	ca          *identity.CA
-	rotation    *carotation.Manager
-	keys        *identity.Keystore
-	keyring     *keyring.Keyring
-	store       store.Store
-	bucket      bucket.Bucket
-	audit       *audit.Recorder
-	auditLog    *auditlog.Log
-	hosts       *hostrpc.Server
-	gateways    *routestream.Server
-	elector     *leader.Elector
-	deploy      *controller.Controller
-	queues      *taskqueue.Manager
-	jobs        *jobcontroller.Controller
-	discovery   *engine.Engine
-	sources     *orchestrator.Manager
-	views       *viewstream.Server
-	sinks       *sinks.Manager
-	alerts      *alerting.Manager
-	ingest      *ingest.Server
-	api         *api.API
-	drills      *drill.Runner
+	p         *process
+	opts      options.ControlPlane
+	ca        *identity.CA
+	rotation  *carotation.Manager
+	keys      *identity.Keystore
+	keyring   *keyring.Keyring
+	store     store.Store
+	bucket    bucket.Bucket
+	audit     *audit.Recorder
+	auditLog  *auditlog.Log
+	hosts     *hostrpc.Server
+	gateways  *routestream.Server
+	elector   *leader.Elector
+	deploy    *controller.Controller
+	queues    *taskqueue.Manager
+	jobs      *jobcontroller.Controller
+	discovery *engine.Engine
+	sources   *orchestrator.Manager
+	views     *viewstream.Server
+	sinks     *sinks.Manager
+	alerts    *alerting.Manager
+	ingest    *ingest.Server
+	api       *api.API
+	drills    *drill.Runner
+
+	rebuildDrills *rebuilddrill.Manager
+
 	artifactGC  artifact.GarbageCollector
 	leaderProxy *standby.Proxy
 	revoked     *identity.RevocationList

@@ -86,7 +86,7 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	c.serveTask = startTask(ctx, func(context.Context) error { return serveAll(c, roles, others) })
 	// Start the election last, so that everything is ready when hosts and gateways connect.
 	c.electionTask = startTask(ctx, func(ctx context.Context) error {
-		c.elector.Run(ctx, c.deploy.Task(), c.queues.Task(), c.jobs.Task(), c.auditLog.Task(), leader.Task{Run: c.runDiscovery}, leader.Task{Run: c.runAlerts})
+		c.elector.Run(ctx, c.deploy.Task(), c.queues.Task(), c.jobs.Task(), c.auditLog.Task(), leader.Task{Run: c.runDiscovery}, leader.Task{Run: c.runAlerts}, leader.Task{Run: c.runRebuildDrills})
 		return nil
 	})
 	c.maintenanceTask = startTask(ctx, func(ctx context.Context) error { return c.runMaintenance(ctx, apiAddr) })

@@ -40,7 +40,7 @@ const (
 type leaderState struct {
 	engine      *Engine
 	leader      Leader
-	done <-chan struct{} // closed when the term ends
+	done        <-chan struct{} // closed when the term ends
 	log         *slog.Logger
 	ingest      *evidence.Collector
 	records     *history.Writer

@@ -36,7 +36,7 @@ type Evaluator struct {
 	queue           map[int64][]uint32  // numeric IDs of the instances to evaluate, by tick
 	now             int64               // last evaluated tick
 	resumeTick      int64               // first tick after the last leader change or gap in the evidence
-	rebuildTick int64 // first tick of the Rebuild in progress, or 0
+	rebuildTick     int64               // first tick of the Rebuild in progress, or 0
 	viewCounter     uint64              // Counter of the latest view; shared by all services, so never reused
 	dirty           map[string]bool     // services whose view may have changed
 	lastTransitions int                 // number of transitions in the previous tick
@@ -79,7 +79,7 @@ type Transition struct {
 	FirstReady bool
 	// RecomputedAfter is the tick after which evidence was replayed, if a recomputation made the change.
 	RecomputedAfter int64
-	params     *eligibility.Params
+	params          *eligibility.Params
 }
 
 // Explain describes the transition. The text is built on demand to keep evaluation fast.

@@ -201,24 +201,24 @@ func (s *service) exited(id string) bool {
 
 // service holds a service's instances, its settings and its published view.
 type service struct {
-	name             string
-	params           *eligibility.Params // thresholds from the health contract
-	signalsChangedAt int64               // tick at which the set of enabled health signals last changed
-	contractChangedAt int64 // tick at which the contract was last replaced, or 0
-	assembler        assemble.Assembler
-	route            routetable.Route
-	hasRoute         bool // SetRoute has been called
-	policyAttrs      view.Attributes
-	region           string
-	tags             []view.Tag
-	shares           []view.Share        // the route's traffic split
-	instances        []*instance         // sorted by ID in refreshViewInputs
-	viewInputs       []assemble.Instance // cached endpoint and health of each element of instances
-	needsRebuild     bool                // the set of instances or the contract changed
-	routeChanged     bool
-	stale            []*instance // instances whose element of viewInputs is out of date
-	published        *view.Service
-	deferredIDs      map[string]bool // IDs of instances whose planned removal is not published yet
+	name              string
+	params            *eligibility.Params // thresholds from the health contract
+	signalsChangedAt  int64               // tick at which the set of enabled health signals last changed
+	contractChangedAt int64               // tick at which the contract was last replaced, or 0
+	assembler         assemble.Assembler
+	route             routetable.Route
+	hasRoute          bool // SetRoute has been called
+	policyAttrs       view.Attributes
+	region            string
+	tags              []view.Tag
+	shares            []view.Share        // the route's traffic split
+	instances         []*instance         // sorted by ID in refreshViewInputs
+	viewInputs        []assemble.Instance // cached endpoint and health of each element of instances
+	needsRebuild      bool                // the set of instances or the contract changed
+	routeChanged      bool
+	stale             []*instance // instances whose element of viewInputs is out of date
+	published         *view.Service
+	deferredIDs       map[string]bool // IDs of instances whose planned removal is not published yet
 
 	activators     []string // addresses of the gateways that can wake the service
 	usesActivators bool     // the view lists them instead of the instances

@@ -78,6 +78,10 @@ var classes = map[alert.Reason]class{
 	"CARotationStuck":    {Warning, 0, "", "identity-certificate"},
 	"IdentityNotRenewed": {Warning, 0, "", "identity-certificate"},
 
+	"RebuildDrillFailed":  {Warning, 0, "", "rebuild-drill"},
+	"RebuildDrillSlow":    {Warning, 0, "", "rebuild-drill"},
+	"RebuildDrillOverdue": {Warning, 20 * time.Minute, "", "rebuild-drill"},
+
 	"AllProbersUnreachable": {Critical, time.Minute, "", "health-is-not-observed"},
 	"ProberUnreachable":     {Warning, time.Minute, "prober", "health-is-not-observed"},
 	"ProberSuspect":         {Warning, time.Minute, "prober", "health-is-not-observed"},

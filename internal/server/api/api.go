@@ -27,6 +27,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
+	"github.com/fairlead-platform/fairlead/internal/discovery/rebuild"
 	"github.com/fairlead-platform/fairlead/internal/discovery/settings"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease/challenge"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
@@ -45,6 +46,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
 	"github.com/fairlead-platform/fairlead/internal/server/overrides"
+	"github.com/fairlead-platform/fairlead/internal/server/rebuilddrill"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/users"
 	"github.com/fairlead-platform/fairlead/view"
@@ -96,6 +98,9 @@ type Config struct {
 	Discovery Discovery
 	Views     Views
 	Drills    Drills
+	// Recompute rebuilds verdicts from evidence. See [rebuild.Leader.Recompute].
+	Recompute     func(context.Context, rebuild.Request) (rebuild.Recomputation, error)
+	RebuildDrills *rebuilddrill.Manager
 	// Audit, if set, records calls. Store must then be an [audit.Store].
 	Audit *audit.Recorder
 	// AuditLog is optional. The default reads Store and Bucket.
@@ -217,6 +222,7 @@ type API struct {
 	alerts    *alertAPI
 	admin     *adminAPI
 	discovery *discoveryAPI
+	rebuild   *rebuildAPI
 	identity  *identityAPI
 	users     *userAPI
 	rotation  *carotation.Manager
@@ -294,6 +300,7 @@ func New(c Config) *API {
 		settings: serviceSettings, bucket: c.Bucket,
 		diagnostics: c.Diagnostics, drills: c.Drills,
 	}
+	a.rebuild = &rebuildAPI{c.Recompute, c.RebuildDrills}
 	a.identity = &identityAPI{enrollment: a.Enrollment}
 	if a.rotation = c.Rotation; a.rotation != nil {
 		a.Enrollment.SyncCA = a.rotation.Sync
@@ -322,6 +329,7 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewQueueAPIServiceHandler(a.queues, opts...))
 	mux.Handle(fairleadv1connect.NewAdminAPIServiceHandler(a.admin, opts...))
 	mux.Handle(fairleadv1connect.NewDiscoveryAPIServiceHandler(a.discovery, opts...))
+	mux.Handle(fairleadv1connect.NewRebuildAPIServiceHandler(a.rebuild, opts...))
 	mux.Handle(fairleadv1connect.NewExposureAPIServiceHandler(a.exposures, opts...))
 	mux.Handle(fairleadv1connect.NewCallerAPIServiceHandler(&callerAPI{a.DefaultAccess, a.discovery}, opts...))
 	mux.Handle(fairleadv1connect.NewOverrideAPIServiceHandler(&overrideAPI{a.Overrides}, opts...))

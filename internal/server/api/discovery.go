@@ -285,6 +285,7 @@ func transitionProto(r history.Record) *fairleadv1.Transition {
 	return &fairleadv1.Transition{
 		At: timestampProto(r.At), Instance: r.Instance, From: r.From.String(), To: r.To.String(), Rule: r.Rule.String(),
 		Weight: float64(r.Weight) / 1000, Explanation: r.Reason, Evidence: r.EvidenceSummary, Quarantined: r.Quarantined, Late: r.StoredLate,
+		Cause: r.Cause(),
 	}
 }
 

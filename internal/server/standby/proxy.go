@@ -140,6 +140,12 @@ var leaderOnlyProcedures = map[string]bool{
 	fairleadv1connect.AdminAPIServiceDrainHostProcedure:           false,
 	fairleadv1connect.AdminAPIServiceUndrainHostProcedure:         false,
 
+	fairleadv1connect.RebuildAPIServicePrepareRecomputeProcedure:        true,
+	fairleadv1connect.RebuildAPIServiceRecomputeProcedure:               true,
+	fairleadv1connect.RebuildAPIServiceRunRebuildDrillProcedure:         true,
+	fairleadv1connect.RebuildAPIServiceListRebuildDrillsProcedure:       false,
+	fairleadv1connect.RebuildAPIServiceSetRebuildDrillScheduleProcedure: false,
+
 	fairleadv1connect.DiscoveryAPIServiceSetDisruptionBudgetProcedure: false,
 	fairleadv1connect.OverrideAPIServiceAddOverrideProcedure:          false,
 	fairleadv1connect.OverrideAPIServiceApproveOverrideProcedure:      false,

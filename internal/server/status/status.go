@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
 	"github.com/fairlead-platform/fairlead/internal/server/carotation"
+	"github.com/fairlead-platform/fairlead/internal/server/rebuilddrill"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/standby"
 )
@@ -29,6 +30,7 @@ type Reader struct {
 	Sources       *orchestrator.Manager
 	Sinks         *sinks.Manager
 	Audit         *auditlog.Sealer
+	RebuildDrills *rebuilddrill.Manager
 	Jobs          *jobcontroller.Controller
 	Queues        *taskqueue.Manager
 	Rotation      *carotation.Manager
@@ -46,6 +48,7 @@ func (r Reader) Alerts() []alert.Alert {
 	out = append(out, r.Sources.Alerts()...)
 	out = append(out, r.Sinks.Alerts()...)
 	out = append(out, r.Audit.Alerts()...)
+	out = append(out, r.RebuildDrills.Alerts()...)
 	out = append(out, r.Jobs.Alerts()...)
 	out = append(out, explain.CertificateFileAlerts(r.GatewayStates())...)
 	out = append(out, r.Queues.Alerts()...)

@@ -130,6 +130,12 @@ var rules = map[string]Rule{
 	"DiscoveryAPIService/GetDrill":           readCluster(ReadCluster),
 	"DiscoveryAPIService/StopDrill":          writeCluster(OperateCluster),
 
+	"RebuildAPIService/PrepareRecompute":        read(OperateServices, "service"),
+	"RebuildAPIService/Recompute":               write(OperateServices, "service"),
+	"RebuildAPIService/RunRebuildDrill":         writeCluster(OperateCluster),
+	"RebuildAPIService/ListRebuildDrills":       readCluster(ReadCluster),
+	"RebuildAPIService/SetRebuildDrillSchedule": writeCluster(ConfigureCluster),
+
 	"CallerAPIService/GetDefaultAccess": readCluster(ReadCluster),
 	"CallerAPIService/SetDefaultAccess": writeCluster(ConfigureCluster),
 	"CallerAPIService/AllowCallers":     write(DeployServices, "service"),

@@ -1,0 +1,169 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+type recomputeCmd struct {
+	Name   string        `arg:"" optional:"" noun:"service" help:"Name of the service. Default: all services."`
+	Window time.Duration `name:"window" placeholder:"DURATION" default:"10m" help:"How much recent evidence to replay, from 1m to 1h. Default: ${default}."`
+	DryRun bool          `name:"dry-run" xor:"apply" help:"Print the preview and change nothing."`
+	Yes    bool          `name:"yes" xor:"apply" help:"Skip the confirmation prompt."`
+}
+
+// Run prints a preview, and then changes the verdicts of the instances in it.
+func (cmd *recomputeCmd) Run(c *invocation, cl *client) error {
+	if cmd.Window == 0 { // the API would use its default
+		return errcode.New(errcode.Invalid, "set --window to between 1m and 1h", "window 0s is out of range")
+	}
+	window := durationpb.New(cmd.Window)
+	resp, err := cl.rebuild.PrepareRecompute(c.ctx, connect.NewRequest(&fairleadv1.PrepareRecomputeRequest{Service: cmd.Name, Window: window}))
+	if err != nil {
+		return apiError(err)
+	}
+	preview := resp.Msg.GetPreview()
+	req := &fairleadv1.RecomputeRequest{Service: cmd.Name, Window: window}
+	for _, x := range preview.GetChanges() {
+		req.Instances = append(req.Instances, x.GetInstance())
+	}
+	apply := !cmd.DryRun && len(req.Instances) > 0
+	if c.out.isTable() || !apply || !cmd.Yes { // JSON and YAML output is one document
+		if err := printMessage(c.out, resp.Msg, func(*fairleadv1.PrepareRecomputeResponse) { c.out.printRecomputePreview(preview) }); err != nil {
+			return err
+		}
+	}
+	switch {
+	case preview.GetInconclusive():
+		return exitError{ExitInconclusive}
+	case !apply:
+		return nil
+	case !cmd.Yes && !(c.out.isTable() && c.confirm("Apply these changes?")):
+		return errcode.New(errcode.Invalid, "type yes at the prompt, or pass --yes", "nothing was changed: confirmation required")
+	}
+	applied, err := cl.rebuild.Recompute(c.ctx, connect.NewRequest(req))
+	if err != nil {
+		return apiError(err)
+	}
+	err = printMessage(c.out, applied.Msg, func(m *fairleadv1.RecomputeResponse) { c.out.printRecomputed(preview, m.GetApplied()) })
+	if err == nil && applied.Msg.GetApplied().GetInconclusive() {
+		return exitError{ExitInconclusive}
+	}
+	return err
+}
+
+const recomputeInconclusive = "Inconclusive: less than a minute of evidence follows the last gap. Nothing was changed."
+
+func (p *printer) printRecomputePreview(r *fairleadv1.Recomputation) {
+	if r.GetInstances() == 0 {
+		p.line("There are no instances to recompute.")
+		return
+	}
+	p.printCoverage(r.GetCoverage())
+	if r.GetInconclusive() {
+		p.line(recomputeInconclusive)
+		return
+	}
+	if r.GetReplayedSeconds() < r.GetCoverage().GetSeconds() {
+		p.line("Only the last %s, after the last gap, is used.", secondsText(r.GetReplayedSeconds()))
+	}
+	p.printSkipped("Not recomputed", r.GetSkipped())
+	if n := r.GetOlderQuarantines(); n > 0 {
+		p.line("Quarantines that continue because they began before the window: %d. A longer --window reassesses them.", n)
+	}
+	if len(r.GetChanges()) == 0 {
+		p.line("No verdict would change. Instances: %d.", r.GetInstances())
+		return
+	}
+	p.line("Verdicts that would change: %d of %d", len(r.GetChanges()), r.GetInstances())
+	p.printVerdictDifferences(r.GetChanges(), len(r.GetChanges()))
+	for _, s := range r.GetServices() {
+		if before, after := s.GetHealthyBefore(), s.GetHealthyAfter(); after < before {
+			p.line("%s: healthy instances would fall from %d to %d of %d. The fraction guard applies.", s.GetService(), before, after, s.GetInstances())
+		} else if after > before {
+			p.line("%s: healthy instances would rise from %d to %d of %d, with slow start.", s.GetService(), before, after, s.GetInstances())
+		}
+	}
+	p.line("The listed instances take the flap count and quarantine that the evidence gives. All others keep theirs.")
+	p.line("Overrides and evacuations are not affected.")
+}
+
+func (p *printer) printRecomputed(preview, applied *fairleadv1.Recomputation) {
+	if applied.GetInconclusive() {
+		p.printCoverage(applied.GetCoverage())
+		p.line(recomputeInconclusive)
+		return
+	}
+	p.line("Verdicts changed: %d.", len(applied.GetChanges()))
+	asPreviewed := slices.EqualFunc(preview.GetChanges(), applied.GetChanges(), func(a, b *fairleadv1.VerdictDifference) bool {
+		return a.GetInstance() == b.GetInstance() && a.GetRebuiltRule() == b.GetRebuiltRule()
+	})
+	if !asPreviewed {
+		p.line("This differs from the preview, because more evidence has arrived since.")
+		p.printVerdictDifferences(applied.GetChanges(), len(applied.GetChanges()))
+	}
+}
+
+func secondsText(n int32) string { return shortDuration(time.Duration(n) * time.Second) }
+
+func (p *printer) printCoverage(c *fairleadv1.EvidenceCoverage) {
+	p.line("Evidence: %s of the last %s", coverageText(c), secondsText(c.GetSeconds()))
+	if c.GetError() != "" {
+		p.line("warning: %s (failed reads: %d)", c.GetError(), max(c.GetUnreadableFiles(), 1))
+	}
+}
+
+// coverageText rounds down, so that 100% means that nothing is missing.
+func coverageText(c *fairleadv1.EvidenceCoverage) string {
+	if c.GetSeconds() == 0 {
+		return "-"
+	}
+	return fmt.Sprintf("%d%%", 100*(c.GetSeconds()-c.GetMissingSeconds())/c.GetSeconds())
+}
+
+var skipReasons = map[string]string{
+	"NotRunning":       "starting or stopped",
+	"Overridden":       "overridden",
+	"NoRecentEvidence": "without recent evidence",
+	"ChangedMeanwhile": "changed meanwhile",
+	"ContractChanged":  "differing after a contract change",
+	"EvidenceMissing":  "differing where evidence is missing",
+}
+
+func (p *printer) printSkipped(heading string, counts map[string]int32) {
+	var parts []string
+	for _, reason := range slices.Sorted(maps.Keys(counts)) {
+		parts = append(parts, fmt.Sprintf("%d %s", counts[reason], cmp.Or(skipReasons[reason], reason)))
+	}
+	if len(parts) > 0 {
+		p.line("%s: %s", heading, strings.Join(parts, ", "))
+	}
+}
+
+// maxDifferenceRows limits the instances that text output lists.
+const maxDifferenceRows = 100
+
+func (p *printer) printVerdictDifferences(list []*fairleadv1.VerdictDifference, total int) {
+	var rows [][]string
+	for _, d := range list[:min(len(list), maxDifferenceRows)] {
+		rows = append(rows, []string{
+			d.GetService(), d.GetInstance(), d.GetLiveVerdict() + " (" + d.GetLiveRule() + ")", d.GetRebuiltVerdict() + " (" + d.GetRebuiltRule() + ")", d.GetExplanation(),
+		})
+	}
+	if len(rows) > 0 {
+		p.printTable("SERVICE INSTANCE LIVE REBUILT REASON", rows)
+	}
+	if more := total - len(rows); more > 0 {
+		p.line("%d more not shown; `fairlead recompute --dry-run -o json` lists all changes", more)
+	}
+}

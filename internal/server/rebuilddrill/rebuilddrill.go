@@ -1,0 +1,298 @@
+// Package rebuilddrill runs rebuild drills on the leader, on a schedule and on request, and stores
+// their reports. Package rebuild performs the drill itself.
+package rebuilddrill
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/rebuild"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+// The default and the limits of the time between scheduled drills.
+const (
+	DefaultInterval = 24 * time.Hour
+	MinInterval     = 10 * time.Minute
+	MaxInterval     = 90 * 24 * time.Hour
+)
+
+const (
+	// settleDelay is how long a new leader waits before it reads the schedule.
+	settleDelay = 2 * time.Minute
+	// retryDelay follows a drill that was inconclusive or interrupted, unless the interval is shorter.
+	retryDelay      = time.Hour
+	storeRetryDelay = time.Minute
+	maxReports      = 10
+)
+
+var stateKey = store.Key{Kind: rebuild.Kind, Name: "drills"}
+
+// Report is the stored result of one drill.
+type Report struct {
+	StartedAt   time.Time `json:"startedAt"`
+	RequestedBy string    `json:"requestedBy,omitempty"` // empty for a scheduled drill
+	rebuild.Report
+}
+
+// State holds the schedule and the latest reports.
+type State struct {
+	Interval time.Duration `json:"interval,omitempty"` // zero means DefaultInterval
+	Off      bool          `json:"off,omitempty"`
+	// Since is the start of the current interval: when the schedule began, or the last drill that was
+	// conclusive or had no instances to check.
+	Since time.Time `json:"since"`
+	// Attempted is when a drill last started. It is stored first, so that a drill that crashes the
+	// leader is not repeated at once by the next.
+	Attempted time.Time `json:"attempted,omitzero"`
+	Reports   []Report  `json:"reports,omitempty"` // newest first
+	// Conclusive is the latest report of a drill that passed or failed, or nil.
+	Conclusive *Report `json:"conclusive,omitempty"`
+}
+
+// EffectiveInterval returns the time between scheduled drills.
+func (s *State) EffectiveInterval() time.Duration { return cmp.Or(s.Interval, DefaultInterval) }
+
+// Next returns when the next scheduled drill is due, or zero if they are off.
+func (s *State) Next() time.Time {
+	if s.Off {
+		return time.Time{}
+	}
+	due, retry := s.Since.Add(s.EffectiveInterval()), s.Attempted.Add(min(retryDelay, s.EffectiveInterval()))
+	if retry.After(due) {
+		return retry
+	}
+	return due
+}
+
+func (s *State) add(r Report) {
+	s.Reports = slices.Concat([]Report{r}, s.Reports[:min(len(s.Reports), maxReports-1)])
+	if r.Result != rebuild.Inconclusive {
+		s.Conclusive = &r
+	}
+	if r.Result != rebuild.Inconclusive || r.Reason == rebuild.NoInstances {
+		s.Since = r.StartedAt
+	}
+}
+
+// Term is one replica's period as leader.
+type Term interface {
+	// Commit writes atomically, unless leadership was lost.
+	Commit(ctx context.Context, writes []store.Write) error
+}
+
+// Config configures a Manager. All fields are required.
+type Config struct {
+	Store store.Store
+	// Drill performs one drill. See [rebuild.Leader.Drill].
+	Drill func(context.Context) (rebuild.Report, error)
+	Log   *slog.Logger
+}
+
+// Manager runs one drill at a time while this replica leads. It is safe for concurrent use.
+type Manager struct {
+	cfg  Config
+	term atomic.Pointer[term] // nil unless this replica leads
+}
+
+// term holds the Manager's state for one period of leadership.
+type term struct {
+	Term
+	done        <-chan struct{}
+	requests    chan request  // capacity 1, which running reserves
+	rescheduled chan struct{} // capacity 1
+	running     atomic.Bool
+
+	updating sync.Mutex            // held while the stored state is read or written
+	state    atomic.Pointer[State] // immutable; nil until it is first read
+}
+
+// request asks for a drill whose start is already stored.
+type request struct {
+	Report
+	finished chan outcome // capacity 1
+}
+
+type outcome struct {
+	report Report
+	err    error
+}
+
+var (
+	errNotLeading = errcode.New(errcode.Unavailable, "retry in a few seconds", "rebuild drills require the leader, and this replica is not leading")
+	errRunning    = errcode.New(errcode.Conflict, "run `fairlead cluster drill list` to see its result", "a rebuild drill is already running")
+)
+
+// New returns a Manager that is idle until Run is called.
+func New(cfg Config) *Manager { return &Manager{cfg: cfg} }
+
+// Run runs the drills of one leadership term, until ctx is done.
+func (m *Manager) Run(ctx context.Context, leadership Term) {
+	t := &term{Term: leadership, done: ctx.Done(), requests: make(chan request, 1), rescheduled: make(chan struct{}, 1)}
+	m.term.Store(t)
+	defer m.term.Store(nil)
+	settled := time.Now().Add(settleDelay)
+	wake := time.After(settleDelay)
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case r := <-t.requests:
+			report, err := m.perform(ctx, t, r.Report)
+			r.finished <- outcome{report, err}
+		case <-t.rescheduled:
+		case <-wake:
+		}
+		if time.Now().After(settled.Add(-time.Second)) {
+			wake = m.startIfDue(ctx, t)
+		}
+	}
+}
+
+// startIfDue requests the scheduled drill if it is due. The result signals when to call it again.
+func (m *Manager) startIfDue(ctx context.Context, t *term) <-chan time.Time {
+	s, err := m.update(ctx, t, nil)
+	switch {
+	case err != nil:
+	case s.Off:
+		return nil
+	case time.Until(s.Next()) > 0:
+		return time.After(time.Until(s.Next()))
+	default:
+		_, err = m.start(ctx, t, "")
+	}
+	if err != nil && ctx.Err() == nil && !errors.Is(err, errRunning) {
+		m.cfg.Log.Warn("cannot schedule the rebuild drill", "error", err)
+	}
+	return time.After(storeRetryDelay)
+}
+
+// start stores the start of a drill and passes it to Run.
+func (m *Manager) start(ctx context.Context, t *term, requestedBy string) (<-chan outcome, error) {
+	if !t.running.CompareAndSwap(false, true) {
+		return nil, errRunning
+	}
+	r := request{Report{StartedAt: time.Now().UTC(), RequestedBy: requestedBy}, make(chan outcome, 1)}
+	if _, err := m.update(ctx, t, func(s *State) { s.Attempted = r.StartedAt }); err != nil {
+		t.running.Store(false)
+		return nil, err
+	}
+	t.requests <- r
+	return r.finished, nil
+}
+
+// perform runs a drill, and stores and returns its report.
+func (m *Manager) perform(ctx context.Context, t *term, r Report) (_ Report, err error) {
+	defer t.running.Store(false)
+	if r.Report, err = m.cfg.Drill(ctx); err == nil {
+		m.cfg.Log.Info("rebuild drill finished", "result", r.Result, "reason", r.Reason, "duration", r.Duration, "compared", r.Compared, "differences", r.DifferenceCount)
+		_, err = m.update(ctx, t, func(s *State) { s.add(r) })
+	}
+	if ctx.Err() != nil {
+		return r, errNotLeading
+	}
+	if err != nil && r.RequestedBy == "" {
+		m.cfg.Log.Warn("cannot complete the scheduled rebuild drill", "error", err)
+	}
+	return r, err
+}
+
+// update applies change, which may be nil, to the stored state and returns the result. It starts the
+// default schedule if none is stored.
+func (m *Manager) update(ctx context.Context, t *term, change func(*State)) (*State, error) {
+	t.updating.Lock()
+	defer t.updating.Unlock()
+	s, _, _, err := records.Get[State](ctx, m.cfg.Store, stateKey.Kind, stateKey.Name)
+	if errors.Is(err, errcode.NeedsOperator) {
+		m.cfg.Log.Warn("the record of rebuild drills is corrupt; starting the default schedule", "error", err)
+		s, err = State{}, nil
+	}
+	if err != nil {
+		return nil, fmt.Errorf("cannot read the schedule of rebuild drills: %w", err)
+	}
+	if change != nil || s.Since.IsZero() {
+		if s.Since = cmp.Or(s.Since, time.Now().UTC()); change != nil {
+			change(&s)
+		}
+		body, err := json.Marshal(s)
+		if err == nil {
+			err = t.Commit(ctx, []store.Write{{Key: stateKey, Unconditional: true, Body: body}})
+		}
+		if err != nil {
+			return nil, fmt.Errorf("cannot store the state of rebuild drills: %w", err)
+		}
+	}
+	t.state.Store(&s)
+	return &s, nil
+}
+
+// RunNow runs a drill and returns its report. The drill continues if ctx ends.
+func (m *Manager) RunNow(ctx context.Context, requestedBy string) (Report, error) {
+	t := m.term.Load()
+	if t == nil {
+		return Report{}, errNotLeading
+	}
+	finished, err := m.start(ctx, t, requestedBy)
+	if err != nil {
+		return Report{}, err
+	}
+	select {
+	case o := <-finished:
+		return o.report, o.err
+	case <-t.done:
+		return Report{}, errNotLeading
+	case <-ctx.Done():
+		return Report{}, ctx.Err()
+	}
+}
+
+// Status returns the schedule and the latest reports, and whether a drill is running.
+func (m *Manager) Status(ctx context.Context) (s *State, running bool, err error) {
+	t := m.term.Load()
+	if t == nil {
+		return nil, false, errNotLeading
+	}
+	s, err = m.update(ctx, t, nil)
+	return s, t.running.Load(), err
+}
+
+// SetSchedule sets the time between scheduled drills, or turns them off.
+func (m *Manager) SetSchedule(ctx context.Context, interval time.Duration, off bool) (*State, error) {
+	switch {
+	case off && interval != 0:
+		return nil, errcode.New(errcode.Invalid, "pass either an interval or off", "scheduled drills cannot have an interval and be off")
+	case !off && (interval < MinInterval || interval > MaxInterval):
+		return nil, errcode.New(errcode.Invalid, "use an interval between 10m and 90d, or off", "drill interval %s is out of range", interval)
+	}
+	t := m.term.Load()
+	if t == nil {
+		return nil, errNotLeading
+	}
+	defer notify.Signal(t.rescheduled)
+	return m.update(ctx, t, func(s *State) {
+		// A drill that the change makes due runs now, but is not overdue.
+		if earliest := time.Now().UTC().Add(-interval); !off && s.Since.Before(earliest) {
+			s.Since = earliest
+		}
+		s.Interval, s.Off = interval, off
+	})
+}
+
+// loadedState returns the state without reading the store, or nil.
+func (m *Manager) loadedState() *State {
+	if t := m.term.Load(); t != nil {
+		return t.state.Load()
+	}
+	return nil
+}
