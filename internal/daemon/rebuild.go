@@ -10,7 +10,7 @@ import (
 
 // wireRebuildDrills creates the component that runs rebuild drills.
 func (c *controlRole) wireRebuildDrills() {
-	c.rebuildDrills = rebuilddrill.New(rebuilddrill.Config{
+	c.rebuilds = rebuilddrill.New(rebuilddrill.Config{
 		Store: c.store, Log: c.p.log.With("component", "discovery"),
 		Drill: func(ctx context.Context) (rebuild.Report, error) {
 			l, err := c.discovery.Rebuilder()
@@ -20,11 +20,11 @@ func (c *controlRole) wireRebuildDrills() {
 			return l.Drill(ctx)
 		},
 	})
-	c.p.ops.Registry().MustRegister(c.rebuildDrills)
+	c.p.ops.Registry().MustRegister(c.rebuilds)
 }
 
 func (c *controlRole) runRebuildDrills(ctx context.Context, term *leader.Term) {
-	c.rebuildDrills.Run(ctx, term)
+	c.rebuilds.Run(ctx, term)
 }
 
 func (c *controlRole) recompute(ctx context.Context, req rebuild.Request) (rebuild.Recomputation, error) {

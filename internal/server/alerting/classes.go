@@ -82,6 +82,10 @@ var classes = map[alert.Reason]class{
 	"RebuildDrillSlow":    {Warning, 0, "", "rebuild-drill"},
 	"RebuildDrillOverdue": {Warning, 20 * time.Minute, "", "rebuild-drill"},
 
+	"SignalUnavailable":     {Warning, 30 * time.Second, "", "region-signal"},
+	"SignalRejected":        {Warning, 0, "location", "region-signal"},
+	"SignalLocationFailing": {Warning, 5 * time.Minute, "location", "region-signal"},
+
 	"AllProbersUnreachable": {Critical, time.Minute, "", "health-is-not-observed"},
 	"ProberUnreachable":     {Warning, time.Minute, "prober", "health-is-not-observed"},
 	"ProberSuspect":         {Warning, time.Minute, "prober", "health-is-not-observed"},

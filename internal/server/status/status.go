@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
 	"github.com/fairlead-platform/fairlead/internal/server/carotation"
 	"github.com/fairlead-platform/fairlead/internal/server/rebuilddrill"
+	"github.com/fairlead-platform/fairlead/internal/server/signals"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/standby"
 )
@@ -31,6 +32,7 @@ type Reader struct {
 	Sinks         *sinks.Manager
 	Audit         *auditlog.Sealer
 	RebuildDrills *rebuilddrill.Manager
+	Signals       *signals.Manager
 	Jobs          *jobcontroller.Controller
 	Queues        *taskqueue.Manager
 	Rotation      *carotation.Manager
@@ -49,6 +51,7 @@ func (r Reader) Alerts() []alert.Alert {
 	out = append(out, r.Sinks.Alerts()...)
 	out = append(out, r.Audit.Alerts()...)
 	out = append(out, r.RebuildDrills.Alerts()...)
+	out = append(out, r.Signals.Alerts()...)
 	out = append(out, r.Jobs.Alerts()...)
 	out = append(out, explain.CertificateFileAlerts(r.GatewayStates())...)
 	out = append(out, r.Queues.Alerts()...)
