@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -185,7 +186,7 @@ func (r *fixture) setContract(c eligibility.Contract) {
 		r.t.Fatal(err)
 	}
 	w := store.Write{Key: store.Key{Kind: KindContract, Name: "s"}, Unconditional: true, Body: body}
-	if _, err := r.store.Apply(context.Background(), store.Transaction{ID: "contract", Writes: []store.Write{w}}); err != nil {
+	if _, err := r.store.Apply(context.Background(), store.Transaction{ID: fmt.Sprint("contract ", time.Now().Unix()), Writes: []store.Write{w}}); err != nil {
 		r.t.Fatal(err)
 	}
 }

@@ -1,0 +1,143 @@
+package rebuilddrill
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/rebuild"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+// fixture runs successive leaders against one store. Each drill takes a minute.
+type fixture struct {
+	*Manager
+	t      *testing.T
+	store  store.Store
+	stop   func()
+	drills atomic.Int32
+	report atomic.Pointer[rebuild.Report]
+}
+
+func withFixture(t *testing.T, test func(f *fixture)) {
+	synctest.Test(t, func(t *testing.T) {
+		st := memory.Open(memory.Options{})
+		defer st.Close()
+		f := &fixture{t: t, store: st, stop: func() {}}
+		f.report.Store(&rebuild.Report{Result: rebuild.Passed})
+		f.changeLeader()
+		defer func() { f.stop() }()
+		test(f)
+	})
+}
+
+func (f *fixture) Commit(ctx context.Context, writes []store.Write) error {
+	var tx records.Tx
+	tx.Add(writes...)
+	return tx.Commit(ctx, f.store)
+}
+
+func (f *fixture) changeLeader() {
+	f.stop()
+	m := New(Config{Store: f.store, Log: slog.New(slog.DiscardHandler), Drill: func(ctx context.Context) (rebuild.Report, error) {
+		f.drills.Add(1)
+		select {
+		case <-time.After(time.Minute):
+		case <-ctx.Done():
+		}
+		return *f.report.Load(), ctx.Err()
+	}})
+	ctx, cancel := context.WithCancel(f.t.Context())
+	done := make(chan struct{})
+	go func() { defer close(done); m.Run(ctx, f) }()
+	f.Manager, f.stop = m, func() { cancel(); <-done }
+	synctest.Wait()
+}
+
+// after lets d pass, and checks the number of drills started so far and the reasons of the alerts.
+func (f *fixture) after(d time.Duration, drills int32, alerts ...any) {
+	f.t.Helper()
+	time.Sleep(d)
+	synctest.Wait()
+	var got []any
+	for _, a := range f.Alerts() {
+		got = append(got, a.Reason)
+	}
+	if f.drills.Load() != drills || fmt.Sprint(got) != fmt.Sprint(alerts) {
+		f.t.Fatalf("%d drills and alerts %v, want %d and %v", f.drills.Load(), got, drills, alerts)
+	}
+}
+
+func TestSchedule_SurvivesLeaderChanges(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.after(time.Minute, 0)
+		if f.loadedState() != nil {
+			t.Error("the store was read at start-up")
+		}
+		for range 4 {
+			f.after(5*time.Hour, 0)
+			f.changeLeader()
+		}
+		f.after(4*time.Hour+90*time.Second, 1)
+		f.changeLeader() // interrupts the drill
+		f.after(50*time.Minute, 1)
+		f.after(time.Hour, 2)
+		if _, err := f.SetSchedule(f.t.Context(), 0, true); err != nil {
+			t.Fatal(err)
+		}
+		f.changeLeader()
+		f.after(100*time.Hour, 2)
+		if _, err := f.SetSchedule(f.t.Context(), time.Hour, false); err != nil {
+			t.Fatal(err)
+		}
+		f.after(time.Second, 3)
+		f.after(20*time.Hour+5*time.Minute, 23)
+		if s, _, err := f.Status(f.t.Context()); err != nil || len(s.Reports) != maxReports {
+			t.Errorf("Status = %+v, %v; want %d reports", s, err, maxReports)
+		}
+	})
+}
+
+func TestAlerts(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.report.Store(&rebuild.Report{Result: rebuild.Failed, DifferenceCount: 1, Duration: time.Hour})
+		f.after(25*time.Hour, 1, ReasonFailed, ReasonSlow)
+		f.changeLeader()
+		f.report.Store(&rebuild.Report{Result: rebuild.Inconclusive, Reason: rebuild.TooLittleEvidence})
+		f.after(24*time.Hour, 2, ReasonFailed, ReasonSlow)
+		f.after(3*time.Hour, 5, ReasonFailed, ReasonSlow, ReasonOverdue)
+		f.report.Store(&rebuild.Report{Result: rebuild.Passed})
+		f.after(time.Hour, 6)
+		f.report.Store(&rebuild.Report{Result: rebuild.Inconclusive, Reason: rebuild.NoInstances})
+		f.after(72*time.Hour, 9)
+	})
+}
+
+func TestRunNow_ContinuesWithoutTheCaller(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		ctx, cancel := context.WithTimeout(f.t.Context(), time.Second)
+		defer cancel()
+		if _, err := f.RunNow(ctx, "ann"); errcode.CodeOf(err) != errcode.Timeout {
+			t.Errorf("RunNow = %v, want a timeout", err)
+		}
+		if _, err := f.RunNow(f.t.Context(), "bob"); errcode.CodeOf(err) != errcode.Conflict {
+			t.Errorf("second RunNow = %v, want Conflict", err)
+		}
+		f.after(time.Hour, 1)
+		if s, running, err := f.Status(f.t.Context()); err != nil || running || len(s.Reports) != 1 || s.Reports[0].RequestedBy != "ann" {
+			t.Errorf("Status = %+v, %t, %v; want ann's report", s, running, err)
+		}
+		for _, d := range []time.Duration{0, -time.Hour, time.Minute, 2 * MaxInterval} {
+			if _, err := f.SetSchedule(f.t.Context(), d, false); errcode.CodeOf(err) != errcode.Invalid {
+				t.Errorf("SetSchedule(%s) = %v, want Invalid", d, err)
+			}
+		}
+	})
+}
