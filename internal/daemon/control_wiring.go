@@ -111,6 +111,7 @@ func (c *controlRole) wireComponents() {
 		Peer:         peerRole, Log: c.p.log.With("component", "views"), Leader: func() string { return c.elector.Leader().Address },
 	})
 	c.views.SetRegion(c.opts.Region)
+	c.wirePeering(watch)
 	c.sinks = sinks.New(sinks.Config{
 		Store: c.store, SharedStore: c.hasSharedStore(), Region: c.opts.Region, Feed: sink.NewFeed(watch), Acks: tracker,
 		NewDestination: newSinkDestination, Log: c.p.log.With("component", "sinks"),
@@ -127,7 +128,7 @@ func (c *controlRole) wireComponents() {
 	c.discovery = engine.New(engine.Config{
 		Region: c.opts.Region, Retention: history.Retention(c.opts.Retention), OnUnlisted: c.unlisted.Record,
 		Store: c.store, Bucket: c.bucket, Publisher: watch, Acks: tracker, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
-		Revocations: c.revoked.List,
+		Revocations: c.revoked.List, Federation: &c.federation,
 		Sources: func(l engine.Leader) []source.Source {
 			return []source.Source{
 				host.Source{Hosts: c.hosts.CachedLister()},
@@ -168,6 +169,7 @@ func (c *controlRole) wireComponents() {
 	leaderStatus := status.Reader{Audit: c.auditLog.Sealer, GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Jobs: c.jobs, Queues: c.queues, Store: c.store, Discovery: c.discovery, Sources: c.sources, Sinks: c.sinks, Rotation: c.rotation}
 	leaderStatus.RebuildDrills = c.rebuilds
 	leaderStatus.Signals = c.signals
+	leaderStatus.Peering = c.peering
 	c.alerts = alerting.New(alerting.Config{
 		Store: c.store, Keyring: c.keyring, Region: c.opts.Region, Log: c.p.log.With("component", "alerts"),
 		Observe: func() ([]alerting.Alert, bool) { return leaderStatus.Observe(c.api.Enrollment.Alerts()...) },
@@ -183,10 +185,11 @@ func (c *controlRole) wireComponents() {
 		Alerts:   c.alerts,
 		Sources:  c.sources,
 		Sinks:    c.sinks,
+		Peering:  c.peering,
 		Signals:  c.signals,
 		Address:  advertiseAddr(c.opts.Advertise, c.listenAddr),
 		Rotation: c.rotation,
-		Unlisted: &c.unlisted, AllowedCallers: c.discovery.AllowedCallers,
+		Unlisted: &c.unlisted, AllowedCallers: c.discovery.AllowedCallers, DescribeFailover: c.discovery.DescribeFailover,
 		ImageRegistry: image.Client{Insecure: c.opts.InsecureRegistries},
 		CA:            c.ca, MaxArtifactsTotal: c.opts.MaxArtifactBytes, Version: c.p.Version, Region: c.opts.Region, Log: c.p.log.With("component", "api"),
 		OnDenied: func(error) { denials.WithLabelValues("query").Inc() }, Revocations: c.revoked,
@@ -289,6 +292,8 @@ func (c *controlRole) runDiscovery(ctx context.Context, term *leader.Term) {
 	var recording sync.WaitGroup
 	defer recording.Wait()
 	recording.Go(func() { recorder.Run(ctx, known) })
+	waitForPeering := c.peering.Start(ctx, term)
+	defer waitForPeering()
 	waitForSinks := c.sinks.Start(ctx, term)
 	defer waitForSinks()
 	c.discovery.Run(ctx, term, c.deploy.State())
