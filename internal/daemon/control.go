@@ -46,6 +46,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/evacuation"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/server/peering"
+	"github.com/fairlead-platform/fairlead/internal/server/rebuilddrill"
 	"github.com/fairlead-platform/fairlead/internal/server/region"
 	"github.com/fairlead-platform/fairlead/internal/server/signals"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
@@ -83,6 +84,7 @@ type controlRole struct {
 	api         *api.API
 	drills      *drill.Runner
 	evacuations *evacuation.Manager
+	rebuilds    *rebuilddrill.Manager
 	artifactGC  artifact.GarbageCollector
 	leaderProxy *standby.Proxy
 	revoked     *identity.RevocationList

@@ -146,6 +146,13 @@ var leaderOnlyProcedures = map[string]bool{
 	fairleadv1connect.FailoverAPIServiceRestoreFailoverProcedure:   false,
 	fairleadv1connect.FailoverAPIServiceConfirmFailoverProcedure:   false,
 	fairleadv1connect.FailoverAPIServiceGetFailoverStatusProcedure: false,
+
+	fairleadv1connect.RebuildAPIServicePrepareRecomputeProcedure:        true,
+	fairleadv1connect.RebuildAPIServiceRecomputeProcedure:               true,
+	fairleadv1connect.RebuildAPIServiceRunRebuildDrillProcedure:         true,
+	fairleadv1connect.RebuildAPIServiceListRebuildDrillsProcedure:       false,
+	fairleadv1connect.RebuildAPIServiceSetRebuildDrillScheduleProcedure: false,
+
 	fairleadv1connect.PeeringAPIServiceCreatePeerTokenProcedure:    false,
 	fairleadv1connect.PeeringAPIServiceAddPeerProcedure:            true,
 	fairleadv1connect.PeeringAPIServiceListPeersProcedure:          false,

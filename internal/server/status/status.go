@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/carotation"
 	"github.com/fairlead-platform/fairlead/internal/server/evacuation"
 	"github.com/fairlead-platform/fairlead/internal/server/peering"
+	"github.com/fairlead-platform/fairlead/internal/server/rebuilddrill"
 	"github.com/fairlead-platform/fairlead/internal/server/signals"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/standby"
@@ -34,6 +35,7 @@ type Reader struct {
 	Evacuations   *evacuation.Manager
 	Peering       *peering.Manager
 	Audit         *auditlog.Sealer
+	RebuildDrills *rebuilddrill.Manager
 	Signals       *signals.Manager
 	Jobs          *jobcontroller.Controller
 	Queues        *taskqueue.Manager
@@ -54,6 +56,7 @@ func (r Reader) Alerts() []alert.Alert {
 	out = append(out, r.Evacuations.Alerts()...)
 	out = append(out, r.Peering.Alerts()...)
 	out = append(out, r.Audit.Alerts()...)
+	out = append(out, r.RebuildDrills.Alerts()...)
 	out = append(out, r.Signals.Alerts()...)
 	out = append(out, r.Jobs.Alerts()...)
 	out = append(out, explain.CertificateFileAlerts(r.GatewayStates())...)
