@@ -38,12 +38,14 @@ type client struct {
 	fairleadv1connect.DiscoveryAPIServiceClient
 	fairleadv1connect.OverrideAPIServiceClient
 	fairleadv1connect.PeerDiffAPIServiceClient
+	fairleadv1connect.FailoverAPIServiceClient
 	fairleadv1connect.SourceAPIServiceClient
 	fairleadv1connect.CallerAPIServiceClient
 	fairleadv1connect.SinkAPIServiceClient
 	audit    fairleadv1connect.AuditAPIServiceClient
 	peering  fairleadv1connect.PeeringAPIServiceClient
 	secrets  fairleadv1connect.SecretAPIServiceClient
+	rebuild  fairleadv1connect.RebuildAPIServiceClient
 	jobs     fairleadv1connect.JobAPIServiceClient
 	queues   fairleadv1connect.QueueAPIServiceClient
 	alerts   fairleadv1connect.AlertAPIServiceClient
@@ -146,6 +148,7 @@ func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 		ExposureAPIServiceClient:  fairleadv1connect.NewExposureAPIServiceClient(hc, baseURL),
 		DiscoveryAPIServiceClient: fairleadv1connect.NewDiscoveryAPIServiceClient(hc, baseURL),
 		PeerDiffAPIServiceClient:  fairleadv1connect.NewPeerDiffAPIServiceClient(hc, baseURL),
+		FailoverAPIServiceClient:  fairleadv1connect.NewFailoverAPIServiceClient(hc, baseURL),
 		OverrideAPIServiceClient:  fairleadv1connect.NewOverrideAPIServiceClient(hc, baseURL),
 		SourceAPIServiceClient:    fairleadv1connect.NewSourceAPIServiceClient(hc, baseURL),
 		CallerAPIServiceClient:    fairleadv1connect.NewCallerAPIServiceClient(hc, baseURL),
@@ -162,6 +165,7 @@ func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 		audit:                     fairleadv1connect.NewAuditAPIServiceClient(hc, baseURL),
 		peering:                   fairleadv1connect.NewPeeringAPIServiceClient(hc, baseURL),
 		secrets:                   fairleadv1connect.NewSecretAPIServiceClient(hc, baseURL),
+		rebuild:                   fairleadv1connect.NewRebuildAPIServiceClient(hc, baseURL),
 		jobs:                      fairleadv1connect.NewJobAPIServiceClient(hc, baseURL),
 		queues:                    fairleadv1connect.NewQueueAPIServiceClient(hc, baseURL),
 		admin:                     fairleadv1connect.NewAdminAPIServiceClient(hc, baseURL),
@@ -170,7 +174,7 @@ func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 }
 
 // slowWarningTransport calls warn once for each slow request. Streams are exempt because they may be
-// idle.
+// idle, and rebuilds because they may take minutes.
 type slowWarningTransport struct {
 	next      http.RoundTripper
 	threshold time.Duration
@@ -178,7 +182,7 @@ type slowWarningTransport struct {
 }
 
 func (t *slowWarningTransport) RoundTrip(r *http.Request) (*http.Response, error) {
-	if !strings.HasPrefix(r.Header.Get("Content-Type"), "application/connect+") {
+	if !strings.HasPrefix(r.Header.Get("Content-Type"), "application/connect+") && !strings.Contains(r.URL.Path, fairleadv1connect.RebuildAPIServiceName) {
 		defer time.AfterFunc(t.threshold, t.warn).Stop()
 	}
 	return t.next.RoundTrip(r)

@@ -82,6 +82,15 @@ var classes = map[alert.Reason]class{
 	"CARotationStuck":    {Warning, 0, "", "identity-certificate"},
 	"IdentityNotRenewed": {Warning, 0, "", "identity-certificate"},
 
+	"EvacuationActive":     {severity: Info, subjects: "target"},
+	"EvacuationUnfinished": {Warning, 0, "target", "evacuation-unfinished"},
+	"ShiftBackPaused":      {Warning, 30 * time.Second, "target", "evacuation-unfinished"},
+	"ShiftBackUnconfirmed": {Warning, 5 * time.Minute, "target", "evacuation-unfinished"},
+
+	"RebuildDrillFailed":  {Warning, 0, "", "rebuild-drill"},
+	"RebuildDrillSlow":    {Warning, 0, "", "rebuild-drill"},
+	"RebuildDrillOverdue": {Warning, 20 * time.Minute, "", "rebuild-drill"},
+
 	"SignalUnavailable":     {Warning, 30 * time.Second, "", "region-signal"},
 	"SignalRejected":        {Warning, 0, "location", "region-signal"},
 	"SignalLocationFailing": {Warning, 5 * time.Minute, "location", "region-signal"},

@@ -16,7 +16,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
 	"github.com/fairlead-platform/fairlead/internal/server/carotation"
+	"github.com/fairlead-platform/fairlead/internal/server/evacuation"
 	"github.com/fairlead-platform/fairlead/internal/server/peering"
+	"github.com/fairlead-platform/fairlead/internal/server/rebuilddrill"
 	"github.com/fairlead-platform/fairlead/internal/server/signals"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/standby"
@@ -30,8 +32,10 @@ type Reader struct {
 	Discovery     *engine.Engine
 	Sources       *orchestrator.Manager
 	Sinks         *sinks.Manager
+	Evacuations   *evacuation.Manager
 	Peering       *peering.Manager
 	Audit         *auditlog.Sealer
+	RebuildDrills *rebuilddrill.Manager
 	Signals       *signals.Manager
 	Jobs          *jobcontroller.Controller
 	Queues        *taskqueue.Manager
@@ -49,8 +53,10 @@ func (r Reader) Alerts() []alert.Alert {
 	out := alert.List(append(r.Controller.Alerts(), r.Discovery.Alerts()...))
 	out = append(out, r.Sources.Alerts()...)
 	out = append(out, r.Sinks.Alerts()...)
+	out = append(out, r.Evacuations.Alerts()...)
 	out = append(out, r.Peering.Alerts()...)
 	out = append(out, r.Audit.Alerts()...)
+	out = append(out, r.RebuildDrills.Alerts()...)
 	out = append(out, r.Signals.Alerts()...)
 	out = append(out, r.Jobs.Alerts()...)
 	out = append(out, explain.CertificateFileAlerts(r.GatewayStates())...)
