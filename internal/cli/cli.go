@@ -96,6 +96,9 @@ type commands struct {
 	Prestop   prestopCmd   `cmd:"" minor:"" group:"Manage" help:"Withdraw this pod or task, and wait until clients have acknowledged that."`
 	Version   versionCmd   `cmd:"" minor:"" group:"Manage" help:"Print the version."`
 
+	Backup  backupCmd  `cmd:"" group:"Regions" help:"Write an encrypted backup of the store, the keys and the uploaded programs."`
+	Restore restoreCmd `cmd:"" group:"Regions" help:"Restore a backup while the control plane is stopped."`
+
 	Login    loginCmd    `cmd:"" group:"Access" help:"Log in to a cluster with OIDC or a token."`
 	Logout   logoutCmd   `cmd:"" minor:"" group:"Access" help:"Log out of the current context."`
 	Contexts contextCmd  `cmd:"" name:"context" group:"Access" help:"List and select the clusters that you have logged in to."`

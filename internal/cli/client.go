@@ -41,6 +41,7 @@ type client struct {
 	fairleadv1connect.CallerAPIServiceClient
 	fairleadv1connect.SinkAPIServiceClient
 	audit    fairleadv1connect.AuditAPIServiceClient
+	backups  fairleadv1connect.BackupAPIServiceClient
 	secrets  fairleadv1connect.SecretAPIServiceClient
 	jobs     fairleadv1connect.JobAPIServiceClient
 	queues   fairleadv1connect.QueueAPIServiceClient
@@ -155,6 +156,7 @@ func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 		ca:                        fairleadv1connect.NewCAAPIServiceClient(hc, baseURL),
 		resolve:                   fairleadv1connect.NewResolveServiceClient(hc, baseURL),
 		audit:                     fairleadv1connect.NewAuditAPIServiceClient(hc, baseURL),
+		backups:                   fairleadv1connect.NewBackupAPIServiceClient(hc, baseURL),
 		secrets:                   fairleadv1connect.NewSecretAPIServiceClient(hc, baseURL),
 		jobs:                      fairleadv1connect.NewJobAPIServiceClient(hc, baseURL),
 		queues:                    fairleadv1connect.NewQueueAPIServiceClient(hc, baseURL),

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/platform/backupfile"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -23,6 +24,8 @@ type Roles interface {
 	Prober(ctx context.Context, o options.Prober) error
 	Agent(ctx context.Context, o options.Agent) error
 	Relay(ctx context.Context, o options.Relay) error
+	// Restore returns when it has restored the backup.
+	Restore(ctx context.Context, o options.Restore) (backupfile.Summary, error)
 }
 
 type logFlags struct {

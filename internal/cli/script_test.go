@@ -44,6 +44,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
+	"github.com/fairlead-platform/fairlead/internal/platform/backupfile"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -79,6 +80,10 @@ func (noRoles) Host(context.Context, options.Host) error       { return errNoRol
 func (noRoles) Prober(context.Context, options.Prober) error   { return errNoRoles }
 func (noRoles) Agent(context.Context, options.Agent) error     { return errNoRoles }
 func (noRoles) Relay(context.Context, options.Relay) error     { return errNoRoles }
+
+func (noRoles) Restore(context.Context, options.Restore) (backupfile.Summary, error) {
+	return backupfile.Summary{}, errNoRoles
+}
 
 // TestScripts runs the CLI sessions in testdata against a real API server with an in-memory store.
 // The script command `server` simulates the leader; see fakeServer.do.

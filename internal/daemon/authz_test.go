@@ -48,6 +48,7 @@ var rpcAccess = []struct {
 	{methods: "Join", control: "anonymous", request: `{"token": "$TOKEN"}`},
 	{methods: "SetBinding DeleteBinding ListBindings", control: "operator"},
 	{methods: "ListAuditRecords VerifyAuditLog", control: "operator"},
+	{methods: "CreateBackup ConfirmBackup", control: "operator"},
 	{methods: "Attest GetSTSParameters", control: "anonymous"},
 	{methods: "ListAlerts SetAlertReceiver DeleteAlertReceiver ListAlertReceivers TestAlertReceiver", control: "operator"},
 	{methods: "CreateUser UpdateUser DeleteUser ListUsers CreateUserToken RevokeUserToken WhoAmI Logout", control: "operator"},

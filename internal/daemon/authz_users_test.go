@@ -44,6 +44,7 @@ var userAccess = []struct {
 		VerifyAuditLog`},
 	{"admin", "cluster", `
 		SetSource DeleteSource SetServiceSources SetSink DeleteSink SetDefaultAccess
+		CreateBackup ConfirmBackup
 		SetAlertReceiver DeleteAlertReceiver TestAlertReceiver ListAlertReceivers
 		CreateToken IssueCaller RevokeIdentity SetBinding DeleteBinding GetCAStatus RotateCA RetireCA
 		CreateUser UpdateUser DeleteUser ListUsers CreateUserToken RevokeUserToken

@@ -40,6 +40,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/alerting"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
 	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
+	"github.com/fairlead-platform/fairlead/internal/server/backup"
 	"github.com/fairlead-platform/fairlead/internal/server/carotation"
 	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
@@ -117,6 +118,9 @@ func (c *controlRole) open(ctx context.Context, apiAddr string) error {
 		return err
 	}
 	c.closers = append(c.closers, lock.Close)
+	if err := backup.CheckFinished(restoreMarker(c.p.Data)); err != nil {
+		return err
+	}
 	// Open the store first, because it records which CA the cluster uses.
 	if c.store, err = openStore(ctx, c.p, c.opts.Store); err != nil {
 		return err
@@ -131,7 +135,7 @@ func (c *controlRole) open(ctx context.Context, apiAddr string) error {
 	if c.opts.Region, err = region.Ensure(ctx, c.store, c.opts.Region); err != nil {
 		return err
 	}
-	if err := c.claimBucket(ctx); err != nil {
+	if err := c.claimBucket(ctx, c.ca.Origin()); err != nil {
 		return err
 	}
 	if err := c.openKeyring(ctx); err != nil {
@@ -149,10 +153,15 @@ func (c *controlRole) open(ctx context.Context, apiAddr string) error {
 // hasSharedStore reports whether the store is PostgreSQL, which other replicas may also be using.
 func (c *controlRole) hasSharedStore() bool { return c.opts.Store != "" }
 
+func (c *controlRole) caDir() string { return cmp.Or(c.opts.CADir, filepath.Join(c.p.Data, dirCA)) }
+
+func (c *controlRole) secretKeyFile() string {
+	return cmp.Or(c.opts.SecretKey.File, filepath.Join(c.p.Data, fileSecretKey))
+}
+
 // openKeyring only logs a missing or different key, because services without secrets do not need it.
 func (c *controlRole) openKeyring(ctx context.Context) error {
-	path := cmp.Or(c.opts.SecretKey.File, filepath.Join(c.p.Data, fileSecretKey))
-	c.keyring = &keyring.Keyring{Path: path, Store: c.store}
+	c.keyring = &keyring.Keyring{Path: c.secretKeyFile(), Store: c.store}
 	if c.opts.SecretKey.Replace {
 		return c.keyring.Replace(ctx)
 	}
@@ -254,7 +263,7 @@ func (c *controlRole) onLeadershipChange(isLeader bool) {
 }
 
 func (c *controlRole) openCA(ctx context.Context) (err error) {
-	dir := cmp.Or(c.opts.CADir, filepath.Join(c.p.Data, dirCA))
+	dir := c.caDir()
 	if c.hasSharedStore() {
 		c.ca, err = sharedca.Open(ctx, c.store, dir, c.opts.ReplaceCA)
 	} else {

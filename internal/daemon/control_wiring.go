@@ -166,7 +166,7 @@ func (c *controlRole) wireComponents() {
 	})
 	c.p.ops.Registry().MustRegister(c.alerts.Collector())
 	c.api = api.New(api.Config{
-		Audit: c.audit, AuditLog: c.auditLog,
+		Audit: c.audit, AuditLog: c.auditLog, Backups: c.newBackupSource(),
 		Drills: c.drills, MinReady: c.opts.MinReady, Secrets: secrets, Queues: c.queues,
 		Store: c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts, Jobs: c.jobs,
 		Leader:    leaderStatus,

@@ -97,6 +97,19 @@ func (k *Keyring) Check(ctx context.Context) error {
 	return err
 }
 
+// Export returns the content of the key file, or nil if the cluster has no key yet. It fails if the
+// file does not hold the cluster's key.
+func (k *Keyring) Export(ctx context.Context) ([]byte, error) {
+	r, _, found, err := records.Get[record](ctx, k.Store, recordKind, recordName)
+	if !found {
+		return nil, err
+	}
+	if _, err := k.cipherFor(r.ID); err != nil {
+		return nil, err
+	}
+	return os.ReadFile(k.Path)
+}
+
 // Replace makes the key file, which it creates if necessary, the cluster's key. Values that were
 // sealed with another key remain unreadable.
 func (k *Keyring) Replace(ctx context.Context) error {

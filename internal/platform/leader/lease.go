@@ -59,7 +59,7 @@ type lease struct {
 	released bool // the leader gave up the lease
 }
 
-func readLease(ctx context.Context, s store.Store) (lease, error) {
+func readLease(ctx context.Context, s store.Getter) (lease, error) {
 	var docs [2]store.Document
 	for i, key := range []store.Key{epochKey, heartbeatKey} {
 		if d, err := s.Get(ctx, key); err == nil {

@@ -41,6 +41,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/alerting"
 	"github.com/fairlead-platform/fairlead/internal/server/attestation"
 	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
+	"github.com/fairlead-platform/fairlead/internal/server/backup"
 	"github.com/fairlead-platform/fairlead/internal/server/carotation"
 	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
@@ -100,6 +101,8 @@ type Config struct {
 	Audit *audit.Recorder
 	// AuditLog is optional. The default reads Store and Bucket.
 	AuditLog *auditlog.Log
+	// Backups makes backups. If it is nil, BackupAPIService is not served.
+	Backups *backup.Source
 	// Rotation rotates CA. If it is nil, CAAPIService is not served.
 	Rotation *carotation.Manager
 	// Revocations lists the revoked identities. If it is nil, an in-memory list is used.
@@ -225,6 +228,7 @@ type API struct {
 	authorizer authorizer
 	auditor    Auditor
 	audit      *auditAPI
+	backups    *backup.Source
 }
 
 // New builds the handlers.
@@ -294,6 +298,7 @@ func New(c Config) *API {
 		settings: serviceSettings, bucket: c.Bucket,
 		diagnostics: c.Diagnostics, drills: c.Drills,
 	}
+	a.backups = c.Backups
 	a.identity = &identityAPI{enrollment: a.Enrollment}
 	if a.rotation = c.Rotation; a.rotation != nil {
 		a.Enrollment.SyncCA = a.rotation.Sync
@@ -332,6 +337,9 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewRegistryServiceHandler(a.Registry, opts...))
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(a.Resolver, opts...))
 	mux.Handle(fairleadv1connect.NewIdentityServiceHandler(identityConnect{api: a.identity}, opts...))
+	if a.backups != nil {
+		mux.Handle(fairleadv1connect.NewBackupAPIServiceHandler(backupAPI{a.backups}, append(opts, connect.WithCompressMinBytes(2*backupMessageBytes))...))
+	}
 	if a.rotation != nil {
 		mux.Handle(fairleadv1connect.NewCAAPIServiceHandler(caAPI{a.rotation}, opts...))
 	}

@@ -51,6 +51,7 @@ const (
 	ConfigureCluster Permission = "cluster.configure"
 	ManageIdentities Permission = "identities.manage" // join tokens, certificates, bindings and the CA
 	ManageUsers      Permission = "users.manage"
+	CreateBackups    Permission = "backups.create" // obtain the CA key and every secret
 )
 
 // addedPermissions lists the permissions that each role adds to those of the previous role.
@@ -58,7 +59,7 @@ var addedPermissions = map[Role][]Permission{
 	Viewer:   {ReadServices, ReadLogs, ReadQueues, ListSecrets, ReadCluster},
 	Deployer: {DeployServices, WriteQueues, WriteSecrets, ReadSecrets},
 	Operator: {OperateServices, OperateCluster, ReadAudit},
-	Admin:    {RunAsRoot, ConfigureCluster, ManageIdentities, ManageUsers},
+	Admin:    {RunAsRoot, ConfigureCluster, ManageIdentities, ManageUsers, CreateBackups},
 }
 
 // LowestRole returns the least privileged role that has p, or "" if no role has it.

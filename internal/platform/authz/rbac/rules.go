@@ -159,6 +159,9 @@ var rules = map[string]Rule{
 	"AuditAPIService/ListAuditRecords": {Permission: ReadAudit, Scope: FilteredScope, Field: "service"},
 	"AuditAPIService/VerifyAuditLog":   readCluster(ReadAudit),
 
+	"BackupAPIService/CreateBackup":  {Permission: CreateBackups, Audit: AuditAttempts},
+	"BackupAPIService/ConfirmBackup": writeCluster(CreateBackups),
+
 	"SinkAPIService/SetSink":    writeCluster(ConfigureCluster),
 	"SinkAPIService/DeleteSink": writeCluster(ConfigureCluster),
 	"SinkAPIService/ListSinks":  readCluster(ReadCluster),

@@ -91,3 +91,24 @@ func recordCAFingerprint(ctx context.Context, s store.Store, fingerprint string,
 	}
 	return nil
 }
+
+// Recorded returns the fingerprint of the CA that a store records, or "" if it records none.
+func Recorded(ctx context.Context, s store.Getter) (string, error) {
+	var recorded caRecord
+	doc, err := s.Get(ctx, recordKey)
+	if err == nil {
+		err = json.Unmarshal(doc.Body, &recorded)
+	} else if errors.Is(err, store.ErrNotFound) {
+		err = nil
+	}
+	return recorded.Fingerprint, err
+}
+
+// Record makes the CA with this fingerprint the one that all replicas must use.
+func Record(ctx context.Context, s store.Store, fingerprint string) error {
+	doc, err := s.Get(ctx, recordKey)
+	if err != nil && !errors.Is(err, store.ErrNotFound) {
+		return err
+	}
+	return recordCAFingerprint(ctx, s, fingerprint, doc.Version)
+}

@@ -77,7 +77,10 @@ func (db *database) connect(ctx context.Context) (*pgx.Conn, error) {
 	// The driver dials again to cancel the query of an abandoned connection. That could interrupt a
 	// COMMIT that is waiting for its synchronous standby.
 	forbidCancel()
-	if err := db.prepareSession(ctx, conn); err != nil {
+	if err = db.prepareSession(ctx, conn); err == nil {
+		err = db.holdOpen(ctx, conn)
+	}
+	if err != nil {
 		return nil, errors.Join(err, closeNow(conn))
 	}
 	return conn, nil

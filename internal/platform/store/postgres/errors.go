@@ -100,6 +100,8 @@ func Diagnose(err error) error {
 		return errcode.Wrap(errcode.Invalid, "set pool_mode=session for this database or user in PgBouncer, or connect to PostgreSQL directly; nothing was changed", err)
 	case errors.Is(err, store.ErrReadOnly):
 		return errcode.Wrap(errcode.Invalid, "connect to the PostgreSQL primary as a user that can create and write to a schema", err)
+	case errors.Is(err, store.ErrInUse):
+		return errcode.Wrap(errcode.Unavailable, "wait until the restore has finished", err)
 	case errors.Is(err, store.ErrFull):
 		return errcode.Wrap(errcode.Exhausted, "free disk space on the PostgreSQL server", err)
 	case errors.As(err, &pgErr) && strings.HasPrefix(pgErr.Code, "28"):

@@ -50,10 +50,11 @@ type queries struct {
 	insertCommits, insertChanges, deleteDocuments, putDocuments       string
 	findPrunableByAge, findPrunableBySize, pruneChanges, pruneCommits string
 	setNewestSequence, setPrunedThrough, incrementRecoveries          string
+	scan, isEmpty, reset, resetMetadata                               string
 
 	channel                    string // for commit notifications
 	writeLockKey, pruneLockKey int64  // advisory lock keys
-	schemaLockKey              int64
+	schemaLockKey, openLockKey int64
 	begin, lock, tryLock       string
 }
 
@@ -67,6 +68,7 @@ func queriesFor(schema string) queries {
 		writeLockKey:  lockKey(schema, "commit"),
 		pruneLockKey:  lockKey(schema, "prune"),
 		schemaLockKey: lockKey(schema, "schema"),
+		openLockKey:   lockKey(schema, "open"),
 		begin:         `BEGIN ISOLATION LEVEL READ COMMITTED`,
 		lock:          `SELECT pg_advisory_xact_lock($1)`,
 		tryLock:       `SELECT pg_try_advisory_xact_lock($1)`,
@@ -133,6 +135,11 @@ func (q *queries) templates() map[*string]string {
 		&q.pruneCommits:        `DELETE FROM {s}.commits WHERE sequence <= $1`,
 		&q.setPrunedThrough:    `UPDATE {s}.head SET floor = greatest(floor, $1), log_rows = log_rows - $2`,
 		&q.incrementRecoveries: `UPDATE {s}.head SET recoveries = recoveries + 1`,
+
+		&q.scan:          `SELECT kind, name, version, body FROM {s}.documents ORDER BY kind, name`,
+		&q.isEmpty:       `SELECT NOT EXISTS (SELECT FROM {s}.documents)`,
+		&q.reset:         `TRUNCATE {s}.documents, {s}.commits, {s}.changes; ALTER SEQUENCE {s}.numbers RESTART WITH %d`,
+		&q.resetMetadata: `UPDATE {s}.head SET incarnation = $1, sequence = $2, floor = $2, log_rows = 0`,
 	}
 }
 

@@ -1,0 +1,99 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"path/filepath"
+
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/platform/audit"
+	"github.com/fairlead-platform/fairlead/internal/platform/backupfile"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/postgres"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/sqlite"
+	"github.com/fairlead-platform/fairlead/internal/server/backup"
+)
+
+// restoreMarker returns the file that exists while a restore is unfinished.
+func restoreMarker(dataDir string) string { return filepath.Join(dataDir, dirControl, "restoring") }
+
+// newBackupSource creates the component that makes backups, and registers its metric.
+func (c *controlRole) newBackupSource() *backup.Source {
+	source := &backup.Source{
+		Store: c.store, Scanner: c.store.(audit.Store).Store.(store.Scanner), Bucket: c.bucket,
+		CA: c.ca, Keyring: c.keyring, Region: c.opts.Region, Version: c.p.Version,
+	}
+	c.p.ops.Registry().MustRegister(source.Collector())
+	return source
+}
+
+// Restore verifies a backup and, unless o.DryRun is set, restores it for a stopped control plane.
+func (Roles) Restore(ctx context.Context, o options.Restore) (backupfile.Summary, error) {
+	r, err := backup.Verify(ctx, o.File)
+	if err != nil {
+		return backupfile.Summary{}, err
+	}
+	if o.DryRun {
+		return r.Summary, nil
+	}
+	p, err := newProcess(o.Process)
+	if err != nil {
+		return backupfile.Summary{}, err
+	}
+	c := &controlRole{p: p, opts: o.ControlPlane, store: r.Staged}
+	err = errors.Join(c.restore(ctx, r, o.Replace), c.runClosers())
+	if errors.Is(err, store.ErrInUse) || errors.Is(err, fsutil.ErrLocked) {
+		err = backup.Refuse(backup.ReasonInUse, "stop every control-plane replica first, and leave the other roles running",
+			"cannot restore while the control plane is running: %v", err)
+	}
+	return r.Summary, err
+}
+
+// restore finds the store, the bucket and the keys in the same way as a replica that starts.
+func (c *controlRole) restore(ctx context.Context, r *backup.Restore, replace bool) error {
+	if err := checkControlData(c.p.Data, c.opts.Store); err != nil {
+		return err
+	}
+	restorer, err := openRestorer(ctx, c.p.Data, c.opts.Store)
+	if err != nil {
+		return err
+	}
+	c.closers = append(c.closers, restorer.Close)
+	target := backup.Target{
+		Store: restorer, Shared: c.hasSharedStore(), CADir: c.caDir(), SecretKeyFile: c.secretKeyFile(),
+		MarkerFile: restoreMarker(c.p.Data), Region: c.opts.Region, Replace: replace, Operator: operatorName(),
+	}
+	if err := r.Check(ctx, target); err != nil {
+		return err
+	}
+	c.opts.Region = r.Region
+	if err := c.openS3Bucket(ctx); err != nil {
+		return err
+	}
+	// This is the last check, because it also claims an unused bucket.
+	if err := c.claimBucket(ctx, r.CA); err != nil {
+		return err
+	}
+	lock, err := lockRoleDir(filepath.Join(c.p.Data, dirControl))
+	if err != nil {
+		return err
+	}
+	c.closers = append(c.closers, lock.Close)
+	if err := c.openDirBucket(); err != nil {
+		return err
+	}
+	return r.Apply(ctx, target, c.bucket)
+}
+
+func openRestorer(ctx context.Context, dataDir, url string) (store.Restorer, error) {
+	if url == "" {
+		r, err := sqlite.OpenRestorer(ctx, filepath.Join(dataDir, dirControl, fileStore))
+		return r, classifyStoreError(err)
+	}
+	r, err := postgres.OpenRestorer(ctx, postgres.Options{URL: url})
+	if err != nil {
+		return nil, postgres.Diagnose(err)
+	}
+	return r, nil
+}

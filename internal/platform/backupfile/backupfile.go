@@ -1,0 +1,88 @@
+// Package backupfile reads and writes backups. A backup is a tar archive, compressed with zstd and
+// encrypted with age. Its entries are in this order:
+//
+//	manifest.json        the Manifest
+//	documents/N.jsonl    the store's documents, ordered by kind and name
+//	keys.json            the Keys
+//	bucket/NAME          artifacts and audit segments
+//	trailer.json         the Trailer
+//
+// Entry names are never used as file paths, and memory use does not depend on the size of a backup.
+package backupfile
+
+import (
+	"time"
+)
+
+const (
+	entryManifest  = "manifest.json"
+	entryDocuments = "documents/"
+	entryKeys      = "keys.json"
+	entryBucket    = "bucket/"
+	entryTrailer   = "trailer.json"
+
+	artifactPrefix = "artifacts/sha256:"
+	auditPrefix    = "audit/"
+)
+
+const (
+	// batchBytes is the size at which an entry of documents is complete.
+	batchBytes = 1 << 20
+	// maxBatchBytes allows for the largest document, with every byte escaped.
+	maxBatchBytes    = 32 << 20
+	maxMetadataBytes = 4 << 20
+	maxBlobBytes     = 4 << 30
+	maxKinds         = 1000
+	maxKindBytes     = 256
+	windowBytes      = 2 << 20
+	// maxSequence leaves room for later commits in a signed 64-bit column.
+	maxSequence = 1 << 62
+)
+
+// Manifest identifies a backup and the region that it was made of.
+type Manifest struct {
+	DataFormat  int       `json:"dataFormat"`
+	ID          string    `json:"id"` // a ULID
+	Time        time.Time `json:"time"`
+	Region      string    `json:"region"`
+	Version     string    `json:"version"` // of the control plane
+	Engine      string    `json:"engine"`
+	Incarnation string    `json:"incarnation"`
+	// BucketOmitted means that the backup has no artifacts and no audit segments.
+	BucketOmitted bool `json:"bucketOmitted,omitempty"`
+}
+
+// Document is a document of the store. Body is a string so that it is preserved byte for byte.
+type Document struct {
+	Kind    string `json:"kind"`
+	Name    string `json:"name"`
+	Version uint64 `json:"version"`
+	Body    string `json:"body"`
+}
+
+// Keys is a region's key material.
+type Keys struct {
+	// CA holds the files of the CA directory, by name.
+	CA map[string][]byte `json:"ca"`
+	// Secret is the content of the secret key file, or empty if the region has none yet.
+	Secret []byte `json:"secret,omitempty"`
+}
+
+// Trailer holds what is known only at the end of a backup.
+type Trailer struct {
+	// Sequence identifies the newest commit in the snapshot.
+	Sequence uint64 `json:"sequence"`
+	// MissingArtifacts lists the digests that documents refer to, but that the bucket did not have.
+	MissingArtifacts []string `json:"missingArtifacts,omitempty"`
+}
+
+// Summary describes a backup that was read to its end. It holds no secrets.
+type Summary struct {
+	Manifest
+	Trailer
+	CA                       string // the fingerprint of the first root
+	HasSecretKey             bool
+	Documents                map[string]int64 // by kind
+	Artifacts, AuditSegments int64
+	SizeBytes                int64
+}

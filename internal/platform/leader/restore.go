@@ -1,0 +1,29 @@
+package leader
+
+import (
+	"context"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+// restoreEpochGap is how many elections since a backup a restore allows for. If there were more, the
+// leader raises its epoch when a gateway, host or prober reports a later one.
+const restoreEpochGap = 1000
+
+// PrepareRestore changes the election records of a backup, which s holds, so that the first replica to
+// start leads at once, and with a later epoch than clients and peers have seen. replaced is the store
+// that the backup replaces. Its epoch counts too if it is readable.
+func PrepareRestore(ctx context.Context, s store.Store, replaced store.Getter) error {
+	backup, err := readLease(ctx, s)
+	if err != nil {
+		return err
+	}
+	current, _ := readLease(ctx, replaced)
+	epoch := epochRecord{Number: max(backup.epoch.Number, current.epoch.Number) + restoreEpochGap, Nonce: newID(), AcquiredAt: time.Now()}
+	var tx records.Tx
+	tx.Put(Kind, epochKey.Name, backup.epochVersion, epoch)
+	tx.Put(Kind, heartbeatKey.Name, backup.heartbeatVersion, heartbeatRecord{Nonce: epoch.Nonce, At: epoch.AcquiredAt, Released: true})
+	return tx.Commit(ctx, s)
+}

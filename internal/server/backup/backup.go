@@ -1,0 +1,176 @@
+// Package backup makes backups of a running region, and restores them while its control plane is
+// stopped. Package backupfile defines the file. See docs/adr/0073.
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"filippo.io/age"
+	"github.com/oklog/ulid/v2"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/backupfile"
+	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
+	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/keyring"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
+)
+
+// The store records the latest backup that was started, confirmed and restored.
+const (
+	kind          = "backup"
+	nameStarted   = "started"
+	nameConfirmed = "confirmed"
+	nameRestored  = "restored"
+)
+
+const (
+	// scanTimeout limits how long a slow client can keep the database from reusing space.
+	scanTimeout   = 15 * time.Minute
+	metricTimeout = time.Second
+	maxClockSkew  = 5 * time.Minute
+)
+
+// record identifies a backup.
+type record struct {
+	ID string `json:"id"`
+	// Attempt identifies one run of a restore.
+	Attempt string `json:"attempt,omitempty"`
+}
+
+// Source makes backups on any replica. It is safe for concurrent use.
+type Source struct {
+	Store           store.Store
+	Scanner         store.Scanner // of the same store
+	Bucket          bucket.Bucket
+	CA              *identity.CA
+	Keyring         *keyring.Keyring
+	Region, Version string
+
+	lastSuccess atomic.Int64 // in Unix seconds, as last read from the store
+}
+
+// Create writes a backup to dst, encrypted for the recipient.
+func (s *Source) Create(ctx context.Context, dst io.Writer, recipient age.Recipient, omitBucket bool) error {
+	id := ulid.Make()
+	// This commit carries the call's audit record, so no key leaves the replica without one.
+	if err := put(ctx, s.Store, nameStarted, record{ID: id.String()}); err != nil {
+		return fmt.Errorf("cannot record the backup in the audit log: %w", err)
+	}
+	w, err := backupfile.NewWriter(dst, backupfile.Manifest{
+		DataFormat: dataformat.Version, ID: id.String(), Time: id.Timestamp().UTC(), Region: s.Region, Version: s.Version,
+		Engine: s.Store.Durability().Engine, Incarnation: s.Store.Incarnation(), BucketOmitted: omitBucket,
+	}, recipient)
+	if err != nil {
+		return err
+	}
+	var trailer backupfile.Trailer
+	artifacts := map[string]bool{}
+	if trailer.Sequence, err = s.copyDocuments(ctx, w, artifacts); err != nil {
+		return fmt.Errorf("cannot copy the store: %w", err)
+	}
+	// The keys are read after the snapshot, so that they are at least as recent as its documents.
+	secret, err := s.Keyring.Export(ctx)
+	if err != nil {
+		return err
+	}
+	if err := w.Keys(backupfile.Keys{CA: s.CA.Export(), Secret: secret}); err != nil {
+		return err
+	}
+	if !omitBucket {
+		if trailer.MissingArtifacts, err = s.copyBucket(ctx, w, artifacts); err != nil {
+			return errcode.New(errcode.Unavailable, "check the bucket, or back up without it by using --no-bucket", "cannot copy the bucket: %w", err)
+		}
+	}
+	return w.Finish(trailer)
+}
+
+// copyDocuments writes one snapshot, and adds the digests that it refers to to artifacts.
+func (s *Source) copyDocuments(ctx context.Context, w *backupfile.Writer, artifacts map[string]bool) (sequence uint64, err error) {
+	ctx, cancel := context.WithTimeout(ctx, scanTimeout)
+	defer cancel()
+	return s.Scanner.Scan(ctx, func(d store.Document) error {
+		for _, digest := range workload.Artifacts(d) {
+			artifacts[digest] = true
+		}
+		return w.Document(backupfile.Document{Kind: d.Kind, Name: d.Name, Version: d.Version, Body: string(d.Body)})
+	})
+}
+
+// copyBucket writes the artifacts and the audit log's segments. It returns the artifacts that it did
+// not find, because one lost artifact must not prevent all backups.
+func (s *Source) copyBucket(ctx context.Context, w *backupfile.Writer, artifacts map[string]bool) (missing []string, err error) {
+	for _, digest := range slices.Sorted(maps.Keys(artifacts)) {
+		if err := s.copyBlob(ctx, w, artifact.BlobName(digest)); errors.Is(err, bucket.ErrNotFound) {
+			missing = append(missing, digest)
+		} else if err != nil {
+			return nil, err
+		}
+	}
+	segments, err := s.Bucket.List(ctx, auditlog.Prefix, "")
+	if err != nil {
+		return nil, err
+	}
+	for _, segment := range segments {
+		if err := s.copyBlob(ctx, w, segment.Name); err != nil && !errors.Is(err, bucket.ErrNotFound) {
+			return nil, err
+		}
+	}
+	return missing, nil
+}
+
+func (s *Source) copyBlob(ctx context.Context, w *backupfile.Writer, name string) error {
+	content, info, err := s.Bucket.Open(ctx, name)
+	if err != nil {
+		return err
+	}
+	defer content.Close()
+	return w.Blob(name, info.Size, content)
+}
+
+// Confirm records that the backup with this ID was saved and verified.
+func (s *Source) Confirm(ctx context.Context, id string) error {
+	parsed, err := ulid.ParseStrict(id)
+	if err != nil || time.Until(parsed.Timestamp()) > maxClockSkew {
+		return errcode.New(errcode.Invalid, "pass the id from the backup's manifest", "%q is not the ID of a backup", id)
+	}
+	return put(ctx, s.Store, nameConfirmed, record{ID: id})
+}
+
+// put writes a record even if the disk is full, when a backup is most likely to be needed.
+func put(ctx context.Context, s store.Store, name string, r record) error {
+	tx := records.Tx{Transaction: store.Transaction{Essential: true}}
+	tx.Put(kind, name, 0, r)
+	tx.Writes[0].Unconditional = true
+	return tx.Commit(ctx, s)
+}
+
+// Collector returns the metric for the last successful backup. It keeps its value while the store is
+// unavailable.
+func (s *Source) Collector() prometheus.Collector {
+	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "fairlead_backup_last_success_timestamp_seconds",
+		Help: "When the last backup that was saved and verified began, or 0 if there is none.",
+	}, func() float64 {
+		ctx, cancel := context.WithTimeout(context.Background(), metricTimeout)
+		defer cancel()
+		r, _, _, _ := records.Get[record](ctx, s.Store, kind, nameConfirmed)
+		if id, err := ulid.ParseStrict(r.ID); err == nil {
+			s.lastSuccess.Store(id.Timestamp().Unix())
+		}
+		return float64(s.lastSuccess.Load())
+	})
+}
