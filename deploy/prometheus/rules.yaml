@@ -120,3 +120,13 @@ groups:
         annotations:
           summary: "The CA expires within 30 days."
           runbook_url: https://github.com/fairlead-platform/fairlead/blob/main/docs/reference/runbook.md#identity-certificate
+  - name: fairlead-backups
+    rules:
+      # For daily backups. It does not fire before the first one.
+      - alert: FairleadBackupOverdue
+        expr: time() - max by (job) (fairlead_backup_last_success_timestamp_seconds > 0) > 26 * 3600
+        for: 10m
+        labels: {severity: warning, owner: default}
+        annotations:
+          summary: "The last verified backup is more than 26 hours old."
+          runbook_url: https://github.com/fairlead-platform/fairlead/blob/main/docs/reference/runbook.md#backup-overdue

@@ -203,3 +203,16 @@ tests:
             exp_annotations:
               summary: The CA expires within 30 days.
               runbook_url: https://github.com/fairlead-platform/fairlead/blob/main/docs/reference/runbook.md#identity-certificate
+  - interval: 4m
+    input_series:
+      - {series: 'fairlead_backup_last_success_timestamp_seconds{job="fairlead", instance="a"}', values: 60x420}
+      - {series: 'fairlead_backup_last_success_timestamp_seconds{job="unused", instance="a"}', values: 0x420}
+    alert_rule_test:
+      - {alertname: FairleadBackupOverdue, eval_time: 26h}
+      - alertname: FairleadBackupOverdue
+        eval_time: 27h
+        exp_alerts:
+          - exp_labels: {severity: warning, owner: default, job: fairlead}
+            exp_annotations:
+              summary: The last verified backup is more than 26 hours old.
+              runbook_url: https://github.com/fairlead-platform/fairlead/blob/main/docs/reference/runbook.md#backup-overdue

@@ -1,0 +1,222 @@
+//go:build slow
+
+package e2e
+
+import (
+	"crypto/rand"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"filippo.io/age"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/postgres/postgrestest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
+)
+
+// backupFiles names a backup and its keys.
+type backupFiles struct{ file, recipient, identity, passphrase string }
+
+func newBackupFiles(t *testing.T) backupFiles {
+	dir := t.TempDir()
+	key, err := age.GenerateX25519Identity()
+	if err != nil {
+		t.Fatal(err)
+	}
+	b := backupFiles{filepath.Join(dir, "backup"), key.Recipient().String(), filepath.Join(dir, "key"), filepath.Join(dir, "passphrase")}
+	for path, content := range map[string]string{b.identity: key.String(), b.passphrase: backupSecret} {
+		if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return b
+}
+
+const backupSecret = "correct-horse-battery"
+
+// refused runs a command that must be rejected as bad input.
+func (p *cluster) refused(want string, args ...string) {
+	p.t.Helper()
+	if r := p.run(args...); r.code != 2 || !strings.Contains(r.stderr, want) {
+		p.t.Fatalf("fairlead %v: exit %d, want 2 and %q\n%s", args, r.code, want, r.all())
+	}
+}
+
+// destroyControlPlane kills the control plane and deletes all of its data.
+func (p *cluster) destroyControlPlane() {
+	p.t.Helper()
+	p.control.kill()
+	for _, name := range []string{"control", "ca", "bucket", "secret.key", "revoked.json"} {
+		if err := os.RemoveAll(filepath.Join(p.data, name)); err != nil {
+			p.t.Fatal(err)
+		}
+	}
+}
+
+// assertSecretIsReadable deploys a revision whose host must fetch the secret from the control plane.
+func (p *cluster) assertSecretIsReadable(service string) {
+	p.t.Helper()
+	name := "S" + rand.Text()
+	p.must("deploy", service, "--secret", name+"=password") // with the artifact from the backup
+	if _, env, _ := p.get(service, "/env"); !strings.Contains(env, name+"="+backupSecret) {
+		p.t.Errorf("the instance lacks the secret:\n%s", env)
+	}
+}
+
+func TestBackup_RebuildsLostControlPlaneUnderLoad(t *testing.T) {
+	t.Parallel()
+	p, b := newCluster(t, clusterOptions{controlArgs: []string{"--region", "eu"}}), newBackupFiles(t)
+	p.must("secret", "set", "password", "--from-file", b.passphrase)
+	p.deployAll("1", "hello", "still")
+	p.must("identity", "caller", "former", "--out", filepath.Join(t.TempDir(), "former"))
+	p.must("identity", "revoke", "caller/former")
+	p.must("audit", "verify") // seals a segment
+	pid := p.status("still").Instances[0].Pid
+	hello, still := p.startLoad("hello", "/", 2), p.startLoad("still", "/", 2)
+
+	backup := p.start("backup", b.file, "--recipient", b.recipient)
+	for n := 0; n == 0 || !strings.Contains(backup.out.String(), "\n"); n++ {
+		p.must("secret", "set", fmt.Sprint("write-", n), "--from-file", b.passphrase)
+	}
+	if err := backup.wait(); err != nil {
+		t.Fatalf("backup: %v\n%s", err, backup.out)
+	}
+	resp, err := http.Get("http://" + p.ops + "/metrics")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer resp.Body.Close()
+	if metrics, _ := io.ReadAll(resp.Body); !strings.Contains(string(metrics), "fairlead_backup_last_success_timestamp_seconds 1.") {
+		t.Error("the metric does not show the backup")
+	}
+
+	// Clients see a later epoch, and the backup's revision stops.
+	p.control.kill()
+	p.control.start()
+	p.deployAll("2", "hello")
+	p.deployAll("3", "hello")
+	p.waitServing("hello", rev3("hello"))
+	p.waitCollected("hello", rev1("hello"))
+
+	restore := []string{"restore", b.file, "--identity-file", b.identity}
+	t.Log(p.must(append(restore, "--dry-run")...).stdout)
+	p.refused("control plane is running", append(restore, "--replace")...)
+	p.control.kill()
+	p.refused("--replace", restore...)
+	p.refused("cannot decrypt", "restore", b.file, "--passphrase-file", b.passphrase)
+	p.destroyControlPlane()
+	p.must(restore...)
+	p.control.start()
+
+	p.waitServing("hello", rev1("hello"))
+	hello.waitMore(50)
+	if now := p.status("still").Instances; len(now) != 1 || now[0].Pid != pid {
+		t.Errorf("instances of the unchanged service = %+v, want only pid %d", now, pid)
+	}
+	p.assertSecretIsReadable("still")
+	still.waitMore(50)
+	hello.finish()
+	still.finish()
+	p.must("audit", "verify")
+	log := p.must("audit", "list").stdout
+	for _, action := range []string{"RevokeIdentity", "CreateBackup", "RestoreBackup"} {
+		if !strings.Contains(log, action) {
+			t.Errorf("the audit log lacks %s:\n%s", action, log)
+		}
+	}
+	if revoked, _ := os.ReadFile(filepath.Join(p.data, "revoked.json")); !strings.Contains(string(revoked), "caller/former") {
+		t.Errorf("the revocation was lost: %s", revoked)
+	}
+}
+
+func TestBackup_MovesBetweenSQLiteAndPostgres(t *testing.T) {
+	t.Parallel()
+	p, b := newCluster(t, clusterOptions{}), newBackupFiles(t)
+	p.must("secret", "set", "password", "--from-file", b.passphrase)
+	p.deploy("hello")
+	load := p.startLoad("hello", "/", 2)
+	admin := strings.TrimSpace(p.must("user", "add", "ann", "--role", "admin", "--quiet").stdout)
+	operator := strings.TrimSpace(p.must("user", "add", "bob", "--role", "operator", "--quiet").stdout)
+	p.must("backup", b.file, "--passphrase-file", b.passphrase)
+	p.destroyControlPlane()
+
+	shared := t.TempDir()
+	flags := []string{
+		"--store", postgrestest.Start(t).URL, "--ca-dir", filepath.Join(shared, "ca"),
+		"--bucket", filepath.Join(shared, "bucket"), "--secret-key-file", filepath.Join(shared, "key"),
+	}
+	p.must(append([]string{"restore", b.file, "--passphrase-file", b.passphrase}, flags...)...)
+	onSQLite := p.control.command
+	p.control.command = func() *exec.Cmd { return exec.Command(fairlead, append(onSQLite().Args[1:], flags...)...) }
+	p.control.start()
+	p.assertSecretIsReadable("hello")
+
+	standbyAPI := porttest.Free(t)
+	standby := p.start(append([]string{"control", "--data", filepath.Join(p.data, "b"), "--api", standbyAPI, "--ops", porttest.Free(t)}, flags...)...)
+	standby.waitFor("this replica is a standby")
+	for token, code := range map[string]int{operator: 2, admin: 0} {
+		remote := newWorkstation(p.fixture, "FAIRLEAD_API=https://"+standbyAPI, "FAIRLEAD_TOKEN="+token)
+		remote.expect(code, "", "backup", b.file, "--recipient", b.recipient)
+	}
+	restore := []string{"restore", b.file, "--identity-file", b.identity}
+	p.destroyControlPlane()
+	p.refused("control plane is running", slices.Concat(restore, flags, []string{"--replace"})...)
+	standby.kill()
+	p.must(slices.Concat(restore, flags, []string{"--replace"})...)
+
+	p.must(restore...)
+	p.control.command = onSQLite
+	p.control.start()
+	p.assertSecretIsReadable("hello")
+	load.waitMore(50)
+	load.finish()
+}
+
+// TestBackup_LargeStore logs the cost of a backup and a restore of 100,000 documents.
+func TestBackup_LargeStore(t *testing.T) {
+	t.Parallel()
+	p, b := newCluster(t, clusterOptions{}), newBackupFiles(t)
+	p.control.kill()
+	p.editStore(func(s store.Store) error {
+		for batch := range 20 {
+			txn := store.Transaction{ID: rand.Text()}
+			for i := range 5000 {
+				body := fmt.Appendf(nil, `{"id":%q,"uid":%q,"text":%q}`, rand.Text(), rand.Text(), strings.Repeat("an instance became ready ", 16))
+				txn.Writes = append(txn.Writes, store.Write{Key: store.Key{Kind: "filler", Name: fmt.Sprint(batch, ".", i)}, Body: body})
+			}
+			if _, err := s.Apply(t.Context(), txn); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	p.control.start()
+	for i, args := range [][]string{
+		{"backup", b.file, "--recipient", b.recipient},
+		{"restore", b.file, "--identity-file", b.identity, "--data", t.TempDir()},
+		{"restore", b.file, "--identity-file", b.identity, "--data", t.TempDir(), "--store", postgrestest.Start(t).URL},
+	} {
+		cmd := exec.Command(fairlead, append(args, "-o", "json")...)
+		cmd.Env = p.env()
+		start := time.Now()
+		out, err := cmd.Output()
+		var summary struct {
+			Documents map[string]string
+			SizeBytes string
+		}
+		if err != nil || json.Unmarshal(out, &summary) != nil || summary.Documents["filler"] != "100000" {
+			t.Fatalf("fairlead %v: %v\n%s", args, err, out)
+		}
+		t.Logf("%s: %s bytes in %s, with %s of CPU time in the command", []string{"backup", "restore to SQLite", "restore to PostgreSQL"}[i],
+			summary.SizeBytes, time.Since(start).Round(time.Millisecond), cmd.ProcessState.UserTime()+cmd.ProcessState.SystemTime())
+	}
+}
