@@ -42,6 +42,7 @@ type client struct {
 	fairleadv1connect.SinkAPIServiceClient
 	audit    fairleadv1connect.AuditAPIServiceClient
 	backups  fairleadv1connect.BackupAPIServiceClient
+	peering  fairleadv1connect.PeeringAPIServiceClient
 	secrets  fairleadv1connect.SecretAPIServiceClient
 	jobs     fairleadv1connect.JobAPIServiceClient
 	queues   fairleadv1connect.QueueAPIServiceClient
@@ -51,6 +52,7 @@ type client struct {
 	identity fairleadv1connect.IdentityServiceClient
 	bindings fairleadv1connect.BindingAPIServiceClient
 	ca       fairleadv1connect.CAAPIServiceClient
+	signals  fairleadv1connect.SignalAPIServiceClient
 	resolve  fairleadv1connect.ResolveServiceClient
 	users    fairleadv1connect.UserAPIServiceClient
 	login    fairleadv1connect.LoginServiceClient
@@ -154,9 +156,11 @@ func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 		identity:                  fairleadv1connect.NewIdentityServiceClient(hc, baseURL),
 		bindings:                  fairleadv1connect.NewBindingAPIServiceClient(hc, baseURL),
 		ca:                        fairleadv1connect.NewCAAPIServiceClient(hc, baseURL),
+		signals:                   fairleadv1connect.NewSignalAPIServiceClient(hc, baseURL),
 		resolve:                   fairleadv1connect.NewResolveServiceClient(hc, baseURL),
 		audit:                     fairleadv1connect.NewAuditAPIServiceClient(hc, baseURL),
 		backups:                   fairleadv1connect.NewBackupAPIServiceClient(hc, baseURL),
+		peering:                   fairleadv1connect.NewPeeringAPIServiceClient(hc, baseURL),
 		secrets:                   fairleadv1connect.NewSecretAPIServiceClient(hc, baseURL),
 		jobs:                      fairleadv1connect.NewJobAPIServiceClient(hc, baseURL),
 		queues:                    fairleadv1connect.NewQueueAPIServiceClient(hc, baseURL),

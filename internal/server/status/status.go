@@ -16,6 +16,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
 	"github.com/fairlead-platform/fairlead/internal/server/carotation"
+	"github.com/fairlead-platform/fairlead/internal/server/peering"
+	"github.com/fairlead-platform/fairlead/internal/server/signals"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/standby"
 )
@@ -28,7 +30,9 @@ type Reader struct {
 	Discovery     *engine.Engine
 	Sources       *orchestrator.Manager
 	Sinks         *sinks.Manager
+	Peering       *peering.Manager
 	Audit         *auditlog.Sealer
+	Signals       *signals.Manager
 	Jobs          *jobcontroller.Controller
 	Queues        *taskqueue.Manager
 	Rotation      *carotation.Manager
@@ -45,7 +49,9 @@ func (r Reader) Alerts() []alert.Alert {
 	out := alert.List(append(r.Controller.Alerts(), r.Discovery.Alerts()...))
 	out = append(out, r.Sources.Alerts()...)
 	out = append(out, r.Sinks.Alerts()...)
+	out = append(out, r.Peering.Alerts()...)
 	out = append(out, r.Audit.Alerts()...)
+	out = append(out, r.Signals.Alerts()...)
 	out = append(out, r.Jobs.Alerts()...)
 	out = append(out, explain.CertificateFileAlerts(r.GatewayStates())...)
 	out = append(out, r.Queues.Alerts()...)

@@ -141,6 +141,7 @@ var rules = map[string]Rule{
 	"ExposureAPIService/ListExposures": list(ReadServices),
 
 	"DiscoveryAPIService/SetDisruptionBudget": write(DeployServices, "service"),
+	"DiscoveryAPIService/SetFailover":         write(DeployServices, "service"),
 	"OverrideAPIService/AddOverride":          {OperateServices, ObjectScope, "service", AuditAttempts},
 	"OverrideAPIService/ApproveOverride":      {OperateServices, ObjectScope, "service", AuditAttempts},
 	"OverrideAPIService/RemoveOverride":       {OperateServices, ObjectScope, "service", AuditAttempts},
@@ -162,9 +163,21 @@ var rules = map[string]Rule{
 	"BackupAPIService/CreateBackup":  {Permission: CreateBackups, Audit: AuditAttempts},
 	"BackupAPIService/ConfirmBackup": writeCluster(CreateBackups),
 
+	"PeeringAPIService/CreatePeerToken":    writeCluster(ManageIdentities),
+	"PeeringAPIService/AddPeer":            writeCluster(ManageIdentities),
+	"PeeringAPIService/RemovePeer":         writeCluster(ManageIdentities),
+	"PeeringAPIService/ListPeers":          readCluster(ReadCluster),
+	"PeeringAPIService/SetExport":          write(DeployServices, "service"),
+	"PeeringAPIService/DeleteExport":       write(DeployServices, "service"),
+	"PeeringAPIService/ListExports":        list(ReadServices),
+	"PeeringAPIService/ResolvePeerService": read(ReadServices, "service"),
+
 	"SinkAPIService/SetSink":    writeCluster(ConfigureCluster),
 	"SinkAPIService/DeleteSink": writeCluster(ConfigureCluster),
 	"SinkAPIService/ListSinks":  readCluster(ReadCluster),
+
+	"SignalAPIService/SetSignalSources": writeCluster(ConfigureCluster),
+	"SignalAPIService/GetRegionSignal":  readCluster(ReadCluster),
 
 	"AlertAPIService/ListAlerts":          {Permission: ReadServices, Scope: FilteredScope, Field: "service"},
 	"AlertAPIService/SetAlertReceiver":    writeCluster(ConfigureCluster),
