@@ -36,6 +36,7 @@ var rpcAccess = []struct {
 		SetSecret GetSecret ListSecrets DeleteSecret
 		CreateToken ListGateways RetireGateway ListHosts RetireHost ListProbers DrainHost
 		Expose Unexpose ListExposures
+		StartFailover RestoreFailover ConfirmFailover GetFailoverStatus
 		AddOverride ApproveOverride RemoveOverride ListOverrides SetDisruptionBudget SetFailover
 		SetSource DeleteSource ListSources SetServiceSources
 		DeployJob GetJob ListJobs SuspendJob DeleteJob RunJob GetRun ListRuns CancelRun StreamRunLogs
@@ -46,6 +47,7 @@ var rpcAccess = []struct {
 		SetPolicy DecideGuard ListSubscribers ListRouters GetPropagation GetDrill StopDrill
 		IssueCaller RevokeIdentity ListIdentities RetryService`},
 	{methods: "PrepareDrill StartDrill", control: "operator", request: `{"duration": "-1s"}`},
+	{methods: "PrepareRecompute Recompute RunRebuildDrill ListRebuildDrills SetRebuildDrillSchedule", control: "operator"},
 	{methods: "Join", control: "anonymous", request: `{"token": "$TOKEN"}`},
 	{methods: "SetBinding DeleteBinding ListBindings", control: "operator"},
 	{methods: "ListAuditRecords VerifyAuditLog", control: "operator"},

@@ -39,7 +39,13 @@ var userAccess = []struct {
 		CreateQueue UpdateQueue DeleteQueue PublishTasks ListQueueTasks RequeueTasks PurgeQueue
 		SetExport DeleteExport
 		SetDisruptionBudget SetFailover AllowCallers`},
+	{"viewer", "cluster", `ListRebuildDrills`},
+	{"operator", "object", `PrepareRecompute Recompute`},
+	{"operator", "cluster", `RunRebuildDrill`},
+	{"admin", "cluster", `SetRebuildDrillSchedule`},
 	{"deployer", "any", `UploadArtifact HasArtifact RenewLease Deregister`},
+	{"viewer", "cluster", `GetFailoverStatus`},
+	{"operator", "cluster", `StartFailover RestoreFailover ConfirmFailover`},
 	{"operator", "object", `DecideGuard ListAuditRecords AddOverride ApproveOverride RemoveOverride`},
 	{"operator", "cluster", `
 		SetStaticService PrepareDrill StartDrill StopDrill RetireGateway RetireHost DrainHost UndrainHost

@@ -44,8 +44,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/carotation"
 	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
+	"github.com/fairlead-platform/fairlead/internal/server/evacuation"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/server/peering"
+	"github.com/fairlead-platform/fairlead/internal/server/rebuilddrill"
 	"github.com/fairlead-platform/fairlead/internal/server/region"
 	"github.com/fairlead-platform/fairlead/internal/server/signals"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
@@ -82,6 +84,8 @@ type controlRole struct {
 	ingest      *ingest.Server
 	api         *api.API
 	drills      *drill.Runner
+	evacuations *evacuation.Manager
+	rebuilds    *rebuilddrill.Manager
 	artifactGC  artifact.GarbageCollector
 	leaderProxy *standby.Proxy
 	revoked     *identity.RevocationList
@@ -104,6 +108,9 @@ type controlRole struct {
 
 // openControl opens a replica's store, CA and artifact storage. It does not start serving.
 func openControl(ctx context.Context, p *process, opts options.ControlPlane, apiAddr string) (*controlRole, error) {
+	if err := opts.ShiftBack.Validate(); err != nil {
+		return nil, err
+	}
 	c := &controlRole{p: p, opts: opts}
 	if err := c.open(ctx, apiAddr); err != nil {
 		return nil, errors.Join(err, c.runClosers())

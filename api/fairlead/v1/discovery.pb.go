@@ -448,8 +448,11 @@ type InstanceHealth struct {
 	// The instance's host is unreachable. The verdict still decides whether it gets traffic.
 	HostUnreachable bool `protobuf:"varint,14,opt,name=host_unreachable,json=hostUnreachable,proto3" json:"host_unreachable,omitempty"`
 	// The Kubernetes or AWS source that reports the instance, and its name for it, such as NAMESPACE/POD.
-	Source        string `protobuf:"bytes,15,opt,name=source,proto3" json:"source,omitempty"`
-	Name          string `protobuf:"bytes,16,opt,name=name,proto3" json:"name,omitempty"`
+	Source string `protobuf:"bytes,15,opt,name=source,proto3" json:"source,omitempty"`
+	Name   string `protobuf:"bytes,16,opt,name=name,proto3" json:"name,omitempty"`
+	// Set in an evacuated zone: evacuated, restoring, or last-resort if the instance receives its usual
+	// traffic because no other zone has a healthy one.
+	Evacuation    string `protobuf:"bytes,170,opt,name=evacuation,proto3" json:"evacuation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -592,6 +595,13 @@ func (x *InstanceHealth) GetSource() string {
 func (x *InstanceHealth) GetName() string {
 	if x != nil {
 		return x.Name
+	}
+	return ""
+}
+
+func (x *InstanceHealth) GetEvacuation() string {
+	if x != nil {
+		return x.Evacuation
 	}
 	return ""
 }
@@ -1132,7 +1142,9 @@ type Transition struct {
 	// Whether this transition started a quarantine.
 	Quarantined bool `protobuf:"varint,9,opt,name=quarantined,proto3" json:"quarantined,omitempty"`
 	// Whether the transition took effect before it was recorded.
-	Late          bool `protobuf:"varint,10,opt,name=late,proto3" json:"late,omitempty"`
+	Late bool `protobuf:"varint,10,opt,name=late,proto3" json:"late,omitempty"`
+	// Recomputed if `fairlead recompute` made the transition. Otherwise empty.
+	Cause         string `protobuf:"bytes,200,opt,name=cause,proto3" json:"cause,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1235,6 +1247,13 @@ func (x *Transition) GetLate() bool {
 		return x.Late
 	}
 	return false
+}
+
+func (x *Transition) GetCause() string {
+	if x != nil {
+		return x.Cause
+	}
+	return ""
 }
 
 type GetContractRequest struct {
@@ -6188,7 +6207,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\bdecision\x18\a \x01(\tR\bdecision\x12\x1d\n" +
 	"\n" +
 	"decided_by\x18\b \x01(\tR\tdecidedBy\x120\n" +
-	"\x05since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xd6\x03\n" +
+	"\x05since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xf7\x03\n" +
 	"\x0eInstanceHealth\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x12\n" +
@@ -6208,7 +6227,10 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"confidence\x12)\n" +
 	"\x10host_unreachable\x18\x0e \x01(\bR\x0fhostUnreachable\x12\x16\n" +
 	"\x06source\x18\x0f \x01(\tR\x06source\x12\x12\n" +
-	"\x04name\x18\x10 \x01(\tR\x04name\"z\n" +
+	"\x04name\x18\x10 \x01(\tR\x04name\x12\x1f\n" +
+	"\n" +
+	"evacuation\x18\xaa\x01 \x01(\tR\n" +
+	"evacuation\"z\n" +
 	"\n" +
 	"Confidence\x12#\n" +
 	"\rfresh_classes\x18\x01 \x03(\tR\ffreshClasses\x12\x1a\n" +
@@ -6248,7 +6270,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x02at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x16\n" +
 	"\x06author\x18\x02 \x01(\tR\x06author\x12\x12\n" +
 	"\x04kind\x18\x03 \x01(\tR\x04kind\x122\n" +
-	"\achanges\x18\x04 \x03(\v2\x18.fairlead.v1.FieldChangeR\achanges\"\x98\x02\n" +
+	"\achanges\x18\x04 \x03(\v2\x18.fairlead.v1.FieldChangeR\achanges\"\xaf\x02\n" +
 	"\n" +
 	"Transition\x12*\n" +
 	"\x02at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x1a\n" +
@@ -6261,7 +6283,8 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\bevidence\x18\b \x03(\tR\bevidence\x12 \n" +
 	"\vquarantined\x18\t \x01(\bR\vquarantined\x12\x12\n" +
 	"\x04late\x18\n" +
-	" \x01(\bR\x04late\".\n" +
+	" \x01(\bR\x04late\x12\x15\n" +
+	"\x05cause\x18\xc8\x01 \x01(\tR\x05cause\".\n" +
 	"\x12GetContractRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\"\x84\x01\n" +
 	"\x13GetContractResponse\x12\x18\n" +

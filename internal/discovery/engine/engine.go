@@ -159,6 +159,8 @@ type Engine struct {
 	cfg Config
 	log *slog.Logger
 
+	recomputing sync.Mutex // see rebuild.Leader
+
 	mu      sync.Mutex
 	state   *leaderState // nil until this replica is the leader and has loaded its state
 	changed notify.Broadcast
@@ -261,6 +263,9 @@ func (e *Engine) setLeaderState(ls *leaderState) {
 	e.changed.Notify()
 }
 
+// Publishing reports whether this replica leads and has published the first views of its term.
+func (e *Engine) Publishing() bool { return e.currentLeaderState() != nil }
+
 func (e *Engine) currentLeaderState() *leaderState {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -282,6 +287,8 @@ type InstanceStatus struct {
 	PublishedWeight int
 	// RequestStats summarizes the instance's recent requests.
 	RequestStats outcome.Stats
+	// Evacuation is empty unless an evacuation of its zone affects the instance.
+	Evacuation EvacuationEffect
 }
 
 // InstanceStatuses returns a service's instances, sorted by ID. It returns false if this replica is
@@ -292,7 +299,7 @@ func (e *Engine) InstanceStatuses(name string) ([]InstanceStatus, bool) {
 		return nil, false
 	}
 	t.mu.Lock()
-	all, published := t.eval.Statuses(name), t.eval.View(name)
+	all, published, zoneLimits := t.eval.Statuses(name), t.eval.View(name), t.publisher.zoneLimits
 	selfReports, findings, declared := t.describeSelfReports(name), t.signalWarnings(name), t.settings.baseContract(name).Profile
 	for i := range all {
 		all[i].Explanation.Signals = t.appendProberInfo(all[i].ID, name, all[i].Explanation.Signals)
@@ -311,6 +318,7 @@ func (e *Engine) InstanceStatuses(name string) ([]InstanceStatus, bool) {
 		}
 	}
 	explainSkippedSlowStart(out, published)
+	explainEvacuation(out, published, zoneLimits)
 	return out, true
 }
 

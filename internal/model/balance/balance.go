@@ -26,7 +26,7 @@ type Target struct {
 
 // Targets returns the endpoints of v that a client in clientZone may call, sorted by ID. If tag is
 // not empty, it selects the revisions, and the traffic split and zones are ignored. An empty
-// clientZone means no zone preference.
+// clientZone means no zone preference. While gateways choose the region, the instances are standby.
 func Targets(v *view.Service, tag, clientZone string) []Target {
 	var weights, preferred []float64
 	if tag != "" {
@@ -37,6 +37,14 @@ func Targets(v *view.Service, tag, clientZone string) []Target {
 		weights = splitWeights(v)
 		preferred = preferZone(v, weights, clientZone)
 	}
+	if v.Standby != nil && tag == "" {
+		local := splitWeights(v.Standby)
+		for i, k := 0, 0; k < len(local); i++ { // v lists the same endpoints, and the gateways
+			if v.Endpoints[i].ID == v.Standby.Endpoints[k].ID {
+				weights[i], k = local[k], k+1
+			}
+		}
+	}
 	var targets []Target
 	for i := range v.Endpoints {
 		if preferred[i] > 0 {
@@ -46,6 +54,32 @@ func Targets(v *view.Service, tag, clientZone string) []Target {
 		}
 	}
 	return normalize(mergeDuplicates(targets))
+}
+
+// WithoutCapped returns the targets for a client that cannot follow weights. It omits those in a zone to
+// which traffic is shifting back, unless there are no others.
+func WithoutCapped(targets []Target) []Target {
+	if !slices.ContainsFunc(targets, func(t Target) bool { return !t.Capped }) {
+		return targets
+	}
+	return slices.DeleteFunc(targets, func(t Target) bool { return t.Capped })
+}
+
+// LastResorts returns the healthy endpoints in evacuated zones that could serve a tag or, if it is
+// empty, the traffic split. They are standby targets with equal shares.
+func LastResorts(v *view.Service, tag string) (targets []Target) {
+	revisions := v.TaggedRevisions(tag)
+	for i := range v.Endpoints {
+		e := &v.Endpoints[i]
+		inSplit := func(s view.Share) bool { return s.Percent > 0 && slices.Contains(s.Revisions, e.Revision) }
+		if e.IsLastResort() && (slices.Contains(revisions, e.Revision) || tag == "" && (len(v.Shares) == 0 || slices.ContainsFunc(v.Shares, inSplit))) {
+			targets = append(targets, Target{Endpoint: e, Standby: true, Share: 1})
+		}
+	}
+	if len(targets) == 0 {
+		return nil
+	}
+	return normalize(targets)
 }
 
 // weightsOf returns the weight of each endpoint of v, or 0 if it is not selected.

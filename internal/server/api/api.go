@@ -28,6 +28,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
+	"github.com/fairlead-platform/fairlead/internal/discovery/rebuild"
 	"github.com/fairlead-platform/fairlead/internal/discovery/settings"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease/challenge"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
@@ -46,8 +47,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/carotation"
 	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
+	"github.com/fairlead-platform/fairlead/internal/server/evacuation"
 	"github.com/fairlead-platform/fairlead/internal/server/overrides"
 	"github.com/fairlead-platform/fairlead/internal/server/peering"
+	"github.com/fairlead-platform/fairlead/internal/server/rebuilddrill"
 	"github.com/fairlead-platform/fairlead/internal/server/signals"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/users"
@@ -100,6 +103,9 @@ type Config struct {
 	Discovery Discovery
 	Views     Views
 	Drills    Drills
+	// Recompute rebuilds verdicts from evidence. See [rebuild.Leader.Recompute].
+	Recompute     func(context.Context, rebuild.Request) (rebuild.Recomputation, error)
+	RebuildDrills *rebuilddrill.Manager
 	// Audit, if set, records calls. Store must then be an [audit.Store].
 	Audit *audit.Recorder
 	// AuditLog is optional. The default reads Store and Bucket.
@@ -108,6 +114,8 @@ type Config struct {
 	Backups *backup.Source
 	// Rotation rotates CA. If it is nil, CAAPIService is not served.
 	Rotation *carotation.Manager
+	// Evacuations is optional. If it is nil, FailoverAPIService is not served.
+	Evacuations *evacuation.Manager
 	// Peering manages peers and exports. If it is nil, PeeringAPIService is not served.
 	Peering *peering.Manager
 	// Revocations lists the revoked identities. If it is nil, an in-memory list is used.
@@ -224,6 +232,7 @@ type API struct {
 	secrets   *secretAPI
 	queues    *queueAPI
 	exposures *exposureAPI
+	failover  failoverAPI
 	sources   *sourceAPI
 	sinks     *sinkAPI
 	peering   *peering.Manager
@@ -231,6 +240,7 @@ type API struct {
 	alerts    *alertAPI
 	admin     *adminAPI
 	discovery *discoveryAPI
+	rebuild   *rebuildAPI
 	identity  *identityAPI
 	users     *userAPI
 	rotation  *carotation.Manager
@@ -285,6 +295,8 @@ func New(c Config) *API {
 	}
 	a.sources = &sourceAPI{c.Sources}
 	a.sinks = &sinkAPI{c.Sinks}
+	a.failover = failoverAPI{c.Evacuations}
+
 	a.peering = c.Peering
 	a.signals = &signalAPI{c.Signals}
 	a.Overrides = overrides.New(c.Store, reader, c.Discovery)
@@ -313,6 +325,7 @@ func New(c Config) *API {
 		diagnostics: c.Diagnostics, drills: c.Drills, failover: failover,
 	}
 	a.backups = c.Backups
+	a.rebuild = &rebuildAPI{c.Recompute, c.RebuildDrills}
 	a.identity = &identityAPI{enrollment: a.Enrollment}
 	if a.rotation = c.Rotation; a.rotation != nil {
 		a.Enrollment.SyncCA = a.rotation.Sync
@@ -341,9 +354,13 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewQueueAPIServiceHandler(a.queues, opts...))
 	mux.Handle(fairleadv1connect.NewAdminAPIServiceHandler(a.admin, opts...))
 	mux.Handle(fairleadv1connect.NewDiscoveryAPIServiceHandler(a.discovery, opts...))
+	mux.Handle(fairleadv1connect.NewRebuildAPIServiceHandler(a.rebuild, opts...))
 	mux.Handle(fairleadv1connect.NewExposureAPIServiceHandler(a.exposures, opts...))
 	mux.Handle(fairleadv1connect.NewCallerAPIServiceHandler(&callerAPI{a.DefaultAccess, a.discovery}, opts...))
 	mux.Handle(fairleadv1connect.NewOverrideAPIServiceHandler(&overrideAPI{a.Overrides}, opts...))
+	if a.failover.evacuations != nil {
+		mux.Handle(fairleadv1connect.NewFailoverAPIServiceHandler(&a.failover, opts...))
+	}
 	mux.Handle(fairleadv1connect.NewSourceAPIServiceHandler(a.sources, opts...))
 	mux.Handle(fairleadv1connect.NewAuditAPIServiceHandler(a.audit, opts...))
 	mux.Handle(fairleadv1connect.NewSinkAPIServiceHandler(a.sinks, opts...))

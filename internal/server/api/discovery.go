@@ -78,7 +78,7 @@ func instanceHealthProto(s engine.InstanceStatus, cluster *service.ClusterState)
 		Id: s.ID, Revision: s.Revision, Slot: s.Slot, Host: s.Host, Zone: s.Zone, Address: s.Address,
 		Verdict: string(s.Verdict), Rule: s.Rule.String(), Weight: float64(s.PublishedWeight) / view.FullWeight,
 		Since: timestampProto(s.ChangedAt), Terminating: s.Terminating, Changes: int32(s.Flaps), Confidence: confidenceProto(s),
-		HostUnreachable: s.Host != "" && cluster.HostUnreachable(s.Host),
+		HostUnreachable: s.Host != "" && cluster.HostUnreachable(s.Host), Evacuation: string(s.Evacuation),
 	}
 }
 
@@ -286,6 +286,7 @@ func transitionProto(r history.Record) *fairleadv1.Transition {
 	return &fairleadv1.Transition{
 		At: timestampProto(r.At), Instance: r.Instance, From: r.From.String(), To: r.To.String(), Rule: r.Rule.String(),
 		Weight: float64(r.Weight) / 1000, Explanation: r.Reason, Evidence: r.EvidenceSummary, Quarantined: r.Quarantined, Late: r.StoredLate,
+		Cause: r.Cause(),
 	}
 }
 

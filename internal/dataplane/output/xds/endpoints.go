@@ -59,6 +59,9 @@ func loadAssignment(v *view.Service, t target, clientZone string) (_ *endpointv3
 			priority++
 		}
 	}
+	if evacuated := balance.LastResorts(v, t.tag); len(evacuated) > 0 {
+		b.addHealthy(evacuated, priority)
+	}
 	revisions := v.TaggedRevisions(t.tag)
 	for i := range slices.Backward(v.Endpoints) {
 		if e := &v.Endpoints[i]; !e.InRotation() && (t.tag == "" || slices.Contains(revisions, e.Revision)) {
@@ -128,6 +131,9 @@ func (b *assignmentBuilder) add(e *view.Endpoint, priority, weight uint32, healt
 	key, hostname := localityKey{e.Region, e.Zone, e.Revision, e.Weight, priority}, ""
 	if e.IsActivator() { // the gateway reports these requests, so they count towards no revision here
 		key.revision, hostname = "", b.out.GetClusterName()
+	}
+	if e.Revision == view.FailoverRevision { // standby instances may have no revision
+		key.revision = e.Revision
 	}
 	l := b.localities[key]
 	if l == nil {

@@ -130,6 +130,12 @@ var rules = map[string]Rule{
 	"DiscoveryAPIService/GetDrill":           readCluster(ReadCluster),
 	"DiscoveryAPIService/StopDrill":          writeCluster(OperateCluster),
 
+	"RebuildAPIService/PrepareRecompute":        read(OperateServices, "service"),
+	"RebuildAPIService/Recompute":               write(OperateServices, "service"),
+	"RebuildAPIService/RunRebuildDrill":         writeCluster(OperateCluster),
+	"RebuildAPIService/ListRebuildDrills":       readCluster(ReadCluster),
+	"RebuildAPIService/SetRebuildDrillSchedule": writeCluster(ConfigureCluster),
+
 	"CallerAPIService/GetDefaultAccess": readCluster(ReadCluster),
 	"CallerAPIService/SetDefaultAccess": writeCluster(ConfigureCluster),
 	"CallerAPIService/AllowCallers":     write(DeployServices, "service"),
@@ -146,6 +152,11 @@ var rules = map[string]Rule{
 	"OverrideAPIService/ApproveOverride":      {OperateServices, ObjectScope, "service", AuditAttempts},
 	"OverrideAPIService/RemoveOverride":       {OperateServices, ObjectScope, "service", AuditAttempts},
 	"OverrideAPIService/ListOverrides":        {Permission: ReadServices, Scope: FilteredScope, Field: "service"},
+
+	"FailoverAPIService/StartFailover":     writeCluster(OperateCluster),
+	"FailoverAPIService/RestoreFailover":   writeCluster(OperateCluster),
+	"FailoverAPIService/ConfirmFailover":   writeCluster(OperateCluster),
+	"FailoverAPIService/GetFailoverStatus": readCluster(ReadCluster),
 
 	"ResolveService/Resolve":     read(ReadServices, "service"),
 	"RegistryService/Register":   write(DeployServices, "service"),
