@@ -103,6 +103,9 @@ type commands struct {
 	Unexport unexportCmd `cmd:"" minor:"" group:"Regions" help:"Withdraw a service from other regions."`
 	Signal   signalCmd   `cmd:"" group:"Regions" help:"Set up the signal that fails over without a control plane."`
 
+	Backup  backupCmd  `cmd:"" group:"Regions" help:"Write an encrypted backup of the store, the keys and the uploaded programs."`
+	Restore restoreCmd `cmd:"" group:"Regions" help:"Restore a backup while the control plane is stopped."`
+
 	Login    loginCmd    `cmd:"" group:"Access" help:"Log in to a cluster with OIDC or a token."`
 	Logout   logoutCmd   `cmd:"" minor:"" group:"Access" help:"Log out of the current context."`
 	Contexts contextCmd  `cmd:"" name:"context" group:"Access" help:"List and select the clusters that you have logged in to."`

@@ -43,6 +43,7 @@ type client struct {
 	fairleadv1connect.CallerAPIServiceClient
 	fairleadv1connect.SinkAPIServiceClient
 	audit    fairleadv1connect.AuditAPIServiceClient
+	backups  fairleadv1connect.BackupAPIServiceClient
 	peering  fairleadv1connect.PeeringAPIServiceClient
 	secrets  fairleadv1connect.SecretAPIServiceClient
 	rebuild  fairleadv1connect.RebuildAPIServiceClient
@@ -163,6 +164,7 @@ func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 		signals:                   fairleadv1connect.NewSignalAPIServiceClient(hc, baseURL),
 		resolve:                   fairleadv1connect.NewResolveServiceClient(hc, baseURL),
 		audit:                     fairleadv1connect.NewAuditAPIServiceClient(hc, baseURL),
+		backups:                   fairleadv1connect.NewBackupAPIServiceClient(hc, baseURL),
 		peering:                   fairleadv1connect.NewPeeringAPIServiceClient(hc, baseURL),
 		secrets:                   fairleadv1connect.NewSecretAPIServiceClient(hc, baseURL),
 		rebuild:                   fairleadv1connect.NewRebuildAPIServiceClient(hc, baseURL),

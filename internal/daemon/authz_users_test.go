@@ -52,6 +52,7 @@ var userAccess = []struct {
 		VerifyAuditLog`},
 	{"admin", "cluster", `
 		SetSource DeleteSource SetServiceSources SetSink DeleteSink SetDefaultAccess
+		CreateBackup ConfirmBackup
 		CreatePeerToken AddPeer RemovePeer ReconcilePeer
 		SetAlertReceiver DeleteAlertReceiver TestAlertReceiver ListAlertReceivers SetSignalSources
 		CreateToken IssueCaller RevokeIdentity SetBinding DeleteBinding GetCAStatus RotateCA RetireCA

@@ -43,6 +43,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/alerting"
 	"github.com/fairlead-platform/fairlead/internal/server/attestation"
 	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
+	"github.com/fairlead-platform/fairlead/internal/server/backup"
 	"github.com/fairlead-platform/fairlead/internal/server/carotation"
 	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
@@ -110,6 +111,8 @@ type Config struct {
 	Audit *audit.Recorder
 	// AuditLog is optional. The default reads Store and Bucket.
 	AuditLog *auditlog.Log
+	// Backups makes backups. If it is nil, BackupAPIService is not served.
+	Backups *backup.Source
 	// Rotation rotates CA. If it is nil, CAAPIService is not served.
 	Rotation *carotation.Manager
 	// Evacuations is optional. If it is nil, FailoverAPIService is not served.
@@ -250,6 +253,7 @@ type API struct {
 	authorizer authorizer
 	auditor    Auditor
 	audit      *auditAPI
+	backups    *backup.Source
 }
 
 // New builds the handlers.
@@ -325,6 +329,7 @@ func New(c Config) *API {
 		diagnostics: c.Diagnostics, drills: c.Drills, failover: failover,
 	}
 	a.peerDiff = peerDiffAPI{c.PeerDiff, regionEditor{c.Peering, c.Evacuations, a.discovery}}
+	a.backups = c.Backups
 	a.rebuild = &rebuildAPI{c.Recompute, c.RebuildDrills}
 	a.identity = &identityAPI{enrollment: a.Enrollment}
 	if a.rotation = c.Rotation; a.rotation != nil {
@@ -371,6 +376,9 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewIdentityServiceHandler(identityConnect{api: a.identity}, opts...))
 	if a.peerDiff.reconciler != nil {
 		mux.Handle(fairleadv1connect.NewPeerDiffAPIServiceHandler(&a.peerDiff, opts...))
+	}
+	if a.backups != nil {
+		mux.Handle(fairleadv1connect.NewBackupAPIServiceHandler(backupAPI{a.backups}, append(opts, connect.WithCompressMinBytes(2*backupMessageBytes))...))
 	}
 	if a.peering != nil {
 		mux.Handle(fairleadv1connect.NewPeeringAPIServiceHandler(peeringAPI{a.peering}, opts...))

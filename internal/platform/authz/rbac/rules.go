@@ -174,6 +174,9 @@ var rules = map[string]Rule{
 	"AuditAPIService/ListAuditRecords": {Permission: ReadAudit, Scope: FilteredScope, Field: "service"},
 	"AuditAPIService/VerifyAuditLog":   readCluster(ReadAudit),
 
+	"BackupAPIService/CreateBackup":  {Permission: CreateBackups, Audit: AuditAttempts},
+	"BackupAPIService/ConfirmBackup": writeCluster(CreateBackups),
+
 	"PeeringAPIService/CreatePeerToken":    writeCluster(ManageIdentities),
 	"PeeringAPIService/AddPeer":            writeCluster(ManageIdentities),
 	"PeeringAPIService/RemovePeer":         writeCluster(ManageIdentities),
