@@ -78,7 +78,7 @@ func (l instanceLimits) apply(groups []requestGroup, instances []Instance, weigh
 			case l[i] == 0 && !instances[i].Overridden:
 				e.RemovalReason = view.RemovedByEvacuation
 			case l[i] < 100 && e.Weight > 0:
-				e.Weight, e.Capped = min(e.Weight, max(1, int(float64(weights[i])*factors[e.Zone]))), true
+				e.Weight, e.Capped = min(e.Weight, max(1, int(float64(weights[i])*factors[e.Zone]+1e-9))), true
 			}
 		}
 	}

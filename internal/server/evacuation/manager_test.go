@@ -2,6 +2,7 @@ package evacuation
 
 import (
 	"context"
+	"crypto/rand"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -54,6 +55,7 @@ func (f *fixture) Apply(ctx context.Context, txn store.Transaction) (uint64, err
 	if f.storeDown.Load() {
 		return 0, store.ErrUnknown
 	}
+	txn.ID = rand.Text()
 	result, err := f.store.Apply(ctx, txn)
 	if f.loseReply.Swap(false) {
 		return 0, store.ErrUnknown
