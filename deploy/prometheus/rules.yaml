@@ -97,6 +97,15 @@ groups:
         annotations:
           summary: "The HTTPS certificate {{ $labels.name }} expires within two days."
           runbook_url: https://github.com/fairlead-platform/fairlead/blob/main/docs/reference/runbook.md#https-certificate
+  - name: fairlead-signal
+    rules:
+      - alert: FairleadSignalUnavailable
+        expr: fairlead_signal_usable_locations{reader="gateway"} == 0
+        for: 5m
+        labels: {severity: warning, owner: default}
+        annotations:
+          summary: "The gateway {{ $labels.instance }} cannot read the region signal."
+          runbook_url: https://github.com/fairlead-platform/fairlead/blob/main/docs/reference/runbook.md#region-signal
   - name: fairlead-identities
     rules:
       - alert: FairleadCertificateNotRenewed

@@ -203,3 +203,16 @@ tests:
             exp_annotations:
               summary: The CA expires within 30 days.
               runbook_url: https://github.com/fairlead-platform/fairlead/blob/main/docs/reference/runbook.md#identity-certificate
+  - interval: 1m
+    input_series:
+      - {series: 'fairlead_signal_usable_locations{job="fairlead", instance="a", reader="gateway"}', values: 2x9 0x20}
+      - {series: 'fairlead_signal_usable_locations{job="fairlead", instance="b", reader="gateway"}', values: 1x30}
+    alert_rule_test:
+      - {alertname: FairleadSignalUnavailable, eval_time: 14m}
+      - alertname: FairleadSignalUnavailable
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, owner: default, job: fairlead, instance: a, reader: gateway}
+            exp_annotations:
+              summary: The gateway a cannot read the region signal.
+              runbook_url: https://github.com/fairlead-platform/fairlead/blob/main/docs/reference/runbook.md#region-signal

@@ -91,7 +91,10 @@ func (cmd *signalPublishCmd) Run(c *invocation) error {
 		if err != nil {
 			return err
 		}
-		o.Adopted = new(regionsignal.SignalFromProto(accepted))
+		// A region that has removed its sources knows only how far the sequence had advanced.
+		if o.After = max(o.After, accepted.GetSequence()); accepted.GetSpec() != nil {
+			o.Adopted = new(regionsignal.SignalFromProto(accepted))
+		}
 	}
 	result, err := w.Publish(c.ctx, o)
 	return printSignalWrite(c, result, err)

@@ -33,6 +33,7 @@ func TestPlan(t *testing.T) {
 		{"signal", full, full, full, 100, entries{"eu": {Off: true, OffSequence: 1}, "us": {Off: true, OffSequence: 2}}, "eu 0 ap 100"},
 		{"signal on, shift-back begun", status{100, 10}, full, full, 100, entries{"eu": {OffSequence: 5}}, "eu 10 us 90 ap 0"},
 		{"signal on, control plane down", full, full, full, 100, entries{"eu": {OffSequence: 6}}, "eu 0 us 100 ap 0"},
+		{"routing control on, limited by the gateway", full, full, full, 100, entries{"eu": {OffSequence: 6, LimitPercent: 25}}, "eu 25 us 75 ap 0"},
 		{"signal reversed, control plane down", full, full, full, 100, entries{"eu": {OffSequence: 6}, "us": {Off: true, OffSequence: 8}}, "eu 100 ap 0"},
 	} {
 		f := view.Failover{MaxSpillPercent: c.maxSpill}
