@@ -43,7 +43,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/carotation"
 	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
+	"github.com/fairlead-platform/fairlead/internal/server/evacuation"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
+	"github.com/fairlead-platform/fairlead/internal/server/peering"
 	"github.com/fairlead-platform/fairlead/internal/server/region"
 	"github.com/fairlead-platform/fairlead/internal/server/signals"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
@@ -74,11 +76,13 @@ type controlRole struct {
 	sources     *orchestrator.Manager
 	views       *viewstream.Server
 	sinks       *sinks.Manager
+	peering     *peering.Manager
 	signals     *signals.Manager
 	alerts      *alerting.Manager
 	ingest      *ingest.Server
 	api         *api.API
 	drills      *drill.Runner
+	evacuations *evacuation.Manager
 	artifactGC  artifact.GarbageCollector
 	leaderProxy *standby.Proxy
 	revoked     *identity.RevocationList
@@ -101,6 +105,9 @@ type controlRole struct {
 
 // openControl opens a replica's store, CA and artifact storage. It does not start serving.
 func openControl(ctx context.Context, p *process, opts options.ControlPlane, apiAddr string) (*controlRole, error) {
+	if err := opts.ShiftBack.Validate(); err != nil {
+		return nil, err
+	}
 	c := &controlRole{p: p, opts: opts}
 	if err := c.open(ctx, apiAddr); err != nil {
 		return nil, errors.Join(err, c.runClosers())
@@ -255,12 +262,16 @@ func (c *controlRole) onLeadershipChange(isLeader bool) {
 	}
 }
 
-func (c *controlRole) openCA(ctx context.Context) (err error) {
+func (c *controlRole) openCA(ctx context.Context) error {
 	dir := cmp.Or(c.opts.CADir, filepath.Join(c.p.Data, dirCA))
+	trustDomain, err := region.TrustDomain(ctx, c.store, c.opts.Region)
+	if err != nil {
+		return err
+	}
 	if c.hasSharedStore() {
-		c.ca, err = sharedca.Open(ctx, c.store, dir, c.opts.ReplaceCA)
+		c.ca, err = sharedca.Open(ctx, c.store, dir, trustDomain, c.opts.ReplaceCA)
 	} else {
-		c.ca, err = identity.OpenCA(dir, identity.CAOptions{})
+		c.ca, err = identity.OpenCA(dir, identity.CAOptions{TrustDomain: trustDomain})
 	}
 	return err
 }

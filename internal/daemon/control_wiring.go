@@ -48,6 +48,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/api"
 	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
+	"github.com/fairlead-platform/fairlead/internal/server/evacuation"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/server/population"
 	"github.com/fairlead-platform/fairlead/internal/server/proberrpc"
@@ -111,6 +112,7 @@ func (c *controlRole) wireComponents() {
 		Peer:         peerRole, Log: c.p.log.With("component", "views"), Leader: func() string { return c.elector.Leader().Address },
 	})
 	c.views.SetRegion(c.opts.Region)
+	c.wirePeering(watch)
 	c.sinks = sinks.New(sinks.Config{
 		Store: c.store, SharedStore: c.hasSharedStore(), Region: c.opts.Region, Feed: sink.NewFeed(watch), Acks: tracker,
 		NewDestination: newSinkDestination, Log: c.p.log.With("component", "sinks"),
@@ -127,7 +129,7 @@ func (c *controlRole) wireComponents() {
 	c.discovery = engine.New(engine.Config{
 		Region: c.opts.Region, Retention: history.Retention(c.opts.Retention), OnUnlisted: c.unlisted.Record,
 		Store: c.store, Bucket: c.bucket, Publisher: watch, Acks: tracker, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
-		Revocations: c.revoked.List,
+		Revocations: c.revoked.List, Federation: &c.federation,
 		Sources: func(l engine.Leader) []source.Source {
 			return []source.Source{
 				host.Source{Hosts: c.hosts.CachedLister()},
@@ -137,6 +139,11 @@ func (c *controlRole) wireComponents() {
 			}
 		},
 	})
+	c.evacuations = evacuation.New(evacuation.Config{
+		Store: c.store, Region: c.opts.Region, Federation: &c.federation, Discovery: c.discovery, Acks: tracker,
+		Defaults: c.opts.ShiftBack, Audit: c.audit, Log: c.p.log.With("component", "evacuation"),
+	})
+	c.p.ops.Registry().MustRegister(c.evacuations.Collector())
 	c.ingest = ingest.New(ingest.Config{PeerName: peerName, NewClientHandler: c.newClientOutcomeHandler, NewRelayHandler: c.newRelayOutcomeHandler, Probing: c.proberHooks()})
 	deploy := withCrashPoints(controller.Config{
 		Store: c.store, Hosts: c.hosts, Gateways: c.gateways, Verdicts: verdictAdapter{c.discovery}, Callers: c.discovery,
@@ -165,7 +172,9 @@ func (c *controlRole) wireComponents() {
 	})
 	gateways := standby.GatewayLister{Leading: c.elector.Leading, LiveStates: c.gateways.States, Store: c.store, Log: c.p.log}
 	leaderStatus := status.Reader{Audit: c.auditLog.Sealer, GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Jobs: c.jobs, Queues: c.queues, Store: c.store, Discovery: c.discovery, Sources: c.sources, Sinks: c.sinks, Rotation: c.rotation}
+	leaderStatus.Evacuations = c.evacuations
 	leaderStatus.Signals = c.signals
+	leaderStatus.Peering = c.peering
 	c.alerts = alerting.New(alerting.Config{
 		Store: c.store, Keyring: c.keyring, Region: c.opts.Region, Log: c.p.log.With("component", "alerts"),
 		Observe: func() ([]alerting.Alert, bool) { return leaderStatus.Observe(c.api.Enrollment.Alerts()...) },
@@ -173,17 +182,19 @@ func (c *controlRole) wireComponents() {
 	c.p.ops.Registry().MustRegister(c.alerts.Collector())
 	c.api = api.New(api.Config{
 		Audit: c.audit, AuditLog: c.auditLog,
-		Drills: c.drills, MinReady: c.opts.MinReady, Secrets: secrets, Queues: c.queues,
+		Evacuations: c.evacuations,
+		Drills:      c.drills, MinReady: c.opts.MinReady, Secrets: secrets, Queues: c.queues,
 		Store: c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts, Jobs: c.jobs,
 		Leader:    leaderStatus,
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
 		Alerts:   c.alerts,
 		Sources:  c.sources,
 		Sinks:    c.sinks,
+		Peering:  c.peering,
 		Signals:  c.signals,
 		Address:  advertiseAddr(c.opts.Advertise, c.listenAddr),
 		Rotation: c.rotation,
-		Unlisted: &c.unlisted, AllowedCallers: c.discovery.AllowedCallers,
+		Unlisted: &c.unlisted, AllowedCallers: c.discovery.AllowedCallers, DescribeFailover: c.discovery.DescribeFailover,
 		ImageRegistry: image.Client{Insecure: c.opts.InsecureRegistries},
 		CA:            c.ca, MaxArtifactsTotal: c.opts.MaxArtifactBytes, Version: c.p.Version, Region: c.opts.Region, Log: c.p.log.With("component", "api"),
 		OnDenied: func(error) { denials.WithLabelValues("query").Inc() }, Revocations: c.revoked,
@@ -286,6 +297,10 @@ func (c *controlRole) runDiscovery(ctx context.Context, term *leader.Term) {
 	var recording sync.WaitGroup
 	defer recording.Wait()
 	recording.Go(func() { recorder.Run(ctx, known) })
+	waitForEvacuations := c.evacuations.Lead(ctx, term)
+	defer waitForEvacuations()
+	waitForPeering := c.peering.Start(ctx, term)
+	defer waitForPeering()
 	waitForSinks := c.sinks.Start(ctx, term)
 	defer waitForSinks()
 	c.discovery.Run(ctx, term, c.deploy.State())

@@ -31,6 +31,7 @@ func (ls *leaderState) tick(ctx context.Context) {
 	tick := ls.ingest.EndTick()
 	ls.checkAlerts()
 	ls.checkErrorRates(tick)
+	ls.recordZoneOutcomes(tick)
 	ls.recordTraffic(tick)
 	ls.tickCount++
 	ls.lastTickAt = ls.engine.cfg.Now()
@@ -38,6 +39,7 @@ func (ls *leaderState) tick(ctx context.Context) {
 	// 3. Compute verdicts.
 	transitions := ls.evaluateTick(tick)
 	ls.probes.Tick(tick)
+	ls.failover.tick()
 	ls.mu.Unlock()
 	if full {
 		notify.Signal(ls.archiveDue)

@@ -41,6 +41,7 @@ type discoveryAPI struct {
 	bucket      bucket.Bucket
 	diagnostics Diagnostics
 	drills      Drills
+	failover    failoverPolicies
 }
 
 func (a *discoveryAPI) ListInstances(ctx context.Context, req *connect.Request[fairleadv1.ListInstancesRequest]) (*connect.Response[fairleadv1.ListInstancesResponse], error) {
@@ -77,7 +78,7 @@ func instanceHealthProto(s engine.InstanceStatus, cluster *service.ClusterState)
 		Id: s.ID, Revision: s.Revision, Slot: s.Slot, Host: s.Host, Zone: s.Zone, Address: s.Address,
 		Verdict: string(s.Verdict), Rule: s.Rule.String(), Weight: float64(s.PublishedWeight) / view.FullWeight,
 		Since: timestampProto(s.ChangedAt), Terminating: s.Terminating, Changes: int32(s.Flaps), Confidence: confidenceProto(s),
-		HostUnreachable: s.Host != "" && cluster.HostUnreachable(s.Host),
+		HostUnreachable: s.Host != "" && cluster.HostUnreachable(s.Host), Evacuation: string(s.Evacuation),
 	}
 }
 

@@ -141,10 +141,16 @@ var rules = map[string]Rule{
 	"ExposureAPIService/ListExposures": list(ReadServices),
 
 	"DiscoveryAPIService/SetDisruptionBudget": write(DeployServices, "service"),
+	"DiscoveryAPIService/SetFailover":         write(DeployServices, "service"),
 	"OverrideAPIService/AddOverride":          {OperateServices, ObjectScope, "service", AuditAttempts},
 	"OverrideAPIService/ApproveOverride":      {OperateServices, ObjectScope, "service", AuditAttempts},
 	"OverrideAPIService/RemoveOverride":       {OperateServices, ObjectScope, "service", AuditAttempts},
 	"OverrideAPIService/ListOverrides":        {Permission: ReadServices, Scope: FilteredScope, Field: "service"},
+
+	"FailoverAPIService/StartFailover":     writeCluster(OperateCluster),
+	"FailoverAPIService/RestoreFailover":   writeCluster(OperateCluster),
+	"FailoverAPIService/ConfirmFailover":   writeCluster(OperateCluster),
+	"FailoverAPIService/GetFailoverStatus": readCluster(ReadCluster),
 
 	"ResolveService/Resolve":     read(ReadServices, "service"),
 	"RegistryService/Register":   write(DeployServices, "service"),
@@ -158,6 +164,15 @@ var rules = map[string]Rule{
 
 	"AuditAPIService/ListAuditRecords": {Permission: ReadAudit, Scope: FilteredScope, Field: "service"},
 	"AuditAPIService/VerifyAuditLog":   readCluster(ReadAudit),
+
+	"PeeringAPIService/CreatePeerToken":    writeCluster(ManageIdentities),
+	"PeeringAPIService/AddPeer":            writeCluster(ManageIdentities),
+	"PeeringAPIService/RemovePeer":         writeCluster(ManageIdentities),
+	"PeeringAPIService/ListPeers":          readCluster(ReadCluster),
+	"PeeringAPIService/SetExport":          write(DeployServices, "service"),
+	"PeeringAPIService/DeleteExport":       write(DeployServices, "service"),
+	"PeeringAPIService/ListExports":        list(ReadServices),
+	"PeeringAPIService/ResolvePeerService": read(ReadServices, "service"),
 
 	"SinkAPIService/SetSink":    writeCluster(ConfigureCluster),
 	"SinkAPIService/DeleteSink": writeCluster(ConfigureCluster),
