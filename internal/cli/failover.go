@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/shiftback"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
@@ -39,9 +40,24 @@ type failoverStartCmd struct {
 	Force  bool   `name:"force" help:"Evacuate a region even if the peers that last admitted traffic are disconnected."`
 	Wait   bool   `name:"wait" help:"Wait until clients have acknowledged the change, or their time to do so has run out."`
 	failoverWaitTimeoutFlag
+	signalKeyFlag
+	Automatic bool `name:"automatic" help:"With --signal-key: a program made this decision, so the shift-back needs no confirmation."`
 }
 
-func (cmd *failoverStartCmd) Run(c *invocation, cl *client) error {
+func (cmd *failoverStartCmd) Run(c *invocation) error {
+	switch {
+	case cmd.SignalKey != "" && (cmd.DryRun || cmd.Force || cmd.Wait):
+		return errcode.New(errcode.Invalid, "to check the locations, run `fairlead signal show KEY`", "--dry-run, --force and --wait do not apply to --signal-key")
+	case cmd.SignalKey != "":
+		return cmd.writeSignal(c, cmd.target(), federation.RegionSignal{Off: true, Automatic: cmd.Automatic, Reason: cmd.Reason})
+	case cmd.Automatic:
+		return errcode.New(errcode.Invalid, "omit --automatic, or add --signal-key", "--automatic needs --signal-key")
+	}
+	cl, err := c.dial()
+	if err != nil {
+		return err
+	}
+	defer cl.close()
 	resp, err := cl.StartFailover(c.ctx, connect.NewRequest(&fairleadv1.StartFailoverRequest{
 		Zone: cmd.Zone, Region: cmd.Region, Reason: cmd.Reason, DryRun: cmd.DryRun, Force: cmd.Force,
 	}))
@@ -87,9 +103,21 @@ type failoverRestoreCmd struct {
 	Force        bool           `name:"force" help:"Do not pause for errors, unhealthy instances or a disconnected peer."`
 	Wait         bool           `name:"wait" help:"Wait until the shift-back is complete or needs confirmation."`
 	failoverWaitTimeoutFlag
+	signalKeyFlag
 }
 
-func (cmd *failoverRestoreCmd) Run(c *invocation, cl *client) error {
+func (cmd *failoverRestoreCmd) Run(c *invocation) error {
+	switch {
+	case cmd.SignalKey != "" && (cmd.Steps != nil || cmd.StepInterval != nil || cmd.Force || cmd.Wait):
+		return errcode.New(errcode.Invalid, "omit them; the region's control plane sets the pace", "--steps, --step-interval, --force and --wait do not apply to --signal-key")
+	case cmd.SignalKey != "":
+		return cmd.writeSignal(c, cmd.target(), federation.RegionSignal{})
+	}
+	cl, err := c.dial()
+	if err != nil {
+		return err
+	}
+	defer cl.close()
 	req := &fairleadv1.RestoreFailoverRequest{Zone: cmd.Zone, Region: cmd.Region, Steps: cmd.Steps, Force: cmd.Force}
 	if cmd.StepInterval != nil {
 		if *cmd.StepInterval == 0 { // the API would select the default

@@ -14,6 +14,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/regionsignal"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
+	"github.com/fairlead-platform/fairlead/internal/model/shiftback"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -113,9 +114,17 @@ func fetchRegionSignal(c *invocation) (*fairleadv1.GetRegionSignalResponse, erro
 	return resp.Msg, nil
 }
 
-// writeRegionSignal turns a region off or on in the signed signal, without contacting a control plane.
-func writeRegionSignal(c *invocation, keyFile, region string, entry federation.RegionSignal) error {
-	w, err := regionsignal.OpenWriter(keyFile)
+type signalKeyFlag struct {
+	SignalKey string `name:"signal-key" placeholder:"FILE" help:"Write the region signal with this key file instead. It needs no control plane, and every region follows it."`
+}
+
+// writeSignal turns a region off or on in the signed signal, without contacting a control plane.
+func (f signalKeyFlag) writeSignal(c *invocation, target shiftback.Target, entry federation.RegionSignal) error {
+	region := target.Region
+	if region == "" || target.Zone != "" {
+		return errcode.New(errcode.Invalid, "set --region and not --zone", "the signal applies only to whole regions")
+	}
+	w, err := regionsignal.OpenWriter(f.SignalKey)
 	if err != nil {
 		return err
 	}
@@ -126,7 +135,13 @@ func writeRegionSignal(c *invocation, keyFile, region string, entry federation.R
 	} else {
 		result, err = w.TurnOn(c.ctx, region)
 	}
-	return printSignalWrite(c, result, err)
+	if err := printSignalWrite(c, result, err); err != nil {
+		return err
+	}
+	if !entry.Off && result.Changed && c.out.isTable() {
+		c.out.line("The control plane of %s returns its traffic in steps. To follow them, run `fairlead failover status` there.", region)
+	}
+	return nil
 }
 
 // localActor returns USER@HOST. Only the key is authenticated, not this name.
