@@ -171,9 +171,11 @@ func (c *controlRole) wireComponents() {
 		Leader: c.elector, Store: c.store, Views: c.views, Gateways: c.gateways.States, Hosts: c.hosts.States,
 		RoutingStatus: c.deploy.RoutingStatuses, Log: c.p.log,
 	})
+	c.wireRebuildDrills()
 	gateways := standby.GatewayLister{Leading: c.elector.Leading, LiveStates: c.gateways.States, Store: c.store, Log: c.p.log}
 	leaderStatus := status.Reader{Audit: c.auditLog.Sealer, GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Jobs: c.jobs, Queues: c.queues, Store: c.store, Discovery: c.discovery, Sources: c.sources, Sinks: c.sinks, Rotation: c.rotation}
 	leaderStatus.Evacuations = c.evacuations
+	leaderStatus.RebuildDrills = c.rebuilds
 	leaderStatus.Signals = c.signals
 	leaderStatus.Peering = c.peering
 	c.alerts = alerting.New(alerting.Config{
@@ -187,6 +189,7 @@ func (c *controlRole) wireComponents() {
 		Drills:      c.drills, MinReady: c.opts.MinReady, Secrets: secrets, Queues: c.queues,
 		Store: c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts, Jobs: c.jobs,
 		Leader:    leaderStatus,
+		Recompute: c.recompute, RebuildDrills: c.rebuilds,
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
 		Alerts:   c.alerts,
 		Sources:  c.sources,
