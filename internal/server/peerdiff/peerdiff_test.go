@@ -79,7 +79,7 @@ func (e *fakeEditor) EditPolicy(_ context.Context, service string, edit func(*po
 
 // newReconciler returns the reconciler of eu, which is connected to us.
 func newReconciler(t *testing.T, eu, us side) *Reconciler {
-	r := &Reconciler{Region: "eu", Store: memory.New(), State: &federation.Holder{}}
+	r := &Reconciler{Region: "eu", Store: memory.Open(memory.Options{}), State: &federation.Holder{}}
 	var tx records.Tx
 	tx.Put(engine.KindPolicy, "web", 0, eu.policy())
 	if err := tx.Commit(t.Context(), r.Store); err != nil {
