@@ -133,7 +133,7 @@ groups:
     rules:
       # For daily backups. It does not fire before the first one.
       - alert: FairleadBackupOverdue
-        expr: time() - max by (job) (fairlead_backup_last_success_timestamp_seconds > 0) > 26 * 3600
+        expr: time() - max by (job) (fairlead_backup_last_success_timestamp_seconds != 0) > 26 * 3600
         for: 10m
         labels: {severity: warning, owner: default}
         annotations:

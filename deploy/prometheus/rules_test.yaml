@@ -203,14 +203,14 @@ tests:
             exp_annotations:
               summary: The CA expires within 30 days.
               runbook_url: https://github.com/fairlead-platform/fairlead/blob/main/docs/reference/runbook.md#identity-certificate
-  - interval: 4m
+  - interval: 1m
     input_series:
-      - {series: 'fairlead_backup_last_success_timestamp_seconds{job="fairlead", instance="a"}', values: 60x420}
-      - {series: 'fairlead_backup_last_success_timestamp_seconds{job="unused", instance="a"}', values: 0x420}
+      - {series: 'fairlead_backup_last_success_timestamp_seconds{job="fairlead", instance="a"}', values: -92760x45}
+      - {series: 'fairlead_backup_last_success_timestamp_seconds{job="unused", instance="a"}', values: 0x45}
     alert_rule_test:
-      - {alertname: FairleadBackupOverdue, eval_time: 26h}
+      - {alertname: FairleadBackupOverdue, eval_time: 14m}
       - alertname: FairleadBackupOverdue
-        eval_time: 27h
+        eval_time: 30m
         exp_alerts:
           - exp_labels: {severity: warning, owner: default, job: fairlead}
             exp_annotations:
