@@ -49,6 +49,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
 	"github.com/fairlead-platform/fairlead/internal/server/evacuation"
 	"github.com/fairlead-platform/fairlead/internal/server/overrides"
+	"github.com/fairlead-platform/fairlead/internal/server/peerdiff"
 	"github.com/fairlead-platform/fairlead/internal/server/peering"
 	"github.com/fairlead-platform/fairlead/internal/server/rebuilddrill"
 	"github.com/fairlead-platform/fairlead/internal/server/signals"
@@ -118,6 +119,8 @@ type Config struct {
 	Evacuations *evacuation.Manager
 	// Peering manages peers and exports. If it is nil, PeeringAPIService is not served.
 	Peering *peering.Manager
+	// PeerDiff compares the region with its peers. If it is nil, PeerDiffAPIService is not served.
+	PeerDiff *peerdiff.Reconciler
 	// Revocations lists the revoked identities. If it is nil, an in-memory list is used.
 	Revocations *identity.RevocationList
 	// OnDenied, if set, is called for each request that a service's policy denies.
@@ -236,6 +239,7 @@ type API struct {
 	sources   *sourceAPI
 	sinks     *sinkAPI
 	peering   *peering.Manager
+	peerDiff  peerDiffAPI
 	signals   *signalAPI
 	alerts    *alertAPI
 	admin     *adminAPI
@@ -324,6 +328,7 @@ func New(c Config) *API {
 		settings: serviceSettings, bucket: c.Bucket,
 		diagnostics: c.Diagnostics, drills: c.Drills, failover: failover,
 	}
+	a.peerDiff = peerDiffAPI{c.PeerDiff, regionEditor{c.Peering, c.Evacuations, a.discovery}}
 	a.backups = c.Backups
 	a.rebuild = &rebuildAPI{c.Recompute, c.RebuildDrills}
 	a.identity = &identityAPI{enrollment: a.Enrollment}
@@ -369,6 +374,9 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewRegistryServiceHandler(a.Registry, opts...))
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(a.Resolver, opts...))
 	mux.Handle(fairleadv1connect.NewIdentityServiceHandler(identityConnect{api: a.identity}, opts...))
+	if a.peerDiff.reconciler != nil {
+		mux.Handle(fairleadv1connect.NewPeerDiffAPIServiceHandler(&a.peerDiff, opts...))
+	}
 	if a.backups != nil {
 		mux.Handle(fairleadv1connect.NewBackupAPIServiceHandler(backupAPI{a.backups}, append(opts, connect.WithCompressMinBytes(2*backupMessageBytes))...))
 	}
