@@ -97,6 +97,15 @@ groups:
         annotations:
           summary: "The HTTPS certificate {{ $labels.name }} expires within two days."
           runbook_url: https://github.com/fairlead-platform/fairlead/blob/main/docs/reference/runbook.md#https-certificate
+  - name: fairlead-signal
+    rules:
+      - alert: FairleadSignalUnavailable
+        expr: fairlead_signal_usable_locations{reader="gateway"} == 0
+        for: 5m
+        labels: {severity: warning, owner: default}
+        annotations:
+          summary: "The gateway {{ $labels.instance }} cannot read the region signal."
+          runbook_url: https://github.com/fairlead-platform/fairlead/blob/main/docs/reference/runbook.md#region-signal
   - name: fairlead-identities
     rules:
       - alert: FairleadCertificateNotRenewed
@@ -120,3 +129,13 @@ groups:
         annotations:
           summary: "The CA expires within 30 days."
           runbook_url: https://github.com/fairlead-platform/fairlead/blob/main/docs/reference/runbook.md#identity-certificate
+  - name: fairlead-backups
+    rules:
+      # For daily backups. It does not fire before the first one.
+      - alert: FairleadBackupOverdue
+        expr: time() - max by (job) (fairlead_backup_last_success_timestamp_seconds != 0) > 26 * 3600
+        for: 10m
+        labels: {severity: warning, owner: default}
+        annotations:
+          summary: "The last verified backup is more than 26 hours old."
+          runbook_url: https://github.com/fairlead-platform/fairlead/blob/main/docs/reference/runbook.md#backup-overdue

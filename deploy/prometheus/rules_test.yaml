@@ -203,3 +203,29 @@ tests:
             exp_annotations:
               summary: The CA expires within 30 days.
               runbook_url: https://github.com/fairlead-platform/fairlead/blob/main/docs/reference/runbook.md#identity-certificate
+  - interval: 1m
+    input_series:
+      - {series: 'fairlead_backup_last_success_timestamp_seconds{job="fairlead", instance="a"}', values: -92760x45}
+      - {series: 'fairlead_backup_last_success_timestamp_seconds{job="unused", instance="a"}', values: 0x45}
+    alert_rule_test:
+      - {alertname: FairleadBackupOverdue, eval_time: 14m}
+      - alertname: FairleadBackupOverdue
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, owner: default, job: fairlead}
+            exp_annotations:
+              summary: The last verified backup is more than 26 hours old.
+              runbook_url: https://github.com/fairlead-platform/fairlead/blob/main/docs/reference/runbook.md#backup-overdue
+  - interval: 1m
+    input_series:
+      - {series: 'fairlead_signal_usable_locations{job="fairlead", instance="a", reader="gateway"}', values: 2x9 0x20}
+      - {series: 'fairlead_signal_usable_locations{job="fairlead", instance="b", reader="gateway"}', values: 1x30}
+    alert_rule_test:
+      - {alertname: FairleadSignalUnavailable, eval_time: 14m}
+      - alertname: FairleadSignalUnavailable
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, owner: default, job: fairlead, instance: a, reader: gateway}
+            exp_annotations:
+              summary: The gateway a cannot read the region signal.
+              runbook_url: https://github.com/fairlead-platform/fairlead/blob/main/docs/reference/runbook.md#region-signal

@@ -37,10 +37,13 @@ type client struct {
 	fairleadv1connect.ExposureAPIServiceClient
 	fairleadv1connect.DiscoveryAPIServiceClient
 	fairleadv1connect.OverrideAPIServiceClient
+	fairleadv1connect.PeerDiffAPIServiceClient
+	fairleadv1connect.FailoverAPIServiceClient
 	fairleadv1connect.SourceAPIServiceClient
 	fairleadv1connect.CallerAPIServiceClient
 	fairleadv1connect.SinkAPIServiceClient
 	audit    fairleadv1connect.AuditAPIServiceClient
+	backups  fairleadv1connect.BackupAPIServiceClient
 	peering  fairleadv1connect.PeeringAPIServiceClient
 	secrets  fairleadv1connect.SecretAPIServiceClient
 	rebuild  fairleadv1connect.RebuildAPIServiceClient
@@ -145,6 +148,8 @@ func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 		ServiceAPIServiceClient:   fairleadv1connect.NewServiceAPIServiceClient(hc, baseURL),
 		ExposureAPIServiceClient:  fairleadv1connect.NewExposureAPIServiceClient(hc, baseURL),
 		DiscoveryAPIServiceClient: fairleadv1connect.NewDiscoveryAPIServiceClient(hc, baseURL),
+		PeerDiffAPIServiceClient:  fairleadv1connect.NewPeerDiffAPIServiceClient(hc, baseURL),
+		FailoverAPIServiceClient:  fairleadv1connect.NewFailoverAPIServiceClient(hc, baseURL),
 		OverrideAPIServiceClient:  fairleadv1connect.NewOverrideAPIServiceClient(hc, baseURL),
 		SourceAPIServiceClient:    fairleadv1connect.NewSourceAPIServiceClient(hc, baseURL),
 		CallerAPIServiceClient:    fairleadv1connect.NewCallerAPIServiceClient(hc, baseURL),
@@ -159,6 +164,7 @@ func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 		signals:                   fairleadv1connect.NewSignalAPIServiceClient(hc, baseURL),
 		resolve:                   fairleadv1connect.NewResolveServiceClient(hc, baseURL),
 		audit:                     fairleadv1connect.NewAuditAPIServiceClient(hc, baseURL),
+		backups:                   fairleadv1connect.NewBackupAPIServiceClient(hc, baseURL),
 		peering:                   fairleadv1connect.NewPeeringAPIServiceClient(hc, baseURL),
 		secrets:                   fairleadv1connect.NewSecretAPIServiceClient(hc, baseURL),
 		rebuild:                   fairleadv1connect.NewRebuildAPIServiceClient(hc, baseURL),

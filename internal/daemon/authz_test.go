@@ -36,11 +36,12 @@ var rpcAccess = []struct {
 		SetSecret GetSecret ListSecrets DeleteSecret
 		CreateToken ListGateways RetireGateway ListHosts RetireHost ListProbers DrainHost
 		Expose Unexpose ListExposures
+		StartFailover RestoreFailover ConfirmFailover GetFailoverStatus
 		AddOverride ApproveOverride RemoveOverride ListOverrides SetDisruptionBudget SetFailover
 		SetSource DeleteSource ListSources SetServiceSources
 		DeployJob GetJob ListJobs SuspendJob DeleteJob RunJob GetRun ListRuns CancelRun StreamRunLogs
 		SetSink DeleteSink ListSinks
-		CreatePeerToken AddPeer ListPeers RemovePeer SetExport DeleteExport ListExports ResolvePeerService
+		CreatePeerToken AddPeer ListPeers RemovePeer SetExport DeleteExport ListExports ResolvePeerService DiffPeer ReconcilePeer
 		CreateQueue UpdateQueue GetQueue ListQueues DeleteQueue PublishTasks ListQueueTasks RequeueTasks PurgeQueue
 		UndrainHost GetInfo ListFlaps DiffRuntime TestContract SetStaticService ListStaticServices GetPolicy
 		SetPolicy DecideGuard ListSubscribers ListRouters GetPropagation GetDrill StopDrill
@@ -50,6 +51,7 @@ var rpcAccess = []struct {
 	{methods: "Join", control: "anonymous", request: `{"token": "$TOKEN"}`},
 	{methods: "SetBinding DeleteBinding ListBindings", control: "operator"},
 	{methods: "ListAuditRecords VerifyAuditLog", control: "operator"},
+	{methods: "CreateBackup ConfirmBackup", control: "operator"},
 	{methods: "SetSignalSources GetRegionSignal", control: "operator"},
 	{methods: "Attest GetSTSParameters", control: "anonymous"},
 	{methods: "ListAlerts SetAlertReceiver DeleteAlertReceiver ListAlertReceivers TestAlertReceiver", control: "operator"},

@@ -29,7 +29,7 @@ var userAccess = []struct {
 		ListServices ListJobs ListSecrets ListQueues ListStaticServices ListExposures ListExports GetInfo
 		WhoAmI Logout GetTrustBundle`},
 	{"viewer", "cluster", `
-		ListProbers DiffRuntime GetDrill ListSources ListSinks ListPeers ListGateways ListHosts ListIdentities
+		ListProbers DiffRuntime GetDrill ListSources ListSinks ListPeers DiffPeer ListGateways ListHosts ListIdentities
 		ListBindings GetDefaultAccess`},
 	{"viewer", "cluster", `GetRegionSignal`},
 	{"deployer", "object", `
@@ -44,13 +44,16 @@ var userAccess = []struct {
 	{"operator", "cluster", `RunRebuildDrill`},
 	{"admin", "cluster", `SetRebuildDrillSchedule`},
 	{"deployer", "any", `UploadArtifact HasArtifact RenewLease Deregister`},
+	{"viewer", "cluster", `GetFailoverStatus`},
+	{"operator", "cluster", `StartFailover RestoreFailover ConfirmFailover`},
 	{"operator", "object", `DecideGuard ListAuditRecords AddOverride ApproveOverride RemoveOverride`},
 	{"operator", "cluster", `
 		SetStaticService PrepareDrill StartDrill StopDrill RetireGateway RetireHost DrainHost UndrainHost
 		VerifyAuditLog`},
 	{"admin", "cluster", `
 		SetSource DeleteSource SetServiceSources SetSink DeleteSink SetDefaultAccess
-		CreatePeerToken AddPeer RemovePeer
+		CreateBackup ConfirmBackup
+		CreatePeerToken AddPeer RemovePeer ReconcilePeer
 		SetAlertReceiver DeleteAlertReceiver TestAlertReceiver ListAlertReceivers SetSignalSources
 		CreateToken IssueCaller RevokeIdentity SetBinding DeleteBinding GetCAStatus RotateCA RetireCA
 		CreateUser UpdateUser DeleteUser ListUsers CreateUserToken RevokeUserToken

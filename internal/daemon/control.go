@@ -40,10 +40,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/alerting"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
 	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
+	"github.com/fairlead-platform/fairlead/internal/server/backup"
 	"github.com/fairlead-platform/fairlead/internal/server/carotation"
 	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
+	"github.com/fairlead-platform/fairlead/internal/server/evacuation"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
+	"github.com/fairlead-platform/fairlead/internal/server/peerdiff"
 	"github.com/fairlead-platform/fairlead/internal/server/peering"
 	"github.com/fairlead-platform/fairlead/internal/server/rebuilddrill"
 	"github.com/fairlead-platform/fairlead/internal/server/region"
@@ -77,11 +80,13 @@ type controlRole struct {
 	views       *viewstream.Server
 	sinks       *sinks.Manager
 	peering     *peering.Manager
+	peerDiff    *peerdiff.Reconciler
 	signals     *signals.Manager
 	alerts      *alerting.Manager
 	ingest      *ingest.Server
 	api         *api.API
 	drills      *drill.Runner
+	evacuations *evacuation.Manager
 	rebuilds    *rebuilddrill.Manager
 	artifactGC  artifact.GarbageCollector
 	leaderProxy *standby.Proxy
@@ -105,6 +110,9 @@ type controlRole struct {
 
 // openControl opens a replica's store, CA and artifact storage. It does not start serving.
 func openControl(ctx context.Context, p *process, opts options.ControlPlane, apiAddr string) (*controlRole, error) {
+	if err := opts.ShiftBack.Validate(); err != nil {
+		return nil, err
+	}
 	c := &controlRole{p: p, opts: opts}
 	if err := c.open(ctx, apiAddr); err != nil {
 		return nil, errors.Join(err, c.runClosers())
@@ -123,6 +131,9 @@ func (c *controlRole) open(ctx context.Context, apiAddr string) error {
 		return err
 	}
 	c.closers = append(c.closers, lock.Close)
+	if err := backup.CheckFinished(restoreMarker(c.p.Data)); err != nil {
+		return err
+	}
 	// Open the store first, because it records which CA the cluster uses.
 	if c.store, err = openStore(ctx, c.p, c.opts.Store); err != nil {
 		return err
@@ -137,7 +148,7 @@ func (c *controlRole) open(ctx context.Context, apiAddr string) error {
 	if c.opts.Region, err = region.Ensure(ctx, c.store, c.opts.Region); err != nil {
 		return err
 	}
-	if err := c.claimBucket(ctx); err != nil {
+	if err := c.claimBucket(ctx, c.ca.Origin()); err != nil {
 		return err
 	}
 	if err := c.openKeyring(ctx); err != nil {
@@ -155,10 +166,15 @@ func (c *controlRole) open(ctx context.Context, apiAddr string) error {
 // hasSharedStore reports whether the store is PostgreSQL, which other replicas may also be using.
 func (c *controlRole) hasSharedStore() bool { return c.opts.Store != "" }
 
+func (c *controlRole) caDir() string { return cmp.Or(c.opts.CADir, filepath.Join(c.p.Data, dirCA)) }
+
+func (c *controlRole) secretKeyFile() string {
+	return cmp.Or(c.opts.SecretKey.File, filepath.Join(c.p.Data, fileSecretKey))
+}
+
 // openKeyring only logs a missing or different key, because services without secrets do not need it.
 func (c *controlRole) openKeyring(ctx context.Context) error {
-	path := cmp.Or(c.opts.SecretKey.File, filepath.Join(c.p.Data, fileSecretKey))
-	c.keyring = &keyring.Keyring{Path: path, Store: c.store}
+	c.keyring = &keyring.Keyring{Path: c.secretKeyFile(), Store: c.store}
 	if c.opts.SecretKey.Replace {
 		return c.keyring.Replace(ctx)
 	}
@@ -260,7 +276,7 @@ func (c *controlRole) onLeadershipChange(isLeader bool) {
 }
 
 func (c *controlRole) openCA(ctx context.Context) error {
-	dir := cmp.Or(c.opts.CADir, filepath.Join(c.p.Data, dirCA))
+	dir := c.caDir()
 	trustDomain, err := region.TrustDomain(ctx, c.store, c.opts.Region)
 	if err != nil {
 		return err

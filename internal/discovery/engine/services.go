@@ -68,6 +68,7 @@ func (ls *leaderState) syncRoutes() {
 		}
 	}
 	ls.syncRevocations()
+	ls.syncZoneLimits()
 	ls.failover.sync()
 	all, at := ls.leader.Routes()
 	gateways := ls.leader.GatewayListeners()

@@ -33,6 +33,8 @@ type Evaluator struct {
 	// InstanceCounts is used by HealthyPercent. It may be nil.
 	InstanceCounts InstanceCounts
 
+	zoneLimits assemble.ZoneLimits
+
 	instances       evidence.IDMap[instance]
 	services        map[string]*service // keyed by name
 	queue           map[int64][]uint32  // numeric IDs of the instances to evaluate, by tick

@@ -43,10 +43,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/alerting"
 	"github.com/fairlead-platform/fairlead/internal/server/attestation"
 	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
+	"github.com/fairlead-platform/fairlead/internal/server/backup"
 	"github.com/fairlead-platform/fairlead/internal/server/carotation"
 	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
+	"github.com/fairlead-platform/fairlead/internal/server/evacuation"
 	"github.com/fairlead-platform/fairlead/internal/server/overrides"
+	"github.com/fairlead-platform/fairlead/internal/server/peerdiff"
 	"github.com/fairlead-platform/fairlead/internal/server/peering"
 	"github.com/fairlead-platform/fairlead/internal/server/rebuilddrill"
 	"github.com/fairlead-platform/fairlead/internal/server/signals"
@@ -108,10 +111,16 @@ type Config struct {
 	Audit *audit.Recorder
 	// AuditLog is optional. The default reads Store and Bucket.
 	AuditLog *auditlog.Log
+	// Backups makes backups. If it is nil, BackupAPIService is not served.
+	Backups *backup.Source
 	// Rotation rotates CA. If it is nil, CAAPIService is not served.
 	Rotation *carotation.Manager
+	// Evacuations is optional. If it is nil, FailoverAPIService is not served.
+	Evacuations *evacuation.Manager
 	// Peering manages peers and exports. If it is nil, PeeringAPIService is not served.
 	Peering *peering.Manager
+	// PeerDiff compares the region with its peers. If it is nil, PeerDiffAPIService is not served.
+	PeerDiff *peerdiff.Reconciler
 	// Revocations lists the revoked identities. If it is nil, an in-memory list is used.
 	Revocations *identity.RevocationList
 	// OnDenied, if set, is called for each request that a service's policy denies.
@@ -226,9 +235,11 @@ type API struct {
 	secrets   *secretAPI
 	queues    *queueAPI
 	exposures *exposureAPI
+	failover  failoverAPI
 	sources   *sourceAPI
 	sinks     *sinkAPI
 	peering   *peering.Manager
+	peerDiff  peerDiffAPI
 	signals   *signalAPI
 	alerts    *alertAPI
 	admin     *adminAPI
@@ -242,6 +253,7 @@ type API struct {
 	authorizer authorizer
 	auditor    Auditor
 	audit      *auditAPI
+	backups    *backup.Source
 }
 
 // New builds the handlers.
@@ -287,6 +299,8 @@ func New(c Config) *API {
 	}
 	a.sources = &sourceAPI{c.Sources}
 	a.sinks = &sinkAPI{c.Sinks}
+	a.failover = failoverAPI{c.Evacuations}
+
 	a.peering = c.Peering
 	a.signals = &signalAPI{c.Signals}
 	a.Overrides = overrides.New(c.Store, reader, c.Discovery)
@@ -314,6 +328,8 @@ func New(c Config) *API {
 		settings: serviceSettings, bucket: c.Bucket,
 		diagnostics: c.Diagnostics, drills: c.Drills, failover: failover,
 	}
+	a.peerDiff = peerDiffAPI{c.PeerDiff, regionEditor{c.Peering, c.Evacuations, a.discovery}}
+	a.backups = c.Backups
 	a.rebuild = &rebuildAPI{c.Recompute, c.RebuildDrills}
 	a.identity = &identityAPI{enrollment: a.Enrollment}
 	if a.rotation = c.Rotation; a.rotation != nil {
@@ -347,6 +363,9 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewExposureAPIServiceHandler(a.exposures, opts...))
 	mux.Handle(fairleadv1connect.NewCallerAPIServiceHandler(&callerAPI{a.DefaultAccess, a.discovery}, opts...))
 	mux.Handle(fairleadv1connect.NewOverrideAPIServiceHandler(&overrideAPI{a.Overrides}, opts...))
+	if a.failover.evacuations != nil {
+		mux.Handle(fairleadv1connect.NewFailoverAPIServiceHandler(&a.failover, opts...))
+	}
 	mux.Handle(fairleadv1connect.NewSourceAPIServiceHandler(a.sources, opts...))
 	mux.Handle(fairleadv1connect.NewAuditAPIServiceHandler(a.audit, opts...))
 	mux.Handle(fairleadv1connect.NewSinkAPIServiceHandler(a.sinks, opts...))
@@ -355,6 +374,12 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewRegistryServiceHandler(a.Registry, opts...))
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(a.Resolver, opts...))
 	mux.Handle(fairleadv1connect.NewIdentityServiceHandler(identityConnect{api: a.identity}, opts...))
+	if a.peerDiff.reconciler != nil {
+		mux.Handle(fairleadv1connect.NewPeerDiffAPIServiceHandler(&a.peerDiff, opts...))
+	}
+	if a.backups != nil {
+		mux.Handle(fairleadv1connect.NewBackupAPIServiceHandler(backupAPI{a.backups}, append(opts, connect.WithCompressMinBytes(2*backupMessageBytes))...))
+	}
 	if a.peering != nil {
 		mux.Handle(fairleadv1connect.NewPeeringAPIServiceHandler(peeringAPI{a.peering}, opts...))
 	}

@@ -142,6 +142,11 @@ var leaderOnlyProcedures = map[string]bool{
 	fairleadv1connect.AdminAPIServiceDrainHostProcedure:           false,
 	fairleadv1connect.AdminAPIServiceUndrainHostProcedure:         false,
 
+	fairleadv1connect.FailoverAPIServiceStartFailoverProcedure:     false,
+	fairleadv1connect.FailoverAPIServiceRestoreFailoverProcedure:   false,
+	fairleadv1connect.FailoverAPIServiceConfirmFailoverProcedure:   false,
+	fairleadv1connect.FailoverAPIServiceGetFailoverStatusProcedure: false,
+
 	fairleadv1connect.RebuildAPIServicePrepareRecomputeProcedure:        true,
 	fairleadv1connect.RebuildAPIServiceRecomputeProcedure:               true,
 	fairleadv1connect.RebuildAPIServiceRunRebuildDrillProcedure:         true,
@@ -154,6 +159,8 @@ var leaderOnlyProcedures = map[string]bool{
 	fairleadv1connect.PeeringAPIServiceRemovePeerProcedure:         false,
 	fairleadv1connect.PeeringAPIServiceSetExportProcedure:          false,
 	fairleadv1connect.PeeringAPIServiceDeleteExportProcedure:       false,
+	fairleadv1connect.PeerDiffAPIServiceDiffPeerProcedure:          false,
+	fairleadv1connect.PeerDiffAPIServiceReconcilePeerProcedure:     false,
 	fairleadv1connect.PeeringAPIServiceListExportsProcedure:        false,
 	fairleadv1connect.PeeringAPIServiceResolvePeerServiceProcedure: false,
 

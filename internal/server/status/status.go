@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
 	"github.com/fairlead-platform/fairlead/internal/server/carotation"
+	"github.com/fairlead-platform/fairlead/internal/server/evacuation"
 	"github.com/fairlead-platform/fairlead/internal/server/peering"
 	"github.com/fairlead-platform/fairlead/internal/server/rebuilddrill"
 	"github.com/fairlead-platform/fairlead/internal/server/signals"
@@ -31,6 +32,7 @@ type Reader struct {
 	Discovery     *engine.Engine
 	Sources       *orchestrator.Manager
 	Sinks         *sinks.Manager
+	Evacuations   *evacuation.Manager
 	Peering       *peering.Manager
 	Audit         *auditlog.Sealer
 	RebuildDrills *rebuilddrill.Manager
@@ -51,6 +53,7 @@ func (r Reader) Alerts() []alert.Alert {
 	out := alert.List(append(r.Controller.Alerts(), r.Discovery.Alerts()...))
 	out = append(out, r.Sources.Alerts()...)
 	out = append(out, r.Sinks.Alerts()...)
+	out = append(out, r.Evacuations.Alerts()...)
 	out = append(out, r.Peering.Alerts()...)
 	out = append(out, r.Audit.Alerts()...)
 	out = append(out, r.RebuildDrills.Alerts()...)

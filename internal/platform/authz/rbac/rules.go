@@ -83,6 +83,9 @@ var rules = map[string]Rule{
 	"ServiceAPIService/UploadArtifact":  {Permission: DeployServices, Scope: AnyScope, Audit: AuditCalls},
 	"ServiceAPIService/HasArtifact":     {Permission: DeployServices, Scope: AnyScope},
 
+	"PeerDiffAPIService/DiffPeer":      readCluster(ReadCluster),
+	"PeerDiffAPIService/ReconcilePeer": writeCluster(ConfigureCluster),
+
 	"JobAPIService/DeployJob":     write(DeployServices, "job"),
 	"JobAPIService/GetJob":        read(ReadServices, "job"),
 	"JobAPIService/ListJobs":      list(ReadServices),
@@ -153,6 +156,11 @@ var rules = map[string]Rule{
 	"OverrideAPIService/RemoveOverride":       {OperateServices, ObjectScope, "service", AuditAttempts},
 	"OverrideAPIService/ListOverrides":        {Permission: ReadServices, Scope: FilteredScope, Field: "service"},
 
+	"FailoverAPIService/StartFailover":     writeCluster(OperateCluster),
+	"FailoverAPIService/RestoreFailover":   writeCluster(OperateCluster),
+	"FailoverAPIService/ConfirmFailover":   writeCluster(OperateCluster),
+	"FailoverAPIService/GetFailoverStatus": readCluster(ReadCluster),
+
 	"ResolveService/Resolve":     read(ReadServices, "service"),
 	"RegistryService/Register":   write(DeployServices, "service"),
 	"RegistryService/RenewLease": {Permission: DeployServices, Scope: AnyScope},
@@ -165,6 +173,9 @@ var rules = map[string]Rule{
 
 	"AuditAPIService/ListAuditRecords": {Permission: ReadAudit, Scope: FilteredScope, Field: "service"},
 	"AuditAPIService/VerifyAuditLog":   readCluster(ReadAudit),
+
+	"BackupAPIService/CreateBackup":  {Permission: CreateBackups, Audit: AuditAttempts},
+	"BackupAPIService/ConfirmBackup": writeCluster(CreateBackups),
 
 	"PeeringAPIService/CreatePeerToken":    writeCluster(ManageIdentities),
 	"PeeringAPIService/AddPeer":            writeCluster(ManageIdentities),
