@@ -26,7 +26,8 @@ func TestZoneLimits_Weights(t *testing.T) {
 		{"one revision has no other zone", ZoneLimits{"a": 0}, slices.Concat(one("r", "a"), one("r", "b"), one("s", "a")), "0evacuation 1000 1000 "},
 		{"least limited zone takes over", ZoneLimits{"a": 0, "b": 10}, slices.Concat(one("r", "a"), one("r", "b")), "0evacuation 1000 "},
 		{
-			"guard ignores the zone", ZoneLimits{"a": 0},
+			"guard ignores the zone",
+			ZoneLimits{"a": 0},
 			slices.Concat(eject(healthyInstances("r", "a", 2), 2), one("r", "b"), eject(one("r", "c"), 1)), "0evacuation 0evacuation 1000 0health ",
 		},
 	} {
