@@ -44,6 +44,9 @@ func Plan(f *view.Failover, signal Signal) Split {
 			rest -= rest * fraction
 		}
 	}
+	if signal.Regions[local.Name].Off {
+		rest = split.failBack(peers, signal, rest)
+	}
 	usable := slices.DeleteFunc(slices.Clone(peers), func(r view.RegionStatus) bool { return r.HealthyPercent == 0 })
 	switch {
 	case rest == 0:
@@ -56,6 +59,26 @@ func Plan(f *view.Failover, signal Signal) Split {
 		split.Local += rest
 	}
 	return split
+}
+
+// failBack gives the remaining requests of a region that is off to the peers that the signal has turned
+// on again, although their shift-back is incomplete. It returns the fraction that they cannot take.
+func (s *Split) failBack(peers []view.RegionStatus, signal Signal, rest float64) float64 {
+	for _, r := range peers {
+		entry := signal.Regions[r.Name]
+		if entry.Off || entry.OffSequence == 0 || r.HealthyPercent == 0 {
+			continue
+		}
+		i := slices.IndexFunc(s.Peers, func(p PeerShare) bool { return p.Region == r.Name })
+		if i < 0 && rest > 0 {
+			i, s.Peers = len(s.Peers), append(s.Peers, PeerShare{Region: r.Name})
+		}
+		if i >= 0 {
+			extra := min(rest, capacity(r)-s.Peers[i].Share)
+			s.Peers[i].Share, rest = s.Peers[i].Share+extra, rest-extra
+		}
+	}
+	return rest
 }
 
 // capacity returns the fraction of its usual traffic that a region's healthy instances can serve.

@@ -34,6 +34,10 @@ func TestPlan(t *testing.T) {
 		{"signal on, shift-back begun", status{100, 10}, full, full, 100, entries{"eu": {OffSequence: 5}}, "eu 10 us 90 ap 0"},
 		{"signal on, control plane down", full, full, full, 100, entries{"eu": {OffSequence: 6}}, "eu 0 us 100 ap 0"},
 		{"routing control on, limited by the gateway", full, full, full, 100, entries{"eu": {OffSequence: 6, LimitPercent: 25}}, "eu 25 us 75 ap 0"},
+		{"signal fails back before the shift-back", full, status{100, 0}, status{}, 100, entries{"us": {OffSequence: 4}, "eu": {Off: true, OffSequence: 7}}, "eu 0 us 100"},
+		{"signal fails back during the shift-back", full, status{100, 10}, status{}, 100, entries{"us": {OffSequence: 4}, "eu": {Off: true, OffSequence: 7}}, "eu 0 us 100"},
+		{"signal fails back to an unhealthy region", full, status{35, 10}, status{}, 100, entries{"us": {OffSequence: 4}, "eu": {Off: true, OffSequence: 7}}, "eu 50 us 50"},
+		{"signal prefers a region that needs no shift-back", full, status{100, 0}, full, 100, entries{"us": {OffSequence: 4}, "eu": {Off: true, OffSequence: 7}}, "eu 0 ap 100"},
 		{"signal reversed, control plane down", full, full, full, 100, entries{"eu": {OffSequence: 6}, "us": {Off: true, OffSequence: 8}}, "eu 100 ap 0"},
 	} {
 		f := view.Failover{MaxSpillPercent: c.maxSpill}
