@@ -65,7 +65,7 @@ func TestGrant_ValidateRejects(t *testing.T) {
 
 // TestRules_MatchDescriptors checks each rule against the definition of its RPC.
 func TestRules_MatchDescriptors(t *testing.T) {
-	readOnly := regexp.MustCompile(`^(Get|List|Watch|Stream|Explain|Has|Diff|Prepare|Verify|Resolve$|TestContract$|WhoAmI$|RenewLease$)`)
+	readOnly := regexp.MustCompile(`^(Get|List|Watch|Stream|Explain|Has|Diff|Prepare|Verify|Resolve$|ResolvePeerService$|TestContract$|WhoAmI$|RenewLease$)`)
 	for name, rule := range rules {
 		d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName("fairlead.v1." + strings.Replace(name, "/", ".", 1)))
 		if err != nil {
