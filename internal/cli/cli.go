@@ -101,15 +101,15 @@ type commands struct {
 	Peer     peerCmd     `cmd:"" group:"Regions" help:"Connect this region to other regions."`
 	Export   exportCmd   `cmd:"" group:"Regions" help:"Let other regions call a service, or list exports."`
 	Unexport unexportCmd `cmd:"" minor:"" group:"Regions" help:"Withdraw a service from other regions."`
-	Signal   signalCmd   `cmd:"" group:"Regions" help:"Set up the signal that fails over without a control plane."`
+	Signal   signalCmd   `cmd:"" minor:"" group:"Regions" help:"Set up the signal that fails over without a control plane."`
 
 	Backup  backupCmd  `cmd:"" group:"Regions" help:"Write an encrypted backup of the store, the keys and the uploaded programs."`
-	Restore restoreCmd `cmd:"" group:"Regions" help:"Restore a backup while the control plane is stopped."`
+	Restore restoreCmd `cmd:"" minor:"" group:"Regions" help:"Restore a backup while the control plane is stopped."`
 
 	Login    loginCmd    `cmd:"" group:"Access" help:"Log in to a cluster with OIDC or a token."`
 	Logout   logoutCmd   `cmd:"" minor:"" group:"Access" help:"Log out of the current context."`
 	Contexts contextCmd  `cmd:"" name:"context" group:"Access" help:"List and select the clusters that you have logged in to."`
-	Whoami   whoamiCmd   `cmd:"" group:"Access" help:"Show your user name and roles."`
+	Whoami   whoamiCmd   `cmd:"" minor:"" group:"Access" help:"Show your user name and roles."`
 	User     userCmd     `cmd:"" group:"Access" help:"Manage users, their tokens and OIDC."`
 	Audit    auditCmd    `cmd:"" group:"Access" help:"List and verify the audit log."`
 	Token    tokenCmd    `cmd:"" group:"Access" help:"Create tokens for joining the cluster."`

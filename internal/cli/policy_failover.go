@@ -3,6 +3,8 @@ package cli
 import (
 	"fmt"
 
+	"connectrpc.com/connect"
+
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
@@ -10,7 +12,7 @@ import (
 type policyFailoverCmd struct {
 	Name            string   `arg:"" noun:"service" help:"Name of the service. It need not run in this region."`
 	Regions         []string `name:"regions" required:"" xor:"mode" placeholder:"REGION" help:"Other regions that serve the service, in order of preference."`
-	MaxSpillPercent *int32   `name:"max-spill-percent" placeholder:"N" help:"Largest share of requests that may leave this region because instances are unhealthy. Default: 100."`
+	MaxSpillPercent *int32   `name:"max-spill-percent" placeholder:"N" help:"Largest share of requests that may leave this region because instances are unhealthy. Default: the current limit, or 100."`
 	Off             bool     `name:"off" required:"" xor:"mode" help:"Keep all requests in this region."`
 }
 
@@ -18,6 +20,15 @@ func (cmd *policyFailoverCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.SetFailoverRequest{Service: cmd.Name}
 	if !cmd.Off {
 		req.Failover = &fairleadv1.FailoverPolicy{Regions: cmd.Regions, MaxSpillPercent: cmd.MaxSpillPercent}
+		if cmd.MaxSpillPercent == nil {
+			current, err := cl.GetPolicy(c.ctx, connect.NewRequest(&fairleadv1.GetPolicyRequest{Service: cmd.Name}))
+			if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
+				return apiError(err)
+			}
+			if err == nil && current.Msg.GetPolicy().GetFailover() != nil {
+				req.Failover.MaxSpillPercent = current.Msg.GetPolicy().GetFailover().MaxSpillPercent
+			}
+		}
 	} else if cmd.MaxSpillPercent != nil {
 		return errcode.New(errcode.Invalid, "omit one of them", "cannot use --max-spill-percent with --off")
 	}

@@ -58,6 +58,10 @@ func TestPeering_CertificatesReachOnlyThePeerStream(t *testing.T) {
 	eu.awaitOutput(" 7 ", "export")
 	us.awaitOutput("127.0.0.1:9", "resolve", "pay", "--region", "eu")
 	eu.awaitOutput("peer/us", "audit", "list")
+	us.cli("policy", "failover", "pay", "--regions", "ap", "--max-spill-percent", "20")
+	us.cli("policy", "failover", "pay", "--regions", "eu")
+	us.awaitOutput("maxSpillPercent: 20", "policy", "get", "pay")
+	us.awaitOutput("No unresolved differences", "peer", "diff", "eu")
 
 	for _, role := range identity.Roles() {
 		for _, serverName := range []string{"localhost", peering.ServerName} {

@@ -29,7 +29,7 @@ var sensitiveName = regexp.MustCompile(`token|secret|password|jwt|authorization|
 var notSensitive = []string{
 	"SecretRef.key", "SecretRef.env", "FetchSecretRequest.key", "Container.pull_secret", // names
 	"PublishTasksRequest.idempotency_key", "KubernetesSource.kubeconfig_path", "ECSSource.queue_url", "AutoScalingSource.queue_url",
-	"AlertReceiverSpec.runbook_url",
+	"AlertReceiverSpec.runbook_url", "SignalSourcesSpec.public_keys",
 }
 
 // eachLeaf calls visit once for each string or bytes field below m, with only that field set to text.
