@@ -11,6 +11,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 )
@@ -25,6 +26,7 @@ type cluster struct {
 	callers        Callers
 	verdicts       Verdicts
 	demand         demandMeter
+	federation     *federation.Holder
 	rollbackWindow time.Duration
 
 	termStart time.Time           // when this replica became the leader
@@ -60,6 +62,7 @@ func (c *cluster) clusterState() *service.ClusterState {
 		Revoked:            c.cache.copyRevokedHosts(),
 		StaleCallers:       c.callers.StaleCallers,
 		Draining:           c.cache.drainingHosts(),
+		ZoneLimits:         c.zoneLimits(),
 		ExitsToRecord: func(key string, all int) int {
 			return c.timers.unrecordedExits(key, all, time.Since(c.termStart) < reportTimeout)
 		},
@@ -95,6 +98,18 @@ func (c *cluster) clusterState() *service.ClusterState {
 	}
 	w.ExpireRevokedHosts()
 	return w
+}
+
+// zoneLimits returns the zones that are evacuated or in a shift-back.
+func (c *cluster) zoneLimits() service.ZoneLimits {
+	state, _ := c.federation.Get()
+	limits := service.ZoneLimits{}
+	for _, e := range state.Evacuations {
+		if e.Zone != "" {
+			limits[e.Zone] = e.AdmitPercent
+		}
+	}
+	return limits
 }
 
 // knownGateways returns the stored gateways with their current state.

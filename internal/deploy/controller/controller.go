@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -36,6 +37,8 @@ type Config struct {
 	// Backlog returns the number of unfinished tasks in a queue, by which worker pools scale. It must not
 	// block. ok is false if the number is unknown. If nil, pools keep their counts.
 	Backlog func(queue string) (unfinished int, ok bool)
+	// Federation supplies the evacuated zones, which placement avoids. If nil, there are none.
+	Federation *federation.Holder
 	// MinReady is how long an instance must stay up before it counts as ready. The default is 3s.
 	MinReady time.Duration
 	// RollbackWindow is how long a replaced revision keeps running, to allow a fast rollback. The
@@ -98,6 +101,7 @@ func New(elector *leader.Elector, cfg Config) *Controller {
 	cfg.Verdicts = cmp.Or[Verdicts](cfg.Verdicts, noopVerdicts{})
 	cfg.Callers = cmp.Or[Callers](cfg.Callers, noopCallers{})
 	cfg.Requests = cmp.Or[Requests](cfg.Requests, noRequests{})
+	cfg.Federation = cmp.Or(cfg.Federation, &federation.Holder{})
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	cfg.Rand = cmp.Or(cfg.Rand, rand.Reader)
 	if cfg.DigestKey == "" {
@@ -164,13 +168,13 @@ func (c *Controller) RetryAt(sagaID string) time.Time {
 }
 
 // AssessHosts fills in the fields of w that describe host health and load: Expired, Load,
-// Reservations, Shortage, UnhealthyReason, Demand, IdleFor and ActivatorProblem. It does nothing
-// unless this replica is the leader.
+// Reservations, Shortage, ZoneLimits, UnhealthyReason, Demand, IdleFor and ActivatorProblem. It does
+// nothing unless this replica is the leader.
 func (c *Controller) AssessHosts(w *service.ClusterState) {
 	if t := c.currentTerm(); t != nil {
 		own := t.cluster.clusterState()
 		w.Expired, w.Load, w.UnhealthyReason = own.Expired, own.Load, own.UnhealthyReason
-		w.Reservations, w.Shortage = own.Reservations, own.Shortage
+		w.Reservations, w.Shortage, w.ZoneLimits = own.Reservations, own.Shortage, own.ZoneLimits
 		w.Demand, w.IdleFor, w.ActivatorProblem = own.Demand, own.IdleFor, own.ActivatorProblem
 	}
 }

@@ -46,7 +46,7 @@ func (c *Controller) newTerm(leadership *leader.Term) *leaderTerm {
 	t.cluster = &cluster{
 		leadership: t.leadership, cache: t.cache, timers: &t.timers, hosts: cfg.Hosts, gateways: cfg.Gateways,
 		callers: cfg.Callers, verdicts: cfg.Verdicts, rollbackWindow: cfg.RollbackWindow, placing: semaphore.NewWeighted(1), termStart: time.Now(),
-		demand: demandMeter{cache: t.cache, requests: cfg.Requests, backlog: cfg.Backlog},
+		demand: demandMeter{cache: t.cache, requests: cfg.Requests, backlog: cfg.Backlog}, federation: cfg.Federation,
 	}
 	t.feed = &routeFeed{
 		leadership: t.leadership, cache: t.cache, writer: t.writer, cluster: t.cluster, gateways: cfg.Gateways,

@@ -15,9 +15,20 @@ import (
 // ErrNoHost indicates that placement failed because no host is connected.
 var ErrNoHost = errors.New("no host is connected")
 
+// ZoneLimits maps each evacuated zone to the percentage of its usual traffic that it admits.
+type ZoneLimits map[string]int
+
+// withheld returns the percentage of its usual traffic that the zone does not receive.
+func (l ZoneLimits) withheld(zone string) int {
+	if percent, limited := l[zone]; limited {
+		return 100 - percent
+	}
+	return 0
+}
+
 // Grow returns the revision with instances added until it has n. Existing ones do not move. Among
-// the hosts with enough memory, it prefers healthy ones, then spreads across zones and hosts, and
-// breaks ties by load and name.
+// the hosts with enough memory, it prefers those outside evacuated zones, then healthy ones, then
+// spreads across zones and hosts, and breaks ties by load and name.
 func (r Revision) Grow(n int, cs *ClusterState) (Revision, error) {
 	r.Slots = slices.Clone(r.Slots)
 	hosts := newHostFilter(r, cs)
@@ -34,7 +45,10 @@ func (r Revision) Grow(n int, cs *ClusterState) (Revision, error) {
 
 // Shrink marks instances to be stopped until n remain. Each time, it takes the zone with the most
 // instances, the host with the most in that zone, and the newest instance on that host.
-func (r Revision) Shrink(n int) Revision {
+func (r Revision) Shrink(n int) Revision { return r.shrink(n, nil) }
+
+// shrink is like [Revision.Shrink], but starts with the zones that admit the least traffic.
+func (r Revision) shrink(n int, limits ZoneLimits) Revision {
 	if n == 0 {
 		r.AwaitingReplacement = nil
 	}
@@ -44,7 +58,10 @@ func (r Revision) Shrink(n int) Revision {
 		best := 0
 		for i, s := range r.Slots {
 			b := r.Slots[best]
-			if c := cmp.Or(cmp.Compare(zones[s.Zone], zones[b.Zone]), cmp.Compare(hosts[s.Host], hosts[b.Host])); c >= 0 {
+			if cmp.Or(
+				cmp.Compare(limits.withheld(s.Zone), limits.withheld(b.Zone)),
+				cmp.Compare(zones[s.Zone], zones[b.Zone]),
+				cmp.Compare(hosts[s.Host], hosts[b.Host])) >= 0 {
 				best = i
 			}
 		}
@@ -187,7 +204,7 @@ func (r Revision) SlotsToRebalance(cs *ClusterState) []Slot {
 		shrunk := r.Shrink(len(r.Slots) - 1)
 		from := shrunk.Leaving[len(shrunk.Leaving)-1]
 		to, err := newHostFilter(r, cs).pick(shrunk.Slots)
-		if err != nil || !r.improvesSpread(from, to) {
+		if err != nil || !r.improvesSpread(from, to) || cs.ZoneLimits.withheld(to.Zone) > cs.ZoneLimits.withheld(from.Zone) {
 			break
 		}
 		moves = append(moves, from)

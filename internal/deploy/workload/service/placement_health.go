@@ -33,15 +33,20 @@ func (r Revision) slotDown(s Slot, cs *ClusterState) bool {
 }
 
 // ShrinkUnhealthyFirst marks instances to be stopped until n remain. It starts with those that are not
-// live or were taken out of rotation, newest first. [Revision.Shrink] chooses the rest.
+// live or were taken out of rotation, newest first, and continues with those in evacuated zones. A
+// healthy instance in such a zone outlasts an unhealthy one elsewhere, because it can still serve.
+// [Revision.Shrink] chooses the rest.
 func (r Revision) ShrinkUnhealthyFirst(n int, cs *ClusterState) Revision {
-	r.Slots, r.Leaving = slices.Clone(r.Slots), slices.Clone(r.Leaving)
-	for i := len(r.Slots) - 1; i >= 0 && len(r.Slots) > n; i-- {
-		if s := r.Slots[i]; r.slotDown(s, cs) || r.slotEjected(s, cs) {
-			r.Leaving, r.Slots = append(r.Leaving, s), slices.Delete(r.Slots, i, i+1)
-		}
+	if len(r.Slots) <= n {
+		return r.Shrink(n)
 	}
-	return r.Shrink(n)
+	limits := cs.ZoneLimits
+	unhealthy := filter(r.Slots, func(s Slot) bool { return r.slotDown(s, cs) || r.slotEjected(s, cs) })
+	slices.Reverse(unhealthy)
+	slices.SortStableFunc(unhealthy, func(a, b Slot) int { return limits.withheld(b.Zone) - limits.withheld(a.Zone) })
+	unhealthy = unhealthy[:min(len(unhealthy), len(r.Slots)-n)]
+	r.Slots, r.Leaving = r.slotsExcept(unhealthy), append(slices.Clip(r.Leaving), unhealthy...)
+	return r.shrink(n, limits)
 }
 
 // WorstFirst returns the slots in restart order: those with no process or an unhealthy one, then

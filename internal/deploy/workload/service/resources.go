@@ -3,6 +3,7 @@ package service
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
@@ -135,16 +136,19 @@ func (f hostFilter) memoryShortage(host string, n int) string {
 
 // penalty ranks hosts for placement; the lowest is preferred. A host without a container runtime is
 // a new revision's last resort, so that the deploy fails with that host's own explanation.
+// Otherwise, the limit on the host's zone outweighs the condition of the host.
 func (f hostFilter) penalty(host string) int {
-	switch h := f.cluster.Hosts[host]; {
+	h := f.cluster.Hosts[host]
+	zone := 3 * f.cluster.ZoneLimits.withheld(h.Zone)
+	switch {
 	case f.lacksRuntime(host):
-		return 3
+		return math.MaxInt
 	case f.template.Resources.Limited() && h.NoLimitsReason != "":
-		return 2
+		return zone + 2
 	case f.cluster.UnhealthyReason != nil && f.cluster.UnhealthyReason(host) != "":
-		return 1
+		return zone + 1
 	}
-	return 0
+	return zone
 }
 
 // FitsInMemory reports whether each host on which placed has more instances than before still has

@@ -68,6 +68,8 @@ type ClusterState struct {
 	Revoked map[string]bool
 	// Draining is the set of hosts that an operator is draining.
 	Draining map[string]bool
+	// ZoneLimits holds the zones that are evacuated or in a shift-back.
+	ZoneLimits ZoneLimits
 	// Load is the number of processes on each host.
 	Load map[string]int
 	// Reservations returns the memory reserved on hosts. It may be nil.

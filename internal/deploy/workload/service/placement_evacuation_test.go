@@ -1,0 +1,61 @@
+package service
+
+import (
+	"strings"
+	"testing"
+)
+
+func slotHosts(slots []Slot) string {
+	var hosts []string
+	for _, s := range slots {
+		hosts = append(hosts, s.Host)
+	}
+	return strings.Join(hosts, " ")
+}
+
+func TestResize_PrefersZonesThatAdmitTraffic(t *testing.T) {
+	for name, c := range map[string]struct {
+		cluster string
+		limits  ZoneLimits
+		full    string // a host that accepts no instances
+		n       int
+		want    string
+	}{
+		"grow outside evacuated zones":    {"a: b: c:", ZoneLimits{"a": 0, "c": 0}, "", 3, "b b b"},
+		"grow outside a shift-back":       {"a: b: c:", ZoneLimits{"a": 99}, "", 3, "b c b"},
+		"grow on a suspect host":          {"a:t+ b:t- b:t-", ZoneLimits{"a": 99}, "", 1, "b"},
+		"grow where nothing else fits":    {"a: b:", ZoneLimits{"a": 0}, "b", 1, "a"},
+		"grow in the least limited zone":  {"a: b: c:", ZoneLimits{"a": 0, "c": 25}, "b", 2, "c c"},
+		"running instances stay":          {"a:s+ b:", ZoneLimits{"a": 0}, "", 2, "a b"},
+		"shrink evacuated zones first":    {"a:s+ b:s+ c:s+", ZoneLimits{"a": 0, "c": 0}, "", 1, "b"},
+		"shrink despite the spread":       {"a:s+ b:s+ b:s+", ZoneLimits{"a": 50}, "", 2, "b b"},
+		"shrink the most limited zone":    {"a:s+ b:s+ c:s+", ZoneLimits{"a": 0, "c": 25}, "", 2, "b c"},
+		"shrink keeps the healthy one":    {"a:s+ b:s-", ZoneLimits{"a": 0}, "", 1, "a"},
+		"shrink when all are not healthy": {"a:s- b:s-", ZoneLimits{"a": 0}, "", 1, "b"},
+	} {
+		cs := parseCluster(c.cluster)
+		cs.ZoneLimits = c.limits
+		if h, ok := cs.Hosts[c.full]; ok {
+			h.UnschedulableReason = "the disk is full"
+			cs.Hosts[c.full] = h
+		}
+		r, err := cs.revision("s").Resize(c.n, cs)
+		if got := slotHosts(r.Slots); err != nil || got != c.want {
+			t.Errorf("%s: hosts = %q, %v; want %q", name, got, err, c.want)
+		}
+	}
+}
+
+func TestSlotsToRebalance_MovesNothingIntoEvacuatedZone(t *testing.T) {
+	cs := parseCluster("a: b:s+ b:s+")
+	b := cs.Hosts["b"]
+	b.UnschedulableReason = "the disk is full"
+	cs.Hosts["b"], cs.ZoneLimits = b, ZoneLimits{"a": 0}
+	if moves := cs.revision("s").SlotsToRebalance(cs); len(moves) != 0 {
+		t.Errorf("moves during the evacuation = %v, want none", moves)
+	}
+	cs.ZoneLimits = nil
+	if moves := cs.revision("s").SlotsToRebalance(cs); len(moves) != 1 {
+		t.Errorf("moves after the evacuation = %v, want one", moves)
+	}
+}
