@@ -26,5 +26,11 @@ func (s *firstThenSeeded) Uint64() uint64 {
 	return s.seeded.Uint64()
 }
 
+// SkipStartup makes the gateway behave as if its hosts have had time to connect. Call it before Run.
+func (g *Gateway) SkipStartup() {
+	g.start = g.start.Add(-startupTime)
+	g.router.start = g.start
+}
+
 // PruneMetrics runs the periodic removal of obsolete series.
 func (g *Gateway) PruneMetrics() { g.pruneMetrics() }

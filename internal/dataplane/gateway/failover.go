@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"context"
+	"fmt"
 	"math/rand/v2"
 	"net/http"
 	"time"
@@ -124,7 +125,6 @@ func (c *crossing) mayWait(gq *groupQueue, supply dispatch.Supply) bool {
 	if c.strandedAt.IsZero() {
 		c.strandedAt = time.Now()
 	}
-	_, refusal := c.trip.Refusal()
 	switch {
 	case time.Until(c.x.deadline) <= 0:
 		return false
@@ -132,7 +132,7 @@ func (c *crossing) mayWait(gq *groupQueue, supply dispatch.Supply) bool {
 		return true
 	case gq == nil:
 		return false
-	case supply == dispatch.Expected && (refusal == "" || c.x.g.isStarting()):
+	case supply == dispatch.Expected && c.x.g.isStarting(): // later, the view may be listing crashed instances
 		return true
 	}
 	// Hosts restart their instances, and an instance that could not be reached deserves another attempt.
@@ -145,14 +145,23 @@ func (c *crossing) failStranded() {
 		x.fail(http.StatusNotFound, "deleted", "service "+x.svc.name+" was deleted")
 		return
 	}
-	text := "service " + x.svc.name + " has no instance that accepts connections, and "
-	if region, reason := c.trip.Refusal(); reason != "" {
+	code, text := "no-instances", "service "+x.svc.name+" has no instance that accepts connections, and "
+	region, reason := c.trip.Refusal()
+	switch percent, capped := c.trip.SpillCap(c.policy); {
+	case reason != "":
 		text += "region " + region + " refused the request: " + reason.Explain()
-	} else {
+	case capped:
+		code = "spill-limit"
+		text += fmt.Sprintf("only %d%% of its requests may leave the region; raise --max-spill-percent with `fairlead policy failover`", percent)
+	default:
 		text += "no other region can take the request"
 	}
+	if reason == crossregion.RefusedOverLimit {
+		code = "over-limit"
+		x.finalHeader().Set("Retry-After", "1")
+	}
 	x.result.unroutable = true
-	x.fail(http.StatusServiceUnavailable, "no-instances", text)
+	x.fail(http.StatusServiceUnavailable, code, text)
 }
 
 // observe notes the result of an attempt on a local instance.

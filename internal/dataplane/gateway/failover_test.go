@@ -70,14 +70,18 @@ type region struct {
 	ca    *regionCA
 	state *federation.Holder
 	views *fakeViews
+	keys  atomic.Pointer[credential.Credential]
 }
+
+func (r *region) Current() (*credential.Credential, error) { return r.keys.Load(), nil }
 
 func startRegion(t *testing.T, name string, ca *regionCA, state *federation.Holder) *region {
 	r := &region{name: name, ca: ca, state: state, views: &fakeViews{}}
-	r.fixture = startFixture(t, func(c *gateway.Config) {
+	r.keys.Store(ca.issue(name, "gateway"))
+	r.fixture = startPreparedFixture(t, (*gateway.Gateway).SkipStartup, func(c *gateway.Config) {
 		c.Views, c.Listeners.Peer = r.views, "127.0.0.1:0"
 		c.TrustedProxies = []netip.Prefix{netip.MustParsePrefix("127.0.0.1/32")}
-		c.Regions = crossregion.Config{State: state, Credential: ca.issue(name, "gateway")}
+		c.Regions = crossregion.Config{State: state, Credential: r}
 	})
 	return r
 }
@@ -284,6 +288,10 @@ func TestFailover_RefusedRequestsAreServedLocally(t *testing.T) {
 		if eu.metric("fairlead_gateway_forward_failures_total", "reason", string(reason)) == 0 {
 			t.Errorf("no request was refused as %s", reason)
 		}
+		until(t, "the refusal is reported", func() bool {
+			eu.get("hello.localhost", "/")
+			return eu.reportsFailures("hello", "us")
+		})
 	}
 
 	us.export(federation.Export{To: []string{"eu"}, MaxRequests: 1})
@@ -309,6 +317,123 @@ func TestFailover_RefusedRequestsAreServedLocally(t *testing.T) {
 	eu.awaitServedBy("us")
 	us.state.Update(func(s *federation.State) { s.Peers = nil })
 	eu.awaitServedBy("")
+	until(t, "the peer is reported as unreachable", func() bool { return eu.reportsFailures("", "us") })
+}
+
+func (r *region) reportsFailures(service, peer string) bool {
+	for _, x := range r.g.RegionTraffic() {
+		if x.Service == service && x.Region == peer {
+			return x.Failures > 0
+		}
+	}
+	return false
+}
+
+func TestFailover_RequestOverTheSpillCapIsNotHeld(t *testing.T) {
+	eu, us := twoRegions(t)
+	us.serve("hello", 1, named("us"))
+	eu.tables.publish(1, route("hello", 1))
+	v := weightedView(1, map[string]int{"crashed": 1000}) // a view keeps a service's last endpoints
+	v.Failover = view.Failover{MaxSpillPercent: 1, Regions: []view.RegionStatus{
+		{Name: "eu", AdmitPercent: 100}, {Name: "us", HealthyPercent: 100, AdmitPercent: 100},
+	}}
+	eu.views.publish(v)
+	resp, body := eu.get("hello.localhost", "/")
+	for resp.StatusCode == http.StatusOK { // within the cap
+		resp, body = eu.get("hello.localhost", "/")
+	}
+	wantResponse(t, resp, body, 503, "spill-limit")
+}
+
+func TestFailover_RequestOverTheExportLimitGetsItsOwnCode(t *testing.T) {
+	eu, us := twoRegions(t)
+	us.export(federation.Export{To: []string{"eu"}, MaxRequests: 1})
+	release := make(chan struct{})
+	us.serve("hello", 2, http.HandlerFunc(func(_ http.ResponseWriter, q *http.Request) {
+		if q.URL.Path == "/slow" {
+			<-release
+		}
+	}))
+	eu.routeWithoutInstances()
+	eu.failOver("us", 100)
+	slow := make(chan struct{})
+	go func() {
+		defer close(slow)
+		eu.get("hello.localhost", "/slow")
+	}()
+	defer func() { close(release); <-slow }()
+	us.awaitPermits(1)
+	until(t, "the limit applies", func() bool {
+		refusal, _ := us.callAsPeer(eu.keys.Load())
+		return refusal == crossregion.RefusedOverLimit
+	})
+	resp, body := eu.get("hello.localhost", "/")
+	wantResponse(t, resp, body, 503, "over-limit")
+	if got := resp.Header.Get("Retry-After"); got != "1" {
+		t.Errorf("Retry-After = %q", got)
+	}
+}
+
+func TestFailover_ReplacedCertificateFailsNoRequest(t *testing.T) {
+	eu, us := twoRegions(t)
+	var connections atomic.Int64
+	link := us.rawBackend(func(c net.Conn) {
+		connections.Add(1)
+		to, err := net.Dial("tcp", us.peerAddress())
+		if err != nil {
+			return
+		}
+		defer to.Close()
+		go io.Copy(c, to)
+		io.Copy(to, c)
+	})
+	us.serve("hello", 1, named("us"))
+	eu.routeWithoutInstances()
+	eu.peerWith(us, link)
+	eu.failOver("us", 100)
+	eu.awaitServedBy("us")
+
+	before := connections.Load()
+	eu.keys.Store(eu.ca.issue("eu", "gateway"))
+	until(t, "a renewal opens a new connection", func() bool { return connections.Load() > before })
+	eu.awaitServedBy("us")
+
+	// The old root is retired before the next check notices the new certificate.
+	old, next := eu.keys.Load(), newRegionCA()
+	trust := func(roots ...*x509.Certificate) {
+		us.state.Update(func(s *federation.State) {
+			s.Peers = map[string]federation.Peer{"eu": {TrustDomain: "eu", Bundle: credential.EncodeCerts(roots...)}}
+		})
+	}
+	trust(eu.ca.root, next.root)
+	rotated := next.issue("eu", "gateway")
+	until(t, "the new root is trusted", func() bool { _, err := us.callAsPeer(rotated); return err == nil })
+	eu.keys.Store(rotated)
+	trust(next.root)
+	until(t, "the old root is retired", func() bool { _, err := us.callAsPeer(old); return err != nil })
+	resp, body := eu.do(eu.request("POST", "hello.localhost", "/", strings.NewReader("x")))
+	wantResponse(t, resp, body, 200, "", "us")
+}
+
+func TestFailover_RestartedPeerGatewayGetsAllTrafficBack(t *testing.T) {
+	eu, us := twoRegions(t)
+	us.serve("hello", 1, named("us"))
+	eu.serve("hello", 1, named("eu"))
+	eu.failOver("us", 0)
+	eu.awaitServedBy("us")
+	us.stop()
+	until(t, "the gateway is unreachable", func() bool {
+		eu.awaitServedBy("")
+		return eu.metric("fairlead_gateway_peer_gateways") == 0
+	})
+	restarted := startRegion(t, "us", us.ca, us.state)
+	restarted.serve("hello", 1, named("us"))
+	eu.peerWith(us, restarted.peerAddress())
+	eu.awaitServedBy("us")
+	for range 20 {
+		resp, body := eu.get("hello.localhost", "/")
+		wantResponse(t, resp, body, 200, "", "us")
+	}
 }
 
 func TestFailover_DownInBothRegionsTakesOneHop(t *testing.T) {

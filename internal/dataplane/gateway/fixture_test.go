@@ -112,6 +112,12 @@ func newFixture(t testing.TB, change ...func(*gateway.Config)) *fixture {
 // startFixture is like newFixture, but does not check for leaked goroutines.
 func startFixture(t testing.TB, change ...func(*gateway.Config)) *fixture {
 	t.Helper()
+	return startPreparedFixture(t, func(*gateway.Gateway) {}, change...)
+}
+
+// startPreparedFixture is like startFixture, but calls prepare before the gateway runs.
+func startPreparedFixture(t testing.TB, prepare func(*gateway.Gateway), change ...func(*gateway.Config)) *fixture {
+	t.Helper()
 	r := &fixture{t: t, tables: &fakeTables{}, dir: t.TempDir(), reg: prometheus.NewRegistry(), logs: &logBuffer{}}
 	cfg := gateway.Config{
 		Name: "g1", Session: "s1", Public: "127.0.0.1:0", HostListen: "127.0.0.1:0", Dir: r.dir,
@@ -126,6 +132,7 @@ func startFixture(t testing.TB, change ...func(*gateway.Config)) *fixture {
 		t.Fatal(err)
 	}
 	g.UseRepeatablePicks()
+	prepare(g)
 	r.g, r.url = g, "http://"+g.PublicAddr().String()
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)

@@ -2,14 +2,17 @@ package crossregion
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"net/http"
 	"net/url"
 	"slices"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"golang.org/x/net/http2"
@@ -26,7 +29,12 @@ const (
 	rampTime = 10 * time.Second
 	// restartTime is how long after the loss of a region's last gateway requests may wait for it.
 	restartTime = 5 * time.Second
+	// maxRestartTime is how long a region's gateways can be stopped, and still get all traffic back at once.
+	maxRestartTime = time.Minute
 )
+
+// errStopped marks the failures that a graceful restart causes. They are no evidence of a bad link.
+var errStopped = errors.New("the gateway is not accepting requests")
 
 // peer is another region's gateways. It is safe for concurrent use.
 type peer struct {
@@ -38,7 +46,8 @@ type peer struct {
 	reachable []*Gateway
 	confirmed bool      // a check has succeeded, so a later failure is a loss
 	lostAt    time.Time // when reachable last became empty after that
-	backAt    time.Time // when reachable last stopped being empty after a loss
+	stopped   bool      // that loss was due to a gateway that stopped or was no longer listed
+	backAt    time.Time // when reachable last stopped being empty after a loss other than a restart
 }
 
 // setGateways starts to use new addresses, and retires the gateways that are no longer listed. A change
@@ -63,11 +72,14 @@ func (p *peer) setGateways(addresses []string, trust string) {
 
 func (p *peer) updateLocked() {
 	had := len(p.reachable) > 0
+	failed := slices.ContainsFunc(p.reachable, func(g *Gateway) bool {
+		return g.up.Err() != nil && !errors.Is(context.Cause(g.up), errStopped)
+	})
 	p.reachable = slices.DeleteFunc(slices.Clone(p.gateways), func(g *Gateway) bool { return g.up.Err() != nil })
 	switch has := len(p.reachable) > 0; {
 	case had && !has && p.confirmed:
-		p.lostAt = time.Now()
-	case has && !had && !p.lostAt.IsZero():
+		p.lostAt, p.stopped = time.Now(), !failed
+	case has && !had && !p.lostAt.IsZero() && (!p.stopped || time.Since(p.lostAt) > maxRestartTime):
 		p.backAt = time.Now()
 	}
 }
@@ -107,6 +119,9 @@ type Gateway struct {
 	active  atomic.Int64 // requests in flight
 	retired atomic.Bool
 
+	leafMu sync.Mutex
+	leaf   *x509.Certificate // the local certificate with which the usable connections were opened
+
 	// up is canceled while the gateway is unreachable. Both fields are guarded by peer.mu.
 	up   context.Context
 	down context.CancelCauseFunc
@@ -118,6 +133,18 @@ func newGateway(p *peer, address, trust string) *Gateway {
 	g.pool.SetMTLS(&upstream.MTLS{Service: p.name, Handshaker: handshaker{p.regions}})
 	g.up, g.down = context.WithCancelCause(context.Background())
 	return g
+}
+
+// adoptCertificate makes later requests use new connections if the local certificate has changed. A peer
+// refuses the requests on a connection once its certificate has expired or its root is retired.
+func (g *Gateway) adoptCertificate() {
+	g.leafMu.Lock()
+	defer g.leafMu.Unlock()
+	r := g.peer.regions
+	if c, err := r.cfg.Credential.Current(); err == nil && !c.Leaf.Equal(g.leaf) {
+		g.leaf = c.Leaf
+		g.pool.SetMTLS(&upstream.MTLS{Service: g.peer.name, Handshaker: handshaker{r}})
+	}
 }
 
 // Region returns the name of the gateway's region.
@@ -140,17 +167,42 @@ func (g *Gateway) run(ctx context.Context) {
 	}
 }
 
-// check sends a request that names no service.
+// check reports whether the gateway accepts requests.
 func (g *Gateway) check(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
+	obsolete, err := g.checkConnection(ctx)
+	if obsolete {
+		_, err = g.checkConnection(ctx)
+	}
+	return err
+}
+
+// checkConnection sends a request that names no service. obsolete means that a new connection may succeed.
+func (g *Gateway) checkConnection(ctx context.Context) (obsolete bool, _ error) {
+	g.adoptCertificate()
 	call := upstream.Call{HTTP2: true}
 	defer call.Close()
 	resp, err := call.Do(ctx, g.pool, &http.Request{
 		Method: http.MethodGet, URL: &url.URL{Scheme: "http", Host: g.address, Path: "/"}, Header: http.Header{},
 	})
-	if err == nil && resp.StatusCode != http.StatusNoContent {
-		return fmt.Errorf("the check was refused: %q", RefusalOf(resp))
+	switch {
+	case err != nil:
+		return call.Delivery() == upstream.Declined, markIfStopped(call.Delivery(), err)
+	case resp.StatusCode == http.StatusNoContent:
+		return false, nil
+	case RefusalOf(resp) == RefusedRestarting:
+		return false, errStopped
+	}
+	return RefusalOf(resp) == RefusedUnknownPeer, fmt.Errorf("the check was refused: %q", RefusalOf(resp))
+}
+
+// markIfStopped adds errStopped to err if the other end refused or closed the connection before a request.
+func markIfStopped(delivery upstream.Delivery, err error) error {
+	closed := []error{syscall.ECONNREFUSED, syscall.ECONNRESET, syscall.EPIPE, io.EOF, upstream.ErrNoHTTP2}
+	if delivery == upstream.Declined ||
+		delivery == upstream.Unreachable && slices.ContainsFunc(closed, func(e error) bool { return errors.Is(err, e) }) {
+		return fmt.Errorf("%w: %w", errStopped, err)
 	}
 	return err
 }
@@ -208,7 +260,7 @@ func (g *Gateway) Failed(service string, delivery upstream.Delivery, err error) 
 		reason = "reset"
 	default:
 		unreachable = true
-		g.setStatus(err)
+		g.setStatus(markIfStopped(delivery, err))
 	}
 	g.peer.regions.metrics.failedAttempts.WithLabelValues(service, g.Region(), reason).Inc()
 	return unreachable
@@ -216,5 +268,11 @@ func (g *Gateway) Failed(service string, delivery upstream.Delivery, err error) 
 
 // Refused records that the gateway did not execute a request.
 func (g *Gateway) Refused(service string, reason Refusal) {
+	if p := g.peer.regions.Policy(service); p != nil {
+		p.traffic.record(g.Region(), true)
+	}
+	if reason == RefusedUnknownPeer {
+		g.adoptCertificate()
+	}
 	g.peer.regions.metrics.failedAttempts.WithLabelValues(service, g.Region(), string(reason)).Inc()
 }

@@ -63,6 +63,7 @@ type Trip struct {
 	draw, rampDraw float64
 	refusals       map[*Gateway]Refusal
 	lost           []*peer // the regions in which an attempt got no response
+	reconnected    bool    // a gateway has refused the certificate once
 }
 
 // NewTrip returns the state for a new request.
@@ -99,8 +100,13 @@ func (t *Trip) next(s *split, cautious bool) *Gateway {
 	return g
 }
 
-// Refused excludes a gateway that did not execute the request.
+// Refused excludes a gateway that did not execute the request. The first gateway that refuses the
+// certificate stays eligible, because a new connection may have a renewed one.
 func (t *Trip) Refused(g *Gateway, reason Refusal) {
+	if reason == RefusedUnknownPeer && !t.reconnected {
+		t.reconnected = true
+		return
+	}
 	if t.refusals == nil {
 		t.refusals = map[*Gateway]Refusal{}
 	}
@@ -111,12 +117,21 @@ func (t *Trip) Refused(g *Gateway, reason Refusal) {
 // probably behind the same partition, so they become the last resort.
 func (t *Trip) Lost(g *Gateway) { t.lost = append(t.lost, g.peer) }
 
-// Refusal returns the reason for which some gateway refused the request, or "" if none did.
+// Refusal returns the reason for which some gateway refused the request, or "" if none did. It
+// prefers RefusedOverLimit, which means that a retry can succeed soon.
 func (t *Trip) Refusal() (region string, reason Refusal) {
-	for g, reason := range t.refusals {
-		return g.Region(), reason
+	for g, r := range t.refusals {
+		if reason != RefusedOverLimit {
+			region, reason = g.Region(), r
+		}
 	}
-	return "", ""
+	return region, reason
+}
+
+// SpillCap returns the policy's maxSpillPercent, and whether it keeps the request from the other regions
+// although no local instance is usable.
+func (t *Trip) SpillCap(p *Policy) (percent int, exceeded bool) {
+	return p.failover.MaxSpillPercent, len(p.stranded.peers) > 0 && p.stranded.choose(t.draw) < 0
 }
 
 // AwaitsPeer reports whether a request that nothing can serve now should wait, because a peer's gateway

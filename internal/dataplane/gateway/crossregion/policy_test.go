@@ -1,12 +1,15 @@
 package crossregion
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/upstream"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -102,6 +105,37 @@ func TestPeer_TrafficReturnsGradually(t *testing.T) {
 		time.Sleep(rampTime)
 		want(true, "map[us:100]")
 	})
+}
+
+func TestPeer_RestartOrFirstConnectionBeginsNoRamp(t *testing.T) {
+	fail := func(d upstream.Delivery, err error) func(*Gateway) {
+		return func(g *Gateway) { g.Failed("web", d, err) }
+	}
+	refuse, timeOut := fail(upstream.Unreachable, syscall.ECONNREFUSED), fail(upstream.Unreachable, context.DeadlineExceeded)
+	for name, c := range map[string]struct {
+		lose   func(*Gateway)
+		outage time.Duration
+		want   string
+	}{
+		"restart":          {refuse, time.Second, "map[us:100]"},
+		"drain":            {func(g *Gateway) { g.setStatus(errStopped) }, 30 * time.Second, "map[us:100]"},
+		"unlisted":         {func(g *Gateway) { g.peer.setGateways(nil, ""); g.peer.gateways = []*Gateway{g} }, time.Second, "map[us:100]"},
+		"first connection": {func(g *Gateway) { g.peer.confirmed = false; timeOut(g) }, time.Hour, "map[us:100]"},
+		"long stop":        {refuse, 2 * maxRestartTime, "map[ap:100]"},
+		"partition":        {timeOut, time.Second, "map[ap:100]"},
+		"reset request":    {fail(upstream.Delivered, syscall.ECONNRESET), time.Second, "map[ap:100]"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			p, us, _ := newTestPolicy(0, 100)
+			c.lose(us)
+			time.Sleep(c.outage)
+			us.setStatus(nil)
+			us.peer.updateLocked()
+			if got := shares(p, true); got != c.want {
+				t.Errorf("%s: got %s, want %s", name, got, c.want)
+			}
+		})
+	}
 }
 
 func TestTraffic_CountsOnlyRecentRequests(t *testing.T) {
