@@ -130,7 +130,7 @@ func (c *controlRole) wireComponents() {
 	c.discovery = engine.New(engine.Config{
 		Region: c.opts.Region, Retention: history.Retention(c.opts.Retention), OnUnlisted: c.unlisted.Record,
 		Store: c.store, Bucket: c.bucket, Publisher: watch, Acks: tracker, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
-		Revocations: c.revoked.List, Federation: &c.federation,
+		Revocations: c.revoked.List, Federation: &c.federation, Gateways: c.gateways.States,
 		Sources: func(l engine.Leader) []source.Source {
 			return []source.Source{
 				host.Source{Hosts: c.hosts.CachedLister()},

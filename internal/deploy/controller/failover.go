@@ -38,3 +38,9 @@ func (s State) InstanceCounts(service, revision string) (desired, reached int, o
 	}
 	return min(snapshot.InstanceCount(r.Value), len(r.Value.Slots)+len(r.Value.Leaving)), reached, true
 }
+
+// IsHidden reports whether gateways refuse the service's requests on every listener.
+func (s State) IsHidden(service string) bool {
+	access, _ := s.cache.activatorAccess(service)
+	return access.Visibility == routetable.Hidden
+}

@@ -144,6 +144,8 @@ type Config struct {
 	Revocations func() ([]string, <-chan struct{})
 	// Federation holds the peers, evacuations and region signal. It may be nil.
 	Federation *federation.Holder
+	// Gateways returns the gateways' latest reports. It may be nil.
+	Gateways func() []routing.GatewayState
 	// Now returns the wall-clock time. It does not pace ticks. The default is time.Now.
 	Now     func() time.Time
 	Logger  *slog.Logger         // optional

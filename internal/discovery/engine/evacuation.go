@@ -72,6 +72,10 @@ func (e *Engine) Census() (services []shiftback.Service, zoneLimits map[string]i
 			if s.View == nil || s.View.Deleted {
 				continue
 			}
+			if s.PeerProblems = t.failover.peerProblems(name, &s.View.Failover); len(s.PeerProblems) > 0 {
+				s.View = new(*s.View)
+				s.View.Failover = t.failover.reach.Load().limit(name, s.View.Failover)
+			}
 			s.Total.Requests, s.Total.Errors = t.services[name].errors.results, t.services[name].errors.failed
 			for zone, h := range s.Zones {
 				c := t.zoneOutcomes[serviceZone{name, zone}]

@@ -2,7 +2,10 @@ package engine
 
 import (
 	"fmt"
+	"slices"
 	"strings"
+	"sync/atomic"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
@@ -24,6 +27,16 @@ type failoverTracker struct {
 	ls       *leaderState
 	state    *federation.State
 	services map[string]bool // those whose policy lists other regions
+
+	reach atomic.Pointer[peerReach] // written without the lock
+}
+
+// observeGateways reads the gateways' reports. The caller must not hold the leader's lock.
+func (ft *failoverTracker) observeGateways() {
+	cfg := &ft.ls.engine.cfg
+	if state, _ := cfg.Federation.Get(); cfg.Gateways != nil && len(state.Peers) > 0 {
+		ft.reach.Store(newPeerReach(cfg.Gateways()))
+	}
 }
 
 // sync applies changes in the multi-region state, and adds the services that have only a policy.
@@ -95,12 +108,9 @@ func (ft *failoverTracker) tick() {
 }
 
 func (ft *failoverTracker) updateAlerts(name string, f *view.Failover) {
-	var problems, receivers []string
-	shares := federation.Shares(f)
+	var receivers []string
+	problems, shares := ft.peerProblems(name, f), ft.shares(name, *f)
 	for i := 1; i < len(f.Regions); i++ {
-		if problem := ft.peerProblem(name, f.Regions[i].Name); problem != "" {
-			problems = append(problems, f.Regions[i].Name+" "+problem)
-		}
 		if shares[i] > 0 {
 			receivers = append(receivers, f.Regions[i].Name)
 		}
@@ -125,12 +135,27 @@ func (ft *failoverTracker) runsLocally(name string) bool {
 	return ft.ls.leader.HasService(name) || ft.ls.services.get(name).source != "" || len(ft.ls.reg.ByService(name)) > 0
 }
 
-// peerProblem returns the configuration that is missing for a region to serve the service, or "".
+// shares returns the fraction of requests that each of f.Regions gets, given the gateways' reports.
+func (ft *failoverTracker) shares(name string, f view.Failover) []float64 {
+	return federation.Shares(new(ft.reach.Load().limit(name, f)))
+}
+
+// peerProblems returns a clause for each peer in f that has a problem.
+func (ft *failoverTracker) peerProblems(name string, f *view.Failover) (out []string) {
+	for i := 1; i < len(f.Regions); i++ {
+		if problem := ft.peerProblem(name, f.Regions[i].Name); problem != "" {
+			out = append(out, f.Regions[i].Name+" "+problem)
+		}
+	}
+	return out
+}
+
+// peerProblem returns what, apart from its health, keeps a region from serving the service, or "".
 func (ft *failoverTracker) peerProblem(name, region string) string {
 	state, _ := ft.ls.engine.cfg.Federation.Get()
 	local := ft.ls.engine.cfg.Region
 	peer, isPeer := state.Peers[region]
-	_, exported := peer.Services[name]
+	service, exported := peer.Services[name]
 	switch {
 	case !isPeer:
 		return fmt.Sprintf("is not a peer (run `fairlead peer token %s` there and `fairlead peer add %s` here)", local, region)
@@ -138,8 +163,12 @@ func (ft *failoverTracker) peerProblem(name, region string) string {
 		return fmt.Sprintf("does not export the service (run `fairlead export %s --to %s` there)", name, local)
 	case len(peer.Gateways) == 0:
 		return "has no gateway with a listener for other regions"
+	case service.HealthyPercent == 0 && service.View != nil &&
+		slices.ContainsFunc(service.View.Endpoints, func(e view.Endpoint) bool { return e.Verdict == view.Eligible }):
+		return fmt.Sprintf("has healthy instances but accepts no requests (if the service is not exposed there, run `fairlead expose %s --visibility cluster-local`)", name)
 	}
-	return ""
+	cause, _ := ft.reach.Load().problem(name, region)
+	return cause
 }
 
 // describe returns each region's share of the requests with its cause, and any limit on direct clients.
@@ -150,7 +179,8 @@ func (ft *failoverTracker) describe(name string, p policy.Policy) (out alert.Lis
 		return nil
 	}
 	f.Regions[0].HealthyPercent = ls.healthyPercent(name)
-	for i, share := range federation.Shares(&f) {
+	state, _ := ls.engine.cfg.Federation.Get()
+	for i, share := range ft.shares(name, f) {
 		r := f.Regions[i]
 		c := alert.New(ReasonRegionShare, "{share} to {region}", percentText(share), r.Name).AppendIf(i == 0, " (local)")
 		switch problem := ft.peerProblem(name, r.Name); {
@@ -161,6 +191,10 @@ func (ft *failoverTracker) describe(name string, p policy.Policy) (out alert.Lis
 		default:
 			c = c.Append(": {healthy}% of its expected instances are healthy", r.HealthyPercent).
 				AppendIf(i == 0 && f.MaxSpillPercent < 100, "; at most {limit}% of requests spill", f.MaxSpillPercent)
+		}
+		if peer, isPeer := state.Peers[r.Name]; isPeer && !peer.Connected {
+			c = c.Append("; it is disconnected").
+				AppendIf(!peer.UpdatedAt.IsZero(), ", and last reported its health {age} ago", peer.Age(time.Now()))
 		}
 		out = append(out, c.AppendIf(r.AdmitPercent == 0, "; it is evacuated").
 			AppendIf(r.AdmitPercent > 0 && r.AdmitPercent < 100, "; it admits {admit}% of its traffic during a shift-back", r.AdmitPercent).

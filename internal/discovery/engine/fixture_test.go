@@ -38,6 +38,8 @@ import (
 
 // fixture runs successive leaders in virtual time against one store, bucket and fake host.
 type fixture struct {
+	gatewayStates func() []routing.GatewayState
+
 	t         *testing.T
 	store     *memory.Store
 	bucket    *fakeBucket
@@ -103,7 +105,7 @@ func (r *fixture) startLeader() *runningEngine {
 		return all
 	}
 	l := &runningEngine{
-		Engine: New(Config{Store: r.store, Bucket: r.bucket, Retention: r.retention, Sources: sources, Logger: r.logger, Metrics: r.promRegistry, Publisher: r.views, Acks: r.views, Now: r.now, Region: r.region, Federation: &r.federation}),
+		Engine: New(Config{Store: r.store, Bucket: r.bucket, Retention: r.retention, Sources: sources, Logger: r.logger, Metrics: r.promRegistry, Publisher: r.views, Acks: r.views, Now: r.now, Region: r.region, Federation: &r.federation, Gateways: r.gatewayStates}),
 		Source: leases,
 		fake:   &fakeLeader{store: r.store, number: r.epoch, version: res.Sequence, stopping: r.stopping, retired: r.retired}, cancel: end, done: make(chan struct{}),
 	}

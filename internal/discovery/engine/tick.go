@@ -15,6 +15,7 @@ const cleanupInterval = 60 // ticks between cleanups of deleted services and old
 
 // tick runs the once-per-second discovery cycle.
 func (ls *leaderState) tick(ctx context.Context) {
+	ls.failover.observeGateways()
 	start := time.Now()
 	// 1. Load settings, overrides and routes.
 	ls.reloadSettings(ctx)

@@ -165,8 +165,8 @@ type GatewayState struct {
 	RegionTraffic []RegionTraffic
 }
 
-// RegionTraffic counts the requests for a service that one gateway sent to a region, which may be its
-// own, in the last 5 to 10 seconds.
+// RegionTraffic counts one gateway's requests that a region served or refused (Failures) in the last 5
+// to 10 seconds. Without a Service, it counts a peer's gateways, and the unreachable ones as Failures.
 type RegionTraffic struct {
 	Service, Region    string
 	Requests, Failures uint64

@@ -23,7 +23,10 @@ type Environment struct {
 
 // Service is the health of a local service.
 type Service struct {
-	View *view.Service // as published
+	// View is as published, except that a peer's health is lower if gateways cannot make use of it.
+	View *view.Service
+	// PeerProblems describes the regions in the service's policy that cannot be used, or only in part.
+	PeerProblems []string
 	// Total covers all instances, and Zones those in each zone.
 	Total Health
 	Zones map[string]Health
@@ -133,9 +136,6 @@ const (
 func (e Environment) Staying(l *Ledger, t Target) (out alert.List) {
 	for _, s := range e.Services {
 		v := s.View
-		usable := func(r view.RegionStatus) bool {
-			return r.HealthyPercent > 0 && r.AdmitPercent > 0 && e.admits(l, r.Name)
-		}
 		switch {
 		case t.Zone != "":
 			if confinedToZone(l, v, t.Zone) {
@@ -143,11 +143,30 @@ func (e Environment) Staying(l *Ledger, t Target) (out alert.List) {
 			}
 		case t.Region == e.Region && !v.Failover.Enabled():
 			out.Add(StaysWithoutPolicy, "{service}: its policy lists no failover regions", v.Name)
-		case s.AffectedBy(t) && !slices.ContainsFunc(v.Failover.Regions, usable):
-			out.Add(StaysWithoutPeer, "{service}: no other region has healthy instances and accepts its traffic", v.Name)
+		case s.AffectedBy(t):
+			if percent := e.remainingPercent(l, v.Failover, t.Region); percent > 0 {
+				out = append(out, alert.New(StaysWithoutPeer, "{service}: no other region can take {percent}% of its traffic", v.Name, percent).
+					AppendIf(len(s.PeerProblems) > 0, ": {cause}", strings.Join(s.PeerProblems, "; ")))
+			}
 		}
 	}
 	return out
+}
+
+// remainingPercent returns the percentage of a service's requests that a region serves once l applies.
+func (e Environment) remainingPercent(l *Ledger, f view.Failover, region string) int {
+	f.Regions = slices.Clone(f.Regions)
+	for i, r := range f.Regions {
+		if !e.admits(l, r.Name) {
+			f.Regions[i].AdmitPercent = 0
+		}
+	}
+	for i, share := range federation.Shares(&f) {
+		if r := f.Regions[i]; r.Name == region && r.HealthyPercent > 0 {
+			return int(math.Round(100 * share))
+		}
+	}
+	return 0
 }
 
 // confinedToZone reports whether a share or tag of v has endpoints in the zone, and no healthy endpoint

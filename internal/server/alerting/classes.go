@@ -51,6 +51,7 @@ var classes = map[alert.Reason]class{
 	"SourceFailing":         {Warning, time.Minute, "source", "source-failing"},
 	"SourceProblem":         {Warning, 5 * time.Minute, "source subject", "source-failing"},
 	"PeerDisconnected":      {Warning, time.Minute, "peer", "peer-region-disconnected"},
+	"ExportNotExposed":      {Warning, time.Minute, "service", "spilling-to-another-region"},
 	"PeerRejected":          {Warning, 0, "peer", "peer-region-disconnected"},
 	"SinkOutOfSync":         {Warning, time.Minute, "sink", "sink-out-of-sync"},
 	"PlacementBlocked":      {Warning, 2 * time.Minute, "", "not-enough-capacity"},
@@ -83,6 +84,7 @@ var classes = map[alert.Reason]class{
 	"IdentityNotRenewed": {Warning, 0, "", "identity-certificate"},
 
 	"EvacuationActive":     {severity: Info, subjects: "target"},
+	"EvacuationIncomplete": {Warning, 30 * time.Second, "target", "evacuation-incomplete"},
 	"EvacuationUnfinished": {Warning, 0, "target", "evacuation-unfinished"},
 	"ShiftBackPaused":      {Warning, 30 * time.Second, "target", "evacuation-unfinished"},
 	"ShiftBackUnconfirmed": {Warning, 5 * time.Minute, "target", "evacuation-unfinished"},

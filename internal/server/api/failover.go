@@ -51,7 +51,7 @@ func (a *failoverAPI) GetFailoverStatus(context.Context, *connect.Request[fairle
 		Region: r.Region, Evacuations: convertAll(r.Evacuations, evacuationStatusProto), SignalSequence: signal.Sequence, Events: conditionsProto(r.Events),
 	}
 	for _, name := range slices.Sorted(maps.Keys(peers)) {
-		out.Peers = append(out.Peers, &fairleadv1.FailoverPeer{Region: name, Connected: peers[name].Connected, AdmitPercent: new(wire.ClampInt32(peers[name].AdmitPercent))})
+		out.Peers = append(out.Peers, &fairleadv1.FailoverPeer{Region: name, Connected: peers[name].Connected, AdmitPercent: new(wire.ClampInt32(r.PeerAdmitPercent(name)))})
 	}
 	for _, name := range slices.Sorted(maps.Keys(signal.Regions)) {
 		s := signal.Regions[name]

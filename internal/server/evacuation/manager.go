@@ -164,6 +164,13 @@ type Report struct {
 	Federation  *federation.State
 }
 
+// PeerAdmitPercent returns the percentage of its usual traffic that a peer accepts, according to its
+// own last report and the region signal. It ignores this region's evacuation of that peer.
+func (r Report) PeerAdmitPercent(peer string) int {
+	s := federation.State{Peers: r.Federation.Peers, Signal: r.Federation.Signal}
+	return s.RegionStatuses("", r.Region, []string{peer})[1].AdmitPercent
+}
+
 // Report returns the current state. It does not wait for the store.
 func (m *Manager) Report() (Report, error) {
 	t := m.term.Load()
@@ -173,8 +180,9 @@ func (m *Manager) Report() (Report, error) {
 	p := t.published.Load()
 	out := Report{Region: m.cfg.Region, Events: p.ledger.Events}
 	out.Federation, _ = m.cfg.Federation.Get()
+	staying := t.staying(p.ledger)
 	for _, r := range p.ledger.Records {
-		out.Evacuations = append(out.Evacuations, Status{r, r.WaitingFor(time.Now(), p.acknowledged[r.Target])})
+		out.Evacuations = append(out.Evacuations, Status{r, withStaying(r.WaitingFor(time.Now(), p.acknowledged[r.Target]), staying[r.Target])})
 	}
 	return out, nil
 }
@@ -189,8 +197,10 @@ func (m *Manager) Alerts() (out alert.List) {
 		return nil
 	}
 	p := t.published.Load()
+	staying := t.staying(p.ledger)
 	for _, r := range p.ledger.Records {
 		out = append(out, r.Alerts(time.Now())...)
+		out = append(out, incompleteAlerts(r.Target, staying[r.Target])...)
 	}
 	if p.unreadable {
 		out.Add("UnreadableRecord", "The record {record} is corrupt, so earlier evacuations no longer apply. Start any that are still needed.", ledgerKey)

@@ -28,6 +28,7 @@ type fixture struct {
 	resign func()
 
 	slowClient, failing, loseReply, storeDown atomic.Bool
+	endpoints                                 atomic.Pointer[[]view.Endpoint]
 	censuses                                  atomic.Int64
 }
 
@@ -35,6 +36,7 @@ func run(t *testing.T, test func(*fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fixture{t: t, store: memory.Open(memory.Options{}), resign: func() {}}
 		defer f.store.Close()
+		f.endpoints.Store(&[]view.Endpoint{{Zone: "a"}, {Zone: "b"}})
 		f.elect()
 		defer func() { f.resign() }()
 		test(f)
@@ -70,7 +72,7 @@ func (f *fixture) Census() ([]shiftback.Service, map[string]int, bool) {
 		a.Errors = 50
 	}
 	return []shiftback.Service{{
-		View: &view.Service{Name: "web"}, Total: shiftback.Health{Instances: 2, Healthy: 2, Requests: 200, Errors: a.Errors},
+		View: &view.Service{Name: "web", Endpoints: *f.endpoints.Load()}, Total: shiftback.Health{Instances: 2, Healthy: 2, Requests: 200, Errors: a.Errors},
 		Zones: map[string]shiftback.Health{"a": a, "b": {Instances: 1, Healthy: 1}},
 	}}, map[string]int{"a": f.percent()}, true
 }
@@ -193,4 +195,37 @@ func TestSignal_IsStoredBeforeItIsPublished(t *testing.T) {
 		f.expectAfter(time.Second, 10)
 		f.expectAfter(4*time.Minute, 100)
 	})
+}
+
+func TestLastResort_IsReportedWhileItLasts(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.must(nil, f.start(zoneA, false))
+		for _, tc := range []struct {
+			b    view.Verdict
+			want string
+		}{{view.Eligible, ""}, {view.Ineligible, "web"}, {view.Eligible, ""}} {
+			f.endpoints.Store(&[]view.Endpoint{{Zone: "a"}, {Zone: "b", Verdict: tc.b}})
+			var alerted string
+			for _, a := range f.Alerts() {
+				if a.Reason == ReasonIncomplete {
+					alerted = a.Details["services"]
+				}
+			}
+			r, err := f.Report()
+			f.must(nil, err)
+			if shown := r.Evacuations[0].WaitingFor.Details["services"]; alerted != tc.want || shown != tc.want {
+				f.t.Errorf("zone b is %v: the alert names %q and the status %q, want %q", tc.b, alerted, shown, tc.want)
+			}
+		}
+	})
+}
+
+func TestReport_PeerAdmitPercentFollowsTheSignal(t *testing.T) {
+	r := Report{Region: "eu", Federation: &federation.State{
+		Peers:  map[string]federation.Peer{"us": {AdmitPercent: 100}, "ap": {AdmitPercent: 25}},
+		Signal: federation.Signal{Sequence: 1, Regions: map[string]federation.RegionSignal{"us": {Off: true, OffSequence: 1}}},
+	}}
+	if us, ap := r.PeerAdmitPercent("us"), r.PeerAdmitPercent("ap"); us != 0 || ap != 25 {
+		t.Errorf("us admits %d%% and ap %d%%, want 0%% and 25%%", us, ap)
+	}
 }

@@ -108,6 +108,7 @@ type node struct {
 	epoch   view.Epoch
 	counter uint64
 	stop    func()
+	hidden  atomic.Bool
 }
 
 func (n *network) region(name string) *node {
@@ -147,6 +148,7 @@ func (r *node) start(lead bool) {
 		Store: r.store, SharedStore: true, Region: r.region, Address: r.address, Credential: r, Revoked: &r.revoked,
 		State: r.state, Views: r.views, Dial: r.network.dial,
 		HealthyPercent: func(string) int { return int(r.health.Load()) },
+		Hidden:         func(string) bool { return r.hidden.Load() },
 		Gateways:       func() []string { return []string{"gateway." + r.region + ":7443"} },
 		Declarations: func(string) map[string]string {
 			values, _ := r.declarations.Load().(map[string]string)

@@ -42,6 +42,9 @@ type Config struct {
 	Views      *viewwatch.Watch
 	// HealthyPercent returns the health of a local service; see [view.RegionStatus].
 	HealthyPercent func(service string) int
+	// Hidden reports whether gateways refuse a local service's requests. It is called only for services
+	// whose views this replica has published.
+	Hidden func(service string) bool
 	// Gateways returns the gateways' listeners for other regions. It is called only on the leader.
 	Gateways func() []string
 	// Declarations, if set, returns the configuration to share with a peer. The map must not be modified

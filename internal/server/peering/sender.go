@@ -241,6 +241,9 @@ func (s *sender) serviceUpdate(name string, pollHealth bool) *pb.PeerServiceUpda
 		return nil
 	}
 	next := sentService{v, sent.shared, min(max(s.term.cfg.HealthyPercent(name), 0), 100)}
+	if s.term.cfg.Hidden(name) {
+		next.healthyPercent = 0 // its instances are of no use to the peer
+	}
 	if next == sent {
 		return nil
 	}

@@ -104,8 +104,19 @@ func (m *Manager) currentPeers() []*peer {
 // alertAfter keeps a reconnection or a change of leader from raising an alert.
 const alertAfter = 15 * time.Second
 
-// Alerts returns an alert for each peer whose updates do not arrive. m may be nil.
+// Alerts returns an alert for each peer whose updates do not arrive, and for each export that gateways
+// do not serve. m may be nil.
 func (m *Manager) Alerts() (out alert.List) {
+	if m == nil {
+		return nil
+	}
+	exports, _ := m.Exports() // none on a standby
+	for _, e := range exports {
+		if shareable(m.views.get(e.Service)) && m.cfg.Hidden(e.Service) {
+			out.Add("ExportNotExposed", "Service {service} is exported to {regions}, but gateways do not serve it, so no traffic fails over to it. "+
+				"Run `fairlead expose {service} --visibility cluster-local`.", e.Service, e.To)
+		}
+	}
 	for _, p := range m.currentPeers() {
 		var a alert.Alert
 		switch s := p.status(); {

@@ -70,11 +70,23 @@ func (r *Regions) Collectors() []prometheus.Collector {
 func (p *Policy) Record(region string, status int, failed bool) {
 	region = cmp.Or(region, p.failover.Regions[0].Name)
 	p.metrics.requests.WithLabelValues(p.service, region, strconv.Itoa(status/100)+"xx").Inc()
-	p.traffic.record(region, failed)
+	if !failed { // Gateway.Refused counts the refusals
+		p.traffic.record(region, false)
+	}
 }
 
 // Traffic returns the recent requests of the services that can fail over, sorted by service and region.
+// For each peer, an entry without a service counts its gateways, and the unreachable ones as failures.
 func (r *Regions) Traffic() (out []routing.RegionTraffic) {
+	r.mu.Lock()
+	for region, p := range r.peers {
+		p.mu.RLock()
+		if n := len(p.gateways); n > 0 {
+			out = append(out, routing.RegionTraffic{Region: region, Requests: uint64(n), Failures: uint64(n - len(p.reachable))})
+		}
+		p.mu.RUnlock()
+	}
+	r.mu.Unlock()
 	for service, p := range *r.policies.Load() {
 		for region, c := range p.traffic.recent() {
 			out = append(out, routing.RegionTraffic{Service: service, Region: region, Requests: c.requests, Failures: c.failures})
