@@ -102,7 +102,7 @@ func checkBackupPath(path string) error {
 	if st, err := os.Stat(filepath.Dir(path)); err != nil || !st.IsDir() {
 		return errcode.New(errcode.Invalid, hint, "cannot write the backup to %s: %w", path, cmp.Or(err, errors.New("its parent is not a directory")))
 	}
-	return nil
+	return backupfile.CheckReplaceable(path)
 }
 
 func readPassphrase(path string) (string, error) {
@@ -218,7 +218,7 @@ func printBackup(c *invocation, s backupfile.Summary, heading, next string) erro
 	}
 	return printMessage(c.out, &fairleadv1.BackupSummary{
 		Id: s.ID, Region: s.Region, Time: timestamppb.New(s.Time), Version: s.Version, DataFormat: int32(s.DataFormat), Engine: s.Engine,
-		Ca: s.CA, SecretKey: s.HasSecretKey, Documents: s.Documents, Artifacts: s.Artifacts, AuditSegments: s.AuditSegments,
+		Ca: s.Roots[0], SecretKey: s.HasSecretKey, Documents: s.Documents, Artifacts: s.Artifacts, AuditSegments: s.AuditSegments,
 		MissingArtifacts: s.MissingArtifacts, BucketOmitted: s.BucketOmitted, SizeBytes: s.SizeBytes,
 	}, func(m *fairleadv1.BackupSummary) {
 		var documents int64
@@ -236,7 +236,7 @@ func printBackup(c *invocation, s backupfile.Summary, heading, next string) erro
 			{"Version", fmt.Sprintf("%s (data format %d)", orDash(m.GetVersion()), m.GetDataFormat())},
 			{"Store", fmt.Sprintf("%d documents from %s", documents, m.GetEngine())},
 			{"Bucket", contents},
-			{"CA", m.GetCa()},
+			{"CA", strings.Join(s.Roots, " and ")},
 			{"Secret key", yesNo(m.GetSecretKey())},
 			{"Size", formatBytes(m.GetSizeBytes())},
 		} {

@@ -26,6 +26,26 @@ const artifactPrefix = "artifacts/"
 // BlobName returns an artifact's name in the bucket.
 func BlobName(digest string) string { return artifactPrefix + digest }
 
+// ErrCorrupt reports a stored artifact that does not match its digest.
+var ErrCorrupt = errors.New("its content does not match its digest")
+
+// Verify reads an artifact. It returns [ErrCorrupt] or [bucket.ErrNotFound] unless b holds an intact copy.
+func Verify(ctx context.Context, b bucket.Bucket, digest string) error {
+	content, _, err := b.Open(ctx, BlobName(digest))
+	if err != nil {
+		return err
+	}
+	defer content.Close()
+	sum := sha256.New()
+	if _, err := io.Copy(sum, bucket.ContextReader(ctx, content)); err != nil {
+		return err
+	}
+	if "sha256:"+hex.EncodeToString(sum.Sum(nil)) != digest {
+		return ErrCorrupt
+	}
+	return nil
+}
+
 // Store holds artifacts by digest. It is safe for concurrent use.
 type Store struct {
 	Records store.Store
@@ -76,14 +96,14 @@ func (s *Store) CheckUploaded(ctx context.Context, t service.Template) error {
 	return index.CheckPaths(t.Dir, t.SourceCommand())
 }
 
-// Has reports whether an artifact is stored, and if so postpones its garbage collection.
+// Has reports whether an artifact is stored intact, and if so postpones its garbage collection.
 func (s *Store) Has(ctx context.Context, digest string) (bool, error) {
 	if err := service.CheckDigest(digest); err != nil {
 		return false, err
 	}
 	defer s.PauseGC()()
-	_, err := s.Bucket.Stat(ctx, BlobName(digest))
-	if errors.Is(err, bucket.ErrNotFound) {
+	err := Verify(ctx, s.Bucket, digest)
+	if errors.Is(err, bucket.ErrNotFound) || errors.Is(err, ErrCorrupt) {
 		return false, nil
 	}
 	if err == nil {
@@ -92,7 +112,7 @@ func (s *Store) Has(ctx context.Context, digest string) (bool, error) {
 	return err == nil, err
 }
 
-// Put stores content if it has the given digest and size.
+// Put stores content if it has the given digest and size. It replaces a corrupt copy.
 func (s *Store) Put(ctx context.Context, digest string, size int64, content io.Reader) error {
 	if err := service.CheckDigest(digest); err != nil {
 		return err
@@ -102,7 +122,8 @@ func (s *Store) Put(ctx context.Context, digest string, size int64, content io.R
 	}
 	s.lastRequested.Store(digest, s.Now())
 	in := &verifyingReader{content: content, digest: digest, remaining: size, sum: sha256.New()}
-	_, err := s.Bucket.Put(ctx, BlobName(digest), in, true)
+	corrupt := errors.Is(Verify(ctx, s.Bucket, digest), ErrCorrupt)
+	_, err := s.Bucket.Put(ctx, BlobName(digest), in, !corrupt)
 	if err != nil {
 		// An HTTP/1.1 client may never read a response that precedes the end of its request.
 		_, _ = io.CopyN(io.Discard, content, in.remaining+1)

@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -39,6 +40,15 @@ func TestStore_SourceArchives(t *testing.T) {
 		return template
 	}
 	valid := upload("app.py")
+	_, err = blobs.Put(ctx, BlobName(valid.Source), strings.NewReader("damaged"), false)
+	expect("damage", err, nil)
+	if has, err := s.Has(ctx, valid.Source); has || err != nil {
+		t.Errorf("Has = %v, %v for a corrupt artifact", has, err)
+	}
+	var again bytes.Buffer
+	expect("pack", tar.NewWriter(&again).WriteHeader(&tar.Header{Name: "app.py"}), nil)
+	expect("second upload", s.Put(ctx, valid.Source, int64(again.Len()), &again), nil)
+	expect("repaired archive", Verify(ctx, blobs, valid.Source), nil)
 	expect("escaping archive", s.CheckUploaded(ctx, upload("../app.py")), errcode.Invalid)
 
 	var tx records.Tx

@@ -179,7 +179,11 @@ func (s *Store) Set(ctx context.Context, namespace, name string, values service.
 		if added = err != nil || !maps.EqualFunc(latest, values, bytes.Equal); !added {
 			return nil
 		}
-		secret.Latest++
+		floor, _, _, err := records.Get[floorRecord](ctx, s.Records, floorKey.Kind, floorKey.Name)
+		if err != nil {
+			return err
+		}
+		secret.Latest = max(secret.Latest, floor.Latest) + 1
 		key := valuesKey(name, secret.Latest)
 		sealed, err := s.Keyring.Seal(ctx, plaintext, []byte(key.String()))
 		if err != nil {
@@ -202,9 +206,10 @@ func (s *Store) prune(ctx context.Context, tx *records.Tx, secret *Secret) error
 	if err != nil {
 		return err
 	}
+	oldestRetained := secret.Versions[len(secret.Versions)-RetainedVersions].Number // numbers may have gaps
 	secret.deleteVersions(tx, func(number int) bool {
 		used := slices.ContainsFunc(users, func(u User) bool { return u.Version == number })
-		return !used && number <= secret.Latest-RetainedVersions
+		return !used && number < oldestRetained
 	})
 	return nil
 }

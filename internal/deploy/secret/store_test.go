@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -201,5 +202,25 @@ func TestSet_KeepsTheNamespace(t *testing.T) {
 		if want := namespace != "staging"; added != want || (err == nil) != want {
 			t.Errorf("Set in %q = %v, %v", namespace, added, err)
 		}
+	}
+}
+
+func TestPrepareRestore_SkipsNumbersAndKeepsRecentVersions(t *testing.T) {
+	f := newFixture(t)
+	for i := range RetainedVersions {
+		f.set(fmt.Sprint(i))
+	}
+	// The same backup is restored twice.
+	for _, c := range []struct {
+		age  time.Duration
+		want int
+	}{{0, 1021}, {time.Minute, 1081}} {
+		must(t, PrepareRestore(t.Context(), f.Records, RetainedVersions, c.age))
+		if got := f.set(c.age.String()); got != c.want {
+			t.Errorf("version after %s = %d, want %d", c.age, got, c.want)
+		}
+	}
+	if s, err := f.Get(t.Context(), "db"); err != nil || len(s.Versions) != RetainedVersions {
+		t.Errorf("Get = %+v, %v; want %d versions", s, err, RetainedVersions)
 	}
 }

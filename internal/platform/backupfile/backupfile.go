@@ -80,7 +80,10 @@ type Trailer struct {
 type Summary struct {
 	Manifest
 	Trailer
-	CA                       string // the fingerprint of the first root
+	// CA is the fingerprint of the original root, which identifies the CA even after it is retired.
+	CA string
+	// Roots holds the fingerprints of the trusted roots, starting with the one that signs.
+	Roots                    []string
 	HasSecretKey             bool
 	Documents                map[string]int64 // by kind
 	Artifacts, AuditSegments int64

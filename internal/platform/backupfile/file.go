@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"os"
+	"path/filepath"
 
 	"filippo.io/age"
 
@@ -67,7 +68,11 @@ func (f *File) Read(ctx context.Context, v Visitor) (Summary, error) {
 // Save decrypts a backup with sessionKey, and writes it to path encrypted for the recipients, of which
 // there must be at least one. It replaces path only after it has read the new file back and verified it.
 func Save(ctx context.Context, path string, backup io.Reader, sessionKey age.Identity, recipients ...age.Recipient) (s Summary, err error) {
+	removeAbandoned(filepath.Dir(path))
+	var lock *os.File // separate from out, which is closed before it is renamed
+	defer func() { _ = lock.Close() }()
 	err = fsutil.Write(path, func(out *os.File) error {
+		lock, _ = fsutil.OpenLocked(out.Name(), fsutil.TryLock) // if locks fail, removeAbandoned removes nothing
 		decrypted, err := age.Decrypt(backup, sessionKey)
 		if err != nil {
 			return err

@@ -15,6 +15,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -191,10 +192,32 @@ func (r *reader) readKeys() error {
 		return err
 	}
 	r.summary.CA, r.summary.HasSecretKey = ca.Origin(), len(k.Secret) > 0
+	if r.summary.Roots, err = trustedRoots(k, ca.Origin()); err != nil {
+		return err
+	}
 	if r.visitor.Keys == nil {
 		return nil
 	}
 	return stop(r.visitor.Keys(k))
+}
+
+// trustedRoots returns the fingerprints of the roots in k, which must have passed [identity.ImportCA].
+func trustedRoots(k Keys, origin string) (fingerprints []string, err error) {
+	content := k.CA["roots.json"]
+	if content == nil { // the CA was never rotated
+		return []string{origin}, nil
+	}
+	var roots struct {
+		Trusted string `json:"trusted"`
+	}
+	if err := json.Unmarshal(content, &roots); err != nil {
+		return nil, err
+	}
+	certs, err := credential.ParseCerts([]byte(roots.Trusted))
+	for _, cert := range certs {
+		fingerprints = append(fingerprints, credential.Fingerprint(cert))
+	}
+	return fingerprints, err
 }
 
 func (r *reader) readBlob() error {

@@ -4,6 +4,7 @@ package backup
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -78,7 +79,7 @@ func (s *Source) Create(ctx context.Context, dst io.Writer, recipient age.Recipi
 		return err
 	}
 	var trailer backupfile.Trailer
-	artifacts := map[string]bool{}
+	artifacts := map[string]string{}
 	if trailer.Sequence, err = s.copyDocuments(ctx, w, artifacts); err != nil {
 		return fmt.Errorf("cannot copy the store: %w", err)
 	}
@@ -91,33 +92,41 @@ func (s *Source) Create(ctx context.Context, dst io.Writer, recipient age.Recipi
 		return err
 	}
 	if !omitBucket {
-		if trailer.MissingArtifacts, err = s.copyBucket(ctx, w, artifacts); err != nil {
+		if trailer.MissingArtifacts, err = s.copyBucket(ctx, w, artifacts); errors.Is(err, artifact.ErrCorrupt) {
+			return errcode.New(errcode.NeedsOperator, "deploy the same program again, which replaces the artifact, or delete the artifact from the bucket; "+
+				"until then, back up to another file with --no-bucket", "%w", err)
+		} else if err != nil {
 			return errcode.New(errcode.Unavailable, "check the bucket, or back up without it by using --no-bucket", "cannot copy the bucket: %w", err)
 		}
 	}
 	return w.Finish(trailer)
 }
 
-// copyDocuments writes one snapshot, and adds the digests that it refers to to artifacts.
-func (s *Source) copyDocuments(ctx context.Context, w *backupfile.Writer, artifacts map[string]bool) (sequence uint64, err error) {
+// copyDocuments writes one snapshot, and maps each digest in it to a document that refers to it.
+func (s *Source) copyDocuments(ctx context.Context, w *backupfile.Writer, artifacts map[string]string) (sequence uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, scanTimeout)
 	defer cancel()
 	return s.Scanner.Scan(ctx, func(d store.Document) error {
 		for _, digest := range workload.Artifacts(d) {
-			artifacts[digest] = true
+			artifacts[digest] = d.Name
 		}
 		return w.Document(backupfile.Document{Kind: d.Kind, Name: d.Name, Version: d.Version, Body: string(d.Body)})
 	})
 }
 
 // copyBucket writes the artifacts and the audit log's segments. It returns the artifacts that it did
-// not find, because one lost artifact must not prevent all backups.
-func (s *Source) copyBucket(ctx context.Context, w *backupfile.Writer, artifacts map[string]bool) (missing []string, err error) {
+// not find, because one lost artifact must not prevent all backups. A corrupt one is an error,
+// because the backup that this one would replace may hold the only intact copy.
+func (s *Source) copyBucket(ctx context.Context, w *backupfile.Writer, artifacts map[string]string) (missing []string, err error) {
 	for _, digest := range slices.Sorted(maps.Keys(artifacts)) {
-		if err := s.copyBlob(ctx, w, artifact.BlobName(digest)); errors.Is(err, bucket.ErrNotFound) {
+		sum := sha256.New()
+		switch err := s.copyBlob(ctx, w, artifact.BlobName(digest), sum); {
+		case errors.Is(err, bucket.ErrNotFound):
 			missing = append(missing, digest)
-		} else if err != nil {
+		case err != nil:
 			return nil, err
+		case fmt.Sprintf("sha256:%x", sum.Sum(nil)) != digest:
+			return nil, fmt.Errorf("the bucket's copy of %s, which %s uses, is damaged: %w", artifact.BlobName(digest), artifacts[digest], artifact.ErrCorrupt)
 		}
 	}
 	segments, err := s.Bucket.List(ctx, auditlog.Prefix, "")
@@ -125,20 +134,21 @@ func (s *Source) copyBucket(ctx context.Context, w *backupfile.Writer, artifacts
 		return nil, err
 	}
 	for _, segment := range segments {
-		if err := s.copyBlob(ctx, w, segment.Name); err != nil && !errors.Is(err, bucket.ErrNotFound) {
+		if err := s.copyBlob(ctx, w, segment.Name, io.Discard); err != nil && !errors.Is(err, bucket.ErrNotFound) {
 			return nil, err
 		}
 	}
 	return missing, nil
 }
 
-func (s *Source) copyBlob(ctx context.Context, w *backupfile.Writer, name string) error {
+// copyBlob writes a blob to w, and its content to sum.
+func (s *Source) copyBlob(ctx context.Context, w *backupfile.Writer, name string, sum io.Writer) error {
 	content, info, err := s.Bucket.Open(ctx, name)
 	if err != nil {
 		return err
 	}
 	defer content.Close()
-	return w.Blob(name, info.Size, content)
+	return w.Blob(name, info.Size, io.TeeReader(content, sum))
 }
 
 // Confirm records that the backup with this ID was saved and verified.

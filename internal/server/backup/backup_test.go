@@ -17,6 +17,7 @@ import (
 	"filippo.io/age"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
+	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/backupfile"
@@ -236,5 +237,76 @@ func TestRestore_InterruptedRunBlocksStartAndCanBeRepeated(t *testing.T) {
 		}
 		s, _ := d.open(t, "eu")
 		must(s.Store.Get(t.Context(), store.Key{Kind: "thing", Name: "x"}))
+	}
+}
+
+func TestCorruptArtifact_FailsBackupAndIsRestored(t *testing.T) {
+	t.Parallel()
+	ctx, d, digest := t.Context(), dataDir(t.TempDir()), digestOf("program")
+	s, stop := d.open(t, "eu")
+	write(t, s.Store, service.KindRevision, "web-00001", service.Revision{Template: service.Template{Source: digest}})
+	must(s.Bucket.Put(ctx, artifact.BlobName(digest), strings.NewReader("program"), true))
+	file := create(t, s)
+	must(s.Bucket.Put(ctx, artifact.BlobName(digest), strings.NewReader("damaged"), false))
+	err := s.Create(ctx, io.Discard, must(age.GenerateX25519Identity()).Recipient(), false)
+	if !errors.Is(err, artifact.ErrCorrupt) || !strings.Contains(err.Error(), digest) || !strings.Contains(err.Error(), "web-00001") {
+		t.Errorf("Create = %v, want an error that names the artifact and its revision", err)
+	}
+	stop()
+	check(d.restore(t, file, replace))
+	s, _ = d.open(t, "eu")
+	check(artifact.Verify(ctx, s.Bucket, digest))
+}
+
+func TestRestore_DoesNotReuseSecretVersions(t *testing.T) {
+	t.Parallel()
+	set := func(s *Source, name, value string) int {
+		secrets := secret.Store{Records: s.Store, Keyring: s.Keyring}
+		result, _, err := secrets.Set(t.Context(), "", name, service.SecretValues{"key": []byte(value)}, service.Author{})
+		check(err)
+		return result.Latest
+	}
+	s, _ := dataDir(t.TempDir()).open(t, "eu")
+	set(s, "db", "first")
+	for _, added := range []string{"a", "b"} { // the second backup is of a restored region
+		file := create(t, s)
+		lost := map[string]int{"db": set(s, "db", "lost"), added: set(s, added, "lost")}
+		d := dataDir(t.TempDir())
+		check(d.restore(t, file, nil))
+		s, _ = d.open(t, "eu")
+		for name, version := range lost {
+			if got := set(s, name, "new "+added); got <= version {
+				t.Errorf("secret %s has version %d after the restore, and had %d before", name, got, version)
+			}
+		}
+	}
+}
+
+func TestVerify_ReportsTrustedRoots(t *testing.T) {
+	t.Parallel()
+	s, _ := dataDir(t.TempDir()).open(t, "eu")
+	for _, want := range []int{1, 2, 2, 1} {
+		if got := must(Verify(t.Context(), create(t, s))).Roots; len(got) != want || got[0] != s.CA.Fingerprint() {
+			t.Errorf("phase %s: roots = %v, want %d starting with %s", s.CA.Roots().Phase(), got, want, s.CA.Fingerprint())
+		}
+		rotate(s.CA)
+	}
+}
+
+func TestRestore_RemovesTemporaryKeyFiles(t *testing.T) {
+	t.Parallel()
+	s, _ := dataDir(t.TempDir()).open(t, "eu")
+	must(s.Keyring.Seal(t.Context(), nil, nil))
+	d := dataDir(t.TempDir())
+	check(os.Mkdir(d.path("ca"), 0o700))
+	files := map[string][]byte{"ca/.new-1": nil, ".new-2": must(os.ReadFile(s.Keyring.Path)), ".new-3": []byte("of another role")}
+	for name, content := range files {
+		check(os.WriteFile(d.path(name), content, 0o600))
+	}
+	check(d.restore(t, create(t, s), nil))
+	for name := range files {
+		if _, err := os.Stat(d.path(name)); (err == nil) != (name == ".new-3") {
+			t.Errorf("Stat(%s) = %v", name, err)
+		}
 	}
 }

@@ -11,7 +11,11 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
+	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
+	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/backupfile"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
@@ -73,6 +77,8 @@ type Restore struct {
 	ca        *identity.ImportedCA
 	secretKey []byte
 	malformed store.Key // a document that is not JSON, if there is one
+
+	highestSecretVersion int
 }
 
 // Verify reads a whole backup. It changes nothing.
@@ -89,6 +95,7 @@ func Verify(ctx context.Context, file *backupfile.File) (_ *Restore, err error) 
 				r.malformed = key
 				return nil
 			}
+			r.highestSecretVersion = max(r.highestSecretVersion, secret.HighestVersion(store.Document{Key: key, Body: body}))
 			if d.Kind != leader.Kind {
 				return nil
 			}
@@ -124,10 +131,10 @@ func (r *Restore) Check(ctx context.Context, t Target) error {
 		return Refuse(ReasonOtherRegion, otherCluster, "the backup is of region %q, but the store belongs to region %q", r.Region, current)
 	}
 	if current, err := sharedca.Recorded(ctx, t.Store); t.Shared && err == nil && current != "" && current != r.CA {
-		return Refuse(ReasonOtherCA, otherCluster, "the backup has CA %s, but the store uses CA %s", r.CA, current)
+		return Refuse(ReasonOtherCA, otherCluster, "the backup's CA began with root %s, but the store's began with %s", r.CA, current)
 	}
 	if err := r.ca.CheckDir(t.CADir); err != nil {
-		return Refuse(ReasonOtherCA, otherCluster, "cannot restore CA %s: %w", r.CA, err)
+		return Refuse(ReasonOtherCA, otherCluster, "cannot restore CA %s: %w", r.Roots[0], err)
 	}
 	if err := r.checkSecretKey(t.SecretKeyFile); err != nil {
 		return Refuse(ReasonOtherKey, "move that file away, or choose another with --secret-key-file", "cannot restore the secret key: %w", err)
@@ -162,7 +169,8 @@ func (r *Restore) committed(ctx context.Context, t Target) bool {
 }
 
 // Apply restores the backup to t, which must have passed Check, and to b. It adds to the bucket and the
-// key files without overwriting anything, and replaces the store last. It can be repeated.
+// key files without overwriting anything but corrupt artifacts, and replaces the store last. It can be
+// repeated.
 func (r *Restore) Apply(ctx context.Context, t Target, b bucket.Bucket) error {
 	if t.Replace || !r.committed(ctx, t) {
 		if err := r.apply(ctx, t, b); err != nil {
@@ -178,6 +186,7 @@ func (r *Restore) apply(ctx context.Context, t Target, b bucket.Bucket) error {
 	if err := fsutil.WriteFile(t.MarkerFile, marker); err != nil {
 		return err
 	}
+	r.removeTemporaryFiles(t)
 	if err := r.installKeys(t); err != nil {
 		return err
 	}
@@ -191,6 +200,24 @@ func (r *Restore) apply(ctx context.Context, t Target, b bucket.Bucket) error {
 	return t.Store.Replace(ctx, store.Snapshot{
 		Incarnation: r.Incarnation, Sequence: r.Sequence,
 		Documents: func(put func(store.Document) error) error { return r.copyDocuments(ctx, put) },
+	})
+}
+
+// removeTemporaryFiles tries to delete the copies of keys that a killed restore has left behind.
+func (r *Restore) removeTemporaryFiles(t Target) {
+	remove := func(dir string, match func(path string) bool) {
+		names, _ := fs.Glob(os.DirFS(dir), fsutil.TempPattern)
+		for _, name := range names {
+			if path := filepath.Join(dir, name); match(path) {
+				_ = os.Remove(path)
+			}
+		}
+	}
+	remove(t.CADir, func(string) bool { return true })
+	// Roles that are still running may write to the secret key's directory.
+	remove(filepath.Dir(t.SecretKeyFile), func(path string) bool {
+		content, _ := os.ReadFile(path)
+		return len(content) > 0 && bytes.HasPrefix(r.secretKey, content)
 	})
 }
 
@@ -212,9 +239,14 @@ func (r *Restore) copyBlobs(ctx context.Context, b bucket.Bucket) error {
 		return nil
 	}
 	_, err := r.file.Read(ctx, backupfile.Visitor{Blob: func(name string, content io.Reader) error {
-		_, err := b.Stat(ctx, name)
-		if errors.Is(err, bucket.ErrNotFound) {
-			_, err = b.Put(ctx, name, content, true)
+		var err error
+		if digest, ok := strings.CutPrefix(name, artifact.BlobName("")); ok {
+			err = artifact.Verify(ctx, b, digest)
+		} else { // an audit segment is never replaced, because damage to it is evidence
+			_, err = b.Stat(ctx, name)
+		}
+		if absent := errors.Is(err, bucket.ErrNotFound); absent || errors.Is(err, artifact.ErrCorrupt) {
+			_, err = b.Put(ctx, name, content, absent)
 		}
 		return err
 	}})
@@ -224,6 +256,9 @@ func (r *Restore) copyBlobs(ctx context.Context, b bucket.Bucket) error {
 // stage writes the records that a restore adds or changes.
 func (r *Restore) stage(ctx context.Context, t Target, attempt record) error {
 	if err := leader.PrepareRestore(ctx, r.Staged, t.Store); err != nil {
+		return err
+	}
+	if err := secret.PrepareRestore(ctx, r.Staged, r.highestSecretVersion, time.Since(r.Time)); err != nil {
 		return err
 	}
 	// A backup of SQLite names no CA, and a replica without the CA directory would create another.
