@@ -62,7 +62,7 @@ func (cmd *recomputeCmd) Run(c *invocation, cl *client) error {
 	return err
 }
 
-const recomputeInconclusive = "Inconclusive: less than a minute of evidence follows the last gap. Nothing was changed."
+const recomputeInconclusive = "Inconclusive: less than a minute of evidence follows the oldest instance's start or the last gap. Nothing was changed."
 
 func (p *printer) printRecomputePreview(r *fairleadv1.Recomputation) {
 	if r.GetInstances() == 0 {

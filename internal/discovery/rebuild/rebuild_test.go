@@ -102,6 +102,15 @@ func TestRecompute_SkipsInstancesWithoutEvidence(t *testing.T) {
 	}
 }
 
+func TestRecompute_NewClusterIsInconclusive(t *testing.T) {
+	for ticks, want := range map[int64]bool{6: true, 100: false} {
+		l := newLeader(t, 1, 0, ticks, func(tick int64) []evidence.InstanceEvidence { return healthyEvidence(1, tick) })
+		if got, err := l.Recompute(t.Context(), Request{}); err != nil || got.Inconclusive != want {
+			t.Errorf("after %d s: Recompute = %+v, %v; want inconclusive: %v", ticks, got, err, want)
+		}
+	}
+}
+
 // slowStore delays each read.
 type slowStore struct{ store.Store }
 

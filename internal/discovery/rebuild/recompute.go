@@ -178,6 +178,7 @@ func (r *recomputer) replayWindow(ctx context.Context) error {
 		gaps, err = r.replay(ctx, gaps.lastMissing)
 	}
 	r.out.ReplayedSeconds = int(end - r.start)
+	r.out.Inconclusive = r.out.ReplayedSeconds < minTicks // new instances have little evidence, but no gap
 	return err
 }
 
