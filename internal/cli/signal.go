@@ -263,7 +263,7 @@ func (cmd *signalShowCmd) Run(c *invocation) error {
 		case cmd.File == "":
 			c.out.line("The leader has accepted signal %d. %s", m.GetSequence(), off)
 		default:
-			c.out.line("The newest document is signal %d. %s", m.GetSequence(), off)
+			c.out.line("The newest known document is signal %d. %s", m.GetSequence(), off)
 		}
 		var rows [][]string
 		for _, r := range m.GetRegions() {
@@ -295,8 +295,7 @@ func (cmd *signalShowCmd) read(c *invocation) (*fairleadv1.GetRegionSignalRespon
 	if err != nil {
 		return nil, err
 	}
-	readings := regionsignal.Read(c.ctx, key.SignalSources)
-	newest, _ := regionsignal.Newest(readings)
+	newest, readings := regionsignal.Inspect(c.ctx, key.SignalSources, cmd.File)
 	return regionsignal.StatusProto(key.SignalSources, newest.Signal, readings), nil
 }
 

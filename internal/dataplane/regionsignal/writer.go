@@ -266,12 +266,31 @@ func (w *Writer) survey(ctx context.Context, sources []*documentSource) survey {
 			s.add(r.Document)
 		}
 	}
-	if content, err := os.ReadFile(w.lastPath); err == nil {
-		if d, err := verify(content, w.key.SignalSources); err == nil {
-			s.add(d)
-		}
+	if d, err := readLast(w.lastPath, w.key.SignalSources); err == nil {
+		s.add(d)
 	}
 	return s
+}
+
+func readLast(path string, trust federation.SignalSources) (Document, error) {
+	content, err := os.ReadFile(path)
+	if err != nil {
+		return Document{}, err
+	}
+	return verify(content, trust)
+}
+
+// Inspect is like [Read], but also compares the documents with the last one that was written with the
+// key file at keyPath, which may name the public copy. This reveals a replay at every location. It returns
+// the newest of these documents, or the zero value if no location has a valid one.
+func Inspect(ctx context.Context, sources federation.SignalSources, keyPath string) (Document, []Reading) {
+	readings := pollAll(ctx, openSources(sources))
+	newest, found := Newest(readings)
+	last, err := readLast(strings.TrimSuffix(keyPath, PublicSuffix)+lastSuffix, sources)
+	if found && err == nil && last.Signal.Sequence >= newest.Signal.Sequence {
+		newest = last
+	}
+	return newest, Judge(readings, newest.Signal)
 }
 
 func (w *Writer) sign(d Document) ([]byte, error) {

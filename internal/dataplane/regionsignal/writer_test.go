@@ -6,6 +6,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 
@@ -158,4 +159,28 @@ func TestWriter_RecoversWithoutGoingBackwards(t *testing.T) {
 
 	_, err = w.TurnOn(t.Context(), "eu")
 	wantCode(t, err, errcode.Conflict) // the revoked key must not overwrite its successor's document
+}
+
+func TestInspect_ComparesWithLastWrite(t *testing.T) {
+	path := tempPath(t)
+	k := newKey(path)
+	w := newWriter(t, k)
+	_, err := w.Publish(t.Context(), PublishOptions{})
+	check(t, err)
+	_, err = w.TurnOff(t.Context(), "eu", manual)
+	check(t, err)
+	keyPath := strings.TrimSuffix(w.lastPath, lastSuffix)
+	for _, c := range []struct {
+		stored   federation.Signal
+		problem  Problem
+		sequence uint64
+		off      string
+	}{{signalOf(1), Stale, 2, "eu"}, {signalOf(2, "us"), Conflict, 2, "eu"}, {signalOf(3, "us"), "", 3, "us"}} {
+		put(t, path, signed(t, k, c.stored))
+		for _, file := range []string{keyPath, keyPath + PublicSuffix} {
+			newest, readings := Inspect(t.Context(), k.SignalSources, file)
+			wantProblems(t, readings, c.problem)
+			wantSignal(t, newest.Signal, c.sequence, c.off)
+		}
+	}
 }
