@@ -207,7 +207,7 @@ type BackupSummary struct {
 	Version       string                 `protobuf:"bytes,4,opt,name=version,proto3" json:"version,omitempty"` // Of the control plane that made the backup.
 	DataFormat    int32                  `protobuf:"varint,5,opt,name=data_format,json=dataFormat,proto3" json:"data_format,omitempty"`
 	Engine        string                 `protobuf:"bytes,6,opt,name=engine,proto3" json:"engine,omitempty"`                                                                                  // "sqlite" or "postgres".
-	Ca            string                 `protobuf:"bytes,7,opt,name=ca,proto3" json:"ca,omitempty"`                                                                                          // The fingerprint of the CA's first root.
+	Ca            string                 `protobuf:"bytes,7,opt,name=ca,proto3" json:"ca,omitempty"`                                                                                          // The fingerprint of the root that signs new certificates.
 	SecretKey     bool                   `protobuf:"varint,8,opt,name=secret_key,json=secretKey,proto3" json:"secret_key,omitempty"`                                                          // False if the region has never encrypted a value.
 	Documents     map[string]int64       `protobuf:"bytes,9,rep,name=documents,proto3" json:"documents,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // The number of documents of each kind.
 	Artifacts     int64                  `protobuf:"varint,10,opt,name=artifacts,proto3" json:"artifacts,omitempty"`

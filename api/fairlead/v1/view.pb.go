@@ -699,14 +699,14 @@ func (x *Heartbeat) GetRegionTraffic() []*RegionTraffic {
 	return nil
 }
 
-// RegionTraffic counts the requests for a service that a gateway sent to one region in the last 5 to
-// 10 seconds.
+// RegionTraffic counts a gateway's requests for a service that one region served or refused in the last
+// 5 to 10 seconds. If service is empty, it counts the peer's gateways instead.
 type RegionTraffic struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	Region   string                 `protobuf:"bytes,2,opt,name=region,proto3" json:"region,omitempty"`
 	Requests uint64                 `protobuf:"varint,3,opt,name=requests,proto3" json:"requests,omitempty"`
-	// The requests that ended in a server error.
+	// The refused requests, or the unreachable gateways.
 	Failures      uint64 `protobuf:"varint,4,opt,name=failures,proto3" json:"failures,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

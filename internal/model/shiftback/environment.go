@@ -231,7 +231,7 @@ func (e Environment) checkZone(l *Ledger, zone string) error {
 		}
 	}
 	delete(healthy, "")
-	if _, known := healthy[zone]; !known {
+	if _, known := healthy[zone]; !known && l.Find(Target{Zone: zone}) == nil { // deploys can empty an evacuated zone
 		hint := "no instance has a zone; start hosts with --zone"
 		if len(healthy) > 0 {
 			hint = "use one of: " + strings.Join(slices.Sorted(maps.Keys(healthy)), ", ")

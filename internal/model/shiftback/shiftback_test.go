@@ -227,3 +227,13 @@ func TestStaying(t *testing.T) {
 		}
 	}
 }
+
+func TestStart_ReturnsAnEmptiedZoneToZero(t *testing.T) {
+	l, env := &Ledger{}, newEnvironment()
+	start(t, l, zoneA, env)
+	l.Find(zoneA).AdmitPercent = 25
+	delete(env.Services[0].Zones, "a")
+	if start(t, l, zoneA, env); l.Find(zoneA).AdmitPercent != 0 {
+		t.Errorf("state = %s, want 0%%", state(l, zoneA))
+	}
+}

@@ -2,14 +2,15 @@ package rebuilddrill
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/rebuild"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
@@ -62,15 +63,15 @@ func (f *fixture) changeLeader() {
 }
 
 // after lets d pass, and checks the number of drills started so far and the reasons of the alerts.
-func (f *fixture) after(d time.Duration, drills int32, alerts ...any) {
+func (f *fixture) after(d time.Duration, drills int32, alerts ...alert.Reason) {
 	f.t.Helper()
 	time.Sleep(d)
 	synctest.Wait()
-	var got []any
+	var got []alert.Reason
 	for _, a := range f.Alerts() {
 		got = append(got, a.Reason)
 	}
-	if f.drills.Load() != drills || fmt.Sprint(got) != fmt.Sprint(alerts) {
+	if f.drills.Load() != drills || !slices.Equal(got, alerts) {
 		f.t.Fatalf("%d drills and alerts %v, want %d and %v", f.drills.Load(), got, drills, alerts)
 	}
 }
