@@ -21,7 +21,7 @@ type twoRegions struct {
 	eu, us    *cluster
 	xds       string       // the address of eu's agent
 	linkBytes atomic.Int64 // sent between the control planes
-	clients   [3]regionClient
+	clients   []*regionClient
 	// setHealthy withdraws one of the instances in us, or undoes that.
 	setHealthy func(bool) error
 }
@@ -191,6 +191,7 @@ func (r *twoRegions) startLoad(ctx context.Context, b *bench, cleanup *cleanups)
 	cleanup.add(func() { res.Close() })
 	loadCtx, cancel := context.WithCancel(ctx)
 	cleanup.add(cancel)
+	r.clients = []*regionClient{{}, {}, {}}
 	go r.clients[0].run(loadCtx, &http.Transport{}, r.eu.gateway, "web.localhost")
 	go r.clients[1].run(loadCtx, httpresolver.New(res), "web", "web")
 	go r.clients[2].run(loadCtx, &http.Transport{}, listen, "web")

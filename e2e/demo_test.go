@@ -32,3 +32,19 @@ func TestDemo_InterruptLeavesNoProcesses(t *testing.T) {
 		t.Errorf("left running: %v", left)
 	}
 }
+
+func TestDemo_RegionsFailsNoRequest(t *testing.T) {
+	t.Parallel()
+	w := newFixture(t)
+	cmd := exec.Command("../scripts/demo-regions.sh")
+	cmd.Env = []string{"PATH=" + filepath.Dir(fairlead) + ":" + os.Getenv("PATH"), "TMPDIR=" + w.data}
+	demo := w.startCommand(cmd)
+	demo.waitFor("eu   0%")
+	demo.waitFor("The shift-back to region eu is complete")
+	if err := demo.wait(); err != nil {
+		t.Errorf("the demo failed: %v", err)
+	}
+	if left := processesOf(w.data); len(left) != 0 {
+		t.Errorf("left running: %v", left)
+	}
+}
