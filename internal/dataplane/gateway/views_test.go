@@ -17,6 +17,7 @@ import (
 
 // fakeViews is an in-memory source of service views.
 type fakeViews struct {
+	delivery      sync.Mutex // held while f runs; the gateway calls SetSubscriptions with its own lock held
 	mu            sync.Mutex
 	cached        []*view.Service
 	subscriptions [][]string
@@ -30,23 +31,23 @@ func (v *fakeViews) SetSubscriptions(services []string) {
 }
 
 func (v *fakeViews) OnChange(f func(*view.Service)) func() {
-	v.mu.Lock()
-	defer v.mu.Unlock()
+	v.delivery.Lock()
+	defer v.delivery.Unlock()
 	v.f = f
 	for _, s := range v.cached {
 		f(s)
 	}
 	return func() {
-		v.mu.Lock()
-		defer v.mu.Unlock()
+		v.delivery.Lock()
+		defer v.delivery.Unlock()
 		v.f = nil
 	}
 }
 
 // publish returns after the gateway has applied the view.
 func (v *fakeViews) publish(s *view.Service) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
+	v.delivery.Lock()
+	defer v.delivery.Unlock()
 	v.cached = append(v.cached, s)
 	if v.f != nil {
 		v.f(s)
