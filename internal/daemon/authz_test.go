@@ -83,7 +83,7 @@ func (c *authzCluster) deployWeb() {
 	joining := options.Join{Name: "h1", Control: []string{c.address["control"]}, Token: createToken(c.t, c.data, "host")}
 	run(c.t, hostRunner(joining), tempDataDir(c.t)).waitFor("host is up")
 	c.client("operator/admin").call("control", "Deploy",
-		`{"service": "web", "instances": 1, "template": {"command": ["sleep", "600"], "drain": "1s"}}`)
+		`{"service": "web", "instances": 1, "template": {"command": ["sleep", "1800"], "drain": "1s", "readyTimeout": "600s"}}`) // it never becomes ready
 	host, caller := c.client("host/h1"), c.client("caller/batch")
 	c.await("web is assigned and discovery has started", func() bool {
 		return host.call("control", "IssueService", `{"service": "web"}`) != codes.PermissionDenied &&
