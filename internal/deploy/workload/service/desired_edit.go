@@ -30,6 +30,8 @@ type DeployEdit struct {
 	NoTraffic bool
 	// Tag is an optional tag for the new revision.
 	Tag string
+	// Strategy replaces the service's strategy. StrategyOverride applies to this deploy only.
+	Strategy, StrategyOverride Strategy
 	// Force, if set to a new value, creates a revision even if the template is unchanged.
 	Force string
 	Author

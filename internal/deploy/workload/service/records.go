@@ -57,6 +57,14 @@ type Desired struct {
 	ClusterLocal bool `json:"clusterLocal,omitempty"`
 	// Traffic is the requested split. If empty, the latest revision gets all traffic.
 	Traffic []Target `json:"traffic,omitempty"`
+	// Strategy is how new revisions take over the traffic. The fields that are set in StrategyOverride
+	// replace its fields for the last deploy only.
+	Strategy         Strategy `json:"strategy,omitzero"`
+	StrategyOverride Strategy `json:"strategyOverride,omitzero"`
+	// Promotion is the last approval of a canary step. AbortedRollout is the revision whose canary or
+	// gradual rollout an operator aborted.
+	Promotion      Promotion `json:"promotion,omitzero"`
+	AbortedRollout string    `json:"abortedRollout,omitempty"`
 	// RestartGeneration is a separate counter. Incrementing it restarts every instance.
 	RestartGeneration int32 `json:"restartGeneration,omitempty"`
 	// Force is changed to create a new revision from an unchanged template.
@@ -210,6 +218,8 @@ type Catalog struct {
 	// for display only; the leader's own clock determines the expiry.
 	Warm      string    `json:"warm,omitempty"`
 	WarmUntil time.Time `json:"warmUntil,omitzero"`
+	// Rollout is the progress of the last revision that replaced another, if any.
+	Rollout Rollout `json:"rollout,omitzero"`
 }
 
 // PastPrimary is a revision that used to have the largest traffic share. Ended is for display only.

@@ -1,0 +1,89 @@
+package service
+
+import (
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/canary"
+)
+
+// Phase is the stage of a [Rollout].
+type Phase string
+
+const (
+	PhaseProgressing Phase = "Progressing" // traffic moves to the revision in steps
+	PhaseWatching    Phase = "Watching"    // the steps are done, and a rollback is still possible
+	PhaseConfirming  Phase = "Confirming"  // the baseline gets a small share, to check a suspected regression
+	PhaseRollingBack Phase = "RollingBack"
+	PhaseRolledBack  Phase = "RolledBack"
+	PhaseComplete    Phase = "Complete"
+	PhaseCanceled    Phase = "Canceled" // an operator rolled back
+)
+
+// Reason codes of a rollout. A rollback may also have the code of a [canary.Regression] or of a release
+// failure, such as [FailureCrashLoop].
+const (
+	ReasonShifting          alert.Reason = "Shifting" // instances start or stop, or traffic moves
+	ReasonAnalyzing         alert.Reason = "Analyzing"
+	ReasonAwaitingPromotion alert.Reason = "AwaitingPromotion"
+	ReasonRolloutPaused     alert.Reason = "Paused"
+	ReasonInconclusive      alert.Reason = "Inconclusive"
+	ReasonBothFailing       alert.Reason = "BothRevisionsFailing"
+	ReasonWatching          alert.Reason = "Watching"
+	ReasonNoTraffic         alert.Reason = "NoTraffic"
+	ReasonAborted           alert.Reason = "Aborted"
+	ReasonVerified          alert.Reason = "Verified"
+	ReasonNotVerified       alert.Reason = "NotVerified"
+)
+
+// Rollout records the progress of a revision from the end of its deploy until it is verified or rolled
+// back. It is part of the [Catalog]. The controller applies Percent with ordinary traffic sagas.
+type Rollout struct {
+	Revision string `json:"revision"`
+	// Baseline is the revision that Revision is compared with, and that a rollback restores.
+	Baseline   string   `json:"baseline"`
+	Generation int32    `json:"generation"` // of the deploy
+	Strategy   Strategy `json:"strategy"`   // with defaults and slow start steps filled in
+	Phase      Phase    `json:"phase"`
+	// Step is the index of the current step in Strategy.Canary, or its length after the last one.
+	Step int `json:"step,omitempty"`
+	// Percent is the share that Revision should have now. With a surge limit, it approaches the current
+	// step's share gradually. It does not apply while watching.
+	Percent int `json:"percent"`
+	// Reason and Message explain the phase. They are stored only when the phase or step changes.
+	Reason  alert.Reason `json:"reason,omitempty"`
+	Message string       `json:"message,omitempty"`
+	// Since is when the phase or step began, for display only.
+	Since time.Time `json:"since,omitzero"`
+	// Analysis is the comparison that led to the last change.
+	Analysis canary.Result `json:"analysis,omitzero"`
+	// Checks counts the times that the rollout entered [PhaseConfirming].
+	Checks int `json:"checks,omitempty"`
+	// ExitsBefore holds the unexpected exits of each slot of both revisions when the rollout began.
+	ExitsBefore map[string]int `json:"exitsBefore,omitempty"`
+}
+
+// Active reports whether the rollout may still change the traffic.
+func (r Rollout) Active() bool {
+	return r.Phase == PhaseWatching || r.setsTraffic()
+}
+
+// setsTraffic reports whether Percent determines the traffic split.
+func (r Rollout) setsTraffic() bool {
+	return r.Phase == PhaseProgressing || r.Phase == PhaseConfirming || r.Phase == PhaseRollingBack
+}
+
+// RolloutStatus is a [Rollout] with its current Reason, Message and Analysis.
+type RolloutStatus struct {
+	Rollout
+	Serving                  int  // the revision's current share of the traffic
+	Crashes, BaselineCrashes int  // unexpected exits since the rollout began
+	Waiting                  bool // the rollout waits for an operator to promote or abort it
+}
+
+// Promotion is an operator's approval for a canary to continue.
+type Promotion struct {
+	Revision string `json:"revision"`
+	// Percent is the share up to which the canary's steps are skipped, inclusive.
+	Percent int `json:"percent"`
+}
