@@ -58,6 +58,9 @@ type Attributes struct {
 	Revoked []string `json:"revoked,omitempty"`
 	// Failover lists the other regions that can serve the service's requests.
 	Failover Failover `json:"failover,omitzero"`
+	// FailureCodes and Slow define which responses count as failures, and which instances as slow.
+	FailureCodes FailureCodes  `json:"failureCodes,omitzero"`
+	Slow         SlowThreshold `json:"slow,omitzero"`
 
 	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
 }

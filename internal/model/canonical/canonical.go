@@ -55,6 +55,15 @@ func (m Message) List(field uint64, list []string) Message {
 	return m
 }
 
+// Packed appends a repeated uint32 field.
+func (m Message) Packed(field uint64, list []uint32) Message {
+	var values Message
+	for _, n := range list {
+		values = values.appendVarint(uint64(n))
+	}
+	return m.Optional(field, values)
+}
+
 // Map appends a map<string, string> field.
 func (m Message) Map(field uint64, entries map[string]string) Message {
 	if len(entries) == 0 {

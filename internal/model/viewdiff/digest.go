@@ -108,7 +108,12 @@ func attributesDigest(a *view.Attributes) Digest {
 		m = m.Nested(8, canonical.Message{}.Int(1, int64(s.Percent)).List(2, s.Revisions).Raw(s.Unrecognized))
 	}
 	m = m.Bool(9, a.Deployed).List(10, a.Gateways).Bool(11, a.ScaledToZero).List(12, a.Revoked)
-	return Hash(m.Optional(13, encodeFailover(&a.Failover)).Raw(a.Unrecognized))
+	codes, slow := &a.FailureCodes, &a.Slow
+	m = m.Optional(13, encodeFailover(&a.Failover)).
+		Optional(14, canonical.Message{}.Packed(1, codes.HTTP).Packed(2, codes.GRPC).Raw(codes.Unrecognized)).
+		Optional(15, canonical.Message{}.Bool(1, slow.Disabled).Int(2, int64(slow.RatioPercent)).
+			Int(3, int64(slow.FloorMillis)).Raw(slow.Unrecognized))
+	return Hash(m.Raw(a.Unrecognized))
 }
 
 func encodeFailover(f *view.Failover) (m canonical.Message) {
