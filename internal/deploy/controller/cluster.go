@@ -26,6 +26,7 @@ type cluster struct {
 	callers        Callers
 	verdicts       Verdicts
 	demand         demandMeter
+	rollouts       *rolloutObserver
 	federation     *federation.Holder
 	rollbackWindow time.Duration
 
@@ -53,6 +54,7 @@ func (c *cluster) clusterState() *service.ClusterState {
 			return c.timers.retryDue(r, c.cache.snapshot(saga.OwnerOf(r.ID)).Desired.Value.Generation)
 		},
 		Reservations:       sync.OnceValue(c.cache.reservations),
+		Rollouts:           c.rollouts,
 		Demand:             c.demand.measure,
 		RecentlyScaled:     c.timers.recentlyScaled,
 		CannotResumeReason: cannotResumeReason,

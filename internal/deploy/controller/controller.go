@@ -34,6 +34,8 @@ type Config struct {
 	Verdicts Verdicts
 	// Requests supplies the demand by which services scale. If nil, they keep their counts.
 	Requests Requests
+	// Analyzer compares revisions during rollouts. If nil, only crashes are considered.
+	Analyzer Analyzer
 	// Backlog returns the number of unfinished tasks in a queue, by which worker pools scale. It must not
 	// block. ok is false if the number is unknown. If nil, pools keep their counts.
 	Backlog func(queue string) (unfinished int, ok bool)
@@ -41,8 +43,8 @@ type Config struct {
 	Federation *federation.Holder
 	// MinReady is how long an instance must stay up before it counts as ready. The default is 3s.
 	MinReady time.Duration
-	// RollbackWindow is how long a replaced revision keeps running, to allow a fast rollback. The
-	// default is 10m; a negative value disables it.
+	// RollbackWindow is how long a replaced revision keeps running, to allow a fast rollback, and how
+	// long its successor is watched. The default is 10m; a negative value disables both.
 	RollbackWindow time.Duration
 	// DigestKey is the HMAC key for hashing revision settings. It defaults to Store.Incarnation().
 	DigestKey string
@@ -101,6 +103,7 @@ func New(elector *leader.Elector, cfg Config) *Controller {
 	cfg.Verdicts = cmp.Or[Verdicts](cfg.Verdicts, noopVerdicts{})
 	cfg.Callers = cmp.Or[Callers](cfg.Callers, noopCallers{})
 	cfg.Requests = cmp.Or[Requests](cfg.Requests, noRequests{})
+	cfg.Analyzer = cmp.Or[Analyzer](cfg.Analyzer, noAnalyzer{})
 	cfg.Federation = cmp.Or(cfg.Federation, &federation.Holder{})
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	cfg.Rand = cmp.Or(cfg.Rand, rand.Reader)

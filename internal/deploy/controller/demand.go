@@ -77,7 +77,7 @@ func (ds *deploySaga) hasDeployCount(rev service.Revision) bool {
 	if d.Autoscaling.Enabled() { // catchUp adds the instances that demand requires
 		return len(rev.Slots) > 0 && len(rev.Slots) <= d.Autoscaling.Max
 	}
-	return len(rev.Slots) == d.Instances
+	return len(rev.Slots) == ds.deployCount(rev, ds.op.clusterState())
 }
 
 // catchUp starts the instances that a new autoscaled revision lacks, because demand has grown since it
@@ -109,7 +109,7 @@ func (o *operation) countForTraffic(rev service.Revision, percent int) int {
 	s := o.snapshot()
 	d, applied := s.EffectiveDesired(), service.PercentOf(s.Catalog.Value.Traffic, rev.Name)
 	if !d.Autoscaling.Enabled() {
-		return d.Instances
+		return s.FixedCount(rev.Name, percent)
 	}
 	if applied > 0 && percent <= applied {
 		return s.InstanceCount(rev)

@@ -21,6 +21,7 @@ type deploySaga struct {
 	starter        *starter
 	handover       *handover
 	provisioner    *provisioner
+	analyzer       Analyzer
 	minReady       time.Duration
 	rollbackWindow time.Duration
 }
@@ -50,6 +51,7 @@ func (ds *deploySaga) createRevision(_ context.Context, r *saga.Run) error {
 		Name: r.Record.Subject, Service: s.Service, Number: s.NextRevisionNumber(ds.op.clusterState()), Digest: s.DesiredDigest, Force: d.Force,
 		State: service.RevisionPending, UID: ds.op.uid, CreatedAt: time.Now(), Generation: d.Generation,
 		Template: d.Template, RestartGeneration: d.RestartGeneration,
+		Strategy: d.RevisionStrategy(func() ([]int, time.Duration) { return ds.analyzer.SlowStart(s.Service) }),
 	}
 	r.SetText("created revision %s for generation %d", rev.Name, d.Generation)
 	if old := ds.op.targetRevision(r); old.Exists() {
@@ -287,7 +289,8 @@ func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 	c.Value.HostNames = s.Desired.Value.AllHostNames()
 	c.Value.ObservedGeneration = max(c.Value.ObservedGeneration, r.Record.Generation)
 	c.Value.Instances, c.Value.Autoscaling = len(rev.Value.Slots), s.Desired.Value.Autoscaling
-	if c.Value.Autoscaling.Enabled() {
+	c.Value = s.StartRollout(c.Value, rev.Value.Name, ds.op.clusterState(), time.Now())
+	if c.Value.Autoscaling.Enabled() || c.Value.Rollout.Phase == service.PhaseProgressing {
 		c.Value.Instances = s.Desired.Value.Instances
 	}
 	c.Value.RestartGeneration = max(c.Value.RestartGeneration, rev.Value.RestartGeneration)

@@ -22,6 +22,7 @@ type executor struct {
 	collect     *revisionCleanupSaga
 	repair      *repairer
 	housekeeper *housekeeper
+	rollout     *rolloutWriter
 	sleeper     *sleeper
 	resizer     *resizer
 	metrics     *metrics
@@ -51,7 +52,7 @@ func (c *Controller) newExecutor(t *leaderTerm, serviceName string, work service
 		op: op, ids: c.ids, journal: journal, metrics: c.metrics,
 		deploy: &deploySaga{
 			op: op, readiness: readiness, publisher: publisher, stopper: stopper, starter: starter,
-			handover: handover, provisioner: provisioner, minReady: cfg.MinReady, rollbackWindow: cfg.RollbackWindow,
+			handover: handover, provisioner: provisioner, analyzer: cfg.Analyzer, minReady: cfg.MinReady, rollbackWindow: cfg.RollbackWindow,
 		},
 		traffic: &trafficSaga{
 			op: op, readiness: readiness, publisher: publisher, handover: handover,
@@ -71,6 +72,7 @@ func (c *Controller) newExecutor(t *leaderTerm, serviceName string, work service
 			op: op, recovery: t.recovery, publisher: publisher, stopper: stopper, starter: starter,
 			handover: handover, metrics: c.metrics,
 		},
+		rollout:     &rolloutWriter{op: op, metrics: c.metrics},
 		sleeper:     &sleeper{op: op, starter: starter, metrics: c.metrics},
 		resizer:     &resizer{op: op, starter: starter, stopper: stopper, metrics: c.metrics},
 		housekeeper: &housekeeper{op: op, timers: &t.timers},
@@ -85,6 +87,8 @@ func (e *executor) execute(ctx context.Context, s *service.Snapshot, work servic
 		return e.repair.repairRoutes(ctx, work)
 	case service.WorkRepairSlots:
 		return e.repair.repairSlots(ctx, work)
+	case service.WorkRollout:
+		return e.rollout.advance(ctx)
 	case service.WorkMarkApplied:
 		return e.housekeeper.markGenerationApplied(ctx)
 	case service.WorkExpireWarm:
@@ -170,6 +174,13 @@ func (e *executor) checkInterrupted(r saga.Record) error {
 	}
 	if reason := e.op.snapshot().SupersededReason(r); reason != "" {
 		return fmt.Errorf("%w: %s", saga.ErrSuperseded, reason)
+	}
+	// These sagas may wait for minutes on the very instances that a rollback removes.
+	yields := r.Kind == service.WorkTraffic || r.Kind == service.WorkScale || r.Kind == service.WorkRestart
+	if s := e.op.snapshot(); yields && s.Catalog.Value.Rollout.Active() {
+		if reason := s.RollbackDue(e.op.clusterState()); reason != "" {
+			return fmt.Errorf("%w: %s", saga.ErrSuperseded, reason)
+		}
 	}
 	return nil
 }

@@ -15,6 +15,7 @@ type metrics struct {
 	isLeader          prometheus.Gauge
 	sagaAttempts      *prometheus.CounterVec
 	repairs           *prometheus.CounterVec
+	rollouts          *prometheus.CounterVec
 	autoscales        *prometheus.CounterVec
 
 	sagaFailures     *prometheus.CounterVec
@@ -46,6 +47,7 @@ func newMetrics(r *prometheus.Registry) *metrics {
 		isLeader:          gauge("leading", "1 if this replica is the leader, 0 otherwise."),
 		sagaAttempts:      counter("saga_attempts_total", "Attempts at rollouts and other service changes, by kind and resulting state.", "kind", "state"),
 		repairs:           counter("repairs_total", "Repairs of drift between stored and actual state, by kind.", "kind"),
+		rollouts:          counter("rollouts_total", "Finished rollouts, by final phase (Complete, RolledBack or Canceled) and reason code.", "phase", "reason"),
 		autoscales:        counter("autoscaler_changes_total", "Changes of instance counts by the autoscaler, by direction: up or down.", "direction"),
 
 		sagaFailures:     counter("operation_failures_total", "Failed attempts at rollouts and other service changes, by kind and reason code.", "kind", "reason"),
@@ -60,7 +62,7 @@ func newMetrics(r *prometheus.Registry) *metrics {
 	if r != nil {
 		r.MustRegister(m.reconcileDuration, m.services, m.workers, m.failingServices, m.needsOperator, m.restoringServices, m.isLeader, m.sagaAttempts, m.repairs)
 		r.MustRegister(m.sagaFailures, m.failedReleases, m.unreachableHosts, m.crashingPools, m.autoscales)
-		r.MustRegister(m.sleeps, m.wakeUps, m.sleepingServices)
+		r.MustRegister(m.sleeps, m.wakeUps, m.sleepingServices, m.rollouts)
 	}
 	return m
 }

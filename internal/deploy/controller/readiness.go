@@ -313,7 +313,11 @@ func (rd *readiness) hasCapacity(share service.TrafficShare) bool {
 	if n == 0 || share.Percent == 0 && share.Tag == "" {
 		return true
 	}
-	if s.Catalog.Value.Serves(share.Revision) {
+	rule := s.CapacityFor(share.Revision, share.Percent, n)
+	if rule == service.NeedsNone {
+		return true
+	}
+	if s.Catalog.Value.Serves(share.Revision) && rule == service.NeedsOne {
 		if n > s.InstanceCount(rev) {
 			return false // it is autoscaled, and its share grows
 		}

@@ -236,6 +236,7 @@ func (r *reconciler) updateFailedReleasesGauge() {
 
 // prune drops the state of deleted services, revisions and sagas.
 func (r *reconciler) prune() {
+	r.cluster.rollouts.prune(r.cache)
 	r.timers.prune(
 		func(revision string) bool {
 			return r.cache.snapshot(state.OwnerOf(key(service.KindRevision, revision))).Revision(revision).Exists()

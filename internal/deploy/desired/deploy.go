@@ -95,6 +95,10 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 		return Result{}, err
 	}
 	if service.InProgress(c.oldState, c.newState, catalog, sagas) {
+		if o := d.StrategyOverride; !o.IsZero() && !o.Equal(c.oldState.StrategyOverride) {
+			return Result{}, errcode.New(errcode.Invalid, "run `fairlead abort "+r.Service+"`, then deploy again",
+				"this release is already being rolled out with other rollout settings; nothing was changed")
+		}
 		const message = "these settings are already being rolled out; nothing was changed"
 		return Result{Generation: c.oldState.Generation, Unchanged: true, InProgress: true, Message: message}, nil
 	}
@@ -102,7 +106,7 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 	if err := w.commitWithQueue(ctx, &c); err != nil {
 		return Result{}, err
 	}
-	return Result{Generation: c.newState.Generation, Message: strings.Join(append(deployNotes(c.newState), w.State.ConnectivityWarnings(ctx, !c.newState.IsPool())...), "\n")}, nil
+	return Result{Generation: c.newState.Generation, Message: strings.Join(append(deployNotes(c.newState, catalog), w.State.ConnectivityWarnings(ctx, !c.newState.IsPool())...), "\n")}, nil
 }
 
 // checkIdentity returns an error if d would serve mutual TLS with a revoked identity.
@@ -145,6 +149,9 @@ func setTraffic(newState *service.Desired, d Deployment, revisions []service.Rev
 	if d.NoTraffic || d.Tag != "" {
 		return errcode.New(errcode.Invalid, "set tags and percentages in the traffic split instead", "a traffic split cannot be combined with --tag or --no-traffic")
 	}
+	if o := d.StrategyOverride; len(o.Canary) > 0 || o.SlowStart {
+		return errcode.New(errcode.Invalid, "use only one of them", "a traffic split cannot be combined with a canary or slow start")
+	}
 	*newState, err = newState.WithTraffic(d.Traffic, revisions)
 	return err
 }
@@ -161,8 +168,11 @@ func noOpDeployMessage(d service.Desired, catalog service.Catalog) string {
 func usesHostDir(t service.Template) bool { return t.Dir != "" && t.Source == "" && !t.IsContainer() }
 
 // deployNotes returns notes for the user about an accepted deployment.
-func deployNotes(d service.Desired) []string {
+func deployNotes(d service.Desired, catalog service.Catalog) []string {
 	var notes []string
+	if s := d.Strategy.With(d.StrategyOverride); catalog.Latest == "" && (len(s.Canary) > 0 || s.SlowStart) {
+		notes = append(notes, "the first revision has no baseline, so it gets all traffic at once")
+	}
 	if pinned := d.PinnedTrafficText(); pinned != "" && !d.IsPool() {
 		notes = append(notes, "traffic is pinned ("+pinned+"), so the new revision gets 0%")
 	}

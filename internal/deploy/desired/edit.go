@@ -52,6 +52,18 @@ func (w *Writer) Abort(ctx context.Context, r Request) (int32, error) {
 	})
 }
 
+// Promote ends the current step of the service's canary or slow start, or all steps if full is set. It
+// returns the new generation, the promoted revision and its next share.
+func (w *Writer) Promote(ctx context.Context, r Request, full bool) (generation int32, revision string, percent int, err error) {
+	generation, err = w.updateRollout(ctx, r, "promote", func(c *change, s rolloutState) (next service.Desired, err error) {
+		next, percent, err = service.Promote(*c.oldState, s.catalog, full)
+		revision = s.catalog.Rollout.Revision
+		c.action += fmt.Sprintf(" %s to %d%%", revision, percent)
+		return next, err
+	})
+	return generation, revision, percent, err
+}
+
 // Retry runs a failed deploy, rollback or traffic change again, and returns the new generation.
 func (w *Writer) Retry(ctx context.Context, r Request) (int32, error) {
 	return w.updateRollout(ctx, r, "retry", func(c *change, s rolloutState) (service.Desired, error) {

@@ -49,7 +49,8 @@ func State(d service.Desired, c service.Catalog, sagas []saga.Record) string {
 	case current && (r.State == saga.Failed || r.State == saga.Waiting), blocked,
 		c.Latest == "" && d.AbortedGeneration > 0: // the first deploy was aborted
 		return "failed"
-	case c.ObservedGeneration < d.Generation || current && r.Open():
+	case c.ObservedGeneration < d.Generation || current && r.Open(),
+		c.Rollout.Phase == service.PhaseProgressing, c.Rollout.Phase == service.PhaseRollingBack:
 		return "deploying"
 	}
 	return "complete"

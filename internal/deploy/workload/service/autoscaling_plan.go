@@ -67,7 +67,7 @@ func (s *Snapshot) ScalingSpec(r Revision) autoscale.Spec {
 // InstanceCount returns how many instances an active revision should have.
 func (s *Snapshot) InstanceCount(r Revision) int {
 	if !s.Autoscaled() {
-		return s.EffectiveDesired().Instances
+		return s.FixedCount(r.Name, 0)
 	}
 	return s.ScalingSpec(r).Clamp(cmp.Or(r.AutoscaledCount, len(r.Slots)))
 }
@@ -77,6 +77,9 @@ func (s *Snapshot) InstanceCount(r Revision) int {
 // instances that serve now, whichever is more, and at least one.
 func (s *Snapshot) StartingCount(d Desired, r Revision, percent int, cs *ClusterState) int {
 	if !d.Autoscaling.Enabled() {
+		if n, ok := s.rolloutOf(r.Name).count(r.Name); ok {
+			return n
+		}
 		return d.Instances
 	}
 	serving := 1 // each revision's count is rounded up, so only one of their last instances is counted

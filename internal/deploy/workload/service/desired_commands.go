@@ -365,6 +365,9 @@ func Abort(d Desired, c Catalog, revs []Revision, sagas []saga.Record) (Desired,
 	if err := d.checkExists(); err != nil {
 		return Desired{}, err
 	}
+	if next, ok, err := d.abortRollout(c, revs); ok {
+		return next, err
+	}
 	kinds, aborting := map[string]bool{}, false
 	for _, r := range sagas {
 		switch {

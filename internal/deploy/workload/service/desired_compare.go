@@ -23,7 +23,8 @@ func UpToDate(current *Desired, requested Desired, catalog Catalog, revs []Revis
 		return known && r.Template.Equal(requested.Template)
 	}
 	stale := func(p TrafficShare) bool {
-		return p.Percent > 0 && !serves(p.Revision) && !requested.TargetsRevision(p.Revision)
+		checking := catalog.Rollout.Phase == PhaseConfirming && p.Revision == catalog.Rollout.Baseline
+		return p.Percent > 0 && !checking && !serves(p.Revision) && !requested.TargetsRevision(p.Revision)
 	}
 	if requested.PinnedTrafficText() == "" && slices.ContainsFunc(catalog.Traffic, stale) {
 		return false
@@ -34,7 +35,10 @@ func UpToDate(current *Desired, requested Desired, catalog Catalog, revs []Revis
 // InProgress reports whether the requested state is already being rolled out. It is false after a
 // failure, so that repeating a deploy retries it.
 func InProgress(current *Desired, requested Desired, catalog Catalog, sagas []saga.Record) bool {
-	if current == nil || !sameIntent(*current, requested) || catalog.ObservedGeneration >= current.Generation {
+	if current == nil || !sameIntent(*current, requested) {
+		return false
+	}
+	if catalog.ObservedGeneration >= current.Generation && catalog.Rollout.Phase != PhaseProgressing {
 		return false
 	}
 	failed := func(r saga.Record) bool { return current.failedAndNotRetried(r) || r.Open() && !r.RetryAt.IsZero() }
@@ -47,7 +51,7 @@ func sameIntent(a, b Desired) bool {
 		a.RestartGeneration == b.RestartGeneration && a.Force == b.Force && a.Autoscaling == b.Autoscaling &&
 		slices.Equal(a.HostNames, b.HostNames) && slices.Equal(a.Traffic, b.Traffic) &&
 		maps.Equal(a.Labels, b.Labels) && maps.Equal(a.Annotations, b.Annotations) &&
-		a.ClusterLocal == b.ClusterLocal && a.Template.Equal(b.Template)
+		a.ClusterLocal == b.ClusterLocal && a.Strategy.Equal(b.Strategy) && a.Template.Equal(b.Template)
 }
 
 // TrafficSummary describes which revisions receive traffic, as in "web-00002 serves all traffic".

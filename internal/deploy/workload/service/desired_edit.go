@@ -77,6 +77,9 @@ func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, 
 	if err := next.applyTrafficFlags(request, catalog); err != nil {
 		return Desired{}, err
 	}
+	if err := next.applyStrategy(request, catalog, revs); err != nil {
+		return Desired{}, err
+	}
 	return next, next.Validate()
 }
 

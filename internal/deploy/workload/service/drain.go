@@ -93,6 +93,9 @@ func (r Revision) Resize(n int, cs *ClusterState) (Revision, error) {
 // hosts that are draining or cut off from the control plane. It also omits failing slots that scaling
 // did not add, because they may never recover, unless a live instance is being scaled away.
 func (s *Snapshot) SlotsToAwait(r Revision, cs *ClusterState) []Slot {
+	if s.currentRollout().surrenders(r.Name) && len(r.SlotsOnDrainingHosts(cs)) == 0 {
+		return nil
+	}
 	staying, skip := r.SlotsStayingInPlace(cs), r.SlotsOnPartitionedHosts(cs)
 	losesCapacity := slices.ContainsFunc(r.Leaving, func(slot Slot) bool {
 		return slices.Contains(r.AwaitingReplacement, slot.ID) && cs.Hosts[slot.Host].Reachable() && !r.slotDown(slot, cs)

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/model/canary"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
@@ -14,6 +15,11 @@ const (
 	FailureCannotStart saga.Code = "CannotStart" // missing command, directory or user
 	FailureCrashLoop   saga.Code = "CrashLoop"   // an instance exited repeatedly
 	FailureNotReady    saga.Code = "NotReady"    // an instance missed the ready timeout
+
+	// The remaining codes are those of rollbacks.
+	FailureErrorRate    = saga.Code(canary.ErrorRate)
+	FailureLatency      = saga.Code(canary.Latency)
+	FailureInconclusive = saga.Code(ReasonInconclusive)
 )
 
 // Platform failures, including [saga.CodePlatformError], are retried with the same revision.
@@ -26,7 +32,11 @@ const (
 
 // IsReleaseFailure reports whether code blames the program or its settings, not the platform.
 func IsReleaseFailure(code saga.Code) bool {
-	return code == FailureCannotStart || code == FailureCrashLoop || code == FailureNotReady
+	switch code {
+	case FailureCannotStart, FailureCrashLoop, FailureNotReady, FailureErrorRate, FailureLatency, FailureInconclusive:
+		return true
+	}
+	return false
 }
 
 // FailedReleaseHint tells the operator what to do after the deployed program failed with code.
@@ -79,10 +89,14 @@ func (s *Snapshot) failedGeneration() (generation int32) {
 	return generation
 }
 
-func (p planner) lastTrafficChangeFailed() bool {
-	return slices.ContainsFunc(p.snapshot.Sagas, func(r Doc[saga.Record]) bool {
-		return r.Value.Kind == WorkTraffic && p.snapshot.Desired.Value.BlockedBy(r.Value)
-	})
+// FailedTrafficChange returns the failed traffic change that awaits an operator, if any.
+func (s *Snapshot) FailedTrafficChange() (Doc[saga.Record], bool) {
+	for _, r := range s.Sagas {
+		if r.Value.Kind == WorkTraffic && s.Desired.Value.BlockedBy(r.Value) {
+			return r, true
+		}
+	}
+	return Doc[saga.Record]{}, false
 }
 
 // RolloutIncomplete reports whether r was started by a deploy or traffic change that has not succeeded.

@@ -33,6 +33,7 @@ const (
 	WorkNeedsOperator    = "needs-operator" // set or clear Catalog.NeedsOperator
 	WorkSleep            = "sleep"          // stop the last instances of an idle service
 	WorkWake             = "wake"           // start them again, or record that a request did
+	WorkRollout          = "rollout"        // store a rollout's next phase, step or share
 	WorkAdopt            = "adopt"          // move a waiting deploy to a newer generation
 )
 
@@ -96,7 +97,7 @@ func (p planner) nextWork() Work {
 	}
 	needs := ""
 	for _, next := range []func() Work{
-		p.planLostExclusive, p.planDeployAfterCleanup, p.planTrafficChange, p.planScaleIfPossible, p.planReplaceLost, p.planRestart, p.planMarkApplied,
+		p.planLostExclusive, p.planRollout, p.planDeployAfterCleanup, p.planTrafficChange, p.planScaleIfPossible, p.planReplaceLost, p.planRestart, p.planMarkApplied,
 		p.planRepairRoutes, p.planRejectedRoute, p.planExpireWarm, p.planRepairSlots, p.planExitEvents, p.planMoveWarm, p.planRevisionCleanup, p.planStopStrays, p.planReleaseHostNames, p.planHistoryCleanup,
 	} {
 		work := next()
@@ -226,6 +227,8 @@ func (s *Snapshot) PauseReason(r saga.Record) string {
 		return ""
 	}
 	switch at := r.CurrentStep(); {
+	case r.Kind == WorkTraffic && s.currentRollout().startedTrafficChange():
+		return "" // a pause holds the rollout's next step, and must not delay its rollback
 	case at == "finalize" || at == "record" || at == "", s.Routes.Value.Queueing():
 		// The final step only records the published routes, and queued requests must not wait.
 		return ""
@@ -275,6 +278,9 @@ func (p planner) planDeploy() Work {
 	if p.snapshot.failedGeneration() > 0 {
 		return Work{}
 	}
+	if r := p.snapshot.Catalog.Value.Rollout; r.Phase == PhaseRollingBack && p.snapshot.matchesDesired(p.snapshot.Revision(r.Baseline).Value) {
+		return Work{} // the rollback restores the requested release
+	}
 	for _, doc := range p.snapshot.Sagas {
 		r := doc.Value
 		if r.Kind != WorkDeploy {
@@ -301,7 +307,7 @@ func (p planner) hasWaitingSaga(kind string) bool {
 // planTrafficChange plans a saga to apply a changed traffic split, latest revision or list of host names.
 func (p planner) planTrafficChange() Work {
 	c := p.snapshot.Catalog.Value
-	if c.Latest == "" || p.lastTrafficChangeFailed() {
+	if _, failed := p.snapshot.FailedTrafficChange(); failed || c.Latest == "" {
 		return Work{}
 	}
 	latest := p.snapshot.EffectiveLatestRevision()

@@ -128,6 +128,8 @@ type Revision struct {
 	// Generation is the generation of the desired state that created the revision.
 	Generation int32    `json:"generation"`
 	Template   Template `json:"template"`
+	// Strategy is how the revision takes over the traffic. It is fixed when the revision is created.
+	Strategy Strategy `json:"strategy,omitzero"`
 	// Slots assigns the revision's instances to hosts.
 	Slots []Slot `json:"slots,omitempty"`
 	// AutoscaledCount is the instance count that the autoscaler chose. Zero means the number of slots.

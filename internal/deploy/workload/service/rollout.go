@@ -30,6 +30,7 @@ const (
 	ReasonInconclusive      alert.Reason = "Inconclusive"
 	ReasonBothFailing       alert.Reason = "BothRevisionsFailing"
 	ReasonWatching          alert.Reason = "Watching"
+	ReasonSuspected         alert.Reason = "RegressionSuspected" // but it cannot be confirmed
 	ReasonNoTraffic         alert.Reason = "NoTraffic"
 	ReasonAborted           alert.Reason = "Aborted"
 	ReasonVerified          alert.Reason = "Verified"
@@ -57,6 +58,9 @@ type Rollout struct {
 	Since time.Time `json:"since,omitzero"`
 	// Analysis is the comparison that led to the last change.
 	Analysis canary.Result `json:"analysis,omitzero"`
+	// RolledBackAt is the share at which a rollback began, and Cause says why.
+	RolledBackAt int    `json:"rolledBackAt,omitempty"`
+	Cause        string `json:"cause,omitempty"`
 	// Checks counts the times that the rollout entered [PhaseConfirming].
 	Checks int `json:"checks,omitempty"`
 	// ExitsBefore holds the unexpected exits of each slot of both revisions when the rollout began.

@@ -97,6 +97,8 @@ type ClusterState struct {
 	UnusedDuration func(revision string) time.Duration
 	// WarmExpired reports whether the revision has been kept for a fast rollback for long enough.
 	WarmExpired func(revision string) bool
+	// Rollouts provides the measurements for rollouts. If it is nil, they do not advance.
+	Rollouts RolloutObserver
 	// ExitsToRecord returns how many of a slot's unexpected exits to add to the event history now.
 	ExitsToRecord func(slotKey string, totalExits int) int
 	// StrayDuration returns how long the process with this [SlotKey] has been seen running unassigned.

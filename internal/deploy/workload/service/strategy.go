@@ -85,7 +85,7 @@ func (s Strategy) withDefaults(exclusive bool) Strategy {
 	if s.AutoRollback == nil {
 		s.AutoRollback = new(!exclusive)
 	}
-	if len(s.Canary) > 0 {
+	if len(s.Canary) > 0 && !s.SlowStart {
 		s.StepDuration, s.MinRequests = cmp.Or(s.StepDuration, DefaultStepDuration), cmp.Or(s.MinRequests, DefaultMinRequests)
 		s.StepTimeout, s.OnInconclusive = cmp.Or(s.StepTimeout, stepTimeoutFactor*s.StepDuration), cmp.Or(s.OnInconclusive, InconclusivePause)
 	}

@@ -11,7 +11,7 @@ import (
 )
 
 // DesiredShares returns the requested traffic split, with the "latest" alias resolved to
-// latestRevision. Every other revision in the split must exist, but may be retired.
+// latestRevision and its rollout applied. Every other revision in the split must exist, but may be retired.
 func (s *Snapshot) DesiredShares(latestRevision string) ([]TrafficShare, error) {
 	targets := s.DesiredFor(latestRevision).Traffic
 	if len(targets) == 0 {
@@ -33,6 +33,7 @@ func (s *Snapshot) DesiredShares(latestRevision string) ([]TrafficShare, error) 
 		}
 		shares = addShare(shares, TrafficShare{Revision: name, Percent: t.Percent, Tag: t.Tag, Group: group})
 	}
+	shares = s.rolloutOf(latestRevision).limit(shares)
 	return shares, checkGroupConflicts(shares)
 }
 

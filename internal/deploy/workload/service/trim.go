@@ -34,9 +34,10 @@ func (s *Snapshot) ExcessHistory() ExcessHistory {
 		}
 	}
 	// The record of a release failure is what prevents its retry.
-	newest, failed := s.newestDeploy(), s.failedGeneration()
+	newest, failed, rollout := s.newestDeploy(), s.failedGeneration(), s.Catalog.Value.Rollout
 	for _, r := range s.Sagas {
-		if !r.Value.Open() && r.Value.ID != newest && !(r.Value.State == saga.Failed && r.Value.Generation == failed) {
+		watched := rollout.Active() && r.Value.Kind == WorkDeploy && r.Value.Subject == rollout.Revision
+		if !r.Value.Open() && !watched && r.Value.ID != newest && !(r.Value.State == saga.Failed && r.Value.Generation == failed) {
 			e.Sagas = append(e.Sagas, r)
 		}
 	}
