@@ -258,6 +258,7 @@ type PickOutcome struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Pick  string                 `protobuf:"bytes,1,opt,name=pick,proto3" json:"pick,omitempty"`
 	// One of good, failed, refused, stale (another instance now has the address) and unknown.
+	// Omit it if http_status or grpc_status is set.
 	Outcome string `protobuf:"bytes,2,opt,name=outcome,proto3" json:"outcome,omitempty"`
 	// The approximate size of the request and response.
 	Bytes uint64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
@@ -265,7 +266,11 @@ type PickOutcome struct {
 	// the outcome is good.
 	Latency *durationpb.Duration `protobuf:"bytes,4,opt,name=latency,proto3" json:"latency,omitempty"`
 	// Duration of the whole attempt, including the response body. Optional.
-	Busy          *durationpb.Duration `protobuf:"bytes,5,opt,name=busy,proto3" json:"busy,omitempty"`
+	Busy *durationpb.Duration `protobuf:"bytes,5,opt,name=busy,proto3" json:"busy,omitempty"`
+	// The status code of the response. The service's health contract then determines whether the
+	// outcome is good or failed. Set at most one of outcome, http_status and grpc_status.
+	HttpStatus    uint32  `protobuf:"varint,250,opt,name=http_status,json=httpStatus,proto3" json:"http_status,omitempty"`
+	GrpcStatus    *uint32 `protobuf:"varint,251,opt,name=grpc_status,json=grpcStatus,proto3,oneof" json:"grpc_status,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -333,6 +338,20 @@ func (x *PickOutcome) GetBusy() *durationpb.Duration {
 		return x.Busy
 	}
 	return nil
+}
+
+func (x *PickOutcome) GetHttpStatus() uint32 {
+	if x != nil {
+		return x.HttpStatus
+	}
+	return 0
+}
+
+func (x *PickOutcome) GetGrpcStatus() uint32 {
+	if x != nil && x.GrpcStatus != nil {
+		return *x.GrpcStatus
+	}
+	return 0
 }
 
 type ReportResponse struct {
@@ -667,13 +686,18 @@ const file_fairlead_v1_agent_proto_rawDesc = "" +
 	"\bprotocol\x18\x04 \x01(\tR\bprotocol\x12\x12\n" +
 	"\x04host\x18< \x01(\tR\x04host\"E\n" +
 	"\rReportRequest\x124\n" +
-	"\boutcomes\x18\x01 \x03(\v2\x18.fairlead.v1.PickOutcomeR\boutcomes\"\xb5\x01\n" +
+	"\boutcomes\x18\x01 \x03(\v2\x18.fairlead.v1.PickOutcomeR\boutcomes\"\x8e\x02\n" +
 	"\vPickOutcome\x12\x12\n" +
 	"\x04pick\x18\x01 \x01(\tR\x04pick\x12\x18\n" +
 	"\aoutcome\x18\x02 \x01(\tR\aoutcome\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x123\n" +
 	"\alatency\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\alatency\x12-\n" +
-	"\x04busy\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04busy\"J\n" +
+	"\x04busy\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04busy\x12 \n" +
+	"\vhttp_status\x18\xfa\x01 \x01(\rR\n" +
+	"httpStatus\x12%\n" +
+	"\vgrpc_status\x18\xfb\x01 \x01(\rH\x00R\n" +
+	"grpcStatus\x88\x01\x01B\x0e\n" +
+	"\f_grpc_status\"J\n" +
 	"\x0eReportResponse\x12\x1a\n" +
 	"\baccepted\x18\x01 \x01(\rR\baccepted\x12\x1c\n" +
 	"\tdiscarded\x18\x02 \x01(\rR\tdiscarded\"\x11\n" +
@@ -759,6 +783,7 @@ func file_fairlead_v1_agent_proto_init() {
 		return
 	}
 	file_fairlead_v1_resolve_proto_init()
+	file_fairlead_v1_agent_proto_msgTypes[3].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

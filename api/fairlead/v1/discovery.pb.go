@@ -10,6 +10,7 @@ import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
+	structpb "google.golang.org/protobuf/types/known/structpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
@@ -1491,7 +1492,9 @@ type HealthContract struct {
 	// can eject it.
 	MinWeightOnProbeFailure *float64 `protobuf:"fixed64,16,opt,name=min_weight_on_probe_failure,json=minWeightOnProbeFailure,proto3,oneof" json:"min_weight_on_probe_failure,omitempty"`
 	// Like min_weight_on_probe_failure, for request errors.
-	MinWeightOnErrors *float64 `protobuf:"fixed64,17,opt,name=min_weight_on_errors,json=minWeightOnErrors,proto3,oneof" json:"min_weight_on_errors,omitempty"`
+	MinWeightOnErrors *float64            `protobuf:"fixed64,17,opt,name=min_weight_on_errors,json=minWeightOnErrors,proto3,oneof" json:"min_weight_on_errors,omitempty"`
+	Latency           *HealthLatency      `protobuf:"bytes,230,opt,name=latency,proto3" json:"latency,omitempty"`
+	FailureCodes      *HealthFailureCodes `protobuf:"bytes,231,opt,name=failure_codes,json=failureCodes,proto3" json:"failure_codes,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -1645,6 +1648,139 @@ func (x *HealthContract) GetMinWeightOnErrors() float64 {
 	return 0
 }
 
+func (x *HealthContract) GetLatency() *HealthLatency {
+	if x != nil {
+		return x.Latency
+	}
+	return nil
+}
+
+func (x *HealthContract) GetFailureCodes() *HealthFailureCodes {
+	if x != nil {
+		return x.FailureCodes
+	}
+	return nil
+}
+
+// HealthLatency defines when an instance is slow compared with the other instances of its revision.
+type HealthLatency struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Makes clients and the control plane ignore latency.
+	Disabled *bool `protobuf:"varint,1,opt,name=disabled,proto3,oneof" json:"disabled,omitempty"`
+	// How many times the others' median latency makes an instance slow. The default is 3.
+	Ratio *float64 `protobuf:"fixed64,2,opt,name=ratio,proto3,oneof" json:"ratio,omitempty"`
+	// The latency, in seconds, below which no instance is slow. The default is 0.02.
+	Floor         *float64 `protobuf:"fixed64,3,opt,name=floor,proto3,oneof" json:"floor,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HealthLatency) Reset() {
+	*x = HealthLatency{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HealthLatency) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HealthLatency) ProtoMessage() {}
+
+func (x *HealthLatency) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HealthLatency.ProtoReflect.Descriptor instead.
+func (*HealthLatency) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *HealthLatency) GetDisabled() bool {
+	if x != nil && x.Disabled != nil {
+		return *x.Disabled
+	}
+	return false
+}
+
+func (x *HealthLatency) GetRatio() float64 {
+	if x != nil && x.Ratio != nil {
+		return *x.Ratio
+	}
+	return 0
+}
+
+func (x *HealthLatency) GetFloor() float64 {
+	if x != nil && x.Floor != nil {
+		return *x.Floor
+	}
+	return 0
+}
+
+// HealthFailureCodes lists the responses that count as failures. An empty list selects the default.
+type HealthFailureCodes struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Each entry is a status code such as 429, a range such as "500-504", or a class such as "5xx".
+	Http []*structpb.Value `protobuf:"bytes,1,rep,name=http,proto3" json:"http,omitempty"`
+	// Status code names, such as UNAVAILABLE.
+	Grpc          []string `protobuf:"bytes,2,rep,name=grpc,proto3" json:"grpc,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HealthFailureCodes) Reset() {
+	*x = HealthFailureCodes{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HealthFailureCodes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HealthFailureCodes) ProtoMessage() {}
+
+func (x *HealthFailureCodes) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HealthFailureCodes.ProtoReflect.Descriptor instead.
+func (*HealthFailureCodes) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *HealthFailureCodes) GetHttp() []*structpb.Value {
+	if x != nil {
+		return x.Http
+	}
+	return nil
+}
+
+func (x *HealthFailureCodes) GetGrpc() []string {
+	if x != nil {
+		return x.Grpc
+	}
+	return nil
+}
+
 // HealthCheck specifies how to probe an instance.
 type HealthCheck struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1662,7 +1798,7 @@ type HealthCheck struct {
 
 func (x *HealthCheck) Reset() {
 	*x = HealthCheck{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[18]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1674,7 +1810,7 @@ func (x *HealthCheck) String() string {
 func (*HealthCheck) ProtoMessage() {}
 
 func (x *HealthCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[18]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1687,7 +1823,7 @@ func (x *HealthCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthCheck.ProtoReflect.Descriptor instead.
 func (*HealthCheck) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *HealthCheck) GetKind() string {
@@ -1730,7 +1866,7 @@ type HealthProfile struct {
 
 func (x *HealthProfile) Reset() {
 	*x = HealthProfile{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[19]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1742,7 +1878,7 @@ func (x *HealthProfile) String() string {
 func (*HealthProfile) ProtoMessage() {}
 
 func (x *HealthProfile) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[19]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1755,7 +1891,7 @@ func (x *HealthProfile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthProfile.ProtoReflect.Descriptor instead.
 func (*HealthProfile) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{19}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *HealthProfile) GetProbe() bool {
@@ -1793,7 +1929,7 @@ type HealthDependency struct {
 
 func (x *HealthDependency) Reset() {
 	*x = HealthDependency{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[20]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1805,7 +1941,7 @@ func (x *HealthDependency) String() string {
 func (*HealthDependency) ProtoMessage() {}
 
 func (x *HealthDependency) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[20]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1818,7 +1954,7 @@ func (x *HealthDependency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthDependency.ProtoReflect.Descriptor instead.
 func (*HealthDependency) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{20}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *HealthDependency) GetName() string {
@@ -1850,7 +1986,7 @@ type ListProbersRequest struct {
 
 func (x *ListProbersRequest) Reset() {
 	*x = ListProbersRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[21]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1862,7 +1998,7 @@ func (x *ListProbersRequest) String() string {
 func (*ListProbersRequest) ProtoMessage() {}
 
 func (x *ListProbersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[21]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1875,7 +2011,7 @@ func (x *ListProbersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProbersRequest.ProtoReflect.Descriptor instead.
 func (*ListProbersRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{21}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{23}
 }
 
 type ListProbersResponse struct {
@@ -1891,7 +2027,7 @@ type ListProbersResponse struct {
 
 func (x *ListProbersResponse) Reset() {
 	*x = ListProbersResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[22]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1903,7 +2039,7 @@ func (x *ListProbersResponse) String() string {
 func (*ListProbersResponse) ProtoMessage() {}
 
 func (x *ListProbersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[22]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1916,7 +2052,7 @@ func (x *ListProbersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProbersResponse.ProtoReflect.Descriptor instead.
 func (*ListProbersResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{22}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ListProbersResponse) GetProbers() []*ProberStatus {
@@ -1964,7 +2100,7 @@ type ProberStatus struct {
 
 func (x *ProberStatus) Reset() {
 	*x = ProberStatus{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[23]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1976,7 +2112,7 @@ func (x *ProberStatus) String() string {
 func (*ProberStatus) ProtoMessage() {}
 
 func (x *ProberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[23]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1989,7 +2125,7 @@ func (x *ProberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProberStatus.ProtoReflect.Descriptor instead.
 func (*ProberStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{23}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ProberStatus) GetName() string {
@@ -2086,7 +2222,7 @@ type PrepareDrillRequest struct {
 
 func (x *PrepareDrillRequest) Reset() {
 	*x = PrepareDrillRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[24]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2098,7 +2234,7 @@ func (x *PrepareDrillRequest) String() string {
 func (*PrepareDrillRequest) ProtoMessage() {}
 
 func (x *PrepareDrillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[24]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2111,7 +2247,7 @@ func (x *PrepareDrillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareDrillRequest.ProtoReflect.Descriptor instead.
 func (*PrepareDrillRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{24}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PrepareDrillRequest) GetDuration() *durationpb.Duration {
@@ -2134,7 +2270,7 @@ type PrepareDrillResponse struct {
 
 func (x *PrepareDrillResponse) Reset() {
 	*x = PrepareDrillResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[25]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2146,7 +2282,7 @@ func (x *PrepareDrillResponse) String() string {
 func (*PrepareDrillResponse) ProtoMessage() {}
 
 func (x *PrepareDrillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[25]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2159,7 +2295,7 @@ func (x *PrepareDrillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareDrillResponse.ProtoReflect.Descriptor instead.
 func (*PrepareDrillResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{25}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *PrepareDrillResponse) GetDuration() *durationpb.Duration {
@@ -2193,7 +2329,7 @@ type StartDrillRequest struct {
 
 func (x *StartDrillRequest) Reset() {
 	*x = StartDrillRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[26]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2205,7 +2341,7 @@ func (x *StartDrillRequest) String() string {
 func (*StartDrillRequest) ProtoMessage() {}
 
 func (x *StartDrillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[26]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2218,7 +2354,7 @@ func (x *StartDrillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartDrillRequest.ProtoReflect.Descriptor instead.
 func (*StartDrillRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{26}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *StartDrillRequest) GetDuration() *durationpb.Duration {
@@ -2237,7 +2373,7 @@ type StartDrillResponse struct {
 
 func (x *StartDrillResponse) Reset() {
 	*x = StartDrillResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[27]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2249,7 +2385,7 @@ func (x *StartDrillResponse) String() string {
 func (*StartDrillResponse) ProtoMessage() {}
 
 func (x *StartDrillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[27]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2262,7 +2398,7 @@ func (x *StartDrillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartDrillResponse.ProtoReflect.Descriptor instead.
 func (*StartDrillResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{27}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *StartDrillResponse) GetDrill() *Drill {
@@ -2280,7 +2416,7 @@ type GetDrillRequest struct {
 
 func (x *GetDrillRequest) Reset() {
 	*x = GetDrillRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[28]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2292,7 +2428,7 @@ func (x *GetDrillRequest) String() string {
 func (*GetDrillRequest) ProtoMessage() {}
 
 func (x *GetDrillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[28]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2305,7 +2441,7 @@ func (x *GetDrillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDrillRequest.ProtoReflect.Descriptor instead.
 func (*GetDrillRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{28}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{30}
 }
 
 type GetDrillResponse struct {
@@ -2317,7 +2453,7 @@ type GetDrillResponse struct {
 
 func (x *GetDrillResponse) Reset() {
 	*x = GetDrillResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[29]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2329,7 +2465,7 @@ func (x *GetDrillResponse) String() string {
 func (*GetDrillResponse) ProtoMessage() {}
 
 func (x *GetDrillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[29]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2342,7 +2478,7 @@ func (x *GetDrillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDrillResponse.ProtoReflect.Descriptor instead.
 func (*GetDrillResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{29}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GetDrillResponse) GetDrill() *Drill {
@@ -2360,7 +2496,7 @@ type StopDrillRequest struct {
 
 func (x *StopDrillRequest) Reset() {
 	*x = StopDrillRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[30]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2372,7 +2508,7 @@ func (x *StopDrillRequest) String() string {
 func (*StopDrillRequest) ProtoMessage() {}
 
 func (x *StopDrillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[30]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2385,7 +2521,7 @@ func (x *StopDrillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopDrillRequest.ProtoReflect.Descriptor instead.
 func (*StopDrillRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{30}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{32}
 }
 
 type StopDrillResponse struct {
@@ -2396,7 +2532,7 @@ type StopDrillResponse struct {
 
 func (x *StopDrillResponse) Reset() {
 	*x = StopDrillResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[31]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2408,7 +2544,7 @@ func (x *StopDrillResponse) String() string {
 func (*StopDrillResponse) ProtoMessage() {}
 
 func (x *StopDrillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[31]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2421,7 +2557,7 @@ func (x *StopDrillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopDrillResponse.ProtoReflect.Descriptor instead.
 func (*StopDrillResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{31}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{33}
 }
 
 // Drill is the status of a simulated control-plane outage.
@@ -2453,7 +2589,7 @@ type Drill struct {
 
 func (x *Drill) Reset() {
 	*x = Drill{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[32]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2465,7 +2601,7 @@ func (x *Drill) String() string {
 func (*Drill) ProtoMessage() {}
 
 func (x *Drill) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[32]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2478,7 +2614,7 @@ func (x *Drill) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drill.ProtoReflect.Descriptor instead.
 func (*Drill) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{32}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Drill) GetId() string {
@@ -2588,7 +2724,7 @@ type DrillRouter struct {
 
 func (x *DrillRouter) Reset() {
 	*x = DrillRouter{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[33]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2600,7 +2736,7 @@ func (x *DrillRouter) String() string {
 func (*DrillRouter) ProtoMessage() {}
 
 func (x *DrillRouter) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[33]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2613,7 +2749,7 @@ func (x *DrillRouter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrillRouter.ProtoReflect.Descriptor instead.
 func (*DrillRouter) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{33}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DrillRouter) GetRole() string {
@@ -2702,7 +2838,7 @@ type DrillParticipant struct {
 
 func (x *DrillParticipant) Reset() {
 	*x = DrillParticipant{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[34]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2714,7 +2850,7 @@ func (x *DrillParticipant) String() string {
 func (*DrillParticipant) ProtoMessage() {}
 
 func (x *DrillParticipant) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[34]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2727,7 +2863,7 @@ func (x *DrillParticipant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrillParticipant.ProtoReflect.Descriptor instead.
 func (*DrillParticipant) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DrillParticipant) GetRole() string {
@@ -2825,7 +2961,7 @@ type DrillVerdict struct {
 
 func (x *DrillVerdict) Reset() {
 	*x = DrillVerdict{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[35]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2837,7 +2973,7 @@ func (x *DrillVerdict) String() string {
 func (*DrillVerdict) ProtoMessage() {}
 
 func (x *DrillVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[35]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2850,7 +2986,7 @@ func (x *DrillVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrillVerdict.ProtoReflect.Descriptor instead.
 func (*DrillVerdict) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DrillVerdict) GetPassed() bool {
@@ -2934,7 +3070,7 @@ type ListSubscribersRequest struct {
 
 func (x *ListSubscribersRequest) Reset() {
 	*x = ListSubscribersRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[36]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2946,7 +3082,7 @@ func (x *ListSubscribersRequest) String() string {
 func (*ListSubscribersRequest) ProtoMessage() {}
 
 func (x *ListSubscribersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[36]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2959,7 +3095,7 @@ func (x *ListSubscribersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSubscribersRequest.ProtoReflect.Descriptor instead.
 func (*ListSubscribersRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{36}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListSubscribersRequest) GetService() string {
@@ -2998,7 +3134,7 @@ type ListSubscribersResponse struct {
 
 func (x *ListSubscribersResponse) Reset() {
 	*x = ListSubscribersResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[37]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3010,7 +3146,7 @@ func (x *ListSubscribersResponse) String() string {
 func (*ListSubscribersResponse) ProtoMessage() {}
 
 func (x *ListSubscribersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[37]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3023,7 +3159,7 @@ func (x *ListSubscribersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSubscribersResponse.ProtoReflect.Descriptor instead.
 func (*ListSubscribersResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{37}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListSubscribersResponse) GetService() string {
@@ -3095,7 +3231,7 @@ type AcknowledgedVersion struct {
 
 func (x *AcknowledgedVersion) Reset() {
 	*x = AcknowledgedVersion{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[38]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3107,7 +3243,7 @@ func (x *AcknowledgedVersion) String() string {
 func (*AcknowledgedVersion) ProtoMessage() {}
 
 func (x *AcknowledgedVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[38]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3120,7 +3256,7 @@ func (x *AcknowledgedVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcknowledgedVersion.ProtoReflect.Descriptor instead.
 func (*AcknowledgedVersion) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{38}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *AcknowledgedVersion) GetVersion() string {
@@ -3177,7 +3313,7 @@ type SubscriberStatus struct {
 
 func (x *SubscriberStatus) Reset() {
 	*x = SubscriberStatus{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[39]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3189,7 +3325,7 @@ func (x *SubscriberStatus) String() string {
 func (*SubscriberStatus) ProtoMessage() {}
 
 func (x *SubscriberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[39]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3202,7 +3338,7 @@ func (x *SubscriberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriberStatus.ProtoReflect.Descriptor instead.
 func (*SubscriberStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{39}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *SubscriberStatus) GetRole() string {
@@ -3321,7 +3457,7 @@ type ListRoutersRequest struct {
 
 func (x *ListRoutersRequest) Reset() {
 	*x = ListRoutersRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[40]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3333,7 +3469,7 @@ func (x *ListRoutersRequest) String() string {
 func (*ListRoutersRequest) ProtoMessage() {}
 
 func (x *ListRoutersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[40]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3346,7 +3482,7 @@ func (x *ListRoutersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRoutersRequest.ProtoReflect.Descriptor instead.
 func (*ListRoutersRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{40}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ListRoutersRequest) GetService() string {
@@ -3387,7 +3523,7 @@ type ListRoutersResponse struct {
 
 func (x *ListRoutersResponse) Reset() {
 	*x = ListRoutersResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[41]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3399,7 +3535,7 @@ func (x *ListRoutersResponse) String() string {
 func (*ListRoutersResponse) ProtoMessage() {}
 
 func (x *ListRoutersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[41]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3412,7 +3548,7 @@ func (x *ListRoutersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRoutersResponse.ProtoReflect.Descriptor instead.
 func (*ListRoutersResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{41}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ListRoutersResponse) GetService() string {
@@ -3505,7 +3641,7 @@ type Router struct {
 
 func (x *Router) Reset() {
 	*x = Router{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[42]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3517,7 +3653,7 @@ func (x *Router) String() string {
 func (*Router) ProtoMessage() {}
 
 func (x *Router) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[42]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3530,7 +3666,7 @@ func (x *Router) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Router.ProtoReflect.Descriptor instead.
 func (*Router) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{42}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Router) GetRole() string {
@@ -3626,7 +3762,7 @@ type GetPropagationRequest struct {
 
 func (x *GetPropagationRequest) Reset() {
 	*x = GetPropagationRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[43]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3638,7 +3774,7 @@ func (x *GetPropagationRequest) String() string {
 func (*GetPropagationRequest) ProtoMessage() {}
 
 func (x *GetPropagationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[43]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3651,7 +3787,7 @@ func (x *GetPropagationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPropagationRequest.ProtoReflect.Descriptor instead.
 func (*GetPropagationRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{43}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *GetPropagationRequest) GetService() string {
@@ -3683,7 +3819,7 @@ type GetPropagationResponse struct {
 
 func (x *GetPropagationResponse) Reset() {
 	*x = GetPropagationResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[44]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3695,7 +3831,7 @@ func (x *GetPropagationResponse) String() string {
 func (*GetPropagationResponse) ProtoMessage() {}
 
 func (x *GetPropagationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[44]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3708,7 +3844,7 @@ func (x *GetPropagationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPropagationResponse.ProtoReflect.Descriptor instead.
 func (*GetPropagationResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{44}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *GetPropagationResponse) GetService() string {
@@ -3798,7 +3934,7 @@ type PropagationLatency struct {
 
 func (x *PropagationLatency) Reset() {
 	*x = PropagationLatency{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[45]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3810,7 +3946,7 @@ func (x *PropagationLatency) String() string {
 func (*PropagationLatency) ProtoMessage() {}
 
 func (x *PropagationLatency) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[45]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3823,7 +3959,7 @@ func (x *PropagationLatency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PropagationLatency.ProtoReflect.Descriptor instead.
 func (*PropagationLatency) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{45}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *PropagationLatency) GetKind() string {
@@ -3877,7 +4013,7 @@ type PropagationObjective struct {
 
 func (x *PropagationObjective) Reset() {
 	*x = PropagationObjective{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[46]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3889,7 +4025,7 @@ func (x *PropagationObjective) String() string {
 func (*PropagationObjective) ProtoMessage() {}
 
 func (x *PropagationObjective) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[46]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3902,7 +4038,7 @@ func (x *PropagationObjective) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PropagationObjective.ProtoReflect.Descriptor instead.
 func (*PropagationObjective) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{46}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *PropagationObjective) GetKind() string {
@@ -3956,7 +4092,7 @@ type ListFlapsRequest struct {
 
 func (x *ListFlapsRequest) Reset() {
 	*x = ListFlapsRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[47]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3968,7 +4104,7 @@ func (x *ListFlapsRequest) String() string {
 func (*ListFlapsRequest) ProtoMessage() {}
 
 func (x *ListFlapsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[47]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3981,7 +4117,7 @@ func (x *ListFlapsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFlapsRequest.ProtoReflect.Descriptor instead.
 func (*ListFlapsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{47}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ListFlapsRequest) GetService() string {
@@ -4006,7 +4142,7 @@ type ListFlapsResponse struct {
 
 func (x *ListFlapsResponse) Reset() {
 	*x = ListFlapsResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[48]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4018,7 +4154,7 @@ func (x *ListFlapsResponse) String() string {
 func (*ListFlapsResponse) ProtoMessage() {}
 
 func (x *ListFlapsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[48]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4031,7 +4167,7 @@ func (x *ListFlapsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFlapsResponse.ProtoReflect.Descriptor instead.
 func (*ListFlapsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{48}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ListFlapsResponse) GetService() string {
@@ -4077,7 +4213,7 @@ type Quarantine struct {
 
 func (x *Quarantine) Reset() {
 	*x = Quarantine{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[49]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4089,7 +4225,7 @@ func (x *Quarantine) String() string {
 func (*Quarantine) ProtoMessage() {}
 
 func (x *Quarantine) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[49]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4102,7 +4238,7 @@ func (x *Quarantine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quarantine.ProtoReflect.Descriptor instead.
 func (*Quarantine) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{49}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Quarantine) GetInstance() string {
@@ -4148,7 +4284,7 @@ type DiffRuntimeRequest struct {
 
 func (x *DiffRuntimeRequest) Reset() {
 	*x = DiffRuntimeRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[50]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4160,7 +4296,7 @@ func (x *DiffRuntimeRequest) String() string {
 func (*DiffRuntimeRequest) ProtoMessage() {}
 
 func (x *DiffRuntimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[50]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4173,7 +4309,7 @@ func (x *DiffRuntimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRuntimeRequest.ProtoReflect.Descriptor instead.
 func (*DiffRuntimeRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{50}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{52}
 }
 
 type DiffRuntimeResponse struct {
@@ -4188,7 +4324,7 @@ type DiffRuntimeResponse struct {
 
 func (x *DiffRuntimeResponse) Reset() {
 	*x = DiffRuntimeResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[51]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4200,7 +4336,7 @@ func (x *DiffRuntimeResponse) String() string {
 func (*DiffRuntimeResponse) ProtoMessage() {}
 
 func (x *DiffRuntimeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[51]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4213,7 +4349,7 @@ func (x *DiffRuntimeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRuntimeResponse.ProtoReflect.Descriptor instead.
 func (*DiffRuntimeResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{51}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DiffRuntimeResponse) GetSources() []*RuntimeSource {
@@ -4258,7 +4394,7 @@ type RuntimeSource struct {
 
 func (x *RuntimeSource) Reset() {
 	*x = RuntimeSource{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[52]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4270,7 +4406,7 @@ func (x *RuntimeSource) String() string {
 func (*RuntimeSource) ProtoMessage() {}
 
 func (x *RuntimeSource) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[52]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4283,7 +4419,7 @@ func (x *RuntimeSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuntimeSource.ProtoReflect.Descriptor instead.
 func (*RuntimeSource) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{52}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RuntimeSource) GetSource() string {
@@ -4345,7 +4481,7 @@ type RuntimeDifference struct {
 
 func (x *RuntimeDifference) Reset() {
 	*x = RuntimeDifference{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[53]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4357,7 +4493,7 @@ func (x *RuntimeDifference) String() string {
 func (*RuntimeDifference) ProtoMessage() {}
 
 func (x *RuntimeDifference) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[53]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4370,7 +4506,7 @@ func (x *RuntimeDifference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuntimeDifference.ProtoReflect.Descriptor instead.
 func (*RuntimeDifference) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{53}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RuntimeDifference) GetSource() string {
@@ -4434,7 +4570,7 @@ type TestContractRequest struct {
 
 func (x *TestContractRequest) Reset() {
 	*x = TestContractRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[54]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4446,7 +4582,7 @@ func (x *TestContractRequest) String() string {
 func (*TestContractRequest) ProtoMessage() {}
 
 func (x *TestContractRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[54]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4459,7 +4595,7 @@ func (x *TestContractRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestContractRequest.ProtoReflect.Descriptor instead.
 func (*TestContractRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{54}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *TestContractRequest) GetService() string {
@@ -4506,14 +4642,17 @@ type TestContractResponse struct {
 	// Why SetContract would reject the contract. Empty if it is safe.
 	UnsafeReason string `protobuf:"bytes,12,opt,name=unsafe_reason,json=unsafeReason,proto3" json:"unsafe_reason,omitempty"`
 	// Why there is too little evidence to rule out regressions. Empty if there is enough.
-	Inconclusive  string `protobuf:"bytes,13,opt,name=inconclusive,proto3" json:"inconclusive,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Inconclusive string `protobuf:"bytes,13,opt,name=inconclusive,proto3" json:"inconclusive,omitempty"`
+	// The proposed contract changes the failure codes. Clients apply them before they report, so the
+	// replay does not show their effect.
+	FailureCodesChanged bool `protobuf:"varint,230,opt,name=failure_codes_changed,json=failureCodesChanged,proto3" json:"failure_codes_changed,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *TestContractResponse) Reset() {
 	*x = TestContractResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[55]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4525,7 +4664,7 @@ func (x *TestContractResponse) String() string {
 func (*TestContractResponse) ProtoMessage() {}
 
 func (x *TestContractResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[55]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4538,7 +4677,7 @@ func (x *TestContractResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestContractResponse.ProtoReflect.Descriptor instead.
 func (*TestContractResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{55}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *TestContractResponse) GetService() string {
@@ -4632,6 +4771,13 @@ func (x *TestContractResponse) GetInconclusive() string {
 	return ""
 }
 
+func (x *TestContractResponse) GetFailureCodesChanged() bool {
+	if x != nil {
+		return x.FailureCodesChanged
+	}
+	return false
+}
+
 type ReplayedEjection struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Instance    string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
@@ -4646,7 +4792,7 @@ type ReplayedEjection struct {
 
 func (x *ReplayedEjection) Reset() {
 	*x = ReplayedEjection{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[56]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4658,7 +4804,7 @@ func (x *ReplayedEjection) String() string {
 func (*ReplayedEjection) ProtoMessage() {}
 
 func (x *ReplayedEjection) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[56]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4671,7 +4817,7 @@ func (x *ReplayedEjection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayedEjection.ProtoReflect.Descriptor instead.
 func (*ReplayedEjection) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{56}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ReplayedEjection) GetInstance() string {
@@ -4725,7 +4871,7 @@ type GuardActivation struct {
 
 func (x *GuardActivation) Reset() {
 	*x = GuardActivation{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[57]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4737,7 +4883,7 @@ func (x *GuardActivation) String() string {
 func (*GuardActivation) ProtoMessage() {}
 
 func (x *GuardActivation) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[57]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4750,7 +4896,7 @@ func (x *GuardActivation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GuardActivation.ProtoReflect.Descriptor instead.
 func (*GuardActivation) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{57}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *GuardActivation) GetAt() *timestamppb.Timestamp {
@@ -4805,7 +4951,7 @@ type SetStaticServiceRequest struct {
 
 func (x *SetStaticServiceRequest) Reset() {
 	*x = SetStaticServiceRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[58]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4817,7 +4963,7 @@ func (x *SetStaticServiceRequest) String() string {
 func (*SetStaticServiceRequest) ProtoMessage() {}
 
 func (x *SetStaticServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[58]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4830,7 +4976,7 @@ func (x *SetStaticServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetStaticServiceRequest.ProtoReflect.Descriptor instead.
 func (*SetStaticServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{58}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *SetStaticServiceRequest) GetService() string {
@@ -4856,7 +5002,7 @@ type SetStaticServiceResponse struct {
 
 func (x *SetStaticServiceResponse) Reset() {
 	*x = SetStaticServiceResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[59]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4868,7 +5014,7 @@ func (x *SetStaticServiceResponse) String() string {
 func (*SetStaticServiceResponse) ProtoMessage() {}
 
 func (x *SetStaticServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[59]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4881,7 +5027,7 @@ func (x *SetStaticServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetStaticServiceResponse.ProtoReflect.Descriptor instead.
 func (*SetStaticServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{59}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *SetStaticServiceResponse) GetService() *StaticService {
@@ -4899,7 +5045,7 @@ type ListStaticServicesRequest struct {
 
 func (x *ListStaticServicesRequest) Reset() {
 	*x = ListStaticServicesRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[60]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4911,7 +5057,7 @@ func (x *ListStaticServicesRequest) String() string {
 func (*ListStaticServicesRequest) ProtoMessage() {}
 
 func (x *ListStaticServicesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[60]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4924,7 +5070,7 @@ func (x *ListStaticServicesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStaticServicesRequest.ProtoReflect.Descriptor instead.
 func (*ListStaticServicesRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{60}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{62}
 }
 
 type ListStaticServicesResponse struct {
@@ -4936,7 +5082,7 @@ type ListStaticServicesResponse struct {
 
 func (x *ListStaticServicesResponse) Reset() {
 	*x = ListStaticServicesResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[61]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4948,7 +5094,7 @@ func (x *ListStaticServicesResponse) String() string {
 func (*ListStaticServicesResponse) ProtoMessage() {}
 
 func (x *ListStaticServicesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[61]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4961,7 +5107,7 @@ func (x *ListStaticServicesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStaticServicesResponse.ProtoReflect.Descriptor instead.
 func (*ListStaticServicesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{61}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ListStaticServicesResponse) GetServices() []*StaticService {
@@ -4983,7 +5129,7 @@ type StaticService struct {
 
 func (x *StaticService) Reset() {
 	*x = StaticService{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[62]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4995,7 +5141,7 @@ func (x *StaticService) String() string {
 func (*StaticService) ProtoMessage() {}
 
 func (x *StaticService) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[62]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5008,7 +5154,7 @@ func (x *StaticService) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StaticService.ProtoReflect.Descriptor instead.
 func (*StaticService) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{62}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *StaticService) GetService() string {
@@ -5038,7 +5184,7 @@ type StaticEndpoint struct {
 
 func (x *StaticEndpoint) Reset() {
 	*x = StaticEndpoint{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[63]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5050,7 +5196,7 @@ func (x *StaticEndpoint) String() string {
 func (*StaticEndpoint) ProtoMessage() {}
 
 func (x *StaticEndpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[63]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5063,7 +5209,7 @@ func (x *StaticEndpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StaticEndpoint.ProtoReflect.Descriptor instead.
 func (*StaticEndpoint) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{63}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *StaticEndpoint) GetAddress() string {
@@ -5096,7 +5242,7 @@ type GetPolicyRequest struct {
 
 func (x *GetPolicyRequest) Reset() {
 	*x = GetPolicyRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[64]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5108,7 +5254,7 @@ func (x *GetPolicyRequest) String() string {
 func (*GetPolicyRequest) ProtoMessage() {}
 
 func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[64]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5121,7 +5267,7 @@ func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPolicyRequest.ProtoReflect.Descriptor instead.
 func (*GetPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{64}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *GetPolicyRequest) GetService() string {
@@ -5145,7 +5291,7 @@ type GetPolicyResponse struct {
 
 func (x *GetPolicyResponse) Reset() {
 	*x = GetPolicyResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[65]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5157,7 +5303,7 @@ func (x *GetPolicyResponse) String() string {
 func (*GetPolicyResponse) ProtoMessage() {}
 
 func (x *GetPolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[65]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5170,7 +5316,7 @@ func (x *GetPolicyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPolicyResponse.ProtoReflect.Descriptor instead.
 func (*GetPolicyResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{65}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *GetPolicyResponse) GetService() string {
@@ -5213,7 +5359,7 @@ type SetPolicyRequest struct {
 
 func (x *SetPolicyRequest) Reset() {
 	*x = SetPolicyRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[66]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5225,7 +5371,7 @@ func (x *SetPolicyRequest) String() string {
 func (*SetPolicyRequest) ProtoMessage() {}
 
 func (x *SetPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[66]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5238,7 +5384,7 @@ func (x *SetPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPolicyRequest.ProtoReflect.Descriptor instead.
 func (*SetPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{66}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *SetPolicyRequest) GetService() string {
@@ -5273,7 +5419,7 @@ type SetPolicyResponse struct {
 
 func (x *SetPolicyResponse) Reset() {
 	*x = SetPolicyResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[67]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5285,7 +5431,7 @@ func (x *SetPolicyResponse) String() string {
 func (*SetPolicyResponse) ProtoMessage() {}
 
 func (x *SetPolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[67]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5298,7 +5444,7 @@ func (x *SetPolicyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPolicyResponse.ProtoReflect.Descriptor instead.
 func (*SetPolicyResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{67}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *SetPolicyResponse) GetPolicy() *ServicePolicy {
@@ -5341,7 +5487,7 @@ type ServicePolicy struct {
 
 func (x *ServicePolicy) Reset() {
 	*x = ServicePolicy{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[68]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5353,7 +5499,7 @@ func (x *ServicePolicy) String() string {
 func (*ServicePolicy) ProtoMessage() {}
 
 func (x *ServicePolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[68]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5366,7 +5512,7 @@ func (x *ServicePolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServicePolicy.ProtoReflect.Descriptor instead.
 func (*ServicePolicy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{68}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ServicePolicy) GetOwner() string {
@@ -5453,7 +5599,7 @@ type FailoverPolicy struct {
 
 func (x *FailoverPolicy) Reset() {
 	*x = FailoverPolicy{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5465,7 +5611,7 @@ func (x *FailoverPolicy) String() string {
 func (*FailoverPolicy) ProtoMessage() {}
 
 func (x *FailoverPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5478,7 +5624,7 @@ func (x *FailoverPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailoverPolicy.ProtoReflect.Descriptor instead.
 func (*FailoverPolicy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{69}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *FailoverPolicy) GetRegions() []string {
@@ -5508,7 +5654,7 @@ type SetFailoverRequest struct {
 
 func (x *SetFailoverRequest) Reset() {
 	*x = SetFailoverRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5520,7 +5666,7 @@ func (x *SetFailoverRequest) String() string {
 func (*SetFailoverRequest) ProtoMessage() {}
 
 func (x *SetFailoverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5533,7 +5679,7 @@ func (x *SetFailoverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFailoverRequest.ProtoReflect.Descriptor instead.
 func (*SetFailoverRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{70}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *SetFailoverRequest) GetService() string {
@@ -5568,7 +5714,7 @@ type SetFailoverResponse struct {
 
 func (x *SetFailoverResponse) Reset() {
 	*x = SetFailoverResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5580,7 +5726,7 @@ func (x *SetFailoverResponse) String() string {
 func (*SetFailoverResponse) ProtoMessage() {}
 
 func (x *SetFailoverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5593,7 +5739,7 @@ func (x *SetFailoverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFailoverResponse.ProtoReflect.Descriptor instead.
 func (*SetFailoverResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{71}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *SetFailoverResponse) GetResult() string {
@@ -5623,7 +5769,7 @@ type DisruptionBudget struct {
 
 func (x *DisruptionBudget) Reset() {
 	*x = DisruptionBudget{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5635,7 +5781,7 @@ func (x *DisruptionBudget) String() string {
 func (*DisruptionBudget) ProtoMessage() {}
 
 func (x *DisruptionBudget) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5648,7 +5794,7 @@ func (x *DisruptionBudget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisruptionBudget.ProtoReflect.Descriptor instead.
 func (*DisruptionBudget) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{72}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *DisruptionBudget) GetMaxUnavailable() int32 {
@@ -5677,7 +5823,7 @@ type SetDisruptionBudgetRequest struct {
 
 func (x *SetDisruptionBudgetRequest) Reset() {
 	*x = SetDisruptionBudgetRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[73]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5689,7 +5835,7 @@ func (x *SetDisruptionBudgetRequest) String() string {
 func (*SetDisruptionBudgetRequest) ProtoMessage() {}
 
 func (x *SetDisruptionBudgetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[73]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5702,7 +5848,7 @@ func (x *SetDisruptionBudgetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetDisruptionBudgetRequest.ProtoReflect.Descriptor instead.
 func (*SetDisruptionBudgetRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{73}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *SetDisruptionBudgetRequest) GetService() string {
@@ -5735,7 +5881,7 @@ type SetDisruptionBudgetResponse struct {
 
 func (x *SetDisruptionBudgetResponse) Reset() {
 	*x = SetDisruptionBudgetResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[74]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5747,7 +5893,7 @@ func (x *SetDisruptionBudgetResponse) String() string {
 func (*SetDisruptionBudgetResponse) ProtoMessage() {}
 
 func (x *SetDisruptionBudgetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[74]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5760,7 +5906,7 @@ func (x *SetDisruptionBudgetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetDisruptionBudgetResponse.ProtoReflect.Descriptor instead.
 func (*SetDisruptionBudgetResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{74}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *SetDisruptionBudgetResponse) GetResult() string {
@@ -5784,7 +5930,7 @@ type GuardPolicy struct {
 
 func (x *GuardPolicy) Reset() {
 	*x = GuardPolicy{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[75]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5796,7 +5942,7 @@ func (x *GuardPolicy) String() string {
 func (*GuardPolicy) ProtoMessage() {}
 
 func (x *GuardPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[75]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5809,7 +5955,7 @@ func (x *GuardPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GuardPolicy.ProtoReflect.Descriptor instead.
 func (*GuardPolicy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{75}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *GuardPolicy) GetFraction() float64 {
@@ -5838,7 +5984,7 @@ type RampPolicy struct {
 
 func (x *RampPolicy) Reset() {
 	*x = RampPolicy{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[76]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5850,7 +5996,7 @@ func (x *RampPolicy) String() string {
 func (*RampPolicy) ProtoMessage() {}
 
 func (x *RampPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[76]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5863,7 +6009,7 @@ func (x *RampPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RampPolicy.ProtoReflect.Descriptor instead.
 func (*RampPolicy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{76}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *RampPolicy) GetSeconds() int32 {
@@ -5895,7 +6041,7 @@ type DecideGuardRequest struct {
 
 func (x *DecideGuardRequest) Reset() {
 	*x = DecideGuardRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[77]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5907,7 +6053,7 @@ func (x *DecideGuardRequest) String() string {
 func (*DecideGuardRequest) ProtoMessage() {}
 
 func (x *DecideGuardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[77]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5920,7 +6066,7 @@ func (x *DecideGuardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideGuardRequest.ProtoReflect.Descriptor instead.
 func (*DecideGuardRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{77}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *DecideGuardRequest) GetService() string {
@@ -5960,7 +6106,7 @@ type DecideGuardResponse struct {
 
 func (x *DecideGuardResponse) Reset() {
 	*x = DecideGuardResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[78]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5972,7 +6118,7 @@ func (x *DecideGuardResponse) String() string {
 func (*DecideGuardResponse) ProtoMessage() {}
 
 func (x *DecideGuardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[78]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5985,7 +6131,7 @@ func (x *DecideGuardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideGuardResponse.ProtoReflect.Descriptor instead.
 func (*DecideGuardResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{78}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *DecideGuardResponse) GetDecided() []*FractionGuardStatus {
@@ -6008,7 +6154,7 @@ type FieldChange struct {
 
 func (x *FieldChange) Reset() {
 	*x = FieldChange{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[79]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6020,7 +6166,7 @@ func (x *FieldChange) String() string {
 func (*FieldChange) ProtoMessage() {}
 
 func (x *FieldChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[79]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6033,7 +6179,7 @@ func (x *FieldChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldChange.ProtoReflect.Descriptor instead.
 func (*FieldChange) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{79}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *FieldChange) GetField() string {
@@ -6071,13 +6217,18 @@ type EvidenceSummary struct {
 	PeerErrorRatio   float64 `protobuf:"fixed64,8,opt,name=peer_error_ratio,json=peerErrorRatio,proto3" json:"peer_error_ratio,omitempty"`
 	Reporters        int32   `protobuf:"varint,9,opt,name=reporters,proto3" json:"reporters,omitempty"`
 	FailingReporters int32   `protobuf:"varint,10,opt,name=failing_reporters,json=failingReporters,proto3" json:"failing_reporters,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The estimated median latency of the instance and of the other instances, and the number of the
+	// instance's requests that were sampled. They are set while it has slow responses.
+	Latency        *durationpb.Duration `protobuf:"bytes,230,opt,name=latency,proto3" json:"latency,omitempty"`
+	PeerLatency    *durationpb.Duration `protobuf:"bytes,231,opt,name=peer_latency,json=peerLatency,proto3" json:"peer_latency,omitempty"`
+	LatencySamples uint32               `protobuf:"varint,232,opt,name=latency_samples,json=latencySamples,proto3" json:"latency_samples,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *EvidenceSummary) Reset() {
 	*x = EvidenceSummary{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[80]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6089,7 +6240,7 @@ func (x *EvidenceSummary) String() string {
 func (*EvidenceSummary) ProtoMessage() {}
 
 func (x *EvidenceSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[80]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6102,7 +6253,7 @@ func (x *EvidenceSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvidenceSummary.ProtoReflect.Descriptor instead.
 func (*EvidenceSummary) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{80}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *EvidenceSummary) GetProbeAge() *durationpb.Duration {
@@ -6175,11 +6326,32 @@ func (x *EvidenceSummary) GetFailingReporters() int32 {
 	return 0
 }
 
+func (x *EvidenceSummary) GetLatency() *durationpb.Duration {
+	if x != nil {
+		return x.Latency
+	}
+	return nil
+}
+
+func (x *EvidenceSummary) GetPeerLatency() *durationpb.Duration {
+	if x != nil {
+		return x.PeerLatency
+	}
+	return nil
+}
+
+func (x *EvidenceSummary) GetLatencySamples() uint32 {
+	if x != nil {
+		return x.LatencySamples
+	}
+	return 0
+}
+
 var File_fairlead_v1_discovery_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\n" +
-	"\x1bfairlead/v1/discovery.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"0\n" +
+	"\x1bfairlead/v1/discovery.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"0\n" +
 	"\x14ListInstancesRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\"\xb0\x02\n" +
 	"\x15ListInstancesResponse\x12\x18\n" +
@@ -6295,7 +6467,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x127\n" +
 	"\bcontract\x18\x02 \x01(\v2\x1b.fairlead.v1.HealthContractR\bcontract\"N\n" +
 	"\x13SetContractResponse\x127\n" +
-	"\bcontract\x18\x01 \x01(\v2\x1b.fairlead.v1.HealthContractR\bcontract\"\xfd\b\n" +
+	"\bcontract\x18\x01 \x01(\v2\x1b.fairlead.v1.HealthContractR\bcontract\"\xfb\t\n" +
 	"\x0eHealthContract\x124\n" +
 	"\aprofile\x18\x01 \x01(\v2\x1a.fairlead.v1.HealthProfileR\aprofile\x12*\n" +
 	"\x0eprobe_interval\x18\x02 \x01(\x05H\x00R\rprobeInterval\x88\x01\x01\x12 \n" +
@@ -6316,7 +6488,9 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\fdependencies\x18\x0e \x03(\v2\x1d.fairlead.v1.HealthDependencyR\fdependencies\x12.\n" +
 	"\x05check\x18\x0f \x01(\v2\x18.fairlead.v1.HealthCheckR\x05check\x12A\n" +
 	"\x1bmin_weight_on_probe_failure\x18\x10 \x01(\x01H\fR\x17minWeightOnProbeFailure\x88\x01\x01\x124\n" +
-	"\x14min_weight_on_errors\x18\x11 \x01(\x01H\rR\x11minWeightOnErrors\x88\x01\x01B\x11\n" +
+	"\x14min_weight_on_errors\x18\x11 \x01(\x01H\rR\x11minWeightOnErrors\x88\x01\x01\x125\n" +
+	"\alatency\x18\xe6\x01 \x01(\v2\x1a.fairlead.v1.HealthLatencyR\alatency\x12E\n" +
+	"\rfailure_codes\x18\xe7\x01 \x01(\v2\x1f.fairlead.v1.HealthFailureCodesR\ffailureCodesB\x11\n" +
 	"\x0f_probe_intervalB\f\n" +
 	"\n" +
 	"_half_lifeB\x1a\n" +
@@ -6331,7 +6505,17 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x10_fail_when_staleB\a\n" +
 	"\x05_rampB\x1e\n" +
 	"\x1c_min_weight_on_probe_failureB\x17\n" +
-	"\x15_min_weight_on_errors\"[\n" +
+	"\x15_min_weight_on_errors\"\x87\x01\n" +
+	"\rHealthLatency\x12\x1f\n" +
+	"\bdisabled\x18\x01 \x01(\bH\x00R\bdisabled\x88\x01\x01\x12\x19\n" +
+	"\x05ratio\x18\x02 \x01(\x01H\x01R\x05ratio\x88\x01\x01\x12\x19\n" +
+	"\x05floor\x18\x03 \x01(\x01H\x02R\x05floor\x88\x01\x01B\v\n" +
+	"\t_disabledB\b\n" +
+	"\x06_ratioB\b\n" +
+	"\x06_floor\"T\n" +
+	"\x12HealthFailureCodes\x12*\n" +
+	"\x04http\x18\x01 \x03(\v2\x16.google.protobuf.ValueR\x04http\x12\x12\n" +
+	"\x04grpc\x18\x02 \x03(\tR\x04grpc\"[\n" +
 	"\vHealthCheck\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x10\n" +
@@ -6570,7 +6754,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x13TestContractRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x127\n" +
 	"\bcontract\x18\x02 \x01(\v2\x1b.fairlead.v1.HealthContractR\bcontract\x12/\n" +
-	"\x05since\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x05since\"\xb0\x04\n" +
+	"\x05since\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x05since\"\xe5\x04\n" +
 	"\x14TestContractResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12'\n" +
 	"\x0fhas_regressions\x18\x02 \x01(\bR\x0ehasRegressions\x12.\n" +
@@ -6587,7 +6771,8 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	" \x03(\v2\x1d.fairlead.v1.ReplayedEjectionR\x0favoidedRemovals\x122\n" +
 	"\x05trips\x18\v \x03(\v2\x1c.fairlead.v1.GuardActivationR\x05trips\x12#\n" +
 	"\runsafe_reason\x18\f \x01(\tR\funsafeReason\x12\"\n" +
-	"\finconclusive\x18\r \x01(\tR\finconclusive\"\xbe\x01\n" +
+	"\finconclusive\x18\r \x01(\tR\finconclusive\x123\n" +
+	"\x15failure_codes_changed\x18\xe6\x01 \x01(\bR\x13failureCodesChanged\"\xbe\x01\n" +
 	"\x10ReplayedEjection\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12*\n" +
 	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x12\n" +
@@ -6686,7 +6871,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\vFieldChange\x12\x14\n" +
 	"\x05field\x18\x01 \x01(\tR\x05field\x12\x10\n" +
 	"\x03old\x18\x02 \x01(\tR\x03old\x12\x10\n" +
-	"\x03new\x18\x03 \x01(\tR\x03new\"\xc9\x03\n" +
+	"\x03new\x18\x03 \x01(\tR\x03new\"\xe8\x04\n" +
 	"\x0fEvidenceSummary\x126\n" +
 	"\tprobe_age\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\bprobeAge\x12.\n" +
 	"\x13probe_failure_ratio\x18\x02 \x01(\x01R\x11probeFailureRatio\x12A\n" +
@@ -6701,7 +6886,10 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x10peer_error_ratio\x18\b \x01(\x01R\x0epeerErrorRatio\x12\x1c\n" +
 	"\treporters\x18\t \x01(\x05R\treporters\x12+\n" +
 	"\x11failing_reporters\x18\n" +
-	" \x01(\x05R\x10failingReporters*\xbb\x01\n" +
+	" \x01(\x05R\x10failingReporters\x124\n" +
+	"\alatency\x18\xe6\x01 \x01(\v2\x19.google.protobuf.DurationR\alatency\x12=\n" +
+	"\fpeer_latency\x18\xe7\x01 \x01(\v2\x19.google.protobuf.DurationR\vpeerLatency\x12(\n" +
+	"\x0flatency_samples\x18\xe8\x01 \x01(\rR\x0elatencySamples*\xbb\x01\n" +
 	"\tSyncState\x12\x1a\n" +
 	"\x16SYNC_STATE_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12SYNC_STATE_CURRENT\x10\x01\x12\x15\n" +
@@ -6749,7 +6937,7 @@ func file_fairlead_v1_discovery_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_discovery_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_discovery_proto_msgTypes = make([]protoimpl.MessageInfo, 82)
+var file_fairlead_v1_discovery_proto_msgTypes = make([]protoimpl.MessageInfo, 84)
 var file_fairlead_v1_discovery_proto_goTypes = []any{
 	(SyncState)(0),                      // 0: fairlead.v1.SyncState
 	(*ListInstancesRequest)(nil),        // 1: fairlead.v1.ListInstancesRequest
@@ -6770,238 +6958,246 @@ var file_fairlead_v1_discovery_proto_goTypes = []any{
 	(*SetContractRequest)(nil),          // 16: fairlead.v1.SetContractRequest
 	(*SetContractResponse)(nil),         // 17: fairlead.v1.SetContractResponse
 	(*HealthContract)(nil),              // 18: fairlead.v1.HealthContract
-	(*HealthCheck)(nil),                 // 19: fairlead.v1.HealthCheck
-	(*HealthProfile)(nil),               // 20: fairlead.v1.HealthProfile
-	(*HealthDependency)(nil),            // 21: fairlead.v1.HealthDependency
-	(*ListProbersRequest)(nil),          // 22: fairlead.v1.ListProbersRequest
-	(*ListProbersResponse)(nil),         // 23: fairlead.v1.ListProbersResponse
-	(*ProberStatus)(nil),                // 24: fairlead.v1.ProberStatus
-	(*PrepareDrillRequest)(nil),         // 25: fairlead.v1.PrepareDrillRequest
-	(*PrepareDrillResponse)(nil),        // 26: fairlead.v1.PrepareDrillResponse
-	(*StartDrillRequest)(nil),           // 27: fairlead.v1.StartDrillRequest
-	(*StartDrillResponse)(nil),          // 28: fairlead.v1.StartDrillResponse
-	(*GetDrillRequest)(nil),             // 29: fairlead.v1.GetDrillRequest
-	(*GetDrillResponse)(nil),            // 30: fairlead.v1.GetDrillResponse
-	(*StopDrillRequest)(nil),            // 31: fairlead.v1.StopDrillRequest
-	(*StopDrillResponse)(nil),           // 32: fairlead.v1.StopDrillResponse
-	(*Drill)(nil),                       // 33: fairlead.v1.Drill
-	(*DrillRouter)(nil),                 // 34: fairlead.v1.DrillRouter
-	(*DrillParticipant)(nil),            // 35: fairlead.v1.DrillParticipant
-	(*DrillVerdict)(nil),                // 36: fairlead.v1.DrillVerdict
-	(*ListSubscribersRequest)(nil),      // 37: fairlead.v1.ListSubscribersRequest
-	(*ListSubscribersResponse)(nil),     // 38: fairlead.v1.ListSubscribersResponse
-	(*AcknowledgedVersion)(nil),         // 39: fairlead.v1.AcknowledgedVersion
-	(*SubscriberStatus)(nil),            // 40: fairlead.v1.SubscriberStatus
-	(*ListRoutersRequest)(nil),          // 41: fairlead.v1.ListRoutersRequest
-	(*ListRoutersResponse)(nil),         // 42: fairlead.v1.ListRoutersResponse
-	(*Router)(nil),                      // 43: fairlead.v1.Router
-	(*GetPropagationRequest)(nil),       // 44: fairlead.v1.GetPropagationRequest
-	(*GetPropagationResponse)(nil),      // 45: fairlead.v1.GetPropagationResponse
-	(*PropagationLatency)(nil),          // 46: fairlead.v1.PropagationLatency
-	(*PropagationObjective)(nil),        // 47: fairlead.v1.PropagationObjective
-	(*ListFlapsRequest)(nil),            // 48: fairlead.v1.ListFlapsRequest
-	(*ListFlapsResponse)(nil),           // 49: fairlead.v1.ListFlapsResponse
-	(*Quarantine)(nil),                  // 50: fairlead.v1.Quarantine
-	(*DiffRuntimeRequest)(nil),          // 51: fairlead.v1.DiffRuntimeRequest
-	(*DiffRuntimeResponse)(nil),         // 52: fairlead.v1.DiffRuntimeResponse
-	(*RuntimeSource)(nil),               // 53: fairlead.v1.RuntimeSource
-	(*RuntimeDifference)(nil),           // 54: fairlead.v1.RuntimeDifference
-	(*TestContractRequest)(nil),         // 55: fairlead.v1.TestContractRequest
-	(*TestContractResponse)(nil),        // 56: fairlead.v1.TestContractResponse
-	(*ReplayedEjection)(nil),            // 57: fairlead.v1.ReplayedEjection
-	(*GuardActivation)(nil),             // 58: fairlead.v1.GuardActivation
-	(*SetStaticServiceRequest)(nil),     // 59: fairlead.v1.SetStaticServiceRequest
-	(*SetStaticServiceResponse)(nil),    // 60: fairlead.v1.SetStaticServiceResponse
-	(*ListStaticServicesRequest)(nil),   // 61: fairlead.v1.ListStaticServicesRequest
-	(*ListStaticServicesResponse)(nil),  // 62: fairlead.v1.ListStaticServicesResponse
-	(*StaticService)(nil),               // 63: fairlead.v1.StaticService
-	(*StaticEndpoint)(nil),              // 64: fairlead.v1.StaticEndpoint
-	(*GetPolicyRequest)(nil),            // 65: fairlead.v1.GetPolicyRequest
-	(*GetPolicyResponse)(nil),           // 66: fairlead.v1.GetPolicyResponse
-	(*SetPolicyRequest)(nil),            // 67: fairlead.v1.SetPolicyRequest
-	(*SetPolicyResponse)(nil),           // 68: fairlead.v1.SetPolicyResponse
-	(*ServicePolicy)(nil),               // 69: fairlead.v1.ServicePolicy
-	(*FailoverPolicy)(nil),              // 70: fairlead.v1.FailoverPolicy
-	(*SetFailoverRequest)(nil),          // 71: fairlead.v1.SetFailoverRequest
-	(*SetFailoverResponse)(nil),         // 72: fairlead.v1.SetFailoverResponse
-	(*DisruptionBudget)(nil),            // 73: fairlead.v1.DisruptionBudget
-	(*SetDisruptionBudgetRequest)(nil),  // 74: fairlead.v1.SetDisruptionBudgetRequest
-	(*SetDisruptionBudgetResponse)(nil), // 75: fairlead.v1.SetDisruptionBudgetResponse
-	(*GuardPolicy)(nil),                 // 76: fairlead.v1.GuardPolicy
-	(*RampPolicy)(nil),                  // 77: fairlead.v1.RampPolicy
-	(*DecideGuardRequest)(nil),          // 78: fairlead.v1.DecideGuardRequest
-	(*DecideGuardResponse)(nil),         // 79: fairlead.v1.DecideGuardResponse
-	(*FieldChange)(nil),                 // 80: fairlead.v1.FieldChange
-	(*EvidenceSummary)(nil),             // 81: fairlead.v1.EvidenceSummary
-	nil,                                 // 82: fairlead.v1.ServicePolicy.LabelsEntry
-	(*ServiceHealth)(nil),               // 83: fairlead.v1.ServiceHealth
-	(*timestamppb.Timestamp)(nil),       // 84: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),         // 85: google.protobuf.Duration
-	(*ViewSubscriber)(nil),              // 86: fairlead.v1.ViewSubscriber
-	(*Condition)(nil),                   // 87: fairlead.v1.Condition
-	(*PendingStop)(nil),                 // 88: fairlead.v1.PendingStop
+	(*HealthLatency)(nil),               // 19: fairlead.v1.HealthLatency
+	(*HealthFailureCodes)(nil),          // 20: fairlead.v1.HealthFailureCodes
+	(*HealthCheck)(nil),                 // 21: fairlead.v1.HealthCheck
+	(*HealthProfile)(nil),               // 22: fairlead.v1.HealthProfile
+	(*HealthDependency)(nil),            // 23: fairlead.v1.HealthDependency
+	(*ListProbersRequest)(nil),          // 24: fairlead.v1.ListProbersRequest
+	(*ListProbersResponse)(nil),         // 25: fairlead.v1.ListProbersResponse
+	(*ProberStatus)(nil),                // 26: fairlead.v1.ProberStatus
+	(*PrepareDrillRequest)(nil),         // 27: fairlead.v1.PrepareDrillRequest
+	(*PrepareDrillResponse)(nil),        // 28: fairlead.v1.PrepareDrillResponse
+	(*StartDrillRequest)(nil),           // 29: fairlead.v1.StartDrillRequest
+	(*StartDrillResponse)(nil),          // 30: fairlead.v1.StartDrillResponse
+	(*GetDrillRequest)(nil),             // 31: fairlead.v1.GetDrillRequest
+	(*GetDrillResponse)(nil),            // 32: fairlead.v1.GetDrillResponse
+	(*StopDrillRequest)(nil),            // 33: fairlead.v1.StopDrillRequest
+	(*StopDrillResponse)(nil),           // 34: fairlead.v1.StopDrillResponse
+	(*Drill)(nil),                       // 35: fairlead.v1.Drill
+	(*DrillRouter)(nil),                 // 36: fairlead.v1.DrillRouter
+	(*DrillParticipant)(nil),            // 37: fairlead.v1.DrillParticipant
+	(*DrillVerdict)(nil),                // 38: fairlead.v1.DrillVerdict
+	(*ListSubscribersRequest)(nil),      // 39: fairlead.v1.ListSubscribersRequest
+	(*ListSubscribersResponse)(nil),     // 40: fairlead.v1.ListSubscribersResponse
+	(*AcknowledgedVersion)(nil),         // 41: fairlead.v1.AcknowledgedVersion
+	(*SubscriberStatus)(nil),            // 42: fairlead.v1.SubscriberStatus
+	(*ListRoutersRequest)(nil),          // 43: fairlead.v1.ListRoutersRequest
+	(*ListRoutersResponse)(nil),         // 44: fairlead.v1.ListRoutersResponse
+	(*Router)(nil),                      // 45: fairlead.v1.Router
+	(*GetPropagationRequest)(nil),       // 46: fairlead.v1.GetPropagationRequest
+	(*GetPropagationResponse)(nil),      // 47: fairlead.v1.GetPropagationResponse
+	(*PropagationLatency)(nil),          // 48: fairlead.v1.PropagationLatency
+	(*PropagationObjective)(nil),        // 49: fairlead.v1.PropagationObjective
+	(*ListFlapsRequest)(nil),            // 50: fairlead.v1.ListFlapsRequest
+	(*ListFlapsResponse)(nil),           // 51: fairlead.v1.ListFlapsResponse
+	(*Quarantine)(nil),                  // 52: fairlead.v1.Quarantine
+	(*DiffRuntimeRequest)(nil),          // 53: fairlead.v1.DiffRuntimeRequest
+	(*DiffRuntimeResponse)(nil),         // 54: fairlead.v1.DiffRuntimeResponse
+	(*RuntimeSource)(nil),               // 55: fairlead.v1.RuntimeSource
+	(*RuntimeDifference)(nil),           // 56: fairlead.v1.RuntimeDifference
+	(*TestContractRequest)(nil),         // 57: fairlead.v1.TestContractRequest
+	(*TestContractResponse)(nil),        // 58: fairlead.v1.TestContractResponse
+	(*ReplayedEjection)(nil),            // 59: fairlead.v1.ReplayedEjection
+	(*GuardActivation)(nil),             // 60: fairlead.v1.GuardActivation
+	(*SetStaticServiceRequest)(nil),     // 61: fairlead.v1.SetStaticServiceRequest
+	(*SetStaticServiceResponse)(nil),    // 62: fairlead.v1.SetStaticServiceResponse
+	(*ListStaticServicesRequest)(nil),   // 63: fairlead.v1.ListStaticServicesRequest
+	(*ListStaticServicesResponse)(nil),  // 64: fairlead.v1.ListStaticServicesResponse
+	(*StaticService)(nil),               // 65: fairlead.v1.StaticService
+	(*StaticEndpoint)(nil),              // 66: fairlead.v1.StaticEndpoint
+	(*GetPolicyRequest)(nil),            // 67: fairlead.v1.GetPolicyRequest
+	(*GetPolicyResponse)(nil),           // 68: fairlead.v1.GetPolicyResponse
+	(*SetPolicyRequest)(nil),            // 69: fairlead.v1.SetPolicyRequest
+	(*SetPolicyResponse)(nil),           // 70: fairlead.v1.SetPolicyResponse
+	(*ServicePolicy)(nil),               // 71: fairlead.v1.ServicePolicy
+	(*FailoverPolicy)(nil),              // 72: fairlead.v1.FailoverPolicy
+	(*SetFailoverRequest)(nil),          // 73: fairlead.v1.SetFailoverRequest
+	(*SetFailoverResponse)(nil),         // 74: fairlead.v1.SetFailoverResponse
+	(*DisruptionBudget)(nil),            // 75: fairlead.v1.DisruptionBudget
+	(*SetDisruptionBudgetRequest)(nil),  // 76: fairlead.v1.SetDisruptionBudgetRequest
+	(*SetDisruptionBudgetResponse)(nil), // 77: fairlead.v1.SetDisruptionBudgetResponse
+	(*GuardPolicy)(nil),                 // 78: fairlead.v1.GuardPolicy
+	(*RampPolicy)(nil),                  // 79: fairlead.v1.RampPolicy
+	(*DecideGuardRequest)(nil),          // 80: fairlead.v1.DecideGuardRequest
+	(*DecideGuardResponse)(nil),         // 81: fairlead.v1.DecideGuardResponse
+	(*FieldChange)(nil),                 // 82: fairlead.v1.FieldChange
+	(*EvidenceSummary)(nil),             // 83: fairlead.v1.EvidenceSummary
+	nil,                                 // 84: fairlead.v1.ServicePolicy.LabelsEntry
+	(*ServiceHealth)(nil),               // 85: fairlead.v1.ServiceHealth
+	(*timestamppb.Timestamp)(nil),       // 86: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),         // 87: google.protobuf.Duration
+	(*ViewSubscriber)(nil),              // 88: fairlead.v1.ViewSubscriber
+	(*structpb.Value)(nil),              // 89: google.protobuf.Value
+	(*Condition)(nil),                   // 90: fairlead.v1.Condition
+	(*PendingStop)(nil),                 // 91: fairlead.v1.PendingStop
 }
 var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	5,   // 0: fairlead.v1.ListInstancesResponse.instances:type_name -> fairlead.v1.InstanceHealth
 	4,   // 1: fairlead.v1.ListInstancesResponse.guards:type_name -> fairlead.v1.FractionGuardStatus
-	83,  // 2: fairlead.v1.ListInstancesResponse.health:type_name -> fairlead.v1.ServiceHealth
+	85,  // 2: fairlead.v1.ListInstancesResponse.health:type_name -> fairlead.v1.ServiceHealth
 	3,   // 3: fairlead.v1.ListInstancesResponse.traffic:type_name -> fairlead.v1.RevisionTraffic
-	84,  // 4: fairlead.v1.FractionGuardStatus.since:type_name -> google.protobuf.Timestamp
-	84,  // 5: fairlead.v1.InstanceHealth.since:type_name -> google.protobuf.Timestamp
+	86,  // 4: fairlead.v1.FractionGuardStatus.since:type_name -> google.protobuf.Timestamp
+	86,  // 5: fairlead.v1.InstanceHealth.since:type_name -> google.protobuf.Timestamp
 	6,   // 6: fairlead.v1.InstanceHealth.confidence:type_name -> fairlead.v1.Confidence
-	85,  // 7: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
+	87,  // 7: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
 	5,   // 8: fairlead.v1.ExplainInstanceResponse.instance:type_name -> fairlead.v1.InstanceHealth
-	86,  // 9: fairlead.v1.ExplainInstanceResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
+	88,  // 9: fairlead.v1.ExplainInstanceResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
 	4,   // 10: fairlead.v1.ExplainInstanceResponse.guards:type_name -> fairlead.v1.FractionGuardStatus
 	9,   // 11: fairlead.v1.ExplainInstanceResponse.request_stats:type_name -> fairlead.v1.RequestStats
-	81,  // 12: fairlead.v1.ExplainInstanceResponse.evidence_summary:type_name -> fairlead.v1.EvidenceSummary
-	85,  // 13: fairlead.v1.RequestStats.p50:type_name -> google.protobuf.Duration
-	85,  // 14: fairlead.v1.RequestStats.p99:type_name -> google.protobuf.Duration
-	85,  // 15: fairlead.v1.RequestStats.busy:type_name -> google.protobuf.Duration
+	83,  // 12: fairlead.v1.ExplainInstanceResponse.evidence_summary:type_name -> fairlead.v1.EvidenceSummary
+	87,  // 13: fairlead.v1.RequestStats.p50:type_name -> google.protobuf.Duration
+	87,  // 14: fairlead.v1.RequestStats.p99:type_name -> google.protobuf.Duration
+	87,  // 15: fairlead.v1.RequestStats.busy:type_name -> google.protobuf.Duration
 	13,  // 16: fairlead.v1.ListTransitionsResponse.transitions:type_name -> fairlead.v1.Transition
 	12,  // 17: fairlead.v1.ListTransitionsResponse.policies:type_name -> fairlead.v1.PolicyChange
-	84,  // 18: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
-	80,  // 19: fairlead.v1.PolicyChange.changes:type_name -> fairlead.v1.FieldChange
-	84,  // 20: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
+	86,  // 18: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
+	82,  // 19: fairlead.v1.PolicyChange.changes:type_name -> fairlead.v1.FieldChange
+	86,  // 20: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
 	18,  // 21: fairlead.v1.GetContractResponse.contract:type_name -> fairlead.v1.HealthContract
 	18,  // 22: fairlead.v1.SetContractRequest.contract:type_name -> fairlead.v1.HealthContract
 	18,  // 23: fairlead.v1.SetContractResponse.contract:type_name -> fairlead.v1.HealthContract
-	20,  // 24: fairlead.v1.HealthContract.profile:type_name -> fairlead.v1.HealthProfile
-	21,  // 25: fairlead.v1.HealthContract.dependencies:type_name -> fairlead.v1.HealthDependency
-	19,  // 26: fairlead.v1.HealthContract.check:type_name -> fairlead.v1.HealthCheck
-	24,  // 27: fairlead.v1.ListProbersResponse.probers:type_name -> fairlead.v1.ProberStatus
-	85,  // 28: fairlead.v1.ProberStatus.last_seen_age:type_name -> google.protobuf.Duration
-	85,  // 29: fairlead.v1.ProberStatus.last_probe_age:type_name -> google.protobuf.Duration
-	84,  // 30: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
-	85,  // 31: fairlead.v1.PrepareDrillRequest.duration:type_name -> google.protobuf.Duration
-	85,  // 32: fairlead.v1.PrepareDrillResponse.duration:type_name -> google.protobuf.Duration
-	87,  // 33: fairlead.v1.PrepareDrillResponse.warnings:type_name -> fairlead.v1.Condition
-	85,  // 34: fairlead.v1.StartDrillRequest.duration:type_name -> google.protobuf.Duration
-	33,  // 35: fairlead.v1.StartDrillResponse.drill:type_name -> fairlead.v1.Drill
-	33,  // 36: fairlead.v1.GetDrillResponse.drill:type_name -> fairlead.v1.Drill
-	84,  // 37: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
-	85,  // 38: fairlead.v1.Drill.duration:type_name -> google.protobuf.Duration
-	85,  // 39: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
-	35,  // 40: fairlead.v1.Drill.participant_details:type_name -> fairlead.v1.DrillParticipant
-	36,  // 41: fairlead.v1.Drill.verdict:type_name -> fairlead.v1.DrillVerdict
-	87,  // 42: fairlead.v1.Drill.warnings:type_name -> fairlead.v1.Condition
-	34,  // 43: fairlead.v1.Drill.routers:type_name -> fairlead.v1.DrillRouter
-	85,  // 44: fairlead.v1.DrillRouter.last_seen_age:type_name -> google.protobuf.Duration
-	87,  // 45: fairlead.v1.DrillRouter.violations:type_name -> fairlead.v1.Condition
-	85,  // 46: fairlead.v1.DrillParticipant.reconnected_after:type_name -> google.protobuf.Duration
-	85,  // 47: fairlead.v1.DrillParticipant.disconnected_for:type_name -> google.protobuf.Duration
-	87,  // 48: fairlead.v1.DrillVerdict.violations:type_name -> fairlead.v1.Condition
-	87,  // 49: fairlead.v1.DrillVerdict.notes:type_name -> fairlead.v1.Condition
-	85,  // 50: fairlead.v1.DrillVerdict.max_staleness:type_name -> google.protobuf.Duration
-	85,  // 51: fairlead.v1.DrillVerdict.recovery_time:type_name -> google.protobuf.Duration
-	85,  // 52: fairlead.v1.DrillVerdict.max_last_seen_age:type_name -> google.protobuf.Duration
-	39,  // 53: fairlead.v1.ListSubscribersResponse.versions:type_name -> fairlead.v1.AcknowledgedVersion
-	40,  // 54: fairlead.v1.ListSubscribersResponse.subscribers:type_name -> fairlead.v1.SubscriberStatus
-	85,  // 55: fairlead.v1.AcknowledgedVersion.behind:type_name -> google.protobuf.Duration
-	85,  // 56: fairlead.v1.SubscriberStatus.behind:type_name -> google.protobuf.Duration
-	85,  // 57: fairlead.v1.SubscriberStatus.last_seen_age:type_name -> google.protobuf.Duration
-	85,  // 58: fairlead.v1.SubscriberStatus.denied_for:type_name -> google.protobuf.Duration
-	0,   // 59: fairlead.v1.SubscriberStatus.state:type_name -> fairlead.v1.SyncState
-	43,  // 60: fairlead.v1.ListRoutersResponse.routers:type_name -> fairlead.v1.Router
-	88,  // 61: fairlead.v1.ListRoutersResponse.stops:type_name -> fairlead.v1.PendingStop
-	85,  // 62: fairlead.v1.Router.last_seen_age:type_name -> google.protobuf.Duration
-	0,   // 63: fairlead.v1.Router.state:type_name -> fairlead.v1.SyncState
-	46,  // 64: fairlead.v1.GetPropagationResponse.latencies:type_name -> fairlead.v1.PropagationLatency
-	47,  // 65: fairlead.v1.GetPropagationResponse.objectives:type_name -> fairlead.v1.PropagationObjective
-	40,  // 66: fairlead.v1.GetPropagationResponse.behind:type_name -> fairlead.v1.SubscriberStatus
-	85,  // 67: fairlead.v1.GetPropagationResponse.shed_delay:type_name -> google.protobuf.Duration
-	85,  // 68: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
-	85,  // 69: fairlead.v1.PropagationLatency.p50:type_name -> google.protobuf.Duration
-	85,  // 70: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
-	85,  // 71: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
-	85,  // 72: fairlead.v1.PropagationObjective.within:type_name -> google.protobuf.Duration
-	50,  // 73: fairlead.v1.ListFlapsResponse.quarantines:type_name -> fairlead.v1.Quarantine
-	84,  // 74: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
-	85,  // 75: fairlead.v1.Quarantine.duration:type_name -> google.protobuf.Duration
-	13,  // 76: fairlead.v1.Quarantine.caused_by:type_name -> fairlead.v1.Transition
-	53,  // 77: fairlead.v1.DiffRuntimeResponse.sources:type_name -> fairlead.v1.RuntimeSource
-	54,  // 78: fairlead.v1.DiffRuntimeResponse.differences:type_name -> fairlead.v1.RuntimeDifference
-	85,  // 79: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
-	18,  // 80: fairlead.v1.TestContractRequest.contract:type_name -> fairlead.v1.HealthContract
-	85,  // 81: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
-	84,  // 82: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
-	84,  // 83: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
-	57,  // 84: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.ReplayedEjection
-	57,  // 85: fairlead.v1.TestContractResponse.avoided_removals:type_name -> fairlead.v1.ReplayedEjection
-	58,  // 86: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.GuardActivation
-	84,  // 87: fairlead.v1.ReplayedEjection.at:type_name -> google.protobuf.Timestamp
-	84,  // 88: fairlead.v1.GuardActivation.at:type_name -> google.protobuf.Timestamp
-	64,  // 89: fairlead.v1.SetStaticServiceRequest.endpoints:type_name -> fairlead.v1.StaticEndpoint
-	63,  // 90: fairlead.v1.SetStaticServiceResponse.service:type_name -> fairlead.v1.StaticService
-	63,  // 91: fairlead.v1.ListStaticServicesResponse.services:type_name -> fairlead.v1.StaticService
-	64,  // 92: fairlead.v1.StaticService.endpoints:type_name -> fairlead.v1.StaticEndpoint
-	69,  // 93: fairlead.v1.GetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
-	69,  // 94: fairlead.v1.SetPolicyRequest.policy:type_name -> fairlead.v1.ServicePolicy
-	69,  // 95: fairlead.v1.SetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
-	87,  // 96: fairlead.v1.SetPolicyResponse.regions:type_name -> fairlead.v1.Condition
-	76,  // 97: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
-	77,  // 98: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
-	82,  // 99: fairlead.v1.ServicePolicy.labels:type_name -> fairlead.v1.ServicePolicy.LabelsEntry
-	73,  // 100: fairlead.v1.ServicePolicy.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
-	70,  // 101: fairlead.v1.ServicePolicy.failover:type_name -> fairlead.v1.FailoverPolicy
-	70,  // 102: fairlead.v1.SetFailoverRequest.failover:type_name -> fairlead.v1.FailoverPolicy
-	87,  // 103: fairlead.v1.SetFailoverResponse.regions:type_name -> fairlead.v1.Condition
-	73,  // 104: fairlead.v1.SetDisruptionBudgetRequest.budget:type_name -> fairlead.v1.DisruptionBudget
-	4,   // 105: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.FractionGuardStatus
-	85,  // 106: fairlead.v1.EvidenceSummary.probe_age:type_name -> google.protobuf.Duration
-	85,  // 107: fairlead.v1.EvidenceSummary.self_report_age:type_name -> google.protobuf.Duration
-	85,  // 108: fairlead.v1.EvidenceSummary.outcome_age:type_name -> google.protobuf.Duration
-	1,   // 109: fairlead.v1.DiscoveryAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
-	7,   // 110: fairlead.v1.DiscoveryAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
-	10,  // 111: fairlead.v1.DiscoveryAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
-	14,  // 112: fairlead.v1.DiscoveryAPIService.GetContract:input_type -> fairlead.v1.GetContractRequest
-	16,  // 113: fairlead.v1.DiscoveryAPIService.SetContract:input_type -> fairlead.v1.SetContractRequest
-	22,  // 114: fairlead.v1.DiscoveryAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
-	48,  // 115: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
-	51,  // 116: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
-	55,  // 117: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
-	59,  // 118: fairlead.v1.DiscoveryAPIService.SetStaticService:input_type -> fairlead.v1.SetStaticServiceRequest
-	61,  // 119: fairlead.v1.DiscoveryAPIService.ListStaticServices:input_type -> fairlead.v1.ListStaticServicesRequest
-	65,  // 120: fairlead.v1.DiscoveryAPIService.GetPolicy:input_type -> fairlead.v1.GetPolicyRequest
-	67,  // 121: fairlead.v1.DiscoveryAPIService.SetPolicy:input_type -> fairlead.v1.SetPolicyRequest
-	74,  // 122: fairlead.v1.DiscoveryAPIService.SetDisruptionBudget:input_type -> fairlead.v1.SetDisruptionBudgetRequest
-	71,  // 123: fairlead.v1.DiscoveryAPIService.SetFailover:input_type -> fairlead.v1.SetFailoverRequest
-	78,  // 124: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
-	37,  // 125: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
-	41,  // 126: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
-	44,  // 127: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
-	25,  // 128: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
-	27,  // 129: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
-	29,  // 130: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
-	31,  // 131: fairlead.v1.DiscoveryAPIService.StopDrill:input_type -> fairlead.v1.StopDrillRequest
-	2,   // 132: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
-	8,   // 133: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
-	11,  // 134: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
-	15,  // 135: fairlead.v1.DiscoveryAPIService.GetContract:output_type -> fairlead.v1.GetContractResponse
-	17,  // 136: fairlead.v1.DiscoveryAPIService.SetContract:output_type -> fairlead.v1.SetContractResponse
-	23,  // 137: fairlead.v1.DiscoveryAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
-	49,  // 138: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
-	52,  // 139: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
-	56,  // 140: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
-	60,  // 141: fairlead.v1.DiscoveryAPIService.SetStaticService:output_type -> fairlead.v1.SetStaticServiceResponse
-	62,  // 142: fairlead.v1.DiscoveryAPIService.ListStaticServices:output_type -> fairlead.v1.ListStaticServicesResponse
-	66,  // 143: fairlead.v1.DiscoveryAPIService.GetPolicy:output_type -> fairlead.v1.GetPolicyResponse
-	68,  // 144: fairlead.v1.DiscoveryAPIService.SetPolicy:output_type -> fairlead.v1.SetPolicyResponse
-	75,  // 145: fairlead.v1.DiscoveryAPIService.SetDisruptionBudget:output_type -> fairlead.v1.SetDisruptionBudgetResponse
-	72,  // 146: fairlead.v1.DiscoveryAPIService.SetFailover:output_type -> fairlead.v1.SetFailoverResponse
-	79,  // 147: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
-	38,  // 148: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
-	42,  // 149: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
-	45,  // 150: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
-	26,  // 151: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
-	28,  // 152: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
-	30,  // 153: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
-	32,  // 154: fairlead.v1.DiscoveryAPIService.StopDrill:output_type -> fairlead.v1.StopDrillResponse
-	132, // [132:155] is the sub-list for method output_type
-	109, // [109:132] is the sub-list for method input_type
-	109, // [109:109] is the sub-list for extension type_name
-	109, // [109:109] is the sub-list for extension extendee
-	0,   // [0:109] is the sub-list for field type_name
+	22,  // 24: fairlead.v1.HealthContract.profile:type_name -> fairlead.v1.HealthProfile
+	23,  // 25: fairlead.v1.HealthContract.dependencies:type_name -> fairlead.v1.HealthDependency
+	21,  // 26: fairlead.v1.HealthContract.check:type_name -> fairlead.v1.HealthCheck
+	19,  // 27: fairlead.v1.HealthContract.latency:type_name -> fairlead.v1.HealthLatency
+	20,  // 28: fairlead.v1.HealthContract.failure_codes:type_name -> fairlead.v1.HealthFailureCodes
+	89,  // 29: fairlead.v1.HealthFailureCodes.http:type_name -> google.protobuf.Value
+	26,  // 30: fairlead.v1.ListProbersResponse.probers:type_name -> fairlead.v1.ProberStatus
+	87,  // 31: fairlead.v1.ProberStatus.last_seen_age:type_name -> google.protobuf.Duration
+	87,  // 32: fairlead.v1.ProberStatus.last_probe_age:type_name -> google.protobuf.Duration
+	86,  // 33: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
+	87,  // 34: fairlead.v1.PrepareDrillRequest.duration:type_name -> google.protobuf.Duration
+	87,  // 35: fairlead.v1.PrepareDrillResponse.duration:type_name -> google.protobuf.Duration
+	90,  // 36: fairlead.v1.PrepareDrillResponse.warnings:type_name -> fairlead.v1.Condition
+	87,  // 37: fairlead.v1.StartDrillRequest.duration:type_name -> google.protobuf.Duration
+	35,  // 38: fairlead.v1.StartDrillResponse.drill:type_name -> fairlead.v1.Drill
+	35,  // 39: fairlead.v1.GetDrillResponse.drill:type_name -> fairlead.v1.Drill
+	86,  // 40: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
+	87,  // 41: fairlead.v1.Drill.duration:type_name -> google.protobuf.Duration
+	87,  // 42: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
+	37,  // 43: fairlead.v1.Drill.participant_details:type_name -> fairlead.v1.DrillParticipant
+	38,  // 44: fairlead.v1.Drill.verdict:type_name -> fairlead.v1.DrillVerdict
+	90,  // 45: fairlead.v1.Drill.warnings:type_name -> fairlead.v1.Condition
+	36,  // 46: fairlead.v1.Drill.routers:type_name -> fairlead.v1.DrillRouter
+	87,  // 47: fairlead.v1.DrillRouter.last_seen_age:type_name -> google.protobuf.Duration
+	90,  // 48: fairlead.v1.DrillRouter.violations:type_name -> fairlead.v1.Condition
+	87,  // 49: fairlead.v1.DrillParticipant.reconnected_after:type_name -> google.protobuf.Duration
+	87,  // 50: fairlead.v1.DrillParticipant.disconnected_for:type_name -> google.protobuf.Duration
+	90,  // 51: fairlead.v1.DrillVerdict.violations:type_name -> fairlead.v1.Condition
+	90,  // 52: fairlead.v1.DrillVerdict.notes:type_name -> fairlead.v1.Condition
+	87,  // 53: fairlead.v1.DrillVerdict.max_staleness:type_name -> google.protobuf.Duration
+	87,  // 54: fairlead.v1.DrillVerdict.recovery_time:type_name -> google.protobuf.Duration
+	87,  // 55: fairlead.v1.DrillVerdict.max_last_seen_age:type_name -> google.protobuf.Duration
+	41,  // 56: fairlead.v1.ListSubscribersResponse.versions:type_name -> fairlead.v1.AcknowledgedVersion
+	42,  // 57: fairlead.v1.ListSubscribersResponse.subscribers:type_name -> fairlead.v1.SubscriberStatus
+	87,  // 58: fairlead.v1.AcknowledgedVersion.behind:type_name -> google.protobuf.Duration
+	87,  // 59: fairlead.v1.SubscriberStatus.behind:type_name -> google.protobuf.Duration
+	87,  // 60: fairlead.v1.SubscriberStatus.last_seen_age:type_name -> google.protobuf.Duration
+	87,  // 61: fairlead.v1.SubscriberStatus.denied_for:type_name -> google.protobuf.Duration
+	0,   // 62: fairlead.v1.SubscriberStatus.state:type_name -> fairlead.v1.SyncState
+	45,  // 63: fairlead.v1.ListRoutersResponse.routers:type_name -> fairlead.v1.Router
+	91,  // 64: fairlead.v1.ListRoutersResponse.stops:type_name -> fairlead.v1.PendingStop
+	87,  // 65: fairlead.v1.Router.last_seen_age:type_name -> google.protobuf.Duration
+	0,   // 66: fairlead.v1.Router.state:type_name -> fairlead.v1.SyncState
+	48,  // 67: fairlead.v1.GetPropagationResponse.latencies:type_name -> fairlead.v1.PropagationLatency
+	49,  // 68: fairlead.v1.GetPropagationResponse.objectives:type_name -> fairlead.v1.PropagationObjective
+	42,  // 69: fairlead.v1.GetPropagationResponse.behind:type_name -> fairlead.v1.SubscriberStatus
+	87,  // 70: fairlead.v1.GetPropagationResponse.shed_delay:type_name -> google.protobuf.Duration
+	87,  // 71: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
+	87,  // 72: fairlead.v1.PropagationLatency.p50:type_name -> google.protobuf.Duration
+	87,  // 73: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
+	87,  // 74: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
+	87,  // 75: fairlead.v1.PropagationObjective.within:type_name -> google.protobuf.Duration
+	52,  // 76: fairlead.v1.ListFlapsResponse.quarantines:type_name -> fairlead.v1.Quarantine
+	86,  // 77: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
+	87,  // 78: fairlead.v1.Quarantine.duration:type_name -> google.protobuf.Duration
+	13,  // 79: fairlead.v1.Quarantine.caused_by:type_name -> fairlead.v1.Transition
+	55,  // 80: fairlead.v1.DiffRuntimeResponse.sources:type_name -> fairlead.v1.RuntimeSource
+	56,  // 81: fairlead.v1.DiffRuntimeResponse.differences:type_name -> fairlead.v1.RuntimeDifference
+	87,  // 82: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
+	18,  // 83: fairlead.v1.TestContractRequest.contract:type_name -> fairlead.v1.HealthContract
+	87,  // 84: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
+	86,  // 85: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
+	86,  // 86: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
+	59,  // 87: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.ReplayedEjection
+	59,  // 88: fairlead.v1.TestContractResponse.avoided_removals:type_name -> fairlead.v1.ReplayedEjection
+	60,  // 89: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.GuardActivation
+	86,  // 90: fairlead.v1.ReplayedEjection.at:type_name -> google.protobuf.Timestamp
+	86,  // 91: fairlead.v1.GuardActivation.at:type_name -> google.protobuf.Timestamp
+	66,  // 92: fairlead.v1.SetStaticServiceRequest.endpoints:type_name -> fairlead.v1.StaticEndpoint
+	65,  // 93: fairlead.v1.SetStaticServiceResponse.service:type_name -> fairlead.v1.StaticService
+	65,  // 94: fairlead.v1.ListStaticServicesResponse.services:type_name -> fairlead.v1.StaticService
+	66,  // 95: fairlead.v1.StaticService.endpoints:type_name -> fairlead.v1.StaticEndpoint
+	71,  // 96: fairlead.v1.GetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
+	71,  // 97: fairlead.v1.SetPolicyRequest.policy:type_name -> fairlead.v1.ServicePolicy
+	71,  // 98: fairlead.v1.SetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
+	90,  // 99: fairlead.v1.SetPolicyResponse.regions:type_name -> fairlead.v1.Condition
+	78,  // 100: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
+	79,  // 101: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
+	84,  // 102: fairlead.v1.ServicePolicy.labels:type_name -> fairlead.v1.ServicePolicy.LabelsEntry
+	75,  // 103: fairlead.v1.ServicePolicy.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
+	72,  // 104: fairlead.v1.ServicePolicy.failover:type_name -> fairlead.v1.FailoverPolicy
+	72,  // 105: fairlead.v1.SetFailoverRequest.failover:type_name -> fairlead.v1.FailoverPolicy
+	90,  // 106: fairlead.v1.SetFailoverResponse.regions:type_name -> fairlead.v1.Condition
+	75,  // 107: fairlead.v1.SetDisruptionBudgetRequest.budget:type_name -> fairlead.v1.DisruptionBudget
+	4,   // 108: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.FractionGuardStatus
+	87,  // 109: fairlead.v1.EvidenceSummary.probe_age:type_name -> google.protobuf.Duration
+	87,  // 110: fairlead.v1.EvidenceSummary.self_report_age:type_name -> google.protobuf.Duration
+	87,  // 111: fairlead.v1.EvidenceSummary.outcome_age:type_name -> google.protobuf.Duration
+	87,  // 112: fairlead.v1.EvidenceSummary.latency:type_name -> google.protobuf.Duration
+	87,  // 113: fairlead.v1.EvidenceSummary.peer_latency:type_name -> google.protobuf.Duration
+	1,   // 114: fairlead.v1.DiscoveryAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
+	7,   // 115: fairlead.v1.DiscoveryAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
+	10,  // 116: fairlead.v1.DiscoveryAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
+	14,  // 117: fairlead.v1.DiscoveryAPIService.GetContract:input_type -> fairlead.v1.GetContractRequest
+	16,  // 118: fairlead.v1.DiscoveryAPIService.SetContract:input_type -> fairlead.v1.SetContractRequest
+	24,  // 119: fairlead.v1.DiscoveryAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
+	50,  // 120: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
+	53,  // 121: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
+	57,  // 122: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
+	61,  // 123: fairlead.v1.DiscoveryAPIService.SetStaticService:input_type -> fairlead.v1.SetStaticServiceRequest
+	63,  // 124: fairlead.v1.DiscoveryAPIService.ListStaticServices:input_type -> fairlead.v1.ListStaticServicesRequest
+	67,  // 125: fairlead.v1.DiscoveryAPIService.GetPolicy:input_type -> fairlead.v1.GetPolicyRequest
+	69,  // 126: fairlead.v1.DiscoveryAPIService.SetPolicy:input_type -> fairlead.v1.SetPolicyRequest
+	76,  // 127: fairlead.v1.DiscoveryAPIService.SetDisruptionBudget:input_type -> fairlead.v1.SetDisruptionBudgetRequest
+	73,  // 128: fairlead.v1.DiscoveryAPIService.SetFailover:input_type -> fairlead.v1.SetFailoverRequest
+	80,  // 129: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
+	39,  // 130: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
+	43,  // 131: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
+	46,  // 132: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
+	27,  // 133: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
+	29,  // 134: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
+	31,  // 135: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
+	33,  // 136: fairlead.v1.DiscoveryAPIService.StopDrill:input_type -> fairlead.v1.StopDrillRequest
+	2,   // 137: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
+	8,   // 138: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
+	11,  // 139: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
+	15,  // 140: fairlead.v1.DiscoveryAPIService.GetContract:output_type -> fairlead.v1.GetContractResponse
+	17,  // 141: fairlead.v1.DiscoveryAPIService.SetContract:output_type -> fairlead.v1.SetContractResponse
+	25,  // 142: fairlead.v1.DiscoveryAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
+	51,  // 143: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
+	54,  // 144: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
+	58,  // 145: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
+	62,  // 146: fairlead.v1.DiscoveryAPIService.SetStaticService:output_type -> fairlead.v1.SetStaticServiceResponse
+	64,  // 147: fairlead.v1.DiscoveryAPIService.ListStaticServices:output_type -> fairlead.v1.ListStaticServicesResponse
+	68,  // 148: fairlead.v1.DiscoveryAPIService.GetPolicy:output_type -> fairlead.v1.GetPolicyResponse
+	70,  // 149: fairlead.v1.DiscoveryAPIService.SetPolicy:output_type -> fairlead.v1.SetPolicyResponse
+	77,  // 150: fairlead.v1.DiscoveryAPIService.SetDisruptionBudget:output_type -> fairlead.v1.SetDisruptionBudgetResponse
+	74,  // 151: fairlead.v1.DiscoveryAPIService.SetFailover:output_type -> fairlead.v1.SetFailoverResponse
+	81,  // 152: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
+	40,  // 153: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
+	44,  // 154: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
+	47,  // 155: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
+	28,  // 156: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
+	30,  // 157: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
+	32,  // 158: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
+	34,  // 159: fairlead.v1.DiscoveryAPIService.StopDrill:output_type -> fairlead.v1.StopDrillResponse
+	137, // [137:160] is the sub-list for method output_type
+	114, // [114:137] is the sub-list for method input_type
+	114, // [114:114] is the sub-list for extension type_name
+	114, // [114:114] is the sub-list for extension extendee
+	0,   // [0:114] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_discovery_proto_init() }
@@ -7011,17 +7207,18 @@ func file_fairlead_v1_discovery_proto_init() {
 	}
 	file_fairlead_v1_operator_proto_init()
 	file_fairlead_v1_discovery_proto_msgTypes[17].OneofWrappers = []any{}
-	file_fairlead_v1_discovery_proto_msgTypes[20].OneofWrappers = []any{}
-	file_fairlead_v1_discovery_proto_msgTypes[69].OneofWrappers = []any{}
-	file_fairlead_v1_discovery_proto_msgTypes[72].OneofWrappers = []any{}
-	file_fairlead_v1_discovery_proto_msgTypes[75].OneofWrappers = []any{}
+	file_fairlead_v1_discovery_proto_msgTypes[18].OneofWrappers = []any{}
+	file_fairlead_v1_discovery_proto_msgTypes[22].OneofWrappers = []any{}
+	file_fairlead_v1_discovery_proto_msgTypes[71].OneofWrappers = []any{}
+	file_fairlead_v1_discovery_proto_msgTypes[74].OneofWrappers = []any{}
+	file_fairlead_v1_discovery_proto_msgTypes[77].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_discovery_proto_rawDesc), len(file_fairlead_v1_discovery_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   82,
+			NumMessages:   84,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -274,7 +274,10 @@ type InstanceOutcomes struct {
 	BusyMicros uint64 `protobuf:"varint,7,opt,name=busy_micros,json=busyMicros,proto3" json:"busy_micros,omitempty"`
 	// Histogram of the time to first byte of successful attempts. Each entry is count * 32 + bucket.
 	// Bucket i ends at 0.5 ms * 2^(i/2); bucket 31 has no upper bound.
-	Latency       []uint64 `protobuf:"varint,8,rep,packed,name=latency,proto3" json:"latency,omitempty"`
+	Latency []uint64 `protobuf:"varint,8,rep,packed,name=latency,proto3" json:"latency,omitempty"`
+	// The entries of latency that are for attempts still waiting for a response. A client adds an
+	// overdue attempt once, at its current age, and not again when it ends.
+	Overdue       uint32 `protobuf:"varint,9,opt,name=overdue,proto3" json:"overdue,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -365,6 +368,13 @@ func (x *InstanceOutcomes) GetLatency() []uint64 {
 	return nil
 }
 
+func (x *InstanceOutcomes) GetOverdue() uint32 {
+	if x != nil {
+		return x.Overdue
+	}
+	return 0
+}
+
 type ReportOutcomesResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -417,7 +427,9 @@ type ReportMergedRequest struct {
 	Callers []string           `protobuf:"bytes,6,rep,name=callers,proto3" json:"callers,omitempty"`
 	Groups  []*ServiceSubtotal `protobuf:"bytes,7,rep,name=groups,proto3" json:"groups,omitempty"`
 	// The sum of the reporters' loads for each revision. A batch may have loads and no rows.
-	Loads         []*RevisionLoad `protobuf:"bytes,8,rep,name=loads,proto3" json:"loads,omitempty"`
+	Loads []*RevisionLoad `protobuf:"bytes,8,rep,name=loads,proto3" json:"loads,omitempty"`
+	// The same requests as in rows and loads, only for services with endpoints of several revisions.
+	Samples       []*ReporterSample `protobuf:"bytes,220,rep,name=samples,proto3" json:"samples,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -508,6 +520,100 @@ func (x *ReportMergedRequest) GetLoads() []*RevisionLoad {
 	return nil
 }
 
+func (x *ReportMergedRequest) GetSamples() []*ReporterSample {
+	if x != nil {
+		return x.Samples
+	}
+	return nil
+}
+
+// ReporterSample counts one reporter group's requests to one revision, for the comparison of revisions.
+type ReporterSample struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Revision string                 `protobuf:"bytes,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The name of a workload, or a reserved name for all gateways.
+	Group    string `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
+	Requests uint64 `protobuf:"varint,4,opt,name=requests,proto3" json:"requests,omitempty"`
+	Errors   uint64 `protobuf:"varint,5,opt,name=errors,proto3" json:"errors,omitempty"`
+	// As in InstanceOutcomes.
+	Latency       []uint64 `protobuf:"varint,6,rep,packed,name=latency,proto3" json:"latency,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReporterSample) Reset() {
+	*x = ReporterSample{}
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReporterSample) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReporterSample) ProtoMessage() {}
+
+func (x *ReporterSample) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReporterSample.ProtoReflect.Descriptor instead.
+func (*ReporterSample) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ReporterSample) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *ReporterSample) GetRevision() string {
+	if x != nil {
+		return x.Revision
+	}
+	return ""
+}
+
+func (x *ReporterSample) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *ReporterSample) GetRequests() uint64 {
+	if x != nil {
+		return x.Requests
+	}
+	return 0
+}
+
+func (x *ReporterSample) GetErrors() uint64 {
+	if x != nil {
+		return x.Errors
+	}
+	return 0
+}
+
+func (x *ReporterSample) GetLatency() []uint64 {
+	if x != nil {
+		return x.Latency
+	}
+	return nil
+}
+
 // MergedOutcomes aggregates one second of a relay's reports about one instance. Each reporter's
 // contribution is capped, and reporters are represented by bits in 64-bit sets.
 type MergedOutcomes struct {
@@ -523,15 +629,18 @@ type MergedOutcomes struct {
 	Requests uint32 `protobuf:"varint,6,opt,name=requests,proto3" json:"requests,omitempty"`
 	Errors   uint32 `protobuf:"varint,7,opt,name=errors,proto3" json:"errors,omitempty"`
 	// As in InstanceOutcomes.
-	BusyMicros    uint64   `protobuf:"varint,8,opt,name=busy_micros,json=busyMicros,proto3" json:"busy_micros,omitempty"`
-	Latency       []uint64 `protobuf:"varint,9,rep,packed,name=latency,proto3" json:"latency,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	BusyMicros uint64   `protobuf:"varint,8,opt,name=busy_micros,json=busyMicros,proto3" json:"busy_micros,omitempty"`
+	Latency    []uint64 `protobuf:"varint,9,rep,packed,name=latency,proto3" json:"latency,omitempty"`
+	Overdue    uint32   `protobuf:"varint,230,opt,name=overdue,proto3" json:"overdue,omitempty"`
+	// The latencies that count as health evidence, capped per reporter.
+	LatencySamples []*LatencySamples `protobuf:"bytes,231,rep,name=latency_samples,json=latencySamples,proto3" json:"latency_samples,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *MergedOutcomes) Reset() {
 	*x = MergedOutcomes{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[5]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -543,7 +652,7 @@ func (x *MergedOutcomes) String() string {
 func (*MergedOutcomes) ProtoMessage() {}
 
 func (x *MergedOutcomes) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[5]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -556,7 +665,7 @@ func (x *MergedOutcomes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergedOutcomes.ProtoReflect.Descriptor instead.
 func (*MergedOutcomes) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *MergedOutcomes) GetInstance() string {
@@ -622,6 +731,84 @@ func (x *MergedOutcomes) GetLatency() []uint64 {
 	return nil
 }
 
+func (x *MergedOutcomes) GetOverdue() uint32 {
+	if x != nil {
+		return x.Overdue
+	}
+	return 0
+}
+
+func (x *MergedOutcomes) GetLatencySamples() []*LatencySamples {
+	if x != nil {
+		return x.LatencySamples
+	}
+	return nil
+}
+
+// LatencySamples holds the sampled requests of one second that fell into one latency bucket.
+type LatencySamples struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in InstanceOutcomes.latency.
+	Bucket uint32 `protobuf:"varint,1,opt,name=bucket,proto3" json:"bucket,omitempty"`
+	// The number of samples from gateways.
+	FromGateways uint32 `protobuf:"varint,2,opt,name=from_gateways,json=fromGateways,proto3" json:"from_gateways,omitempty"`
+	// Bit set of the other reporters, each of which contributes one sample per second.
+	Reporters     uint64 `protobuf:"fixed64,3,opt,name=reporters,proto3" json:"reporters,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LatencySamples) Reset() {
+	*x = LatencySamples{}
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LatencySamples) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LatencySamples) ProtoMessage() {}
+
+func (x *LatencySamples) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LatencySamples.ProtoReflect.Descriptor instead.
+func (*LatencySamples) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *LatencySamples) GetBucket() uint32 {
+	if x != nil {
+		return x.Bucket
+	}
+	return 0
+}
+
+func (x *LatencySamples) GetFromGateways() uint32 {
+	if x != nil {
+		return x.FromGateways
+	}
+	return 0
+}
+
+func (x *LatencySamples) GetReporters() uint64 {
+	if x != nil {
+		return x.Reporters
+	}
+	return 0
+}
+
 // ClientFailures sums one client identity's reports, counting only reports with failures.
 type ClientFailures struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -638,7 +825,7 @@ type ClientFailures struct {
 
 func (x *ClientFailures) Reset() {
 	*x = ClientFailures{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -650,7 +837,7 @@ func (x *ClientFailures) String() string {
 func (*ClientFailures) ProtoMessage() {}
 
 func (x *ClientFailures) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -663,7 +850,7 @@ func (x *ClientFailures) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientFailures.ProtoReflect.Descriptor instead.
 func (*ClientFailures) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ClientFailures) GetIdentity() string {
@@ -727,7 +914,7 @@ type Subtotal struct {
 
 func (x *Subtotal) Reset() {
 	*x = Subtotal{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -739,7 +926,7 @@ func (x *Subtotal) String() string {
 func (*Subtotal) ProtoMessage() {}
 
 func (x *Subtotal) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -752,7 +939,7 @@ func (x *Subtotal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Subtotal.ProtoReflect.Descriptor instead.
 func (*Subtotal) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Subtotal) GetCaller() uint32 {
@@ -843,7 +1030,7 @@ type ServiceSubtotal struct {
 
 func (x *ServiceSubtotal) Reset() {
 	*x = ServiceSubtotal{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -855,7 +1042,7 @@ func (x *ServiceSubtotal) String() string {
 func (*ServiceSubtotal) ProtoMessage() {}
 
 func (x *ServiceSubtotal) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -868,7 +1055,7 @@ func (x *ServiceSubtotal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceSubtotal.ProtoReflect.Descriptor instead.
 func (*ServiceSubtotal) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ServiceSubtotal) GetService() string {
@@ -928,7 +1115,7 @@ type ReportMergedResponse struct {
 
 func (x *ReportMergedResponse) Reset() {
 	*x = ReportMergedResponse{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -940,7 +1127,7 @@ func (x *ReportMergedResponse) String() string {
 func (*ReportMergedResponse) ProtoMessage() {}
 
 func (x *ReportMergedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -953,7 +1140,7 @@ func (x *ReportMergedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportMergedResponse.ProtoReflect.Descriptor instead.
 func (*ReportMergedResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{11}
 }
 
 type ProbeRequest struct {
@@ -970,7 +1157,7 @@ type ProbeRequest struct {
 
 func (x *ProbeRequest) Reset() {
 	*x = ProbeRequest{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -982,7 +1169,7 @@ func (x *ProbeRequest) String() string {
 func (*ProbeRequest) ProtoMessage() {}
 
 func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -995,7 +1182,7 @@ func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeRequest.ProtoReflect.Descriptor instead.
 func (*ProbeRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ProbeRequest) GetMessage() isProbeRequest_Message {
@@ -1068,7 +1255,7 @@ type ProberHello struct {
 
 func (x *ProberHello) Reset() {
 	*x = ProberHello{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1080,7 +1267,7 @@ func (x *ProberHello) String() string {
 func (*ProberHello) ProtoMessage() {}
 
 func (x *ProberHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1093,7 +1280,7 @@ func (x *ProberHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProberHello.ProtoReflect.Descriptor instead.
 func (*ProberHello) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ProberHello) GetName() string {
@@ -1136,7 +1323,7 @@ type ProbeBatch struct {
 
 func (x *ProbeBatch) Reset() {
 	*x = ProbeBatch{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1148,7 +1335,7 @@ func (x *ProbeBatch) String() string {
 func (*ProbeBatch) ProtoMessage() {}
 
 func (x *ProbeBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1161,7 +1348,7 @@ func (x *ProbeBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeBatch.ProtoReflect.Descriptor instead.
 func (*ProbeBatch) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ProbeBatch) GetSequence() uint64 {
@@ -1197,7 +1384,7 @@ type ProbeSample struct {
 
 func (x *ProbeSample) Reset() {
 	*x = ProbeSample{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1209,7 +1396,7 @@ func (x *ProbeSample) String() string {
 func (*ProbeSample) ProtoMessage() {}
 
 func (x *ProbeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1222,7 +1409,7 @@ func (x *ProbeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeSample.ProtoReflect.Descriptor instead.
 func (*ProbeSample) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ProbeSample) GetInstance() uint32 {
@@ -1275,7 +1462,7 @@ type ProberHeartbeat struct {
 
 func (x *ProberHeartbeat) Reset() {
 	*x = ProberHeartbeat{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1287,7 +1474,7 @@ func (x *ProberHeartbeat) String() string {
 func (*ProberHeartbeat) ProtoMessage() {}
 
 func (x *ProberHeartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1300,7 +1487,7 @@ func (x *ProberHeartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProberHeartbeat.ProtoReflect.Descriptor instead.
 func (*ProberHeartbeat) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{16}
 }
 
 type ProbeResponse struct {
@@ -1317,7 +1504,7 @@ type ProbeResponse struct {
 
 func (x *ProbeResponse) Reset() {
 	*x = ProbeResponse{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1329,7 +1516,7 @@ func (x *ProbeResponse) String() string {
 func (*ProbeResponse) ProtoMessage() {}
 
 func (x *ProbeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1342,7 +1529,7 @@ func (x *ProbeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeResponse.ProtoReflect.Descriptor instead.
 func (*ProbeResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ProbeResponse) GetMessage() isProbeResponse_Message {
@@ -1418,7 +1605,7 @@ type ProbeAssignment struct {
 
 func (x *ProbeAssignment) Reset() {
 	*x = ProbeAssignment{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1430,7 +1617,7 @@ func (x *ProbeAssignment) String() string {
 func (*ProbeAssignment) ProtoMessage() {}
 
 func (x *ProbeAssignment) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1443,7 +1630,7 @@ func (x *ProbeAssignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeAssignment.ProtoReflect.Descriptor instead.
 func (*ProbeAssignment) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ProbeAssignment) GetEpoch() *Epoch {
@@ -1498,7 +1685,7 @@ type ProbeTarget struct {
 
 func (x *ProbeTarget) Reset() {
 	*x = ProbeTarget{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1510,7 +1697,7 @@ func (x *ProbeTarget) String() string {
 func (*ProbeTarget) ProtoMessage() {}
 
 func (x *ProbeTarget) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1523,7 +1710,7 @@ func (x *ProbeTarget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeTarget.ProtoReflect.Descriptor instead.
 func (*ProbeTarget) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ProbeTarget) GetInstance() uint32 {
@@ -1586,7 +1773,7 @@ type ProbeCheck struct {
 
 func (x *ProbeCheck) Reset() {
 	*x = ProbeCheck{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[18]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1598,7 +1785,7 @@ func (x *ProbeCheck) String() string {
 func (*ProbeCheck) ProtoMessage() {}
 
 func (x *ProbeCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[18]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1611,7 +1798,7 @@ func (x *ProbeCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeCheck.ProtoReflect.Descriptor instead.
 func (*ProbeCheck) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ProbeCheck) GetProbe() *Probe {
@@ -1658,7 +1845,7 @@ type ProbeNow struct {
 
 func (x *ProbeNow) Reset() {
 	*x = ProbeNow{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[19]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1670,7 +1857,7 @@ func (x *ProbeNow) String() string {
 func (*ProbeNow) ProtoMessage() {}
 
 func (x *ProbeNow) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[19]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1683,7 +1870,7 @@ func (x *ProbeNow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeNow.ProtoReflect.Descriptor instead.
 func (*ProbeNow) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{19}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ProbeNow) GetInstances() []uint32 {
@@ -1711,7 +1898,7 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\x02ok\x18\x03 \x01(\rR\x02ok\x12\x16\n" +
 	"\x06failed\x18\x04 \x01(\rR\x06failed\x12\x1b\n" +
 	"\tin_flight\x18\x05 \x01(\rR\binFlight\x12+\n" +
-	"\x11milli_concurrency\x187 \x01(\rR\x10milliConcurrency\"\xe1\x01\n" +
+	"\x11milli_concurrency\x187 \x01(\rR\x10milliConcurrency\"\xfb\x01\n" +
 	"\x10InstanceOutcomes\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x0e\n" +
 	"\x02ok\x18\x02 \x01(\rR\x02ok\x12\x16\n" +
@@ -1723,8 +1910,9 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"unanswered\x12\x1f\n" +
 	"\vbusy_micros\x18\a \x01(\x04R\n" +
 	"busyMicros\x12\x18\n" +
-	"\alatency\x18\b \x03(\x04R\alatency\"\x18\n" +
-	"\x16ReportOutcomesResponse\"\xbc\x02\n" +
+	"\alatency\x18\b \x03(\x04R\alatency\x12\x18\n" +
+	"\aoverdue\x18\t \x01(\rR\aoverdue\"\x18\n" +
+	"\x16ReportOutcomesResponse\"\xf4\x02\n" +
 	"\x13ReportMergedRequest\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12/\n" +
 	"\x04rows\x18\x02 \x03(\v2\x1b.fairlead.v1.MergedOutcomesR\x04rows\x12\x1c\n" +
@@ -1733,7 +1921,15 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\rtraffic_bytes\x18\x05 \x01(\x04R\ftrafficBytes\x12\x18\n" +
 	"\acallers\x18\x06 \x03(\tR\acallers\x124\n" +
 	"\x06groups\x18\a \x03(\v2\x1c.fairlead.v1.ServiceSubtotalR\x06groups\x12/\n" +
-	"\x05loads\x18\b \x03(\v2\x19.fairlead.v1.RevisionLoadR\x05loads\"\xea\x02\n" +
+	"\x05loads\x18\b \x03(\v2\x19.fairlead.v1.RevisionLoadR\x05loads\x126\n" +
+	"\asamples\x18\xdc\x01 \x03(\v2\x1b.fairlead.v1.ReporterSampleR\asamples\"\xaa\x01\n" +
+	"\x0eReporterSample\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\tR\brevision\x12\x14\n" +
+	"\x05group\x18\x03 \x01(\tR\x05group\x12\x1a\n" +
+	"\brequests\x18\x04 \x01(\x04R\brequests\x12\x16\n" +
+	"\x06errors\x18\x05 \x01(\x04R\x06errors\x12\x18\n" +
+	"\alatency\x18\x06 \x03(\x04R\alatency\"\xcc\x03\n" +
 	"\x0eMergedOutcomes\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12+\n" +
 	"\x05total\x18\x02 \x01(\v2\x15.fairlead.v1.SubtotalR\x05total\x12+\n" +
@@ -1744,7 +1940,13 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\x06errors\x18\a \x01(\rR\x06errors\x12\x1f\n" +
 	"\vbusy_micros\x18\b \x01(\x04R\n" +
 	"busyMicros\x12\x18\n" +
-	"\alatency\x18\t \x03(\x04R\alatency\"\x96\x01\n" +
+	"\alatency\x18\t \x03(\x04R\alatency\x12\x19\n" +
+	"\aoverdue\x18\xe6\x01 \x01(\rR\aoverdue\x12E\n" +
+	"\x0flatency_samples\x18\xe7\x01 \x03(\v2\x1b.fairlead.v1.LatencySamplesR\x0elatencySamples\"k\n" +
+	"\x0eLatencySamples\x12\x16\n" +
+	"\x06bucket\x18\x01 \x01(\rR\x06bucket\x12#\n" +
+	"\rfrom_gateways\x18\x02 \x01(\rR\ffromGateways\x12\x1c\n" +
+	"\treporters\x18\x03 \x01(\x06R\treporters\"\x96\x01\n" +
 	"\x0eClientFailures\x12\x1a\n" +
 	"\bidentity\x18\x01 \x01(\tR\bidentity\x12\x18\n" +
 	"\aresults\x18\x02 \x01(\x04R\aresults\x12\x16\n" +
@@ -1853,7 +2055,7 @@ func file_fairlead_v1_evidence_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_evidence_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_evidence_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_fairlead_v1_evidence_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_fairlead_v1_evidence_proto_goTypes = []any{
 	(ProbeResult)(0),               // 0: fairlead.v1.ProbeResult
 	(*ReportOutcomesRequest)(nil),  // 1: fairlead.v1.ReportOutcomesRequest
@@ -1861,61 +2063,65 @@ var file_fairlead_v1_evidence_proto_goTypes = []any{
 	(*InstanceOutcomes)(nil),       // 3: fairlead.v1.InstanceOutcomes
 	(*ReportOutcomesResponse)(nil), // 4: fairlead.v1.ReportOutcomesResponse
 	(*ReportMergedRequest)(nil),    // 5: fairlead.v1.ReportMergedRequest
-	(*MergedOutcomes)(nil),         // 6: fairlead.v1.MergedOutcomes
-	(*ClientFailures)(nil),         // 7: fairlead.v1.ClientFailures
-	(*Subtotal)(nil),               // 8: fairlead.v1.Subtotal
-	(*ServiceSubtotal)(nil),        // 9: fairlead.v1.ServiceSubtotal
-	(*ReportMergedResponse)(nil),   // 10: fairlead.v1.ReportMergedResponse
-	(*ProbeRequest)(nil),           // 11: fairlead.v1.ProbeRequest
-	(*ProberHello)(nil),            // 12: fairlead.v1.ProberHello
-	(*ProbeBatch)(nil),             // 13: fairlead.v1.ProbeBatch
-	(*ProbeSample)(nil),            // 14: fairlead.v1.ProbeSample
-	(*ProberHeartbeat)(nil),        // 15: fairlead.v1.ProberHeartbeat
-	(*ProbeResponse)(nil),          // 16: fairlead.v1.ProbeResponse
-	(*ProbeAssignment)(nil),        // 17: fairlead.v1.ProbeAssignment
-	(*ProbeTarget)(nil),            // 18: fairlead.v1.ProbeTarget
-	(*ProbeCheck)(nil),             // 19: fairlead.v1.ProbeCheck
-	(*ProbeNow)(nil),               // 20: fairlead.v1.ProbeNow
-	(*Epoch)(nil),                  // 21: fairlead.v1.Epoch
-	(*durationpb.Duration)(nil),    // 22: google.protobuf.Duration
-	(*Probe)(nil),                  // 23: fairlead.v1.Probe
+	(*ReporterSample)(nil),         // 6: fairlead.v1.ReporterSample
+	(*MergedOutcomes)(nil),         // 7: fairlead.v1.MergedOutcomes
+	(*LatencySamples)(nil),         // 8: fairlead.v1.LatencySamples
+	(*ClientFailures)(nil),         // 9: fairlead.v1.ClientFailures
+	(*Subtotal)(nil),               // 10: fairlead.v1.Subtotal
+	(*ServiceSubtotal)(nil),        // 11: fairlead.v1.ServiceSubtotal
+	(*ReportMergedResponse)(nil),   // 12: fairlead.v1.ReportMergedResponse
+	(*ProbeRequest)(nil),           // 13: fairlead.v1.ProbeRequest
+	(*ProberHello)(nil),            // 14: fairlead.v1.ProberHello
+	(*ProbeBatch)(nil),             // 15: fairlead.v1.ProbeBatch
+	(*ProbeSample)(nil),            // 16: fairlead.v1.ProbeSample
+	(*ProberHeartbeat)(nil),        // 17: fairlead.v1.ProberHeartbeat
+	(*ProbeResponse)(nil),          // 18: fairlead.v1.ProbeResponse
+	(*ProbeAssignment)(nil),        // 19: fairlead.v1.ProbeAssignment
+	(*ProbeTarget)(nil),            // 20: fairlead.v1.ProbeTarget
+	(*ProbeCheck)(nil),             // 21: fairlead.v1.ProbeCheck
+	(*ProbeNow)(nil),               // 22: fairlead.v1.ProbeNow
+	(*Epoch)(nil),                  // 23: fairlead.v1.Epoch
+	(*durationpb.Duration)(nil),    // 24: google.protobuf.Duration
+	(*Probe)(nil),                  // 25: fairlead.v1.Probe
 }
 var file_fairlead_v1_evidence_proto_depIdxs = []int32{
 	3,  // 0: fairlead.v1.ReportOutcomesRequest.rows:type_name -> fairlead.v1.InstanceOutcomes
 	2,  // 1: fairlead.v1.ReportOutcomesRequest.loads:type_name -> fairlead.v1.RevisionLoad
-	6,  // 2: fairlead.v1.ReportMergedRequest.rows:type_name -> fairlead.v1.MergedOutcomes
-	9,  // 3: fairlead.v1.ReportMergedRequest.groups:type_name -> fairlead.v1.ServiceSubtotal
+	7,  // 2: fairlead.v1.ReportMergedRequest.rows:type_name -> fairlead.v1.MergedOutcomes
+	11, // 3: fairlead.v1.ReportMergedRequest.groups:type_name -> fairlead.v1.ServiceSubtotal
 	2,  // 4: fairlead.v1.ReportMergedRequest.loads:type_name -> fairlead.v1.RevisionLoad
-	8,  // 5: fairlead.v1.MergedOutcomes.total:type_name -> fairlead.v1.Subtotal
-	8,  // 6: fairlead.v1.MergedOutcomes.zones:type_name -> fairlead.v1.Subtotal
-	8,  // 7: fairlead.v1.MergedOutcomes.revisions:type_name -> fairlead.v1.Subtotal
-	8,  // 8: fairlead.v1.MergedOutcomes.healthy_callers:type_name -> fairlead.v1.Subtotal
-	7,  // 9: fairlead.v1.Subtotal.sources:type_name -> fairlead.v1.ClientFailures
-	12, // 10: fairlead.v1.ProbeRequest.hello:type_name -> fairlead.v1.ProberHello
-	13, // 11: fairlead.v1.ProbeRequest.batch:type_name -> fairlead.v1.ProbeBatch
-	15, // 12: fairlead.v1.ProbeRequest.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
-	21, // 13: fairlead.v1.ProberHello.epoch:type_name -> fairlead.v1.Epoch
-	14, // 14: fairlead.v1.ProbeBatch.samples:type_name -> fairlead.v1.ProbeSample
-	0,  // 15: fairlead.v1.ProbeSample.result:type_name -> fairlead.v1.ProbeResult
-	17, // 16: fairlead.v1.ProbeResponse.assignment:type_name -> fairlead.v1.ProbeAssignment
-	20, // 17: fairlead.v1.ProbeResponse.now:type_name -> fairlead.v1.ProbeNow
-	15, // 18: fairlead.v1.ProbeResponse.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
-	21, // 19: fairlead.v1.ProbeAssignment.epoch:type_name -> fairlead.v1.Epoch
-	18, // 20: fairlead.v1.ProbeAssignment.targets:type_name -> fairlead.v1.ProbeTarget
-	19, // 21: fairlead.v1.ProbeTarget.check:type_name -> fairlead.v1.ProbeCheck
-	22, // 22: fairlead.v1.ProbeTarget.interval:type_name -> google.protobuf.Duration
-	23, // 23: fairlead.v1.ProbeCheck.probe:type_name -> fairlead.v1.Probe
-	1,  // 24: fairlead.v1.EvidenceService.ReportOutcomes:input_type -> fairlead.v1.ReportOutcomesRequest
-	5,  // 25: fairlead.v1.EvidenceService.ReportMerged:input_type -> fairlead.v1.ReportMergedRequest
-	11, // 26: fairlead.v1.ProbeService.Probe:input_type -> fairlead.v1.ProbeRequest
-	4,  // 27: fairlead.v1.EvidenceService.ReportOutcomes:output_type -> fairlead.v1.ReportOutcomesResponse
-	10, // 28: fairlead.v1.EvidenceService.ReportMerged:output_type -> fairlead.v1.ReportMergedResponse
-	16, // 29: fairlead.v1.ProbeService.Probe:output_type -> fairlead.v1.ProbeResponse
-	27, // [27:30] is the sub-list for method output_type
-	24, // [24:27] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	6,  // 5: fairlead.v1.ReportMergedRequest.samples:type_name -> fairlead.v1.ReporterSample
+	10, // 6: fairlead.v1.MergedOutcomes.total:type_name -> fairlead.v1.Subtotal
+	10, // 7: fairlead.v1.MergedOutcomes.zones:type_name -> fairlead.v1.Subtotal
+	10, // 8: fairlead.v1.MergedOutcomes.revisions:type_name -> fairlead.v1.Subtotal
+	10, // 9: fairlead.v1.MergedOutcomes.healthy_callers:type_name -> fairlead.v1.Subtotal
+	8,  // 10: fairlead.v1.MergedOutcomes.latency_samples:type_name -> fairlead.v1.LatencySamples
+	9,  // 11: fairlead.v1.Subtotal.sources:type_name -> fairlead.v1.ClientFailures
+	14, // 12: fairlead.v1.ProbeRequest.hello:type_name -> fairlead.v1.ProberHello
+	15, // 13: fairlead.v1.ProbeRequest.batch:type_name -> fairlead.v1.ProbeBatch
+	17, // 14: fairlead.v1.ProbeRequest.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
+	23, // 15: fairlead.v1.ProberHello.epoch:type_name -> fairlead.v1.Epoch
+	16, // 16: fairlead.v1.ProbeBatch.samples:type_name -> fairlead.v1.ProbeSample
+	0,  // 17: fairlead.v1.ProbeSample.result:type_name -> fairlead.v1.ProbeResult
+	19, // 18: fairlead.v1.ProbeResponse.assignment:type_name -> fairlead.v1.ProbeAssignment
+	22, // 19: fairlead.v1.ProbeResponse.now:type_name -> fairlead.v1.ProbeNow
+	17, // 20: fairlead.v1.ProbeResponse.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
+	23, // 21: fairlead.v1.ProbeAssignment.epoch:type_name -> fairlead.v1.Epoch
+	20, // 22: fairlead.v1.ProbeAssignment.targets:type_name -> fairlead.v1.ProbeTarget
+	21, // 23: fairlead.v1.ProbeTarget.check:type_name -> fairlead.v1.ProbeCheck
+	24, // 24: fairlead.v1.ProbeTarget.interval:type_name -> google.protobuf.Duration
+	25, // 25: fairlead.v1.ProbeCheck.probe:type_name -> fairlead.v1.Probe
+	1,  // 26: fairlead.v1.EvidenceService.ReportOutcomes:input_type -> fairlead.v1.ReportOutcomesRequest
+	5,  // 27: fairlead.v1.EvidenceService.ReportMerged:input_type -> fairlead.v1.ReportMergedRequest
+	13, // 28: fairlead.v1.ProbeService.Probe:input_type -> fairlead.v1.ProbeRequest
+	4,  // 29: fairlead.v1.EvidenceService.ReportOutcomes:output_type -> fairlead.v1.ReportOutcomesResponse
+	12, // 30: fairlead.v1.EvidenceService.ReportMerged:output_type -> fairlead.v1.ReportMergedResponse
+	18, // 31: fairlead.v1.ProbeService.Probe:output_type -> fairlead.v1.ProbeResponse
+	29, // [29:32] is the sub-list for method output_type
+	26, // [26:29] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_evidence_proto_init() }
@@ -1925,12 +2131,12 @@ func file_fairlead_v1_evidence_proto_init() {
 	}
 	file_fairlead_v1_common_proto_init()
 	file_fairlead_v1_template_proto_init()
-	file_fairlead_v1_evidence_proto_msgTypes[10].OneofWrappers = []any{
+	file_fairlead_v1_evidence_proto_msgTypes[12].OneofWrappers = []any{
 		(*ProbeRequest_Hello)(nil),
 		(*ProbeRequest_Batch)(nil),
 		(*ProbeRequest_Heartbeat)(nil),
 	}
-	file_fairlead_v1_evidence_proto_msgTypes[15].OneofWrappers = []any{
+	file_fairlead_v1_evidence_proto_msgTypes[17].OneofWrappers = []any{
 		(*ProbeResponse_Assignment)(nil),
 		(*ProbeResponse_Now)(nil),
 		(*ProbeResponse_Heartbeat)(nil),
@@ -1941,7 +2147,7 @@ func file_fairlead_v1_evidence_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_evidence_proto_rawDesc), len(file_fairlead_v1_evidence_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   20,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

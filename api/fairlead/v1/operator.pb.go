@@ -260,8 +260,12 @@ type DeployRequest struct {
 	ClusterLocal bool `protobuf:"varint,14,opt,name=cluster_local,json=clusterLocal,proto3" json:"cluster_local,omitempty"`
 	// Sets a worker pool's instance count to zero, which the instances field cannot express.
 	ZeroInstances bool `protobuf:"varint,50,opt,name=zero_instances,json=zeroInstances,proto3" json:"zero_instances,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// Replaces the service's rollout strategy.
+	Strategy *RolloutStrategy `protobuf:"bytes,60,opt,name=strategy,proto3" json:"strategy,omitempty"`
+	// The fields that are set replace those of strategy, for this deploy only.
+	StrategyOverride *RolloutStrategy `protobuf:"bytes,61,opt,name=strategy_override,json=strategyOverride,proto3" json:"strategy_override,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *DeployRequest) Reset() {
@@ -397,6 +401,20 @@ func (x *DeployRequest) GetZeroInstances() bool {
 		return x.ZeroInstances
 	}
 	return false
+}
+
+func (x *DeployRequest) GetStrategy() *RolloutStrategy {
+	if x != nil {
+		return x.Strategy
+	}
+	return nil
+}
+
+func (x *DeployRequest) GetStrategyOverride() *RolloutStrategy {
+	if x != nil {
+		return x.StrategyOverride
+	}
+	return nil
 }
 
 type DeployResponse struct {
@@ -716,8 +734,11 @@ type DeploymentResult struct {
 	// Classifies a failure; see DeploymentStatus.reason_code.
 	ReasonCode string `protobuf:"bytes,10,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
 	// The traffic split that the serving field describes.
-	Traffic       []*TrafficShare `protobuf:"bytes,11,rep,name=traffic,proto3" json:"traffic,omitempty"`
-	Access        *Condition      `protobuf:"bytes,20,opt,name=access,proto3" json:"access,omitempty"` // How the service can be reached through gateways.
+	Traffic []*TrafficShare `protobuf:"bytes,11,rep,name=traffic,proto3" json:"traffic,omitempty"`
+	Access  *Condition      `protobuf:"bytes,20,opt,name=access,proto3" json:"access,omitempty"` // How the service can be reached through gateways.
+	// The rollout of the service's latest revision, if any. It continues after a deploy is done; see
+	// GetRollout. The CLI prints its last state here, with the further outcomes paused and inconclusive.
+	Rollout       *Rollout `protobuf:"bytes,260,opt,name=rollout,proto3" json:"rollout,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -832,6 +853,13 @@ func (x *DeploymentResult) GetTraffic() []*TrafficShare {
 func (x *DeploymentResult) GetAccess() *Condition {
 	if x != nil {
 		return x.Access
+	}
+	return nil
+}
+
+func (x *DeploymentResult) GetRollout() *Rollout {
+	if x != nil {
+		return x.Rollout
 	}
 	return nil
 }
@@ -1288,7 +1316,9 @@ type Service struct {
 	Labels      map[string]string `protobuf:"bytes,12,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Annotations map[string]string `protobuf:"bytes,13,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Hides the service from the gateways' public listeners.
-	ClusterLocal  bool `protobuf:"varint,14,opt,name=cluster_local,json=clusterLocal,proto3" json:"cluster_local,omitempty"`
+	ClusterLocal bool `protobuf:"varint,14,opt,name=cluster_local,json=clusterLocal,proto3" json:"cluster_local,omitempty"`
+	// How new revisions take over the traffic, unless a deploy overrides it.
+	Strategy      *RolloutStrategy `protobuf:"bytes,60,opt,name=strategy,proto3" json:"strategy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1426,6 +1456,13 @@ func (x *Service) GetClusterLocal() bool {
 		return x.ClusterLocal
 	}
 	return false
+}
+
+func (x *Service) GetStrategy() *RolloutStrategy {
+	if x != nil {
+		return x.Strategy
+	}
+	return nil
 }
 
 type TrafficTarget struct {
@@ -1580,7 +1617,9 @@ type GetStatusResponse struct {
 	// The reason for the instance count of each autoscaled revision.
 	Scaling []*Condition `protobuf:"bytes,56,rep,name=scaling,proto3" json:"scaling,omitempty"`
 	// The division of requests between regions, if the service's policy lists other regions.
-	Regions       []*Condition `protobuf:"bytes,160,rep,name=regions,proto3" json:"regions,omitempty"`
+	Regions []*Condition `protobuf:"bytes,160,rep,name=regions,proto3" json:"regions,omitempty"`
+	// Unset if the latest revision replaced no other.
+	Rollout       *Rollout `protobuf:"bytes,60,opt,name=rollout,proto3" json:"rollout,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1835,6 +1874,13 @@ func (x *GetStatusResponse) GetScaling() []*Condition {
 func (x *GetStatusResponse) GetRegions() []*Condition {
 	if x != nil {
 		return x.Regions
+	}
+	return nil
+}
+
+func (x *GetStatusResponse) GetRollout() *Rollout {
+	if x != nil {
+		return x.Rollout
 	}
 	return nil
 }
@@ -5776,7 +5822,7 @@ var File_fairlead_v1_operator_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/operator.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xea\x01\n" +
+	"\x1afairlead/v1/operator.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/rollout.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xea\x01\n" +
 	"\tCondition\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12=\n" +
 	"\adetails\x18\x02 \x03(\v2#.fairlead.v1.Condition.DetailsEntryR\adetails\x120\n" +
@@ -5790,7 +5836,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\aclients\x18\x02 \x01(\x05R\aclients\x12!\n" +
 	"\fclient_names\x18\x03 \x03(\tR\vclientNames\x126\n" +
 	"\bdeadline\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\bdeadline\x12\x18\n" +
-	"\amessage\x18\x05 \x01(\tR\amessage\"\xff\x05\n" +
+	"\amessage\x18\x05 \x01(\tR\amessage\"\x84\a\n" +
 	"\rDeployRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12/\n" +
 	"\x13expected_generation\x18\x02 \x01(\x05R\x12expectedGeneration\x121\n" +
@@ -5810,7 +5856,9 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x06labels\x18\f \x03(\v2&.fairlead.v1.DeployRequest.LabelsEntryR\x06labels\x12R\n" +
 	"\vannotations\x18\r \x03(\v2+.fairlead.v1.DeployRequest.AnnotationsEntryB\x03\x80\x01\x01R\vannotations\x12#\n" +
 	"\rcluster_local\x18\x0e \x01(\bR\fclusterLocal\x12%\n" +
-	"\x0ezero_instances\x182 \x01(\bR\rzeroInstances\x1a9\n" +
+	"\x0ezero_instances\x182 \x01(\bR\rzeroInstances\x128\n" +
+	"\bstrategy\x18< \x01(\v2\x1c.fairlead.v1.RolloutStrategyR\bstrategy\x12I\n" +
+	"\x11strategy_override\x18= \x01(\v2\x1c.fairlead.v1.RolloutStrategyR\x10strategyOverride\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -5845,7 +5893,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\aattempt\x18\x05 \x01(\x05R\aattempt\x12\x1a\n" +
 	"\brevision\x18\x06 \x01(\tR\brevision\x129\n" +
 	"\n" +
-	"started_at\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\tstartedAt\"\x90\x03\n" +
+	"started_at\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\tstartedAt\"\xc1\x03\n" +
 	"\x10DeploymentResult\x12\x18\n" +
 	"\aoutcome\x18\x01 \x01(\tR\aoutcome\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x12\n" +
@@ -5861,7 +5909,8 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	" \x01(\tR\n" +
 	"reasonCode\x123\n" +
 	"\atraffic\x18\v \x03(\v2\x19.fairlead.v1.TrafficShareR\atraffic\x12.\n" +
-	"\x06access\x18\x14 \x01(\v2\x16.fairlead.v1.ConditionR\x06access\"-\n" +
+	"\x06access\x18\x14 \x01(\v2\x16.fairlead.v1.ConditionR\x06access\x12/\n" +
+	"\arollout\x18\x84\x02 \x01(\v2\x14.fairlead.v1.RolloutR\arollout\"-\n" +
 	"\x11GetServiceRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\"\x83\x01\n" +
 	"\x12GetServiceResponse\x12.\n" +
@@ -5901,7 +5950,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x05queue\x183 \x01(\tR\x05queue\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x88\x06\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc2\x06\n" +
 	"\aService\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +
@@ -5923,7 +5972,8 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x06paused\x18\v \x01(\bR\x06paused\x128\n" +
 	"\x06labels\x18\f \x03(\v2 .fairlead.v1.Service.LabelsEntryR\x06labels\x12L\n" +
 	"\vannotations\x18\r \x03(\v2%.fairlead.v1.Service.AnnotationsEntryB\x03\x80\x01\x01R\vannotations\x12#\n" +
-	"\rcluster_local\x18\x0e \x01(\bR\fclusterLocal\x1a9\n" +
+	"\rcluster_local\x18\x0e \x01(\bR\fclusterLocal\x128\n" +
+	"\bstrategy\x18< \x01(\v2\x1c.fairlead.v1.RolloutStrategyR\bstrategy\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -5935,7 +5985,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\apercent\x18\x02 \x01(\x05R\apercent\x12\x10\n" +
 	"\x03tag\x18\x03 \x01(\tR\x03tag\",\n" +
 	"\x10GetStatusRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\"\x9d\v\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\"\xcd\v\n" +
 	"\x11GetStatusResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +
@@ -5975,7 +6025,8 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\fcertificates\x18( \x03(\v2\x16.fairlead.v1.ConditionR\fcertificates\x12:\n" +
 	"\vautoscaling\x187 \x01(\v2\x18.fairlead.v1.AutoscalingR\vautoscaling\x120\n" +
 	"\ascaling\x188 \x03(\v2\x16.fairlead.v1.ConditionR\ascaling\x121\n" +
-	"\aregions\x18\xa0\x01 \x03(\v2\x16.fairlead.v1.ConditionR\aregions\"\xdd\x01\n" +
+	"\aregions\x18\xa0\x01 \x03(\v2\x16.fairlead.v1.ConditionR\aregions\x12.\n" +
+	"\arollout\x18< \x01(\v2\x14.fairlead.v1.RolloutR\arollout\"\xdd\x01\n" +
 	"\x0eViewSubscriber\x12\x1e\n" +
 	"\n" +
 	"subscriber\x18\x01 \x01(\tR\n" +
@@ -6285,7 +6336,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x14HEALTH_STATE_UNKNOWN\x10\x01\x12\x16\n" +
 	"\x12HEALTH_STATE_READY\x10\x02\x12\x19\n" +
 	"\x15HEALTH_STATE_DEGRADED\x10\x03\x12\x15\n" +
-	"\x11HEALTH_STATE_DOWN\x10\x042\x8f\x0e\n" +
+	"\x11HEALTH_STATE_DOWN\x10\x042\xb9\x0f\n" +
 	"\x11ServiceAPIService\x12A\n" +
 	"\x06Deploy\x12\x1a.fairlead.v1.DeployRequest\x1a\x1b.fairlead.v1.DeployResponse\x12^\n" +
 	"\x0fWatchDeployment\x12#.fairlead.v1.WatchDeploymentRequest\x1a$.fairlead.v1.WatchDeploymentResponse0\x01\x12M\n" +
@@ -6300,7 +6351,10 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\n" +
 	"SetTraffic\x12\x1e.fairlead.v1.SetTrafficRequest\x1a\x1f.fairlead.v1.SetTrafficResponse\x12\\\n" +
 	"\x0fRollbackService\x12#.fairlead.v1.RollbackServiceRequest\x1a$.fairlead.v1.RollbackServiceResponse\x12S\n" +
-	"\fAbortService\x12 .fairlead.v1.AbortServiceRequest\x1a!.fairlead.v1.AbortServiceResponse\x12S\n" +
+	"\fAbortService\x12 .fairlead.v1.AbortServiceRequest\x1a!.fairlead.v1.AbortServiceResponse\x12Y\n" +
+	"\x0ePromoteService\x12\".fairlead.v1.PromoteServiceRequest\x1a#.fairlead.v1.PromoteServiceResponse\x12M\n" +
+	"\n" +
+	"GetRollout\x12\x1e.fairlead.v1.GetRolloutRequest\x1a\x1f.fairlead.v1.GetRolloutResponse\x12S\n" +
 	"\fRetryService\x12 .fairlead.v1.RetryServiceRequest\x1a!.fairlead.v1.RetryServiceResponse\x12S\n" +
 	"\fPauseService\x12 .fairlead.v1.PauseServiceRequest\x1a!.fairlead.v1.PauseServiceResponse\x12V\n" +
 	"\rResumeService\x12!.fairlead.v1.ResumeServiceRequest\x1a\".fairlead.v1.ResumeServiceResponse\x12Y\n" +
@@ -6431,7 +6485,13 @@ var file_fairlead_v1_operator_proto_goTypes = []any{
 	nil,                             // 90: fairlead.v1.Event.DetailsEntry
 	(*timestamppb.Timestamp)(nil),   // 91: google.protobuf.Timestamp
 	(*Template)(nil),                // 92: fairlead.v1.Template
-	(*durationpb.Duration)(nil),     // 93: google.protobuf.Duration
+	(*RolloutStrategy)(nil),         // 93: fairlead.v1.RolloutStrategy
+	(*durationpb.Duration)(nil),     // 94: google.protobuf.Duration
+	(*Rollout)(nil),                 // 95: fairlead.v1.Rollout
+	(*PromoteServiceRequest)(nil),   // 96: fairlead.v1.PromoteServiceRequest
+	(*GetRolloutRequest)(nil),       // 97: fairlead.v1.GetRolloutRequest
+	(*PromoteServiceResponse)(nil),  // 98: fairlead.v1.PromoteServiceResponse
+	(*GetRolloutResponse)(nil),      // 99: fairlead.v1.GetRolloutResponse
 }
 var file_fairlead_v1_operator_proto_depIdxs = []int32{
 	83,  // 0: fairlead.v1.Condition.details:type_name -> fairlead.v1.Condition.DetailsEntry
@@ -6442,142 +6502,151 @@ var file_fairlead_v1_operator_proto_depIdxs = []int32{
 	16,  // 5: fairlead.v1.DeployRequest.traffic:type_name -> fairlead.v1.TrafficTarget
 	84,  // 6: fairlead.v1.DeployRequest.labels:type_name -> fairlead.v1.DeployRequest.LabelsEntry
 	85,  // 7: fairlead.v1.DeployRequest.annotations:type_name -> fairlead.v1.DeployRequest.AnnotationsEntry
-	1,   // 8: fairlead.v1.DeployResponse.access:type_name -> fairlead.v1.Condition
-	7,   // 9: fairlead.v1.WatchDeploymentResponse.steps:type_name -> fairlead.v1.StepProgress
-	8,   // 10: fairlead.v1.WatchDeploymentResponse.result:type_name -> fairlead.v1.DeploymentResult
-	93,  // 11: fairlead.v1.StepProgress.duration:type_name -> google.protobuf.Duration
-	91,  // 12: fairlead.v1.StepProgress.started_at:type_name -> google.protobuf.Timestamp
-	91,  // 13: fairlead.v1.DeploymentResult.retry_at:type_name -> google.protobuf.Timestamp
-	21,  // 14: fairlead.v1.DeploymentResult.traffic:type_name -> fairlead.v1.TrafficShare
-	1,   // 15: fairlead.v1.DeploymentResult.access:type_name -> fairlead.v1.Condition
-	15,  // 16: fairlead.v1.GetServiceResponse.service:type_name -> fairlead.v1.Service
-	15,  // 17: fairlead.v1.GetServiceResponse.last_successful:type_name -> fairlead.v1.Service
-	14,  // 18: fairlead.v1.ListServicesResponse.services:type_name -> fairlead.v1.ServiceSummary
-	0,   // 19: fairlead.v1.ServiceHealth.state:type_name -> fairlead.v1.HealthState
-	13,  // 20: fairlead.v1.ServiceSummary.health:type_name -> fairlead.v1.ServiceHealth
-	86,  // 21: fairlead.v1.ServiceSummary.labels:type_name -> fairlead.v1.ServiceSummary.LabelsEntry
-	1,   // 22: fairlead.v1.ServiceSummary.access:type_name -> fairlead.v1.Condition
-	92,  // 23: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
-	31,  // 24: fairlead.v1.Service.autoscaling:type_name -> fairlead.v1.Autoscaling
-	16,  // 25: fairlead.v1.Service.traffic:type_name -> fairlead.v1.TrafficTarget
-	91,  // 26: fairlead.v1.Service.updated_at:type_name -> google.protobuf.Timestamp
-	87,  // 27: fairlead.v1.Service.labels:type_name -> fairlead.v1.Service.LabelsEntry
-	88,  // 28: fairlead.v1.Service.annotations:type_name -> fairlead.v1.Service.AnnotationsEntry
-	1,   // 29: fairlead.v1.GetStatusResponse.access:type_name -> fairlead.v1.Condition
-	21,  // 30: fairlead.v1.GetStatusResponse.traffic:type_name -> fairlead.v1.TrafficShare
-	22,  // 31: fairlead.v1.GetStatusResponse.routes:type_name -> fairlead.v1.RoutesStatus
-	25,  // 32: fairlead.v1.GetStatusResponse.revisions:type_name -> fairlead.v1.RevisionStatus
-	26,  // 33: fairlead.v1.GetStatusResponse.instances:type_name -> fairlead.v1.InstanceStatus
-	27,  // 34: fairlead.v1.GetStatusResponse.deployment:type_name -> fairlead.v1.DeploymentStatus
-	27,  // 35: fairlead.v1.GetStatusResponse.failed_release:type_name -> fairlead.v1.DeploymentStatus
-	1,   // 36: fairlead.v1.GetStatusResponse.alerts:type_name -> fairlead.v1.Condition
-	16,  // 37: fairlead.v1.GetStatusResponse.desired_traffic:type_name -> fairlead.v1.TrafficTarget
-	91,  // 38: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
-	20,  // 39: fairlead.v1.GetStatusResponse.missing_credits:type_name -> fairlead.v1.StrandedCredits
-	1,   // 40: fairlead.v1.GetStatusResponse.notes:type_name -> fairlead.v1.Condition
-	19,  // 41: fairlead.v1.GetStatusResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
-	2,   // 42: fairlead.v1.GetStatusResponse.stops:type_name -> fairlead.v1.PendingStop
-	13,  // 43: fairlead.v1.GetStatusResponse.health:type_name -> fairlead.v1.ServiceHealth
-	1,   // 44: fairlead.v1.GetStatusResponse.certificates:type_name -> fairlead.v1.Condition
-	31,  // 45: fairlead.v1.GetStatusResponse.autoscaling:type_name -> fairlead.v1.Autoscaling
-	1,   // 46: fairlead.v1.GetStatusResponse.scaling:type_name -> fairlead.v1.Condition
-	1,   // 47: fairlead.v1.GetStatusResponse.regions:type_name -> fairlead.v1.Condition
-	93,  // 48: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
-	24,  // 49: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
-	23,  // 50: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
-	91,  // 51: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
-	93,  // 52: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
-	91,  // 53: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
-	91,  // 54: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
-	25,  // 55: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
-	31,  // 56: fairlead.v1.ScaleServiceRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
-	93,  // 57: fairlead.v1.Autoscaling.idle_timeout:type_name -> google.protobuf.Duration
-	16,  // 58: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
-	89,  // 59: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
-	1,   // 60: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
-	53,  // 61: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
-	13,  // 62: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
-	1,   // 63: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
-	56,  // 64: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
-	91,  // 65: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
-	90,  // 66: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
-	91,  // 67: fairlead.v1.StreamLogsRequest.since:type_name -> google.protobuf.Timestamp
-	59,  // 68: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
-	91,  // 69: fairlead.v1.LogEntry.time:type_name -> google.protobuf.Timestamp
-	61,  // 70: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
-	93,  // 71: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	91,  // 72: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
-	69,  // 73: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
-	93,  // 74: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,   // 75: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
-	80,  // 76: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
-	1,   // 77: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
-	93,  // 78: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,   // 79: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
-	1,   // 80: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
-	3,   // 81: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
-	5,   // 82: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
-	9,   // 83: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
-	11,  // 84: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
-	17,  // 85: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
-	28,  // 86: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
-	30,  // 87: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
-	33,  // 88: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
-	35,  // 89: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
-	37,  // 90: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
-	39,  // 91: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
-	41,  // 92: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
-	43,  // 93: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
-	45,  // 94: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
-	47,  // 95: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
-	49,  // 96: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
-	51,  // 97: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
-	54,  // 98: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
-	57,  // 99: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
-	60,  // 100: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
-	63,  // 101: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
-	65,  // 102: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
-	67,  // 103: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
-	70,  // 104: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
-	78,  // 105: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
-	72,  // 106: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
-	74,  // 107: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
-	76,  // 108: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
-	81,  // 109: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
-	4,   // 110: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
-	6,   // 111: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
-	10,  // 112: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
-	12,  // 113: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
-	18,  // 114: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
-	29,  // 115: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
-	32,  // 116: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
-	34,  // 117: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
-	36,  // 118: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
-	38,  // 119: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
-	40,  // 120: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
-	42,  // 121: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
-	44,  // 122: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
-	46,  // 123: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
-	48,  // 124: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
-	50,  // 125: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
-	52,  // 126: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
-	55,  // 127: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
-	58,  // 128: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
-	62,  // 129: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
-	64,  // 130: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
-	66,  // 131: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
-	68,  // 132: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
-	71,  // 133: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
-	79,  // 134: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
-	73,  // 135: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
-	75,  // 136: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
-	77,  // 137: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
-	82,  // 138: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
-	110, // [110:139] is the sub-list for method output_type
-	81,  // [81:110] is the sub-list for method input_type
-	81,  // [81:81] is the sub-list for extension type_name
-	81,  // [81:81] is the sub-list for extension extendee
-	0,   // [0:81] is the sub-list for field type_name
+	93,  // 8: fairlead.v1.DeployRequest.strategy:type_name -> fairlead.v1.RolloutStrategy
+	93,  // 9: fairlead.v1.DeployRequest.strategy_override:type_name -> fairlead.v1.RolloutStrategy
+	1,   // 10: fairlead.v1.DeployResponse.access:type_name -> fairlead.v1.Condition
+	7,   // 11: fairlead.v1.WatchDeploymentResponse.steps:type_name -> fairlead.v1.StepProgress
+	8,   // 12: fairlead.v1.WatchDeploymentResponse.result:type_name -> fairlead.v1.DeploymentResult
+	94,  // 13: fairlead.v1.StepProgress.duration:type_name -> google.protobuf.Duration
+	91,  // 14: fairlead.v1.StepProgress.started_at:type_name -> google.protobuf.Timestamp
+	91,  // 15: fairlead.v1.DeploymentResult.retry_at:type_name -> google.protobuf.Timestamp
+	21,  // 16: fairlead.v1.DeploymentResult.traffic:type_name -> fairlead.v1.TrafficShare
+	1,   // 17: fairlead.v1.DeploymentResult.access:type_name -> fairlead.v1.Condition
+	95,  // 18: fairlead.v1.DeploymentResult.rollout:type_name -> fairlead.v1.Rollout
+	15,  // 19: fairlead.v1.GetServiceResponse.service:type_name -> fairlead.v1.Service
+	15,  // 20: fairlead.v1.GetServiceResponse.last_successful:type_name -> fairlead.v1.Service
+	14,  // 21: fairlead.v1.ListServicesResponse.services:type_name -> fairlead.v1.ServiceSummary
+	0,   // 22: fairlead.v1.ServiceHealth.state:type_name -> fairlead.v1.HealthState
+	13,  // 23: fairlead.v1.ServiceSummary.health:type_name -> fairlead.v1.ServiceHealth
+	86,  // 24: fairlead.v1.ServiceSummary.labels:type_name -> fairlead.v1.ServiceSummary.LabelsEntry
+	1,   // 25: fairlead.v1.ServiceSummary.access:type_name -> fairlead.v1.Condition
+	92,  // 26: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
+	31,  // 27: fairlead.v1.Service.autoscaling:type_name -> fairlead.v1.Autoscaling
+	16,  // 28: fairlead.v1.Service.traffic:type_name -> fairlead.v1.TrafficTarget
+	91,  // 29: fairlead.v1.Service.updated_at:type_name -> google.protobuf.Timestamp
+	87,  // 30: fairlead.v1.Service.labels:type_name -> fairlead.v1.Service.LabelsEntry
+	88,  // 31: fairlead.v1.Service.annotations:type_name -> fairlead.v1.Service.AnnotationsEntry
+	93,  // 32: fairlead.v1.Service.strategy:type_name -> fairlead.v1.RolloutStrategy
+	1,   // 33: fairlead.v1.GetStatusResponse.access:type_name -> fairlead.v1.Condition
+	21,  // 34: fairlead.v1.GetStatusResponse.traffic:type_name -> fairlead.v1.TrafficShare
+	22,  // 35: fairlead.v1.GetStatusResponse.routes:type_name -> fairlead.v1.RoutesStatus
+	25,  // 36: fairlead.v1.GetStatusResponse.revisions:type_name -> fairlead.v1.RevisionStatus
+	26,  // 37: fairlead.v1.GetStatusResponse.instances:type_name -> fairlead.v1.InstanceStatus
+	27,  // 38: fairlead.v1.GetStatusResponse.deployment:type_name -> fairlead.v1.DeploymentStatus
+	27,  // 39: fairlead.v1.GetStatusResponse.failed_release:type_name -> fairlead.v1.DeploymentStatus
+	1,   // 40: fairlead.v1.GetStatusResponse.alerts:type_name -> fairlead.v1.Condition
+	16,  // 41: fairlead.v1.GetStatusResponse.desired_traffic:type_name -> fairlead.v1.TrafficTarget
+	91,  // 42: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
+	20,  // 43: fairlead.v1.GetStatusResponse.missing_credits:type_name -> fairlead.v1.StrandedCredits
+	1,   // 44: fairlead.v1.GetStatusResponse.notes:type_name -> fairlead.v1.Condition
+	19,  // 45: fairlead.v1.GetStatusResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
+	2,   // 46: fairlead.v1.GetStatusResponse.stops:type_name -> fairlead.v1.PendingStop
+	13,  // 47: fairlead.v1.GetStatusResponse.health:type_name -> fairlead.v1.ServiceHealth
+	1,   // 48: fairlead.v1.GetStatusResponse.certificates:type_name -> fairlead.v1.Condition
+	31,  // 49: fairlead.v1.GetStatusResponse.autoscaling:type_name -> fairlead.v1.Autoscaling
+	1,   // 50: fairlead.v1.GetStatusResponse.scaling:type_name -> fairlead.v1.Condition
+	1,   // 51: fairlead.v1.GetStatusResponse.regions:type_name -> fairlead.v1.Condition
+	95,  // 52: fairlead.v1.GetStatusResponse.rollout:type_name -> fairlead.v1.Rollout
+	94,  // 53: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
+	24,  // 54: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
+	23,  // 55: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
+	91,  // 56: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
+	94,  // 57: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
+	91,  // 58: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
+	91,  // 59: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
+	25,  // 60: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
+	31,  // 61: fairlead.v1.ScaleServiceRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
+	94,  // 62: fairlead.v1.Autoscaling.idle_timeout:type_name -> google.protobuf.Duration
+	16,  // 63: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
+	89,  // 64: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
+	1,   // 65: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
+	53,  // 66: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
+	13,  // 67: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
+	1,   // 68: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
+	56,  // 69: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
+	91,  // 70: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
+	90,  // 71: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
+	91,  // 72: fairlead.v1.StreamLogsRequest.since:type_name -> google.protobuf.Timestamp
+	59,  // 73: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
+	91,  // 74: fairlead.v1.LogEntry.time:type_name -> google.protobuf.Timestamp
+	61,  // 75: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
+	94,  // 76: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	91,  // 77: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
+	69,  // 78: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
+	94,  // 79: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,   // 80: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
+	80,  // 81: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
+	1,   // 82: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
+	94,  // 83: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,   // 84: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
+	1,   // 85: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
+	3,   // 86: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
+	5,   // 87: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
+	9,   // 88: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
+	11,  // 89: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
+	17,  // 90: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
+	28,  // 91: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
+	30,  // 92: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
+	33,  // 93: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
+	35,  // 94: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
+	37,  // 95: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
+	39,  // 96: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
+	41,  // 97: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
+	96,  // 98: fairlead.v1.ServiceAPIService.PromoteService:input_type -> fairlead.v1.PromoteServiceRequest
+	97,  // 99: fairlead.v1.ServiceAPIService.GetRollout:input_type -> fairlead.v1.GetRolloutRequest
+	43,  // 100: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
+	45,  // 101: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
+	47,  // 102: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
+	49,  // 103: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
+	51,  // 104: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
+	54,  // 105: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
+	57,  // 106: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
+	60,  // 107: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
+	63,  // 108: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
+	65,  // 109: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
+	67,  // 110: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
+	70,  // 111: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
+	78,  // 112: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
+	72,  // 113: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
+	74,  // 114: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
+	76,  // 115: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
+	81,  // 116: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
+	4,   // 117: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
+	6,   // 118: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
+	10,  // 119: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
+	12,  // 120: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
+	18,  // 121: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
+	29,  // 122: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
+	32,  // 123: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
+	34,  // 124: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
+	36,  // 125: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
+	38,  // 126: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
+	40,  // 127: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
+	42,  // 128: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
+	98,  // 129: fairlead.v1.ServiceAPIService.PromoteService:output_type -> fairlead.v1.PromoteServiceResponse
+	99,  // 130: fairlead.v1.ServiceAPIService.GetRollout:output_type -> fairlead.v1.GetRolloutResponse
+	44,  // 131: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
+	46,  // 132: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
+	48,  // 133: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
+	50,  // 134: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
+	52,  // 135: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
+	55,  // 136: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
+	58,  // 137: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
+	62,  // 138: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
+	64,  // 139: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
+	66,  // 140: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
+	68,  // 141: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
+	71,  // 142: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
+	79,  // 143: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
+	73,  // 144: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
+	75,  // 145: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
+	77,  // 146: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
+	82,  // 147: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
+	117, // [117:148] is the sub-list for method output_type
+	86,  // [86:117] is the sub-list for method input_type
+	86,  // [86:86] is the sub-list for extension type_name
+	86,  // [86:86] is the sub-list for extension extendee
+	0,   // [0:86] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_operator_proto_init() }
@@ -6585,6 +6654,7 @@ func file_fairlead_v1_operator_proto_init() {
 	if File_fairlead_v1_operator_proto != nil {
 		return
 	}
+	file_fairlead_v1_rollout_proto_init()
 	file_fairlead_v1_template_proto_init()
 	file_fairlead_v1_operator_proto_msgTypes[59].OneofWrappers = []any{
 		(*UploadArtifactRequest_Header)(nil),

@@ -31,6 +31,8 @@ const (
 	ServiceAPIService_SetTraffic_FullMethodName      = "/fairlead.v1.ServiceAPIService/SetTraffic"
 	ServiceAPIService_RollbackService_FullMethodName = "/fairlead.v1.ServiceAPIService/RollbackService"
 	ServiceAPIService_AbortService_FullMethodName    = "/fairlead.v1.ServiceAPIService/AbortService"
+	ServiceAPIService_PromoteService_FullMethodName  = "/fairlead.v1.ServiceAPIService/PromoteService"
+	ServiceAPIService_GetRollout_FullMethodName      = "/fairlead.v1.ServiceAPIService/GetRollout"
 	ServiceAPIService_RetryService_FullMethodName    = "/fairlead.v1.ServiceAPIService/RetryService"
 	ServiceAPIService_PauseService_FullMethodName    = "/fairlead.v1.ServiceAPIService/PauseService"
 	ServiceAPIService_ResumeService_FullMethodName   = "/fairlead.v1.ServiceAPIService/ResumeService"
@@ -67,6 +69,10 @@ type ServiceAPIServiceClient interface {
 	RollbackService(ctx context.Context, in *RollbackServiceRequest, opts ...grpc.CallOption) (*RollbackServiceResponse, error)
 	// AbortService cancels and undoes the rollout in progress. It is not retried.
 	AbortService(ctx context.Context, in *AbortServiceRequest, opts ...grpc.CallOption) (*AbortServiceResponse, error)
+	// PromoteService ends the current step of a canary or slow start without waiting for its result.
+	PromoteService(ctx context.Context, in *PromoteServiceRequest, opts ...grpc.CallOption) (*PromoteServiceResponse, error)
+	// GetRollout returns the progress of the latest revision and its comparison with the previous one.
+	GetRollout(ctx context.Context, in *GetRolloutRequest, opts ...grpc.CallOption) (*GetRolloutResponse, error)
 	// RetryService runs a failed deploy, rollback or traffic change again.
 	RetryService(ctx context.Context, in *RetryServiceRequest, opts ...grpc.CallOption) (*RetryServiceResponse, error)
 	// PauseService pauses the rollout in progress before its next step.
@@ -221,6 +227,26 @@ func (c *serviceAPIServiceClient) AbortService(ctx context.Context, in *AbortSer
 	return out, nil
 }
 
+func (c *serviceAPIServiceClient) PromoteService(ctx context.Context, in *PromoteServiceRequest, opts ...grpc.CallOption) (*PromoteServiceResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PromoteServiceResponse)
+	err := c.cc.Invoke(ctx, ServiceAPIService_PromoteService_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *serviceAPIServiceClient) GetRollout(ctx context.Context, in *GetRolloutRequest, opts ...grpc.CallOption) (*GetRolloutResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetRolloutResponse)
+	err := c.cc.Invoke(ctx, ServiceAPIService_GetRollout_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *serviceAPIServiceClient) RetryService(ctx context.Context, in *RetryServiceRequest, opts ...grpc.CallOption) (*RetryServiceResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RetryServiceResponse)
@@ -348,6 +374,10 @@ type ServiceAPIServiceServer interface {
 	RollbackService(context.Context, *RollbackServiceRequest) (*RollbackServiceResponse, error)
 	// AbortService cancels and undoes the rollout in progress. It is not retried.
 	AbortService(context.Context, *AbortServiceRequest) (*AbortServiceResponse, error)
+	// PromoteService ends the current step of a canary or slow start without waiting for its result.
+	PromoteService(context.Context, *PromoteServiceRequest) (*PromoteServiceResponse, error)
+	// GetRollout returns the progress of the latest revision and its comparison with the previous one.
+	GetRollout(context.Context, *GetRolloutRequest) (*GetRolloutResponse, error)
 	// RetryService runs a failed deploy, rollback or traffic change again.
 	RetryService(context.Context, *RetryServiceRequest) (*RetryServiceResponse, error)
 	// PauseService pauses the rollout in progress before its next step.
@@ -408,6 +438,12 @@ func (UnimplementedServiceAPIServiceServer) RollbackService(context.Context, *Ro
 }
 func (UnimplementedServiceAPIServiceServer) AbortService(context.Context, *AbortServiceRequest) (*AbortServiceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method AbortService not implemented")
+}
+func (UnimplementedServiceAPIServiceServer) PromoteService(context.Context, *PromoteServiceRequest) (*PromoteServiceResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method PromoteService not implemented")
+}
+func (UnimplementedServiceAPIServiceServer) GetRollout(context.Context, *GetRolloutRequest) (*GetRolloutResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetRollout not implemented")
 }
 func (UnimplementedServiceAPIServiceServer) RetryService(context.Context, *RetryServiceRequest) (*RetryServiceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RetryService not implemented")
@@ -666,6 +702,42 @@ func _ServiceAPIService_AbortService_Handler(srv interface{}, ctx context.Contex
 	return interceptor(ctx, in, info, handler)
 }
 
+func _ServiceAPIService_PromoteService_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PromoteServiceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ServiceAPIServiceServer).PromoteService(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ServiceAPIService_PromoteService_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ServiceAPIServiceServer).PromoteService(ctx, req.(*PromoteServiceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ServiceAPIService_GetRollout_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetRolloutRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ServiceAPIServiceServer).GetRollout(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ServiceAPIService_GetRollout_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ServiceAPIServiceServer).GetRollout(ctx, req.(*GetRolloutRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _ServiceAPIService_RetryService_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(RetryServiceRequest)
 	if err := dec(in); err != nil {
@@ -860,6 +932,14 @@ var ServiceAPIService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "AbortService",
 			Handler:    _ServiceAPIService_AbortService_Handler,
+		},
+		{
+			MethodName: "PromoteService",
+			Handler:    _ServiceAPIService_PromoteService_Handler,
+		},
+		{
+			MethodName: "GetRollout",
+			Handler:    _ServiceAPIService_GetRollout_Handler,
 		},
 		{
 			MethodName: "RetryService",

@@ -118,8 +118,11 @@ type ResolveResponse struct {
 	RegionShares []*RegionShare `protobuf:"bytes,160,rep,name=region_shares,json=regionShares,proto3" json:"region_shares,omitempty"`
 	// The gateway listeners through which clients reach other regions.
 	FailoverGateways []string `protobuf:"bytes,161,rep,name=failover_gateways,json=failoverGateways,proto3" json:"failover_gateways,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// From the service's health contract. Each is absent if the defaults apply.
+	FailureCodes  *ViewFailureCodes  `protobuf:"bytes,250,opt,name=failure_codes,json=failureCodes,proto3" json:"failure_codes,omitempty"`
+	Slow          *ViewSlowThreshold `protobuf:"bytes,251,opt,name=slow,proto3" json:"slow,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ResolveResponse) Reset() {
@@ -309,6 +312,20 @@ func (x *ResolveResponse) GetRegionShares() []*RegionShare {
 func (x *ResolveResponse) GetFailoverGateways() []string {
 	if x != nil {
 		return x.FailoverGateways
+	}
+	return nil
+}
+
+func (x *ResolveResponse) GetFailureCodes() *ViewFailureCodes {
+	if x != nil {
+		return x.FailureCodes
+	}
+	return nil
+}
+
+func (x *ResolveResponse) GetSlow() *ViewSlowThreshold {
+	if x != nil {
+		return x.Slow
 	}
 	return nil
 }
@@ -515,7 +532,7 @@ const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\x19fairlead/v1/resolve.proto\x12\vfairlead.v1\x1a\x16fairlead/v1/view.proto\x1a\x1egoogle/protobuf/duration.proto\"Y\n" +
 	"\x0eResolveRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12-\n" +
-	"\x04wait\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"\x9f\a\n" +
+	"\x04wait\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"\x99\b\n" +
 	"\x0fResolveResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12 \n" +
@@ -541,7 +558,9 @@ const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\x06region\x18\x14 \x01(\tR\x06region\x12#\n" +
 	"\rover_capacity\x18\x15 \x01(\bR\foverCapacity\x12>\n" +
 	"\rregion_shares\x18\xa0\x01 \x03(\v2\x18.fairlead.v1.RegionShareR\fregionShares\x12,\n" +
-	"\x11failover_gateways\x18\xa1\x01 \x03(\tR\x10failoverGateways\x1a9\n" +
+	"\x11failover_gateways\x18\xa1\x01 \x03(\tR\x10failoverGateways\x12C\n" +
+	"\rfailure_codes\x18\xfa\x01 \x01(\v2\x1d.fairlead.v1.ViewFailureCodesR\ffailureCodes\x123\n" +
+	"\x04slow\x18\xfb\x01 \x01(\v2\x1e.fairlead.v1.ViewSlowThresholdR\x04slow\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"V\n" +
@@ -588,7 +607,9 @@ var file_fairlead_v1_resolve_proto_goTypes = []any{
 	(*ZoneStatus)(nil),          // 6: fairlead.v1.ZoneStatus
 	(*RouteShare)(nil),          // 7: fairlead.v1.RouteShare
 	(*RouteTag)(nil),            // 8: fairlead.v1.RouteTag
-	(*RegionStatus)(nil),        // 9: fairlead.v1.RegionStatus
+	(*ViewFailureCodes)(nil),    // 9: fairlead.v1.ViewFailureCodes
+	(*ViewSlowThreshold)(nil),   // 10: fairlead.v1.ViewSlowThreshold
+	(*RegionStatus)(nil),        // 11: fairlead.v1.RegionStatus
 }
 var file_fairlead_v1_resolve_proto_depIdxs = []int32{
 	5,  // 0: fairlead.v1.ResolveRequest.wait:type_name -> google.protobuf.Duration
@@ -599,14 +620,16 @@ var file_fairlead_v1_resolve_proto_depIdxs = []int32{
 	8,  // 5: fairlead.v1.ResolveResponse.tags:type_name -> fairlead.v1.RouteTag
 	4,  // 6: fairlead.v1.ResolveResponse.labels:type_name -> fairlead.v1.ResolveResponse.LabelsEntry
 	2,  // 7: fairlead.v1.ResolveResponse.region_shares:type_name -> fairlead.v1.RegionShare
-	9,  // 8: fairlead.v1.RegionShare.region:type_name -> fairlead.v1.RegionStatus
-	0,  // 9: fairlead.v1.ResolveService.Resolve:input_type -> fairlead.v1.ResolveRequest
-	1,  // 10: fairlead.v1.ResolveService.Resolve:output_type -> fairlead.v1.ResolveResponse
-	10, // [10:11] is the sub-list for method output_type
-	9,  // [9:10] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	9,  // 8: fairlead.v1.ResolveResponse.failure_codes:type_name -> fairlead.v1.ViewFailureCodes
+	10, // 9: fairlead.v1.ResolveResponse.slow:type_name -> fairlead.v1.ViewSlowThreshold
+	11, // 10: fairlead.v1.RegionShare.region:type_name -> fairlead.v1.RegionStatus
+	0,  // 11: fairlead.v1.ResolveService.Resolve:input_type -> fairlead.v1.ResolveRequest
+	1,  // 12: fairlead.v1.ResolveService.Resolve:output_type -> fairlead.v1.ResolveResponse
+	12, // [12:13] is the sub-list for method output_type
+	11, // [11:12] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_resolve_proto_init() }

@@ -2893,7 +2893,11 @@ type ViewAttributes struct {
 	// The revoked identities, as sorted ROLE/NAME, whose certificates mTLS endpoints must not present.
 	Revoked []string `protobuf:"bytes,12,rep,name=revoked,proto3" json:"revoked,omitempty"`
 	// Set if the service's policy lists other regions.
-	Failover      *ViewFailover `protobuf:"bytes,13,opt,name=failover,proto3" json:"failover,omitempty"`
+	Failover *ViewFailover `protobuf:"bytes,13,opt,name=failover,proto3" json:"failover,omitempty"`
+	// Set if the service's health contract changes which responses count as failures.
+	FailureCodes *ViewFailureCodes `protobuf:"bytes,14,opt,name=failure_codes,json=failureCodes,proto3" json:"failure_codes,omitempty"`
+	// Set if the service's health contract changes which instances count as slow.
+	Slow          *ViewSlowThreshold `protobuf:"bytes,15,opt,name=slow,proto3" json:"slow,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3019,6 +3023,140 @@ func (x *ViewAttributes) GetFailover() *ViewFailover {
 	return nil
 }
 
+func (x *ViewAttributes) GetFailureCodes() *ViewFailureCodes {
+	if x != nil {
+		return x.FailureCodes
+	}
+	return nil
+}
+
+func (x *ViewAttributes) GetSlow() *ViewSlowThreshold {
+	if x != nil {
+		return x.Slow
+	}
+	return nil
+}
+
+// ViewFailureCodes lists the responses that count as failures of the instance that sent them.
+type ViewFailureCodes struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// HTTP status codes in ascending order. Empty means 429 and 500 to 599.
+	Http []uint32 `protobuf:"varint,1,rep,packed,name=http,proto3" json:"http,omitempty"`
+	// gRPC status codes in ascending order. Empty means UNKNOWN, DEADLINE_EXCEEDED,
+	// RESOURCE_EXHAUSTED, INTERNAL, UNAVAILABLE and DATA_LOSS.
+	Grpc          []uint32 `protobuf:"varint,2,rep,packed,name=grpc,proto3" json:"grpc,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ViewFailureCodes) Reset() {
+	*x = ViewFailureCodes{}
+	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ViewFailureCodes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ViewFailureCodes) ProtoMessage() {}
+
+func (x *ViewFailureCodes) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ViewFailureCodes.ProtoReflect.Descriptor instead.
+func (*ViewFailureCodes) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *ViewFailureCodes) GetHttp() []uint32 {
+	if x != nil {
+		return x.Http
+	}
+	return nil
+}
+
+func (x *ViewFailureCodes) GetGrpc() []uint32 {
+	if x != nil {
+		return x.Grpc
+	}
+	return nil
+}
+
+// ViewSlowThreshold defines when an instance is slow compared with the others of its revision.
+type ViewSlowThreshold struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Makes clients ignore latency.
+	Disabled bool `protobuf:"varint,1,opt,name=disabled,proto3" json:"disabled,omitempty"`
+	// The least latency of a slow instance, as a percentage of the others'. 0 means 300.
+	RatioPercent uint32 `protobuf:"varint,2,opt,name=ratio_percent,json=ratioPercent,proto3" json:"ratio_percent,omitempty"`
+	// The latency below which no instance is slow. 0 means 20.
+	FloorMillis   uint32 `protobuf:"varint,3,opt,name=floor_millis,json=floorMillis,proto3" json:"floor_millis,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ViewSlowThreshold) Reset() {
+	*x = ViewSlowThreshold{}
+	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ViewSlowThreshold) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ViewSlowThreshold) ProtoMessage() {}
+
+func (x *ViewSlowThreshold) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ViewSlowThreshold.ProtoReflect.Descriptor instead.
+func (*ViewSlowThreshold) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *ViewSlowThreshold) GetDisabled() bool {
+	if x != nil {
+		return x.Disabled
+	}
+	return false
+}
+
+func (x *ViewSlowThreshold) GetRatioPercent() uint32 {
+	if x != nil {
+		return x.RatioPercent
+	}
+	return 0
+}
+
+func (x *ViewSlowThreshold) GetFloorMillis() uint32 {
+	if x != nil {
+		return x.FloorMillis
+	}
+	return 0
+}
+
 // ViewFailover describes the regions that can serve a service's requests.
 type ViewFailover struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3034,7 +3172,7 @@ type ViewFailover struct {
 
 func (x *ViewFailover) Reset() {
 	*x = ViewFailover{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	mi := &file_fairlead_v1_view_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3046,7 +3184,7 @@ func (x *ViewFailover) String() string {
 func (*ViewFailover) ProtoMessage() {}
 
 func (x *ViewFailover) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	mi := &file_fairlead_v1_view_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3059,7 +3197,7 @@ func (x *ViewFailover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewFailover.ProtoReflect.Descriptor instead.
 func (*ViewFailover) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ViewFailover) GetRegions() []*RegionStatus {
@@ -3099,7 +3237,7 @@ type RegionStatus struct {
 
 func (x *RegionStatus) Reset() {
 	*x = RegionStatus{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3111,7 +3249,7 @@ func (x *RegionStatus) String() string {
 func (*RegionStatus) ProtoMessage() {}
 
 func (x *RegionStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3124,7 +3262,7 @@ func (x *RegionStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionStatus.ProtoReflect.Descriptor instead.
 func (*RegionStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RegionStatus) GetName() string {
@@ -3167,7 +3305,7 @@ type EndpointRemoval struct {
 
 func (x *EndpointRemoval) Reset() {
 	*x = EndpointRemoval{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[36]
+	mi := &file_fairlead_v1_view_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3179,7 +3317,7 @@ func (x *EndpointRemoval) String() string {
 func (*EndpointRemoval) ProtoMessage() {}
 
 func (x *EndpointRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[36]
+	mi := &file_fairlead_v1_view_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3192,7 +3330,7 @@ func (x *EndpointRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndpointRemoval.ProtoReflect.Descriptor instead.
 func (*EndpointRemoval) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{36}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *EndpointRemoval) GetId() string {
@@ -3220,7 +3358,7 @@ type RouteTag struct {
 
 func (x *RouteTag) Reset() {
 	*x = RouteTag{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[37]
+	mi := &file_fairlead_v1_view_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3232,7 +3370,7 @@ func (x *RouteTag) String() string {
 func (*RouteTag) ProtoMessage() {}
 
 func (x *RouteTag) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[37]
+	mi := &file_fairlead_v1_view_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3245,7 +3383,7 @@ func (x *RouteTag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteTag.ProtoReflect.Descriptor instead.
 func (*RouteTag) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{37}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RouteTag) GetName() string {
@@ -3273,7 +3411,7 @@ type RouteShare struct {
 
 func (x *RouteShare) Reset() {
 	*x = RouteShare{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[38]
+	mi := &file_fairlead_v1_view_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3285,7 +3423,7 @@ func (x *RouteShare) String() string {
 func (*RouteShare) ProtoMessage() {}
 
 func (x *RouteShare) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[38]
+	mi := &file_fairlead_v1_view_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3298,7 +3436,7 @@ func (x *RouteShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteShare.ProtoReflect.Descriptor instead.
 func (*RouteShare) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{38}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RouteShare) GetPercent() uint32 {
@@ -3329,7 +3467,7 @@ type RelayTally struct {
 
 func (x *RelayTally) Reset() {
 	*x = RelayTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[39]
+	mi := &file_fairlead_v1_view_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3341,7 +3479,7 @@ func (x *RelayTally) String() string {
 func (*RelayTally) ProtoMessage() {}
 
 func (x *RelayTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[39]
+	mi := &file_fairlead_v1_view_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3354,7 +3492,7 @@ func (x *RelayTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayTally.ProtoReflect.Descriptor instead.
 func (*RelayTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{39}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RelayTally) GetServices() []*SubscriberCounts {
@@ -3393,7 +3531,7 @@ type SubscriberCounts struct {
 
 func (x *SubscriberCounts) Reset() {
 	*x = SubscriberCounts{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[40]
+	mi := &file_fairlead_v1_view_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3405,7 +3543,7 @@ func (x *SubscriberCounts) String() string {
 func (*SubscriberCounts) ProtoMessage() {}
 
 func (x *SubscriberCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[40]
+	mi := &file_fairlead_v1_view_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3418,7 +3556,7 @@ func (x *SubscriberCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriberCounts.ProtoReflect.Descriptor instead.
 func (*SubscriberCounts) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{40}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *SubscriberCounts) GetService() string {
@@ -3482,7 +3620,7 @@ type VersionTally struct {
 
 func (x *VersionTally) Reset() {
 	*x = VersionTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[41]
+	mi := &file_fairlead_v1_view_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3494,7 +3632,7 @@ func (x *VersionTally) String() string {
 func (*VersionTally) ProtoMessage() {}
 
 func (x *VersionTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[41]
+	mi := &file_fairlead_v1_view_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3507,7 +3645,7 @@ func (x *VersionTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionTally.ProtoReflect.Descriptor instead.
 func (*VersionTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{41}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *VersionTally) GetEpoch() uint64 {
@@ -3545,7 +3683,7 @@ type RosterRequest struct {
 
 func (x *RosterRequest) Reset() {
 	*x = RosterRequest{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[42]
+	mi := &file_fairlead_v1_view_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3557,7 +3695,7 @@ func (x *RosterRequest) String() string {
 func (*RosterRequest) ProtoMessage() {}
 
 func (x *RosterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[42]
+	mi := &file_fairlead_v1_view_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3570,7 +3708,7 @@ func (x *RosterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterRequest.ProtoReflect.Descriptor instead.
 func (*RosterRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{42}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RosterRequest) GetRequestId() uint64 {
@@ -3609,7 +3747,7 @@ type Roster struct {
 
 func (x *Roster) Reset() {
 	*x = Roster{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[43]
+	mi := &file_fairlead_v1_view_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3621,7 +3759,7 @@ func (x *Roster) String() string {
 func (*Roster) ProtoMessage() {}
 
 func (x *Roster) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[43]
+	mi := &file_fairlead_v1_view_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3634,7 +3772,7 @@ func (x *Roster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roster.ProtoReflect.Descriptor instead.
 func (*Roster) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{43}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Roster) GetRequestId() uint64 {
@@ -3690,7 +3828,7 @@ type RosterEntry struct {
 
 func (x *RosterEntry) Reset() {
 	*x = RosterEntry{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[44]
+	mi := &file_fairlead_v1_view_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3702,7 +3840,7 @@ func (x *RosterEntry) String() string {
 func (*RosterEntry) ProtoMessage() {}
 
 func (x *RosterEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[44]
+	mi := &file_fairlead_v1_view_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3715,7 +3853,7 @@ func (x *RosterEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterEntry.ProtoReflect.Descriptor instead.
 func (*RosterEntry) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{44}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RosterEntry) GetRole() string {
@@ -3827,7 +3965,7 @@ type Endpoint struct {
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[45]
+	mi := &file_fairlead_v1_view_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3839,7 +3977,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[45]
+	mi := &file_fairlead_v1_view_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3852,7 +3990,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{45}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Endpoint) GetId() string {
@@ -3948,7 +4086,7 @@ type ZoneStatus struct {
 
 func (x *ZoneStatus) Reset() {
 	*x = ZoneStatus{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[46]
+	mi := &file_fairlead_v1_view_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3960,7 +4098,7 @@ func (x *ZoneStatus) String() string {
 func (*ZoneStatus) ProtoMessage() {}
 
 func (x *ZoneStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[46]
+	mi := &file_fairlead_v1_view_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3973,7 +4111,7 @@ func (x *ZoneStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ZoneStatus.ProtoReflect.Descriptor instead.
 func (*ZoneStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{46}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ZoneStatus) GetGroup() string {
@@ -4224,7 +4362,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\n" +
 	"attributes\x18\x0e \x01(\v2\x1b.fairlead.v1.ViewAttributesR\n" +
 	"attributes\x12(\n" +
-	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xae\x04\n" +
+	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xa6\x05\n" +
 	"\x0eViewAttributes\x12\x1a\n" +
 	"\bprotocol\x18\x01 \x01(\tR\bprotocol\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12?\n" +
@@ -4240,10 +4378,19 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	" \x03(\tR\bgateways\x12$\n" +
 	"\x0escaled_to_zero\x18\v \x01(\bR\fscaledToZero\x12\x18\n" +
 	"\arevoked\x18\f \x03(\tR\arevoked\x125\n" +
-	"\bfailover\x18\r \x01(\v2\x19.fairlead.v1.ViewFailoverR\bfailover\x1a9\n" +
+	"\bfailover\x18\r \x01(\v2\x19.fairlead.v1.ViewFailoverR\bfailover\x12B\n" +
+	"\rfailure_codes\x18\x0e \x01(\v2\x1d.fairlead.v1.ViewFailureCodesR\ffailureCodes\x122\n" +
+	"\x04slow\x18\x0f \x01(\v2\x1e.fairlead.v1.ViewSlowThresholdR\x04slow\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8b\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\":\n" +
+	"\x10ViewFailureCodes\x12\x12\n" +
+	"\x04http\x18\x01 \x03(\rR\x04http\x12\x12\n" +
+	"\x04grpc\x18\x02 \x03(\rR\x04grpc\"w\n" +
+	"\x11ViewSlowThreshold\x12\x1a\n" +
+	"\bdisabled\x18\x01 \x01(\bR\bdisabled\x12#\n" +
+	"\rratio_percent\x18\x02 \x01(\rR\fratioPercent\x12!\n" +
+	"\ffloor_millis\x18\x03 \x01(\rR\vfloorMillis\"\x8b\x01\n" +
 	"\fViewFailover\x123\n" +
 	"\aregions\x18\x01 \x03(\v2\x19.fairlead.v1.RegionStatusR\aregions\x12*\n" +
 	"\x11max_spill_percent\x18\x02 \x01(\rR\x0fmaxSpillPercent\x12\x1a\n" +
@@ -4356,7 +4503,7 @@ func file_fairlead_v1_view_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_view_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
+var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
 var file_fairlead_v1_view_proto_goTypes = []any{
 	(RemovalReason)(0),            // 0: fairlead.v1.RemovalReason
 	(Verdict)(0),                  // 1: fairlead.v1.Verdict
@@ -4394,25 +4541,27 @@ var file_fairlead_v1_view_proto_goTypes = []any{
 	(*SubscriptionsRejected)(nil), // 33: fairlead.v1.SubscriptionsRejected
 	(*ViewChange)(nil),            // 34: fairlead.v1.ViewChange
 	(*ViewAttributes)(nil),        // 35: fairlead.v1.ViewAttributes
-	(*ViewFailover)(nil),          // 36: fairlead.v1.ViewFailover
-	(*RegionStatus)(nil),          // 37: fairlead.v1.RegionStatus
-	(*EndpointRemoval)(nil),       // 38: fairlead.v1.EndpointRemoval
-	(*RouteTag)(nil),              // 39: fairlead.v1.RouteTag
-	(*RouteShare)(nil),            // 40: fairlead.v1.RouteShare
-	(*RelayTally)(nil),            // 41: fairlead.v1.RelayTally
-	(*SubscriberCounts)(nil),      // 42: fairlead.v1.SubscriberCounts
-	(*VersionTally)(nil),          // 43: fairlead.v1.VersionTally
-	(*RosterRequest)(nil),         // 44: fairlead.v1.RosterRequest
-	(*Roster)(nil),                // 45: fairlead.v1.Roster
-	(*RosterEntry)(nil),           // 46: fairlead.v1.RosterEntry
-	(*Endpoint)(nil),              // 47: fairlead.v1.Endpoint
-	(*ZoneStatus)(nil),            // 48: fairlead.v1.ZoneStatus
-	nil,                           // 49: fairlead.v1.ViewAttributes.LabelsEntry
-	(*Epoch)(nil),                 // 50: fairlead.v1.Epoch
-	(*Version)(nil),               // 51: fairlead.v1.Version
-	(*durationpb.Duration)(nil),   // 52: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 53: google.protobuf.Timestamp
-	(*Route)(nil),                 // 54: fairlead.v1.Route
+	(*ViewFailureCodes)(nil),      // 36: fairlead.v1.ViewFailureCodes
+	(*ViewSlowThreshold)(nil),     // 37: fairlead.v1.ViewSlowThreshold
+	(*ViewFailover)(nil),          // 38: fairlead.v1.ViewFailover
+	(*RegionStatus)(nil),          // 39: fairlead.v1.RegionStatus
+	(*EndpointRemoval)(nil),       // 40: fairlead.v1.EndpointRemoval
+	(*RouteTag)(nil),              // 41: fairlead.v1.RouteTag
+	(*RouteShare)(nil),            // 42: fairlead.v1.RouteShare
+	(*RelayTally)(nil),            // 43: fairlead.v1.RelayTally
+	(*SubscriberCounts)(nil),      // 44: fairlead.v1.SubscriberCounts
+	(*VersionTally)(nil),          // 45: fairlead.v1.VersionTally
+	(*RosterRequest)(nil),         // 46: fairlead.v1.RosterRequest
+	(*Roster)(nil),                // 47: fairlead.v1.Roster
+	(*RosterEntry)(nil),           // 48: fairlead.v1.RosterEntry
+	(*Endpoint)(nil),              // 49: fairlead.v1.Endpoint
+	(*ZoneStatus)(nil),            // 50: fairlead.v1.ZoneStatus
+	nil,                           // 51: fairlead.v1.ViewAttributes.LabelsEntry
+	(*Epoch)(nil),                 // 52: fairlead.v1.Epoch
+	(*Version)(nil),               // 53: fairlead.v1.Version
+	(*durationpb.Duration)(nil),   // 54: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 55: google.protobuf.Timestamp
+	(*Route)(nil),                 // 56: fairlead.v1.Route
 }
 var file_fairlead_v1_view_proto_depIdxs = []int32{
 	3,  // 0: fairlead.v1.WatchRoutesRequest.hello:type_name -> fairlead.v1.RouteHello
@@ -4421,36 +4570,36 @@ var file_fairlead_v1_view_proto_depIdxs = []int32{
 	14, // 3: fairlead.v1.WatchRoutesRequest.goodbye:type_name -> fairlead.v1.RouteGoodbye
 	4,  // 4: fairlead.v1.RouteHello.serving:type_name -> fairlead.v1.SnapshotRef
 	4,  // 5: fairlead.v1.RouteHello.persisted:type_name -> fairlead.v1.SnapshotRef
-	50, // 6: fairlead.v1.RouteHello.epoch:type_name -> fairlead.v1.Epoch
-	51, // 7: fairlead.v1.SnapshotRef.version:type_name -> fairlead.v1.Version
+	52, // 6: fairlead.v1.RouteHello.epoch:type_name -> fairlead.v1.Epoch
+	53, // 7: fairlead.v1.SnapshotRef.version:type_name -> fairlead.v1.Version
 	4,  // 8: fairlead.v1.RouteAck.serving:type_name -> fairlead.v1.SnapshotRef
 	4,  // 9: fairlead.v1.RouteAck.persisted:type_name -> fairlead.v1.SnapshotRef
 	6,  // 10: fairlead.v1.RouteAck.rejected:type_name -> fairlead.v1.ServiceRejection
-	52, // 11: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
+	54, // 11: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
 	13, // 12: fairlead.v1.Heartbeat.waiting:type_name -> fairlead.v1.WaitingRequests
-	52, // 13: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
+	54, // 13: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
 	9,  // 14: fairlead.v1.Heartbeat.https:type_name -> fairlead.v1.HTTPSReport
 	11, // 15: fairlead.v1.Heartbeat.saturated:type_name -> fairlead.v1.Saturation
 	12, // 16: fairlead.v1.Heartbeat.handshake_failures:type_name -> fairlead.v1.HandshakeFailure
 	8,  // 17: fairlead.v1.Heartbeat.region_traffic:type_name -> fairlead.v1.RegionTraffic
 	10, // 18: fairlead.v1.HTTPSReport.certificates:type_name -> fairlead.v1.HostCertificate
-	53, // 19: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
+	55, // 19: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
 	16, // 20: fairlead.v1.WatchRoutesResponse.welcome:type_name -> fairlead.v1.RouteWelcome
 	18, // 21: fairlead.v1.WatchRoutesResponse.routes:type_name -> fairlead.v1.RouteDelta
 	7,  // 22: fairlead.v1.WatchRoutesResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
 	17, // 23: fairlead.v1.WatchRoutesResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	50, // 24: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
-	52, // 25: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
-	51, // 26: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
-	51, // 27: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
-	50, // 28: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
-	54, // 29: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
+	52, // 24: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
+	54, // 25: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
+	53, // 26: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
+	53, // 27: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
+	52, // 28: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
+	56, // 29: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
 	21, // 30: fairlead.v1.SubscribeRequest.hello:type_name -> fairlead.v1.SubscribeHello
 	23, // 31: fairlead.v1.SubscribeRequest.edit:type_name -> fairlead.v1.SubscriptionEdit
 	25, // 32: fairlead.v1.SubscribeRequest.applied:type_name -> fairlead.v1.ViewsApplied
 	7,  // 33: fairlead.v1.SubscribeRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
-	41, // 34: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
-	45, // 35: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
+	43, // 34: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
+	47, // 35: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
 	20, // 36: fairlead.v1.SubscribeRequest.relay:type_name -> fairlead.v1.RelayState
 	22, // 37: fairlead.v1.SubscribeHello.outage:type_name -> fairlead.v1.OutageReport
 	24, // 38: fairlead.v1.SubscriptionEdit.add:type_name -> fairlead.v1.Subscription
@@ -4464,42 +4613,44 @@ var file_fairlead_v1_view_proto_depIdxs = []int32{
 	33, // 46: fairlead.v1.SubscribeResponse.rejected:type_name -> fairlead.v1.SubscriptionsRejected
 	7,  // 47: fairlead.v1.SubscribeResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
 	17, // 48: fairlead.v1.SubscribeResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	44, // 49: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
+	46, // 49: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
 	31, // 50: fairlead.v1.SubscribeResponse.admission:type_name -> fairlead.v1.AdmissionParams
 	30, // 51: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
 	34, // 52: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
-	52, // 53: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
-	50, // 54: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
-	52, // 55: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
+	54, // 53: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
+	52, // 54: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
+	54, // 55: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
 	31, // 56: fairlead.v1.SubscribeWelcome.admission:type_name -> fairlead.v1.AdmissionParams
 	6,  // 57: fairlead.v1.SubscriptionsRejected.services:type_name -> fairlead.v1.ServiceRejection
-	47, // 58: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
-	38, // 59: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
-	48, // 60: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
+	49, // 58: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
+	40, // 59: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
+	50, // 60: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
 	35, // 61: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
-	50, // 62: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
-	49, // 63: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
-	39, // 64: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
-	40, // 65: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
-	36, // 66: fairlead.v1.ViewAttributes.failover:type_name -> fairlead.v1.ViewFailover
-	37, // 67: fairlead.v1.ViewFailover.regions:type_name -> fairlead.v1.RegionStatus
-	0,  // 68: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
-	42, // 69: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
-	52, // 70: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
-	43, // 71: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
-	46, // 72: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
-	22, // 73: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
-	1,  // 74: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
-	0,  // 75: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
-	2,  // 76: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
-	19, // 77: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
-	15, // 78: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
-	29, // 79: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
-	78, // [78:80] is the sub-list for method output_type
-	76, // [76:78] is the sub-list for method input_type
-	76, // [76:76] is the sub-list for extension type_name
-	76, // [76:76] is the sub-list for extension extendee
-	0,  // [0:76] is the sub-list for field type_name
+	52, // 62: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
+	51, // 63: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
+	41, // 64: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
+	42, // 65: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
+	38, // 66: fairlead.v1.ViewAttributes.failover:type_name -> fairlead.v1.ViewFailover
+	36, // 67: fairlead.v1.ViewAttributes.failure_codes:type_name -> fairlead.v1.ViewFailureCodes
+	37, // 68: fairlead.v1.ViewAttributes.slow:type_name -> fairlead.v1.ViewSlowThreshold
+	39, // 69: fairlead.v1.ViewFailover.regions:type_name -> fairlead.v1.RegionStatus
+	0,  // 70: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
+	44, // 71: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
+	54, // 72: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
+	45, // 73: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
+	48, // 74: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
+	22, // 75: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
+	1,  // 76: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
+	0,  // 77: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
+	2,  // 78: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
+	19, // 79: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
+	15, // 80: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
+	29, // 81: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
+	80, // [80:82] is the sub-list for method output_type
+	78, // [78:80] is the sub-list for method input_type
+	78, // [78:78] is the sub-list for extension type_name
+	78, // [78:78] is the sub-list for extension extendee
+	0,  // [0:78] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_view_proto_init() }
@@ -4546,7 +4697,7 @@ func file_fairlead_v1_view_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_view_proto_rawDesc), len(file_fairlead_v1_view_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   48,
+			NumMessages:   50,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -71,6 +71,12 @@ const (
 	// ServiceAPIServiceAbortServiceProcedure is the fully-qualified name of the ServiceAPIService's
 	// AbortService RPC.
 	ServiceAPIServiceAbortServiceProcedure = "/fairlead.v1.ServiceAPIService/AbortService"
+	// ServiceAPIServicePromoteServiceProcedure is the fully-qualified name of the ServiceAPIService's
+	// PromoteService RPC.
+	ServiceAPIServicePromoteServiceProcedure = "/fairlead.v1.ServiceAPIService/PromoteService"
+	// ServiceAPIServiceGetRolloutProcedure is the fully-qualified name of the ServiceAPIService's
+	// GetRollout RPC.
+	ServiceAPIServiceGetRolloutProcedure = "/fairlead.v1.ServiceAPIService/GetRollout"
 	// ServiceAPIServiceRetryServiceProcedure is the fully-qualified name of the ServiceAPIService's
 	// RetryService RPC.
 	ServiceAPIServiceRetryServiceProcedure = "/fairlead.v1.ServiceAPIService/RetryService"
@@ -144,6 +150,10 @@ type ServiceAPIServiceClient interface {
 	RollbackService(context.Context, *connect.Request[v1.RollbackServiceRequest]) (*connect.Response[v1.RollbackServiceResponse], error)
 	// AbortService cancels and undoes the rollout in progress. It is not retried.
 	AbortService(context.Context, *connect.Request[v1.AbortServiceRequest]) (*connect.Response[v1.AbortServiceResponse], error)
+	// PromoteService ends the current step of a canary or slow start without waiting for its result.
+	PromoteService(context.Context, *connect.Request[v1.PromoteServiceRequest]) (*connect.Response[v1.PromoteServiceResponse], error)
+	// GetRollout returns the progress of the latest revision and its comparison with the previous one.
+	GetRollout(context.Context, *connect.Request[v1.GetRolloutRequest]) (*connect.Response[v1.GetRolloutResponse], error)
 	// RetryService runs a failed deploy, rollback or traffic change again.
 	RetryService(context.Context, *connect.Request[v1.RetryServiceRequest]) (*connect.Response[v1.RetryServiceResponse], error)
 	// PauseService pauses the rollout in progress before its next step.
@@ -244,6 +254,18 @@ func NewServiceAPIServiceClient(httpClient connect.HTTPClient, baseURL string, o
 			connect.WithSchema(serviceAPIServiceMethods.ByName("AbortService")),
 			connect.WithClientOptions(opts...),
 		),
+		promoteService: connect.NewClient[v1.PromoteServiceRequest, v1.PromoteServiceResponse](
+			httpClient,
+			baseURL+ServiceAPIServicePromoteServiceProcedure,
+			connect.WithSchema(serviceAPIServiceMethods.ByName("PromoteService")),
+			connect.WithClientOptions(opts...),
+		),
+		getRollout: connect.NewClient[v1.GetRolloutRequest, v1.GetRolloutResponse](
+			httpClient,
+			baseURL+ServiceAPIServiceGetRolloutProcedure,
+			connect.WithSchema(serviceAPIServiceMethods.ByName("GetRollout")),
+			connect.WithClientOptions(opts...),
+		),
 		retryService: connect.NewClient[v1.RetryServiceRequest, v1.RetryServiceResponse](
 			httpClient,
 			baseURL+ServiceAPIServiceRetryServiceProcedure,
@@ -315,6 +337,8 @@ type serviceAPIServiceClient struct {
 	setTraffic      *connect.Client[v1.SetTrafficRequest, v1.SetTrafficResponse]
 	rollbackService *connect.Client[v1.RollbackServiceRequest, v1.RollbackServiceResponse]
 	abortService    *connect.Client[v1.AbortServiceRequest, v1.AbortServiceResponse]
+	promoteService  *connect.Client[v1.PromoteServiceRequest, v1.PromoteServiceResponse]
+	getRollout      *connect.Client[v1.GetRolloutRequest, v1.GetRolloutResponse]
 	retryService    *connect.Client[v1.RetryServiceRequest, v1.RetryServiceResponse]
 	pauseService    *connect.Client[v1.PauseServiceRequest, v1.PauseServiceResponse]
 	resumeService   *connect.Client[v1.ResumeServiceRequest, v1.ResumeServiceResponse]
@@ -386,6 +410,16 @@ func (c *serviceAPIServiceClient) AbortService(ctx context.Context, req *connect
 	return c.abortService.CallUnary(ctx, req)
 }
 
+// PromoteService calls fairlead.v1.ServiceAPIService.PromoteService.
+func (c *serviceAPIServiceClient) PromoteService(ctx context.Context, req *connect.Request[v1.PromoteServiceRequest]) (*connect.Response[v1.PromoteServiceResponse], error) {
+	return c.promoteService.CallUnary(ctx, req)
+}
+
+// GetRollout calls fairlead.v1.ServiceAPIService.GetRollout.
+func (c *serviceAPIServiceClient) GetRollout(ctx context.Context, req *connect.Request[v1.GetRolloutRequest]) (*connect.Response[v1.GetRolloutResponse], error) {
+	return c.getRollout.CallUnary(ctx, req)
+}
+
 // RetryService calls fairlead.v1.ServiceAPIService.RetryService.
 func (c *serviceAPIServiceClient) RetryService(ctx context.Context, req *connect.Request[v1.RetryServiceRequest]) (*connect.Response[v1.RetryServiceResponse], error) {
 	return c.retryService.CallUnary(ctx, req)
@@ -452,6 +486,10 @@ type ServiceAPIServiceHandler interface {
 	RollbackService(context.Context, *connect.Request[v1.RollbackServiceRequest]) (*connect.Response[v1.RollbackServiceResponse], error)
 	// AbortService cancels and undoes the rollout in progress. It is not retried.
 	AbortService(context.Context, *connect.Request[v1.AbortServiceRequest]) (*connect.Response[v1.AbortServiceResponse], error)
+	// PromoteService ends the current step of a canary or slow start without waiting for its result.
+	PromoteService(context.Context, *connect.Request[v1.PromoteServiceRequest]) (*connect.Response[v1.PromoteServiceResponse], error)
+	// GetRollout returns the progress of the latest revision and its comparison with the previous one.
+	GetRollout(context.Context, *connect.Request[v1.GetRolloutRequest]) (*connect.Response[v1.GetRolloutResponse], error)
 	// RetryService runs a failed deploy, rollback or traffic change again.
 	RetryService(context.Context, *connect.Request[v1.RetryServiceRequest]) (*connect.Response[v1.RetryServiceResponse], error)
 	// PauseService pauses the rollout in progress before its next step.
@@ -548,6 +586,18 @@ func NewServiceAPIServiceHandler(svc ServiceAPIServiceHandler, opts ...connect.H
 		connect.WithSchema(serviceAPIServiceMethods.ByName("AbortService")),
 		connect.WithHandlerOptions(opts...),
 	)
+	serviceAPIServicePromoteServiceHandler := connect.NewUnaryHandler(
+		ServiceAPIServicePromoteServiceProcedure,
+		svc.PromoteService,
+		connect.WithSchema(serviceAPIServiceMethods.ByName("PromoteService")),
+		connect.WithHandlerOptions(opts...),
+	)
+	serviceAPIServiceGetRolloutHandler := connect.NewUnaryHandler(
+		ServiceAPIServiceGetRolloutProcedure,
+		svc.GetRollout,
+		connect.WithSchema(serviceAPIServiceMethods.ByName("GetRollout")),
+		connect.WithHandlerOptions(opts...),
+	)
 	serviceAPIServiceRetryServiceHandler := connect.NewUnaryHandler(
 		ServiceAPIServiceRetryServiceProcedure,
 		svc.RetryService,
@@ -628,6 +678,10 @@ func NewServiceAPIServiceHandler(svc ServiceAPIServiceHandler, opts ...connect.H
 			serviceAPIServiceRollbackServiceHandler.ServeHTTP(w, r)
 		case ServiceAPIServiceAbortServiceProcedure:
 			serviceAPIServiceAbortServiceHandler.ServeHTTP(w, r)
+		case ServiceAPIServicePromoteServiceProcedure:
+			serviceAPIServicePromoteServiceHandler.ServeHTTP(w, r)
+		case ServiceAPIServiceGetRolloutProcedure:
+			serviceAPIServiceGetRolloutHandler.ServeHTTP(w, r)
 		case ServiceAPIServiceRetryServiceProcedure:
 			serviceAPIServiceRetryServiceHandler.ServeHTTP(w, r)
 		case ServiceAPIServicePauseServiceProcedure:
@@ -701,6 +755,14 @@ func (UnimplementedServiceAPIServiceHandler) RollbackService(context.Context, *c
 
 func (UnimplementedServiceAPIServiceHandler) AbortService(context.Context, *connect.Request[v1.AbortServiceRequest]) (*connect.Response[v1.AbortServiceResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.AbortService is not implemented"))
+}
+
+func (UnimplementedServiceAPIServiceHandler) PromoteService(context.Context, *connect.Request[v1.PromoteServiceRequest]) (*connect.Response[v1.PromoteServiceResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.PromoteService is not implemented"))
+}
+
+func (UnimplementedServiceAPIServiceHandler) GetRollout(context.Context, *connect.Request[v1.GetRolloutRequest]) (*connect.Response[v1.GetRolloutResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.GetRollout is not implemented"))
 }
 
 func (UnimplementedServiceAPIServiceHandler) RetryService(context.Context, *connect.Request[v1.RetryServiceRequest]) (*connect.Response[v1.RetryServiceResponse], error) {
