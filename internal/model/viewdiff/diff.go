@@ -112,10 +112,11 @@ func EqualAttributes(a, b *view.Attributes) bool {
 		slices.EqualFunc(a.Tags, b.Tags, equalTag) && slices.EqualFunc(a.Shares, b.Shares, equalShare) &&
 		a.Deployed == b.Deployed && a.ScaledToZero == b.ScaledToZero && slices.Equal(a.Gateways, b.Gateways) &&
 		slices.Equal(a.Revoked, b.Revoked) && EqualFailover(&a.Failover, &b.Failover) &&
-		equalFailureCodes(&a.FailureCodes, &b.FailureCodes) && a.Slow == b.Slow && a.Unrecognized == b.Unrecognized
+		EqualFailureCodes(&a.FailureCodes, &b.FailureCodes) && a.Slow == b.Slow && a.Unrecognized == b.Unrecognized
 }
 
-func equalFailureCodes(a, b *view.FailureCodes) bool {
+// EqualFailureCodes reports whether a and b have the same content.
+func EqualFailureCodes(a, b *view.FailureCodes) bool {
 	return slices.Equal(a.HTTP, b.HTTP) && slices.Equal(a.GRPC, b.GRPC) && a.Unrecognized == b.Unrecognized
 }
 

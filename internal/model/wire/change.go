@@ -31,7 +31,7 @@ func ChangeProto(c viewdiff.Change, handshakeEpoch view.Epoch) *pb.ViewChange {
 			AllowedCallers: a.Callers, AnyZone: a.AnyZone, GuardFloor: int32(a.GuardFloor),
 			Tags: mapSlice(a.Tags, tagProto), Shares: mapSlice(a.Shares, shareProto),
 			Deployed: a.Deployed, Gateways: a.Gateways, ScaledToZero: a.ScaledToZero, Revoked: a.Revoked,
-			Failover: FailoverProto(&a.Failover),
+			Failover: FailoverProto(&a.Failover), FailureCodes: failureCodesProto(a.FailureCodes), Slow: slowThresholdProto(a.Slow),
 		})
 	}
 	return p
@@ -62,6 +62,7 @@ func Change(p *pb.ViewChange, region string, e view.Epoch) (viewdiff.Change, err
 			Tags: mapSlice(a.Tags, decodeTag), Shares: mapSlice(a.Shares, decodeShare),
 			Deployed: a.Deployed, Gateways: a.Gateways, ScaledToZero: a.ScaledToZero, Revoked: a.Revoked,
 			Failover:     Failover(a.Failover),
+			FailureCodes: decodeFailureCodes(a.FailureCodes), Slow: decodeSlowThreshold(a.Slow),
 			Unrecognized: unknownFields(a),
 		}
 	}
@@ -171,6 +172,30 @@ func Failover(p *pb.ViewFailover) view.Failover {
 	}
 }
 
+func failureCodesProto(f view.FailureCodes) *pb.ViewFailureCodes {
+	if len(f.HTTP)+len(f.GRPC) == 0 && f.Unrecognized == "" {
+		return nil
+	}
+	return withUnknownFields(f.Unrecognized, &pb.ViewFailureCodes{Http: f.HTTP, Grpc: f.GRPC})
+}
+
+func decodeFailureCodes(p *pb.ViewFailureCodes) view.FailureCodes {
+	return view.FailureCodes{HTTP: p.GetHttp(), GRPC: p.GetGrpc(), Unrecognized: unknownFields(p)}
+}
+
+func slowThresholdProto(t view.SlowThreshold) *pb.ViewSlowThreshold {
+	if t == (view.SlowThreshold{}) {
+		return nil
+	}
+	return withUnknownFields(t.Unrecognized, &pb.ViewSlowThreshold{Disabled: t.Disabled, RatioPercent: t.RatioPercent, FloorMillis: t.FloorMillis})
+}
+
+func decodeSlowThreshold(p *pb.ViewSlowThreshold) view.SlowThreshold {
+	return view.SlowThreshold{
+		Disabled: p.GetDisabled(), RatioPercent: p.GetRatioPercent(), FloorMillis: p.GetFloorMillis(), Unrecognized: unknownFields(p),
+	}
+}
+
 // unknownFields returns the fields of m that this program does not recognize.
 func unknownFields(m proto.Message) view.RawFields {
 	return view.RawFields(m.ProtoReflect().GetUnknown())
@@ -202,6 +227,7 @@ func ResolvedProto(v *view.Service) *pb.ResolveResponse {
 		Deleted: v.Deleted, Empty: v.Empty, Zones: mapSlice(v.Zones, zoneStatusProto), AllowedCallers: v.Callers, AnyZone: v.AnyZone,
 		Shares: mapSlice(v.Shares, shareProto), Tags: mapSlice(v.Tags, tagProto),
 		Protocol: string(v.Protocol), Owner: v.Owner, Labels: v.Labels, Region: v.Version.Region,
+		FailureCodes: failureCodesProto(v.FailureCodes), Slow: slowThresholdProto(v.Slow),
 	}
 	for i := range v.Endpoints {
 		e := ResolvedEndpointProto(&v.Endpoints[i])

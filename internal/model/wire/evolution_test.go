@@ -31,7 +31,7 @@ func TestChange_DigestCoversKnownAndUnrecognizedFields(t *testing.T) {
 	if got := wire.ChangeProto(viewdiff.NewChange(nil, v), v.Epoch); !proto.Equal(got, p) {
 		t.Errorf("forwarded %v, want %v", got, p)
 	}
-	for _, m := range []proto.Message{p.Put[0], p.Zones[0], p.Attributes, p.Attributes.Tags[0], p.Attributes.Shares[0]} {
+	for _, m := range []proto.Message{p.Put[0], p.Zones[0], p.Attributes, p.Attributes.Tags[0], p.Attributes.Shares[0], p.Attributes.FailureCodes, p.Attributes.Slow} {
 		unknown := m.ProtoReflect().GetUnknown()
 		m.ProtoReflect().SetUnknown(nil)
 		if _, err := apply(p); !errors.Is(err, viewdiff.ErrDigest) {
