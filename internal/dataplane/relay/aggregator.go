@@ -16,6 +16,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
+	"github.com/fairlead-platform/fairlead/internal/model/canary"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/view"
@@ -32,6 +33,8 @@ type aggregator struct {
 	views             map[string]*view.Service         // keyed by service
 	revisions         map[serviceRevision]bool         // those of the endpoints in views
 	loads             map[serviceRevision]outcome.Load // sums since the last flush
+	mixed             map[string]bool                  // deployed services with endpoints of several revisions
+	samples           canary.Collector                 // requests to the mixed services since the last flush
 	reportBytes       uint64                           // size of the reports since the last flush
 	trafficBytes      uint64                           // bytes of traffic that those reports cover
 	dropped           uint64                           // outcome summaries that were unusable, failed to send or did not fit a batch
@@ -43,7 +46,7 @@ type serviceRevision struct{ service, revision string }
 func newAggregator(log *slog.Logger) *aggregator {
 	f := &aggregator{
 		log: log, serviceByInstance: map[string]string{}, views: map[string]*view.Service{},
-		revisions: map[serviceRevision]bool{}, loads: map[serviceRevision]outcome.Load{},
+		revisions: map[serviceRevision]bool{}, loads: map[serviceRevision]outcome.Load{}, mixed: map[string]bool{},
 	}
 	f.merger = outcome.NewMerger(func(instance string) (string, bool) {
 		s, ok := f.serviceByInstance[instance]
@@ -63,8 +66,12 @@ func (a *aggregator) indexView(v *view.Service) {
 			delete(a.revisions, revision)
 		}
 	}
+	delete(a.mixed, v.Name)
 	for revision := range revisionsOf(v) {
 		a.revisions[revision] = true
+		if v.Deployed && revision.revision != v.Endpoints[0].Revision {
+			a.mixed[v.Name] = true
+		}
 	}
 	for _, e := range v.Endpoints {
 		a.serviceByInstance[e.ID] = v.Name
@@ -100,6 +107,7 @@ func (a *aggregator) forgetService(service string) {
 			delete(a.revisions, serviceRevision{service, e.Revision})
 		}
 		delete(a.views, service)
+		delete(a.mixed, service)
 	}
 }
 
@@ -115,7 +123,7 @@ func (a *aggregator) newStreamHandler(reporterID string, peer authz.Caller) func
 // newReportHandler returns a handler that merges one client's outcomes under reporterID. The handler
 // skips services that the client is not allowed to call. It always returns true (accepted).
 func (a *aggregator) newReportHandler(reporterID string, caller authz.Caller) func(*pb.ReportOutcomesRequest) bool {
-	t := outcome.NewStream(reporterID)
+	t, group := outcome.NewStream(reporterID), canary.GroupOf(caller)
 	return func(m *pb.ReportOutcomesRequest) bool {
 		allowed := make([]*pb.InstanceOutcomes, 0, len(m.GetRows()))
 		a.mu.Lock()
@@ -132,9 +140,26 @@ func (a *aggregator) newReportHandler(reporterID string, caller authz.Caller) fu
 		a.trafficBytes += calls
 		t.SetCaller(outcome.Caller{Zone: m.GetZone(), Revision: m.GetRevision()})
 		if a.merger.Add(t, m.GetSequence(), seen) {
+			a.addSamples(group, seen)
 			a.addLoads(caller, ingest.DecodeLoads(m.GetLoads()))
 		}
 		return true
+	}
+}
+
+// addSamples sums a client's requests to services whose revisions may be under comparison. The caller
+// must hold a.mu.
+func (a *aggregator) addSamples(group canary.Group, observations []outcome.Observation) {
+	if len(a.mixed) == 0 {
+		return
+	}
+	for i := range observations {
+		o := &observations[i]
+		if service := a.serviceByInstance[o.Instance]; a.mixed[service] {
+			if e, found := a.views[service].Endpoint(o.Instance); found {
+				a.samples.Add(service, e.Revision, group, canary.CountsOf(o))
+			}
+		}
 	}
 }
 
@@ -153,6 +178,9 @@ func (a *aggregator) addLoads(caller authz.Caller, loads []outcome.Load) {
 		case authz.Check(caller, l.Service, a.views[l.Service].Callers) != nil:
 			a.forbidden++
 		default:
+			if a.mixed[l.Service] {
+				a.samples.Add(l.Service, l.Revision, canary.GroupOf(caller), canary.CountsOfLoad(&l))
+			}
 			l.Add(sum)
 			a.loads[key] = l
 		}
@@ -170,6 +198,7 @@ func (a *aggregator) flush() *pb.ReportMergedRequest {
 	}
 	batch.Loads = slices.Collect(maps.Values(a.loads))
 	clear(a.loads)
+	batch.RevisionSamples = a.samples.Flush()
 	m := ingest.EncodeRelayBatch(batch)
 	m.Bytes, m.TrafficBytes = a.reportBytes, a.trafficBytes
 	a.reportBytes, a.trafficBytes = 0, 0

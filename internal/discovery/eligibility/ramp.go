@@ -5,6 +5,14 @@ import "math"
 // defaultSlowStartSteps lists the weights, in thousandths, that an instance goes through during slow start.
 var defaultSlowStartSteps = []Permille{100, 250, 500, 750, 1000}
 
+// SlowStartSteps returns the weights that an instance goes through. The caller must not modify them.
+func (c *Contract) SlowStartSteps() []Permille {
+	if len(c.Steps) < 2 {
+		return defaultSlowStartSteps
+	}
+	return c.Steps
+}
+
 // slowStartDoneStep is State.Step once slow start has finished. It stays valid if steps are added later.
 const slowStartDoneStep = math.MaxUint8
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/model/canary"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 )
@@ -21,6 +22,8 @@ type ClientReceiver struct {
 	stream   *evidence.ClientStream
 	identity authz.Caller // checked against each service's allowed callers
 	id       reporterID
+	group    canary.Group
+	sequence uint64         // the highest so far
 	labels   outcome.Caller // the client's zone and revision
 
 	term        *leaderState             // the leadership term in which lookupCache was filled
@@ -31,8 +34,8 @@ type ClientReceiver struct {
 // cachedInstance is the result of a registry lookup. A stream reports the same instances every
 // second, and lookups by ID would dominate the processing cost.
 type cachedInstance struct {
-	id, service string
-	numericID   uint32
+	id, service, revision string
+	numericID             uint32
 }
 
 // lookup returns an instance's numeric ID and service, cached by its position in the client's report.
@@ -43,6 +46,9 @@ func (r *ClientReceiver) lookup(position int, id string) cachedInstance {
 	x := cachedInstance{id: id}
 	if x.numericID, x.service = r.term.reg.NumericID(id); x.numericID == 0 {
 		return x // not cached: it may be registered by the next report
+	}
+	if row, known := r.term.reg.ByNumericID(x.numericID); known {
+		x.revision = row.Revision
 	}
 	if position > 0 && position <= len(r.lookupCache) && r.lookupCache[position-1].service == x.service {
 		x.service = r.lookupCache[position-1].service // a shared string compares faster
@@ -63,7 +69,7 @@ func (e *Engine) NewClientReceiver(identity string) *ClientReceiver {
 	if caller.Role == "gateway" {
 		id = reporterID{gateway: caller.Name}
 	}
-	return &ClientReceiver{engine: e, stream: evidence.NewClientStream(identity), identity: caller, id: id}
+	return &ClientReceiver{engine: e, stream: evidence.NewClientStream(identity), identity: caller, id: id, group: canary.GroupOf(caller)}
 }
 
 // CountDiscarded counts n rows of outcomes that were rejected before they reached a receiver.
@@ -101,6 +107,9 @@ func (r *ClientReceiver) Submit(sequence uint64, observations []outcome.Observat
 	}
 	r.rows = r.rows[:0]
 	forbidden, denied, last := 0, false, ""
+	fresh := sequence > r.sequence && len(observations) <= outcome.MaxBatchInstances
+	r.sequence = max(r.sequence, sequence)
+	var service *serviceState
 	t.mu.Lock()
 	for i, o := range observations {
 		x := r.lookup(i, o.Instance)
@@ -109,12 +118,16 @@ func (r *ClientReceiver) Submit(sequence uint64, observations []outcome.Observat
 			last, denied = x.service, len(allowed) > 0 && authz.Check(r.identity, x.service, allowed) != nil
 			if !denied {
 				r.recordGatewayUse(x.service, allowed)
-				t.services.get(x.service).lastRequest = time.Now()
+				service = t.services.get(x.service)
+				service.lastRequest = time.Now()
 			}
 		}
 		if denied {
 			forbidden++
 			continue
+		}
+		if fresh && service != nil {
+			service.recordRequests(x.revision, r.group, canary.CountsOf(&o))
 		}
 		if isFailing(o.OK, o.Failed) {
 			t.latency.recordFailure(x.numericID, time.Now())
@@ -124,7 +137,7 @@ func (r *ClientReceiver) Submit(sequence uint64, observations []outcome.Observat
 	t.mu.Unlock()
 	t.ingest.CountDiscarded(outcome.NotAllowed, forbidden)
 	if t.ingest.AddOutcomes(r.stream, evidence.Batch{Sequence: sequence, Caller: r.labels, Instances: r.rows}) {
-		t.addLoads(r.id, loads, outcome.MaxBatchInstances, r.checkLoad)
+		t.addLoads(r.id, r.group, loads, outcome.MaxBatchInstances, r.checkLoad)
 	}
 	for i := range r.rows {
 		r.rows[i].Timing = nil // do not retain it
@@ -148,9 +161,10 @@ func (r *ClientReceiver) checkLoad(l *outcome.Load) outcome.DiscardReason {
 
 // RelayReceiver receives outcomes that a relay summed over its clients. Not safe for concurrent use.
 type RelayReceiver struct {
-	engine *Engine
-	stream evidence.RelayDeduplicator
-	id     reporterID
+	engine   *Engine
+	stream   evidence.RelayDeduplicator
+	id       reporterID
+	sequence uint64 // the highest so far
 }
 
 // NewRelayReceiver returns a receiver for the request outcomes that one relay forwards.
@@ -171,22 +185,32 @@ func (r *RelayReceiver) Submit(m outcome.MergedBatch) bool {
 		return false
 	}
 	rows := make([]evidence.MergedOutcomes, len(m.Instances))
-	last := ""
+	fresh := m.Sequence > r.sequence && len(m.Instances) <= outcome.MaxRelayBatchInstances
+	r.sequence = max(r.sequence, m.Sequence)
+	last, service := "", &serviceState{}
 	t.mu.Lock()
+	if fresh {
+		t.recordSamples(m.RevisionSamples)
+	}
 	for i, o := range m.Instances {
-		numericID, service := t.reg.NumericID(o.Instance)
-		if service != last {
-			last, t.services.get(service).lastRequest = service, time.Now()
+		x, _ := t.reg.Get(o.Instance)
+		numericID := x.NumericID
+		if x.Service != last {
+			last, service = x.Service, t.services.get(x.Service)
+			service.lastRequest = time.Now()
+		}
+		if fresh {
+			service.recordRequests(x.Revision, canary.Relayed, canary.Counts{Requests: uint64(o.Stats.Requests), Errors: uint64(o.Stats.Errors), Latency: o.Stats.Latency})
 		}
 		if isFailing(o.OK, o.Failed) {
 			t.latency.recordFailure(numericID, time.Now())
 		}
-		rows[i] = evidence.MergedOutcomes{Instance: numericID, Outcomes: o.Outcomes, Partition: o.Partition, Stats: o.Stats}
+		rows[i] = evidence.MergedOutcomes{Instance: numericID, Outcomes: o.Outcomes, Partition: o.Partition, Stats: o.Stats, Samples: o.Samples}
 	}
 	t.mu.Unlock()
 	if t.ingest.AddMerged(&r.stream, evidence.MergedBatch{Sequence: m.Sequence, Reports: uint32(m.Reports), Labels: m.Labels, Subtotals: m.ServiceSubtotals, Instances: rows}) {
 		// The relay has checked its clients' loads.
-		t.addLoads(r.id, m.Loads, outcome.MaxRelayBatchInstances, func(*outcome.Load) outcome.DiscardReason { return "" })
+		t.addLoads(r.id, canary.Relayed, m.Loads, outcome.MaxRelayBatchInstances, func(*outcome.Load) outcome.DiscardReason { return "" })
 	}
 	if slices.ContainsFunc(m.Instances, func(o outcome.MergedOutcomes) bool { return o.Refused != 0 }) {
 		t.requestFlush()

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/canary"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 )
@@ -18,6 +19,7 @@ type serviceState struct {
 	source       registry.Source // of the latest instance
 	errors       errorRate
 	traffic      serviceTraffic
+	monitor      canary.Monitor
 	lastRequest  time.Time // when a client last reported a request
 }
 
@@ -44,6 +46,8 @@ func (ls *leaderState) applySettings(name string) {
 func (ls *leaderState) applyAttributes(name string) {
 	a := ls.settings.policy(name).Attributes()
 	a.Callers = ls.settings.mode.Publish(a.Callers)
+	c := ls.settings.baseContract(name)
+	a.Slow, a.FailureCodes = c.Latency.Published(), c.FailureCodes.Published()
 	a = ls.leader.ViewAttributes(name, a, ls.gateways)
 	a.Failover, _ = ls.failover.attribute(name, ls.settings.policy(name), a.Protocol)
 	ls.eval.SetAttributes(name, a)

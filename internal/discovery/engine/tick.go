@@ -34,6 +34,7 @@ func (ls *leaderState) tick(ctx context.Context) {
 	ls.checkErrorRates(tick)
 	ls.recordZoneOutcomes(tick)
 	ls.recordTraffic(tick)
+	ls.analyzeRevisions()
 	ls.tickCount++
 	ls.lastTickAt = ls.engine.cfg.Now()
 	full := ls.archiver.Evidence.Add(tick, ls.instanceByNumericID)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/model/canary"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
@@ -132,7 +133,7 @@ func (ls *leaderState) recordTraffic(tick evidence.Tick) {
 
 // addLoads adds loads to their revisions' traffic, unless there are more than limit. check returns the
 // reason to discard a load, or "".
-func (ls *leaderState) addLoads(from reporterID, loads []outcome.Load, limit int, check func(*outcome.Load) outcome.DiscardReason) {
+func (ls *leaderState) addLoads(from reporterID, group canary.Group, loads []outcome.Load, limit int, check func(*outcome.Load) outcome.DiscardReason) {
 	if len(loads) == 0 && from.gateway == "" {
 		return
 	}
@@ -162,6 +163,7 @@ func (ls *leaderState) addLoads(from reporterID, loads []outcome.Load, limit int
 		if requests+l.Concurrency() > 0 {
 			s.lastRequest = time.Now()
 		}
+		s.recordRequests(l.Revision, group, canary.CountsOfLoad(l))
 		accepted = append(accepted, *l)
 	}
 	ls.concurrency.record(from, accepted, time.Now())

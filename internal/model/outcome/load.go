@@ -25,3 +25,11 @@ func (l *Load) Add(o Load) {
 	saturatingAdd(&l.InFlight, o.InFlight)
 	saturatingAdd(&l.MilliConcurrency, o.MilliConcurrency)
 }
+
+// RevisionSample counts one second of requests from one group of reporters to one revision. Relays send
+// it, because the comparison of revisions limits the influence of each group.
+type RevisionSample struct {
+	Service, Revision, Group string
+	Requests, Errors         uint64
+	Latency                  Histogram
+}

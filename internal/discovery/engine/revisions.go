@@ -1,0 +1,74 @@
+package engine
+
+import (
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/canary"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Compare returns the state of a comparison of two revisions. The first call with a key starts it and
+// ends the service's previous one. It is dropped after five minutes without a call, and a new leader
+// starts it afresh. The result is zero if this replica is not the leader.
+func (e *Engine) Compare(key canary.Key) (r canary.Result) {
+	e.withLeaderState(func(t *leaderState) { r = t.services.get(key.Service).monitor.Compare(key) })
+	return r
+}
+
+// Suspect reports whether a revision that has all the traffic seems worse than its baseline was; see
+// [canary.Monitor.Suspect]. The results are zero if this replica is not the leader.
+func (e *Engine) Suspect(service, revision, baseline string) (r canary.Regression, s canary.Summary) {
+	e.withLeaderState(func(t *leaderState) { r, s = t.services.get(service).monitor.Suspect(revision, baseline) })
+	return r, s
+}
+
+// SlowStart returns the steps of a service's slow start as ascending percentages below 100, and its
+// length. It returns the defaults if slow start is disabled or this replica is not the leader.
+func (e *Engine) SlowStart(service string) (percents []int, total time.Duration) {
+	var c eligibility.Contract
+	e.withLeaderState(func(t *leaderState) { c = t.settings.effectiveContract(service) })
+	if c.Ramp == 0 {
+		c = eligibility.DefaultContract()
+	}
+	for _, step := range c.SlowStartSteps() {
+		if step < 1000 {
+			percents = append(percents, max(1, int(step)/10))
+		}
+	}
+	return slices.Compact(percents), time.Duration(c.Ramp) * time.Second
+}
+
+// recordRequests passes a group's requests to the analysis of rollouts. An empty group does not count.
+func (s *serviceState) recordRequests(revision string, g canary.Group, c canary.Counts) {
+	if s.routed && g != "" {
+		s.monitor.Add(revision, g, c)
+	}
+}
+
+// recordSamples passes a relay's per-group counts to the analysis of rollouts.
+func (ls *leaderState) recordSamples(samples []outcome.RevisionSample) {
+	if len(samples) > outcome.MaxRelayBatchInstances {
+		return
+	}
+	for _, x := range samples {
+		if s := ls.services.get(x.Service); s.routed && s.hasRevision(x.Revision) {
+			s.monitor.AddBreakdown(x.Revision, canary.Group(x.Group), canary.Counts{Requests: x.Requests, Errors: x.Errors, Latency: x.Latency})
+		}
+	}
+}
+
+// analyzeRevisions evaluates this tick's requests for the services that have a rollout.
+func (ls *leaderState) analyzeRevisions() {
+	for name, s := range ls.services {
+		var slow view.SlowThreshold
+		if s.monitor.Active() {
+			if v := ls.eval.View(name); v != nil {
+				slow = v.Slow
+			}
+		}
+		s.monitor.Tick(slow)
+	}
+}

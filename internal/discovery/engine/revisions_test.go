@@ -1,0 +1,124 @@
+package engine
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/model/canary"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+)
+
+// In these tests, i1 belongs to the routed revision, which is under test, and i2 to the baseline.
+var canaryKey = canary.Key{Service: "s", Revision: "s-00001", Baseline: "s-00000"}
+
+func (r *fixture) startWithBaseline() *runningEngine {
+	r.hosts.run(2)
+	r.hosts.edit(func() { r.hosts.all[1].Revision = canaryKey.Baseline })
+	l := r.startLeader()
+	time.Sleep(3500 * time.Millisecond)
+	return l
+}
+
+// reportFailing submits ten seconds in which the revision fails every request and the baseline none.
+func reportFailing(c *ClientReceiver) {
+	for n := range uint64(10) {
+		for range 2 { // the second batch is a duplicate
+			c.Submit(n+1, []outcome.Observation{{Instance: "i1", Failed: 20}, {Instance: "i2", OK: 20}})
+		}
+		time.Sleep(time.Second)
+	}
+}
+
+func TestCompare_CountsOnlyAllowedCallersAndRestartsWithTheLeader(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		l := r.startWithBaseline()
+		p := policy.DefaultPolicy()
+		p.AllowedCallers = []string{"caller/a"}
+		r.setPolicy(p)
+		time.Sleep(2 * time.Second)
+		l.Compare(canaryKey)
+		l.Suspect("s", canaryKey.Revision, canaryKey.Baseline)
+		reportFailing(l.NewClientReceiver("caller/denied"))
+		if got := l.Compare(canaryKey); got != (canary.Result{}) {
+			t.Errorf("after a denied caller's reports: got %+v, want nothing", got)
+		}
+		reportFailing(l.NewClientReceiver("caller/a"))
+		if kind, s := l.Suspect("s", canaryKey.Revision, canaryKey.Baseline); kind != canary.ErrorRate || s.Requests != 200 {
+			t.Errorf("suspicion = %q after %d requests, want %q after 200", kind, s.Requests, canary.ErrorRate)
+		}
+		if got := l.Compare(canaryKey); got.Regression != canary.ErrorRate {
+			t.Errorf("got %+v, want a regression", got)
+		}
+		l.stop()
+		if got := l.Compare(canaryKey); got != (canary.Result{}) {
+			t.Errorf("without a leader: got %+v, want nothing", got)
+		}
+
+		l = r.startLeader()
+		defer l.stop()
+		time.Sleep(3500 * time.Millisecond)
+		if got := l.Compare(canaryKey); got != (canary.Result{}) {
+			t.Errorf("new leader: got %+v, want nothing", got)
+		}
+		reportFailing(l.NewClientReceiver("gateway/g"))
+		if got := l.Compare(canaryKey); got.Regression != canary.ErrorRate {
+			t.Errorf("new leader: got %+v, want a regression", got)
+		}
+	})
+}
+
+func TestCompare_KeepsGroupsApartThroughRelays(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		l := r.startWithBaseline()
+		defer l.stop()
+		l.inspect(func(x *leaderState) { x.services["s"].revisions = []string{canaryKey.Baseline} })
+		l.Compare(canaryKey)
+		relay, proxyless := l.NewRelayReceiver(), l.NewClientReceiver("agent/m/b")
+		for n := range uint64(20) {
+			relay.Submit(outcome.MergedBatch{Sequence: n + 1, Reports: 1, RevisionSamples: []outcome.RevisionSample{
+				{Service: "s", Revision: canaryKey.Revision, Group: "a", Requests: 20, Errors: 20},
+				{Service: "s", Revision: canaryKey.Baseline, Group: "a", Requests: 20},
+				{Service: "s", Revision: canaryKey.Revision, Group: "flood", Requests: 1e6},
+				{Service: "s", Revision: canaryKey.Baseline, Group: "flood", Requests: 1e6},
+			}})
+			if n == 10 {
+				if got := l.Compare(canaryKey); !got.Undecided || got.Regression != "" {
+					t.Errorf("two workloads disagree: got %+v, want it undecided", got)
+				}
+			}
+			if n >= 10 {
+				proxyless.Submit(n, nil, outcome.Load{Service: "s", Revision: canaryKey.Revision, Failed: 20}, outcome.Load{Service: "s", Revision: canaryKey.Baseline, OK: 20})
+			}
+			time.Sleep(time.Second)
+		}
+		if got := l.Compare(canaryKey); got.Regression != canary.ErrorRate {
+			t.Errorf("a proxyless client confirms: got %+v, want a regression", got)
+		}
+	})
+}
+
+func TestSlowStart_FollowsThePolicy(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		l := r.startWithBaseline()
+		defer l.stop()
+		for _, c := range []struct {
+			ramp     *policy.Ramp
+			percents []int
+			total    time.Duration
+		}{
+			{nil, []int{10, 25, 50, 75}, time.Minute},
+			{&policy.Ramp{Seconds: 300, Steps: []float64{0.01, 0.015, 0.5, 0.999, 1}}, []int{1, 50, 99}, 5 * time.Minute},
+			{&policy.Ramp{}, []int{10, 25, 50, 75}, time.Minute},
+		} {
+			p := policy.DefaultPolicy()
+			p.Ramp = c.ramp
+			r.setPolicy(p)
+			time.Sleep(2 * time.Second)
+			if percents, total := l.SlowStart("s"); !slices.Equal(percents, c.percents) || total != c.total {
+				t.Errorf("%+v: got %v over %s, want %v over %s", c.ramp, percents, total, c.percents, c.total)
+			}
+		}
+	})
+}

@@ -1,0 +1,202 @@
+package canary
+
+import "math"
+
+// A bet is one sequential test: that the odds of a bad request are alternative times the baseline's,
+// against the hypothesis that they are at most null times the baseline's.
+type bet struct {
+	null, alternative float64
+	// span, if set, is a number of windows that are scored together. This finds faults that come in
+	// bursts, of which the limit on gains would otherwise discard too much.
+	span int
+	// rare skips windows with many bad requests. Otherwise, an outage of both revisions would erase the
+	// evidence of a small error rate, which takes long to collect.
+	rare bool
+}
+
+// rules configures the tests for one kind of regression. Scores are logarithms of likelihood ratios.
+type rules struct {
+	bets []bet
+	// A score of hint is a sign of a regression, and one of threshold is conclusive.
+	hint, threshold float64
+	// A score rises by at most burst at once, and in the long run by at most perWindow and perRequest.
+	// Requests are not independent when an instance pauses or is cold, so a fault must last to count.
+	burst, perWindow, perRequest float64
+	// In a window without bad requests, a score falls by decay per request, up to maxDecay. This ignores
+	// very rare events, and clears hints.
+	decay, maxDecay float64
+}
+
+// A method is a way to evaluate windows of requests.
+type method struct {
+	likelihood      likelihood
+	errors, latency rules
+}
+
+var (
+	concurrent = method{
+		likelihood: concurrentLikelihood,
+		errors: rules{
+			bets: []bet{{null: 1.2, alternative: 3}, {null: 1.2, alternative: 30}, {null: 1.2, alternative: 5, span: 15}, {null: 1.2, alternative: 10, rare: true}},
+			hint: 2.5, threshold: 11,
+			burst: 2, perWindow: 1.5, perRequest: 2, decay: 0.003, maxDecay: 0.15,
+		},
+		latency: rules{
+			bets: []bet{{null: 1, alternative: 1.8}, {null: 1, alternative: 6}}, hint: 2.5, threshold: 10,
+			burst: 2, perWindow: 0.75, perRequest: 0.15, decay: 0.015, maxDecay: 0.5,
+		},
+	}
+	historical = method{
+		likelihood: historicalLikelihood,
+		errors: rules{
+			bets: []bet{{null: 1, alternative: 4}}, hint: 3, threshold: 10,
+			burst: 3, perWindow: 2.5, perRequest: 0.5,
+		},
+		latency: rules{
+			bets: []bet{{null: 1, alternative: 1.8}, {null: 1.5, alternative: 8}}, hint: 3, threshold: 12,
+			burst: 2, perWindow: 0.3, perRequest: 0.1,
+		},
+	}
+)
+
+const (
+	maxBets = 4
+	// hungGain replaces the limits on latency scores in windows in which no request succeeds.
+	hungGain = 1.25
+	// overshoot is how far a score may exceed its threshold. It lets the score fall back soon.
+	overshoot = 3
+	// minTotalFailure is the number of requests after which failing nearly all of them lifts the limits.
+	minTotalFailure = 10
+)
+
+// score is the state of one bet. It never falls below zero, which restarts the test, so a long good
+// period does not delay the detection of a later fault.
+type score struct {
+	value   float64
+	spent   float64 // the part of rules.burst that recent gains have used
+	pending float64 // the sum over the current span
+}
+
+// add applies a change, limiting gains to the allowance plus the unused burst.
+func (s *score) add(change, allowance, burst, limit float64) {
+	change = min(change, allowance+burst-s.spent)
+	s.spent = max(0, s.spent+change-allowance)
+	s.value = min(max(0, s.value+change), limit)
+}
+
+// level is the strength of the evidence for a regression.
+type level int
+
+const (
+	none level = iota
+	hinted
+	conclusive
+)
+
+// finding is the evidence for one kind of regression.
+type finding struct {
+	level  level
+	period pair // the requests since the scores were last near zero
+}
+
+// detector runs all tests on one group's requests.
+type detector struct {
+	windows          int
+	requests, failed uint64 // of the revision
+	errorScores      [maxBets]score
+	latencyScores    [buckets][maxBets]score // by the first bucket that counts as slow
+	errors, latency  finding
+}
+
+// observe scores a window in which both revisions have requests. Buckets from firstSlow on may count as
+// slow; a value of buckets disables the latency tests.
+func (d *detector) observe(m *method, w *pair, firstSlow int) {
+	r, b := &w.revision, &w.baseline
+	d.windows++
+	d.requests, d.failed = d.requests+r.size(), d.failed+r.errors
+
+	t := table{float64(r.errors), float64(r.size()), float64(b.errors), float64(b.size())}
+	allowance := min(m.errors.perWindow, m.errors.perRequest*t.total)
+	if m == &concurrent && d.failed >= minTotalFailure && 10*d.failed >= 9*d.requests {
+		allowance = math.Inf(1) // the revision has never worked
+	}
+	d.conclude(&d.errors, &m.errors, w, d.update(m, &m.errors, &d.errorScores, t, allowance))
+
+	if firstSlow >= buckets {
+		d.latency.level = none
+		return
+	}
+	if r.timed == 0 || b.timed == 0 {
+		return
+	}
+	t = table{total: float64(r.timed), baselineTotal: float64(b.timed), baselineBad: float64(b.latency[buckets-1])}
+	allowance = min(m.latency.perWindow, m.latency.perRequest*t.total)
+	if r.requests == r.errors {
+		allowance = hungGain
+	}
+	// The baseline counts as slow one bucket earlier, so a revision must be over 1.41 times slower to score.
+	var best float64
+	for i := buckets - 1; i >= firstSlow; i-- {
+		t.bad += float64(r.latency[i])
+		t.baselineBad += float64(b.latency[i-1])
+		best = max(best, d.update(m, &m.latency, &d.latencyScores[i], t, allowance))
+	}
+	d.conclude(&d.latency, &m.latency, w, best)
+}
+
+// threshold rises slowly with time, which keeps the chance of a false alarm bounded however long a
+// comparison lasts.
+func (d *detector) threshold(r *rules) float64 {
+	return r.threshold + 1.1*math.Log1p(float64(d.windows)/600)
+}
+
+// update scores a table for each bet, and returns the highest score.
+func (d *detector) update(m *method, r *rules, scores *[maxBets]score, t table, allowance float64) (best float64) {
+	for i, b := range r.bets {
+		s := &scores[i]
+		if b.span == 0 && s.value == 0 && t.bad*t.baselineTotal <= t.baselineBad*t.total {
+			s.spent = 0
+			continue // the score would stay zero
+		}
+		bad := t.bad + t.baselineBad
+		if bad == 0 && r.decay > 0 || b.rare && bad > max(2, (t.total+t.baselineTotal)/20) {
+			s.pending -= min(r.decay*t.weight(), r.maxDecay)
+		} else {
+			s.pending += m.likelihood(t, b.null, b.alternative)
+		}
+		if b.span == 0 {
+			s.add(s.pending, allowance, r.burst, d.threshold(r)+overshoot)
+			s.pending = 0
+		} else if d.windows%b.span == 0 {
+			s.add(s.pending, r.perWindow, 0, d.threshold(r)+overshoot)
+			s.pending = 0
+		}
+		best = max(best, s.value)
+	}
+	return best
+}
+
+func (d *detector) conclude(f *finding, r *rules, w *pair, best float64) {
+	const nearZero = 0.5
+	f.level = none
+	if best < nearZero {
+		f.period = pair{}
+		return
+	}
+	f.period.merge(w)
+	if best >= d.threshold(r) {
+		f.level = conclusive
+	} else if best >= r.hint {
+		f.level = hinted
+	}
+}
+
+// strongest returns the kind of regression with the most evidence.
+func (d *detector) strongest() (Regression, *finding) {
+	if d.latency.level > d.errors.level {
+		return Latency, &d.latency
+	}
+	return ErrorRate, &d.errors
+}
+
+func (d *detector) level() level { return max(d.errors.level, d.latency.level) }

@@ -1,0 +1,145 @@
+package canary
+
+import (
+	"maps"
+
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+const (
+	// maxIdleTicks is how long a comparison or watch lasts when its result is not requested.
+	maxIdleTicks = 5 * 60
+	// Every agingTicks, a history that is growing and has over agingRequests is halved. It therefore covers
+	// the last minutes in which the revision had traffic.
+	agingTicks, agingRequests = 60, 1000
+	// maxIdleAgings is how many times agingTicks the history of an idle revision is kept.
+	maxIdleAgings = 30
+)
+
+// history holds one group's recent requests to one revision.
+type history struct {
+	sample
+	idle int // agings since the last request
+}
+
+// Monitor analyzes the revisions of one service. Without a rollout, it only sums recent requests. The zero
+// value is ready to use. It is not safe for concurrent use.
+type Monitor struct {
+	past  map[string]groups[history] // by revision
+	ticks int
+
+	// The history that was used last. Consecutive rows of a report usually share it.
+	last         *history
+	lastRevision string
+	lastGroup    Group
+
+	comparison            *comparison
+	watch                 *watch
+	comparedAt, watchedAt int // the ticks of the last requests for results
+}
+
+// Add records a group's requests to a revision.
+func (m *Monitor) Add(revision string, g Group, c Counts) {
+	m.AddBreakdown(revision, g, c)
+	if m.watch != nil && revision == m.watch.revision {
+		m.watch.total.add(c)
+	}
+}
+
+// AddBreakdown is like Add, for requests that are also added as part of [Relayed].
+func (m *Monitor) AddBreakdown(revision string, g Group, c Counts) {
+	if c.empty() {
+		return
+	}
+	if m.last == nil || revision != m.lastRevision || g != m.lastGroup {
+		if m.past == nil {
+			m.past = map[string]groups[history]{}
+		}
+		if m.past[revision] == nil {
+			m.past[revision] = groups[history]{}
+		}
+		m.last, m.lastRevision, m.lastGroup = m.past[revision].findOrAdd(g), revision, g
+	}
+	m.last.add(c)
+	m.last.idle = 0
+	if m.comparison != nil && g != Relayed {
+		m.comparison.add(revision, g, c)
+	}
+	if m.watch != nil && revision == m.watch.revision {
+		m.watch.groups.findOrAdd(g).window.add(c)
+	}
+}
+
+// Active reports whether a comparison or watch is running.
+func (m *Monitor) Active() bool { return m.comparison != nil || m.watch != nil }
+
+// Tick ends a second and evaluates its requests. Of slow, only Disabled and the floor apply.
+func (m *Monitor) Tick(slow view.SlowThreshold) {
+	m.ticks++
+	if m.ticks-m.comparedAt > maxIdleTicks {
+		m.comparison = nil
+	}
+	if m.ticks-m.watchedAt > maxIdleTicks {
+		m.watch = nil
+	}
+	if m.comparison != nil {
+		m.comparison.tick(firstSlowBucket(slow))
+	}
+	if m.watch != nil {
+		m.watch.tick(m.past[m.watch.baseline], firstSlowBucket(slow))
+	}
+	if m.ticks%agingTicks == 0 {
+		m.age()
+	}
+}
+
+// firstSlowBucket returns the first bucket that is entirely above the floor, or buckets if there is none.
+func firstSlowBucket(slow view.SlowThreshold) int {
+	i := 1
+	for i < buckets && (slow.Disabled || lowerBounds[i] < slow.Floor()) {
+		i++
+	}
+	return i
+}
+
+func (m *Monitor) age() {
+	m.last = nil
+	for revision, past := range m.past {
+		if m.watch != nil && revision == m.watch.baseline {
+			continue
+		}
+		maps.DeleteFunc(past, func(_ Group, h *history) bool {
+			if h.idle == 0 && h.size() > agingRequests {
+				h.halve()
+			}
+			h.idle++
+			return h.idle > maxIdleAgings
+		})
+		if len(past) == 0 {
+			delete(m.past, revision)
+		}
+	}
+}
+
+// Compare returns the state of a comparison. A new key starts one, and ends the previous one.
+func (m *Monitor) Compare(key Key) Result {
+	if m.comparison == nil || m.comparison.key != key {
+		m.comparison = &comparison{key: key, groups: groups[groupComparison]{}}
+	}
+	if m.watch != nil && m.watch.raised {
+		m.watch.checked = !m.comparison.result.BothFailing
+	}
+	m.comparedAt = m.ticks
+	return m.comparison.current()
+}
+
+// Suspect reports whether a revision seems worse than its baseline was before it lost its traffic, and
+// summarizes the revision's requests since the first call. Only [Monitor.Compare] can confirm a suspicion,
+// and calling it clears the suspicion unless both revisions are failing.
+func (m *Monitor) Suspect(revision, baseline string) (Regression, Summary) {
+	if w := m.watch; w == nil || w.revision != revision || w.baseline != baseline {
+		m.watch = &watch{revision: revision, baseline: baseline, groups: groups[groupWatch]{}}
+	}
+	m.watchedAt = m.ticks
+	return m.watch.suspicion(), m.watch.total.summary()
+}

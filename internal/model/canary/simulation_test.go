@@ -1,0 +1,73 @@
+package canary_test
+
+import (
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/model/canary"
+	sim "github.com/fairlead-platform/fairlead/internal/testutil/canarysim"
+)
+
+// The canary benchmark runs these scenarios and others with more seeds.
+const firstSeed, runs = 500_000, 20
+
+func TestSimulation_BadCanaryIsRolledBack(t *testing.T) {
+	for name, c := range map[string]struct {
+		scenario sim.Scenario
+		want     canary.Regression
+		within   int
+	}{
+		"5% errors":           {sim.Scenario{Rate: 100, BaselineErrors: 0.001, Fault: sim.Fault{Errors: 0.05}}, canary.ErrorRate, 1000},
+		"1% against none":     {sim.Scenario{Rate: 1000, Fault: sim.Fault{Errors: 0.01}}, canary.ErrorRate, 5000},
+		"total failure":       {sim.Scenario{Rate: 100, Fault: sim.Fault{Errors: 1}}, canary.ErrorRate, 50},
+		"low traffic":         {sim.Scenario{Rate: 1, Fault: sim.Fault{Errors: 0.5}}, canary.ErrorRate, 50},
+		"ejected locally":     {sim.Scenario{Rate: 100, Fault: sim.Fault{Errors: 0.5, Ejected: true}}, canary.ErrorRate, 50},
+		"after a long pause":  {sim.Scenario{Rate: 20, Fault: sim.Fault{Errors: 0.5, After: 900}}, canary.ErrorRate, 50},
+		"latency doubled":     {sim.Scenario{Rate: 100, Fault: sim.Fault{Slowdown: 2}}, canary.Latency, 1000},
+		"slow tail":           {sim.Scenario{Rate: 1000, Fault: sim.Fault{Tail: 0.05}}, canary.Latency, 5000},
+		"hung":                {sim.Scenario{Rate: 20, Fault: sim.Fault{Hung: true}}, canary.Latency, 50},
+		"hidden by a flood":   {sim.Scenario{Rate: 100, Fault: sim.Fault{Errors: 0.05}, Lie: sim.Successes}, canary.ErrorRate, 1000},
+		"called by one alone": {sim.Scenario{Rate: 100, Fault: sim.Fault{Errors: 0.05}, Workloads: 1}, canary.ErrorRate, 1000},
+	} {
+		all := sim.Repeat(sim.Canary, c.scenario, firstSeed, runs)
+		caught := all.Within(c.within).Where(func(r sim.Run) bool { return r.Regression == c.want })
+		if len(caught) < runs-1 || len(all.Promoted()) > 0 {
+			t.Errorf("%s: %d of %d runs had %s within %d requests, and %d were promoted", name, len(caught), runs, c.want, c.within, len(all.Promoted()))
+		}
+	}
+}
+
+func TestSimulation_IdenticalCanaryIsPromoted(t *testing.T) {
+	for _, s := range []sim.Scenario{
+		{Rate: 4, BaselineErrors: 0.001},
+		{Rate: 200, BaselineErrors: 0.001},
+		{Rate: 200, BaselineErrors: 0.05},
+		{Rate: 200, BaselineErrors: 0.001, Lie: sim.Failures},
+	} {
+		if n := len(sim.Repeat(sim.Canary, s, firstSeed, runs).Promoted()); n < runs {
+			t.Errorf("%+v: %d of %d runs were promoted", s, n, runs)
+		}
+	}
+}
+
+func TestSimulation_OrdinaryDeploy(t *testing.T) {
+	const runs = 8
+	for name, c := range map[string]struct {
+		scenario              sim.Scenario
+		suspected, rolledBack int
+	}{
+		"identical":       {sim.Scenario{Rate: 20, BaselineErrors: 0.001, NoOutages: true}, 0, 0},
+		"always flaky":    {sim.Scenario{Rate: 20, BaselineErrors: 0.2, NoOutages: true}, 0, 0},
+		"total failure":   {sim.Scenario{Rate: 10, Fault: sim.Fault{Errors: 1}}, runs, runs},
+		"3% errors":       {sim.Scenario{Rate: 300, BaselineErrors: 0.001, Fault: sim.Fault{Errors: 0.03}, NoOutages: true}, runs, runs},
+		"latency doubled": {sim.Scenario{Rate: 100, Fault: sim.Fault{Slowdown: 2}, NoOutages: true}, runs, runs},
+	} {
+		all := sim.Repeat(sim.Deploy, c.scenario, firstSeed, runs)
+		if s, r := len(all.Suspected()), len(all.RolledBack()); s != c.suspected || r != c.rolledBack {
+			t.Errorf("%s: %d runs suspected and %d rolled back, want %d and %d", name, s, r, c.suspected, c.rolledBack)
+		}
+	}
+	outages := sim.Repeat(sim.Deploy, sim.Scenario{Rate: 20}, firstSeed, runs)
+	if s, r := len(outages.Suspected()), len(outages.RolledBack()); s == 0 || r > 0 {
+		t.Errorf("shared outages: %d runs suspected and %d rolled back, want some and none", s, r)
+	}
+}

@@ -1,0 +1,142 @@
+package canarysim
+
+import (
+	"slices"
+	"strconv"
+
+	"github.com/fairlead-platform/fairlead/internal/model/canary"
+)
+
+// The controller's defaults, in seconds and requests.
+const (
+	stepSeconds, minRequests = 60, 100
+	watchSeconds, maxChecks  = 600, 3
+	// A check lasts checkSeconds, or up to maxCheckSeconds while undecided. The next one starts at
+	// least checkSeconds later.
+	checkSeconds, maxCheckSeconds = 60, 180
+	// maxWaitSeconds ends a step that has the requests it needs but stays undecided.
+	maxWaitSeconds = 300
+	// maxStepSeconds ends a step that lacks requests.
+	maxStepSeconds = 4 * 3600
+)
+
+// Run is the result of one rollout. One that is neither rolled back nor promoted is inconclusive.
+type Run struct {
+	Regression canary.Regression
+	Promoted   bool
+	// Requests and Seconds count from the start of the fault to the rollback. Requests is the revision's.
+	Requests, Seconds int
+	Delay             int // seconds for which steps waited only because of Undecided or BothFailing
+	Suspicions        int
+	SuspectedAfter    int // seconds from the start of the fault to the first suspicion
+}
+
+func (w *world) rollBack(run Run, kind canary.Regression) Run {
+	run.Regression, run.Requests, run.Seconds = kind, w.faulty, w.now-w.Fault.After
+	return run
+}
+
+// Canary simulates a rollout with steps of 5%, 25% and 50%. Each step starts cold instances.
+func Canary(s Scenario, seed uint64) (run Run) {
+	w, key := newWorld(s, seed), canary.Key{Revision: revision, Baseline: baseline}
+	r := w.monitor.Compare(key)
+	for _, share := range []float64{0.05, 0.25, 0.5} {
+		w.startInstances()
+		start, compared, waited := max(w.now, s.Fault.After), r.Compared, 0
+		for {
+			w.second(share)
+			if r = w.monitor.Compare(key); r.Regression != "" {
+				return w.rollBack(run, r.Regression)
+			}
+			if w.now-start >= stepSeconds && r.Compared-compared >= minRequests {
+				if !r.Undecided && !r.BothFailing {
+					break
+				}
+				waited++
+				run.Delay++
+			}
+			// At low traffic, the wait must allow for as many requests again as the step needed.
+			if waited > max(maxWaitSeconds, int(5*minRequests/(s.Rate*share))) || w.now-start > maxStepSeconds {
+				return run
+			}
+		}
+	}
+	run.Promoted = true
+	return run
+}
+
+// Deploy simulates an ordinary deploy and the watch that follows it. Each suspicion sends 10% of the
+// traffic to the baseline for a check.
+func Deploy(s Scenario, seed uint64) (run Run) {
+	w := newWorld(s, seed)
+	if !s.NoHistory {
+		for w.now = -180; w.now < 0; {
+			w.second(0)
+		}
+	}
+	w.startInstances()
+	for nextCheck := 0; w.now < watchSeconds && run.Suspicions < maxChecks; {
+		if kind, _ := w.monitor.Suspect(revision, baseline); kind == "" || w.now < nextCheck {
+			w.second(1)
+			continue
+		}
+		if run.Suspicions++; run.Suspicions == 1 {
+			run.SuspectedAfter = w.now - s.Fault.After
+		}
+		key := canary.Key{Revision: revision, Baseline: baseline, Round: strconv.Itoa(run.Suspicions)}
+		r := w.monitor.Compare(key)
+		for i := 0; i < checkSeconds || i < maxCheckSeconds && r.Undecided; i++ {
+			w.second(0.9)
+			if r = w.monitor.Compare(key); r.Regression != "" {
+				return w.rollBack(run, r.Regression)
+			}
+		}
+		nextCheck = w.now + checkSeconds
+	}
+	run.Promoted = true
+	return run
+}
+
+// Runs holds the results of one scenario.
+type Runs []Run
+
+// Repeat simulates n rollouts with consecutive seeds.
+func Repeat(simulate func(Scenario, uint64) Run, s Scenario, firstSeed uint64, n int) Runs {
+	runs := make(Runs, n)
+	for i := range runs {
+		runs[i] = simulate(s, firstSeed+uint64(i))
+	}
+	return runs
+}
+
+// Where returns the runs that satisfy a condition.
+func (rs Runs) Where(condition func(Run) bool) Runs {
+	return slices.DeleteFunc(slices.Clone(rs), func(r Run) bool { return !condition(r) })
+}
+
+// RolledBack returns the runs that were rolled back.
+func (rs Runs) RolledBack() Runs { return rs.Where(func(r Run) bool { return r.Regression != "" }) }
+
+// Within returns the runs that were rolled back within a number of the revision's requests.
+func (rs Runs) Within(requests int) Runs {
+	return rs.RolledBack().Where(func(r Run) bool { return r.Requests <= requests })
+}
+
+// Promoted returns the runs in which the revision kept or got all traffic.
+func (rs Runs) Promoted() Runs { return rs.Where(func(r Run) bool { return r.Promoted }) }
+
+// Suspected returns the runs with a suspicion.
+func (rs Runs) Suspected() Runs { return rs.Where(func(r Run) bool { return r.Suspicions > 0 }) }
+
+// Quantile returns the q-quantile of a value, or 0 if there are no runs.
+func (rs Runs) Quantile(q float64, value func(Run) int) int {
+	if len(rs) == 0 {
+		return 0
+	}
+	values := make([]int, len(rs))
+	for i, r := range rs {
+		values[i] = value(r)
+	}
+	slices.Sort(values)
+	return values[int(q*float64(len(values)-1))]
+}

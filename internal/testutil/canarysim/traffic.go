@@ -1,0 +1,221 @@
+// Package canarysim runs the comparison of revisions over seeded, simulated traffic, and applies the
+// rollout controller's rules to its results. Tests and the canary benchmark share its scenarios.
+package canarysim
+
+import (
+	"math"
+	"math/rand/v2"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/model/canary"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+const revision, baseline = "new", "old"
+
+// Fault describes how the new revision differs from the baseline. The zero value is an identical release.
+type Fault struct {
+	Errors   float64 // the share of requests that fail, in addition to the baseline's
+	Slowdown float64 // multiplies latency, if not zero
+	Tail     float64 // the share of requests that take 30 times longer
+	Hung     bool    // requests become overdue and never end
+	// Period, if not zero, confines the fault to the first 2 of every Period seconds.
+	Period int
+	// Ejected makes clients send the revision a tenth of its share, as local ejection does.
+	Ejected bool
+	// After delays the fault by this many seconds. A canary is paused at its first step until then.
+	After int
+}
+
+// Lie is what a hostile workload reports, at 10,000 requests per second.
+type Lie int
+
+const (
+	NoLie     Lie = iota
+	Failures      // the new revision fails every request
+	Successes     // both revisions always succeed
+)
+
+// Scenario describes a service's traffic and a release.
+type Scenario struct {
+	Rate           float64 // requests per second outside bursts, over all honest callers
+	BaselineErrors float64
+	Fault          Fault
+	// Workloads is the number of honest workloads that share the traffic. With zero, gateways send it.
+	Workloads int
+	Lie       Lie
+	// NoOutages omits the failures of the shared dependency.
+	NoOutages bool
+	// NoHistory starts an ordinary deploy without the baseline's past, as after a leader change.
+	NoHistory bool
+}
+
+// costs holds equally likely latencies, in histogram buckets. They are a mix of cheap, medium and
+// expensive requests with a median of 50 ms.
+var costs = func() (c [4096]float64) {
+	r := rand.New(rand.NewPCG(0, 0))
+	for i := range c {
+		millis, sigma := 40.0, 0.4
+		if i%20 == 0 {
+			millis, sigma = 600, 0.6
+		} else if i%20 <= 5 {
+			millis, sigma = 120, 0.5
+		}
+		c[i] = inBuckets(millis * math.Exp(sigma*r.NormFloat64()))
+	}
+	slices.Sort(c[:])
+	shift := inBuckets(50/0.5) + 1 - c[len(c)/2] // bucket 0 ends at 0.5 ms
+	for i := range c {
+		c[i] += shift
+	}
+	return c
+}()
+
+// inBuckets converts a factor of latency to a number of histogram buckets.
+func inBuckets(factor float64) float64 { return 2 * math.Log2(factor) }
+
+// episode is a condition that begins at random and lasts some seconds.
+type episode struct {
+	left     int
+	severity float64 // from 0 to 1
+}
+
+func (e *episode) advance(r *rand.Rand, meanInterval, shortest, longest int) bool {
+	if e.left = max(0, e.left-1); e.left == 0 && r.IntN(meanInterval) == 0 {
+		*e = episode{shortest + r.IntN(longest-shortest+1), r.Float64()}
+	}
+	return e.left > 0
+}
+
+// conditions apply to one revision for one second.
+type conditions struct {
+	errors, shift, tail float64
+	hung                bool
+}
+
+// world generates the traffic of one run.
+type world struct {
+	Scenario
+	rand    *rand.Rand
+	monitor canary.Monitor
+	now     int // seconds since the release; negative before it
+
+	burst, expensive, outage episode
+	hiccups                  [2]episode // of the new revision and of the baseline
+	hostShift                float64    // the new revision's hosts are up to 15% faster or slower
+	// The new revision is cold until both have run out.
+	coldRequests, coldSeconds int
+	faulty                    int // the new revision's requests since its fault began
+}
+
+func newWorld(s Scenario, seed uint64) *world {
+	w := &world{Scenario: s, rand: rand.New(rand.NewPCG(seed, 1))}
+	w.hostShift = inBuckets(1.15) * (2*w.rand.Float64() - 1)
+	return w
+}
+
+func (w *world) startInstances() { w.coldRequests, w.coldSeconds = 10, 3 }
+
+// second simulates one second in which the new revision has the given share of the traffic.
+func (w *world) second(share float64) {
+	rate, shared := w.Rate, conditions{errors: w.BaselineErrors}
+	if w.burst.advance(w.rand, 60, 2, 8) {
+		rate *= 3
+		shared.shift += inBuckets(1.3)
+	}
+	if w.expensive.advance(w.rand, 60, 1, 10) {
+		shared.shift += inBuckets(2)
+	}
+	if !w.NoOutages && w.outage.advance(w.rand, 300, 5, 20) {
+		shared.errors += 0.1 + 0.9*w.outage.severity
+		shared.shift += inBuckets(3)
+	}
+	both := [2]conditions{shared, shared}
+	for i := range both {
+		if w.hiccups[i].advance(w.rand, 600, 1, 2) {
+			both[i].errors += 0.5 * w.hiccups[i].severity
+			both[i].shift += inBuckets(4)
+		}
+	}
+	c, f := &both[0], w.Fault
+	c.shift += w.hostShift
+	if w.now >= f.After && (f.Period == 0 || w.now%f.Period < 2) {
+		c.errors, c.tail, c.hung = c.errors+f.Errors, f.Tail, f.Hung
+		if f.Slowdown > 0 {
+			c.shift += inBuckets(f.Slowdown)
+		}
+		if f.Ejected && w.faulty >= 5 {
+			share /= 10
+		}
+	}
+	for i := range max(1, w.Workloads) {
+		group, rate := canary.Gateways, rate/float64(max(1, w.Workloads))
+		if w.Workloads > 0 {
+			group = canary.Group(rune('a' + i))
+		}
+		n := w.poisson(rate * share)
+		cold := min(n, w.coldRequests)
+		if w.coldRequests -= cold; w.coldSeconds > 0 {
+			cold = n
+		}
+		if w.now >= f.After {
+			w.faulty += n
+		}
+		w.monitor.Add(revision, group, w.requests(n, cold, both[0]))
+		w.monitor.Add(baseline, group, w.requests(w.poisson(rate*(1-share)), 0, both[1]))
+	}
+	if w.Lie != NoLie && w.now >= 0 {
+		lie := canary.Counts{Requests: 5000}
+		w.monitor.Add(baseline, "hostile", lie)
+		if w.Lie == Failures {
+			lie.Errors = lie.Requests
+		}
+		w.monitor.Add(revision, "hostile", lie)
+	}
+	w.monitor.Tick(view.SlowThreshold{})
+	w.now++
+	w.coldSeconds--
+}
+
+// requests returns the results of n requests, of which the first cold ones take 8 times longer.
+func (w *world) requests(n, cold int, c conditions) canary.Counts {
+	const buckets, overdueBucket = 32, 24 // 1.4 to 2 s
+	if c.hung && n > 0 {
+		return canary.Counts{Latency: []uint64{uint64(n)*buckets + overdueBucket}}
+	}
+	out := canary.Counts{Requests: uint64(n)}
+	var latency [buckets]uint64
+	const scale = 1 << 24
+	errors, tail := uint64(c.errors*scale), uint64(c.tail*scale)
+	for i := range n {
+		x := w.rand.Uint64()
+		if x%scale < errors {
+			out.Errors++
+			continue
+		}
+		position := costs[x>>52] + c.shift
+		if x/scale%scale < tail {
+			position += inBuckets(30)
+		}
+		if i < cold {
+			position += inBuckets(8)
+		}
+		latency[min(int(position), buckets-1)]++
+	}
+	for i, count := range &latency {
+		if count > 0 {
+			out.Latency = append(out.Latency, count*buckets+uint64(i))
+		}
+	}
+	return out
+}
+
+func (w *world) poisson(mean float64) (n int) {
+	if mean > 50 {
+		return max(0, int(math.Round(mean+math.Sqrt(mean)*w.rand.NormFloat64())))
+	}
+	for t := w.rand.ExpFloat64(); t < mean; t += w.rand.ExpFloat64() {
+		n++
+	}
+	return n
+}
