@@ -28,6 +28,8 @@ type assessment struct {
 	recentErrorRate Permille // error rate of the last few seconds only
 	significant     bool     // the difference from the peers is not chance
 	corroborated    bool     // the failures are not all from one client identity
+
+	latency slowness
 }
 
 // assess computes the instance's failure rates and the freshness of its signals at nowTick.
@@ -37,6 +39,7 @@ func (s *State) assess(c *Params, nowTick int64) assessment {
 		probesStale: stale(s.Probes.Last), selfStale: stale(s.Self.At), outcomesStale: stale(s.Outcomes.Last),
 		probeFailureRate: ratio(s.Probes.Failed, s.Probes.Total),
 		errorRate:        ratio(s.Outcomes.Failed, s.Outcomes.Results),
+		latency:          s.Latency.Run.assess(c),
 	}
 	// If outcomes are the only signal, a lack of traffic does not make the instance stale.
 	a.allStale = a.probesStale && a.selfStale && a.outcomesStale && (c.Profile.Probe || c.Profile.Self)
@@ -199,12 +202,18 @@ func (s *State) nextEvaluationTick(c *Params, nowTick int64) int64 {
 	}
 	if s.Verdict == Ineligible {
 		if s.HealthySince != 0 {
-			at(s.HealthySince + int64(c.RecoveryPeriod))
+			at(s.HealthySince + s.recoveryPeriod(c))
 		}
 		at((s.Outcomes.At/windowSeconds + 1) * windowSeconds) // the windows rotate
 		at((s.Outcomes.At/windowSeconds + 2) * windowSeconds)
 	}
 	at(s.Quarantine.Until)
+	if s.Latency.Run != nil {
+		at(s.Latency.Run.Last + maxFailureRunGap + 1)
+	}
+	if s.Rule == Slow {
+		at(s.Since + slowEjectionDelay)
+	}
 	if s.HalfOpenSince != 0 {
 		at(s.halfOpenIdleDeadline(c))
 	}

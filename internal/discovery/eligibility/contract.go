@@ -62,6 +62,10 @@ type Contract struct {
 	// OutlierMargin is how far an instance's error rate must exceed the other instances' for ejection.
 	OutlierMargin Permille `json:"outlierMargin"`
 
+	Latency LatencyCheck `json:"latency"`
+	// FailureCodes is applied by clients, before they report outcomes.
+	FailureCodes FailureCodes `json:"failureCodes,omitzero"`
+
 	RecoveryPeriod   int    `json:"recoveryPeriod"`   // seconds of health before an ejected instance returns
 	MinRequestVolume uint32 `json:"minRequestVolume"` // requests in the last 10 to 20 s needed to judge errors
 	StaleAfter       int    `json:"staleAfter"`       // seconds without a sample until a signal is stale
@@ -90,6 +94,7 @@ func DefaultContract() Contract {
 		DegradedThreshold:     150, // well above a healthy fleet's background error rate
 		RecoveryThreshold:     100,
 		OutlierMargin:         100,
+		Latency:               defaultLatencyCheck(),
 		RecoveryPeriod:        30,
 		MinRequestVolume:      50,
 		StaleAfter:            25, // more than two 10 s batches of successful results
@@ -131,6 +136,10 @@ func (c Contract) Validate() error {
 	errs = append(errs, c.validateMinWeights()...)
 	errs = append(errs, c.validateProbeSettings()...)
 	errs = append(errs, c.validateDependencies()...)
+	errs = append(errs, c.Latency.validate()...)
+	if _, err := c.FailureCodes.expand(); err != nil {
+		errs = append(errs, err)
+	}
 	if len(errs) == 0 {
 		if d := c.EjectionDelay(1000); d.Probes > maxEjectionDelay && c.Profile.Probe && c.probesCanEject() || d.Outcomes > maxEjectionDelay && c.Profile.Outcomes && c.outcomesCanEject() {
 			rejectIf(true, "detection of a total failure would be delayed by %d s for probes and %d s for outcomes (limit %d s): shorten halfLife or lower the failure thresholds", d.Probes, d.Outcomes, maxEjectionDelay)

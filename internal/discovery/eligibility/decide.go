@@ -19,11 +19,7 @@ type Params struct {
 
 // NewParams returns the parameters for evaluating instances' health. The contract must be valid.
 func NewParams(c Contract) *Params {
-	t := &Params{Contract: c, decay: decayForHalfLife(c.HalfLife), steps: c.Steps}
-	if len(t.steps) < 2 {
-		t.steps = defaultSlowStartSteps
-	}
-	return t
+	return &Params{Contract: c, decay: decayForHalfLife(c.HalfLife), steps: c.SlowStartSteps()}
 }
 
 const clientReactionSeconds = 2 // how long a busy instance's clients take to notice and report that its port closed
@@ -52,9 +48,12 @@ func (s *State) Evaluate(c *Params, f ForcedEjection, nowTick int64) (ch Change,
 	}
 	a := s.assess(c, nowTick)
 	ch.To, ch.Rule, ch.Weight = s.decide(c, f, &a, nowTick)
-	s.NeedsHalfOpen = s.NeedsHalfOpen || ch.Rule == FailingRequests
+	s.NeedsHalfOpen = s.NeedsHalfOpen || ch.Rule == FailingRequests || ch.Rule == PersistentlySlow
+	if ch.Rule == PersistentlySlow && ch.FromRule != PersistentlySlow {
+		s.Latency.recordEjection(c, nowTick)
+	}
 	wasIn, isIn := ch.From.inRotation(ch.FromRule), ch.To.inRotation(ch.Rule)
-	if wasIn != isIn && ch.FromRule.IsEvidenceBased() && ch.Rule.IsEvidenceBased() && s.recordFlap(nowTick) {
+	if wasIn != isIn && CountsAsFlap(ch.FromRule, ch.Rule) && s.recordFlap(nowTick) {
 		s.startQuarantine(nowTick)
 		ch.To, ch.Rule, ch.Weight, ch.Quarantined = Ineligible, Quarantined, 0, true
 		isIn = false
@@ -87,7 +86,10 @@ func (s *State) onRotationChange(inRotation bool, nowTick int64) {
 	s.HealthySince = 0
 	s.Step, s.StepSince = 0, nowTick
 	if inRotation {
-		s.Ready = true
+		if !s.Ready {
+			s.Ready, s.ReadyAt = true, nowTick
+		}
+		s.Latency.Run = nil
 	} else {
 		s.HalfOpenSince = 0
 	}
@@ -175,6 +177,8 @@ func (s *State) ejectionRule(c *Params, a *assessment, nowTick int64) (Rule, boo
 		return FailingWithoutProbes, true
 	case a.allStale && c.FailWhenStale && nowTick-s.RegisteredAt > int64(c.StaleAfter):
 		return FailWhenStale, true
+	case s.staysSlow(c, &a.latency, nowTick):
+		return PersistentlySlow, true
 	}
 	return 0, false
 }
@@ -211,7 +215,7 @@ func (s *State) decideRecovery(c *Params, a *assessment, nowTick int64) (Verdict
 	if s.HealthySince == 0 {
 		s.HealthySince = nowTick
 	}
-	if nowTick-s.HealthySince < int64(c.RecoveryPeriod) || s.quarantined(nowTick) {
+	if nowTick-s.HealthySince < s.recoveryPeriod(c) || s.quarantined(nowTick) {
 		return s.stayEjected(nowTick)
 	}
 	if c.Profile.Outcomes && (s.NeedsHalfOpen || s.ejectedByOutcomes()) {
@@ -220,6 +224,7 @@ func (s *State) decideRecovery(c *Params, a *assessment, nowTick int64) (Verdict
 		return Degraded, HalfOpen, 1000
 	}
 	s.dropOldOutcomes(nowTick)
+	a.latency = slowness{} // it predates the ejection
 	return s.decideInRotation(c, a, nowTick)
 }
 
@@ -255,7 +260,7 @@ func (s *State) appearsHealthy(c *Params, a *assessment) bool {
 // decideInRotation returns the verdict, rule and weight of an instance that is not ejected.
 func (s *State) decideInRotation(c *Params, a *assessment, nowTick int64) (Verdict, Rule, Permille) {
 	if s.HalfOpenSince != 0 {
-		if !s.halfOpenPassed(c, nowTick) {
+		if !s.halfOpenPassed(c, a, nowTick) {
 			return Degraded, HalfOpen, 1000
 		}
 		s.HalfOpenSince, s.NeedsHalfOpen, s.StepSince = 0, false, nowTick
@@ -269,6 +274,8 @@ func (s *State) decideInRotation(c *Params, a *assessment, nowTick int64) (Verdi
 		return Unknown, NoRecentEvidence, 1000
 	case a.shouldLowerWeight(c, s):
 		return Degraded, ElevatedErrors, min(max(roundWeight(1000-a.errorRate), c.MinWeightOnErrors), dependencyWeight)
+	case s.isSlow(&a.latency):
+		return Degraded, Slow, min(max(slowWeight, c.MinWeightOnErrors), roundWeight(dependencyWeight))
 	case a.probesFailing(c, s) && !s.probesOverruled(): // the contract does not let probes eject alone
 		return Degraded, FailingProbesOnly, min(max(roundWeight(1000-a.probeFailureRate), c.MinWeightOnProbeFailure), dependencyWeight)
 	case dependencyWeight < 1000:

@@ -7,8 +7,10 @@
 //
 // An instance enters rotation with its first successful probe and leaves when an ejection rule
 // applies. It returns after a recovery period, which is followed by a half-open test if request
-// failures ejected it. More than four such changes in ten minutes put it in quarantine.
+// failures or latency ejected it. More than four such changes in ten minutes put it in
+// quarantine.
 //
-// Each instance is evaluated independently: the failure rate of its peers arrives as part of its
-// evidence (see [outcome.Outcomes]). The fraction guard is applied later, during view assembly.
+// Each instance is evaluated independently: the failure rate and latency of its peers arrive as part
+// of its evidence (see [outcome.Outcomes] and [outcome.Latency]). The fraction guard is applied later,
+// during view assembly.
 package eligibility

@@ -50,6 +50,8 @@ type Evidence struct {
 	Self   *SelfReport
 	// Outcomes holds request counts, oldest first. Successes can arrive late, because they are batched.
 	Outcomes []outcome.Outcomes
+	// Latency holds latency samples, oldest first. Those at normal latency are batched too.
+	Latency []outcome.Latency
 	// CallerFault counts requests left out of Outcomes because their callers are faulty. It may be nil.
 	CallerFault *CallerFault
 }

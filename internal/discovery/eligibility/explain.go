@@ -1,8 +1,10 @@
 package eligibility
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
+	"time"
 )
 
 // Explanation describes a verdict to an operator.
@@ -10,7 +12,7 @@ type Explanation struct {
 	Verdict   Verdict
 	Rule      Rule
 	Reason    string          // the rule's description, with numbers
-	Signals   []string        // one line each for probes, self-reports and outcomes
+	Signals   []string        // one line each for probes, self-reports, outcomes and any slow responses
 	Next      string          // what would change the verdict
 	Blocker   EjectionBlocker // why the instance is not ejected despite failing requests; may be empty
 	SlowStart string          // slow start progress as text; may be empty
@@ -25,6 +27,9 @@ type EvidenceSummary struct {
 	SelfReady                         bool
 	Requests                          uint64
 	Reporters, FailingReporters       int
+	// The median latency here and on the other instances. They are set while most requests are slow.
+	Latency, PeerLatency time.Duration `json:",omitempty"`
+	LatencySamples       uint32        `json:",omitempty"`
 }
 
 func (s *State) summarizeEvidence(a *assessment, nowTick int64) EvidenceSummary {
@@ -38,6 +43,9 @@ func (s *State) summarizeEvidence(a *assessment, nowTick int64) EvidenceSummary 
 		ProbeAge: age(s.Probes.Last), SelfAge: age(s.Self.At), OutcomeAge: age(s.Outcomes.Last),
 		ProbeFailures: a.probeFailureRate, Errors: a.errorRate, PeerErrors: a.peerErrorRate, SelfReady: s.Self.Ready,
 		Requests: uint64(a.recentRequests), Reporters: a.reporters.Count(), FailingReporters: a.failingReporters.Count(),
+	}
+	if l := &a.latency; l.mostlySlow {
+		out.Latency, out.PeerLatency, out.LatencySamples = l.median, l.peerMedian, l.samples
 	}
 	if a.usesFailureRun {
 		out.Requests = s.Outcomes.Episode.Results
@@ -70,6 +78,9 @@ func (s *State) Explain(c *Params, nowTick int64) Explanation {
 		Signals: []string{s.describeProbes(c, &a, nowTick), s.describeSelfReport(c, &a, nowTick), s.describeOutcomes(c, &a, nowTick)},
 		Summary: s.summarizeEvidence(&a, nowTick),
 	}
+	if line := s.describeLatency(&a.latency); line != "" {
+		out.Signals = append(out.Signals, line)
+	}
 	out.Next = s.describeNextChange(c, &out, nowTick)
 	return out
 }
@@ -81,6 +92,8 @@ func (s *State) describeRule(c *Params, a *assessment, nowTick int64) string {
 		return fmt.Sprintf("%s (%s here, %s elsewhere)", s.Rule.Description(), formatPercent(a.errorRate), formatPercent(a.peerErrorRate))
 	case FailingProbes, ProbesOverruled, FailingProbesOnly:
 		return fmt.Sprintf("%s (%s of probes failed, threshold %s)", s.Rule.Description(), formatPercent(a.probeFailureRate), formatPercent(c.ProbeFailureThreshold))
+	case Slow, PersistentlySlow:
+		return s.describeSlowness(&a.latency)
 	case Quarantined:
 		return fmt.Sprintf("%s (more than %d changes in %d minutes); quarantine ends in %d s", s.Rule.Description(), flapLimit-1, FlapWindow/60, max(s.Quarantine.Until-nowTick, 0))
 	case DependencyDegraded:
@@ -227,6 +240,12 @@ func (s *State) describeNextChange(c *Params, out *Explanation, nowTick int64) s
 		return "returns when the operator's override expires or is removed" + s.Saved.describeReturnCondition()
 	case s.Rule == Starting:
 		return "enters rotation after its first successful health check; enabled signals: " + strings.Join(c.Profile.SignalNames(), ", ")
+	case s.Rule == PersistentlySlow:
+		return fmt.Sprintf("receives limited traffic in %d s, to test whether it is still slow", max(cmp.Or(s.HealthySince, nowTick)+s.recoveryPeriod(c)-nowTick, 0))
+	case s.Rule == Slow && c.outcomesCanEject():
+		return fmt.Sprintf("returns to full weight after %d s of requests at normal latency, or is ejected if it stays slow for %d s", SlowRunRecovery, slowEjectionDelay)
+	case s.Rule == Slow:
+		return fmt.Sprintf("returns to full weight after %d s of requests at normal latency; minWeightOnErrors prevents its ejection", SlowRunRecovery)
 	case s.Verdict == Ineligible && s.HealthySince == 0:
 		return fmt.Sprintf("returns to rotation after %d s without failures", c.RecoveryPeriod)
 	case s.Verdict == Ineligible:

@@ -1,7 +1,7 @@
 package eligibility
 
-// An instance that was ejected for failing requests must pass a half-open test, in which it receives
-// limited traffic to show that it has recovered.
+// An instance that was ejected for failing or slow requests must pass a half-open test, in which it
+// receives limited traffic to show that it has recovered.
 const (
 	// halfOpenSuccesses is the number of successful requests needed to pass.
 	halfOpenSuccesses = 10
@@ -14,9 +14,11 @@ const (
 )
 
 // halfOpenPassed reports whether an ejected instance has passed its recovery test: it served enough
-// requests without failing more than its peers, or the service has no traffic to test it with.
-func (s *State) halfOpenPassed(c *Params, nowTick int64) bool {
-	return s.HalfOpenOK >= halfOpenSuccesses && s.Outcomes.Episode == nil || nowTick >= s.halfOpenIdleDeadline(c)
+// requests without failing more or responding more slowly than its peers, or the service has no traffic
+// to test it with.
+func (s *State) halfOpenPassed(c *Params, a *assessment, nowTick int64) bool {
+	// A slow run blocks recovery only if most of it is slow: with mixed request costs, it may never end.
+	return s.HalfOpenOK >= halfOpenSuccesses && s.Outcomes.Episode == nil && !a.latency.mostlySlow || nowTick >= s.halfOpenIdleDeadline(c)
 }
 
 // halfOpenIdleDeadline returns the tick at which a recovering instance is assumed to be healthy if

@@ -33,6 +33,7 @@ func (s *State) Replacement(c *Params, rebuilt State, nowTick int64) (next State
 			next.Outcomes.reset(nowTick)
 		}
 	}
+	next.ReadyAt = s.ReadyAt
 	next.RegisteredAt, next.Ready, next.Since, next.EvaluatedAt = s.RegisteredAt, s.Ready, nowTick, nowTick
 	return next, next.Verdict != s.Verdict || next.Rule != s.Rule
 }

@@ -22,7 +22,9 @@ type State struct {
 	Probes   ProbeState
 	Self     SelfReportState
 	Outcomes OutcomeState
+	Latency  LatencyState `json:",omitzero"`
 
+	ReadyAt       int64 // when the instance first entered rotation, or 0
 	HealthySince  int64 // start of the recovery period or of the wait for the first probe, or 0
 	HalfOpenSince int64 // start of the recovery test with limited traffic (half-open), or 0
 	StepSince     int64 // start of the current slow start step
@@ -117,6 +119,12 @@ func (s *State) observe(c *Params, e Evidence, nowTick int64) {
 			if s.HalfOpenSince != 0 {
 				s.HalfOpenOK += min(o.OK, halfOpenSuccesses-s.HalfOpenOK)
 			}
+		}
+	}
+	s.Latency.expire(c, nowTick)
+	for i := range e.Latency {
+		if c.Profile.Outcomes {
+			s.observeLatency(c, &e.Latency[i], nowTick)
 		}
 	}
 	if e.CallerFault != nil && c.Profile.Outcomes {

@@ -47,6 +47,7 @@ const (
 	ProbersDisagree // one prober succeeds and the other fails
 	NoRecentEvidence
 	ElevatedErrors // failing requests lower the weight
+	Slow           // high latency lowers the weight
 	DependencyDegraded
 	HalfOpen          // limited traffic tests whether the instance has recovered
 	FailingProbesOnly // failing probes lower the weight; the health contract forbids ejection
@@ -59,6 +60,7 @@ const (
 	SelfReportedUnready
 	DependencyDown
 	FailingRequests      // ejected because requests fail
+	PersistentlySlow     // ejected because latency stays high
 	FailingProbes        // ejected because probes fail
 	FailingWithoutProbes // requests fail, and probes are missing or unreliable
 	FailWhenStale        // ejected for lack of evidence, as the health contract demands
@@ -76,6 +78,7 @@ var rules = [...]struct {
 	ProbersDisagree:         {"probers-disagree", "probes fail from one prober and succeed from another, which suggests a network problem", true},
 	NoRecentEvidence:        {"no-recent-evidence", "health is unknown: no recent probes, self-reports or request results", true},
 	ElevatedErrors:          {"elevated-errors", "weight reduced because requests fail more often than on the other instances", true},
+	Slow:                    {"slow", "weight reduced because the instance responds more slowly than the other instances of its revision", true},
 	DependencyDegraded:      {"dependency-degraded", "weight reduced because the instance reports a degraded dependency", true},
 	HalfOpen:                {"half-open", "the instance receives limited traffic to test whether it has recovered", true},
 	FailingProbesOnly:       {"failing-probes-only", "probes are failing, but the health contract allows ejection only if requests fail too", true},
@@ -88,6 +91,7 @@ var rules = [...]struct {
 	SelfReportedUnready:     {"self-reported-unready", "the instance fails its readiness check or reports that it is not ready", true},
 	DependencyDown:          {"dependency-down", "the instance reports that a required dependency is down", true},
 	FailingRequests:         {"failing-requests", "requests fail more often than on the other instances", true},
+	PersistentlySlow:        {"persistently-slow", "the instance keeps responding more slowly than the other instances of its revision", true},
 	FailingProbes:           {"failing-probes", "health probes are failing", true},
 	FailingWithoutProbes:    {"failing-without-probes", "requests are failing, and probe results are missing or unreliable", true},
 	FailWhenStale:           {"fail-when-stale", "no recent probes, self-reports or request results, and the health contract sets failWhenStale", true},
@@ -129,3 +133,8 @@ func (r Rule) IsHardFailure() bool {
 
 // IsEvidenceBased reports whether the rule depends on probes, self-reports or request outcomes.
 func (r Rule) IsEvidenceBased() bool { return rules[min(int(r), len(rules)-1)].evidence }
+
+// CountsAsFlap reports whether a move in or out of rotation between two rules counts towards quarantine.
+func CountsAsFlap(from, to Rule) bool {
+	return from.IsEvidenceBased() && to.IsEvidenceBased() && from != PersistentlySlow && to != PersistentlySlow
+}

@@ -48,7 +48,10 @@ func newPipeline(n int, zones ...string) *pipeline {
 func (p *pipeline) addInstance(row registry.Instance) registry.Instance {
 	row, _ = p.reg.Put(row)
 	p.SetInstance(row, nil)
-	p.ingest.SetInstance(evidence.Instance{NumericID: row.NumericID, ID: row.ID, Service: row.Service, Profile: contract.Profile, Probers: []uint32{1, 2}})
+	p.ingest.SetInstance(evidence.Instance{
+		NumericID: row.NumericID, ID: row.ID, Service: row.Service, Profile: contract.Profile, Probers: []uint32{1, 2},
+		Latency: contract.Latency, Revision: row.Revision, Zone: row.Zone, RegisteredAt: p.State(row.NumericID).RegisteredAt,
+	})
 	return row
 }
 

@@ -25,3 +25,9 @@ func TestOutlierSimulation_FullGrid(t *testing.T) {
 	simGrid{some, []float64{0.4, 1}, rates, 2}.check(t)
 	simGrid{all, []float64{0.05, 0.25, 0.5, 0.9, 1}, rates, 2}.check(t)
 }
+
+func TestLatencySimulation_ManySeeds(t *testing.T) {
+	checkSlowDetection(t, 100)
+	checkLowTrafficFailures(t, 100)
+	checkNoFalseVerdicts(t, 3, 900)
+}

@@ -402,6 +402,18 @@ func (e *Evaluator) BlockedEjections(name string) map[eligibility.EjectionBlocke
 	return out
 }
 
+// SlowInstances returns the sorted numeric IDs of a service's instances that were found to be slow and
+// have not recovered.
+func (e *Evaluator) SlowInstances(name string) (numericIDs []uint32) {
+	for _, x := range e.instancesOf(name) {
+		if x.state.SlowAndNotRecovered() && !x.record.Terminating {
+			numericIDs = append(numericIDs, x.record.NumericID)
+		}
+	}
+	slices.Sort(numericIDs)
+	return numericIDs
+}
+
 // StaleCounts returns how many of a service's instances in rotation lack recent evidence, and the
 // total in rotation.
 func (e *Evaluator) StaleCounts(name string) (stale, inRotation int) {

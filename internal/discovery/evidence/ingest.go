@@ -16,7 +16,12 @@ type Instance struct {
 	NumericID uint32
 	ID        string
 	Service   string
-	Profile   eligibility.SignalSet // the signals that the health contract enables
+	Profile   eligibility.SignalSet    // the signals that the health contract enables
+	Latency   eligibility.LatencyCheck // selects the samples that are emitted without batching
+	// Latency is compared among the instances of one revision and zone that are not gone.
+	Revision, Zone string
+	Gone           bool
+	RegisteredAt   int64 // tick
 	// The numeric IDs of the currently and previously assigned probers.
 	Probers, PreviousProbers []uint32
 }
@@ -56,12 +61,15 @@ type instanceBuffer struct {
 	dirty             bool                     // queued for processing at the end of the tick
 	refused           bool                     // refused a connection, and is queued for immediate evaluation
 
-	// If either flag is set, the evidence is emitted in this tick. The flags save EndTick from reading
+	// If any flag is set, the evidence is emitted in this tick. The flags save EndTick from reading
 	// routine probe results and self-reports.
-	probeChanged bool // a probe failed, or is a prober's first success
-	selfChanged  bool // selfReport differs from lastSelfReport
+	probeChanged   bool // a probe failed, or is a prober's first success
+	selfChanged    bool // selfReport differs from lastSelfReport
+	latencyChanged bool // responses are slow, or were until recently
 
 	outcomes         outcome.Outcomes                         // this tick's outcomes, except those in breakdown
+	samples          outcome.SampleSet                        // this tick's latency samples
+	latency          *latencyTracker                          // nil until the first samples
 	stats            outcome.Accumulator                      // request statistics not emitted yet
 	breakdown        [outcome.NumDimensions]outcome.Breakdown // outcomes of failing clients, by their zone and revision
 	lastServiceTotal outcome.Counts                           // the service's request totals when this instance was last called
@@ -90,6 +98,7 @@ type service struct {
 	lastUnlabeled   [outcome.NumDimensions]int64          // last tick with a caller of unknown zone or revision
 	lastLabeled     int64                                 // last tick with a caller of known zone or revision
 	lastOutcomeTick int64
+	peers           map[peerKey]*peerGroup
 
 	dirty []*instanceBuffer // instances with buffered evidence
 	free  []*instanceBuffer // unused buffers
@@ -113,7 +122,7 @@ func (c *Collector) SetInstance(x Instance) {
 	if o == nil {
 		s := c.services[x.Service]
 		if s == nil {
-			s = &service{name: x.Service}
+			s = &service{name: x.Service, peers: map[peerKey]*peerGroup{}}
 			c.services[x.Service] = s
 		}
 		s.instances++
@@ -121,6 +130,9 @@ func (c *Collector) SetInstance(x Instance) {
 		o.lastServiceTotal = o.service.total
 		c.instances.Set(x.NumericID, o)
 		o.probes, o.passingProbers = o.probesBuf[:0], o.passingBuf[:0]
+	}
+	if x.Gone || x.Revision != o.Revision || x.Zone != o.Zone {
+		o.service.leavePeers(o)
 	}
 	o.Instance, o.acceptsOutcomes = x, x.Profile.Outcomes
 	o.Probers = append(o.probersBuf[:0], x.Probers...)
@@ -148,6 +160,7 @@ func (c *Collector) RemoveInstance(numericID uint32) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if o := c.instances.Get(numericID); o != nil {
+		o.service.leavePeers(o)
 		o.NumericID = 0 // the next EndTick drops its evidence and frees the buffer
 		c.markDirty(o)
 		c.instances.Set(numericID, nil)

@@ -7,10 +7,11 @@ type RelayDeduplicator struct{ lastSequence uint64 }
 
 // MergedOutcomes holds the outcomes for one instance, summed by a relay over its clients.
 type MergedOutcomes struct {
-	Instance          uint32        // numeric ID
-	outcome.Outcomes                // request counts for health decisions, capped per client
-	outcome.Partition               // the same counts, split between failing and healthy clients
-	Stats             outcome.Stats // uncapped counts and latencies; not used for health decisions
+	Instance          uint32            // numeric ID
+	outcome.Outcomes                    // request counts for health decisions, capped per client
+	outcome.Partition                   // the same counts, split between failing and healthy clients
+	Stats             outcome.Stats     // uncapped counts and latencies; not used for health decisions
+	Samples           outcome.SampleSet // latencies for health decisions, capped per client
 }
 
 // MergedBatch is one second of outcomes that a relay has summed over its clients.
@@ -56,6 +57,9 @@ func (c *Collector) AddMerged(r *RelayDeduplicator, b MergedBatch) (admitted boo
 			c.discarded[outcome.OutOfRange]++
 		default:
 			o.stats.Add(&b.Instances[i].Stats)
+			if o.samples.AddMerged(b.Instances[i].Samples, b.Reports); len(o.samples) > 0 {
+				c.markDirty(o)
+			}
 			if x.OK+x.Failed == 0 {
 				continue
 			}

@@ -35,7 +35,7 @@ func forward(in *Collector, r *RelayDeduplicator, m *outcome.Merger, number uint
 	second := m.Flush()
 	b := MergedBatch{Sequence: number, Reports: uint32(second.Reports), Labels: second.Labels, Subtotals: second.ServiceSubtotals}
 	for _, x := range second.Instances {
-		b.Instances = append(b.Instances, MergedOutcomes{handles[x.Instance], x.Outcomes, x.Partition, x.Stats})
+		b.Instances = append(b.Instances, MergedOutcomes{handles[x.Instance], x.Outcomes, x.Partition, x.Stats, x.Samples})
 	}
 	in.AddMerged(r, b)
 }

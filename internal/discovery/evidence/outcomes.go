@@ -125,10 +125,14 @@ func (c *Collector) discardReport(report *outcome.InstanceCounts) {
 // after the per-client limit. serviceTotal covers that client's requests to the whole service.
 // sharedIdentity is true if other streams use the client's identity.
 func (c *Collector) addInstanceOutcomes(r *ClientStream, sharedIdentity bool, capped cappedCounts, serviceTotal outcome.Counts, report *outcome.InstanceCounts) {
+	o := capped.buffer
+	if report.HasLatency() {
+		r.SampleLatency(&o.samples, report)
+		c.markDirty(o)
+	}
 	if capped.total == 0 {
 		return
 	}
-	o := capped.buffer
 	x := r.CompareWithPeers(serviceTotal, capped.total, capped.failed, report.Refused > 0)
 	x.Unanswered = min(report.Unanswered, capped.failed)
 	if sharedIdentity {

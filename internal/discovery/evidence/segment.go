@@ -39,7 +39,7 @@ type segmentHeader struct {
 }
 
 const (
-	fileFormat     = "fairlead evidence 5"
+	fileFormat     = "fairlead evidence 6"
 	maxFileBytes   = 256 << 20 // limits an archive file's size and its decompression window
 	maxHeaderBytes = 64 << 20
 )
@@ -139,10 +139,11 @@ func appendTick(b []byte, t Tick) []byte {
 			b = appendUvarints(b, o.Unanswered, o.PeerResults, o.PeerFailed)
 			b = appendClientFailures(b, o.TopFailingClients)
 		}
+		b = appendLatency(b, r.Latency)
 		b = appendCallerFault(b, r.CallerFault)
 		b = append(b, boolByte(r.Stats != nil))
 		if s := r.Stats; s != nil {
-			b = appendUvarints(b, uint64(s.Requests), uint64(s.Errors), s.BusyMicros, uint64(len(s.Latency)))
+			b = appendUvarints(b, uint64(s.Requests), uint64(s.Errors), s.BusyMicros, uint64(s.Overdue), uint64(len(s.Latency)))
 			b = appendUvarints(b, s.Latency...)
 		}
 	}
@@ -163,6 +164,19 @@ func appendClientFailures(b []byte, failures outcome.FailuresByClient) []byte {
 		b = binary.AppendUvarint(b, uint64(len(s.Identity)))
 		b = append(b, s.Identity...)
 		b = appendUvarints(b, s.Results, s.Failed, s.Compared, s.ExpectedMilliFailures)
+	}
+	return b
+}
+
+func appendLatency(b []byte, records []outcome.Latency) []byte {
+	b = binary.AppendUvarint(b, uint64(len(records)))
+	for _, x := range records {
+		b = append(b, x.Seconds, boolByte(x.OtherZones), boolByte(x.Newer), boolByte(x.SoleClient))
+		b = binary.AppendUvarint(b, uint64(len(x.Own)))
+		for _, s := range x.Own {
+			b = appendUvarints(append(b, s.Bucket), uint64(s.FromGateways), uint64(s.FromOthers), uint64(s.Reporters))
+		}
+		b = appendUvarints(binary.AppendUvarint(b, uint64(len(x.Peers))), x.Peers...)
 	}
 	return b
 }
@@ -268,16 +282,33 @@ func (d *decoder) readInstanceEvidence() InstanceEvidence {
 		}
 		r.Outcomes = append(r.Outcomes, o)
 	}
+	for range d.readLength() {
+		r.Latency = append(r.Latency, d.readLatency())
+	}
 	if d.readBytes(1)[0] == 1 {
 		r.CallerFault = &eligibility.CallerFault{Revision: d.readBytes(1)[0] == 1, Caller: string(d.readBytes(d.readLength()))}
 		r.CallerFault.Results, r.CallerFault.Failed = uint32(d.readUvarint()), uint32(d.readUvarint())
 	}
 	if d.readBytes(1)[0] == 1 {
 		r.Stats = &outcome.Stats{Requests: uint32(d.readUvarint()), Errors: uint32(d.readUvarint())}
-		r.Stats.BusyMicros = d.readUvarint()
+		r.Stats.BusyMicros, r.Stats.Overdue = d.readUvarint(), uint32(d.readUvarint())
 		for range d.readLength() {
 			r.Stats.Latency = append(r.Stats.Latency, d.readUvarint())
 		}
 	}
 	return r
+}
+
+func (d *decoder) readLatency() outcome.Latency {
+	head := d.readBytes(4)
+	x := outcome.Latency{Seconds: head[0], OtherZones: head[1] == 1, Newer: head[2] == 1, SoleClient: head[3] == 1}
+	for range d.readLength() {
+		s := outcome.LatencySamples{Bucket: d.readBytes(1)[0]}
+		s.FromGateways, s.FromOthers, s.Reporters = uint16(d.readUvarint()), uint16(d.readUvarint()), outcome.ClientSet(d.readUvarint())
+		x.Own = append(x.Own, s)
+	}
+	for range d.readLength() {
+		x.Peers = append(x.Peers, d.readUvarint())
+	}
+	return x
 }

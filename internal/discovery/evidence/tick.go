@@ -70,6 +70,7 @@ func (c *Collector) emitService(s *service, out []InstanceEvidence) []InstanceEv
 		s.lastOutcomeTick = c.tick
 	}
 	s.current = outcome.Counts{}
+	s.compareLatencies(c.tick)
 	stillDirty := s.dirty[:0]
 	for _, o := range s.dirty {
 		if o.NumericID == 0 { // removed
@@ -82,7 +83,11 @@ func (c *Collector) emitService(s *service, out []InstanceEvidence) []InstanceEv
 			continue
 		}
 		c.markSuspectProbes(o)
-		if e, ok := o.takeEvidence(c.tick); ok {
+		e, ok := o.takeEvidence(c.tick)
+		if o.batchStart == 0 { // the batch has ended
+			e.Latency, o.latencyChanged = o.takeLatency(c.tick), false
+		}
+		if ok || len(e.Latency) > 0 {
 			out = append(out, InstanceEvidence{o.NumericID, e, o.takeStats(c.tick)})
 		}
 		if o.dirty {
@@ -166,7 +171,7 @@ func (b *instanceBuffer) takeEvidence(nowTick int64) (e eligibility.Evidence, ok
 		b.outcomes = outcome.Outcomes{}
 	}
 	e.CallerFault, b.callerFault = b.callerFault, nil
-	if !bad && !b.probeChanged && !b.selfChanged && !unbatched && e.CallerFault == nil && (nowTick+int64(b.NumericID))%successBatchTicks != 0 {
+	if !bad && !b.probeChanged && !b.selfChanged && !b.latencyChanged && !unbatched && e.CallerFault == nil && (nowTick+int64(b.NumericID))%successBatchTicks != 0 {
 		return e, false
 	}
 	if b.batchedSuccesses.OK > 0 {

@@ -138,5 +138,5 @@ func FindQuarantines(records []Record) (out []Quarantine) {
 // IsFlap reports whether r counts as flapping: an ejection or recovery caused by health signals.
 func (r Record) IsFlap() bool {
 	out := (r.From == eligibility.Ineligible) != (r.To == eligibility.Ineligible)
-	return out && r.RecomputedAfter == 0 && r.FromRule != eligibility.Starting && r.FromRule.IsEvidenceBased() && r.Rule.IsEvidenceBased()
+	return out && r.RecomputedAfter == 0 && r.FromRule != eligibility.Starting && eligibility.CountsAsFlap(r.FromRule, r.Rule)
 }

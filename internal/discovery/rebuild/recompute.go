@@ -213,7 +213,7 @@ func checkpoint(previous *eligibility.State, change *history.Record, start int64
 	case change.Tick <= start:
 	case !change.FromRule.IsEvidenceBased(): // evidence cannot reproduce a start or the end of an override
 	case previous == nil && change.From != eligibility.Ineligible: // earlier changes are archived
-		return &eligibility.State{RegisteredAt: change.State.RegisteredAt, Verdict: change.From, Rule: change.FromRule, Weight: 1000, Ready: true}
+		return &eligibility.State{RegisteredAt: change.State.RegisteredAt, ReadyAt: change.State.ReadyAt, Verdict: change.From, Rule: change.FromRule, Weight: 1000, Ready: true}
 	case previous == nil:
 	case change.RecomputedAfter != 0 && change.RecomputedAfter < previous.Since: // a longer window has corrected previous
 	default:

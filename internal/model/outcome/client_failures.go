@@ -37,7 +37,9 @@ type ClientFailures struct {
 	Sample
 }
 
-func (f ClientFailures) IsGateway() bool { return strings.HasPrefix(f.Identity, "gateway/") }
+const gatewayPrefix = "gateway/"
+
+func (f ClientFailures) IsGateway() bool { return strings.HasPrefix(f.Identity, gatewayPrefix) }
 
 // MaxFailureReporters is the most clients whose failures are tracked by name for one instance.
 const MaxFailureReporters = 8

@@ -16,9 +16,10 @@ type Observation struct {
 // MergedOutcomes sums one second of request results for an instance from all clients of a relay.
 type MergedOutcomes struct {
 	Instance  string
-	Outcomes        // totals, capped per client
-	Partition       // the same totals, split by whether most of a client's requests failed
-	Stats     Stats // uncapped request counts and timings
+	Outcomes            // totals, capped per client
+	Partition           // the same totals, split by whether most of a client's requests failed
+	Stats     Stats     // uncapped request counts and timings
+	Samples   SampleSet // latencies, capped per client
 }
 
 // Partition splits an instance's request results between failing and healthy clients. A client is
@@ -51,6 +52,7 @@ type MergedBatch struct {
 	ServiceSubtotals []ServiceSubtotal // one entry per service and caller zone or revision, sorted by service
 	Labels           []string          // zone and revision names, referred to by index
 	Loads            []Load            // one entry per revision; set by the sender
+	RevisionSamples  []RevisionSample  // only for services with several revisions; set by the sender
 	Reports          int               // number of client reports merged
 }
 
@@ -155,11 +157,12 @@ func (m *Merger) markSeen(instance string, passID uint64) bool {
 // across all instances. sharesQuota is true if other streams use the same client identity.
 func (m *Merger) addCounts(stream *Stream, sharesQuota bool, instance string, serviceTotal Counts, counts InstanceCounts) {
 	n, failed := counts.Capped()
+	o := m.pending[instance]
+	o.stats.AddCounts(&counts)
+	stream.SampleLatency(&o.Samples, &counts)
 	if n == 0 {
 		return
 	}
-	o := m.pending[instance]
-	o.stats.AddCounts(&counts)
 	x := stream.CompareWithPeers(serviceTotal, n, failed, counts.Refused > 0)
 	x.Unanswered = min(counts.Unanswered, failed)
 	if sharesQuota {
@@ -198,7 +201,7 @@ func (m *Merger) Flush() MergedBatch {
 	for _, x := range m.order {
 		healthy := x.Outcomes
 		x.Outcomes, x.Stats = Total(healthy, &x.failingTotals), x.stats.Stats()
-		if x.Stats.Requests == 0 {
+		if x.stats.Empty() {
 			continue
 		}
 		if len(x.failingTotals[ByZone]) > 0 {

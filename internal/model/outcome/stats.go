@@ -1,6 +1,7 @@
 package outcome
 
 import (
+	"math"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -16,7 +17,8 @@ type Stats struct {
 // Timing holds the durations of a set of request attempts.
 type Timing struct {
 	BusyMicros uint64    // total duration, whatever the result
-	Latency    Histogram // time to first byte of successful attempts
+	Latency    Histogram // time to first byte of successful attempts, and the age of overdue ones
+	Overdue    uint32    // entries of Latency for attempts that were still waiting for a response
 }
 
 // Histogram lists the non-empty latency buckets in ascending order, each as count*32 + index.
@@ -59,6 +61,7 @@ func (h Histogram) Quantile(q float64) time.Duration {
 type Accumulator struct {
 	busyMicros       uint64
 	requests, errors uint32
+	overdue          uint32
 	latency          [latencyBuckets]uint32
 }
 
@@ -78,18 +81,20 @@ func (a *Accumulator) add(requests, errors uint32, t *Timing) {
 		return
 	}
 	saturatingAdd(&a.busyMicros, min(t.BusyMicros, uint64(requests)*uint64(maxBusy/time.Microsecond)))
-	successes := uint64(requests - errors)
+	overdue := min(t.Overdue, MaxCount)
+	saturatingAdd(&a.overdue, overdue)
+	remaining := min(uint64(requests-errors)+uint64(overdue), math.MaxUint32)
 	for _, entry := range t.Latency[:min(len(t.Latency), latencyBuckets)] {
-		n := min(entry/latencyBuckets, successes)
-		successes -= n
+		n := min(entry/latencyBuckets, remaining)
+		remaining -= n
 		saturatingAdd(&a.latency[entry%latencyBuckets], uint32(n))
 	}
 }
 
-func saturatingAdd[T uint32 | uint64](sum *T, n T) { *sum += min(n, ^*sum) }
+func saturatingAdd[T uint16 | uint32 | uint64](sum *T, n T) { *sum += min(n, ^*sum) }
 
 // Empty reports whether no requests have been added.
-func (a *Accumulator) Empty() bool { return a.requests == 0 }
+func (a *Accumulator) Empty() bool { return a.requests == 0 && a.overdue == 0 }
 
 // Stats returns the sums.
 func (a *Accumulator) Stats() Stats {
@@ -99,12 +104,13 @@ func (a *Accumulator) Stats() Stats {
 			entries = append(entries, uint64(n)*latencyBuckets+uint64(i))
 		}
 	}
-	return Stats{a.requests, a.errors, Timing{a.busyMicros, append(Histogram(nil), entries...)}}
+	return Stats{a.requests, a.errors, Timing{a.busyMicros, append(Histogram(nil), entries...), a.overdue}}
 }
 
 // Recorder collects a client's timings for one instance. It is lock-free and safe for concurrent use.
 type Recorder struct {
 	busyMicros atomic.Uint64
+	overdue    atomic.Uint32
 	// Allocated on first use, because a client may know many instances that it never calls.
 	latency atomic.Pointer[[latencyBuckets]atomic.Uint32]
 }
@@ -124,6 +130,18 @@ func (r *Recorder) Record(timeToFirstByte, duration time.Duration) {
 	i, _ := slices.BinarySearch(bucketBounds[:latencyBuckets-1], timeToFirstByte)
 	r.latency.Load()[i].Add(1)
 }
+
+// RecordOverdue adds an attempt that has waited age for its first byte and is still open. When the
+// attempt ends, pass Record a zero timeToFirstByte, so that the attempt counts once.
+func (r *Recorder) RecordOverdue(age time.Duration) {
+	if age > 0 {
+		r.Record(age, 0)
+		r.overdue.Add(1)
+	}
+}
+
+// FlushOverdue returns and resets the number of overdue attempts. Call it before [Recorder.Flush].
+func (r *Recorder) FlushOverdue() uint32 { return r.overdue.Swap(0) }
 
 // Flush returns the summed duration of all recorded requests and a histogram of their times to first
 // byte. It resets both.
