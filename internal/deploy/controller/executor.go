@@ -176,7 +176,7 @@ func (e *executor) checkInterrupted(r saga.Record) error {
 		return fmt.Errorf("%w: %s", saga.ErrSuperseded, reason)
 	}
 	// These sagas may wait for minutes on the very instances that a rollback removes.
-	yields := r.Kind == service.WorkTraffic || r.Kind == service.WorkScale || r.Kind == service.WorkRestart
+	yields := r.Kind == service.WorkTraffic && r.CurrentStep() == "capacity" || r.Kind == service.WorkScale || r.Kind == service.WorkRestart
 	if s := e.op.snapshot(); yields && s.Catalog.Value.Rollout.Active() {
 		if reason := s.RollbackDue(e.op.clusterState()); reason != "" {
 			return fmt.Errorf("%w: %s", saga.ErrSuperseded, reason)

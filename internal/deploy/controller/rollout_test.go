@@ -151,7 +151,7 @@ func (r *rolloutFixture) awaitShare(limit time.Duration, revision string, percen
 func (r *rolloutFixture) awaitRollback(limit time.Duration, reason alert.Reason, n int) {
 	r.t.Helper()
 	r.awaitStatus(limit, service.PhaseRolledBack, reason)
-	time.Sleep(time.Minute)
+	time.Sleep(30 * time.Second)
 	if got := r.revision(rev2).State; r.share(rev1) != 100 || len(r.live(rev1)) != n || len(r.live(rev2)) > 0 || got == service.RevisionServing {
 		r.t.Fatalf("after the rollback, %s has %d%% and %d instances; %s is %s\n%s", rev1, r.share(rev1), len(r.live(rev1)), rev2, got, r.dump())
 	}
@@ -182,7 +182,7 @@ type rolloutTrace struct {
 // instances for its share.
 func (r *rolloutFixture) trace(n int) (stop func() rolloutTrace) {
 	out := rolloutTrace{liveAt: map[int]int{}}
-	stopPolling := r.poll(func() {
+	sample := func() {
 		if p := r.share(rev2); p > 0 && len(out.shares) == 0 || len(out.shares) > 0 && p != out.shares[len(out.shares)-1] {
 			out.shares, out.liveAt[p] = append(out.shares, p), len(r.live(rev2))
 		}
@@ -192,8 +192,21 @@ func (r *rolloutFixture) trace(n int) (stop func() rolloutTrace) {
 				r.t.Errorf("%s has %d%% of the traffic with %d of %d instances", rev, p, live, n)
 			}
 		}
-	})
-	return func() rolloutTrace { stopPolling(); return out }
+	}
+	done, finished := make(chan struct{}), make(chan struct{})
+	go func() {
+		defer close(finished)
+		for sample(); ; sample() {
+			select {
+			case <-done:
+				return
+			case <-r.finished:
+				return
+			case <-time.After(250 * time.Millisecond):
+			}
+		}
+	}()
+	return func() rolloutTrace { close(done); <-finished; sample(); return out }
 }
 
 func canaryAt(steps ...int) service.Strategy {
@@ -226,7 +239,7 @@ func TestCanary_RollsBack(t *testing.T) {
 	regress := func(r *rolloutFixture) { r.set(rolloutHealth{bad: rev2}) }
 	atGate := func(r *rolloutFixture) {
 		r.awaitStatus(time.Minute, service.PhaseProgressing, service.ReasonAwaitingPromotion)
-		time.Sleep(5 * time.Minute)
+		time.Sleep(time.Minute)
 	}
 	abort := func(r *rolloutFixture) {
 		if err := r.abort("hello"); err != nil {
@@ -451,7 +464,12 @@ func TestSurge_LimitsInstancesInBothDirections(t *testing.T) {
 		t.Run(fmt.Sprint(tc), func(t *testing.T) {
 			withRollout(t, tc.n, nil, func(r *rolloutFixture) {
 				stop := r.trace(tc.n)
-				r.release("two", service.Strategy{MaxSurge: tc.surge, Canary: tc.steps})
+				s := service.Strategy{}
+				if tc.steps != nil {
+					s = canaryAt(tc.steps...)
+				}
+				s.MaxSurge = tc.surge
+				r.release("two", s)
 				r.awaitStatus(5*time.Minute, service.PhaseWatching, service.ReasonWatching)
 				if live := len(r.live(rev2)); live != tc.n {
 					t.Errorf("%d instances after the rollout, want %d", live, tc.n)

@@ -84,7 +84,7 @@ func (s *Snapshot) StartingCount(d Desired, r Revision, percent int, cs *Cluster
 	}
 	serving := 1 // each revision's count is rounded up, so only one of their last instances is counted
 	for _, doc := range s.Revisions {
-		if s.Catalog.Value.Serves(doc.Value.Name) {
+		if s.Catalog.Value.Serves(doc.Value.Name) && !s.Catalog.Value.Rollout.checksWith(doc.Value.Name) {
 			serving += max(s.InstanceCount(doc.Value)-1, 0)
 		}
 	}

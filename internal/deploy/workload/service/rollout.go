@@ -82,7 +82,9 @@ type RolloutStatus struct {
 	Rollout
 	Serving                  int  // the revision's current share of the traffic
 	Crashes, BaselineCrashes int  // unexpected exits since the rollout began
-	Waiting                  bool // the rollout waits for an operator to promote or abort it
+	Waiting                  bool // the rollout waits for an operator to promote, abort or retry it
+	// WatchLeft is the remaining time in [PhaseWatching], if known.
+	WatchLeft time.Duration
 }
 
 // Promotion is an operator's approval for a canary to continue.

@@ -1,12 +1,23 @@
 package service
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
+
+const cannotShift = "cannot use a canary, slow start or surge limit"
+
+// ValidateFor is like [Strategy.Validate], and also checks that a revision with template t can use s.
+func (s Strategy) ValidateFor(t Template) error {
+	if s.gradual() && t.Handover == HandoverExclusive {
+		return naming.Invalidf("deploy without these settings", "%s: an exclusive handover stops the old revision before the new one starts", cannotShift)
+	}
+	return s.Validate()
+}
 
 // applyStrategy stores the strategy of a deploy request, and checks that the service can use it. d must
 // already have the request's template and traffic flags.
@@ -16,21 +27,19 @@ func (d *Desired) applyStrategy(e DeployEdit, c Catalog, revs []Revision) error 
 	if e.StrategyOverride.Immediate && (len(s.Canary) > 0 || s.SlowStart) {
 		return naming.Invalidf("use only one of them", "an immediate rollout cannot have canary steps or a slow start")
 	}
-	for _, s := range []Strategy{d.Strategy, s} {
-		if err := s.Validate(); err != nil {
-			return err
-		}
+	if err := cmp.Or(d.Strategy.Validate(), s.ValidateFor(d.Template)); err != nil {
+		return err
 	}
 	baseline, replaces := findRevision(revs, c.baseline())
 	replaces = replaces && d.rolloutPending(c, revs)
-	const what = "cannot use a canary, slow start or surge limit"
+	const what = cannotShift
 	switch {
 	case d.IsPool() && !s.IsZero():
 		return naming.Invalidf("remove the rollout settings", "%s is a pool, which has no requests to compare or divide", d.Service)
 	case !s.gradual():
 		return nil
-	case d.Template.Handover == HandoverExclusive, replaces && baseline.Exclusive():
-		return naming.Invalidf("deploy without these settings", "%s: an exclusive handover stops the old revision before the new one starts", what)
+	case replaces && baseline.Exclusive():
+		return s.ValidateFor(baseline.Template)
 	case replaces && d.Template.Group != "" && d.Template.Group == baseline.Template.Group:
 		return naming.Invalidf("give the new revision its own request group, or deploy without these settings",
 			"%s: the new revision shares request group %q with %s, so their requests cannot be told apart", what, d.Template.Group, baseline.Name)

@@ -66,7 +66,7 @@ func (s *Snapshot) RolloutStatus(cs *ClusterState) (status RolloutStatus, change
 	status.Crashes, status.BaselineCrashes = j.crashes.exits, j.baselineCrashes.exits
 	old := j.Rollout
 	status.Rollout = j.decide()
-	status.Waiting = status.Phase == PhaseProgressing && j.waiting
+	status.Waiting, status.WatchLeft = j.waiting, j.watchLeft
 	return status, status.Phase != old.Phase || status.Step != old.Step || status.Percent != old.Percent
 }
 
@@ -83,7 +83,8 @@ type rolloutJudge struct {
 	rolloutView
 	cs                       *ClusterState
 	crashes, baselineCrashes crashCount
-	waiting                  bool // an operator must promote or abort the rollout
+	waiting                  bool // the rollout cannot continue without an operator
+	watchLeft                time.Duration
 }
 
 func (j *rolloutJudge) decide() Rollout {
@@ -121,7 +122,8 @@ func (v rolloutView) watching(cs *ClusterState) Rollout {
 	if !*v.Strategy.AutoRollback || cs.Rollouts == nil || cs.Rollouts.WatchPeriod() <= 0 {
 		return v.enter(PhaseComplete, ReasonNotVerified, "%s is deployed. Automatic rollback is off.", v.Revision)
 	}
-	return v.enter(PhaseWatching, ReasonWatching, "%s is deployed, and is rolled back if it crashes or regresses.", v.Revision)
+	return v.enter(PhaseWatching, ReasonWatching, "%s is rolled back to %s if it crashes or regresses in the next %s.",
+		v.Revision, v.Baseline, cs.Rollouts.WatchPeriod())
 }
 
 // compare updates Analysis with the comparison that round identifies.
@@ -195,6 +197,7 @@ func (j *rolloutJudge) rollBack(reason alert.Reason, cause string) Rollout {
 func (j *rolloutJudge) continueRollback() Rollout {
 	serving := j.serving(j.Revision)
 	if failed, ok := j.s.FailedTrafficChange(); ok {
+		j.waiting = true
 		return j.explain(j.Reason, "%s should be rolled back (%s), but %s failed too: %s. Run `fairlead retry %s`, or deploy a fix.",
 			j.Revision, j.Cause, j.Baseline, failed.Value.Error, j.s.Service)
 	}
@@ -323,7 +326,8 @@ func (j *rolloutJudge) watch() Rollout {
 		return j.enter(PhaseConfirming, alert.Reason(suspected), "%s may have regressed. Sending %d%% of the traffic to %s to compare them.",
 			j.Revision, confirmShare, j.Baseline)
 	}
-	over := elapsed >= j.cs.Rollouts.WatchPeriod()
+	j.watchLeft = j.cs.Rollouts.WatchPeriod() - elapsed
+	over := j.watchLeft <= 0
 	next, requests := j.Rollout, j.Analysis.Revision.Requests
 	switch {
 	case j.bothCrash() || j.Analysis.BothFailing || suspected != "" && j.Reason == ReasonBothFailing:
@@ -333,7 +337,7 @@ func (j *rolloutJudge) watch() Rollout {
 			j.Revision, errorRateText(j.Analysis.Revision), latencyText(j.Analysis.Revision), j.Baseline, j.s.Service)
 	case !over:
 		next = j.explain(ReasonWatching, "%s is rolled back to %s if it crashes or regresses in the next %s.",
-			j.Revision, j.Baseline, (j.cs.Rollouts.WatchPeriod() - elapsed).Round(time.Second))
+			j.Revision, j.Baseline, j.watchLeft.Round(time.Second))
 	case j.Analysis.Compared < DefaultMinRequests || j.Analysis.Undecided:
 		next = j.explain(ReasonInconclusive, "%s did not crash repeatedly, but its %d requests are too few to rule out a regression.", j.Revision, requests)
 	default:

@@ -34,6 +34,12 @@ func (r Rollout) includes(name string) bool {
 	return name != "" && (name == r.Revision || name == r.Baseline)
 }
 
+// checksWith reports whether the named revision has traffic only to check a suspected regression. Its
+// instance count then says nothing about demand.
+func (r Rollout) checksWith(name string) bool {
+	return name == r.Baseline && r.Checks > 0 && r.Active()
+}
+
 // rolloutView is a rollout together with the records of its service.
 type rolloutView struct {
 	Rollout
@@ -173,12 +179,12 @@ func (v rolloutView) countAt(revision string, share int) int {
 		return max(slots, 1)
 	case v.Phase == PhaseConfirming, !bounded && (!isNew || v.Strategy.SlowStart):
 		return full
+	case v.surrenders(revision):
+		return max((full*share+50)/100, 1) // rounding both counts up would use up a surge of one
 	case isNew:
 		return max(percentOfCount(full, share), 1)
-	case v.Phase == PhaseRollingBack:
-		return max(percentOfCount(full, share), min(slots, full), 1)
 	}
-	return max((full*share+50)/100, 1) // rounding both counts up would use up a surge of one
+	return max(percentOfCount(full, share), min(slots, full), 1)
 }
 
 // count returns the fixed instance count of a revision that the rollout sizes. While traffic moves, each
