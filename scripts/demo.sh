@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Starts a cluster, rolls out a revision under load and shows a failed release. The cluster then
-# runs until Ctrl-C, unless DEMO_EXIT=1 is set.
+# Starts a cluster, rolls out a revision under load, and shows how a bad release and a slow instance
+# are caught. The cluster then runs until Ctrl-C, unless DEMO_EXIT=1 is set.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 PATH="$PWD/bin:$PATH"
@@ -11,9 +11,11 @@ data=$(mktemp -d "${TMPDIR:-/tmp}/fairlead-demo.XXXXXX")
 export FAIRLEAD_DATA=$data
 log=$data/up.log
 up=
+clients=()
 finish() {
   code=$?
   trap - EXIT INT TERM HUP
+  [ "${#clients[@]}" = 0 ] || kill "${clients[@]}" 2>/dev/null || true
   if [ -n "$up" ] && kill -0 "$up" 2>/dev/null; then kill -INT "$up"; wait "$up" || true; fi
   [ "$code" = 0 ] || cat "$log" >&2
   rm -rf "$data"
@@ -21,7 +23,7 @@ finish() {
 trap finish EXIT
 trap 'exit 0' INT TERM HUP
 
-go build -o bin/hello ./examples/hello
+go build -o bin/ ./examples/hello ./examples/faulty
 
 heading "Start a single-process cluster"
 set -m # use a separate process group, or Ctrl-C plus the SIGINT from finish would force an exit
@@ -56,9 +58,31 @@ heading "Deploy a release that crashes"
 run fairlead deploy hello --ready-timeout 5s -- sh -c 'echo no database; sleep 1.5; exit 3' || true
 run curl -s -H 'Host: hello.localhost' "http://$gateway/"
 
-heading "Show status and events"
-run fairlead status hello
-run fairlead events hello
+heading "Deploy a release that starts, but fails half of its requests"
+run fairlead deploy shop --instances 4 -- ./bin/faulty
+for _ in 1 2 3; do
+  curl -s -H 'Host: shop.localhost' "http://$gateway/?[1-100000000]" >/dev/null &
+  clients+=($!)
+done
+if run fairlead deploy shop --env ERROR_PERCENT=50 --verify; then
+  echo "the release was not rolled back" >&2
+  exit 1
+fi
+run fairlead explain shop
+run fairlead abort shop
+
+heading "Make one of the four instances 50 times slower"
+run curl -s -H 'Host: shop.localhost' "http://$gateway/slow"
+drained() { fairlead instances shop | grep -E 'ineligible.*slow' >/dev/null; }
+for _ in $(seq 120); do
+  if drained; then break; fi
+  sleep 1
+done
+drained || { echo "the slow instance was not drained" >&2; exit 1; }
+run fairlead instances shop
+run fairlead explain shop
+kill "${clients[@]}"
+clients=()
 
 heading "The cluster runs until Ctrl-C. To use it from another terminal:"
 printf '  export PATH=%s/bin:$PATH FAIRLEAD_DATA=%s\n  curl http://hello.localhost:%s/\n' "$PWD" "$data" "${gateway##*:}"
