@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
@@ -19,6 +20,10 @@ type Counts struct{ OK, Failed, InFlight uint64 }
 type Load struct {
 	Service, Revision, Instance string
 	Counts
+	// Latency, if positive, is the time to first byte of one successful request to Instance. If Overdue is
+	// set, it is the age of a request that has had no response.
+	Latency time.Duration
+	Overdue bool
 }
 
 // View returns a service's view, or nil if there is none or the client may not call the service.
@@ -40,7 +45,7 @@ func (h *Hub) Report(id Identity, zone string, loads []Load) {
 	h.outcomes.add(id.Caller, zone, loads)
 }
 
-// demandOnly returns loads without what could be evidence of health: the instances and the failures.
+// demandOnly returns loads without what could be evidence of health: instances, failures and latency.
 func demandOnly(loads []Load) []Load {
 	out := make([]Load, len(loads))
 	for i, l := range loads {
@@ -60,9 +65,29 @@ type callerOutcomes struct {
 	send      func(*pb.ReportOutcomesRequest) // nil until the first batch
 	sequence  uint64
 	zone      string
-	instances map[string]*pb.InstanceOutcomes
+	instances map[string]*instanceOutcomes
 	revisions map[[2]string]*pb.RevisionLoad // by service and revision
 	idleTicks int
+}
+
+type instanceOutcomes struct {
+	ok, failed uint32
+	timing     outcome.Recorder
+}
+
+func (o *instanceOutcomes) add(l *Load) {
+	o.ok, o.failed = addCount(o.ok, l.OK), addCount(o.failed, l.Failed)
+	if l.Overdue {
+		o.timing.RecordOverdue(l.Latency)
+	} else {
+		o.timing.Record(l.Latency, 0)
+	}
+}
+
+func (o *instanceOutcomes) row(instance string) *pb.InstanceOutcomes {
+	row := &pb.InstanceOutcomes{Instance: instance, Ok: o.ok, Failed: o.failed, Overdue: o.timing.FlushOverdue()}
+	_, row.Latency = o.timing.Flush()
+	return row
 }
 
 // maxIdleTicks is how many seconds a caller's reporter is kept without outcomes.
@@ -73,7 +98,7 @@ func (b *outcomeBuffer) add(caller authz.Caller, zone string, loads []Load) {
 	defer b.mu.Unlock()
 	c := b.callers[caller]
 	if c == nil {
-		c = &callerOutcomes{instances: map[string]*pb.InstanceOutcomes{}, revisions: map[[2]string]*pb.RevisionLoad{}}
+		c = &callerOutcomes{instances: map[string]*instanceOutcomes{}, revisions: map[[2]string]*pb.RevisionLoad{}}
 		b.callers[caller] = c
 	}
 	c.zone = zone
@@ -82,19 +107,19 @@ func (b *outcomeBuffer) add(caller authz.Caller, zone string, loads []Load) {
 			return
 		}
 		if l.Instance != "" {
-			row := findOrAdd(c.instances, l.Instance, &pb.InstanceOutcomes{Instance: l.Instance})
-			row.Ok, row.Failed = addCount(row.GetOk(), l.OK), addCount(row.GetFailed(), l.Failed)
+			findOrAdd(c.instances, l.Instance).add(&l)
 			continue
 		}
-		row := findOrAdd(c.revisions, [2]string{l.Service, l.Revision}, &pb.RevisionLoad{Service: l.Service, Revision: l.Revision})
+		row := findOrAdd(c.revisions, [2]string{l.Service, l.Revision})
+		row.Service, row.Revision = l.Service, l.Revision
 		row.Ok, row.Failed = addCount(row.GetOk(), l.OK), addCount(row.GetFailed(), l.Failed)
 		row.InFlight = addCount(row.GetInFlight(), l.InFlight)
 	}
 }
 
-func findOrAdd[K comparable, V any](m map[K]*V, key K, initial *V) *V {
+func findOrAdd[K comparable, V any](m map[K]*V, key K) *V {
 	if m[key] == nil {
-		m[key] = initial
+		m[key] = new(V)
 	}
 	return m[key]
 }
@@ -119,10 +144,11 @@ func (b *outcomeBuffer) flush(upstream Upstream) {
 			c.send = upstream.NewReporter(caller)
 		}
 		c.sequence, c.idleTicks = c.sequence+1, 0
-		c.send(&pb.ReportOutcomesRequest{
-			Sequence: c.sequence, Zone: c.zone,
-			Rows: slices.Collect(maps.Values(c.instances)), Loads: slices.Collect(maps.Values(c.revisions)),
-		})
+		m := &pb.ReportOutcomesRequest{Sequence: c.sequence, Zone: c.zone, Loads: slices.Collect(maps.Values(c.revisions))}
+		for instance, o := range c.instances {
+			m.Rows = append(m.Rows, o.row(instance))
+		}
+		c.send(m)
 		clear(c.instances)
 		for key, l := range c.revisions {
 			// A last report of zero lets the control plane tell an idle client from one that is cut off.

@@ -7,12 +7,14 @@ import (
 	"strings"
 
 	"connectrpc.com/connect"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/resolver"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // Resolve returns the agent's cached view of a service.
@@ -107,26 +109,28 @@ func (a *Agent) Report(ctx context.Context, req *connect.Request[fairleadv1.Repo
 	if len(all) > maxOutcomes {
 		return nil, errcode.New(errcode.Invalid, "split the report into smaller batches", "the report has %d outcomes; the limit is %d", len(all), maxOutcomes)
 	}
-	outcomes := make([]resolver.Outcome, len(all))
 	for i, o := range all { // validate first, so that an invalid report has no effect
-		known := false
-		if outcomes[i], known = parseOutcome(o.GetOutcome()); !known {
-			return nil, errcode.New(errcode.Invalid, "use good, failed, refused, stale or unknown", "outcome %d has invalid value %q", i+1, o.GetOutcome())
+		if err := checkOutcome(i+1, o); err != nil {
+			return nil, err
 		}
 	}
 	resp := &fairleadv1.ReportResponse{}
-	for i, o := range all {
+	for _, o := range all {
 		p, owned := a.picks.take(workload, o.GetPick())
 		if !owned {
 			resp.Discarded++
 			continue
 		}
-		if r, err := a.cfg.Resolver.Resolve(p.service); err == nil && r.View != nil && a.authorize(workload, p.service, r.View.Callers) != nil {
-			p.pick.Done(resolver.Unknown) // the policy changed after the pick
-			resp.Discarded++
-			continue
+		var failures view.FailureCodes
+		if r, err := a.cfg.Resolver.Resolve(p.service); err == nil && r.View != nil {
+			if a.authorize(workload, p.service, r.View.Callers) != nil {
+				p.pick.Done(resolver.Unknown) // the policy changed after the pick
+				resp.Discarded++
+				continue
+			}
+			failures = r.View.FailureCodes
 		}
-		p.pick.DoneWith(outcomes[i], resolver.Measurement{
+		p.pick.DoneWith(classify(o, &failures), resolver.Measurement{
 			Bytes: o.GetBytes(), Latency: o.GetLatency().AsDuration(), Busy: o.GetBusy().AsDuration(),
 		})
 		resp.Accepted++
@@ -134,6 +138,39 @@ func (a *Agent) Report(ctx context.Context, req *connect.Request[fairleadv1.Repo
 	a.metrics.outcomes.WithLabelValues("accepted").Add(float64(resp.GetAccepted()))
 	a.metrics.outcomes.WithLabelValues("discarded").Add(float64(resp.GetDiscarded()))
 	return connect.NewResponse(resp), nil
+}
+
+// checkOutcome validates the nth outcome of a report.
+func checkOutcome(n int, o *fairleadv1.PickOutcome) error {
+	hasHTTP, hasGRPC := o.GetHttpStatus() != 0, o.GrpcStatus != nil
+	_, named := parseOutcome(o.GetOutcome())
+	switch {
+	case hasHTTP && hasGRPC, (hasHTTP || hasGRPC) && o.GetOutcome() != "":
+		return errcode.New(errcode.Invalid, "set only one of them", "outcome %d has more than one of outcome, httpStatus and grpcStatus", n)
+	case hasHTTP && (o.GetHttpStatus() < 100 || o.GetHttpStatus() > 599):
+		return errcode.New(errcode.Invalid, "use a code from 100 to 599", "outcome %d has invalid httpStatus %d", n, o.GetHttpStatus())
+	case codes.Code(o.GetGrpcStatus()) > codes.Unauthenticated:
+		return errcode.New(errcode.Invalid, "use a code from 0 to 16", "outcome %d has invalid grpcStatus %d", n, o.GetGrpcStatus())
+	case !hasHTTP && !hasGRPC && !named:
+		return errcode.New(errcode.Invalid, "use good, failed, refused, stale or unknown, or set httpStatus or grpcStatus",
+			"outcome %d has invalid value %q", n, o.GetOutcome())
+	}
+	return nil
+}
+
+// classify returns the outcome that o names, or the one that the service's failure codes give its status.
+func classify(o *fairleadv1.PickOutcome, failures *view.FailureCodes) resolver.Outcome {
+	if named, ok := parseOutcome(o.GetOutcome()); ok {
+		return named
+	}
+	isGRPC := o.GrpcStatus != nil
+	switch {
+	case isGRPC && failures.GRPCFailure(o.GetGrpcStatus()), !isGRPC && failures.HTTPFailure(int(o.GetHttpStatus())):
+		return resolver.Failed
+	case codes.Code(o.GetGrpcStatus()) == codes.Canceled:
+		return resolver.Unknown
+	}
+	return resolver.Good
 }
 
 func parseOutcome(s string) (resolver.Outcome, bool) {

@@ -196,6 +196,8 @@ type serviceEndpoints struct {
 	view      *view.Service
 	zones     map[string]bool
 	resources map[[2]string]*resource // by tag and client zone
+	indexed   *view.Service           // the view of instances, which may differ from that of resources
+	instances map[netip.AddrPort]*view.Endpoint
 }
 
 // acquire returns a service's cache, which is kept until each caller has called release.
@@ -238,6 +240,22 @@ func (s *serviceEndpoints) get(v *view.Service, t target, clientZone string) *re
 		s.resources[key] = endpointsResource(v, t, clientZone)
 	}
 	return s.resources[key]
+}
+
+// instanceAt returns the instance in v that has an address, or nil.
+func (s *serviceEndpoints) instanceAt(v *view.Service, address netip.AddrPort) *view.Endpoint {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.indexed != v {
+		s.indexed, s.instances = v, make(map[netip.AddrPort]*view.Endpoint, len(v.Endpoints))
+		for i := range v.Endpoints { // a restarted process takes over its predecessor's address
+			e := &v.Endpoints[i]
+			if a := socketAddress(e); a.IsValid() && !e.IsActivator() {
+				s.instances[a] = e
+			}
+		}
+	}
+	return s.instances[address]
 }
 
 func endpointsResource(v *view.Service, t target, clientZone string) *resource {

@@ -97,7 +97,7 @@ func (s *Server) report(n *node, clusters []*endpointv3.ClusterStats) {
 			continue
 		}
 		if t, ok := parseTarget(c.GetClusterName()); ok {
-			loads = append(loads, loadsOf(s.cfg.Hub.View(n.identity, t.service), c)...)
+			loads = append(loads, loadsOf(s.cfg.Hub.View(n.identity, t.service), c, n.logged[t.service])...)
 		}
 	}
 	if len(loads) == 0 {
@@ -112,8 +112,9 @@ func (s *Server) report(n *node, clusters []*endpointv3.ClusterStats) {
 }
 
 // loadsOf attributes a cluster's request counts to the instances in v, which may be nil. Counts that do
-// not name an endpoint are attributed to the locality's revision, never to its instances.
-func loadsOf(v *view.Service, c *endpointv3.ClusterStats) (loads []downstream.Load) {
+// not name an endpoint are attributed to the locality's revision, never to its instances. If the client
+// logs its attempts, only the requests in flight are used, so that none counts twice.
+func loadsOf(v *view.Service, c *endpointv3.ClusterStats, logged bool) (loads []downstream.Load) {
 	if v == nil {
 		return nil
 	}
@@ -121,14 +122,12 @@ func loadsOf(v *view.Service, c *endpointv3.ClusterStats) (loads []downstream.Lo
 	for _, l := range c.GetUpstreamLocalityStats() {
 		rest := byRevision[revisionOf(l.GetLocality())]
 		rest.InFlight += l.GetTotalRequestsInProgress()
-		if len(l.GetUpstreamEndpointStats()) == 0 {
+		if len(l.GetUpstreamEndpointStats()) == 0 && !logged {
 			rest.OK, rest.Failed = rest.OK+l.GetTotalSuccessfulRequests(), rest.Failed+l.GetTotalErrorRequests()
 		}
 		byRevision[revisionOf(l.GetLocality())] = rest
 		for _, e := range l.GetUpstreamEndpointStats() {
-			socket := e.GetAddress().GetSocketAddress()
-			if ip, err := netip.ParseAddr(socket.GetAddress()); err == nil {
-				address := netip.AddrPortFrom(ip, uint16(socket.GetPortValue()))
+			if address := parseAddress(e.GetAddress()); address.IsValid() && !logged {
 				sum := byAddress[address]
 				byAddress[address] = downstream.Counts{OK: sum.OK + e.GetTotalSuccessfulRequests(), Failed: sum.Failed + e.GetTotalErrorRequests()}
 			}

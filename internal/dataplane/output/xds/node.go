@@ -28,6 +28,9 @@ type node struct {
 	zone      string
 	isEnvoy   bool
 	listeners []proxyListener
+	// logged holds the services whose outcomes come from Envoy's access log, and not from its load reports.
+	// They are those of its listeners, unless the client is anonymous and so cannot supply evidence.
+	logged map[string]bool
 }
 
 // identify authenticates the client that sent n in its first request.
@@ -43,21 +46,26 @@ func (s *Server) identify(ctx context.Context, n *corev3.Node) (*node, error) {
 	sum := sha256.Sum256([]byte(n.GetId()))
 	out := &node{
 		session: hex.EncodeToString(sum[:8]), library: libraryOf(n), isEnvoy: n.GetUserAgentName() == "envoy",
-		zone: cmp.Or(n.GetLocality().GetZone(), s.cfg.Zone),
+		zone: cmp.Or(n.GetLocality().GetZone(), s.cfg.Zone), logged: map[string]bool{},
 	}
 	if _, ok := outcome.ParseLabel(out.zone); !ok {
 		return nil, errcode.New(errcode.Invalid, "use the zone's name, as shown by `fairlead hosts`", "invalid node.locality.zone")
+	}
+	if out.identity, err = s.cfg.Authenticate(ctx, metadata.Token); err != nil {
+		return nil, err
 	}
 	for _, l := range metadata.Listeners {
 		x := proxyListener{address: l.Address}
 		for _, name := range l.Services {
 			t, _ := parseTarget(name) // checked by parseMetadata
 			x.targets = append(x.targets, t)
+			if !out.identity.Anonymous {
+				out.logged[t.service] = true
+			}
 		}
 		out.listeners = append(out.listeners, x)
 	}
-	out.identity, err = s.cfg.Authenticate(ctx, metadata.Token)
-	return out, err
+	return out, nil
 }
 
 func parseMetadata(n *corev3.Node) (m bootstrap.Metadata, err error) {

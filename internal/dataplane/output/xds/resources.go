@@ -93,7 +93,9 @@ const noLimit = 1 << 30
 // value is below the common server timeout of 5 s, so that the two ends do not close at once.
 const upstreamIdleTimeout = 4 * time.Second
 
-func cluster(t target, protocol view.Protocol) *clusterv3.Cluster {
+// cluster returns a target's cluster. It keeps the default policy, weighted round robin: least-request
+// would send more requests to an instance that fails quickly, and would distort traffic splits.
+func cluster(t target, protocol view.Protocol, failures view.FailureCodes) *clusterv3.Cluster {
 	c := &clusterv3.Cluster{
 		Name:                 t.String(),
 		ClusterDiscoveryType: &clusterv3.Cluster_Type{Type: clusterv3.Cluster_EDS},
@@ -103,14 +105,7 @@ func cluster(t target, protocol view.Protocol) *clusterv3.Cluster {
 			HealthyPanicThreshold: &typev3.Percent{}, // disabled, because the view has been through the fraction guard
 			UpdateMergeWindow:     durationpb.New(0), // otherwise new weights apply up to a second after the ACK
 		},
-		// The times and the cap are those of package resolver.
-		OutlierDetection: &clusterv3.OutlierDetection{
-			Interval: durationpb.New(5 * time.Second), BaseEjectionTime: durationpb.New(5 * time.Second),
-			MaxEjectionTime: durationpb.New(5 * time.Minute), MaxEjectionPercent: wrapperspb.UInt32(50),
-			// These are the documented defaults. gRPC for Node.js crashes if they are omitted.
-			EnforcingSuccessRate: wrapperspb.UInt32(100), SuccessRateStdevFactor: wrapperspb.UInt32(1900),
-			SuccessRateMinimumHosts: wrapperspb.UInt32(5), SuccessRateRequestVolume: wrapperspb.UInt32(100),
-		},
+		OutlierDetection: outlierDetection(),
 		CircuitBreakers: &clusterv3.CircuitBreakers{Thresholds: []*clusterv3.CircuitBreakers_Thresholds{{
 			MaxConnections: wrapperspb.UInt32(noLimit), MaxPendingRequests: wrapperspb.UInt32(noLimit), MaxRequests: wrapperspb.UInt32(noLimit),
 			RetryBudget: &clusterv3.CircuitBreakers_Thresholds_RetryBudget{MinRetryConcurrency: wrapperspb.UInt32(100)},
@@ -130,15 +125,18 @@ func cluster(t target, protocol view.Protocol) *clusterv3.Cluster {
 		CommonHttpProtocolOptions: &corev3.HttpProtocolOptions{IdleTimeout: durationpb.New(upstreamIdleTimeout)},
 		UpstreamProtocolOptions:   &upstreamv3.HttpProtocolOptions_ExplicitHttpConfig_{ExplicitHttpConfig: version},
 	}
+	if m := failureMatcher(&failures); m != nil {
+		options.OutlierDetection = &upstreamv3.HttpProtocolOptions_OutlierDetection{ErrorMatcher: m}
+	}
 	c.TypedExtensionProtocolOptions = map[string]*anypb.Any{string(proto.MessageName(options)): pack(options)}
 	return c
 }
 
-func connectionManager(routeName string, filters ...*hcmv3.HttpFilter) *hcmv3.HttpConnectionManager {
+func connectionManager(routeName string, router *routerv3.Router, filters ...*hcmv3.HttpFilter) *hcmv3.HttpConnectionManager {
 	return &hcmv3.HttpConnectionManager{
 		StatPrefix:     "fairlead",
 		RouteSpecifier: &hcmv3.HttpConnectionManager_Rds{Rds: &hcmv3.Rds{RouteConfigName: routeName, ConfigSource: adsSource()}},
-		HttpFilters:    append(filters, httpFilter("envoy.filters.http.router", &routerv3.Router{})),
+		HttpFilters:    append(filters, httpFilter("envoy.filters.http.router", router)),
 	}
 }
 
@@ -156,7 +154,7 @@ func apiListener(name string, t target, denied bool) *listenerv3.Listener {
 			Percentage: &typev3.FractionalPercent{Numerator: 100},
 		}}))
 	}
-	return &listenerv3.Listener{Name: name, ApiListener: &listenerv3.ApiListener{ApiListener: pack(connectionManager(t.String(), filters...))}}
+	return &listenerv3.Listener{Name: name, ApiListener: &listenerv3.ApiListener{ApiListener: pack(connectionManager(t.String(), &routerv3.Router{}, filters...))}}
 }
 
 // proxyListener is a port on which Envoy accepts requests for some targets.
@@ -186,8 +184,12 @@ func (l proxyListener) withFilter(name string, config proto.Message) *listenerv3
 	}
 }
 
-func (l proxyListener) http() *listenerv3.Listener {
-	m := connectionManager(l.name())
+func (l proxyListener) http(logAttempts bool) *listenerv3.Listener {
+	router := &routerv3.Router{}
+	if logAttempts {
+		router = loggingRouter()
+	}
+	m := connectionManager(l.name(), router)
 	m.StripPortMode = &hcmv3.HttpConnectionManager_StripAnyHostPort{StripAnyHostPort: true}
 	m.StripTrailingHostDot = true
 	m.HttpProtocolOptions = &corev3.Http1ProtocolOptions{AcceptHttp_10: true, DefaultHostForHttp_10: "localhost"} // nginx's default

@@ -1,6 +1,6 @@
 // Package xds serves views to Envoy and to gRPC clients over the aggregated discovery service (ADS), in
-// its delta and state-of-the-world variants, and receives their load reports (LRS). Each stream is a
-// subscriber of a [downstream.Hub]. See docs/adr/0047.
+// its delta and state-of-the-world variants, and receives their load reports (LRS) and Envoy's access
+// log (ALS). Each discovery stream is a subscriber of a [downstream.Hub]. See docs/adr/0047 and 0080.
 package xds
 
 import (
@@ -16,6 +16,7 @@ import (
 	"time"
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	logservicev3 "github.com/envoyproxy/go-control-plane/envoy/service/accesslog/v3"
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 	loadstatsv3 "github.com/envoyproxy/go-control-plane/envoy/service/load_stats/v3"
 	"github.com/prometheus/client_golang/prometheus"
@@ -60,7 +61,7 @@ const (
 	maxNACKBytes = 400
 )
 
-// Server implements the discovery and load reporting services.
+// Server implements the discovery, load reporting and access log services.
 type Server struct {
 	cfg       Config
 	endpoints endpointCache
@@ -92,6 +93,7 @@ func ServerOptions() []grpc.ServerOption {
 func (s *Server) Register(r grpc.ServiceRegistrar) {
 	discoveryv3.RegisterAggregatedDiscoveryServiceServer(r, s)
 	loadstatsv3.RegisterLoadReportingServiceServer(r, s)
+	logservicev3.RegisterAccessLogServiceServer(r, s)
 }
 
 // StreamAggregatedResources serves the state-of-the-world protocol.

@@ -462,19 +462,14 @@ func TestLimits_RelayAppliesAdmission(t *testing.T) {
 }
 
 func TestLoadReports(t *testing.T) {
-	address := func(ip string) *corev3.Address {
-		return &corev3.Address{Address: &corev3.Address_SocketAddress{SocketAddress: &corev3.SocketAddress{
-			Address: ip, PortSpecifier: &corev3.SocketAddress_PortValue{PortValue: 80},
-		}}}
-	}
 	byLocality := &endpointv3.UpstreamLocalityStats{
 		Locality: &corev3.Locality{SubZone: "r1/1000"}, TotalSuccessfulRequests: 7, TotalErrorRequests: 3, TotalRequestsInProgress: 2,
 	}
 	byEndpoint := &endpointv3.UpstreamLocalityStats{
 		Locality: byLocality.Locality, TotalSuccessfulRequests: 7, TotalErrorRequests: 3,
 		UpstreamEndpointStats: []*endpointv3.UpstreamEndpointStats{
-			{Address: address("127.0.0.2"), TotalSuccessfulRequests: 7, TotalErrorRequests: 3},
-			{Address: address("127.0.0.99"), TotalErrorRequests: 5},
+			{Address: port80("127.0.0.2"), TotalSuccessfulRequests: 7, TotalErrorRequests: 3},
+			{Address: port80("127.0.0.99"), TotalErrorRequests: 5},
 		},
 	}
 	for _, tt := range []struct {

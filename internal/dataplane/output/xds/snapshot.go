@@ -7,6 +7,7 @@ import (
 	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/downstream"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -40,12 +41,19 @@ func (s *service) protocol() view.Protocol {
 	return s.view.Protocol
 }
 
+func (s *service) failureCodes() view.FailureCodes {
+	if s.view == nil {
+		return view.FailureCodes{}
+	}
+	return s.view.FailureCodes
+}
+
 // sameRoutes reports whether two views result in the same listeners, routes and clusters.
 func sameRoutes(a, b *view.Service) bool {
 	if a == nil || b == nil {
 		return a == b
 	}
-	return a.Protocol == b.Protocol && a.Deleted == b.Deleted &&
+	return a.Protocol == b.Protocol && a.Deleted == b.Deleted && viewdiff.EqualFailureCodes(&a.FailureCodes, &b.FailureCodes) &&
 		slices.EqualFunc(a.Tags, b.Tags, func(x, y view.Tag) bool { return x.Name == y.Name })
 }
 
@@ -94,7 +102,7 @@ func (s *snapshot) listeners(w *watch) map[string]*resource {
 		case dedicated && svc.protocol() == view.TCP:
 			out[l.name()] = newResource(l.tcp(), l.services()...)
 		default:
-			out[l.name()] = newResource(l.http(), l.services()...)
+			out[l.name()] = newResource(l.http(len(s.node.logged) > 0), l.services()...)
 		}
 	}
 	return out
@@ -152,7 +160,7 @@ func (s *snapshot) clusters(w, routes *watch) map[string]*resource {
 	out := map[string]*resource{}
 	add := func(t target) {
 		if svc := s.services[t.service]; svc.known() {
-			out[t.String()] = newResource(cluster(t, svc.protocol()), t.service)
+			out[t.String()] = newResource(cluster(t, svc.protocol(), svc.failureCodes()), t.service)
 		} else if svc != nil {
 			out[t.String()] = nil
 		}

@@ -65,7 +65,10 @@ const (
 
 // Rules returns the access table. Any call that it does not list is denied.
 func Rules() []Rule {
-	xds := []string{"envoy.service.discovery.v3.AggregatedDiscoveryService/*", "envoy.service.load_stats.v3.LoadReportingService/*"}
+	xds := []string{
+		"envoy.service.discovery.v3.AggregatedDiscoveryService/*", "envoy.service.load_stats.v3.LoadReportingService/*",
+		"envoy.service.accesslog.v3.AccessLogService/*",
+	}
 	return []Rule{
 		{Anonymous, SocketControl, []string{procJoin, procAttest, procLogin}},
 		{Expired, SocketControl, []string{procRenew}},

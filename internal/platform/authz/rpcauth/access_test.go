@@ -41,7 +41,7 @@ func procedures() map[string][]string {
 			}
 		}
 	}
-	for service, method := range map[string]string{ads: "/DeltaAggregatedResources", lrs: "/StreamLoadStats"} {
+	for service, method := range map[string]string{ads: "/DeltaAggregatedResources", lrs: "/StreamLoadStats", als: "/StreamAccessLogs"} {
 		out[service] = []string{service + method}
 	}
 	return out
@@ -50,6 +50,7 @@ func procedures() map[string][]string {
 const (
 	ads = "envoy.service.discovery.v3.AggregatedDiscoveryService"
 	lrs = "envoy.service.load_stats.v3.LoadReportingService"
+	als = "envoy.service.accesslog.v3.AccessLogService"
 )
 
 // allowed lists the services and methods that each subject should be able to call on each socket.
@@ -74,7 +75,7 @@ var allowed = map[Socket]map[Subject]string{
 	SocketXDS: {
 		Anonymous: "", Expired: "", Subject(identity.Control): "", Subject(identity.Prober): "", Subject(identity.Operator): "", Subject(identity.Host): "",
 		Subject(identity.Gateway): "", Subject(identity.Relay): "", Subject(identity.Agent): "",
-		Subject(identity.Caller): ads + " " + lrs, Subject(identity.Service): ads + " " + lrs,
+		Subject(identity.Caller): ads + " " + lrs + " " + als, Subject(identity.Service): ads + " " + lrs + " " + als,
 	},
 	SocketRelay: {
 		Anonymous: "", Expired: "", Subject(identity.Control): "", Subject(identity.Prober): "", Subject(identity.Operator): "", Subject(identity.Host): "",

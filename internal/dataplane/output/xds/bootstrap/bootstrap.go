@@ -174,7 +174,10 @@ func render(text string, c Config) ([]byte, error) {
 	return out.Bytes(), err
 }
 
-// The server's cluster name has an underscore, so it cannot be the name of a service.
+// ServerCluster is Envoy's name for the xDS server. It has an underscore, so it cannot be the name of a
+// service.
+const ServerCluster = "fairlead_xds"
+
 const envoyTemplate = `node:
   id: {{json .NodeID}}
   cluster: fairlead
@@ -202,7 +205,7 @@ dynamic_resources:
     set_node_on_first_message_only: true
     grpc_services:
     - envoy_grpc:
-        cluster_name: fairlead_xds
+        cluster_name: ` + ServerCluster + `
         retry_policy:
           retry_back_off: {base_interval: 0.25s, max_interval: 5s}
   cds_config: {ads: {}}
@@ -211,15 +214,15 @@ cluster_manager:
   load_stats_config:
     api_type: GRPC
     grpc_services:
-    - envoy_grpc: {cluster_name: fairlead_xds}
+    - envoy_grpc: {cluster_name: ` + ServerCluster + `}
 static_resources:
   clusters:
-  - name: fairlead_xds
+  - name: ` + ServerCluster + `
     type: {{if (index .Servers 0).Socket}}STATIC{{else}}STRICT_DNS
     dns_lookup_family: ALL{{end}}
     connect_timeout: 5s
     load_assignment:
-      cluster_name: fairlead_xds
+      cluster_name: ` + ServerCluster + `
       endpoints:
       - lb_endpoints:
 {{- range .Servers}}

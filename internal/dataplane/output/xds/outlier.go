@@ -1,0 +1,60 @@
+package xds
+
+import (
+	"time"
+
+	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
+	predicatev3 "github.com/envoyproxy/go-control-plane/envoy/config/common/matcher/v3"
+	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
+	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// outlierDetection returns the rules by which a client ejects instances without the control plane. Envoy
+// also ejects after five consecutive failures, by default. gRPC for Node.js crashes if a field of an
+// enabled rule is omitted.
+func outlierDetection() *clusterv3.OutlierDetection {
+	return &clusterv3.OutlierDetection{
+		// The times and the cap are those of package resolver.
+		Interval: durationpb.New(5 * time.Second), BaseEjectionTime: durationpb.New(5 * time.Second),
+		MaxEjectionTime: durationpb.New(5 * time.Minute), MaxEjectionPercent: wrapperspb.UInt32(50),
+		// These are the documented defaults.
+		EnforcingSuccessRate: wrapperspb.UInt32(100), SuccessRateStdevFactor: wrapperspb.UInt32(1900),
+		SuccessRateMinimumHosts: wrapperspb.UInt32(5), SuccessRateRequestVolume: wrapperspb.UInt32(100),
+		// This is gRPC's only rule for small services and low traffic. The threshold is high because gRPC
+		// counts every status but OK as a failure.
+		EnforcingFailurePercentage: wrapperspb.UInt32(100), FailurePercentageThreshold: wrapperspb.UInt32(90),
+		FailurePercentageMinimumHosts: wrapperspb.UInt32(2), FailurePercentageRequestVolume: wrapperspb.UInt32(10),
+	}
+}
+
+// failureMatcher matches the responses that Envoy's outlier detection counts as failures, or is nil if
+// there are none. Envoy does not apply it to gRPC calls, for which it has a fixed list of codes.
+func failureMatcher(f *view.FailureCodes) *predicatev3.MatchPredicate {
+	var rules []*predicatev3.MatchPredicate // one for each run of consecutive codes
+	var run *typev3.Int64Range
+	for status := 100; status <= 599; status++ {
+		if !f.HTTPFailure(status) {
+			run = nil
+			continue
+		}
+		if run == nil {
+			run = &typev3.Int64Range{Start: int64(status)}
+			match := &routev3.HeaderMatcher{Name: ":status", HeaderMatchSpecifier: &routev3.HeaderMatcher_RangeMatch{RangeMatch: run}}
+			rules = append(rules, &predicatev3.MatchPredicate{Rule: &predicatev3.MatchPredicate_HttpResponseHeadersMatch{
+				HttpResponseHeadersMatch: &predicatev3.HttpHeadersMatch{Headers: []*routev3.HeaderMatcher{match}},
+			}})
+		}
+		run.End = int64(status) + 1
+	}
+	switch len(rules) {
+	case 0:
+		return nil
+	case 1: // Envoy rejects a set with one rule
+		return rules[0]
+	}
+	return &predicatev3.MatchPredicate{Rule: &predicatev3.MatchPredicate_OrMatch{OrMatch: &predicatev3.MatchPredicate_MatchSet{Rules: rules}}}
+}
