@@ -43,7 +43,7 @@ var (
 		},
 		latency: rules{
 			bets: []bet{{null: 1, alternative: 1.8}, {null: 1, alternative: 6}}, hint: 2.5, threshold: 10,
-			burst: 2, perWindow: 0.75, perRequest: 0.15, decay: 0.015, maxDecay: 0.5,
+			burst: 2, perWindow: 0.9, perRequest: 0.15, decay: 0.015, maxDecay: 0.5,
 		},
 	}
 	historical = method{
