@@ -69,6 +69,9 @@ func (p *printer) printContractTest(m *fairleadv1.TestContractResponse, allowPar
 		p.line("\nPeriods with too few healthy instances under the new contract:")
 		p.printTable("TIME ZONE GROUP IN-ROTATION UNDER-BOTH-CONTRACTS", rows)
 	}
+	if m.GetFailureCodesChanged() {
+		p.line("\nThe change to failureCodes cannot be replayed, because clients report only whether each request failed.")
+	}
 	if m.GetUnsafeReason() != "" {
 		p.line("\nThe contract would be rejected as unsafe: %s", m.GetUnsafeReason())
 	}

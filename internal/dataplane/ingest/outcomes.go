@@ -1,6 +1,8 @@
 package ingest
 
 import (
+	"math"
+
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -53,7 +55,7 @@ func DecodeOutcomes(messages []*pb.InstanceOutcomes) (out []outcome.Observation,
 	timings := make([]outcome.Timing, len(messages))
 	for i, r := range messages {
 		trafficBytes += min(r.GetBytes(), maxInstanceBytes)
-		timings[i] = outcome.Timing{BusyMicros: r.GetBusyMicros(), Latency: r.GetLatency()}
+		timings[i] = outcome.Timing{BusyMicros: r.GetBusyMicros(), Latency: r.GetLatency(), Overdue: r.GetOverdue()}
 		out[i] = outcome.Observation{
 			Instance: r.GetInstance(), OK: r.GetOk(), Failed: r.GetFailed(),
 			Refused: r.GetRefused(), Unanswered: r.GetUnanswered(), Timing: &timings[i],
@@ -79,18 +81,30 @@ func loadToProto(l outcome.Load) *pb.RevisionLoad {
 	}
 }
 
+func revisionSampleToProto(s outcome.RevisionSample) *pb.ReporterSample {
+	return &pb.ReporterSample{Service: s.Service, Revision: s.Revision, Group: s.Group, Requests: s.Requests, Errors: s.Errors, Latency: s.Latency}
+}
+
+func revisionSampleFromProto(m *pb.ReporterSample) outcome.RevisionSample {
+	return outcome.RevisionSample{
+		Service: m.GetService(), Revision: m.GetRevision(), Group: m.GetGroup(),
+		Requests: m.GetRequests(), Errors: m.GetErrors(), Latency: m.GetLatency(),
+	}
+}
+
 // EncodeRelayBatch converts the request outcomes that a relay merged from its clients to protobuf.
 func EncodeRelayBatch(s outcome.MergedBatch) *pb.ReportMergedRequest {
 	m := &pb.ReportMergedRequest{
 		Sequence: s.Sequence, Reporters: uint32(s.Reports), Callers: s.Labels, Groups: convertAll(s.ServiceSubtotals, serviceSubtotalToProto),
-		Loads: convertAll(s.Loads, loadToProto),
+		Loads: convertAll(s.Loads, loadToProto), Samples: convertAll(s.RevisionSamples, revisionSampleToProto),
 	}
 	for _, x := range s.Instances {
 		row := &pb.MergedOutcomes{
 			Instance: x.Instance, Total: subtotalToProto(outcome.Subtotal{Outcomes: x.Outcomes}),
 			Zones: convertAll(x.Zones, subtotalToProto), Revisions: convertAll(x.Revisions, subtotalToProto),
 			Requests: x.Stats.Requests, Errors: x.Stats.Errors,
-			BusyMicros: x.Stats.BusyMicros, Latency: x.Stats.Latency,
+			BusyMicros: x.Stats.BusyMicros, Latency: x.Stats.Latency, Overdue: x.Stats.Overdue,
+			LatencySamples: convertAll(x.Samples, latencySamplesToProto),
 		}
 		if len(x.Zones)+len(x.Revisions) > 0 {
 			row.HealthyCallers = subtotalToProto(outcome.Subtotal{Outcomes: x.Healthy})
@@ -108,12 +122,13 @@ func decodeRelayBatch(m *pb.ReportMergedRequest) outcome.MergedBatch {
 		x.Zones, x.Revisions = convertAll(r.GetZones(), subtotalFromProto), convertAll(r.GetRevisions(), subtotalFromProto)
 		x.Healthy = subtotalFromProto(r.GetHealthyCallers()).Outcomes
 		x.Stats.Requests, x.Stats.Errors = r.GetRequests(), r.GetErrors()
-		x.Stats.BusyMicros, x.Stats.Latency = r.GetBusyMicros(), r.GetLatency()
+		x.Stats.BusyMicros, x.Stats.Latency, x.Stats.Overdue = r.GetBusyMicros(), r.GetLatency(), r.GetOverdue()
+		x.Samples = convertAll(r.GetLatencySamples(), latencySamplesFromProto)
 	}
 	return outcome.MergedBatch{
 		Sequence: m.GetSequence(), Reports: int(m.GetReporters()), Labels: m.GetCallers(),
 		ServiceSubtotals: convertAll(m.GetGroups(), serviceSubtotalFromProto), Instances: rows,
-		Loads: DecodeLoads(m.GetLoads()),
+		Loads: DecodeLoads(m.GetLoads()), RevisionSamples: convertAll(m.GetSamples(), revisionSampleFromProto),
 	}
 }
 
@@ -161,6 +176,18 @@ func clientFailuresFromProto(m *pb.ClientFailures) outcome.ClientFailures {
 		Results: m.GetResults(), Failed: m.GetFailed(),
 		Compared: m.GetCompared(), ExpectedMilliFailures: m.GetExpected(),
 	}}
+}
+
+func latencySamplesToProto(s outcome.LatencySamples) *pb.LatencySamples {
+	return &pb.LatencySamples{Bucket: uint32(s.Bucket), FromGateways: uint32(s.FromGateways), Reporters: uint64(s.Reporters)}
+}
+
+func latencySamplesFromProto(m *pb.LatencySamples) outcome.LatencySamples {
+	reporters := outcome.ClientSet(m.GetReporters())
+	return outcome.LatencySamples{
+		Bucket: uint8(min(m.GetBucket(), math.MaxUint8)), FromGateways: uint16(min(m.GetFromGateways(), math.MaxUint16)),
+		FromOthers: uint16(reporters.Count()), Reporters: reporters,
+	}
 }
 
 func convertAll[From, To any](values []From, convert func(From) To) (out []To) {

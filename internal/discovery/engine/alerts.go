@@ -27,6 +27,7 @@ const (
 	ReasonHealthUnknown      alert.Reason = "HealthUnknown"
 	ReasonHighErrorRate      alert.Reason = "HighErrorRate"
 	ReasonClientsFailing     alert.Reason = "ClientsFailing"
+	ReasonSlowInstance       alert.Reason = "SlowInstance"
 	ReasonRemovalUnconfirmed alert.Reason = "RemovalUnconfirmed" // instances vanished from their source
 	ReasonSlowPropagation    alert.Reason = "SlowPropagation"
 )
@@ -34,7 +35,7 @@ const (
 // serviceAlertReasons is ordered by severity.
 var serviceAlertReasons = []alert.Reason{
 	ReasonNoHealthyInstances, ReasonGuardTripped, ReasonHealthUnknown, ReasonHighErrorRate,
-	ReasonSpilling, ReasonClientsFailing, ReasonRemovalUnconfirmed, ReasonSlowPropagation, ReasonFailoverUnavailable,
+	ReasonSpilling, ReasonClientsFailing, ReasonSlowInstance, ReasonRemovalUnconfirmed, ReasonSlowPropagation, ReasonFailoverUnavailable,
 }
 
 // Reasons of alerts about discovery as a whole.
@@ -48,8 +49,8 @@ const (
 	ReasonViewUpdatesDelayed    alert.Reason = "ViewUpdatesDelayed"
 )
 
-// updateHealthAlerts raises or resolves three alerts of a service: no healthy instances, an active
-// fraction guard, and no recent evidence.
+// updateHealthAlerts raises or resolves four alerts of a service: no healthy instances, an active
+// fraction guard, no recent evidence, and slow instances.
 func (ls *leaderState) updateHealthAlerts(service string, v evaluate.PublishResult) {
 	s, guards := ls.alerts, ls.guards.refresh(service)
 	unknown, total := ls.eval.StaleCounts(service)
@@ -75,6 +76,22 @@ func (ls *leaderState) updateHealthAlerts(service string, v evaluate.PublishResu
 	} else {
 		s.resolve(service, ReasonHealthUnknown)
 	}
+	if slow := ls.eval.SlowInstances(service); len(slow) > 0 {
+		s.raise(service, ls.slowInstanceAlert(service, slow))
+	} else {
+		s.resolve(service, ReasonSlowInstance)
+	}
+}
+
+// slowInstanceAlert returns the alert about a service's slow instances. It describes the first one.
+func (ls *leaderState) slowInstanceAlert(service string, slow []uint32) alert.Alert {
+	x, _ := ls.eval.Status(slow[0])
+	effect := "has a reduced weight"
+	if x.Rule == eligibility.PersistentlySlow {
+		effect = "is ejected"
+	}
+	return alert.New(ReasonSlowInstance, "Instance {instance} of {revision} "+effect+": {cause}. Slow instances: {count}. Run `fairlead instances {service}`.",
+		x.ID, cmp.Or(x.Revision, service), x.Explanation.Reason, len(slow), service)
 }
 
 // fractionGuardAlert returns the alert that a service has too few healthy instances in some zones.

@@ -85,7 +85,13 @@ func (ls *leaderState) trackInstance(x registry.Instance) {
 // acceptEvidenceFor lets clients and the assigned probers report on the instance's health.
 func (ls *leaderState) acceptEvidenceFor(x registry.Instance) {
 	c := ls.settings.effectiveContract(x.Service)
-	in := evidence.Instance{NumericID: x.NumericID, ID: x.ID, Service: x.Service, Profile: c.Profile}
+	in := evidence.Instance{
+		NumericID: x.NumericID, ID: x.ID, Service: x.Service, Profile: c.Profile,
+		Latency: c.Latency, Revision: x.Revision, Zone: x.Zone, Gone: x.Gone,
+	}
+	if s := ls.eval.State(x.NumericID); s != nil {
+		in.RegisteredAt = s.RegisteredAt
+	}
 	target := ls.probes.Target(x.ID)
 	in.Probers, in.PreviousProbers = target.Probers, target.PreviousProbers
 	ls.ingest.SetInstance(in)

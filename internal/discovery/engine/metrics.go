@@ -36,6 +36,7 @@ func newCollector(e *Engine) prometheus.Collector {
 	instancesDesc := c.Desc("instances", "Instances by health status.", "service", "verdict")
 	mismatchesDesc := c.Desc("profile_mismatches", "1 for each health signal that is enabled for a service but never received, or received but not enabled.", "service", "class")
 	blockedDesc := c.Desc("blocked_ejections", "Instances with failing requests that still receive traffic because a safety rule prevents their ejection.", "service", "rule")
+	slowDesc := c.Desc("slow_instances", "Instances that have a reduced weight, are ejected or are being tested because of their latency.", "service")
 	discardedDesc := c.Desc("discarded_evidence_total", "Health reports discarded since this replica became leader, by reason.", "reason")
 	overflowDesc := c.Desc("caller_overflows_total", "Times that request results were not broken down by client zone or revision because there were too many of them, since this replica became leader.")
 	suspectsDesc := c.Desc("suspect_probers", "Probers for which most targets are failing.")
@@ -68,6 +69,7 @@ func newCollector(e *Engine) prometheus.Collector {
 			for _, v := range []view.Verdict{view.Eligible, view.Degraded, view.Ineligible, view.Unknown} {
 				out.Gauge(instancesDesc, float64(counts[v]), name, string(v))
 			}
+			out.Gauge(slowDesc, float64(len(t.eval.SlowInstances(name))), name)
 			for rule, n := range t.eval.BlockedEjections(name) {
 				out.Gauge(blockedDesc, float64(n), name, string(rule))
 			}

@@ -35,6 +35,8 @@ type ReplayResult struct {
 	Ejections                          []ReplayedEjection // under the proposed contract, oldest first
 	AvoidedEjections                   []ReplayedEjection // under the current contract but not the proposed one
 	GuardActivations                   []GuardActivation
+	// FailureCodesChanged is true if the contracts differ in their failure codes, which cannot be replayed.
+	FailureCodesChanged bool
 }
 
 // ReplayedEjection is an ejection that occurred when a health contract was tested on recorded
@@ -95,6 +97,7 @@ func (e *Engine) ReplayContract(ctx context.Context, service string, c eligibili
 	base, proposed := evaluate.Replay(input), evaluate.DryRun(input, c)
 	from := min(replayStartTick(input, periodSeconds), input.FirstTick)
 	out := ReplayResult{From: tickToTime(from), To: tickToTime(input.LastTick), Seconds: int(input.LastTick - from + 1)}
+	out.FailureCodesChanged = !c.FailureCodes.Equal(input.Contract.FailureCodes)
 	out.MissingSeconds = out.Seconds - countTicksWithEvidence(input)
 	out.RecordedChanges, out.ReproducedChanges = countReproduced(base, records, input)
 	currentRemovals, proposedRemovals := replayedEjections(base, tickToTime), replayedEjections(proposed, tickToTime)

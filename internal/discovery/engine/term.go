@@ -230,6 +230,9 @@ func (ls *leaderState) rebuild(ctx context.Context, stored storedState) bool {
 		ls.records.StageInstance(row)
 	}
 	evaluate.Rebuild(ls.eval, rows, states, slices.Values(retained.Ticks))
+	for _, row := range rows { // the registration ticks are known only now
+		ls.acceptEvidenceFor(row)
+	}
 	ls.guards.restore(stored.guardedZones)
 	if at := ls.eval.Now(); at < last { // the latest ticks were lost, so advance without evidence
 		ls.eval.Advance(evidence.Tick{Number: last})

@@ -20,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/settings"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -301,5 +302,6 @@ func evidenceSummaryProto(s eligibility.EvidenceSummary) *fairleadv1.EvidenceSum
 		ProbeAge: age(s.ProbeAge), ProbeFailureRatio: float64(s.ProbeFailures) / 1000, SelfReportAge: age(s.SelfAge), SelfReady: s.SelfReady,
 		OutcomeAge: age(s.OutcomeAge), Requests: s.Requests, ErrorRatio: float64(s.Errors) / 1000, PeerErrorRatio: float64(s.PeerErrors) / 1000,
 		Reporters: int32(s.Reporters), FailingReporters: int32(s.FailingReporters),
+		Latency: wire.DurationProto(s.Latency), PeerLatency: wire.DurationProto(s.PeerLatency), LatencySamples: s.LatencySamples,
 	}
 }

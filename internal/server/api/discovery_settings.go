@@ -29,8 +29,8 @@ func (a *discoveryAPI) GetContract(ctx context.Context, req *connect.Request[fai
 	if err != nil {
 		return nil, err
 	}
-	out := &fairleadv1.HealthContract{}
-	return respond(&fairleadv1.GetContractResponse{Service: name, Contract: out, Declared: declared}, structToProto(c, out))
+	out, err := contractProto(c)
+	return respond(&fairleadv1.GetContractResponse{Service: name, Contract: out, Declared: declared}, err)
 }
 
 // SetContract replaces a service's health contract.
@@ -46,8 +46,15 @@ func (a *discoveryAPI) SetContract(ctx context.Context, req *connect.Request[fai
 	if c, err = a.settings.SetContract(ctx, r, c, req.Msg.GetContract().GetProfile() != nil); err != nil {
 		return nil, err
 	}
+	out, err := contractProto(c)
+	return respond(&fairleadv1.SetContractResponse{Contract: out}, err)
+}
+
+// contractProto encodes a health contract, with the default failure codes filled in.
+func contractProto(c eligibility.Contract) (*fairleadv1.HealthContract, error) {
 	out := &fairleadv1.HealthContract{}
-	return respond(&fairleadv1.SetContractResponse{Contract: out}, structToProto(c, out))
+	c.FailureCodes = c.FailureCodes.WithDefaults()
+	return out, structToProto(c, out)
 }
 
 // contractFromProto returns the default health contract, overridden by the fields set in m.
@@ -187,7 +194,8 @@ func (a *discoveryAPI) TestContract(ctx context.Context, req *connect.Request[fa
 func contractReplayProto(t engine.ReplayResult) *fairleadv1.TestContractResponse {
 	out := &fairleadv1.TestContractResponse{
 		HasRegressions: t.HasRegressions(), From: timestampProto(t.From), To: timestampProto(t.To), Seconds: int32(t.Seconds), LostSeconds: int32(t.MissingSeconds),
-		Inconclusive: t.Inconclusive(), Recorded: int32(t.RecordedChanges), Reproduced: int32(t.ReproducedChanges), Removals: convertAll(t.Ejections, replayedEjectionProto), AvoidedRemovals: convertAll(t.AvoidedEjections, replayedEjectionProto),
+		FailureCodesChanged: t.FailureCodesChanged,
+		Inconclusive:        t.Inconclusive(), Recorded: int32(t.RecordedChanges), Reproduced: int32(t.ReproducedChanges), Removals: convertAll(t.Ejections, replayedEjectionProto), AvoidedRemovals: convertAll(t.AvoidedEjections, replayedEjectionProto),
 	}
 	for _, x := range t.GuardActivations {
 		out.Trips = append(out.Trips, &fairleadv1.GuardActivation{
