@@ -19,6 +19,9 @@ type lbEndpoint struct {
 type aliasTable struct {
 	entries []aliasEntry
 	total   float64 // sum of the weights
+	// peers has a table for each revision, of the endpoints that may take a request from another one.
+	// It is nil if that table would equal this one.
+	peers []aliasTable
 }
 
 // aliasEntry is one equally likely entry of an aliasTable. Once it is drawn, a random number up to
@@ -26,20 +29,63 @@ type aliasTable struct {
 type aliasEntry struct {
 	endpoint  *lbEndpoint
 	stats     *endpointStats // stats and weight are copied from endpoint to avoid a cache miss
-	weight    int64
+	weight    int32
+	revision  uint32 // index into the table's peers
 	alias     uint32
 	threshold uint32
 }
 
 // newAliasTable builds a weighted sampler over each endpoints[i] for which weight(i) is positive.
 func newAliasTable(endpoints []*lbEndpoint, weight func(i int) float64) aliasTable {
-	d := aliasTable{entries: make([]aliasEntry, 0, len(endpoints))}
-	shares := make([]float64, 0, len(endpoints)) // weight of each entry, later divided by the mean
+	entries, weights := make([]aliasEntry, 0, len(endpoints)), make([]float64, 0, len(endpoints))
+	uniform := true // every endpoint may take a request from any other
 	for i, m := range endpoints {
 		if w := weight(i); w > 0 {
-			d.entries, shares = append(d.entries, aliasEntry{m, m.endpointStats, m.effectiveWeight, 0, ^uint32(0)}), append(shares, w)
-			d.total += w
+			entries = append(entries, aliasEntry{endpoint: m, stats: m.endpointStats, weight: int32(m.effectiveWeight), threshold: ^uint32(0)})
+			weights = append(weights, w)
+			uniform = uniform && m.Revision == entries[0].endpoint.Revision && m.isSubstitute()
 		}
+	}
+	var peers []aliasTable
+	if !uniform {
+		peers = tablesByRevision(entries, weights)
+	}
+	d := linkAliases(entries, weights)
+	d.peers = peers
+	return d
+}
+
+// isSubstitute reports whether the endpoint may receive more than its share of requests.
+func (m *lbEndpoint) isSubstitute() bool { return !m.Capped && !m.history.Penalized() }
+
+// tablesByRevision builds a table of each revision's substitutes, and stores its index in the entries.
+func tablesByRevision(entries []aliasEntry, weights []float64) []aliasTable {
+	var tables []aliasTable
+	var tableWeights [][]float64
+	index := map[string]uint32{}
+	for i := range entries {
+		e := &entries[i]
+		at, known := index[e.endpoint.Revision]
+		if !known {
+			at = uint32(len(tables))
+			index[e.endpoint.Revision], tables, tableWeights = at, append(tables, aliasTable{}), append(tableWeights, nil)
+		}
+		if e.revision = at; e.endpoint.isSubstitute() {
+			tables[at].entries, tableWeights[at] = append(tables[at].entries, *e), append(tableWeights[at], weights[i])
+		}
+	}
+	for i := range tables {
+		tables[i] = linkAliases(tables[i].entries, tableWeights[i])
+	}
+	return tables
+}
+
+// linkAliases returns a table that samples each entry in proportion to its share. It modifies both
+// slices.
+func linkAliases(entries []aliasEntry, shares []float64) aliasTable {
+	d := aliasTable{entries: entries}
+	for _, w := range shares {
+		d.total += w
 	}
 	if !slices.ContainsFunc(shares, func(w float64) bool { return w != shares[0] }) {
 		return d
@@ -84,18 +130,32 @@ func nextRandom(x uint64) uint64 {
 // maxSamples is how many random draws a pick makes before it scans all endpoints.
 const maxSamples = 4
 
-// pick draws two endpoints at random and returns the one with fewer in-flight requests per unit of
-// weight. Ties go to the first, so that idle endpoints are picked in proportion to their weights. A
-// capped endpoint wins only as the first, so that it never exceeds its share.
+// pick draws an endpoint, and a second one of the same revision, and returns the one with fewer
+// in-flight requests per unit of weight. Each revision therefore receives exactly its share. Ties go to
+// the first, so that idle endpoints are picked in proportion to their weights. An endpoint that is
+// capped or has failed recently wins only as the first, so that it never exceeds its share. Apart from
+// its trickle, a penalized endpoint is replaced by another draw from its revision.
+//
 // It returns nil if the table is empty or repeated draws find only ejected endpoints.
 func (t *aliasTable) pick(random uint64) *lbEndpoint {
 	if len(t.entries) == 0 {
 		return nil
 	}
 	for range maxSamples {
-		next := nextRandom(random)
-		x, y := t.sample(random), t.sample(next)
-		random = nextRandom(next)
+		x, peers := t.sample(random), t
+		if t.peers != nil {
+			peers = &t.peers[x.revision]
+		}
+		y := x
+		if random = nextRandom(random); len(peers.entries) > 0 {
+			if x.stats.history.Penalized() {
+				if !x.stats.ejected.Load() && x.stats.history.Admit() {
+					return x.endpoint
+				}
+				x, random = peers.sample(random), nextRandom(random)
+			}
+			y, random = peers.sample(random), nextRandom(random)
+		}
 		xOut, yOut := x.stats.ejected.Load(), y.stats.ejected.Load()
 		switch {
 		case xOut && yOut:
@@ -105,7 +165,7 @@ func (t *aliasTable) pick(random uint64) *lbEndpoint {
 		case xOut:
 			return y.endpoint
 		}
-		if y.stats.inflight.Load()*x.weight < x.stats.inflight.Load()*y.weight && !y.endpoint.Capped {
+		if y.stats.inflight.Load()*int64(x.weight) < x.stats.inflight.Load()*int64(y.weight) && !y.stats.history.FailedRecently() {
 			return y.endpoint
 		}
 		return x.endpoint

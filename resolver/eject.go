@@ -21,10 +21,14 @@ import (
 // as its next ejection would last. If the first request after an ejection fails, the endpoint is
 // ejected again. The last available endpoint is never ejected.
 //
+// Usually a failing endpoint is penalized first; see [PenalizedEndpoint]. It is then ejected only if it
+// refuses connections or is stale. The same holds for all endpoints while traffic is split between
+// revisions, so that each revision keeps its share.
+//
 // While a service fails over to another region, gateways are compared only with each other. The last
 // one is ejected only if it cannot be reached, and the local instances are then used.
 type Ejection struct {
-	// Disabled turns ejection off.
+	// Disabled turns ejection and penalties off.
 	Disabled bool
 	// ConsecutiveFailures is the number of failures in a row that ejects an endpoint. The default is 5.
 	ConsecutiveFailures int
@@ -144,6 +148,9 @@ func (sb *serviceBalancer) tryEjectLocked(stats *endpointStats, reason EjectionR
 	others := totals.results.Minus(own)
 	limit := max(1, int(sb.ejection.MaxFraction*float64(totals.active+totals.ejected)))
 	mustBeOutlier := reason == EjectedConsecutive || reason == EjectedRate
+	if mustBeOutlier && !stats.isGateway() && (stats.history.Penalized() || splitsTraffic(sb.view)) {
+		return false
+	}
 	atLimit := totals.active <= 1 || totals.ejected >= limit
 	if stats.isGateway() && reason == EjectedRefused {
 		atLimit = totals.active == 0

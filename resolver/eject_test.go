@@ -24,6 +24,15 @@ func fourEndpoints() []view.Endpoint {
 	return []view.Endpoint{eligible("a", "", 1000), eligible("b", "", 1000), eligible("c", "", 1000), eligible("d", "", 1000)}
 }
 
+// fourRevisions returns endpoints that cannot be penalized, because none has a peer in its revision.
+func fourRevisions() []view.Endpoint {
+	endpoints := fourEndpoints()
+	for i := range endpoints {
+		endpoints[i].Revision = endpoints[i].ID
+	}
+	return endpoints
+}
+
 func (r *fixture) ejectedIDs() string {
 	out := ""
 	for _, e := range r.balancer().ejectedEndpoints() {
@@ -61,7 +70,7 @@ func TestEjection_SuccessResetsConsecutiveFailures(t *testing.T) {
 }
 
 func TestEjection_HighFailureRate(t *testing.T) {
-	r := newFixture("", fourEndpoints()...)
+	r := newFixture("", fourRevisions()...)
 	n := 0
 	for range 10 {
 		r.picks(t, 100, func(id string) Outcome {
@@ -164,7 +173,7 @@ func TestEjection_DurationDoublesAndResets(t *testing.T) {
 }
 
 func TestEjection_FirstFailureAfterReturnEjectsAgain(t *testing.T) {
-	r := newFixture("", fourEndpoints()...)
+	r := newFixture("", fourRevisions()...)
 	r.picks(t, 200, failing(Failed, "a"))
 	for range 6 {
 		r.tick()

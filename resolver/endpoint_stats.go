@@ -13,8 +13,8 @@ import (
 // endpointStats holds the client's own observations of an instance, and is carried across views by
 // instance ID.
 //
-// It occupies exactly two cache lines to avoid false sharing. Fields used on the request path come
-// first.
+// It occupies a whole number of cache lines to avoid false sharing. The fields that a pick reads are
+// in the first.
 type endpointStats struct {
 	inflight      atomic.Int64
 	ejected       atomic.Bool // if set, picked only as a last resort
@@ -22,6 +22,8 @@ type endpointStats struct {
 	// Request totals since the last call to flush.
 	ok, failed, refused atomic.Uint32
 	bytes               atomic.Uint64
+	history             outlier.History
+	waits               outlier.Waits
 	timing              outcome.Recorder
 	id                  string // instance ID; empty for a fallback address
 
@@ -32,9 +34,9 @@ type endpointStats struct {
 	ejectionCount int            // consecutive ejections; each doubles the duration
 	restoredAt    time.Duration  // resolver uptime at which the last ejection expired
 	ejectReason   EjectionReason
-}
 
-const endpointStatsSize = 128 // bytes: two cache lines
+	_ [48]byte
+}
 
 // recentCounts returns the endpoint's recent successes and failures; older ones count for less.
 func (s *endpointStats) recentCounts() outlier.Counts {
@@ -45,12 +47,13 @@ func (s *endpointStats) recentCounts() outlier.Counts {
 // It also updates the recent counts on which ejection is based.
 func (s *endpointStats) flush() *pb.InstanceOutcomes {
 	s.recent = s.recent.Decayed()
-	if s.ok.Load() == 0 && s.failed.Load() == 0 {
+	overdue := s.timing.FlushOverdue()
+	if s.ok.Load() == 0 && s.failed.Load() == 0 && overdue == 0 {
 		return nil
 	}
 	// Swap refused first, so that a concurrent update is seen as an ordinary failure.
 	r := &pb.InstanceOutcomes{Instance: s.id, Refused: s.refused.Swap(0), Ok: s.ok.Swap(0), Failed: s.failed.Swap(0)}
-	r.Refused, r.Bytes = min(r.Refused, r.Failed), s.bytes.Swap(0)
+	r.Refused, r.Bytes, r.Overdue = min(r.Refused, r.Failed), s.bytes.Swap(0), overdue
 	r.BusyMicros, r.Latency = s.timing.Flush()
 	s.recent = s.recent.Plus(outlier.Counts{OK: float64(r.GetOk()), Failed: float64(r.GetFailed())})
 	return r

@@ -5,6 +5,7 @@ import (
 	"sort"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/dataplane/outlier"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -16,9 +17,9 @@ const (
 	// Unknown means that the request was canceled or failed locally. It does not affect the endpoint's
 	// health.
 	Unknown Outcome = iota
-	// Good means that the endpoint responded without a server error.
+	// Good means that the endpoint responded with a status that is not one of [Pick.FailureCodes].
 	Good
-	// Failed means no response, an unreadable response, or a server error such as HTTP 5xx.
+	// Failed means no response, an unreadable response, or one of [Pick.FailureCodes].
 	Failed
 	// Refused means that the connection was refused.
 	Refused
@@ -38,6 +39,7 @@ type Pick struct {
 	endpoint *lbEndpoint
 	balancer *serviceBalancer
 	tag      string // that an activator must select
+	wait     *Wait  // nil unless BeginWait was called
 }
 
 // Endpoint returns the picked endpoint. If it is from Config.Fallback, only Address is meaningful.
@@ -83,6 +85,19 @@ func (p *Pick) Host() string {
 	return p.tag + naming.TagSeparator + p.balancer.service
 }
 
+var defaultFailureCodes view.FailureCodes
+
+// FailureCodes returns the statuses that the service's health contract counts as failures. The result
+// must not be modified.
+func (p *Pick) FailureCodes() *view.FailureCodes {
+	if p.endpoint != nil {
+		if v := p.balancer.table.Load().view; v != nil {
+			return &v.FailureCodes
+		}
+	}
+	return &defaultFailureCodes
+}
+
 // Done records the request's outcome. Calls after the first do nothing.
 func (p *Pick) Done(o Outcome) { p.DoneWith(o, Measurement{}) }
 
@@ -91,7 +106,7 @@ type Measurement struct {
 	// Bytes is the approximate size of the request and response.
 	Bytes uint64
 	// Latency is the time from sending the whole request to the first byte of the response. It is
-	// recorded only if the outcome is Good.
+	// recorded only if the outcome is Good. After [Pick.BeginWait], the Wait supplies it instead.
 	Latency time.Duration
 	// Busy is the duration of the whole attempt, including the response body.
 	Busy time.Duration
@@ -108,8 +123,14 @@ func (p *Pick) DoneWith(o Outcome, measured Measurement) {
 	if measured.Bytes > 0 {
 		m.bytes.Add(measured.Bytes)
 	}
+	var wait *outlier.Wait
+	if w := p.wait; w != nil {
+		w.End()
+		wait, measured.Latency = &w.entry, time.Duration(w.waited.Load())
+	}
+	p.balancer.recordResult(m.endpointStats, o, measured.Latency, wait) // first, because a penalty prevents ejection
 	p.balancer.recordOutcome(m.endpointStats, o)
-	if o != Good {
+	if o != Good || wait != nil && wait.Reported() {
 		measured.Latency = 0
 	}
 	if measured.Latency > 0 || measured.Busy > 0 {
@@ -234,7 +255,7 @@ func (r *Resolver) Pick(service string, options ...Option) (Pick, error) {
 		return Pick{}, p.errs.revoked
 	}
 	m.inflight.Add(1)
-	return Pick{m, p, tag}, nil
+	return Pick{endpoint: m, balancer: p, tag: tag}, nil
 }
 
 // activatorTag returns the tag that makes a gateway choose the revision that options ask for, if they

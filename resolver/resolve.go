@@ -31,6 +31,8 @@ type Resolution struct {
 	LimitExceeded bool
 	// Ejected lists the endpoints that this client avoids because their requests failed, sorted by ID.
 	Ejected []EjectedEndpoint
+	// Penalized lists the endpoints to which this client sends only a trickle of requests, sorted by ID.
+	Penalized []PenalizedEndpoint
 }
 
 // Resolve returns the cached state of a service without waiting for the control plane. Any error is a
@@ -40,7 +42,7 @@ func (r *Resolver) Resolve(service string) (Resolution, error) {
 	if p == nil {
 		return Resolution{}, &PickError{service, ErrNotSubscribed}
 	}
-	out := Resolution{Ejected: p.ejectedEndpoints()}
+	out := Resolution{Ejected: p.ejectedEndpoints(), Penalized: p.penalizedEndpoints()}
 	var status viewclient.ViewStatus
 	status, out.Age, out.Connected = r.viewClient.ServiceStatus(service)
 	out.RejectReason, out.LimitExceeded = status.RejectReason, status.LimitExceeded
@@ -118,8 +120,9 @@ type ServiceStatus struct {
 	Fallback      bool
 	DegradedZones []string
 	Ejected       []EjectedEndpoint
-	// Ejections counts the ejections since the subscription started.
-	Ejections uint64
+	Penalized     []PenalizedEndpoint
+	// Ejections and Penalties count those that began since the subscription started.
+	Ejections, Penalties uint64
 }
 
 // Status returns the resolver's current status.
@@ -143,6 +146,7 @@ func (r *Resolver) Status() Status {
 
 func (sb *serviceBalancer) status(v ViewStatus) ServiceStatus {
 	s := ServiceStatus{ViewStatus: v, Ejected: sb.ejectedEndpoints(), Ejections: sb.ejections.Load()}
+	s.Penalized, s.Penalties = sb.penalizedEndpoints(), sb.detector.Penalties()
 	if current, fallback := sb.current(); current != nil {
 		s.Endpoints, s.DegradedZones = current.InRotation(), degradedZones(current)
 	} else {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/outlier"
 	"github.com/fairlead-platform/fairlead/internal/model/balance"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -30,6 +31,7 @@ type serviceBalancer struct {
 	needsLoad  atomic.Bool               // a persisted view has not been loaded yet
 	load       func()                    // passes the persisted view to setInitialView; nil if there is none
 	ejections  atomic.Uint64
+	detector   outlier.Detector
 	dirty      atomic.Bool // endpoints were ejected since the table was built
 
 	mu            sync.Mutex
@@ -189,11 +191,12 @@ func (sb *serviceBalancer) saveRemovedStats(m *lbEndpoint) {
 	}
 }
 
-// tick runs once a second to refill the retry budget, and to start and end ejections. It returns each
-// instance's request counts since the previous call.
+// tick runs once a second to refill the retry budget, and to start and end penalties and ejections. It
+// returns each instance's request counts since the previous call.
 func (sb *serviceBalancer) tick(uptime time.Duration) (outcomes []*pb.InstanceOutcomes) {
 	sb.mu.Lock()
 	defer sb.mu.Unlock()
+	sb.recordOverdueLocked(time.Now())
 	var requests uint64
 	flush := func(n *endpointStats) (active bool) {
 		r := n.flush()
@@ -217,7 +220,8 @@ func (sb *serviceBalancer) tick(uptime time.Duration) (outcomes []*pb.InstanceOu
 		}
 	}
 	sb.budget.refill(requests)
-	if restored, ejected := sb.restoreExpiredLocked(uptime), sb.ejectByRateLocked(uptime); restored || ejected {
+	restored, penalized := sb.restoreExpiredLocked(uptime), sb.evaluatePenaltiesLocked(uptime)
+	if ejected := sb.ejectByRateLocked(uptime); restored || penalized || ejected {
 		sb.rebuildPickTableLocked()
 	}
 	return outcomes
@@ -233,7 +237,7 @@ func (sb *serviceBalancer) rebuildIfDirty() {
 	sb.rebuildPickTableLocked()
 }
 
-// rebuildPickTableLocked recomputes the load-balancing table to reflect the current ejections.
+// rebuildPickTableLocked recomputes the load-balancing table to reflect penalties and ejections.
 func (sb *serviceBalancer) rebuildPickTableLocked() {
 	if sb.table.Load() != nil {
 		sb.table.Store(newPickTable(sb.view, sb.endpoints, sb.zone))

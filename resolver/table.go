@@ -167,8 +167,19 @@ func (t *pickTable) pick() *lbEndpoint {
 }
 
 // pickByScan checks every endpoint against f and returns a weighted random match, or nil. f may be
-// nil. Ejected endpoints are a last resort.
+// nil. Ejected endpoints are a last resort, and penalized ones are replaced if their revision has
+// another match.
 func (t *pickTable) pickByScan(f *pickFilter) *lbEndpoint {
+	m := t.scan(f, nil)
+	if m == nil || !m.history.Penalized() || m.history.Admit() {
+		return m
+	}
+	return cmp.Or(t.scan(f, m), m)
+}
+
+// scan returns a weighted random match of f, or nil. If replaced is not nil, the match must be able to
+// take its place.
+func (t *pickTable) scan(f *pickFilter, replaced *lbEndpoint) *lbEndpoint {
 	var found, ejected *lbEndpoint
 	var weight, ejectedWeight uint64
 	for _, m := range t.endpoints {
@@ -177,6 +188,9 @@ func (t *pickTable) pickByScan(f *pickFilter) *lbEndpoint {
 			w = uint64(m.weight)
 		}
 		if w == 0 || f != nil && !f.matches(m) {
+			continue
+		}
+		if replaced != nil && (m.Revision != replaced.Revision || !m.isSubstitute() || m.ejected.Load()) {
 			continue
 		}
 		if m.ejected.Load() {

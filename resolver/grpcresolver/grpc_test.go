@@ -240,7 +240,7 @@ func TestCall_FailsWithCauseWhenAllInstancesAreDead(t *testing.T) {
 func TestOutcome_FollowsStatusCode(t *testing.T) {
 	for code, want := range map[codes.Code]string{
 		codes.Unavailable: "0/1/0", codes.Internal: "0/1/0", codes.Unknown: "0/1/0", codes.DataLoss: "0/1/0",
-		codes.NotFound: "1/0/0", codes.ResourceExhausted: "1/0/0", codes.Unimplemented: "1/0/0",
+		codes.NotFound: "1/0/0", codes.ResourceExhausted: "0/1/0", codes.Unimplemented: "1/0/0",
 	} {
 		t.Run(code.String(), func(t *testing.T) {
 			t.Parallel()

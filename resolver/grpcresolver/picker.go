@@ -20,6 +20,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/resolver"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // maxCandidates limits how many endpoints an RPC considers while looking for a ready connection.
@@ -149,15 +150,14 @@ func newPickResult(c *connection, pick resolver.Pick, attempts *rpcAttempts, una
 	if host := pick.Host(); host != "" { // a gateway, which may answer with any instance
 		id, authority = "", metadata.Pairs(":authority", host)
 	}
+	if unary { // a picker sees only the end of a call, which for unary calls is the response
+		pick.BeginWait().Sent()
+	}
 	return balancer.PickResult{SubConn: c.sub, Metadata: authority, Done: func(d balancer.DoneInfo) {
 		if attempts != nil && d.Err != nil && d.BytesSent {
 			attempts.recordFailure(&pick)
 		}
-		measured := resolver.Measurement{Busy: time.Since(start)}
-		if unary { // a picker sees only the end of a call, which for unary calls is the response
-			measured.Latency = measured.Busy
-		}
-		pick.DoneWith(classifyRPC(d, id), measured)
+		pick.DoneWith(classifyRPC(d, id, pick.FailureCodes()), resolver.Measurement{Busy: time.Since(start)})
 	}}
 }
 
@@ -181,17 +181,18 @@ func isUnary(path string) bool {
 }
 
 // classifyRPC classifies a finished call to instance id.
-func classifyRPC(d balancer.DoneInfo, id string) resolver.Outcome {
+func classifyRPC(d balancer.DoneInfo, id string, failures *view.FailureCodes) resolver.Outcome {
 	if !d.BytesSent && !d.BytesReceived && d.Err == nil { // the call was never sent
 		return resolver.Unknown
 	}
 	if ids := d.Trailer.Get(InstanceTrailer); id != "" && len(ids) > 0 && !naming.SameSlot(ids[0], id) {
 		return resolver.Stale
 	}
-	switch status.Code(d.Err) {
-	case codes.Canceled:
+	unanswered := d.Err != nil && !d.BytesReceived
+	switch code := status.Code(d.Err); {
+	case code == codes.Canceled, unanswered && code == codes.ResourceExhausted: // the request was too large to send
 		return resolver.Unknown
-	case codes.Unavailable, codes.Internal, codes.Unknown, codes.DataLoss, codes.DeadlineExceeded:
+	case unanswered, failures.GRPCFailure(uint32(code)):
 		return resolver.Failed
 	}
 	return resolver.Good

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/fairlead-platform/fairlead/resolver"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 func TestPicker_AcceptsSuccessorInSameSlot(t *testing.T) {
@@ -17,7 +18,7 @@ func TestPicker_AcceptsSuccessorInSameSlot(t *testing.T) {
 		"01JBBBBBBBBBBBBB9876543210": resolver.Stale,
 	} {
 		done := balancer.DoneInfo{BytesSent: true, Trailer: metadata.Pairs(InstanceTrailer, responder)}
-		if got := classifyRPC(done, picked); got != want {
+		if got := classifyRPC(done, picked, &view.FailureCodes{}); got != want {
 			t.Errorf("trailer %s: outcome = %v, want %v", responder, got, want)
 		}
 		id := &url.URL{Path: "/service/web/" + responder}

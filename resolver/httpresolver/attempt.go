@@ -33,14 +33,12 @@ type attempt struct {
 	cancel    context.CancelFunc
 	connected atomic.Bool // a verified connection was obtained; tracked only with mTLS
 
-	start   time.Time
-	written atomic.Int64  // time from start until the whole request was written
-	latency time.Duration // time from the end of the request to the response header
+	start time.Time
 }
 
 // reportOutcome gives the resolver the attempt's outcome, timing and size.
 func (a *attempt) reportOutcome(o resolver.Outcome, bodyBytes uint64) {
-	a.pick.DoneWith(o, resolver.Measurement{Bytes: bodyBytes, Latency: a.latency, Busy: time.Since(a.start)})
+	a.pick.DoneWith(o, resolver.Measurement{Bytes: bodyBytes, Busy: time.Since(a.start)})
 }
 
 // send performs the round trip, subject to the attempt timeout.
@@ -52,19 +50,18 @@ func (a *attempt) send(out *http.Request) {
 		timer := time.AfterFunc(d, cancel)
 		expired = func() bool { return !timer.Stop() && a.exchange.req.Context().Err() == nil }
 	}
-	trace := &httptrace.ClientTrace{
-		WroteRequest: func(httptrace.WroteRequestInfo) { a.written.Store(int64(time.Since(a.start))) },
+	wait := a.pick.BeginWait()
+	if out.Body == nil || out.Body == http.NoBody {
+		wait.Sent() // in case the base transport does not trace, or cannot connect
 	}
+	trace := &httptrace.ClientTrace{WroteRequest: func(httptrace.WroteRequestInfo) { wait.Sent() }}
 	transport := a.exchange.transport.base
 	if a.pick.MTLS() {
 		transport, out.URL.Scheme = a.exchange.transport.mtlsTransport(a.exchange.service), "https"
 		trace.GotConn = func(httptrace.GotConnInfo) { a.connected.Store(true) }
 	}
 	a.resp, a.err = transport.RoundTrip(out.WithContext(httptrace.WithClientTrace(ctx, trace)))
-	if a.err == nil && a.resp.StatusCode != http.StatusSwitchingProtocols {
-		written := time.Duration(a.written.Load())
-		a.latency = time.Since(a.start) - written
-	}
+	wait.End()
 	if a.timedOut = expired(); a.timedOut && a.resp != nil { // the context is canceled, so the body is unreadable
 		a.resp, a.err = nil, errors.Join(context.Canceled, a.resp.Body.Close())
 	}
@@ -85,7 +82,7 @@ func (a *attempt) classify() {
 	switch err := a.err; {
 	case err == nil && a.reachedWrongInstance():
 		a.outcome = resolver.Stale
-	case err == nil && a.resp.StatusCode < http.StatusInternalServerError:
+	case err == nil && !a.pick.FailureCodes().HTTPFailure(a.resp.StatusCode):
 		a.outcome = resolver.Good
 	case err == nil:
 		a.outcome = resolver.Failed

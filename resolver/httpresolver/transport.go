@@ -81,8 +81,9 @@ func Idempotent(f func(*http.Request) bool) Option { return func(x *Transport) {
 // never sent, its body can be replayed, its context is not done, and the retry budget allows it. It
 // is never retried once a response has been returned.
 //
-// Transport errors, truncated responses, timeouts and statuses of 500 or above count as endpoint
-// failures. Canceled requests are not counted.
+// Transport errors, truncated responses, timeouts and the failure codes of the service's health
+// contract (by default 429 and 5xx) count as endpoint failures. The codes do not affect which requests
+// are retried. Canceled requests are not failures.
 func New(r *resolver.Resolver, options ...Option) *Transport {
 	t := &Transport{r: r, maxAttempts: DefaultAttempts, idempotent: isIdempotent}
 	for _, o := range options {

@@ -271,9 +271,9 @@ func TestOutcome_ServerErrorIsFailure(t *testing.T) {
 
 func TestOutcome_ClientErrorIsSuccess(t *testing.T) {
 	w := newFixture(t)
-	w.addInstance("i1", status(429))
+	w.addInstance("i1", status(404))
 	w.publish()
-	if code, _, err := w.do("GET", ""); err != nil || code != 429 {
+	if code, _, err := w.do("GET", ""); err != nil || code != 404 {
 		t.Errorf("got %d: %v", code, err)
 	}
 	w.wantOutcomes(map[string]string{"i1": "1/0/0"})

@@ -49,6 +49,8 @@ func New(r *resolver.Resolver) prometheus.Collector {
 	c.addServiceMetric("degraded_confidence_zones", "Zones in which health is ignored because too few endpoints are healthy.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(len(s.DegradedZones)) })
 	c.addServiceMetric("ejected", "Endpoints currently ejected by this client.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(len(s.Ejected)) })
 	c.addServiceMetric("ejections_total", "Endpoint ejections by this client.", prometheus.CounterValue, func(s *resolver.ServiceStatus) float64 { return float64(s.Ejections) })
+	c.addServiceMetric("penalized", "Slow or failing endpoints to which this client currently sends only a trickle of requests.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(len(s.Penalized)) })
+	c.addServiceMetric("penalties_total", "Times that this client started to avoid a slow or failing endpoint.", prometheus.CounterValue, func(s *resolver.ServiceStatus) float64 { return float64(s.Penalties) })
 	return c
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/crossregion"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/headers"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/upstream"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/outlier"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -27,11 +28,13 @@ type attempt struct {
 	// latency is the time from the end of the request to the final response header. It is zero if the
 	// response came first.
 	latency time.Duration
+	wait    outlier.Wait
 	// Counts of reads from the instance and responses in its request group, taken just before sending.
 	readsBefore, responsesBefore uint64
 
 	routeHeaders [2]string // storage for the values of Fairlead-Revision and Fairlead-Table
 	upgrading    bool      // the attempt counts towards the instance's upgrade limit
+	responded    bool      // the final response header arrived
 	refused      bool      // the instance refused the connection
 	released     bool      // the credit has been released
 }
@@ -136,10 +139,13 @@ func (a *attempt) roundTrip() error {
 	var req http.Request
 	a.buildRequest(&req)
 	x.watchdog.set(instanceTimeout, x.deadline)
+	b.waits.Begin(&a.wait, &a.call)
 	resp, err := a.call.Do(x.ctx, b.pool, &req)
+	b.waits.End(&a.wait)
 	if err != nil {
 		return err
 	}
+	a.responded = true
 	b.queue.responses.Add(1)
 	if at, sent := a.call.SentAt(); sent {
 		a.latency = time.Since(at)

@@ -231,6 +231,7 @@ func (g *Gateway) runMaintenance(ctx context.Context) {
 			g.router.closeIdleConns()
 			g.router.maintainViewBackends()
 			g.router.failOpen(time.Since(g.start))
+			g.router.updatePenalties(time.Now())
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/fairlead-platform/fairlead/internal/dataplane/outlier"
 	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
 )
 
@@ -90,6 +91,8 @@ func newGauges(rt *requestRouter) prometheus.Collector {
 	permits := c.Desc("permits", "Requests currently dispatched to instances.", "service", "group")
 	credits := c.Desc("credits", "Concurrent requests that hosts allow this gateway to send, including those in flight.", "service", "group")
 	upgrades := c.Desc("upgrades", "Open WebSockets and other upgraded connections.", "service", "group")
+	penalized := c.Desc("penalized_instances", "Instances that receive only a trickle of requests from this gateway. The reason is slow or failing.", "service", "group", "reason")
+	penalties := c.Desc("penalties_total", "Times that this gateway started to avoid a slow or failing instance.", "service", "group")
 	views := c.Desc("view", "Version of the service's endpoint list that this gateway uses.", "service", "incarnation", "epoch")
 	served := c.Desc("table", "Version counter of the route table in use.", "incarnation", "epoch")
 	routes := c.Desc("route_info", "Always 1. The visibility label is public, internal or hidden.", "service", "visibility")
@@ -99,6 +102,10 @@ func newGauges(rt *requestRouter) prometheus.Collector {
 			out.Gauge(permits, float64(s.inFlight), s.service, s.group)
 			out.Gauge(upgrades, float64(s.upgrades), s.service, s.group)
 			out.Gauge(credits, float64(s.credits), s.service, s.group)
+			for _, reason := range []outlier.Penalty{outlier.Failing, outlier.Slow} {
+				out.Gauge(penalized, float64(s.penalized[reason]), s.service, s.group, reason.String())
+			}
+			out.Counter(penalties, s.penalties, s.service, s.group)
 		}
 		for _, s := range rt.currentViews() {
 			v := s.Version
@@ -134,6 +141,8 @@ type queueStats struct {
 	service, group             string
 	waiting, inFlight, credits int // requests queued, in flight, and allowed in flight
 	upgrades                   int
+	penalized                  [outlier.Slow + 1]int // selectable instances, by penalty
+	penalties                  uint64
 }
 
 func (rt *requestRouter) queueStats() []queueStats {
@@ -142,11 +151,14 @@ func (rt *requestRouter) queueStats() []queueStats {
 	out := make([]queueStats, 0, len(rt.queues))
 	for k, gq := range rt.queues {
 		gq.mu.Lock()
-		s := queueStats{service: k.Service, group: k.Group, waiting: gq.q.Waiting()}
+		s := queueStats{service: k.Service, group: k.Group, waiting: gq.q.Waiting(), penalties: gq.detector.Penalties()}
 		for _, in := range gq.q.Instances() {
 			s.inFlight += in.InFlight()
 			s.upgrades += in.Upgrades()
 			s.credits += in.Credits()
+			if in.Selectable() {
+				s.penalized[in.History.Penalty()]++
+			}
 		}
 		gq.mu.Unlock()
 		out = append(out, s)

@@ -20,19 +20,31 @@ type outcomeCounters struct {
 	timing                          outcome.Recorder
 }
 
-// recordResponse counts a complete response as a success or failure of the instance. The gRPC
-// statuses count as they do in package grpcresolver.
+// recordResponse counts a complete response as a success or failure of the instance. The service's
+// health contract lists the statuses that are failures.
 func (a *attempt) recordResponse() {
 	if a.backend == nil {
 		return
 	}
-	s := &a.backend.outcomes
-	switch r := &a.exchange.result; {
-	case r.failed():
-		s.failed.Add(1)
+	b, r := a.backend, &a.exchange.result
+	switch failures := &b.queue.attributes().FailureCodes; {
+	case failures.HTTPFailure(r.status), a.exchange.info.grpc && failures.GRPCFailure(uint32(r.grpcCode)):
+		b.countFailure()
 	case r.grpcCode != codes.Canceled:
-		s.ok.Add(1)
-		s.timing.Record(a.latency, 0)
+		b.outcomes.ok.Add(1)
+		if !a.wait.Reported() {
+			b.outcomes.timing.Record(a.latency, 0)
+		}
+		if !a.wait.Sampled() && b.queue.detector.RecordSuccess(&b.inst.History, a.latency) {
+			b.queue.evaluatePenaltiesIfDue()
+		}
+	}
+}
+
+func (b *backend) countFailure() {
+	b.outcomes.failed.Add(1)
+	if b.queue.detector.RecordFailure(&b.inst.History) {
+		b.queue.evaluatePenaltiesIfDue()
 	}
 }
 
@@ -53,15 +65,22 @@ func (a *attempt) recordFailure(err error) {
 	if a.refused {
 		a.backend.outcomes.refused.Add(1)
 	}
-	a.backend.outcomes.failed.Add(1)
+	a.backend.countFailure()
 }
 
-// recordAbandoned counts a request that the client gave up on, but only if the instance is stalled.
+// recordAbandoned counts a request that the client gave up on. It is a failure only if the instance is
+// stalled. Otherwise a long wait for the response counts toward a penalty.
 func (a *attempt) recordAbandoned() {
-	if a.abandonedDuringStall(time.Now()) {
+	b, now := a.backend, time.Now()
+	if a.abandonedDuringStall(now) {
 		a.exchange.g.metrics.unanswered.Inc()
-		a.backend.outcomes.unanswered.Add(1)
-		a.backend.outcomes.failed.Add(1)
+		b.outcomes.unanswered.Add(1)
+		b.countFailure()
+		return
+	}
+	sentAt, sent := a.call.SentAt()
+	if sent && !a.responded && b.queue.detector.RecordCanceled(&b.inst.History, &a.wait, now.Sub(sentAt)) {
+		b.queue.evaluatePenaltiesIfDue()
 	}
 }
 
@@ -70,7 +89,7 @@ func (b *backend) flushOutcomes() *pb.InstanceOutcomes {
 	c, id := &b.outcomes, b.inst.ID
 	// Read the subsets of failed first, so that a concurrent update counts as a plain failure.
 	r := &pb.InstanceOutcomes{Instance: id, Refused: c.refused.Swap(0), Unanswered: c.unanswered.Swap(0), Ok: c.ok.Swap(0), Failed: c.failed.Swap(0)}
-	if r.Ok == 0 && r.Failed == 0 {
+	if r.Overdue = c.timing.FlushOverdue(); r.Ok == 0 && r.Failed == 0 && r.Overdue == 0 {
 		return nil
 	}
 	r.Refused, r.Unanswered, r.Bytes = min(r.Refused, r.Failed), min(r.Unanswered, r.Failed), b.pool.FlushBytes()

@@ -19,6 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway"
 	"github.com/fairlead-platform/fairlead/internal/testutil/grpctest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // fakeIngest is an evidence server that sums the reported outcomes.
@@ -46,6 +47,7 @@ func (w *fakeIngest) ReportOutcomes(s pb.EvidenceService_ReportOutcomesServer) e
 			x := w.sums[r.GetInstance()]
 			x.Ok, x.Failed, x.Refused = x.Ok+r.GetOk(), x.Failed+r.GetFailed(), x.Refused+r.GetRefused()
 			x.BusyMicros, x.Latency = x.BusyMicros+r.GetBusyMicros(), append(x.Latency, r.GetLatency()...)
+			x.Overdue += r.GetOverdue()
 			x.Bytes, x.Unanswered = x.Bytes+r.GetBytes(), x.Unanswered+r.GetUnanswered()
 		}
 		w.mu.Unlock()
@@ -224,8 +226,13 @@ func TestOutcomes_DroppedWhenServerStalls(t *testing.T) {
 	})
 }
 
+// The instances differ in priority, so a penalty does not apply.
 func TestOutliers_EjectedWhileDisconnected(t *testing.T) {
-	r := newFixture(t)
+	v := weightedView(1, map[string]int{"good": 1000, "bad": 1000})
+	for i := range v.Endpoints {
+		v.Endpoints[i].Zone = v.Endpoints[i].ID
+	}
+	r := newFixture(t, func(c *gateway.Config) { c.Views, c.Zone = &fakeViews{cached: []*view.Service{v}}, "bad" })
 	h := r.host("h1")
 	h.offer(instance{ID: "good", Service: "hello", Revision: "hello-00001", Address: r.backend(named("good"))}, 4)
 	h.offer(instance{ID: "bad", Service: "hello", Revision: "hello-00001", Address: r.backend(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

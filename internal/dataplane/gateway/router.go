@@ -9,6 +9,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/upstream"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/outlier"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -42,6 +43,8 @@ type groupQueue struct {
 	q   *dispatch.Queue
 	// responses counts the responses started by any instance in the group.
 	responses atomic.Uint64
+	// detector penalizes the group's slow and failing instances.
+	detector outlier.Detector
 	// concurrency measures the demand for the group, for autoscaling.
 	concurrency concurrencyMeter
 	// view is the latest view of the service, or nil.
@@ -61,6 +64,7 @@ type backend struct {
 	protocol view.Protocol // from the revision's template; may be empty
 	outcomes outcomeCounters
 	stall    stallTracker
+	waits    outlier.Waits
 	// unreachableUntil is the uptime until which other regions are preferred to the instance, or zero.
 	unreachableUntil atomic.Int64
 }

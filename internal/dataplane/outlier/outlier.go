@@ -1,5 +1,9 @@
-// Package outlier provides the statistics that gateways and resolvers use to eject (temporarily
-// avoid) failing instances. The control plane judges health separately, in package eligibility.
+// Package outlier provides the rules by which gateways and resolvers avoid slow and failing instances
+// without the control plane, which evaluates health separately in package eligibility.
+//
+// A [Detector] penalizes an instance that is slower or fails more than comparable ones, which then
+// receives only a trickle of requests. Ejection, based on [Counts], covers failing instances that
+// have no comparable peer. The package reads no clock and starts no goroutines.
 package outlier
 
 import (
@@ -67,9 +71,15 @@ func EjectionTime(earlierEjections int, base, limit time.Duration) time.Duration
 // failsSignificantlyMore reports whether c has a higher failure rate than baseline, by a one-sided
 // likelihood-ratio test.
 func failsSignificantlyMore(c, baseline Counts) bool {
-	both := c.Plus(baseline)
-	return c.Failed*baseline.OK > baseline.Failed*c.OK &&
-		c.logLikelihood()+baseline.logLikelihood()-both.logLikelihood() >= minLogLikelihoodRatio
+	return c.logLikelihoodRatio(baseline) >= minLogLikelihoodRatio
+}
+
+// logLikelihoodRatio measures the evidence that c has a higher failure rate than baseline.
+func (c Counts) logLikelihoodRatio(baseline Counts) float64 {
+	if c.Failed*baseline.OK <= baseline.Failed*c.OK {
+		return 0
+	}
+	return c.logLikelihood() + baseline.logLikelihood() - c.Plus(baseline).logLikelihood()
 }
 
 // logLikelihood returns the log-likelihood of c if requests fail independently at c.FailureRate().

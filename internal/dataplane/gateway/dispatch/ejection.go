@@ -106,7 +106,7 @@ func (q *Queue) ejectOutliers(uptime time.Duration) (ejections []Ejection) {
 			active++
 			if r != nil {
 				sum = sum.Plus(r.Counts)
-				if r.failing() {
+				if r.failing() && !x.History.Penalized() { // a penalty keeps the trickle that shows recovery
 					candidates = append(candidates, x.ID)
 				}
 			}

@@ -1,5 +1,7 @@
 package dispatch
 
+import "github.com/fairlead-platform/fairlead/internal/dataplane/outlier"
+
 // State is an instance's lifecycle state at this gateway. A Live instance becomes Refused when it
 // refuses a connection, and Live again when its host grants new credits. It becomes Terminating when
 // its host starts to stop it, and Gone when it exits.
@@ -18,7 +20,7 @@ const (
 
 func (s State) String() string { return [...]string{"live", "refused", "terminating", "gone"}[s] }
 
-// Instance is a process that can serve requests. Only the queue modifies it.
+// Instance is a process that can serve requests. Only the queue modifies it, except for History.
 type Instance struct {
 	ID, Revision string
 	// RevisionUID distinguishes revisions that reuse a name.
@@ -42,6 +44,9 @@ type Instance struct {
 	selectable bool
 	weight     int      // effective load-balancing weight, in thousandths
 	priority   priority // instances with lower values receive requests first
+
+	// History holds the latest results, which the caller may record without the queue's lock.
+	History outlier.History
 }
 
 // State returns the instance's lifecycle state.

@@ -1,10 +1,9 @@
 package dispatch
 
-import "math/rand/v2"
-
-// ignoreLoadFailureRate is the failure rate at which an instance is no longer preferred for its low
-// load. An instance that fails quickly looks idle, and would otherwise attract more requests.
-const ignoreLoadFailureRate = 0.1
+import (
+	"cmp"
+	"math/rand/v2"
+)
 
 // SetRandom replaces the source of the queue's random choices, to make a simulation repeatable.
 func (q *Queue) SetRandom(source rand.Source) { q.random = rand.New(source) }
@@ -16,11 +15,17 @@ func (q *Queue) randomBelow(n uint64) uint64 {
 	return rand.Uint64N(n)
 }
 
-// pick chooses an instance with a free credit, preferring healthy and local ones. It returns
-// lastResort only if no other instance has a free credit.
+// pick chooses an instance with a free credit, preferring healthy and local ones. Apart from their
+// trickle, penalized instances are chosen only if no other has a free credit. lastResort comes after
+// them.
 func (q *Queue) pick(lastResort *Instance) *Instance {
 	for prio := range priority(numPriorities) {
 		if inst := q.pickAtPriority(prio, lastResort); inst != nil {
+			return inst
+		}
+	}
+	for prio := range priority(numPriorities) {
+		if inst := q.weightedRandom(func(inst *Instance) bool { return inst.isFree(prio, lastResort) }); inst != nil {
 			return inst
 		}
 	}
@@ -28,13 +33,19 @@ func (q *Queue) pick(lastResort *Instance) *Instance {
 }
 
 // pickAtPriority chooses an instance with the given priority and a free credit, by weight and load.
-// It never chooses the excluded instance, and returns nil if there is no other.
+// It never chooses the excluded instance, and returns nil if there is no other without a penalty.
 func (q *Queue) pickAtPriority(prio priority, excluded *Instance) *Instance {
 	// Start at random. With a fixed order, a periodic pattern of failing requests would reach the
 	// same instance every time and make it look unhealthy.
 	drawn, maxWeight := q.randomCandidate(prio)
 	if drawn == nil {
 		return nil
+	}
+	if drawn.History.Penalized() {
+		if drawn.isFree(prio, excluded) && drawn.History.Admit() {
+			return drawn
+		}
+		drawn = q.substitute(drawn)
 	}
 	reduced := drawn.weight < maxWeight // if so, it gets only its share, however idle it is
 	usable := drawn.isCandidate(prio, excluded) && (!reduced || drawn.inFlight < drawn.softLimit())
@@ -45,7 +56,7 @@ func (q *Queue) pickAtPriority(prio priority, excluded *Instance) *Instance {
 	if best == nil {
 		return q.leastBusy(prio, 0, excluded)
 	}
-	if rec := q.histories[best.ID]; rec == nil || rec.FailureRate() < ignoreLoadFailureRate {
+	if !best.History.FailedRecently() {
 		return best
 	}
 	// Fast failures keep an instance idle, so its load would attract the next failure too. Keep
@@ -54,6 +65,14 @@ func (q *Queue) pickAtPriority(prio priority, excluded *Instance) *Instance {
 		return drawn
 	}
 	return q.weightedRandom(func(inst *Instance) bool { return inst.weight == maxWeight && inst.isCandidate(prio, excluded) })
+}
+
+// substitute draws an instance of the same revision and priority to take a penalized instance's place.
+// It returns penalized if there is none.
+func (q *Queue) substitute(penalized *Instance) *Instance {
+	return cmp.Or(q.weightedRandom(func(inst *Instance) bool {
+		return inst.priority == penalized.priority && inst.Revision == penalized.Revision && !inst.History.Penalized()
+	}), penalized)
 }
 
 // randomCandidate returns a random instance with the given priority, regardless of load, or nil. It
@@ -112,7 +131,12 @@ func (q *Queue) weightedRandom(matches func(*Instance) bool) *Instance {
 	return nil
 }
 
-// isCandidate reports whether inst has the given priority and a free credit, and is not excluded.
-func (inst *Instance) isCandidate(prio priority, excluded *Instance) bool {
+// isFree reports whether inst has the given priority and a free credit, and is not excluded.
+func (inst *Instance) isFree(prio priority, excluded *Instance) bool {
 	return inst.priority == prio && inst.inFlight < inst.credits && inst != excluded
+}
+
+// isCandidate reports whether inst is free and has no penalty.
+func (inst *Instance) isCandidate(prio priority, excluded *Instance) bool {
+	return inst.isFree(prio, excluded) && !inst.History.Penalized()
 }

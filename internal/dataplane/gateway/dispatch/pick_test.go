@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/outlier"
 )
 
 // Every fourth request fails immediately. The others stay in flight, up to the given concurrency.
@@ -21,26 +22,24 @@ func TestPick_PeriodicFailuresAreSpreadEvenly(t *testing.T) {
 			q.SetStatuses(statuses)
 			requests, failures := map[string]int{}, map[string]int{}
 			var inFlight []*dispatch.Instance
-			for second := range 100 {
-				seen := map[string]dispatch.Results{}
+			var detector outlier.Detector
+			for range 100 {
 				for i := range 40 {
 					inst := q.Submit(&dispatch.Request{Deadline: time.Hour}, 0)[0].Instance
-					s := seen[inst.ID]
 					requests[inst.ID]++
 					if i%4 == 3 {
-						s.Failed++
+						detector.RecordFailure(&inst.History)
 						failures[inst.ID]++
 						q.Release(inst)
 					} else {
-						s.OK++
+						detector.RecordSuccess(&inst.History, 0)
 						inFlight = append(inFlight, inst)
 					}
-					if seen[inst.ID] = s; len(inFlight) > concurrency {
+					if len(inFlight) > concurrency {
 						q.Release(inFlight[0])
 						inFlight = inFlight[1:]
 					}
 				}
-				q.EvaluateOutliers(seen, false, time.Duration(second)*time.Second)
 			}
 			for id, n := range requests {
 				if 3*failures[id] > n {
@@ -73,13 +72,13 @@ func TestOutliers_UniformFailuresEjectNothing(t *testing.T) {
 	}
 }
 
-// Outlier detection and half-open tests need results from the instances that have been failing.
+// Outlier detection and half-open tests need results from failing instances that have no penalty.
 func TestPick_FailedInstanceGetsItsShare(t *testing.T) {
 	for _, weight := range []int{100, 500, 1000} {
 		for _, concurrency := range []int{1, 2, 8} {
 			q := benchQueue(4, 100)
 			q.SetStatuses(map[string]dispatch.EndpointStatus{"i000": {Weight: weight}})
-			q.EvaluateOutliers(map[string]dispatch.Results{"i000": {Failed: 20}}, false, 0)
+			new(outlier.Detector).RecordFailure(&q.Instance("i000").History)
 			got, want := spread(q, 20_000, concurrency)["i000"], 20_000*weight/(3000+weight)
 			if weight == 1000 && concurrency > 1 {
 				want = min(want, max(got, want/2)) // load may divert requests while it is busy

@@ -163,10 +163,12 @@ func (c *Call) Delivery() Delivery { return c.delivery }
 // Responding reports whether part of an HTTP/1.1 response had arrived when Do failed.
 func (c *Call) Responding() bool { return c.responding }
 
-// SentAt reports when and whether the whole request was written.
+// SentAt reports when and whether the whole request was written. It may be called during Do.
 func (c *Call) SentAt() (at time.Time, sent bool) {
-	d := time.Duration(c.sentAfter.Load())
-	return c.start.Add(d), d > 0
+	if d := time.Duration(c.sentAfter.Load()); d > 0 {
+		return c.start.Add(d), true
+	}
+	return time.Time{}, false
 }
 
 // Close releases the connection. If the call is incomplete, it closes the HTTP/1.1 connection or

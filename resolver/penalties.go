@@ -1,0 +1,134 @@
+package resolver
+
+import (
+	"sync/atomic"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/outlier"
+)
+
+// PenaltyReason is why the client sends an endpoint only a trickle of requests.
+type PenaltyReason string
+
+const (
+	PenalizedFailing PenaltyReason = "failing"
+	PenalizedSlow    PenaltyReason = "slow"
+)
+
+// PenalizedEndpoint is an endpoint that is clearly slower, or fails clearly more often, than the others
+// of its revision. It receives 1% of its share, and a request about every four seconds, until three in
+// a row succeed in time. The others of its revision receive the rest.
+type PenalizedEndpoint struct {
+	ID, Address string
+	Reason      PenaltyReason
+}
+
+// Wait measures the time from the end of a request to the first byte of its response. While that is
+// overdue, the resolver counts the request as slow, so that it avoids an endpoint that hangs before
+// any request times out. A Wait is safe for concurrent use.
+type Wait struct {
+	entry  outlier.Wait
+	list   *outlier.Waits
+	begun  time.Time
+	sent   atomic.Int64 // time from begun to the end of the request; zero before
+	waited atomic.Int64 // time from then to the end of the wait
+}
+
+// BeginWait returns the request's [Wait], whose latency Done then records. Call it at most once, before
+// Done, and only if a prompt response is expected. Unlike [Resolver.Pick], it allocates and locks.
+func (p *Pick) BeginWait() *Wait {
+	w := &Wait{begun: time.Now()}
+	if p.endpoint != nil {
+		p.wait, w.list = w, &p.endpoint.waits
+		w.list.Begin(&w.entry, (*sentRequest)(w))
+	}
+	return w
+}
+
+// Sent starts or restarts the clock. Call it when the whole request has been written.
+func (w *Wait) Sent() { w.sent.Store(int64(max(1, time.Since(w.begun)))) }
+
+// End stops the clock. Call it when the response begins; otherwise [Pick.Done] does. If Sent has not
+// been called by then, the request has no latency.
+func (w *Wait) End() {
+	if w.list == nil || !w.list.End(&w.entry) {
+		return
+	}
+	if at, sent := (*sentRequest)(w).SentAt(); sent {
+		w.waited.Store(int64(time.Since(at)))
+	}
+}
+
+// sentRequest keeps the method of [outlier.Request] out of the public API.
+type sentRequest Wait
+
+func (r *sentRequest) SentAt() (at time.Time, sent bool) {
+	d := time.Duration(r.sent.Load())
+	return r.begun.Add(d), d > 0
+}
+
+// recordResult adds a finished request to the endpoint's history, and updates the penalties if that may
+// change them. wait is nil unless the request had a [Wait], which must have ended.
+func (sb *serviceBalancer) recordResult(s *endpointStats, o Outcome, latency time.Duration, wait *outlier.Wait) {
+	evaluate := false
+	switch {
+	case o == Failed, o == Refused:
+		evaluate = sb.detector.RecordFailure(&s.history)
+	case o == Good && (wait == nil || !wait.Sampled()):
+		evaluate = sb.detector.RecordSuccess(&s.history, latency)
+	case o == Unknown && wait != nil:
+		evaluate = sb.detector.RecordCanceled(&s.history, wait, latency)
+	}
+	if !evaluate {
+		return
+	}
+	if uptime := sb.clock(); sb.detector.Due(uptime) && sb.mu.TryLock() {
+		defer sb.mu.Unlock()
+		if sb.evaluatePenaltiesLocked(uptime) {
+			sb.rebuildPickTableLocked()
+		}
+	}
+}
+
+// recordOverdueLocked counts the open requests that are already slow.
+func (sb *serviceBalancer) recordOverdueLocked(now time.Time) {
+	sb.detector.Tick()
+	for _, m := range sb.endpoints {
+		if m.inflight.Load() > 0 {
+			sb.detector.RecordOverdue(&m.history, &m.waits, &m.timing, now)
+		}
+	}
+}
+
+// evaluatePenaltiesLocked starts and ends penalties, and reports whether the pick table must be rebuilt.
+func (sb *serviceBalancer) evaluatePenaltiesLocked(uptime time.Duration) (changed bool) {
+	policy, zone := outlier.Policy{Disabled: sb.ejection.Disabled}, sb.zone
+	if v := sb.view; v != nil {
+		if policy.Slow = v.Slow; v.AnyZone {
+			zone = ""
+		}
+	}
+	return sb.detector.Evaluate(func(yield func(outlier.Member) bool) {
+		for _, m := range sb.endpoints {
+			member := outlier.Member{History: &m.history, Group: outlier.Group{Revision: m.Revision}, Ejected: m.ejected.Load()}
+			if zone != "" && m.Zone != zone {
+				member.Group.Tier = 1
+			}
+			if !m.isActivator() && !yield(member) { // a gateway's results depend on the instances behind it
+				return
+			}
+		}
+	}, policy, uptime)
+}
+
+// penalizedEndpoints returns the endpoints that have a penalty and are not ejected, sorted by ID.
+func (sb *serviceBalancer) penalizedEndpoints() (out []PenalizedEndpoint) {
+	sb.mu.Lock()
+	defer sb.mu.Unlock()
+	for _, m := range sb.endpoints {
+		if p := m.history.Penalty(); p != outlier.None && !m.ejected.Load() {
+			out = append(out, PenalizedEndpoint{m.ID, m.Address, PenaltyReason(p.String())})
+		}
+	}
+	return out
+}
