@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -340,8 +341,7 @@ func TestXDS_EnvoyOutcomesEjectInstance(t *testing.T) {
 	c.setPolicy("web", "ramp: {seconds: 0}")
 	c.must("contract", "set", "web", "-f", c.writeTemp("contract.yaml", "recoveryPeriod: 600")) // outlasts the test
 	envoys := []clientKind{envoyDelta, envoySotW}
-	anonymous, shop := c.startClients(envoys), c.startClients(envoys, "--workload", "shop")
-	cart := c.startClients(envoys[:1], "--workload", "cart")[0]
+	anonymous := c.startClients(envoys)
 	failing := c.signalInstance("web", syscall.SIGUSR1)
 	explain := func() *pb.ExplainInstanceResponse {
 		return query[pb.ExplainInstanceResponse](c.fixture, "explain", "web/"+failing)
@@ -357,11 +357,13 @@ func TestXDS_EnvoyOutcomesEjectInstance(t *testing.T) {
 	loads[0].stop()
 	loads[1].stop()
 
+	// Identified clients start only now, because their first requests are evidence too.
+	shop := c.startClients(envoys, "--workload", "shop")
 	shop[0].route.startLoad(t)
 	shop[1].route.startLoad(t)
 	eventually(t, "one identity is not enough", func() bool { return explain().GetEjectionBlocker() == "single-workload" })
 
-	cart.route.startLoad(t)
+	c.startClients(envoys[:1], "--workload", "cart")[0].route.startLoad(t)
 	eventually(t, "two identities eject the instance", func() bool {
 		s := c.instances("web")[failing]
 		return s.Verdict == "ineligible" && s.Rule == "failing-requests"
@@ -373,6 +375,33 @@ func TestXDS_EnvoyOutcomesEjectInstance(t *testing.T) {
 	})
 	c.waitCurrent("web", 5)
 	anonymous[0].route.waitUses(t, shares)
+}
+
+func TestXDS_EnvoyLatencyReducesWeight(t *testing.T) {
+	t.Parallel()
+	c := newXDSCluster(t)
+	c.must("deploy", "web", "--instances", "4", "--", testapp)
+	c.setPolicy("web", "ramp: {seconds: 0}")
+	viaAgent := c.startClients([]clientKind{envoyDelta}, "--workload", "shop")[0]
+	relay, identity := c.startRelay()
+	viaRelay := c.startClients([]clientKind{envoySotW}, "--identity", identity)[0]
+	slow := c.status("web").Instances[0].ID
+
+	var clients sync.WaitGroup
+	t.Cleanup(clients.Wait)
+	for _, x := range slices.Repeat([]*xdsClient{viaAgent, viaRelay}, 4) {
+		clients.Go(func() {
+			for ; t.Context().Err() == nil; time.Sleep(20 * time.Millisecond) {
+				fetch("http://" + x.route.address + "/sleep?for=1s&instance=" + slow)
+			}
+		})
+	}
+	eventually(t, "the relay accepts Envoy's log", func() bool {
+		return metricOf(relay, `fairlead_xds_access_log_entries_total{result="accepted"}`) > 0
+	})
+	eventually(t, "the slow instance's share is reduced", func() bool {
+		return c.instances("web")[slow].Rule == "slow" && c.publishedShares("web", nil)[slow] < 0.2
+	})
 }
 
 func TestXDS_GRPCFailuresCountPerRevision(t *testing.T) {
@@ -402,6 +431,26 @@ func TestXDS_GRPCFailuresCountPerRevision(t *testing.T) {
 			t.Errorf("instance = %v, want eligible", i)
 		}
 	}
+}
+
+func TestXDS_GRPCEjectsFailingInstanceLocally(t *testing.T) {
+	t.Parallel()
+	c := newXDSCluster(t)
+	c.must("deploy", "rpc", "--instances", "2", "--protocol", "grpc", "--", xdsProgram(t, "testgrpc"))
+	clients := c.startClients([]clientKind{grpcGo, grpcPython}) // anonymous, so the view does not change
+	c.signalInstance("rpc", syscall.SIGUSR2)
+	forEach(t, clients, func(t *testing.T, x *xdsClient) {
+		x.route.waitFor(t, http.StatusBadGateway, "injected failure")
+		eventually(t, "50 consecutive calls succeed", func() bool {
+			failed := 0
+			for range 50 {
+				if code, _ := x.route.send(http.MethodGet); code != http.StatusOK {
+					failed++
+				}
+			}
+			return failed == 0
+		})
+	})
 }
 
 func TestXDS_PlannedStopWaitsForFrozenClient(t *testing.T) {

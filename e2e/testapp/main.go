@@ -128,6 +128,7 @@ func newHandler() http.Handler {
 	failing := flagOnSignal(syscall.SIGUSR1) // every third request fails
 	slow := flagOnSignal(syscall.SIGWINCH)   // responses take two seconds
 	hangs := flagOnSignal(syscall.SIGVTALRM) // requests never complete
+	failEvery, _ := strconv.ParseInt(os.Getenv("FAIL_EVERY"), 10, 64)
 	mux := http.NewServeMux()
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintf(w, "%s %s %s\n", os.Getenv("FAIRLEAD_REVISION"), os.Getenv("FAIRLEAD_INSTANCE"), version)
@@ -171,7 +172,7 @@ func newHandler() http.Handler {
 		if slow.Load() {
 			time.Sleep(2 * time.Second)
 		}
-		if failing.Load() && n%3 == 0 {
+		if failing.Load() && n%3 == 0 || failEvery > 0 && n%failEvery == 0 {
 			http.Error(w, "injected failure", http.StatusInternalServerError)
 			return
 		}
@@ -179,12 +180,16 @@ func newHandler() http.Handler {
 	})
 }
 
-// handleSleep responds after ?for=DURATION, or logs that the client disconnected.
+// handleSleep responds after ?for=DURATION, or logs that the client disconnected. With ?instance=ID,
+// other instances respond at once.
 func handleSleep(w http.ResponseWriter, r *http.Request) {
 	d, err := time.ParseDuration(r.URL.Query().Get("for"))
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
+	}
+	if only := r.URL.Query().Get("instance"); only != "" && only != os.Getenv("FAIRLEAD_INSTANCE") {
+		d = 0
 	}
 	select {
 	case <-time.After(d):

@@ -30,6 +30,7 @@ var release = metadata.Pairs("release", os.Getenv("RELEASE"))
 
 func main() {
 	signal.Notify(usr1, syscall.SIGUSR1)
+	signal.Notify(usr2, syscall.SIGUSR2)
 	l, err := net.Listen("tcp", ":"+os.Getenv("PORT"))
 	if err != nil {
 		log.Fatal(err)
@@ -62,11 +63,12 @@ type server struct {
 var (
 	calls atomic.Int64
 	usr1  = make(chan os.Signal, 1) // never read, so the signal stays in it
+	usr2  = make(chan os.Signal, 1)
 )
 
-// UnaryCall echoes the payload. After SIGUSR1, every third call fails.
+// UnaryCall echoes the payload. After SIGUSR1, every third call fails; after SIGUSR2, all do.
 func (server) UnaryCall(ctx context.Context, req *testpb.SimpleRequest) (*testpb.SimpleResponse, error) {
-	if len(usr1) > 0 && calls.Add(1)%3 == 0 {
+	if len(usr2) > 0 || len(usr1) > 0 && calls.Add(1)%3 == 0 {
 		return nil, status.Error(codes.Internal, "injected failure")
 	}
 	return &testpb.SimpleResponse{Payload: req.Payload}, grpc.SetTrailer(ctx, release)
