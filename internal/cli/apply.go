@@ -46,7 +46,11 @@ type applyCmd struct {
 	DryRun bool `name:"dry-run" help:"Validate the manifests, and show the changes if a control plane is reachable. Nothing is uploaded, pulled or changed."`
 	Force  bool `name:"force" help:"Create new revisions, and resolve image tags again, even if nothing has changed. Update sources even if that loses their instances."`
 	Watch  bool `name:"watch" help:"Keep running: retry after failures, and apply the file again whenever it changes."`
-	waitFlags
+	followFlags
+
+	// watching is set for each apply of --watch. That does not follow rollouts, because it would miss
+	// changes to the file meanwhile, and would deploy a rolled-back release again and again.
+	watching bool
 }
 
 // Run checks all manifests, and then applies them. A manifest is rejected if someone else changes its
@@ -71,6 +75,11 @@ func (cmd *applyCmd) Run(c *invocation) error {
 		return nil
 	case err != nil:
 		return err
+	}
+	for _, s := range set.services {
+		if err := cmd.checkVerifiable(s.Strategy, s.Template(s.digest)); err != nil {
+			return fmt.Errorf("service %s: %w", s.Name, err)
+		}
 	}
 	complete, err := set.checkReferences(c, cl)
 	switch {
@@ -125,7 +134,7 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 	changed, failed := set.applyIntegrations(c, cl, true)
 	written = written || changed
 	for _, a := range submitted {
-		failed = cmp.Or(failed, c.waitForApply(cl, a, cmd.waitFlags))
+		failed = cmp.Or(failed, cmd.waitFor(c, cl, a))
 	}
 	return c.applyExitError(written, failed)
 }
@@ -187,9 +196,11 @@ func (inv *invocation) printSubmitted(submitted []applyResult) {
 	}
 }
 
-func (inv *invocation) waitForApply(cl *client, result applyResult, wait waitFlags) error {
+func (cmd *applyCmd) waitFor(c *invocation, cl *client, result applyResult) error {
+	op := cmd.operation(result.service, "deploy", result.GetGeneration())
+	op.follow = !cmd.watching
 	if result.GetUnchanged() && !result.GetInProgress() {
-		return inv.printUnchanged(cl, operation{service: result.service}, result.DeployResponse)
+		return c.reportUnchanged(cl, op, result.DeployResponse)
 	}
-	return inv.waitFor(cl, operation{service: result.service, generation: result.GetGeneration(), verb: "deploy", wait: wait})
+	return c.waitFor(cl, op)
 }

@@ -16,8 +16,8 @@ const (
 
 // watch applies the file whenever it changes, until the command is interrupted.
 func (cmd *applyCmd) watch(c *invocation) error {
-	if cmd.File == "-" || cmd.DryRun || cmd.Force {
-		return errcode.New(errcode.Invalid, "", "--watch cannot be combined with standard input, --dry-run or --force")
+	if cmd.File == "-" || cmd.DryRun || cmd.Force || cmd.Verify {
+		return errcode.New(errcode.Invalid, "", "--watch cannot be combined with standard input, --dry-run, --force or --verify")
 	}
 	read := func() ([]byte, error) {
 		text, _, err := cmd.readBytes(c)
@@ -27,7 +27,7 @@ func (cmd *applyCmd) watch(c *invocation) error {
 		return err
 	}
 	once := *cmd
-	once.Watch = false
+	once.Watch, once.watching = false, true
 	applyOnChange(c.ctx, read, func() error { return once.Run(c) }, func(err error) { reportError(c.env, err) })
 	return nil
 }

@@ -61,6 +61,7 @@ type commands struct {
 	Restart  restartCmd  `cmd:"" group:"Deploy" help:"Replace a service's instances one at a time."`
 	Traffic  trafficCmd  `cmd:"" group:"Deploy" help:"Split traffic between revisions, or set tags."`
 	Rollback rollbackCmd `cmd:"" group:"Deploy" help:"Return all traffic to the previous revision."`
+	Promote  promoteCmd  `cmd:"" group:"Deploy" help:"Move a canary to its next step, or to all traffic."`
 	Retry    retryCmd    `cmd:"" group:"Deploy" help:"Retry a failed deploy, rollback or traffic change."`
 	Abort    abortCmd    `cmd:"" group:"Deploy" help:"Cancel and undo a rollout, or discard a failed release."`
 	Delete   deleteCmd   `cmd:"" group:"Deploy" help:"Stop and delete a service."`
@@ -77,7 +78,7 @@ type commands struct {
 	Alerts    alertsCmd    `cmd:"" group:"Inspect" help:"List alerts, and deliver them to Alertmanager or webhooks."`
 	Events    eventsCmd    `cmd:"" group:"Inspect" help:"List a service's recent events."`
 
-	Rollout   rolloutCmd   `cmd:"" group:"Manage" help:"List revisions, and pause or resume a rollout."`
+	Rollout   rolloutCmd   `cmd:"" group:"Manage" help:"Follow, pause or resume a rollout, and list revisions."`
 	Secret    secretCmd    `cmd:"" group:"Manage" help:"Store passwords and keys for services."`
 	Queue     queueCmd     `cmd:"" group:"Manage" help:"Publish and inspect the tasks that worker pools run."`
 	Health    healthCmd    `cmd:"" group:"Manage" help:"Show health history; approve taking many instances out of traffic."`
@@ -114,7 +115,7 @@ type commands struct {
 	Audit    auditCmd    `cmd:"" group:"Access" help:"List and verify the audit log."`
 	Token    tokenCmd    `cmd:"" group:"Access" help:"Create tokens for joining the cluster."`
 	Identity identityCmd `cmd:"" group:"Access" help:"Issue, renew and revoke certificates."`
-	CA       caCmd       `cmd:"" name:"ca" group:"Access" help:"Show and rotate the certificate authority."`
+	CA       caCmd       `cmd:"" name:"ca" minor:"" group:"Access" help:"Show and rotate the certificate authority."`
 
 	Up      upCmd      `cmd:"" group:"Run" help:"Run a complete cluster in one process."`
 	Control controlCmd `cmd:"" group:"Run" help:"Run a control-plane replica."`
@@ -129,8 +130,9 @@ type commands struct {
 }
 
 type rolloutCmd struct {
+	Status  rolloutStatusCmd  `cmd:"" help:"Follow a rollout until it finishes or waits; exit 1 if it fails."`
 	History rolloutHistoryCmd `cmd:"" help:"List a service's revisions."`
-	Pause   rolloutPauseCmd   `cmd:"" help:"Pause a rollout before its next step."`
+	Pause   rolloutPauseCmd   `cmd:"" help:"Pause a rollout before its next step. A regression still rolls it back."`
 	Resume  rolloutResumeCmd  `cmd:"" help:"Resume a paused rollout."`
 }
 

@@ -299,11 +299,11 @@ func TestOutput_KeysAreStable(t *testing.T) {
 		p.wantKeys(t, r[0], r[1])
 	}
 	p.mustDo(t, "add-gateway", "gw")
-	const resultKeys = "access hint lastLines outcome reason reasonCode retryAt revision serving step traffic url"
+	const resultKeys = "access hint lastLines outcome reason reasonCode retryAt revision rollout serving step traffic url"
 	for _, r := range append([][2]string{
 		{"deploy hello --env A=1 -- python3", resultKeys}, // the second run is a no-op
-		{"get hello", "annotations autoscaling clusterLocal deleted generation hostNames instances labels paused restartGeneration service template traffic updatedAt updatedBy"},
-		{"status hello", "access alerts autoscaling certificates deleting denied deployment desiredTraffic failedRelease generation health hostNames instances kind missingCredits notes observedGeneration paused pinned queue regions revisions routes scaling service stops subscribers traffic url view warm warmUntil"},
+		{"get hello", "annotations autoscaling clusterLocal deleted generation hostNames instances labels paused restartGeneration service strategy template traffic updatedAt updatedBy"},
+		{"status hello", "access alerts autoscaling certificates deleting denied deployment desiredTraffic failedRelease generation health hostNames instances kind missingCredits notes observedGeneration paused pinned queue regions revisions rollout routes scaling service stops subscribers traffic url view warm warmUntil"},
 		{"rollout history hello", "revisions"},
 		{"explain hello", "health sections service summary"},
 		{"events hello", "events"},

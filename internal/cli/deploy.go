@@ -39,12 +39,13 @@ type deployCmd struct {
 	Requests    requestFlags     `embed:"" group:"Requests"`
 	Limits      limitFlags       `embed:"" group:"Limits"`
 	Probes      probeFlags       `embed:"" group:"Probes"`
+	Strategy    strategyFlags    `embed:"" group:"Canary and rollback"`
 	Replacement replacementFlags `embed:"" group:"Rollout"`
 
-	NoTraffic bool   `name:"no-traffic" group:"Rollout" help:"Deploy the revision without sending traffic to it."`
-	Tag       string `name:"tag" group:"Rollout" placeholder:"TAG" help:"Make the latest revision reachable at the host name TAG---NAME. The tag follows later deploys and rollbacks."`
-	Force     bool   `name:"force" group:"Rollout" help:"Create a new revision even if nothing has changed."`
-	waitFlags `group:"Rollout"`
+	NoTraffic   bool   `name:"no-traffic" group:"Rollout" help:"Deploy the revision without sending traffic to it."`
+	Tag         string `name:"tag" group:"Rollout" placeholder:"TAG" help:"Make the latest revision reachable at the host name TAG---NAME. The tag follows later deploys and rollbacks."`
+	Force       bool   `name:"force" group:"Rollout" help:"Create a new revision even if nothing has changed."`
+	followFlags `group:"Rollout"`
 
 	pool *poolSettings // set by `fairlead pool deploy`
 }
@@ -91,12 +92,12 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	if resp.Msg.GetMessage() != "" {
 		fmt.Fprintln(c.env.Stderr, sanitize(resp.Msg.GetMessage()))
 	}
-	op := operation{service: cmd.Name, generation: resp.Msg.GetGeneration(), verb: "deploy", wait: cmd.waitFlags}
+	op := cmd.operation(cmd.Name, "deploy", resp.Msg.GetGeneration())
 	if cmd.NoTraffic {
 		op.tag = cmd.Tag
 	}
 	if resp.Msg.GetUnchanged() && !resp.Msg.GetInProgress() {
-		return c.printUnchanged(cl, op, resp.Msg)
+		return c.reportUnchanged(cl, op, resp.Msg)
 	}
 	if attempt := readyTimeout(req.GetTemplate()); !cmd.NoWait && cmd.Wait != 0 && cmd.Wait < attempt {
 		fmt.Fprintf(c.env.Stderr, "warning: --wait %s is shorter than the ready timeout (%s); this command may exit before the deploy finishes\n",
@@ -155,7 +156,11 @@ func (cmd *deployCmd) checkFlags(c *invocation) error {
 				"label %s would have no effect", key)
 		}
 	}
-	return cmd.Autoscaling.check(cmd.Instances)
+	override, err := cmd.Strategy.override()
+	if err == nil && cmd.NoTraffic && (cmd.Verify || len(override.Canary) > 0 || override.SlowStart) {
+		err = naming.Invalidf("choose one", "cannot combine --no-traffic with --canary, --slow-start or --verify")
+	}
+	return cmp.Or(err, cmd.Autoscaling.check(cmd.Instances))
 }
 
 // absoluteHostDir resolves a relative --dir. Such a path refers to this machine, so it must exist here.
@@ -193,11 +198,17 @@ func (cmd *deployCmd) buildRequest(base *fairleadv1.Service, source string) (*fa
 	if err != nil {
 		return nil, nil, err
 	}
+	override, err := cmd.Strategy.override()
+	strategy := servicepb.StrategyFromProto(base.GetStrategy()).With(override)
+	if err := cmp.Or(err, strategy.ValidateFor(t), cmd.checkVerifiable(strategy, t)); err != nil {
+		return nil, nil, err
+	}
 	req := &fairleadv1.DeployRequest{
 		Service: cmd.Name, ExpectedGeneration: generation, Template: servicepb.TemplateProto(t),
 		HostNames: base.GetHostNames(), ClusterLocal: base.GetClusterLocal(),
 		Labels: map[string]string{}, Annotations: base.GetAnnotations(),
 		NoTraffic: cmd.NoTraffic, Tag: cmd.Tag, Force: cmd.Force,
+		Strategy: base.GetStrategy(), StrategyOverride: servicepb.StrategyProto(override),
 	}
 	setIfGiven(&req.Instances, cmd.Instances)
 	req.ZeroInstances = cmd.Instances != nil && *cmd.Instances == 0

@@ -85,7 +85,7 @@ func (cmd *poolDeployCmd) Run(c *invocation) error {
 		Instances: cmd.Instances, Label: cmd.Label, Autoscaling: cmd.Autoscaling.settings(), Limits: cmd.Limits,
 		Probes:      probeFlags{Startup: cmd.Startup, Liveness: cmd.Liveness},
 		Replacement: replacementFlags{ReadyTimeout: cmd.ReadyTimeout, GracePeriod: cmd.GracePeriod, Handover: cmd.Handover},
-		Force:       cmd.Force, waitFlags: cmd.waitFlags, pool: &poolSettings{queue: cmd.Queue},
+		Force:       cmd.Force, followFlags: followFlags{Wait: cmd.Wait, NoWait: cmd.NoWait}, pool: &poolSettings{queue: cmd.Queue},
 	}
 	return deploy.Run(c)
 }

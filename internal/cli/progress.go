@@ -12,6 +12,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
@@ -29,6 +30,8 @@ type operation struct {
 	verb       string // the command's name
 	tag        string // if set, print the URL of the revision with this tag
 	wait       waitFlags
+	follow     bool // follow the rollout that continues after the deploy
+	verify     bool // follow it until the rollback window ends
 }
 
 // sagaKind returns the kind of saga to wait for, such as "scale". An empty result means all the work for
@@ -47,6 +50,7 @@ func (inv *invocation) waitFor(cl *client, op operation) error {
 	if op.wait.NoWait {
 		return inv.out.printAccepted(op)
 	}
+	follower := newRolloutFollower(inv, cl, op) // the default timeout does not apply to it
 	if op.wait.Wait == 0 {
 		op.wait.Wait = inv.defaultWait(cl, op.service)
 	}
@@ -58,7 +62,8 @@ func (inv *invocation) waitFor(cl *client, op operation) error {
 	for ctx.Err() == nil {
 		result, err := inv.watch(ctx, cl, op, p)
 		if result != nil {
-			return inv.reportResult(cl, op, result)
+			follower.cl = cl
+			return follower.afterDeploy(result)
 		}
 		if ctx.Err() != nil || connect.CodeOf(err) == connect.CodeDeadlineExceeded {
 			break // the server may reach the deadline first
@@ -248,12 +253,21 @@ func (inv *invocation) printOperationSuccess(cl *client, op operation, result *f
 	if !inv.out.isTable() {
 		return nil
 	}
+	r := result.GetRollout()
+	if op.verb == "pause" && result.GetReason() == "" && phaseOf(r) == service.PhaseProgressing {
+		inv.out.line("%s is paused with %s at %d%%; a regression still rolls it back; to resume: fairlead rollout resume %[1]s",
+			op.service, r.GetRevision(), r.GetPercent())
+		return nil
+	}
 	if op.verb == "pause" {
 		inv.out.line("%s is paused: %s", op.service, cmp.Or(result.GetReason(), "no rollout is in progress; to resume: fairlead rollout resume "+op.service))
 		return nil
 	}
 	if op.verb == "abort" {
 		inv.out.line("abort of %s completed", op.service)
+	}
+	if phaseOf(r) == service.PhaseProgressing {
+		inv.out.line("The rollout of %s continues. To follow it: fairlead rollout status %s", r.GetRevision(), op.service)
 	}
 	inv.out.line("%s", result.GetServing())
 	if op.verb == "deploy" {
@@ -265,8 +279,18 @@ func (inv *invocation) printOperationSuccess(cl *client, op operation, result *f
 	return nil
 }
 
-// printUnchanged prints the result of a deploy that changed nothing.
-func (inv *invocation) printUnchanged(cl *client, op operation, resp *fairleadv1.DeployResponse) error {
+// reportUnchanged prints the result of a deploy that changed nothing. It follows the rollout of an
+// earlier deploy if that is unfinished, so that repeating a command gives the same result.
+func (inv *invocation) reportUnchanged(cl *client, op operation, resp *fairleadv1.DeployResponse) error {
+	if op.follow && !op.wait.NoWait {
+		r, err := getRollout(inv.ctx, cl, op.service)
+		if err != nil {
+			return apiError(err)
+		}
+		if isActive(r) && phaseOf(r) != service.PhaseWatching || op.verify && (isActive(r) || phaseOf(r) == service.PhaseComplete) {
+			return newRolloutFollower(inv, cl, op).follow(&fairleadv1.DeploymentResult{Rollout: r})
+		}
+	}
 	if !inv.out.isTable() {
 		return inv.out.printProto(&fairleadv1.DeploymentResult{Outcome: "done", Reason: resp.GetMessage(), Url: resp.GetUrl(), Access: resp.GetAccess()})
 	}

@@ -39,8 +39,9 @@ func (inv *invocation) processOptions(l logFlags) options.Process {
 	return options.Process{Data: inv.opts.Data, Stdout: inv.env.Stdout, Stderr: inv.env.Stderr, Version: version, LogLevel: l.LogLevel, LogFormat: l.LogFormat, Pprof: l.Pprof, MetricsTokenFile: l.MetricsTokenFile}
 }
 
-type minReadyFlag struct {
-	MinReady time.Duration `name:"min-ready" placeholder:"3s" default:"3s" help:"How long an instance must continuously pass its readiness check to count as ready. Lower values catch fewer early crashes. Default: ${default}."`
+type deployTimingFlags struct {
+	MinReady       time.Duration `name:"min-ready" placeholder:"3s" default:"3s" help:"How long an instance must continuously pass its readiness check to count as ready. Lower values catch fewer early crashes. Default: ${default}."`
+	RollbackWindow time.Duration `name:"rollback-window" placeholder:"10m" default:"10m" help:"How long a replaced revision keeps running for a fast rollback, while the new one is watched for regressions. Default: ${default}."`
 }
 
 type regionFlag struct {
@@ -67,10 +68,13 @@ type artifactsFlag struct {
 
 func (f artifactsFlag) limitBytes() int64 { return int64(f.MaxArtifacts) << 20 }
 
-// Validate rejects a --min-ready value that is not positive.
-func (f minReadyFlag) Validate() error {
+// Validate rejects durations that are not positive.
+func (f deployTimingFlags) Validate() error {
 	if f.MinReady <= 0 {
 		return errors.New("--min-ready must be positive")
+	}
+	if f.RollbackWindow <= 0 {
+		return errors.New("--rollback-window must be positive")
 	}
 	return nil
 }
@@ -91,7 +95,7 @@ type upCmd struct {
 	instanceFlags
 	storeFlag
 	bucketFlags
-	minReadyFlag
+	deployTimingFlags
 	artifactsFlag
 	registryFlag
 	secretKeyFlags
@@ -121,7 +125,7 @@ func (cmd *upCmd) Run(c *invocation) error {
 		Instances: cmd.instanceOptions(false),
 		Outputs:   options.Outputs(cmd.outputFlags),
 		Listeners: options.Listeners(cmd.listenerFlags),
-		Process:   c.processOptions(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof, cmd.MetricsTokenFile}), ControlPlane: options.ControlPlane{Store: cmd.Store, Bucket: cmd.Bucket, ReplaceBucket: cmd.ReplaceBucket, HistoryLock: cmd.HistoryLock, Retention: cmd.retention(), Region: string(cmd.Region), MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SecretKey: cmd.secretKey(), ShiftBack: cmd.shiftBack(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
+		Process:   c.processOptions(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof, cmd.MetricsTokenFile}), ControlPlane: options.ControlPlane{Store: cmd.Store, Bucket: cmd.Bucket, ReplaceBucket: cmd.ReplaceBucket, HistoryLock: cmd.HistoryLock, Retention: cmd.retention(), Region: string(cmd.Region), MinReady: cmd.MinReady, RollbackWindow: cmd.RollbackWindow, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SecretKey: cmd.secretKey(), ShiftBack: cmd.shiftBack(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
 		Zones: cmd.Zones, KeepInstances: cmd.KeepInstances, Drain: cmd.Drain, Proxy: options.Proxy(cmd.proxyFlags),
 	}))
 }
@@ -138,7 +142,7 @@ func (f secretKeyFlags) secretKey() options.SecretKey {
 type controlCmd struct {
 	storeFlag
 	bucketFlags
-	minReadyFlag
+	deployTimingFlags
 	artifactsFlag
 	registryFlag
 	secretKeyFlags
@@ -155,7 +159,7 @@ type controlCmd struct {
 func (cmd *controlCmd) Run(c *invocation) error {
 	return wrapUnavailable(c.env.Roles.Control(c.ctx, options.Control{
 		Process: c.processOptions(cmd.logFlags), API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops,
-		ControlPlane: options.ControlPlane{Store: cmd.Store, Bucket: cmd.Bucket, ReplaceBucket: cmd.ReplaceBucket, HistoryLock: cmd.HistoryLock, Retention: cmd.retention(), Region: string(cmd.Region), CADir: cmd.CADir, Advertise: cmd.Advertise, ReplaceCA: cmd.ReplaceCA, MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SecretKey: cmd.secretKey(), ShiftBack: cmd.shiftBack(), ReconnectFloor: int(cmd.ReconnectFloor)},
+		ControlPlane: options.ControlPlane{Store: cmd.Store, Bucket: cmd.Bucket, ReplaceBucket: cmd.ReplaceBucket, HistoryLock: cmd.HistoryLock, Retention: cmd.retention(), Region: string(cmd.Region), CADir: cmd.CADir, Advertise: cmd.Advertise, ReplaceCA: cmd.ReplaceCA, MinReady: cmd.MinReady, RollbackWindow: cmd.RollbackWindow, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SecretKey: cmd.secretKey(), ShiftBack: cmd.shiftBack(), ReconnectFloor: int(cmd.ReconnectFloor)},
 	}))
 }
 

@@ -1,6 +1,66 @@
 package cli
 
-import "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+import (
+	"time"
+
+	"connectrpc.com/connect"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+)
+
+type promoteCmd struct {
+	Name string `arg:"" noun:"service" help:"Name of the service."`
+	Full bool   `name:"full" help:"Skip all remaining steps. The revision is still watched afterwards."`
+	followFlags
+}
+
+func (cmd *promoteCmd) Run(c *invocation, cl *client) error {
+	resp, err := cl.PromoteService(c.ctx, connect.NewRequest(&fairleadv1.PromoteServiceRequest{Service: cmd.Name, Full: cmd.Full}))
+	if err != nil {
+		return apiError(err)
+	}
+	op := cmd.operation(cmd.Name, "promote", resp.Msg.GetGeneration())
+	if cmd.NoWait {
+		return c.out.printAccepted(op)
+	}
+	f := newRolloutFollower(c, cl, op)
+	f.promotedTo = resp.Msg.GetPercent()
+	p := c.newProgressPrinter()
+	p.out.line("%s is promoted to %d%%", sanitize(resp.Msg.GetRevision()), f.promotedTo)
+	r, err := f.poll(p)
+	if err != nil {
+		return err
+	}
+	if r.GetRevision() != resp.Msg.GetRevision() {
+		return f.reportSuperseded(resp.Msg.GetRevision(), r)
+	}
+	return f.follow(&fairleadv1.DeploymentResult{Rollout: r})
+}
+
+type rolloutStatusCmd struct {
+	Name   string        `arg:"" noun:"service" help:"Name of the service."`
+	Wait   time.Duration `name:"wait" placeholder:"D" help:"How long to wait for the rollout. Default: as for deploy."`
+	Verify bool          `name:"verify" help:"Also wait until the rollback window ends. Exit with 4 if there were too few requests to verify the revision."`
+}
+
+// Run follows the service's latest change as the command that made it would have.
+func (cmd *rolloutStatusCmd) Run(c *invocation, cl *client) error {
+	resp, err := cl.GetStatus(c.ctx, connect.NewRequest(&fairleadv1.GetStatusRequest{Service: cmd.Name}))
+	if err != nil {
+		return apiError(err)
+	}
+	s := resp.Msg
+	op := followFlags{Wait: cmd.Wait, Verify: cmd.Verify}.operation(cmd.Name, "rollout", s.GetGeneration())
+	r, failed := s.GetRollout(), s.GetFailedRelease()
+	settled := s.GetObservedGeneration() == s.GetGeneration()
+	if failed != nil {
+		op.generation, settled = failed.GetGeneration(), failed.GetRevision() == r.GetRevision()
+	}
+	if r == nil || !settled {
+		return c.waitFor(cl, op)
+	}
+	return newRolloutFollower(c, cl, op).follow(&fairleadv1.DeploymentResult{Rollout: r})
+}
 
 type abortCmd struct {
 	Name string `arg:"" noun:"service" help:"Name of the service."`
@@ -24,12 +84,12 @@ func (cmd *rolloutPauseCmd) Run(c *invocation, cl *client) error {
 
 type rolloutResumeCmd struct {
 	Name string `arg:"" noun:"service" help:"Name of the service."`
-	waitFlags
+	followFlags
 }
 
 func (cmd *rolloutResumeCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.ResumeServiceRequest{Service: cmd.Name}
-	return submitAndWait(c, cl, cl.ResumeService, req, operation{service: cmd.Name, verb: "resume", wait: cmd.waitFlags})
+	return submitAndWait(c, cl, cl.ResumeService, req, cmd.operation(cmd.Name, "resume", 0))
 }
 
 type rolloutHistoryCmd struct {
@@ -45,10 +105,10 @@ func (cmd *rolloutHistoryCmd) Run(c *invocation, cl *client) error {
 
 type retryCmd struct {
 	Name string `arg:"" noun:"service" help:"Name of the service."`
-	waitFlags
+	followFlags
 }
 
 func (cmd *retryCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.RetryServiceRequest{Service: cmd.Name}
-	return submitAndWait(c, cl, cl.RetryService, req, operation{service: cmd.Name, verb: "retry", wait: cmd.waitFlags})
+	return submitAndWait(c, cl, cl.RetryService, req, cmd.operation(cmd.Name, "retry", 0))
 }

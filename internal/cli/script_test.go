@@ -332,6 +332,11 @@ func (p *fakeServer) Probers() (all []scheduler.ProberState, unprobed int, obser
 	}, 2, true
 }
 
+// Rollout reports no live status, so the API returns the stored record.
+func (p *fakeServer) Rollout(string) (service.RolloutStatus, bool) {
+	return service.RolloutStatus{}, false
+}
+
 func (p *fakeServer) AssessHosts(*service.ClusterState) {}
 func (p *fakeServer) Leading() bool                     { return true }
 func (p *fakeServer) Epoch() view.Epoch {

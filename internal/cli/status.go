@@ -52,6 +52,9 @@ func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
 	} else {
 		p.printTraffic(s)
 	}
+	if r := s.GetRollout(); r.GetMessage() != s.GetFailedRelease().GetError() || isActive(r) {
+		p.printRollout(r)
+	}
 	p.printScaling(s)
 	failed := s.GetFailedRelease()
 	if !proto.Equal(failed, s.GetDeployment()) {

@@ -45,7 +45,7 @@ var rpcAccess = []struct {
 		CreateQueue UpdateQueue GetQueue ListQueues DeleteQueue PublishTasks ListQueueTasks RequeueTasks PurgeQueue
 		UndrainHost GetInfo ListFlaps DiffRuntime TestContract SetStaticService ListStaticServices GetPolicy
 		SetPolicy DecideGuard ListSubscribers ListRouters GetPropagation GetDrill StopDrill
-		IssueCaller RevokeIdentity ListIdentities RetryService`},
+		IssueCaller RevokeIdentity ListIdentities RetryService PromoteService GetRollout`},
 	{methods: "PrepareDrill StartDrill", control: "operator", request: `{"duration": "-1s"}`},
 	{methods: "PrepareRecompute Recompute RunRebuildDrill ListRebuildDrills SetRebuildDrillSchedule", control: "operator"},
 	{methods: "Join", control: "anonymous", request: `{"token": "$TOKEN"}`},

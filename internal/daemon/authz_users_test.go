@@ -22,7 +22,7 @@ var userAccess = []struct {
 }{
 	{"viewer", "object", `
 		WatchDeployment GetService GetStatus ListRevisions ExplainService ListEvents StreamLogs Resolve
-		GetJob GetRun ListRuns StreamRunLogs GetSecret GetQueue
+		GetRollout GetJob GetRun ListRuns StreamRunLogs GetSecret GetQueue
 		ListInstances ExplainInstance ListTransitions GetContract ListFlaps TestContract GetPolicy
 		ListSubscribers ListRouters GetPropagation ListOverrides ListAlerts ResolvePeerService`},
 	{"viewer", "any", `
@@ -33,7 +33,7 @@ var userAccess = []struct {
 		ListBindings GetDefaultAccess`},
 	{"viewer", "cluster", `GetRegionSignal`},
 	{"deployer", "object", `
-		Deploy ScaleService RestartService DeleteService SetTraffic RollbackService AbortService
+		Deploy ScaleService RestartService DeleteService SetTraffic RollbackService AbortService PromoteService
 		RetryService PauseService ResumeService DeleteRevision SetContract SetPolicy Expose Unexpose Register
 		DeployJob SuspendJob DeleteJob RunJob CancelRun SetSecret DeleteSecret
 		CreateQueue UpdateQueue DeleteQueue PublishTasks ListQueueTasks RequeueTasks PurgeQueue

@@ -150,8 +150,9 @@ func (c *controlRole) wireComponents() {
 		Store: c.store, Hosts: c.hosts, Gateways: c.gateways, Verdicts: verdictAdapter{c.discovery}, Callers: c.discovery,
 		SetGateways: c.hosts.SetGateways,
 		Requests:    c.discovery,
+		Analyzer:    c.discovery,
 		Federation:  &c.federation,
-		MinReady:    c.opts.MinReady, Logger: c.p.log.With("component", "control"), Metrics: c.p.ops.Registry(),
+		MinReady:    c.opts.MinReady, RollbackWindow: c.opts.RollbackWindow, Logger: c.p.log.With("component", "control"), Metrics: c.p.ops.Registry(),
 	})
 	c.elector = leader.New(leader.Config{
 		Store: deploy.Store, Name: processName(), Address: advertiseAddr(c.opts.Advertise, c.listenAddr),

@@ -63,6 +63,8 @@ type ControlPlane struct {
 	SecretKey SecretKey
 	// MinReady is how long an instance must stay live to count as ready; zero means 3 s.
 	MinReady time.Duration
+	// RollbackWindow is how long a replaced revision keeps running; zero means 10 minutes.
+	RollbackWindow time.Duration
 	// MaxArtifactBytes is the total size above which unreferenced artifacts are deleted early. Zero
 	// means no limit.
 	MaxArtifactBytes int64

@@ -120,7 +120,7 @@ func (e *explainer) summary() alert.Alert {
 	r, busy := e.currentSaga()
 	failed, blocked := e.stored.FailedRelease()
 	behind := slices.IndexFunc(e.cluster.Gateways, service.KnownGateway.Stale)
-	a := alert.New("InSync", "No rollout in progress.")
+	a := e.idleSummary()
 	switch {
 	case len(e.ServiceAlerts) > 0:
 		return e.ServiceAlerts[0]

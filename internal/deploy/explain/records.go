@@ -107,7 +107,7 @@ func (e *explainer) describeSagas() (out alert.List) {
 		}
 	}
 	if len(out) == 0 && last.ID != "" {
-		out = append(out, describeSagaState(last).AppendIf(last.Error != "", " Error: {error}.", last.Error))
+		out = append(out, describeSagaState(last).AppendIf(last.Error != "", " Error: {error}.", strings.TrimSuffix(last.Error, ".")))
 	}
 	for _, s := range e.PendingStops {
 		out.Add("StopPending", "Before stopping {instances} ({cause}), the control plane waits for {clients}, until {until} at the latest.",
@@ -247,7 +247,7 @@ func (e *explainer) describeRetention(r service.Revision) (out alert.List) {
 		add("Unreferenced", "will be retired once it has been unused for {grace}.", e.stored.CollectDelay())
 	}
 	if r.State == service.RevisionFailed && r.Reason != "" {
-		add("RevisionFailed", "error: {error}.", r.Reason)
+		add("RevisionFailed", "error: {error}.", strings.TrimSuffix(r.Reason, "."))
 	}
 	return out
 }

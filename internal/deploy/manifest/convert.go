@@ -60,6 +60,7 @@ func convert(r *report, doc serviceDocument) Service {
 	c.limits()
 	c.probes()
 	c.extensions()
+	c.rollout()
 	c.autoscaling()
 	c.security()
 	c.traffic()
@@ -84,6 +85,9 @@ func (c converter) validate() {
 	d.Autoscaling = s.Autoscaling
 	d.Template = s.Template("sha256:" + strings.Repeat("0", 64)) // local files are read later
 	check("")
+	if !c.failed() {
+		c.check(rolloutPath, s.Strategy.ValidateFor(d.Template))
+	}
 }
 
 // checkPart validates some of a template's settings alone, so that an error can name their field.

@@ -94,7 +94,7 @@ func applyRequest(base *fairleadv1.Service, req *fairleadv1.DeployRequest) *fair
 	return &fairleadv1.Service{
 		Template: req.GetTemplate(), HostNames: req.GetHostNames(),
 		Labels: req.GetLabels(), Annotations: req.GetAnnotations(), ClusterLocal: req.GetClusterLocal(),
-		Instances: instances, Traffic: traffic, Autoscaling: scaling,
+		Instances: instances, Traffic: traffic, Autoscaling: scaling, Strategy: req.GetStrategy(),
 	}
 }
 
@@ -140,6 +140,7 @@ func Fields(s *fairleadv1.Service) [][2]string {
 		{"ready timeout", textIfSet(t.ReadyTimeout)},
 		{"revision name", t.Metadata.Name},
 	},
+		strategyFields(servicepb.StrategyFromProto(s.GetStrategy())),
 		mapFields("label", s.GetLabels()), mapFields("annotation", s.GetAnnotations()),
 		mapFields("revision label", t.Metadata.Labels), mapFields("revision annotation", t.Metadata.Annotations),
 	)

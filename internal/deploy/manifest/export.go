@@ -31,6 +31,7 @@ func Export(w io.Writer, s *fairleadv1.Service) error {
 			Protocol: string(t.Protocol), User: t.User, MaxProcesses: int(t.Resources.MaxProcesses),
 			Drain: t.Drain, ReadyTimeout: t.ReadyTimeout,
 			RequestGroup: t.Group, Handover: t.Handover, Idempotent: t.Idempotent, MTLS: t.MTLS,
+			Rollout: exportRollout(servicepb.StrategyFromProto(s.GetStrategy())),
 		},
 	}
 	doc.Spec.Template = revisionTemplate{

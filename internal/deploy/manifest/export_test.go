@@ -106,6 +106,14 @@ func TestExport_RoundTrip(t *testing.T) {
 		}
 		deployed.Autoscaling = servicepb.AutoscalingProto(oneOf(t,
 			service.Autoscaling{}, service.Autoscaling{Max: 5}, service.Autoscaling{Min: 3, Max: 9, TargetConcurrency: 7, IdleTimeout: time.Hour}))
+		if tmpl := deployed.GetTemplate(); tmpl.GetHandover() == "" && tmpl.GetGroup() == "" {
+			deployed.Strategy = servicepb.StrategyProto(oneOf(t, service.Strategy{},
+				service.Strategy{SlowStart: true, MaxSurge: oneOf[service.Surge](t, "2", "25%"), AutoRollback: new(false)},
+				service.Strategy{
+					Canary: []int{5, 50}, PauseAt: []int{50}, StepDuration: time.Minute, StepTimeout: time.Hour,
+					MinRequests: 7, OnInconclusive: service.InconclusiveRollback,
+				}))
+		}
 		checkRoundTrip(t, deployed, deployed)
 		redacted := proto.CloneOf(deployed)
 		redacted.Template.Env["A"] = Redacted

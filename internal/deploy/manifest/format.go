@@ -367,6 +367,7 @@ type fairleadSpec struct {
 	RequestGroup string        `yaml:"requestGroup" doc:"A queue that revisions share. One serves it at a time."`
 	Handover     string        `yaml:"handover" enum:"exclusive" doc:"Stops the old revision before the new one starts."`
 	Idempotent   bool          `yaml:"idempotent" doc:"Lets the gateway retry requests of any method."`
+	Rollout      rolloutSpec   `yaml:"rollout" doc:"How a new revision takes over the traffic. Changing it creates no revision."`
 }
 
 // dataDocument is a Kubernetes Secret or ConfigMap.

@@ -58,3 +58,5 @@ type taskExtensions struct {
 	User         string `yaml:"user" doc:"The user that runs the tasks."`
 	MaxProcesses int    `yaml:"maxProcesses" doc:"The limit on processes and threads per task."`
 }
+
+func (taskExtensions) foreign() foreignFields { return foreignFields{unsupported: "rollout"} }

@@ -47,6 +47,8 @@ type poolExtensions struct {
 	Handover     string        `yaml:"handover" enum:"exclusive" doc:"Stops the old revision before the new one starts."`
 }
 
+func (poolExtensions) foreign() foreignFields { return foreignFields{unsupported: "rollout"} }
+
 // The annotations that set a pool's queue and instance count. They are not stored.
 const (
 	poolQueueKey   = "fairlead.dev/queue"

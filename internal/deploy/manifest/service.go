@@ -21,6 +21,7 @@ const namespaceLabel = "fairlead.dev/namespace"
 type Service struct {
 	Name string
 	service.Settings
+	Strategy service.Strategy
 	// SourceDir or Executable is a local path to upload, as written in the manifest. At most one is set.
 	SourceDir, Executable string
 
@@ -74,7 +75,7 @@ func (s Service) Request(deployed *fairleadv1.GetServiceResponse, digest string,
 		Service: s.Name, ExpectedGeneration: deployed.GetService().GetGeneration(), Force: force,
 		Template: servicepb.TemplateProto(t), Instances: wire.ClampInt32(s.Instances), HostNames: s.HostNames,
 		Labels: s.Labels, Annotations: s.Annotations, ClusterLocal: s.ClusterLocal, SetTraffic: len(s.Traffic) > 0,
-		Autoscaling: servicepb.AutoscalingProto(s.Autoscaling),
+		Autoscaling: servicepb.AutoscalingProto(s.Autoscaling), Strategy: servicepb.StrategyProto(s.Strategy),
 	}
 	req.ZeroInstances = s.zeroInstances
 	for _, t := range s.Traffic {

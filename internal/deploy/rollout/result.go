@@ -30,6 +30,14 @@ type Result struct {
 // true, r is the saga that applies the change.
 func (wt *watcher) result(r saga.Record, hasSaga bool) *Result {
 	d, c := wt.desired.value, wt.catalog.value
+	if wt.kind == kindAbort && wt.desired.exists && !d.Deleted && d.AbortedRollout != "" && d.AbortedRollout == c.Rollout.Revision {
+		switch stuck := r.State == saga.Parked || hasSaga && d.BlockedBy(r); {
+		case c.Rollout.Active() && !stuck:
+			return nil // traffic is still moving back
+		case c.Rollout.Phase == service.PhaseRolledBack && !r.Open():
+			return wt.newResult("done", saga.Record{Subject: c.Rollout.Revision}, "")
+		}
+	}
 	// A deploy that waits for a retry takes on the generation of later edits.
 	adopted := r.Kind == service.WorkDeploy && r.Generation == d.Generation && d.RolloutGeneration() < wt.generation
 	if adopted && r.State == saga.Waiting && r.Generation == wt.generation {

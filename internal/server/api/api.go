@@ -81,6 +81,8 @@ type Leader interface {
 	PendingStops(service string) []service.PendingStop
 	// ScalingReasons explains the instance count of each autoscaled revision.
 	ScalingReasons(service string) []alert.Alert
+	// Rollout returns the live status of a service's rollout, or false if there is none.
+	Rollout(service string) (service.RolloutStatus, bool)
 	// RetireGateway removes a gateway and commits writes in the same transaction.
 	RetireGateway(ctx context.Context, name string, writes ...store.Write) error
 	// RetireHost removes a host and commits writes in the same transaction.

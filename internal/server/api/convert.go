@@ -26,6 +26,7 @@ func serviceProto(d service.Desired) *fairleadv1.Service {
 		Template:          servicepb.TemplateProto(d.Template),
 		Instances:         int32(d.Instances),
 		Autoscaling:       servicepb.AutoscalingProto(d.Autoscaling),
+		Strategy:          servicepb.StrategyProto(d.Strategy),
 		HostNames:         d.HostNames,
 		Labels:            d.Labels,
 		Annotations:       d.Annotations,

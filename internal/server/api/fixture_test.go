@@ -56,6 +56,7 @@ func sqliteStore(t *testing.T) store.Store {
 
 // fixture serves the API over HTTP and fakes the cluster state behind it.
 type fixture struct {
+	rollout   service.RolloutStatus
 	t         *testing.T
 	ctx       context.Context
 	st        store.Store
@@ -138,6 +139,10 @@ func (w *fixture) Leading() bool                       { return true }
 func (w *fixture) Epoch() view.Epoch                   { return view.Epoch{Incarnation: w.st.Incarnation(), Number: 3} }
 func (w *fixture) RetryAt(string) time.Time            { return w.retryAt }
 func (w *fixture) ScalingReasons(string) []alert.Alert { return nil }
+
+func (w *fixture) Rollout(string) (service.RolloutStatus, bool) {
+	return w.rollout, w.rollout.Revision != ""
+}
 
 func (w *fixture) PendingStops(string) []service.PendingStop { return w.stops }
 func (w *fixture) Alerts() []alert.Alert                     { return []alert.Alert{{Reason: "StoreFull"}} }

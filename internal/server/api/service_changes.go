@@ -25,6 +25,7 @@ func (a *serviceAPI) Deploy(ctx context.Context, req *connect.Request[fairleadv1
 			HostNames: m.GetHostNames(), NoTraffic: m.GetNoTraffic(), Tag: m.GetTag(),
 			Labels: m.GetLabels(), Annotations: m.GetAnnotations(), ClusterLocal: m.GetClusterLocal(),
 			Autoscaling: servicepb.AutoscalingFromProto(m.GetAutoscaling()), ZeroInstances: m.GetZeroInstances(),
+			Strategy: servicepb.StrategyFromProto(m.GetStrategy()), StrategyOverride: servicepb.StrategyFromProto(m.GetStrategyOverride()),
 		},
 		SetTraffic: m.GetSetTraffic(), Traffic: convertAll(m.GetTraffic(), targetFromProto),
 	}
@@ -69,6 +70,10 @@ func (a *serviceAPI) WatchDeployment(ctx context.Context, req *connect.Request[f
 			}
 			if !e.Deleted {
 				out.Result.Url, out.Result.Access = a.access.lookup(ctx, m.GetService())
+				var err error
+				if out.Result.Rollout, err = a.readRollout(ctx, m.GetService()); err != nil {
+					return err
+				}
 			}
 		}
 		return stream.Send(out)

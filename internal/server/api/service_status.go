@@ -47,6 +47,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 		Warm:               catalog.Warm,
 		WarmUntil:          timestampProto(catalog.WarmUntil),
 		Traffic:            convertAll(catalog.Traffic, trafficShareProto),
+		Rollout:            rolloutProto(a.leader, name, catalog),
 	}
 	out.Autoscaling, out.Scaling = servicepb.AutoscalingProto(d.Autoscaling), conditionsProto(a.leader.ScalingReasons(name))
 	out.Url, out.Access = a.access.lookup(ctx, name)

@@ -67,6 +67,7 @@ func (px *Proxy) dial(ctx context.Context, network, address string) (net.Conn, e
 // value says whether the RPC streams or waits; such RPCs are forwarded without a timeout.
 var leaderOnlyProcedures = map[string]bool{
 	fairleadv1connect.ServiceAPIServiceGetStatusProcedure:         false,
+	fairleadv1connect.ServiceAPIServiceGetRolloutProcedure:        false,
 	fairleadv1connect.ServiceAPIServiceListServicesProcedure:      false,
 	fairleadv1connect.ServiceAPIServiceStreamLogsProcedure:        true,
 	fairleadv1connect.ServiceAPIServiceExplainServiceProcedure:    false,

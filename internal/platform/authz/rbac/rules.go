@@ -73,6 +73,8 @@ var rules = map[string]Rule{
 	"ServiceAPIService/SetTraffic":      write(DeployServices, "service"),
 	"ServiceAPIService/RollbackService": write(DeployServices, "service"),
 	"ServiceAPIService/AbortService":    write(DeployServices, "service"),
+	"ServiceAPIService/PromoteService":  write(DeployServices, "service"),
+	"ServiceAPIService/GetRollout":      read(ReadServices, "service"),
 	"ServiceAPIService/RetryService":    write(DeployServices, "service"),
 	"ServiceAPIService/PauseService":    write(DeployServices, "service"),
 	"ServiceAPIService/ResumeService":   write(DeployServices, "service"),

@@ -1,0 +1,99 @@
+package cli
+
+import (
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+)
+
+// strategyFlags override the service's rollout strategy for one deploy.
+type strategyFlags struct {
+	Canary         *string        `name:"canary" placeholder:"5,25,50" help:"Move traffic to the new revision in these steps, in percent, and roll back if it is worse than the previous one. Like the flags that follow, it applies to this deploy only."`
+	PauseAt        *string        `name:"pause-at" placeholder:"25" help:"Canary steps that wait for 'fairlead promote' after they have passed."`
+	StepDuration   *time.Duration `name:"step-duration" placeholder:"D" help:"Minimum time at each canary step. Default: 1m."`
+	MinRequests    *int32         `name:"min-requests" placeholder:"N" help:"Requests that each revision must serve for a canary step to pass. Default: 100."`
+	StepTimeout    *time.Duration `name:"step-timeout" placeholder:"D" help:"Time after which a canary step without a result is inconclusive. Default: five times the step duration."`
+	OnInconclusive string         `name:"on-inconclusive" placeholder:"ACTION" help:"Action for an inconclusive canary step: pause, promote or rollback. Default: pause."`
+	SlowStart      bool           `name:"slow-start" help:"Move traffic to the new revision in the steps of the service's slow start."`
+	NoCanary       bool           `name:"no-canary" help:"Ignore the canary and slow start in the service's manifest."`
+	MaxSurge       *string        `name:"max-surge" placeholder:"25%|N" help:"Limit on extra instances during the rollout. Default: both revisions run at full size."`
+	AutoRollback   *bool          `name:"auto-rollback" negatable:"" help:"Roll back if the new revision crashes or regresses after it has all traffic. Default: on, except for an exclusive handover."`
+}
+
+// override returns the settings that the flags replace. The caller validates the combined strategy.
+func (f strategyFlags) override() (s service.Strategy, err error) {
+	// A Strategy cannot distinguish these values from omitted ones.
+	switch {
+	case f.StepDuration != nil && *f.StepDuration <= 0, f.StepTimeout != nil && *f.StepTimeout <= 0:
+		return s, naming.Invalidf("use a duration such as 30s", "--step-duration and --step-timeout must be positive")
+	case f.MinRequests != nil && *f.MinRequests < 1:
+		return s, naming.Invalidf("to continue without requests, use --on-inconclusive promote", "--min-requests must be at least 1")
+	case f.MaxSurge != nil && *f.MaxSurge == "":
+		return s, naming.Invalidf("use a count such as 2, or a percentage such as 25%", "--max-surge is empty")
+	case f.NoCanary && (f.Canary != nil || f.SlowStart):
+		return s, naming.Invalidf("choose one", "cannot combine --no-canary with --canary or --slow-start")
+	}
+	s = service.Strategy{
+		OnInconclusive: service.InconclusivePolicy(f.OnInconclusive), SlowStart: f.SlowStart,
+		AutoRollback: f.AutoRollback, Immediate: f.NoCanary,
+	}
+	setIfGiven(&s.StepDuration, f.StepDuration)
+	setIfGiven(&s.StepTimeout, f.StepTimeout)
+	setIfGiven((*string)(&s.MaxSurge), f.MaxSurge)
+	if f.MinRequests != nil {
+		s.MinRequests = int(*f.MinRequests)
+	}
+	if err := parseIfGiven(&s.Canary, "--canary", f.Canary, parsePercents); err != nil {
+		return s, err
+	}
+	err = parseIfGiven(&s.PauseAt, "--pause-at", f.PauseAt, parsePercents)
+	return s, err
+}
+
+func parsePercents(text string) (percents []int, _ error) {
+	for item := range strings.SplitSeq(text, ",") {
+		n, err := strconv.Atoi(strings.TrimSuffix(strings.TrimSpace(item), "%"))
+		if err != nil {
+			return nil, naming.Invalidf("list whole percentages, such as 5,25,50", "invalid percentage %q", item)
+		}
+		percents = append(percents, n)
+	}
+	return percents, nil
+}
+
+// followFlags belong to the commands that follow a rollout after its deploy.
+type followFlags struct {
+	Wait   time.Duration `name:"wait" placeholder:"D" help:"How long to wait for the rollout. It continues after a timeout. Default: 2m for the new revision to start, or longer if its ready timeout requires it, and no limit for the steps that follow."`
+	NoWait bool          `name:"no-wait" help:"Return without waiting for the operation to finish."`
+	Verify bool          `name:"verify" help:"Also wait until the rollback window ends. Exit with 1 if the revision is rolled back, and with 4 if there were too few requests to verify it."`
+}
+
+// Validate rejects flags that contradict each other.
+func (f followFlags) Validate() error {
+	if f.Verify && f.NoWait {
+		return naming.Invalidf("choose one", "cannot combine --verify with --no-wait")
+	}
+	return nil
+}
+
+// operation returns an operation on the named service that follows its rollout.
+func (f followFlags) operation(name, verb string, generation int32) operation {
+	return operation{
+		service: name, verb: verb, generation: generation,
+		wait: waitFlags{Wait: f.Wait, NoWait: f.NoWait}, follow: true, verify: f.Verify,
+	}
+}
+
+// checkVerifiable returns an error if --verify would have no result to wait for.
+func (f followFlags) checkVerifiable(s service.Strategy, t service.Template) error {
+	watched := t.Handover != service.HandoverExclusive
+	setIfGiven(&watched, s.AutoRollback)
+	if f.Verify && !watched {
+		return naming.Invalidf("turn it on with --auto-rollback or fairlead.rollout.autoRollback, or omit --verify",
+			"cannot use --verify: automatic rollback is off, so the revision would not be watched")
+	}
+	return nil
+}

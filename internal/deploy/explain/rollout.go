@@ -1,0 +1,45 @@
+package explain
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/canary"
+)
+
+// Release describes a rollout and compares its two revisions. It returns nil if there is no rollout.
+func Release(r service.RolloutStatus) (out alert.List) {
+	if r.Revision == "" {
+		return nil
+	}
+	out = alert.List{{
+		Reason: cmp.Or(r.Reason, alert.Reason(r.Phase)), Message: cmp.Or(r.Message, "The rollout of "+r.Revision+" has started."), Since: r.Since,
+		Details: map[string]string{"revision": r.Revision, "baseline": r.Baseline, "phase": string(r.Phase)},
+	}}
+	if r.Analysis.Revision.Requests+r.Analysis.Baseline.Requests > 0 || r.Crashes+r.BaselineCrashes > 0 {
+		out = append(out, describeSample(r.Revision, r.Analysis.Revision, r.Crashes),
+			describeSample(r.Baseline, r.Analysis.Baseline, r.BaselineCrashes))
+	}
+	return out
+}
+
+func describeSample(revision string, s canary.Summary, crashes int) alert.Alert {
+	const precision = 100 * time.Microsecond
+	return alert.New("RevisionSample", "{revision}: {errors} of {requests} requests failed", revision, s.Errors, s.Requests).
+		AppendIf(s.P50 > 0, ", p50 {median}, p95 {tail}", fmt.Sprint(s.P50.Round(precision)), fmt.Sprint(s.P95.Round(precision))).
+		AppendIf(crashes > 0, ", unexpected exits: {crashes}", crashes).Append(".")
+}
+
+// idleSummary is the headline for a service without problems or open sagas.
+func (e *explainer) idleSummary() alert.Alert {
+	switch r := e.stored.Catalog.Value.Rollout; {
+	case r.Phase == service.PhaseWatching:
+		return alert.New("InSync", "{revision} is deployed, and is being watched for regressions.", r.Revision)
+	case r.Active():
+		return alert.New("RolloutInProgress", "The rollout of {revision} is in progress.", r.Revision)
+	}
+	return alert.New("InSync", "No rollout in progress.")
+}
