@@ -69,6 +69,7 @@ type instanceBuffer struct {
 
 	outcomes         outcome.Outcomes                         // this tick's outcomes, except those in breakdown
 	samples          outcome.SampleSet                        // this tick's latency samples
+	samplesBuf       [4]outcome.LatencySamples                // inline storage for samples
 	latency          *latencyTracker                          // nil until the first samples
 	stats            outcome.Accumulator                      // request statistics not emitted yet
 	breakdown        [outcome.NumDimensions]outcome.Breakdown // outcomes of failing clients, by their zone and revision
@@ -129,7 +130,7 @@ func (c *Collector) SetInstance(x Instance) {
 		o = s.newBuffer()
 		o.lastServiceTotal = o.service.total
 		c.instances.Set(x.NumericID, o)
-		o.probes, o.passingProbers = o.probesBuf[:0], o.passingBuf[:0]
+		o.probes, o.passingProbers, o.samples = o.probesBuf[:0], o.passingBuf[:0], o.samplesBuf[:0]
 	}
 	if x.Gone || x.Revision != o.Revision || x.Zone != o.Zone {
 		o.service.leavePeers(o)

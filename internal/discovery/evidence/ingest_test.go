@@ -250,7 +250,7 @@ func benchOutcomes(b *testing.B, instances int) {
 	timing := &outcome.Timing{BusyMicros: 9000, Latency: outcome.Histogram{5*32 + 6, 3*32 + 7, 32 + 12}}
 	in := New(0, 5)
 	for h := range uint32(instances) {
-		in.SetInstance(Instance{NumericID: h + 1, Service: fmt.Sprint(h % 450), Profile: eligibility.SignalSet{Outcomes: true}})
+		in.SetInstance(Instance{NumericID: h + 1, Service: fmt.Sprint(h % 450), Profile: eligibility.SignalSet{Outcomes: true}, Latency: eligibility.DefaultContract().Latency})
 	}
 	reporters := make([]*ClientStream, instances)
 	rows := make([]outcome.InstanceCounts, instances*perBatch)

@@ -127,7 +127,7 @@ func (s *service) joinPeers(b *instanceBuffer) {
 
 func (s *service) leavePeers(b *instanceBuffer) {
 	t := b.latency
-	if b.latency, b.samples = nil, nil; t == nil {
+	if b.latency, b.samples = nil, b.samples[:0]; t == nil {
 		return
 	}
 	for _, g := range []*peerGroup{t.zone, t.revision} {
@@ -150,7 +150,7 @@ func (s *service) compareLatencies(tick int64) {
 	}
 	for b := range sampled {
 		if b.Gone {
-			b.samples = nil
+			b.samples = b.samples[:0]
 		} else if b.latency == nil {
 			s.joinPeers(b)
 		}

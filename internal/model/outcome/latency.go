@@ -120,10 +120,10 @@ func (s *Stream) SampleLatency(into *SampleSet, report *InstanceCounts) {
 	var seen, taken uint64
 	for _, entry := range h {
 		seen += min(entry/latencyBuckets, MaxCount)
-		n := (seen*want+offset)/total - taken
-		if n == 0 {
+		if seen*want+offset < (taken+1)*total {
 			continue
 		}
+		n := (seen*want+offset)/total - taken
 		taken += n
 		x := LatencySamples{Bucket: uint8(entry % latencyBuckets), Reporters: reporter}
 		if reporter == 0 {
