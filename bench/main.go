@@ -28,12 +28,14 @@ type benchmark struct {
 
 var benchmarks = []benchmark{
 	{"gateway", "gateway compared with Caddy, Traefik and HAProxy", benchGateway},
+	{"brownout", "avoidance of slow and failing instances compared with Envoy and HAProxy", benchBrownout},
 	{"deploy", "deploy time for a program that starts instantly", benchDeploy},
 	{"image", "deploy time for a cached container image", benchImage},
 	{"density", "CPU and memory cost of many instances", benchDensity},
 	{"reconcile", "one reconcile pass over unchanged services", benchReconcile},
 	{"up", "startup time and idle memory", benchUp},
 	{"rollback", "rollback latency to a warm revision", benchRollback},
+	{"canary", "misses and false alarms of canary analysis on simulated traffic", benchCanary},
 	{"revoke", "time from revoking a token to its closed streams", benchRevoke},
 	{"largerun", "acceptance time and memory of a run of a million tasks", benchLargeRun},
 	{"autoscale", "a step from 0 to 200 concurrent requests", benchAutoscale},

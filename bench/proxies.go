@@ -39,6 +39,7 @@ type peerConfig struct {
 	Certificate              string // path of the certificate and its key
 	HTTP, HTTPS              string // listen addresses
 	HTTPBackend, GRPCBackend string
+	Backends                 []string // of the brownout benchmark
 }
 
 // proxy is a running proxy under test.
