@@ -16,8 +16,9 @@ const (
 )
 
 // PenalizedEndpoint is an endpoint that is clearly slower, or fails clearly more often, than the others
-// of its revision. It receives 1% of its share, and a request about every four seconds, until three in
-// a row succeed in time. The others of its revision receive the rest.
+// of its revision. It receives 1% of its share (10% if it fails fewer than half of its requests), and a
+// request at least every four seconds, until three in a row succeed in time. The others of its revision
+// receive the rest.
 type PenalizedEndpoint struct {
 	ID, Address string
 	Reason      PenaltyReason

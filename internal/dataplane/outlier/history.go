@@ -27,6 +27,9 @@ const (
 	failureMemory = 16
 	// trickleInterval is the number of picks of a penalized instance for each request that it receives.
 	trickleInterval = 100
+	// partialFailureInterval replaces it while most requests succeed. Such requests cost callers less,
+	// and the control plane needs many more of them for a verdict.
+	partialFailureInterval = 10
 )
 
 // History holds one instance's latest results and its penalty. The zero value is ready to use. Its
@@ -59,7 +62,17 @@ func (h *History) Admit() bool {
 	if h.skips.Add(-1) > 0 {
 		return false
 	}
-	h.skips.Store(trickleInterval)
+	count, failures := h.count.Load(), 0
+	for i := range uint32(recentResults) {
+		if h.at(count-i).level() == failure {
+			failures++
+		}
+	}
+	if h.Penalty() == Failing && 2*failures < recentResults {
+		h.skips.Store(partialFailureInterval)
+	} else {
+		h.skips.Store(trickleInterval)
+	}
 	return true
 }
 

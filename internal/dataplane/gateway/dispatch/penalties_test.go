@@ -2,6 +2,7 @@ package dispatch_test
 
 import (
 	"flag"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
@@ -65,6 +66,19 @@ func TestPenalty_AvoidsBadInstancesAndRestoresThem(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+func TestPenalty_PartialFailureKeepsMoreTraffic(t *testing.T) {
+	requests := 0
+	everyThird := func(int, time.Duration, *rand.Rand) (time.Duration, bool) {
+		requests++
+		return 10 * ms, requests%3 == 0
+	}
+	s := newSimulation(4, 1)
+	s.run(5*time.Second, 200, normal.except(everyThird))
+	if got := s.run(10*time.Second, 200, normal.except(everyThird)); s.penalties() != "f---" || got[0] < 50 || got[0] > 175 {
+		t.Errorf("penalties = %s, requests = %v; want about a quarter of its share of 500", s.penalties(), got)
 	}
 }
 
