@@ -54,8 +54,15 @@ func withRollout(t *testing.T, n int, edit func(*service.Desired), f func(r *rol
 }
 
 func (r *rolloutFixture) startLeader() {
-	r.leader = r.start(options{warm: watchPeriod, edit: func(c *controller.Config) { c.Analyzer = r }})
+	r.leader = r.start(options{warm: watchPeriod, edit: func(c *controller.Config) { c.Analyzer, c.Requests = r, noDemand{} }})
 }
+
+// noDemand reports that no requests are in flight, so autoscaled revisions shrink to their minimum.
+type noDemand struct{}
+
+func (noDemand) Concurrency(string) (_, _ map[string]float64) { return nil, nil }
+func (noDemand) GatewayReporting(string) bool                 { return true }
+func (noDemand) LastRequest(string) time.Time                 { return time.Time{} }
 
 func (r *rolloutFixture) set(h rolloutHealth) {
 	r.mu.Lock()

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -66,6 +67,8 @@ type cluster struct {
 	watching     sync.WaitGroup
 	cachedAt     uint64 // store sequence of cached
 	cached       snapshot
+
+	hasBadRelease atomic.Bool // the second revision fails its requests
 }
 
 // syncBuffer is a text buffer that is safe for concurrent use.
@@ -152,7 +155,7 @@ func (w *cluster) start() {
 	docs, hosts := l.process.Store(&checkedStore{w.store, w}), l.process.Hosts(&checkedHosts{w.hosts, w})
 	cfg := controller.Config{
 		Store: docs, Hosts: hosts, Gateways: l.process.Gateways(l.routes),
-		RollbackWindow: rollbackWindow, Requests: &w.demand,
+		RollbackWindow: rollbackWindow, Requests: &w.demand, Analyzer: analyzer{w, time.Now()},
 		Logger: slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelInfo})),
 	}
 	if w.sleeps {

@@ -220,5 +220,5 @@ func operations() []operation {
 				})
 			}, wantFinal: allTrafficTo("one", 1, 1),
 		},
-	}, append(autoscalingOperations(), sleepOperations()...)...)
+	}, slices.Concat(autoscalingOperations(), sleepOperations(), rolloutOperations())...)
 }

@@ -214,7 +214,8 @@ func (w *cluster) checkAgreement(ctx context.Context) string {
 		}
 	}
 	for source, r := range plans {
-		if len(r.Splits) == 0 || r.Splits[0].Revision != primary || r.Splits[0].Hold {
+		differs := func(s routetable.Split) bool { return s.Hold || s.Percent != service.PercentOf(c.Traffic, s.Revision) }
+		if len(r.Splits) == 0 || slices.ContainsFunc(r.Splits, differs) {
 			return fmt.Sprintf("%s has %s, the catalog %s", source, service.RouteText(r), c.TrafficSummary())
 		}
 	}

@@ -73,6 +73,11 @@ func (h *history) checkEvent(e event.Event) error {
 		return h.checkRoutes(e)
 	case "StepDone", "StepFailed", "RetryScheduled", "OperationEnded", "OperationPaused":
 		return h.checkSagaEvent(e)
+	case "RolloutRolledBack":
+		if slices.Contains(h.routed, e.Revision) {
+			return fmt.Errorf("%s still has traffic", e.Revision)
+		}
+	case "RolloutProgressing", "RolloutWatching", "RolloutConfirming", "RolloutRollingBack", "RolloutComplete", "RolloutCanceled":
 	case "ChangeRequested", "RevisionDeleted", "SlotsReassigned", "SlotsMoved", "RoutesRestored",
 		"StoreRestored", "GatewayRouteDrift", "InstanceExited", "GracePeriodExpired", "ScaledToZero", "WokeUp":
 	// Valid at any time.

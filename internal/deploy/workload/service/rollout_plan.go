@@ -46,6 +46,11 @@ const minCrashes = 3
 // planRollout plans to store the rollout's next phase, step or share.
 func (p planner) planRollout() Work {
 	status, changed := p.snapshot.RolloutStatus(p.cluster)
+	if changed && status.Phase == PhaseCanceled {
+		if work := p.planTrafficChange(); work.Kind != WorkNone {
+			return work // the operator's rollback does not wait for this record
+		}
+	}
 	if changed {
 		return Work{Kind: WorkRollout, Revision: status.Revision, Reason: status.Message}
 	}

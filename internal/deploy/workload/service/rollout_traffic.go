@@ -219,7 +219,7 @@ func (v rolloutView) nextPercent() int {
 		gains, loses, has, target = v.Baseline, v.Revision, 100-now, 100
 	}
 	total := max(v.fullCount(gains), v.fullCount(loses))
-	room := total + surge.instances(total) - v.countAt(loses, 100-has)
+	room := total + surge.instances(total) - max(v.countAt(loses, 100-has), len(v.s.Revision(loses).Value.Slots))
 	if !forward {
 		room = max(room, len(v.s.Revision(gains).Value.Slots))
 	}
