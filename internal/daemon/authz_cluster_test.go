@@ -213,12 +213,17 @@ func (c *authzClient) open(listener, method string, requests ...string) *authzSt
 	return s
 }
 
-// call returns the status of the first response.
+// call returns the status of the first response. If that leaves a stream unfinished, later calls use
+// a new connection, because a server may close the connection of a stream that it has served.
 func (c *authzClient) call(listener, method, request string) codes.Code {
 	c.t.Helper()
 	s := c.open(listener, method, request)
 	defer s.cancel()
-	return s.next()
+	code := s.next()
+	if s.err == nil && allRPCs()[method].IsStreamingServer() {
+		delete(c.conns, c.address[listener]) // not closed, because it may carry streams from open
+	}
+	return code
 }
 
 // join redeems a token with a new key.

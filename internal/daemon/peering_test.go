@@ -47,12 +47,18 @@ func (c *authzCluster) tempFile(content string) string {
 	return path
 }
 
-func TestPeering_CertificatesReachOnlyThePeerStream(t *testing.T) {
-	eu, us := newRegionControl(t, "eu"), newRegionControl(t, "us")
+// newPeeredRegions runs the regions eu and us, and makes them peers.
+func newPeeredRegions(t *testing.T) (eu, us *authzCluster) {
+	eu, us = newRegionControl(t, "eu"), newRegionControl(t, "us")
+	us.cli("peer", "add", "eu", "--token-file", us.tempFile(eu.cli("peer", "token", "us")))
+	return eu, us
+}
+
+func TestPeering_ExportLifecycle(t *testing.T) {
+	eu, us := newPeeredRegions(t)
 	if got := eu.ca.TrustDomain(); got != "eu.fairlead" {
 		t.Errorf("trust domain = %q", got)
 	}
-	us.cli("peer", "add", "eu", "--token-file", us.tempFile(eu.cli("peer", "token", "us")))
 	eu.cli("source", "static", "set", "pay", "--endpoint", "127.0.0.1:9")
 	eu.cli("apply", "-f", eu.tempFile("apiVersion: fairlead.dev/v1\nkind: Export\nmetadata: {name: pay}\nspec: {to: [us], maxRequests: 7}\n"))
 	eu.awaitOutput(" 7 ", "export")
@@ -62,6 +68,20 @@ func TestPeering_CertificatesReachOnlyThePeerStream(t *testing.T) {
 	us.cli("policy", "failover", "pay", "--regions", "eu")
 	us.awaitOutput("maxSpillPercent: 20", "policy", "get", "pay")
 	us.awaitOutput("No unresolved differences", "peer", "diff", "eu")
+
+	// The export ends with the service.
+	eu.cli("source", "static", "delete", "pay")
+	eu.awaitOutput("No services are exported", "export")
+	us.awaitOutput("does not export", "resolve", "pay", "--region", "eu")
+	eu.cli("peer", "remove", "us")
+	us.awaitOutput("rejected", "peer", "list")
+}
+
+func TestPeering_CertificatesReachOnlyThePeerStream(t *testing.T) {
+	eu, us := newPeeredRegions(t)
+	us.control.waitFor("connected to a peer region")
+	// A region serves one stream for each peer, so a running us would replace the test's stream.
+	us.check(us.control.stop())
 
 	for _, role := range identity.Roles() {
 		for _, serverName := range []string{"localhost", peering.ServerName} {
@@ -86,11 +106,4 @@ func TestPeering_CertificatesReachOnlyThePeerStream(t *testing.T) {
 			}
 		}
 	}
-
-	// The export ends with the service.
-	eu.cli("source", "static", "delete", "pay")
-	eu.awaitOutput("No services are exported", "export")
-	us.awaitOutput("does not export", "resolve", "pay", "--region", "eu")
-	eu.cli("peer", "remove", "us")
-	us.awaitOutput("rejected", "peer", "list")
 }
