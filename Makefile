@@ -15,6 +15,14 @@ GOTEST = go test -vet=off -timeout 45m -p $(JOBS) -parallel $(JOBS) $(TESTFLAGS)
 # The race detector can crash when two threads fire timers of one synctest bubble
 # (https://go.dev/issue/78156). It still finds races with -cpu 1, and child processes use all CPUs.
 RACE := -race -cpu 1
+# SQLite is C translated to Go, and is many times slower when instrumented. Do not widen the pattern:
+# the linker shares instances of generic code between packages, so uninstrumented copies of sync.Map
+# would cause false reports. GOFLAGS also applies to the programs that tests build.
+RACE_ENV := GOFLAGS='$(GOFLAGS) -gcflags=modernc.org/sqlite/lib=-race=false' GORACE=atexit_sleep_ms=0
+# This file lists the packages and tests that test-integration leaves to `make test`.
+RACE_EXEMPT := scripts/race-exempt.txt
+RACE_PKGS = $$(go list ./... | sed "s|^$$(go list -m)|.|" | grep -vxFf $(RACE_EXEMPT))
+RACE_SKIP = ^TestCrashpoints$$(awk '/^(Test|Fuzz)/ { printf "|^%s$$", $$1 }' $(RACE_EXEMPT))
 # The tag cloud marks tests that start Kubernetes, an S3 server or an AWS emulator. They need root.
 # The tag xds marks programs that import gRPC's xds package, which is slow to compile.
 ALL_TAGS := integration,slow,privileged,xds,cloud
@@ -45,18 +53,19 @@ test: ## run the fast tests, which need only Go and no privileges
 	$(GOTEST) ./...
 
 .PHONY: test-integration
-test-integration: ## run tests with the race detector, PostgreSQL and single crash points
+test-integration: ## run most tests with the race detector and PostgreSQL, then single crash points
 	@scripts/deps.sh integration
-	$(GOTEST) -tags integration $(RACE) -skip '^TestCrashpoints' ./...
+	$(RACE_ENV) $(GOTEST) -tags integration $(RACE) -skip "$(RACE_SKIP)" $(RACE_PKGS)
 	$(GOTEST) -tags integration -run '^TestCrashpoints' $(CRASHPOINTS)
 
 .PHONY: test-all
-test-all: test-integration ## run every test, including slow ones and those that need root
+test-all: ## run every test, including slow ones and those that need root
+	$(MAKE) test-integration RACE_EXEMPT=/dev/null
 	@scripts/deps.sh all
 	$(GOTEST) -tags $(ALL_TAGS) $$(go list ./... | grep -vE '/(crashpoints|e2e)$$')
 	$(GOTEST) -tags $(ALL_TAGS) ./e2e
 	$(GOTEST) -tags $(ALL_TAGS) $(CRASHPOINTS) -pairs=sample
-	$(GOTEST) -tags $(ALL_TAGS) $(RACE) -run '^TestCrashpoints$$/^(deploy|delete)$$' $(CRASHPOINTS)
+	$(RACE_ENV) $(GOTEST) -tags $(ALL_TAGS) $(RACE) -run '^TestCrashpoints$$/^(deploy|delete)$$' $(CRASHPOINTS)
 
 .PHONY: lint
 lint: ## gofumpt, go vet, staticcheck (bench too), buf lint, buf breaking
