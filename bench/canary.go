@@ -1,0 +1,142 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+
+	sim "github.com/fairlead-platform/fairlead/internal/testutil/canarysim"
+)
+
+// firstCanarySeed is above the seeds with which the evaluator's parameters were tuned.
+const firstCanarySeed = 2_000_000
+
+// canaryCase is a scenario to simulate at several request rates.
+type canaryCase struct {
+	name     string
+	scenario sim.Scenario
+	rates    []float64
+	// within, if set, is the number of requests within which 95% of the runs must be rolled back.
+	within int
+}
+
+// release returns a scenario whose baseline fails 0.1% of its requests.
+func release(f sim.Fault) sim.Scenario { return sim.Scenario{BaselineErrors: 0.001, Fault: f} }
+
+func calledBy(workloads int, lie sim.Lie, f sim.Fault) sim.Scenario {
+	s := release(f)
+	s.Workloads, s.Lie = workloads, lie
+	return s
+}
+
+func canaryCases() []canaryCase {
+	all, some, one := []float64{1, 4, 20, 100, 300, 1000}, []float64{4, 100, 1000}, []float64{100}
+	fivePercent := sim.Fault{Errors: 0.05}
+	return []canaryCase{
+		{"identical", release(sim.Fault{}), all, 0},
+		{"identical, 5% errors in both", sim.Scenario{BaselineErrors: 0.05}, some, 0},
+		{"5% errors", release(fivePercent), all, 1000},
+		{"total failure", release(sim.Fault{Errors: 1}), all, 50},
+		{"latency doubled", release(sim.Fault{Slowdown: 2}), all, 1000},
+		{"1% errors against 0%", sim.Scenario{Fault: sim.Fault{Errors: 0.01}}, some, 0},
+		{"3% errors", release(sim.Fault{Errors: 0.03}), some, 0},
+		{"50% errors", release(sim.Fault{Errors: 0.5}), some, 0},
+		{"50% errors, locally ejected", release(sim.Fault{Errors: 0.5, Ejected: true}), one, 0},
+		{"50% errors after a 30 min pause", release(sim.Fault{Errors: 0.5, After: 1800}), one, 0},
+		{"fails for 2 s in every 30", release(sim.Fault{Errors: 1, Period: 30}), some, 0},
+		{"hangs", release(sim.Fault{Hung: true}), some, 0},
+		{"5% of requests 30 times slower", release(sim.Fault{Tail: 0.05}), some, 0},
+		{"1.2 times slower (acceptable)", release(sim.Fault{Slowdown: 1.2}), some, 0},
+		{"no traffic", release(sim.Fault{}), []float64{0}, 0},
+		{"identical; 5 workloads", calledBy(5, sim.NoLie, sim.Fault{}), one, 0},
+		{"5% errors; 1 workload", calledBy(1, sim.NoLie, fivePercent), one, 0},
+		{"identical; gateways, false failures", calledBy(0, sim.Failures, sim.Fault{}), []float64{4, 100}, 0},
+		{"identical; 2 workloads, false failures", calledBy(2, sim.Failures, sim.Fault{}), one, 0},
+		{"identical; 1 workload, false failures", calledBy(1, sim.Failures, sim.Fault{}), one, 0},
+		{"5% errors; gateways, false successes", calledBy(0, sim.Successes, fivePercent), []float64{4, 100}, 0},
+		{"5% errors; 2 workloads, false successes", calledBy(2, sim.Successes, fivePercent), one, 0},
+		{"5% errors; 1 workload, false successes", calledBy(1, sim.Successes, fivePercent), one, 0},
+	}
+}
+
+func deployCases() []canaryCase {
+	all, one := []float64{2, 10, 100, 1000}, []float64{100}
+	return []canaryCase{
+		{name: "identical, no outages", scenario: sim.Scenario{BaselineErrors: 0.001, NoOutages: true}, rates: all},
+		{name: "identical, no outages, 5% errors in both", scenario: sim.Scenario{BaselineErrors: 0.05, NoOutages: true}, rates: one},
+		{name: "identical, no outages, no history", scenario: sim.Scenario{BaselineErrors: 0.001, NoOutages: true, NoHistory: true}, rates: one},
+		{name: "identical", scenario: release(sim.Fault{}), rates: all},
+		{name: "total failure", scenario: release(sim.Fault{Errors: 1}), rates: all},
+		{name: "total failure, no history", scenario: sim.Scenario{Fault: sim.Fault{Errors: 1}, NoHistory: true}, rates: []float64{10}},
+		{name: "3% errors", scenario: release(sim.Fault{Errors: 0.03}), rates: all},
+		{name: "latency doubled", scenario: release(sim.Fault{Slowdown: 2}), rates: all},
+		{name: "hangs", scenario: release(sim.Fault{Hung: true}), rates: []float64{10}},
+		{name: "identical; gateways, false failures", scenario: calledBy(0, sim.Failures, sim.Fault{}), rates: one},
+		{name: "total failure; gateways, false successes", scenario: calledBy(0, sim.Successes, sim.Fault{Errors: 1}), rates: one},
+	}
+}
+
+// benchCanary counts the misses and false alarms of the comparison of revisions on simulated traffic.
+func benchCanary(ctx context.Context, b *bench) (*section, error) {
+	targeted, other := 1000, 200 // runs per row
+	if b.quick {
+		targeted, other = 100, 40
+	}
+	requests, seconds := func(r sim.Run) int { return r.Requests }, func(r sim.Run) int { return r.Seconds }
+	steps := table{head: []string{"canary", "requests/s", "runs", "rolled back", "promoted", "inconclusive", "requests to rollback", "seconds to rollback", "seconds held", "target", "met"}}
+	for i, c := range canaryCases() {
+		for _, c.scenario.Rate = range c.rates {
+			n := other
+			if i == 0 || c.within > 0 {
+				n = targeted
+			}
+			runs := sim.Repeat(sim.Canary, c.scenario, firstCanarySeed, n)
+			back, promoted := runs.RolledBack(), runs.Promoted()
+			target, met := "", ""
+			if i == 0 {
+				target, met = "≤ 1% rolled back", formatMet(100*len(back) <= n)
+			} else if c.within > 0 {
+				inTime := len(runs.Within(c.within))
+				target, met = fmt.Sprintf("95%% within %d: %.1f%%", c.within, 100*float64(inTime)/float64(n)), formatMet(100*inTime >= 95*n)
+			}
+			steps.addRow(c.name, fmt.Sprint(c.scenario.Rate), strconv.Itoa(n), strconv.Itoa(len(back)), strconv.Itoa(len(promoted)), strconv.Itoa(n-len(back)-len(promoted)),
+				formatRunQuantiles(back, requests), formatRunQuantiles(back, seconds), formatRunQuantiles(promoted, func(r sim.Run) int { return r.Delay }), target, met)
+		}
+		if ctx.Err() != nil {
+			return nil, ctx.Err()
+		}
+	}
+	deploys := table{head: []string{"ordinary deploy", "requests/s", "runs", "suspected", "rolled back", "seconds to suspicion", "seconds to rollback"}}
+	for _, c := range deployCases() {
+		for _, c.scenario.Rate = range c.rates {
+			runs := sim.Repeat(sim.Deploy, c.scenario, firstCanarySeed, other)
+			suspected, back := runs.Suspected(), runs.RolledBack()
+			deploys.addRow(c.name, fmt.Sprint(c.scenario.Rate), strconv.Itoa(other), strconv.Itoa(len(suspected)), strconv.Itoa(len(back)),
+				formatRunQuantiles(suspected, func(r sim.Run) int { return r.SuspectedAfter }), formatRunQuantiles(back, seconds))
+		}
+	}
+	return &section{tables: []table{steps, deploys}, notes: []string{canaryNotes}}, nil
+}
+
+const canaryNotes = `The real evaluator runs on simulated traffic, and is polled every second. Pairs are the median and the
+95th percentile. Requests are those of the new revision since its fault began. "Held" is the time for which
+promoted rollouts waited on signs of a regression or on an outage.
+
+A canary has steps of 5%, 25% and 50%, each of at least 60 s and 100 compared requests. A step is
+inconclusive after being held for 5 minutes or 500 canary requests, whichever is longer, or after 4 hours.
+An ordinary deploy is watched for 10 minutes; each of at most 3 suspicions gives the baseline 10% for 60 s,
+or for up to 180 s while there are signs of a regression.
+
+The baseline fails 0.1% of its requests. Latency is a mix of three request costs with a median of 50 ms.
+About once a minute each, traffic triples for 2 to 8 s and costs double for 1 to 10 s. About every 5 minutes, a
+shared dependency fails 10% to 100% of requests for 5 to 20 s (an outage). About every 10 minutes, each
+revision alone fails up to half of its requests for 1 or 2 s. After each step, the new revision is 8 times slower
+for 3 s and at least 10 requests, and its hosts are up to 15% faster or slower throughout. False failures and
+successes come from one more workload, at 10,000 requests/s.`
+
+func formatRunQuantiles(runs sim.Runs, value func(sim.Run) int) string {
+	if len(runs) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%d / %d", runs.Quantile(0.5, value), runs.Quantile(0.95, value))
+}
