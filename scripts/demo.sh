@@ -6,6 +6,8 @@ cd "$(dirname "$0")/.."
 PATH="$PWD/bin:$PATH"
 heading() { printf '\n\033[1m%s\033[0m\n' "$*"; }
 run() { printf '$ %s\n' "$*"; "$@"; }
+# explain shows the summary of `fairlead explain`, without the sections that follow it.
+explain() { run fairlead explain "$1" | sed '/^$/,$d'; }
 
 data=$(mktemp -d "${TMPDIR:-/tmp}/fairlead-demo.XXXXXX")
 export FAIRLEAD_DATA=$data
@@ -68,7 +70,7 @@ if run fairlead deploy shop --env ERROR_PERCENT=50 --verify; then
   echo "the release was not rolled back" >&2
   exit 1
 fi
-run fairlead explain shop
+explain shop
 run fairlead abort shop
 
 heading "Make one of the four instances 50 times slower"
@@ -80,7 +82,7 @@ for _ in $(seq 120); do
 done
 drained || { echo "the slow instance was not drained" >&2; exit 1; }
 run fairlead instances shop
-run fairlead explain shop
+explain shop
 kill "${clients[@]}"
 clients=()
 
