@@ -62,15 +62,16 @@ func TestHealth_EjectsHungInstanceThatPassesProbes(t *testing.T) {
 			t.Log(output)
 		}
 	})
-	eventually(t, "the hung instance is ejected for failing requests", func() bool {
+	// The gateway sends the instance only a trickle, so explain may list no recent requests after the ejection.
+	eventually(t, "explain mentions the abandoned requests", func() bool {
 		output = w.must("explain", "hello/"+stuck.ID).stdout
+		return strings.Contains(output, "requests were abandoned because this instance sent no data")
+	})
+	eventually(t, "the hung instance is ejected for failing requests", func() bool {
 		s := w.instances("hello")[stuck.ID]
 		return s.Verdict == "ineligible" && s.Rule == "failing-requests"
 	})
 
-	if output = w.must("explain", "hello/"+stuck.ID).stdout; !strings.Contains(output, "requests were abandoned because this instance sent no data") {
-		t.Error("explain does not mention the abandoned requests")
-	}
 	for id, s := range w.instances("hello") {
 		if id != stuck.ID && s.Verdict != "eligible" {
 			t.Errorf("healthy instance = %+v, want eligible", s)
