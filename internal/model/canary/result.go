@@ -42,6 +42,9 @@ type Result struct {
 	// Undecided is set while there are signs of a regression that are not yet conclusive, or clients
 	// disagree. The revision must not be passed meanwhile.
 	Undecided bool `json:"undecided,omitempty"`
+	// Dissenter names a workload that reports a regression which the other clients do not confirm, if any.
+	// Undecided is then set.
+	Dissenter string `json:"dissenter,omitempty"`
 	// BothFailing is set while both revisions fail a large share of their requests, and neither clearly
 	// more. The revision must not be passed meanwhile, and a rollback would not help.
 	BothFailing bool `json:"bothFailing,omitempty"`

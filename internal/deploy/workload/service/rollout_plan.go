@@ -121,6 +121,10 @@ func (r Rollout) enter(phase Phase, reason alert.Reason, format string, args ...
 	return r.explain(reason, format, args...)
 }
 
+func (r Rollout) shifting() Rollout {
+	return r.explain(ReasonShifting, "Moving %d%% of the traffic to %s.", r.Percent, r.Revision)
+}
+
 // watching returns the rollout after its last step.
 func (v rolloutView) watching(cs *ClusterState) Rollout {
 	v.Step, v.Percent = len(v.Strategy.Canary), 100
@@ -230,14 +234,11 @@ func (j *rolloutJudge) progress() Rollout {
 		}
 	}
 	elapsed, requests := j.stageProgress(j.Analysis.Compared)
-	shifting := func() Rollout {
-		return j.explain(ReasonShifting, "Moving %d%% of the traffic to %s.", j.Percent, j.Revision)
-	}
 	promotion := j.s.Desired.Value.Promotion
 	promoted := promotion.Revision == j.Revision && promotion.Percent >= j.target()
 	switch {
 	case serving != j.Percent || j.s.hasOpenSaga(WorkTraffic):
-		return shifting()
+		return j.shifting()
 	case serving == 100:
 		return j.watching(j.cs)
 	case j.s.Desired.Value.Paused:
@@ -256,7 +257,7 @@ func (j *rolloutJudge) progress() Rollout {
 		j.Step++
 	}
 	j.Percent = j.nextPercent()
-	return shifting()
+	return j.shifting()
 }
 
 // judgeStep reports whether the current step is over, given its duration and requests so far.
@@ -285,7 +286,7 @@ func (j *rolloutJudge) judgeStep(elapsed time.Duration, requests uint64) (_ Roll
 		inconclusive := j.explain(ReasonInconclusive, "The canary of %s is inconclusive at %d%%: %s.", j.Revision, j.Percent, lack)
 		switch {
 		case elapsed < st.StepTimeout:
-			return inconclusive, false
+			return j.explain(ReasonInconclusive, "The canary of %s is inconclusive so far at %d%%, and continues: %s.", j.Revision, j.Percent, lack), false
 		case st.OnInconclusive == InconclusiveRollback:
 			return j.rollBack(ReasonInconclusive, "its canary was inconclusive, because "+lack), false
 		case st.OnInconclusive == InconclusivePause:

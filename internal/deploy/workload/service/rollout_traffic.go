@@ -80,6 +80,8 @@ func (s *Snapshot) StartRollout(c Catalog, revision string, cs *ClusterState, no
 	}
 	if v.Phase == PhaseWatching {
 		c.Rollout = v.watching(cs)
+	} else {
+		c.Rollout = v.shifting()
 	}
 	if c.Warm != "" && !c.Serves(v.Baseline) {
 		c.Warm = v.Baseline // in place of an unfinished canary that had most of the traffic
