@@ -54,7 +54,7 @@ func (c *Controller) ServiceAlerts(name string) (out []alert.Alert) {
 		out = append(out, t.cache.snapshot(name).PoolAlerts(t.cluster.clusterState())...)
 	}
 	if t := c.currentTerm(); t != nil {
-		out = append(out, rolloutAlerts(t.cache.snapshot(name), t.cluster.clusterState)...)
+		out = append(out, t.cluster.rollouts.alerts(t.cache.snapshot(name), t.cluster.clusterState)...)
 	}
 	return append(out, c.scalingAlerts(name)...)
 }
@@ -68,7 +68,7 @@ func (c *Controller) AllServiceAlerts() (map[string][]alert.Alert, []service.Kno
 	}
 	out, w := map[string][]alert.Alert{}, t.cluster.clusterState()
 	for _, s := range t.cache.serviceSnapshots() {
-		alerts := slices.Concat(s.Alerts(w), c.scalingAlerts(s.Service), rolloutAlerts(s, func() *service.ClusterState { return w }))
+		alerts := slices.Concat(s.Alerts(w), c.scalingAlerts(s.Service), t.cluster.rollouts.alerts(s, func() *service.ClusterState { return w }))
 		if message := cmp.Or(c.NeedsOperator(s.Service), s.Catalog.Value.NeedsOperator); message != "" {
 			alerts = append(alerts, alert.Alert{Reason: ReasonNeedsOperator, Message: message, Details: details{"service": s.Service}})
 		}

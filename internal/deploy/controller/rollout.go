@@ -94,12 +94,20 @@ func storedRollout(s *service.Snapshot, cluster func() *service.ClusterState) se
 	return status
 }
 
-func rolloutAlerts(s *service.Snapshot, cluster func() *service.ClusterState) []alert.Alert {
+// alerts returns the alerts of the service's rollout. A problem that was unresolved when the watch ended is
+// reported for as long as the revision serves and its requests show it.
+func (o *rolloutObserver) alerts(s *service.Snapshot, cluster func() *service.ClusterState) []alert.Alert {
 	if s.Desired.Value.Deleted {
 		return nil
 	}
 	status := storedRollout(s, cluster)
-	return status.Alerts(s.IsFailedRelease(status.Revision))
+	alerts := status.Alerts(s.IsFailedRelease(status.Revision))
+	if len(alerts) > 0 && status.Phase == service.PhaseComplete {
+		if suspected, _ := o.Suspect(s.Service, status.Revision, status.Baseline); suspected == "" || status.Serving == 0 {
+			return nil
+		}
+	}
+	return alerts
 }
 
 // rolloutWriter stores the decisions about a service's rollout. Traffic sagas then apply them.

@@ -25,22 +25,24 @@ type rolloutFixture struct {
 	*fixture
 	leader *replica
 
-	mu     sync.Mutex
-	epoch  time.Time
-	health rolloutHealth
+	mu       sync.Mutex
+	observed time.Time
+	busy     time.Duration // with requests, until observed
+	health   rolloutHealth
 }
 
 type rolloutHealth struct {
 	idle        bool   // no requests arrive
 	bad         string // the revision that fails its requests
 	bothFailing bool
+	undecided   bool // the comparison shows signs of a regression
 }
 
 // withRollout deploys release "one" with n instances, then runs f.
 func withRollout(t *testing.T, n int, edit func(*service.Desired), f func(r *rolloutFixture)) {
 	t.Helper()
 	withCluster(t, 1, func(base *fixture) {
-		r := &rolloutFixture{fixture: base, epoch: time.Now()}
+		r := &rolloutFixture{fixture: base, observed: time.Now()}
 		r.startLeader()
 		r.write("hello", func(d *service.Desired) {
 			d.Template.Command, d.Instances = []string{"one"}, n
@@ -65,6 +67,7 @@ func (noDemand) GatewayReporting(string) bool                 { return true }
 func (noDemand) LastRequest(string) time.Time                 { return time.Time{} }
 
 func (r *rolloutFixture) set(h rolloutHealth) {
+	r.observe()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.health = h
@@ -73,16 +76,17 @@ func (r *rolloutFixture) set(h rolloutHealth) {
 func (r *rolloutFixture) observe() (rolloutHealth, uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.health.idle {
-		return r.health, 0
+	if !r.health.idle {
+		r.busy += time.Since(r.observed)
 	}
-	return r.health, uint64(time.Since(r.epoch).Seconds()) * 50
+	r.observed = time.Now()
+	return r.health, uint64(r.busy.Seconds()) * 50
 }
 
 // Compare finds a regression only while the gateway sends requests to both revisions.
 func (r *rolloutFixture) Compare(k canary.Key) canary.Result {
 	h, n := r.observe()
-	out := canary.Result{Compared: n, Revision: canary.Summary{Requests: n}, Baseline: canary.Summary{Requests: n}, BothFailing: h.bothFailing}
+	out := canary.Result{Compared: n, Revision: canary.Summary{Requests: n}, Baseline: canary.Summary{Requests: n}, BothFailing: h.bothFailing, Undecided: h.undecided}
 	if h.bad == k.Revision && r.share(k.Revision) > 0 && r.share(k.Baseline) > 0 {
 		out.Regression, out.Revision.Errors = canary.ErrorRate, n/2
 	}
@@ -91,7 +95,7 @@ func (r *rolloutFixture) Compare(k canary.Key) canary.Result {
 
 func (r *rolloutFixture) Suspect(_, revision, _ string) (canary.Regression, canary.Summary) {
 	h, n := r.observe()
-	if h.bad == revision || h.bothFailing {
+	if h.bad == revision || h.bothFailing || h.undecided {
 		return canary.ErrorRate, canary.Summary{Requests: n, Errors: n / 2}
 	}
 	return "", canary.Summary{Requests: n}
@@ -402,6 +406,95 @@ func TestAutoRollback_OnlyAlertsIfBothFail(t *testing.T) {
 		r.wantAlert(service.ReasonBothFailing, true)
 		r.awaitStatus(10*time.Minute, service.PhaseComplete, service.ReasonBothFailing)
 		r.awaitShare(0, rev2, 100)
+		r.wantAlert(service.ReasonBothFailing, true)
+		r.set(rolloutHealth{})
+		r.wantAlert(service.ReasonBothFailing, false)
+	})
+}
+
+func TestAutoRollback_UndecidedCheckIsNotVerified(t *testing.T) {
+	withRollout(t, 1, nil, func(r *rolloutFixture) {
+		r.set(rolloutHealth{undecided: true})
+		r.release("two", service.Strategy{})
+		r.awaitStatus(11*time.Minute, service.PhaseComplete, service.ReasonSuspected)
+		r.awaitShare(5*time.Second, rev2, 100)
+		r.wantAlert(service.ReasonSuspected, true)
+	})
+}
+
+func TestAutoRollback_SuspectedRevisionIsNoBaseline(t *testing.T) {
+	withRollout(t, 2, nil, func(r *rolloutFixture) {
+		r.set(rolloutHealth{undecided: true})
+		r.release("two", service.Strategy{})
+		r.awaitShare(15*time.Second, rev2, 90)
+		r.release("three", service.Strategy{})
+		r.awaitStatus(15*time.Second, service.PhaseConfirming, "ErrorRateRegression")
+		r.awaitShare(15*time.Second, rev3, 90)
+		r.set(rolloutHealth{bad: rev3})
+		r.awaitShare(15*time.Second, rev1, 100)
+	})
+}
+
+func TestCanary_StepRestartsAfterSharedFailure(t *testing.T) {
+	withRollout(t, 1, nil, func(r *rolloutFixture) {
+		r.set(rolloutHealth{bothFailing: true})
+		s := canaryAt(50)
+		s.OnInconclusive = service.InconclusiveRollback
+		r.release("two", s)
+		time.Sleep(2 * time.Minute)
+		r.set(rolloutHealth{idle: true})
+		time.Sleep(8 * time.Second)
+		r.awaitShare(0, rev2, 50)
+		wantInputError(t, r.tryRelease("three", func(e *service.DeployEdit) { e.NoTraffic = true }), "during the rollout")
+		r.set(rolloutHealth{})
+		r.awaitShare(10*time.Second, rev2, 100)
+	})
+}
+
+func TestSurge_CountsEarlierRevisions(t *testing.T) {
+	bounded := service.Strategy{MaxSurge: "1"}
+	for name, prepare := range map[string]func(*rolloutFixture){
+		"standby": func(r *rolloutFixture) {
+			r.release("two", service.Strategy{})
+			r.awaitShare(10*time.Second, rev2, 100)
+		},
+		"aborted": func(r *rolloutFixture) {
+			r.release("two", service.Strategy{Canary: []int{75}, StepDuration: time.Hour, MaxSurge: "1"})
+			r.awaitShare(time.Minute, rev2, 75)
+			if err := r.abort("hello"); err != nil {
+				r.t.Fatal(err)
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withRollout(t, 4, nil, func(r *rolloutFixture) {
+				prepare(r)
+				r.release("three", bounded)
+				r.within(2*time.Minute, "the deploy starts", func() bool { return r.catalog("hello").LastRevision == 3 })
+				stop := r.trace(4)
+				r.awaitShare(2*time.Minute, rev3, 100)
+				if got := stop().maxProcesses; got > 5 {
+					t.Errorf("%d instances ran at once, want at most 5", got)
+				}
+			})
+		})
+	}
+}
+
+func TestSurge_NewLeaderWaitsForHosts(t *testing.T) {
+	withRollout(t, 4, nil, func(r *rolloutFixture) {
+		r.release("two", service.Strategy{Canary: []int{75}, StepDuration: time.Hour, MaxSurge: "1"})
+		r.awaitShare(time.Minute, rev2, 75)
+		time.Sleep(10 * time.Second)
+		r.leader.stop()
+		r.hosts.Disconnect("a")
+		r.hosts.Disconnect("b")
+		r.set(rolloutHealth{bad: rev2})
+		r.startLeader()
+		time.Sleep(3 * time.Second)
+		r.hosts.Connect("a")
+		r.hosts.Connect("b")
+		r.awaitShare(8*time.Second, rev2, 50)
 	})
 }
 

@@ -238,12 +238,23 @@ func (pr *provisioner) ensureCapacity(ctx context.Context, r *saga.Run, shares [
 		if pr.readiness.hasCapacity(p) {
 			continue
 		}
+		// A new leader knows no hosts yet, and would fail to place the instances.
+		if err := pr.op.awaitReportsAfterElection(ctx, r, pr.activeSlots()); err != nil {
+			return started, err
+		}
 		if err := pr.restartRevision(ctx, r, p.Revision, service.PercentOf(shares, p.Revision)); err != nil {
 			return started, fmt.Errorf("cannot move traffic to %s: %w", p.Revision, err)
 		}
 		started++
 	}
 	return started, nil
+}
+
+func (pr *provisioner) activeSlots() (slots []service.Slot) {
+	for _, rev := range pr.op.snapshot().ActiveRevisions() {
+		slots = append(slots, rev.Value.Slots...)
+	}
+	return slots
 }
 
 // restartRevision starts instances of an existing revision for percent of the traffic, and waits until

@@ -239,6 +239,9 @@ func (p planner) planDeployAfterCleanup() Work {
 	if work.Kind == WorkNone {
 		return work
 	}
+	if first, wait := p.planRoomForDeploy(); wait {
+		return first
+	}
 	if all := p.pendingCleanups(maxCollectBacklog + 1); len(all) > maxCollectBacklog {
 		return all[0]
 	}

@@ -14,7 +14,7 @@ const cannotShift = "cannot use a canary, slow start or surge limit"
 // ValidateFor is like [Strategy.Validate], and also checks that a revision with template t can use s.
 func (s Strategy) ValidateFor(t Template) error {
 	if s.gradual() && t.Handover == HandoverExclusive {
-		return naming.Invalidf("deploy without these settings", "%s: an exclusive handover stops the old revision before the new one starts", cannotShift)
+		return naming.Invalidf("remove these flags, or the rollout settings in the service's manifest", "%s: an exclusive handover stops the old revision before the new one starts", cannotShift)
 	}
 	return s.Validate()
 }
@@ -36,6 +36,9 @@ func (d *Desired) applyStrategy(e DeployEdit, c Catalog, revs []Revision) error 
 	switch {
 	case d.IsPool() && !s.IsZero():
 		return naming.Invalidf("remove the rollout settings", "%s is a pool, which has no requests to compare or divide", d.Service)
+	case e.NoTraffic && c.Rollout.setsTraffic():
+		return naming.Invalidf("wait for it to finish, or run: fairlead abort "+d.Service,
+			"cannot use --no-traffic during the rollout of %s: it would keep its share without being checked", c.Rollout.Revision)
 	case !s.gradual():
 		return nil
 	case replaces && baseline.Exclusive():

@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/canary"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 )
 
 // RolloutObserver provides the measurements that a rollout is judged by. They are kept in the leader's
@@ -31,8 +32,8 @@ type RolloutObserver interface {
 const (
 	confirmShare    = 10 // percent of the traffic that the baseline gets
 	confirmDuration = time.Minute
-	confirmTimeout  = 3 * time.Minute // applies while the comparison is undecided
-	confirmInterval = time.Minute     // between checks
+	confirmTimeout  = 10 * time.Minute // applies while the comparison is undecided
+	confirmInterval = time.Minute      // between checks
 	maxChecks       = 3
 )
 
@@ -42,6 +43,9 @@ const autoscaledSurgeDelay = autoscale.ScaleDownDelay + 2*autoscale.MeanWindow
 
 // A revision is in a crash loop if it has had minCrashes exits, and a third of its instances have had two.
 const minCrashes = 3
+
+// A revision is never verified if a quarter of its requests, and at least minFailingRequests, have failed.
+const minFailingRequests = 5
 
 // planRollout plans to store the rollout's next phase, step or share.
 func (p planner) planRollout() Work {
@@ -58,6 +62,29 @@ func (p planner) planRollout() Work {
 		return p.planTrafficChange() // ahead of a new deploy, which may take minutes
 	}
 	return Work{}
+}
+
+// planRoomForDeploy returns the work that must precede a new deploy. If wait is true, the deploy must not
+// start yet. A rollback finishes first. With a surge limit, so does the removal of unused revisions.
+func (p planner) planRoomForDeploy() (_ Work, wait bool) {
+	s, c, d := p.snapshot, p.snapshot.Catalog.Value, p.snapshot.Desired.Value
+	if c.Rollout.Phase == PhaseRollingBack {
+		_, failed := s.FailedTrafficChange()
+		return Work{}, !failed && !p.hasUnfinishedSaga() && s.Shortage(p.cluster) == nil
+	}
+	if d.Strategy.With(d.StrategyOverride).MaxSurge == "" {
+		return Work{}, false
+	}
+	if c.Warm != "" {
+		return Work{Kind: WorkExpireWarm, Revision: c.Warm, Reason: "the next deploy limits its surge"}, true
+	}
+	if work := p.planRevisionCleanup(); work.Kind != WorkNone {
+		return work, true
+	}
+	return Work{}, slices.ContainsFunc(s.Revisions, func(doc Doc[Revision]) bool {
+		r := doc.Value
+		return len(r.Slots) > 0 && s.RetentionReason(r) == "" && p.cluster.UnusedDuration(r.Name) < CollectAfter+routing.AckGracePeriod
+	})
 }
 
 // RolloutStatus evaluates the service's rollout. If changed is true, the result is a new record to store.
@@ -143,9 +170,11 @@ func (j *rolloutJudge) compare(round any) {
 	})
 }
 
-// stageProgress returns the time and the growth of requests since the phase, step or share last changed.
+// stageProgress returns the time and the growth of requests since the phase, step or share last changed,
+// or a failure of both revisions began or ended.
 func (j *rolloutJudge) stageProgress(requests uint64) (time.Duration, uint64) {
-	stage := fmt.Sprintln(j.s.Revision(j.Revision).Value.UID, j.Phase, j.Step, j.Checks, j.serving(j.Revision))
+	stage := fmt.Sprintln(j.s.Revision(j.Revision).Value.UID, j.Phase, j.Step, j.Checks, j.serving(j.Revision),
+		j.Phase == PhaseProgressing && j.Analysis.BothFailing)
 	return j.cs.Rollouts.Progress(j.s.Service, stage, requests)
 }
 
@@ -275,10 +304,10 @@ func (j *rolloutJudge) judgeStep(elapsed time.Duration, requests uint64) (_ Roll
 	case a.BothFailing || j.bothCrash():
 		j.waiting = elapsed >= st.StepTimeout
 		return j.bothFailing(), false
+	case a.Undecided:
+		lack = j.doubt()
 	case requests < uint64(st.MinRequests):
 		lack = fmt.Sprintf("only %d of the %d requests needed for a comparison have arrived", requests, st.MinRequests)
-	case a.Undecided:
-		lack = "there are signs of a regression, but too few to be certain"
 	case j.crashes.exits > 0 && j.baselineCrashes.exits == 0 && j.crashes.recovering(st.StepDuration):
 		lack = "one of its instances exited during this step"
 	}
@@ -339,12 +368,15 @@ func (j *rolloutJudge) watch() Rollout {
 	case j.bothCrash() || j.Analysis.BothFailing || suspected != "" && j.Reason == ReasonBothFailing:
 		next = j.bothFailing()
 	case suspected != "" && j.Checks == 0:
-		next = j.explain(ReasonSuspected, "%s may have regressed (error rate %s, latency %s), but %s cannot share the traffic for a comparison. To undo, run `fairlead rollback %s`.",
-			j.Revision, errorRateText(j.Analysis.Revision), latencyText(j.Analysis.Revision), j.Baseline, j.s.Service)
+		next = j.suspected(j.Baseline + " cannot share the traffic for a comparison")
+	case split && j.Analysis.Dissenter != "", split && over && j.Analysis.Undecided:
+		next = j.suspected(j.doubt())
+	case over && 4*j.Analysis.Revision.Errors >= requests && j.Analysis.Revision.Errors >= minFailingRequests:
+		next = j.bothFailing() // no worse than its baseline, but not to be called verified
 	case !over:
 		next = j.explain(ReasonWatching, "%s is rolled back to %s if it crashes or regresses in the next %s.",
 			j.Revision, j.Baseline, j.watchLeft.Round(time.Second))
-	case j.Analysis.Compared < DefaultMinRequests || j.Analysis.Undecided:
+	case j.Analysis.Compared < DefaultMinRequests:
 		next = j.explain(ReasonInconclusive, "%s did not crash repeatedly, but its %d requests are too few to rule out a regression.", j.Revision, requests)
 	default:
 		next = j.explain(ReasonVerified, "%s showed no regression against %s (%d requests, error rate %s).",
@@ -365,13 +397,38 @@ func (j *rolloutJudge) confirm() Rollout {
 	elapsed, _ := j.stageProgress(0)
 	_, baselineFailed := j.s.FailedTrafficChange()
 	if !baselineFailed && (elapsed < confirmDuration || elapsed < confirmTimeout && (j.Analysis.Undecided || j.serving(j.Baseline) == 0)) {
+		if j.Analysis.Dissenter != "" {
+			j.Message = j.suspected(j.doubt()).Message
+		}
 		return j.Rollout
 	}
 	j.Phase, j.Percent = PhaseWatching, 100
 	if baselineFailed || j.Analysis.BothFailing || j.bothCrash() {
 		return j.bothFailing()
 	}
-	return j.explain(ReasonWatching, "The comparison with %s confirmed no regression, so %s gets all traffic again.", j.Baseline, j.Revision)
+	if j.Analysis.Undecided {
+		j.Phase = PhaseComplete // another check would be no more conclusive
+		return j.suspected(j.doubt())
+	}
+	return j.explain(ReasonWatching, "The comparison with %s found no regression, so %s gets all traffic again.", j.Baseline, j.Revision)
+}
+
+// suspected explains a regression that cannot be confirmed, and why.
+func (j *rolloutJudge) suspected(obstacle string) Rollout {
+	figures := "error rate " + errorRateText(j.Analysis.Revision)
+	if j.Analysis.Revision.P50 > 0 {
+		figures += ", latency " + latencyText(j.Analysis.Revision)
+	}
+	return j.explain(ReasonSuspected, "%s may have regressed (%s), but is not rolled back: %s. To undo it, run `fairlead rollback %s`.",
+		j.Revision, figures, obstacle, j.s.Service)
+}
+
+// doubt says why the comparison is undecided.
+func (j *rolloutJudge) doubt() string {
+	if j.Analysis.Dissenter != "" {
+		return "the caller " + j.Analysis.Dissenter + " reports a regression, but no other caller confirms it"
+	}
+	return "there are signs of a regression, but too few to be certain"
 }
 
 // crashCount summarizes the unexpected exits of a revision's instances during a rollout.
@@ -428,10 +485,10 @@ func (r RolloutStatus) Alerts(failed bool) []alert.Alert {
 	switch {
 	case r.Phase == PhaseRolledBack && failed, r.Phase == PhaseRollingBack && r.Reason != ReasonAborted:
 		reason = "ReleaseRolledBack"
-	case !r.Active():
-		return nil
 	case r.Reason == ReasonBothFailing, r.Reason == ReasonSuspected:
 		reason = r.Reason
+	case r.Phase == PhaseConfirming:
+		reason = ReasonSuspected
 	case r.Waiting && r.Reason == ReasonInconclusive:
 		reason = "CanaryInconclusive"
 	default:

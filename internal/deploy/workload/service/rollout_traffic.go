@@ -91,9 +91,9 @@ func (s *Snapshot) StartRollout(c Catalog, revision string, cs *ClusterState, no
 }
 
 // baseline returns the revision that a new one is compared with: the one with the most traffic, unless
-// that one's own rollout is unfinished.
+// that one's own rollout is unfinished, or it is suspected of a regression.
 func (c Catalog) baseline() string {
-	if r := c.Rollout; (r.Phase == PhaseProgressing || r.Phase == PhaseRollingBack) && c.Serves(r.Baseline) {
+	if r := c.Rollout; r.setsTraffic() && c.Serves(r.Baseline) {
 		return r.Baseline
 	}
 	return Primary(c.Traffic)
