@@ -3,13 +3,14 @@ package main
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 
 	sim "github.com/fairlead-platform/fairlead/internal/testutil/canarysim"
 )
 
 // firstCanarySeed is above the seeds with which the evaluator's parameters were tuned.
-const firstCanarySeed = 2_000_000
+const firstCanarySeed = 3_000_000
 
 // canaryCase is a scenario to simulate at several request rates.
 type canaryCase struct {
@@ -47,6 +48,15 @@ func canaryCases() []canaryCase {
 		{"hangs", release(sim.Fault{Hung: true}), some, 0},
 		{"5% of requests 30 times slower", release(sim.Fault{Tail: 0.05}), some, 0},
 		{"1.2 times slower (acceptable)", release(sim.Fault{Slowdown: 1.2}), some, 0},
+		{"hangs, concurrency 10", release(sim.Fault{Hung: true, Concurrency: 10}), []float64{5, 100}, 0},
+		{"one 20 s step; identical", sim.Scenario{BaselineErrors: 0.001, ShortStep: true}, []float64{0.5, 30}, 0},
+		{"one 20 s step; 2% errors in both", sim.Scenario{BaselineErrors: 0.02, ShortStep: true}, []float64{30}, 0},
+		{"one 20 s step; 3% errors against 0%", sim.Scenario{Fault: sim.Fault{Errors: 0.03}, ShortStep: true}, []float64{30}, 0},
+		{"one 20 s step; the same, no outages", sim.Scenario{Fault: sim.Fault{Errors: 0.03}, ShortStep: true, NoOutages: true}, []float64{30}, 0},
+		{"one 20 s step; total failure", sim.Scenario{Fault: sim.Fault{Errors: 1}, ShortStep: true}, []float64{0.5}, 0},
+		{"one 20 s step; hangs", sim.Scenario{Fault: sim.Fault{Hung: true, Concurrency: 100}, ShortStep: true}, []float64{5}, 0},
+		{"identical; 1 workload, gateways at 0.5/s", sim.Scenario{BaselineErrors: 0.001, Workloads: 1, Trickle: 0.5}, one, 0},
+		{"fails only 1 workload, which ejects it", sim.Scenario{Fault: sim.Fault{Errors: 1, Ejected: true}, Workloads: 1, Trickle: 4}, []float64{12}, 0},
 		{"no traffic", release(sim.Fault{}), []float64{0}, 0},
 		{"identical; 5 workloads", calledBy(5, sim.NoLie, sim.Fault{}), one, 0},
 		{"5% errors; 1 workload", calledBy(1, sim.NoLie, fivePercent), one, 0},
@@ -69,8 +79,10 @@ func deployCases() []canaryCase {
 		{name: "total failure", scenario: release(sim.Fault{Errors: 1}), rates: all},
 		{name: "total failure, no history", scenario: sim.Scenario{Fault: sim.Fault{Errors: 1}, NoHistory: true}, rates: []float64{10}},
 		{name: "3% errors", scenario: release(sim.Fault{Errors: 0.03}), rates: all},
+		{name: "5% errors against 0%", scenario: sim.Scenario{Fault: sim.Fault{Errors: 0.05}}, rates: []float64{20}},
 		{name: "latency doubled", scenario: release(sim.Fault{Slowdown: 2}), rates: all},
 		{name: "hangs", scenario: release(sim.Fault{Hung: true}), rates: []float64{10}},
+		{name: "hangs, concurrency 100", scenario: release(sim.Fault{Hung: true, Concurrency: 100}), rates: []float64{5, 100}},
 		{name: "identical; gateways, false failures", scenario: calledBy(0, sim.Failures, sim.Fault{}), rates: one},
 		{name: "total failure; gateways, false successes", scenario: calledBy(0, sim.Successes, sim.Fault{Errors: 1}), rates: one},
 	}
@@ -83,7 +95,7 @@ func benchCanary(ctx context.Context, b *bench) (*section, error) {
 		targeted, other = 100, 40
 	}
 	requests, seconds := func(r sim.Run) int { return r.Requests }, func(r sim.Run) int { return r.Seconds }
-	steps := table{head: []string{"canary", "requests/s", "runs", "rolled back", "promoted", "inconclusive", "requests to rollback", "seconds to rollback", "seconds held", "target", "met"}}
+	steps := table{head: []string{"canary", "requests/s", "runs", "rolled back", "promoted", "inconclusive", "requests to rollback", "seconds to rollback", "steps held", "seconds held", "target", "met"}}
 	for i, c := range canaryCases() {
 		for _, c.scenario.Rate = range c.rates {
 			n := other
@@ -92,6 +104,7 @@ func benchCanary(ctx context.Context, b *bench) (*section, error) {
 			}
 			runs := sim.Repeat(sim.Canary, c.scenario, firstCanarySeed, n)
 			back, promoted := runs.RolledBack(), runs.Promoted()
+			held, heldFor := formatHolds(promoted)
 			target, met := "", ""
 			if i == 0 {
 				target, met = "≤ 1% rolled back", formatMet(100*len(back) <= n)
@@ -100,7 +113,7 @@ func benchCanary(ctx context.Context, b *bench) (*section, error) {
 				target, met = fmt.Sprintf("95%% within %d: %.1f%%", c.within, 100*float64(inTime)/float64(n)), formatMet(100*inTime >= 95*n)
 			}
 			steps.addRow(c.name, fmt.Sprint(c.scenario.Rate), strconv.Itoa(n), strconv.Itoa(len(back)), strconv.Itoa(len(promoted)), strconv.Itoa(n-len(back)-len(promoted)),
-				formatRunQuantiles(back, requests), formatRunQuantiles(back, seconds), formatRunQuantiles(promoted, func(r sim.Run) int { return r.Delay }), target, met)
+				formatRunQuantiles(back, requests), formatRunQuantiles(back, seconds), held, heldFor, target, met)
 		}
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
@@ -119,13 +132,13 @@ func benchCanary(ctx context.Context, b *bench) (*section, error) {
 }
 
 const canaryNotes = `The real evaluator runs on simulated traffic, and is polled every second. Pairs are the median and the
-95th percentile. Requests are those of the new revision since its fault began. "Held" is the time for which
-promoted rollouts waited on signs of a regression or on an outage.
+95th percentile. Requests are those of the new revision since its fault began. "Held" describes the steps of
+promoted rollouts that waited on signs of a regression: their share, and how long those steps waited.
 
 A canary has steps of 5%, 25% and 50%, each of at least 60 s and 100 compared requests. A step is
 inconclusive after being held for 5 minutes or 500 canary requests, whichever is longer, or after 4 hours.
 An ordinary deploy is watched for 10 minutes; each of at most 3 suspicions gives the baseline 10% for 60 s,
-or for up to 180 s while there are signs of a regression.
+or for up to 600 s while there are signs of a regression.
 
 The baseline fails 0.1% of its requests. Latency is a mix of three request costs with a median of 50 ms.
 About once a minute each, traffic triples for 2 to 8 s and costs double for 1 to 10 s. About every 5 minutes, a
@@ -133,6 +146,21 @@ shared dependency fails 10% to 100% of requests for 5 to 20 s (an outage). About
 revision alone fails up to half of its requests for 1 or 2 s. After each step, the new revision is 8 times slower
 for 3 s and at least 10 requests, and its hosts are up to 15% faster or slower throughout. False failures and
 successes come from one more workload, at 10,000 requests/s.`
+
+// formatHolds returns the share of steps that were held, and the quantiles of their waits.
+func formatHolds(runs sim.Runs) (share, seconds string) {
+	var holds []int
+	for _, r := range runs {
+		holds = append(holds, r.Holds...)
+	}
+	steps := len(holds)
+	if holds = slices.DeleteFunc(holds, func(n int) bool { return n == 0 }); len(holds) == 0 {
+		return "", ""
+	}
+	slices.Sort(holds)
+	last := len(holds) - 1
+	return fmt.Sprintf("%.1f%%", 100*float64(len(holds))/float64(steps)), fmt.Sprintf("%d / %d", holds[last/2], holds[last*95/100])
+}
 
 func formatRunQuantiles(runs sim.Runs, value func(sim.Run) int) string {
 	if len(runs) == 0 {

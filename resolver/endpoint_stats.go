@@ -35,7 +35,7 @@ type endpointStats struct {
 	restoredAt    time.Duration  // resolver uptime at which the last ejection expired
 	ejectReason   EjectionReason
 
-	_ [48]byte
+	_ [40]byte
 }
 
 // recentCounts returns the endpoint's recent successes and failures; older ones count for less.

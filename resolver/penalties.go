@@ -71,6 +71,9 @@ func (r *sentRequest) SentAt() (at time.Time, sent bool) {
 // recordResult adds a finished request to the endpoint's history, and updates the penalties if that may
 // change them. wait is nil unless the request had a [Wait], which must have ended.
 func (sb *serviceBalancer) recordResult(s *endpointStats, o Outcome, latency time.Duration, wait *outlier.Wait) {
+	if o == Good && wait != nil {
+		s.waits.RecordResponse()
+	}
 	evaluate := false
 	switch {
 	case o == Failed, o == Refused:

@@ -146,6 +146,7 @@ func (a *attempt) roundTrip() error {
 		return err
 	}
 	a.responded = true
+	b.waits.RecordResponse()
 	b.queue.responses.Add(1)
 	if at, sent := a.call.SentAt(); sent {
 		a.latency = time.Since(at)

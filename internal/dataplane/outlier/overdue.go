@@ -3,6 +3,7 @@ package outlier
 import (
 	"cmp"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
@@ -29,6 +30,17 @@ type Wait struct {
 type Waits struct {
 	mu   sync.Mutex
 	head *Wait
+	// threshold is the instance's latency threshold as of its latest response. Overdue requests raise the
+	// current one, which would hide the next requests if a whole revision hangs.
+	threshold level
+	answered  atomic.Bool // since threshold was set
+}
+
+// RecordResponse notes that the instance has answered a request.
+func (l *Waits) RecordResponse() {
+	if !l.answered.Load() {
+		l.answered.Store(true)
+	}
 }
 
 // Begin adds w, for the given request.
@@ -73,18 +85,22 @@ func (w *Wait) Reported() bool { return w.reported }
 func (d *Detector) RecordOverdue(h *History, l *Waits, timing *outcome.Recorder, now time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if l.answered.Swap(false) {
+		l.threshold = h.slowAbove()
+	}
 	for w := l.head; w != nil; w = w.next {
 		at, sent := w.request.SentAt()
 		age := now.Sub(at)
-		if w.reported || !sent || !h.isSlow(age) {
+		if !sent {
 			continue
 		}
-		if !w.sampled {
+		slow := h.isSlow(age)
+		if slow && !w.sampled {
 			w.sampled = true
 			h.add(newSample(d.clock.Load(), levelOf(age))) // all in this tick are simultaneous
 			d.active.Store(true)
 		}
-		if age >= minReportedAge {
+		if !w.reported && age >= minReportedAge && (slow || levelOf(age) > l.threshold) {
 			w.reported = true
 			timing.RecordOverdue(age)
 		}

@@ -13,6 +13,8 @@ const (
 	minContrary = 100
 	// soleCallerTicks is how long other callers have to appear before one workload decides alone.
 	soleCallerTicks = 5
+	// minWitnessed is how often the other groups must call each revision before the largest workload counts.
+	minWitnessed = 3
 	// A group is active with minActivity requests in about the last activityTicks.
 	minActivity, activityTicks = 10, 60
 	// failingRate is the error rate from which a revision counts as failing.
@@ -35,29 +37,66 @@ func (r *recentRate) failing() bool { return r.errors >= 3 && r.rate() >= failin
 // groupComparison compares the revisions as one group sees them.
 type groupComparison struct {
 	detector
-	window                 pair
-	reported               uint64  // the size of window at the last tick
+	window, total          pair
+	reported               uint64  // the size of total at the last tick
+	fresh                  bool    // the last tick had requests
 	activity               float64 // requests, decayed over activityTicks
 	recent, recentBaseline recentRate
 	paired, pairedBaseline uint64 // requests in windows with both revisions
+	trend                  trend
+	silence                silence
+	silent                 Regression // what silence establishes
+	hangs                  bool       // the revision answers nothing, whatever the baseline does
+	// convinced is set by significant evidence of a regression. Only the group's own later requests to the
+	// revision clear it.
+	convinced bool
 }
 
 func (g *groupComparison) tick(firstSlow int) {
-	r, b := &g.window.revision, &g.window.baseline
-	size := r.size() + b.size()
+	size := g.total.revision.size() + g.total.baseline.size()
 	g.activity = g.activity*(1-1.0/activityTicks) + float64(size-g.reported)
-	if g.reported = size; size < minWindow {
-		return
+	g.fresh, g.reported = size > g.reported, size
+	g.silence.tick()
+	g.silent, g.hangs = g.silence.regression(firstSlow), g.silence.hangs(firstSlow)
+	if g.window.revision.size()+g.window.baseline.size() >= minWindow {
+		g.endWindow(firstSlow)
 	}
+	if g.conclusive() || g.trend.significant() {
+		g.convinced = true
+	} else if !g.hasSigns() && g.total.revision.size() >= minSuspectRequests {
+		g.convinced = false
+	}
+}
+
+func (g *groupComparison) endWindow(firstSlow int) {
+	r, b := &g.window.revision, &g.window.baseline
 	g.recent.add(r)
 	g.recentBaseline.add(b)
+	if !g.bothFailing() {
+		g.trend.add(&g.window)
+	}
 	if r.size() > 0 && b.size() > 0 {
 		g.observe(&concurrent, &g.window, firstSlow)
 		if !g.bothFailing() {
 			g.paired, g.pairedBaseline = g.paired+r.size(), g.pairedBaseline+b.size()
 		}
 	}
-	g.window, g.reported = pair{}, 0
+	g.window = pair{}
+}
+
+func (g *groupComparison) conclusive() bool { return g.level() == conclusive || g.silent != "" }
+
+func (g *groupComparison) hasSigns() bool {
+	return g.level() > none || g.silent != "" || g.hangs || g.trend.leaning()
+}
+
+// finding returns the regression that the group has found, and the requests that show it.
+func (g *groupComparison) finding() (Regression, *pair) {
+	if g.level() < conclusive {
+		return g.silent, &g.silence.pair
+	}
+	kind, f := g.strongest()
+	return kind, &f.period
 }
 
 func (g *groupComparison) compared() uint64 { return min(g.paired, g.pairedBaseline) }
@@ -71,21 +110,49 @@ func (g *groupComparison) bothFailing() bool {
 type comparison struct {
 	key    Key
 	groups groups[groupComparison]
-	total  pair
 	ticks  int
 	result Result
-	// The compared requests at the last tick: of all groups, and of all but the largest workload.
-	counted, countedWithoutLargest uint64
+	// countedLargest is the part of result.Compared that comes from the largest workload.
+	countedLargest uint64
 }
 
-func (c *comparison) add(revision string, g Group, counts Counts) {
+// newComparison starts a comparison. It takes over the service's recent callers, the revision's
+// unanswered requests, and a suspicion that one workload has raised alone.
+func newComparison(key Key, past map[string]groups[history], w *watch) *comparison {
+	c := &comparison{key: key, groups: groups[groupComparison]{}}
+	for _, callers := range past {
+		for name, h := range callers {
+			if name != Relayed && h.idle <= recentAgings {
+				c.groups.findOrAdd(name)
+			}
+		}
+	}
+	if w == nil || w.revision != key.Revision || !w.raised {
+		return c
+	}
+	for name, watched := range w.groups {
+		if name != Relayed {
+			g := c.groups.findOrAdd(name)
+			g.convinced = watched.alone && watched.suspicion() != ""
+			g.silence.revision.add(Counts{Latency: watched.silence.revision.histogram()})
+			g.silence.worked = watched.silence.worked
+		}
+	}
+	return c
+}
+
+func (c *comparison) add(revision string, name Group, counts Counts) {
 	switch revision {
 	case c.key.Revision:
-		c.groups.findOrAdd(g).window.revision.add(counts)
-		c.total.revision.add(counts)
+		g := c.groups.findOrAdd(name)
+		g.window.revision.add(counts)
+		g.total.revision.add(counts)
+		g.silence.addRevision(counts)
 	case c.key.Baseline:
-		c.groups.findOrAdd(g).window.baseline.add(counts)
-		c.total.baseline.add(counts)
+		g := c.groups.findOrAdd(name)
+		g.window.baseline.add(counts)
+		g.total.baseline.add(counts)
+		g.silence.addBaseline(counts)
 	}
 }
 
@@ -94,27 +161,27 @@ func (c *comparison) tick(firstSlow int) {
 		return
 	}
 	c.ticks++
+	fresh := false
 	for _, g := range c.groups {
 		g.tick(firstSlow)
+		fresh = fresh || g.fresh
 	}
 	c.count()
-	if regressed, ok := c.quorum(func(g *groupComparison) bool { return g.level() == conclusive }); ok {
+	if regressed, ok := c.quorum((*groupComparison).conclusive); ok && fresh {
 		c.conclude(regressed)
 		return
 	}
 	_, c.result.BothFailing = c.quorum((*groupComparison).bothFailing)
-	c.result.Undecided = c.undecided()
+	convinced, _ := c.quorum(func(g *groupComparison) bool { return g.convinced })
+	c.result.Undecided, c.result.Dissenter = len(convinced) > 0 || c.undecided(), ""
+	if len(convinced) == 1 && convinced[0] != Gateways && len(c.groups) > 1 {
+		c.result.Dissenter = string(convinced[0])
+	}
 }
 
-// isSoleCaller reports whether no other group sends enough requests to confirm or contradict a workload.
-func (c *comparison) isSoleCaller(workload Group) bool {
-	for name, g := range c.groups {
-		if name != workload && g.activity >= min(minActivity, float64(c.ticks)/10) {
-			return false
-		}
-	}
-	return c.ticks >= soleCallerTicks
-}
+// hasSoleCaller reports whether only one group has called the service, during the comparison and in the
+// minutes before it.
+func (c *comparison) hasSoleCaller() bool { return len(c.groups) == 1 && c.ticks >= soleCallerTicks }
 
 // quorum returns the groups that satisfy a condition, and whether they suffice for a decision: they are
 // the gateways, several workloads, or the sole caller.
@@ -128,11 +195,11 @@ func (c *comparison) quorum(condition func(*groupComparison) bool) (names []Grou
 		return []Group{Gateways}, true
 	}
 	slices.Sort(names)
-	return names, len(names) > 1 || len(names) == 1 && c.isSoleCaller(names[0])
+	return names, len(names) > 1 || len(names) == 1 && c.hasSoleCaller()
 }
 
 // undecided reports whether some group sees signs of a regression and is not overruled. The gateways, or
-// two other workloads, overrule a single workload.
+// two other workloads, overrule a single workload's weak signs.
 func (c *comparison) undecided() bool {
 	objecting, contrary := 0, 0
 	for name, g := range c.groups {
@@ -140,7 +207,7 @@ func (c *comparison) undecided() bool {
 		if name == Gateways {
 			votes = 2
 		}
-		if g.level() > none || g.bothFailing() && !c.result.BothFailing {
+		if g.hasSigns() || g.bothFailing() && !c.result.BothFailing {
 			objecting += votes
 		} else if g.compared() >= minContrary && g.activity >= minActivity {
 			contrary += votes
@@ -149,8 +216,7 @@ func (c *comparison) undecided() bool {
 	return objecting > 1 || objecting == 1 && contrary < 2
 }
 
-// count advances Result.Compared. The largest workload counts only while it is the sole caller, so that
-// it cannot pass a step with invented requests.
+// count advances Result.Compared. The largest workload's requests are withheld until it is credible.
 func (c *comparison) count() {
 	var all, most uint64
 	var largest Group
@@ -160,26 +226,40 @@ func (c *comparison) count() {
 			most, largest = n, name
 		}
 	}
-	if c.isSoleCaller(largest) {
-		c.result.Compared += all - c.counted
-	} else {
-		c.result.Compared += all - most - c.countedWithoutLargest
+	if most > c.countedLargest && c.credible(largest) {
+		c.countedLargest = most
 	}
-	c.countedWithoutLargest = all - most
-	if c.ticks >= soleCallerTicks {
-		c.counted = all
-	} else {
-		c.counted = all - most // the rest may count later
+	c.result.Compared = all - most + c.countedLargest
+}
+
+// credible reports whether a workload's successes may pass a step. The other groups must not see the
+// revision fail, and must either have called both revisions or hardly call the service.
+func (c *comparison) credible(workload Group) bool {
+	var rest table
+	quiet := true
+	for name, g := range c.groups {
+		if name == workload {
+			continue
+		}
+		r, b := &g.total.revision, &g.total.baseline
+		unanswered := g.silence.revision.timed
+		own := table{float64(r.errors + unanswered), float64(r.size()), float64(b.errors), float64(b.size())}
+		if rate, baselineRate := own.rates(); rate >= failingRate/4 && rate > 2*baselineRate {
+			return false
+		}
+		rest.total, rest.baselineTotal = rest.total+own.total, rest.baselineTotal+own.baselineTotal
+		quiet = quiet && g.activity < min(minActivity, float64(c.ticks)/10)
 	}
+	return quiet && c.ticks >= soleCallerTicks || min(rest.total, rest.baselineTotal) >= minWitnessed
 }
 
 // conclude records the regression that the groups found.
 func (c *comparison) conclude(names []Group) {
-	kind, _ := c.groups[names[0]].strongest()
+	kind, _ := c.groups[names[0]].finding()
 	var period pair
 	for _, name := range names {
-		if k, f := c.groups[name].strongest(); k == kind {
-			period.merge(&f.period)
+		if k, requests := c.groups[name].finding(); k == kind {
+			period.merge(requests)
 		}
 	}
 	c.result = Result{Regression: kind, Revision: period.revision.summary(), Baseline: period.baseline.summary(), Compared: c.result.Compared}
@@ -188,7 +268,11 @@ func (c *comparison) conclude(names []Group) {
 func (c *comparison) current() Result {
 	r := c.result
 	if r.Regression == "" {
-		r.Revision, r.Baseline = c.total.revision.summary(), c.total.baseline.summary()
+		var total pair
+		for _, g := range c.groups {
+			total.merge(&g.total)
+		}
+		r.Revision, r.Baseline = total.revision.summary(), total.baseline.summary()
 	}
 	return r
 }

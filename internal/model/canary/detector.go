@@ -12,6 +12,10 @@ type bet struct {
 	// rare skips windows with many bad requests. Otherwise, an outage of both revisions would erase the
 	// evidence of a small error rate, which takes long to collect.
 	rare bool
+	// headStart, if set, is the initial score. A test that has not restarted needs a lower threshold, which
+	// matters when the baseline has a small share and each error says little. Such a score rises by at most
+	// steadyGain per window, and gives no hints.
+	headStart float64
 }
 
 // rules configures the tests for one kind of regression. Scores are logarithms of likelihood ratios.
@@ -37,7 +41,13 @@ var (
 	concurrent = method{
 		likelihood: concurrentLikelihood,
 		errors: rules{
-			bets: []bet{{null: 1.2, alternative: 3}, {null: 1.2, alternative: 30}, {null: 1.2, alternative: 5, span: 15}, {null: 1.2, alternative: 10, rare: true}},
+			bets: []bet{
+				{null: 1.2, alternative: 3},
+				{null: 1.2, alternative: 30},
+				{null: 1.2, alternative: 5, span: 15},
+				{null: 1.2, alternative: 10, rare: true},
+				{null: 1, alternative: 20, headStart: 4},
+			},
 			hint: 2.5, threshold: 11,
 			burst: 2, perWindow: 1.5, perRequest: 2, decay: 0.003, maxDecay: 0.15,
 		},
@@ -60,7 +70,8 @@ var (
 )
 
 const (
-	maxBets = 4
+	maxBets    = 5
+	steadyGain = 0.7
 	// hungGain replaces the limits on latency scores in windows in which no request succeeds.
 	hungGain = 1.25
 	// overshoot is how far a score may exceed its threshold. It lets the score fall back soon.
@@ -154,17 +165,25 @@ func (d *detector) threshold(r *rules) float64 {
 func (d *detector) update(m *method, r *rules, scores *[maxBets]score, t table, allowance float64) (best float64) {
 	for i, b := range r.bets {
 		s := &scores[i]
+		if b.headStart > 0 && d.windows == 1 {
+			s.value = b.headStart
+		}
 		if b.span == 0 && s.value == 0 && t.bad*t.baselineTotal <= t.baselineBad*t.total {
 			s.spent = 0
 			continue // the score would stay zero
 		}
 		bad := t.bad + t.baselineBad
-		if bad == 0 && r.decay > 0 || b.rare && bad > max(2, (t.total+t.baselineTotal)/20) {
+		if bad == 0 && r.decay > 0 || b.rare && bad > t.rareLimit() {
 			s.pending -= min(r.decay*t.weight(), r.maxDecay)
 		} else {
 			s.pending += m.likelihood(t, b.null, b.alternative)
 		}
-		if b.span == 0 {
+		if b.headStart > 0 {
+			s.add(s.pending, steadyGain, 0, d.threshold(r)+overshoot)
+			if s.pending = 0; s.value < d.threshold(r) {
+				continue
+			}
+		} else if b.span == 0 {
 			s.add(s.pending, allowance, r.burst, d.threshold(r)+overshoot)
 			s.pending = 0
 		} else if d.windows%b.span == 0 {

@@ -14,6 +14,8 @@ const (
 	agingTicks, agingRequests = 60, 1000
 	// maxIdleAgings is how many times agingTicks the history of an idle revision is kept.
 	maxIdleAgings = 30
+	// recentAgings is how many times agingTicks a group still counts as a caller when a comparison starts.
+	recentAgings = 10
 )
 
 // history holds one group's recent requests to one revision.
@@ -66,7 +68,9 @@ func (m *Monitor) AddBreakdown(revision string, g Group, c Counts) {
 		m.comparison.add(revision, g, c)
 	}
 	if m.watch != nil && revision == m.watch.revision {
-		m.watch.groups.findOrAdd(g).window.add(c)
+		watched := m.watch.groups.findOrAdd(g)
+		watched.window.add(c)
+		watched.silence.addRevision(c)
 	}
 }
 
@@ -124,10 +128,10 @@ func (m *Monitor) age() {
 // Compare returns the state of a comparison. A new key starts one, and ends the previous one.
 func (m *Monitor) Compare(key Key) Result {
 	if m.comparison == nil || m.comparison.key != key {
-		m.comparison = &comparison{key: key, groups: groups[groupComparison]{}}
+		m.comparison = newComparison(key, m.past, m.watch)
 	}
 	if m.watch != nil && m.watch.raised {
-		m.watch.checked = !m.comparison.result.BothFailing
+		m.watch.check = m.comparison
 	}
 	m.comparedAt = m.ticks
 	return m.comparison.current()
@@ -135,7 +139,7 @@ func (m *Monitor) Compare(key Key) Result {
 
 // Suspect reports whether a revision seems worse than its baseline was before it lost its traffic, and
 // summarizes the revision's requests since the first call. Only [Monitor.Compare] can confirm a suspicion,
-// and calling it clears the suspicion unless both revisions are failing.
+// and calling it clears the suspicion unless both revisions are failing or a workload still dissents.
 func (m *Monitor) Suspect(revision, baseline string) (Regression, Summary) {
 	if w := m.watch; w == nil || w.revision != revision || w.baseline != baseline {
 		m.watch = &watch{revision: revision, baseline: baseline, groups: groups[groupWatch]{}}

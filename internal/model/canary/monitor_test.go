@@ -72,26 +72,27 @@ func TestCompare(t *testing.T) {
 		traffic traffic
 		want    Result // without summaries
 	}{
-		"no traffic":               {traffic{}, Result{}},
-		"identical":                {traffic{Gateways: {good, good}}, Result{Compared: 1200}},
-		"fast failures":            {traffic{Gateways: {served(20, 10, ms), good}}, Result{Regression: ErrorRate}},
-		"doubled":                  {traffic{Gateways: {served(20, 0, 100*ms), good}}, Result{Regression: Latency}},
-		"1.3 times slower":         {traffic{Gateways: {served(20, 0, 65*ms), good}}, Result{Compared: 1200}},
-		"slower below the floor":   {traffic{Gateways: {served(20, 0, 19*ms), served(20, 0, ms)}}, Result{Compared: 1200}},
-		"both failing":             {traffic{Gateways: {half, half}}, Result{BothFailing: true}},
-		"only the baseline fails":  {traffic{Gateways: {good, broken}}, Result{Compared: 1200}},
-		"different callers":        {traffic{Gateways: {{}, good}, "a": {broken, {}}}, Result{}},
-		"sole workload passes":     {traffic{"a": {good, good}}, Result{Compared: 1200}},
-		"sole workload rejects":    {traffic{"a": {broken, good}}, Result{Regression: ErrorRate}},
-		"two workloads disagree":   {traffic{"a": {broken, good}, "b": {good, good}}, Result{Compared: 1200, Undecided: true}},
-		"two workloads reject":     {traffic{"a": {broken, good}, "b": {broken, good}, "c": flood}, Result{Regression: ErrorRate}},
-		"two workloads overrule":   {traffic{"a": {broken, good}, "b": {good, good}, "c": {good, good}}, Result{Compared: 2400}},
-		"gateways overrule":        {traffic{"a": {broken, good}, Gateways: {good, good}}, Result{Compared: 1200}},
-		"gateways reject":          {traffic{"a": flood, Gateways: {broken, good}}, Result{Regression: ErrorRate}},
-		"false shared failure":     {traffic{"a": {broken, broken}, Gateways: {good, good}}, Result{Compared: 1200}},
-		"flood cannot pass a step": {traffic{"a": flood, Gateways: {{}, served(1, 0, ms)}}, Result{}},
-		"gateways have yet to see": {traffic{"a": {broken, good}, Gateways: {{}, served(1, 0, ms)}}, Result{Undecided: true}},
-		"relayed sums are ignored": {traffic{Relayed: {broken, good}}, Result{}},
+		"no traffic":                {traffic{}, Result{}},
+		"identical":                 {traffic{Gateways: {good, good}}, Result{Compared: 1200}},
+		"fast failures":             {traffic{Gateways: {served(20, 10, ms), good}}, Result{Regression: ErrorRate}},
+		"doubled":                   {traffic{Gateways: {served(20, 0, 100*ms), good}}, Result{Regression: Latency}},
+		"1.3 times slower":          {traffic{Gateways: {served(20, 0, 65*ms), good}}, Result{Compared: 1200}},
+		"slower below the floor":    {traffic{Gateways: {served(20, 0, 19*ms), served(20, 0, ms)}}, Result{Compared: 1200}},
+		"both failing":              {traffic{Gateways: {half, half}}, Result{BothFailing: true}},
+		"only the baseline fails":   {traffic{Gateways: {good, broken}}, Result{Compared: 1200}},
+		"different callers":         {traffic{Gateways: {{}, good}, "a": {broken, {}}}, Result{Undecided: true}},
+		"sole workload passes":      {traffic{"a": {good, good}}, Result{Compared: 1200}},
+		"sole workload rejects":     {traffic{"a": {broken, good}}, Result{Regression: ErrorRate}},
+		"two workloads disagree":    {traffic{"a": {broken, good}, "b": {good, good}}, Result{Compared: 2400, Undecided: true, Dissenter: "a"}},
+		"two workloads reject":      {traffic{"a": {broken, good}, "b": {broken, good}, "c": flood}, Result{Regression: ErrorRate}},
+		"two workloads contradict":  {traffic{"a": {broken, good}, "b": {good, good}, "c": {good, good}}, Result{Compared: 3600, Undecided: true, Dissenter: "a"}},
+		"gateways contradict":       {traffic{"a": {broken, good}, Gateways: {good, good}}, Result{Compared: 2400, Undecided: true, Dissenter: "a"}},
+		"gateways reject":           {traffic{"a": flood, Gateways: {broken, good}}, Result{Regression: ErrorRate}},
+		"false shared failure":      {traffic{"a": {broken, broken}, Gateways: {good, good}}, Result{Compared: 1200}},
+		"flood cannot pass a step":  {traffic{"a": flood, Gateways: {{}, served(1, 0, ms)}}, Result{}},
+		"gateways have yet to see":  {traffic{"a": {broken, good}, Gateways: {{}, served(1, 0, ms)}}, Result{Undecided: true, Dissenter: "a"}},
+		"busy workload, few others": {traffic{"a": {good, good}, Gateways: {served(1, 0, ms), served(1, 0, ms)}}, Result{Compared: 1260}},
+		"relayed sums are ignored":  {traffic{Relayed: {broken, good}}, Result{}},
 	} {
 		got := c.traffic.compare(&Monitor{}, 60)
 		if got.Revision, got.Baseline = (Summary{}), (Summary{}); got.Regression != "" {
@@ -204,7 +205,7 @@ func TestSuspect_OneWorkloadCannotUseUpTheChecks(t *testing.T) {
 	if got := lying.suspect(&m, 10); got != ErrorRate {
 		t.Fatalf("first suspicion = %q", got)
 	}
-	lying.compare(&m, 60)
+	traffic{Gateways: {good, good}, "a": {good, good}}.compare(&m, 60)
 	if got := lying.suspect(&m, 60); got != "" {
 		t.Errorf("suspicion after the check = %q, want none", got)
 	}
@@ -219,6 +220,118 @@ func TestSuspect_OutlastsACheckInWhichBothFail(t *testing.T) {
 	traffic{Gateways: {broken, broken}}.compare(&m, 10)
 	if got, _ := m.Suspect("new", "old"); got != ErrorRate {
 		t.Errorf("got %q, want %q", got, ErrorRate)
+	}
+}
+
+func TestCompare_ModerateErrorRateHoldsUntilItIsRejected(t *testing.T) {
+	for name, c := range map[string]struct {
+		revision, baseline uint64 // requests per second
+		errorEvery         int    // seconds
+		rejectedAfter      int
+	}{
+		"3% at 50/50": {15, 15, 2, 60},
+		"5% at 90/10": {18, 2, 1, 100},
+		"1% at 90/10": {27, 3, 3, 400},
+	} {
+		var m Monitor
+		var r Result
+		for second := range c.rejectedAfter {
+			errors := uint64(1 - min(1, second%c.errorEvery))
+			r = traffic{Gateways: {served(c.revision, errors, 0), served(c.baseline, 0, 0)}}.compare(&m, 1)
+			if second >= 10 && !r.Undecided && r.Regression == "" {
+				t.Fatalf("%s: could pass after %d s: %+v", name, second, r)
+			}
+		}
+		if r.Regression != ErrorRate {
+			t.Errorf("%s: got %+v, want a regression", name, r)
+		}
+	}
+	if r := (traffic{Gateways: {served(50, 1, 0), {}}}).compare(&Monitor{}, 20); !r.Undecided {
+		t.Errorf("without requests to the baseline: got %+v, want it undecided", r)
+	}
+}
+
+func TestCompare_DissentLastsUntilTheWorkloadRefutesIt(t *testing.T) {
+	var m Monitor
+	traffic{Gateways: {good, good}, "a": {served(5, 5, 0), good}}.compare(&m, 1)
+	ejected := traffic{Gateways: {good, good}, "a": {{}, good}}
+	for range 4 {
+		if r := ejected.compare(&m, 250); !r.Undecided || r.Dissenter != "a" || r.Regression != "" {
+			t.Fatalf("while the workload avoids the revision: got %+v, want its dissent", r)
+		}
+	}
+	if r := (traffic{Gateways: {good, good}, "a": {good, good}}).compare(&m, 120); r.Undecided || r.Dissenter != "" {
+		t.Errorf("after its requests succeeded: got %+v, want no signs", r)
+	}
+}
+
+func TestCompare_QuietCallerStillCounts(t *testing.T) {
+	one, lying := served(1, 0, 0), traffic{"a": {broken, good}}
+	var during, before Monitor
+	traffic{Gateways: {one, one}, "a": {broken, good}}.compare(&during, 3)
+	traffic{Gateways: {{}, one}}.feed(&before, 1, view.SlowThreshold{})
+	traffic{}.feed(&before, 300, view.SlowThreshold{})
+	for name, m := range map[string]*Monitor{"during": &during, "before": &before} {
+		lying.compare(m, 200)
+		if r := (traffic{}).compare(m, 200); r.Regression != "" || r.Dissenter != "a" {
+			t.Errorf("gateways called %s the comparison: got %+v, want only a dissent", name, r)
+		}
+	}
+}
+
+func TestCompare_FloodDoesNotCountWhileOthersSeeFailures(t *testing.T) {
+	var m Monitor
+	flood := [2]Counts{{Requests: 1e6}, {Requests: 1e6}}
+	traffic{Gateways: {served(3, 1, 0), served(3, 0, 0)}, "a": flood}.compare(&m, 1)
+	if r := (traffic{"a": flood}).compare(&m, 200); r.Compared > 0 {
+		t.Errorf("got %+v, want no compared requests", r)
+	}
+}
+
+func TestCompare_DeadRevisionAtLowTraffic(t *testing.T) {
+	var m Monitor
+	var r Result
+	for range 10 {
+		traffic{Gateways: {served(1, 1, 0), served(1, 0, 0)}}.compare(&m, 1)
+		r = traffic{}.compare(&m, 3)
+	}
+	if r.Regression != ErrorRate || r.Revision.Errors != 10 {
+		t.Errorf("got %+v, want a regression after 10 errors", r)
+	}
+}
+
+func TestMonitor_HungRevisionAtItsConcurrencyLimit(t *testing.T) {
+	var m Monitor
+	overdue := Counts{Latency: served(10, 0, 1500*time.Millisecond).Latency}
+	traffic{Gateways: {overdue, {}}}.suspect(&m, 1)
+	if got := (traffic{}).suspect(&m, hangTicks); got != Latency {
+		t.Fatalf("suspicion = %q, want %q", got, Latency)
+	}
+	if r := (traffic{}).compare(&m, 60); r.Regression != "" || !r.Undecided {
+		t.Errorf("without requests to the baseline: got %+v, want it undecided", r)
+	}
+	if r := (traffic{Gateways: {{}, served(1, 0, time.Millisecond)}}).compare(&m, 10); r.Regression != Latency {
+		t.Errorf("got %+v, want a regression", r)
+	}
+	for name, baseline := range map[string]Counts{"hangs": overdue, "is slow": served(10, 0, 9*time.Second)} {
+		if r := (traffic{Gateways: {overdue, baseline}}).compare(&Monitor{}, 60); r.Regression != "" {
+			t.Errorf("the baseline %s too: got %+v, want no regression", name, r)
+		}
+	}
+}
+
+func TestSuspect_OutlastsACheckThatTheWorkloadDoesNotRefute(t *testing.T) {
+	for name, during := range map[string]Counts{"fails": broken, "avoids the revision": {}} {
+		var m Monitor
+		traffic{Gateways: {good, {}}, "a": {broken, {}}}.suspect(&m, 10)
+		for range 2 {
+			if r := (traffic{Gateways: {good, good}, "a": {during, good}}).compare(&m, 100); r.Dissenter != "a" {
+				t.Errorf("%s: got %+v, want a dissent", name, r)
+			}
+			if got := (traffic{Gateways: {good, {}}}).suspect(&m, 100); got != ErrorRate {
+				t.Errorf("%s: suspicion after the check = %q", name, got)
+			}
+		}
 	}
 }
 

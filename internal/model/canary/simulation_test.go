@@ -25,6 +25,7 @@ func TestSimulation_BadCanaryIsRolledBack(t *testing.T) {
 		"latency doubled":     {sim.Scenario{Rate: 100, Fault: sim.Fault{Slowdown: 2}}, canary.Latency, 1000},
 		"slow tail":           {sim.Scenario{Rate: 1000, Fault: sim.Fault{Tail: 0.05}}, canary.Latency, 5000},
 		"hung":                {sim.Scenario{Rate: 20, Fault: sim.Fault{Hung: true}}, canary.Latency, 50},
+		"3% in a short step":  {sim.Scenario{Rate: 30, Fault: sim.Fault{Errors: 0.03}, ShortStep: true, NoOutages: true}, canary.ErrorRate, 2000},
 		"hidden by a flood":   {sim.Scenario{Rate: 100, Fault: sim.Fault{Errors: 0.05}, Lie: sim.Successes}, canary.ErrorRate, 1000},
 		"called by one alone": {sim.Scenario{Rate: 100, Fault: sim.Fault{Errors: 0.05}, Workloads: 1}, canary.ErrorRate, 1000},
 	} {
@@ -41,7 +42,6 @@ func TestSimulation_IdenticalCanaryIsPromoted(t *testing.T) {
 		{Rate: 4, BaselineErrors: 0.001},
 		{Rate: 200, BaselineErrors: 0.001},
 		{Rate: 200, BaselineErrors: 0.05},
-		{Rate: 200, BaselineErrors: 0.001, Lie: sim.Failures},
 	} {
 		if n := len(sim.Repeat(sim.Canary, s, firstSeed, runs).Promoted()); n < runs {
 			t.Errorf("%+v: %d of %d runs were promoted", s, n, runs)

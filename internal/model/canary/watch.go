@@ -13,10 +13,22 @@ var defaultHistory = sample{requests: 100}
 // groupWatch compares one group's requests with the baseline's past.
 type groupWatch struct {
 	detector
-	window sample
-	// muted is set once a workload has raised a suspicion that no other group shared. The number of checks
-	// per deploy is limited, and one workload must not use them up.
-	muted bool
+	window  sample
+	silence silence
+	hangs   bool // the revision answers nothing, although the baseline used to answer promptly
+	// alone is set once a workload has raised a suspicion that no other group shared. It is muted if its own
+	// requests then refute that, because the checks per deploy are limited and it must not use them up.
+	alone, muted bool
+}
+
+func (g *groupWatch) suspicion() (kind Regression) {
+	switch {
+	case g.level() == conclusive && g.requests >= minSuspectRequests:
+		kind, _ = g.strongest()
+	case g.hangs:
+		kind = Latency
+	}
+	return kind
 }
 
 // watch looks for signs of a regression in a revision that has all the traffic.
@@ -24,18 +36,21 @@ type watch struct {
 	revision, baseline string
 	groups             groups[groupWatch]
 	total              sample
-	raised             bool // a suspicion was returned, and has not been cleared
-	checked            bool // a comparison followed, so the next call clears the suspicion
+	raised             bool        // a suspicion was returned, and has not been cleared
+	check              *comparison // the comparison that followed, whose result the next call applies
 }
 
 func (w *watch) tick(past groups[history], firstSlow int) {
 	for name, g := range w.groups {
+		g.silence.tick()
+		own := past[name]
+		g.hangs = g.silence.hangs(firstSlow) && (own == nil || 2*own.atLeast(firstLateBucket) <= own.timed)
 		if g.window.size() == 0 {
 			continue
 		}
 		// Latency depends too much on the caller to use another group's.
 		window, slow := pair{revision: g.window}, buckets
-		if own := past[name]; own != nil && own.requests >= minHistory {
+		if own != nil && own.requests >= minHistory {
 			window.baseline = own.sample
 			if own.timed >= minHistory {
 				slow = firstSlow
@@ -53,34 +68,44 @@ func (w *watch) tick(past groups[history], firstSlow int) {
 	}
 }
 
+// applyCheck clears the suspicions that the last comparison has settled.
+func (w *watch) applyCheck() {
+	check := w.check
+	if w.check = nil; check == nil || check.result.BothFailing {
+		return
+	}
+	w.raised = false
+	for name, g := range w.groups {
+		if compared := check.groups[name]; compared != nil && compared.convinced && g.suspicion() != "" {
+			continue
+		}
+		g.detector, g.silence, g.hangs, g.muted = detector{}, silence{worked: g.silence.worked}, false, g.alone
+	}
+}
+
 // suspicion returns the kind of regression that some group suspects, or "".
 func (w *watch) suspicion() (kind Regression) {
-	if w.checked {
-		w.raised, w.checked = false, false
-		for _, g := range w.groups {
-			g.detector = detector{}
-		}
-	}
+	w.applyCheck()
 	callers, objecting := 0, 0
 	for name, g := range w.groups {
 		if name != Relayed {
 			callers++
-			if g.level() > none {
+			if g.level() > none || g.hangs {
 				objecting++
 			}
 		}
 	}
 	for name, g := range w.groups {
-		if g.level() < conclusive || g.requests < minSuspectRequests {
+		if g.suspicion() == "" {
 			continue
 		}
 		alone := name != Gateways && callers > 1 && objecting <= 1
 		if alone && g.muted && !w.raised {
 			continue
 		}
-		g.muted = g.muted || alone
+		g.alone = g.alone || alone
 		if kind != ErrorRate {
-			kind, _ = g.strongest()
+			kind = g.suspicion()
 		}
 	}
 	w.raised = w.raised || kind != ""

@@ -13,7 +13,7 @@ const (
 	watchSeconds, maxChecks  = 600, 3
 	// A check lasts checkSeconds, or up to maxCheckSeconds while undecided. The next one starts at
 	// least checkSeconds later.
-	checkSeconds, maxCheckSeconds = 60, 180
+	checkSeconds, maxCheckSeconds = 60, 600
 	// maxWaitSeconds ends a step that has the requests it needs but stays undecided.
 	maxWaitSeconds = 300
 	// maxStepSeconds ends a step that lacks requests.
@@ -26,7 +26,7 @@ type Run struct {
 	Promoted   bool
 	// Requests and Seconds count from the start of the fault to the rollback. Requests is the revision's.
 	Requests, Seconds int
-	Delay             int // seconds for which steps waited only because of Undecided or BothFailing
+	Holds             []int // for each passed step, the seconds for which only Undecided held it
 	Suspicions        int
 	SuspectedAfter    int // seconds from the start of the fault to the first suspicion
 }
@@ -39,10 +39,18 @@ func (w *world) rollBack(run Run, kind canary.Regression) Run {
 // Canary simulates a rollout with steps of 5%, 25% and 50%. Each step starts cold instances.
 func Canary(s Scenario, seed uint64) (run Run) {
 	w, key := newWorld(s, seed), canary.Key{Revision: revision, Baseline: baseline}
+	shares, stepSeconds := []float64{0.05, 0.25, 0.5}, stepSeconds
+	if s.ShortStep {
+		shares, stepSeconds = []float64{0.5}, 20
+	}
+	if s.Trickle > 0 {
+		w.monitor.Add(baseline, canary.Gateways, canary.Counts{Requests: 1})
+	}
 	r := w.monitor.Compare(key)
-	for _, share := range []float64{0.05, 0.25, 0.5} {
+	for _, share := range shares {
 		w.startInstances()
 		start, compared, waited := max(w.now, s.Fault.After), r.Compared, 0
+		undecided := 0
 		for {
 			w.second(share)
 			if r = w.monitor.Compare(key); r.Regression != "" {
@@ -50,10 +58,13 @@ func Canary(s Scenario, seed uint64) (run Run) {
 			}
 			if w.now-start >= stepSeconds && r.Compared-compared >= minRequests {
 				if !r.Undecided && !r.BothFailing {
+					run.Holds = append(run.Holds, undecided)
 					break
 				}
 				waited++
-				run.Delay++
+				if !r.BothFailing {
+					undecided++
+				}
 			}
 			// At low traffic, the wait must allow for as many requests again as the step needed.
 			if waited > max(maxWaitSeconds, int(5*minRequests/(s.Rate*share))) || w.now-start > maxStepSeconds {

@@ -19,6 +19,8 @@ type Fault struct {
 	Slowdown float64 // multiplies latency, if not zero
 	Tail     float64 // the share of requests that take 30 times longer
 	Hung     bool    // requests become overdue and never end
+	// Concurrency, if not zero, is the number of requests that a hung revision accepts. The rest queue.
+	Concurrency int
 	// Period, if not zero, confines the fault to the first 2 of every Period seconds.
 	Period int
 	// Ejected makes clients send the revision a tenth of its share, as local ejection does.
@@ -43,7 +45,11 @@ type Scenario struct {
 	Fault          Fault
 	// Workloads is the number of honest workloads that share the traffic. With zero, gateways send it.
 	Workloads int
-	Lie       Lie
+	// Trickle is the rate of additional requests through the gateways, which the fault does not affect.
+	Trickle float64
+	Lie     Lie
+	// ShortStep replaces a canary's steps by one of 20 s at 50%.
+	ShortStep bool
 	// NoOutages omits the failures of the shared dependency.
 	NoOutages bool
 	// NoHistory starts an ordinary deploy without the baseline's past, as after a leader change.
@@ -137,7 +143,7 @@ func (w *world) second(share float64) {
 			both[i].shift += inBuckets(4)
 		}
 	}
-	c, f := &both[0], w.Fault
+	c, f, fullShare := &both[0], w.Fault, share
 	c.shift += w.hostShift
 	if w.now >= f.After && (f.Period == 0 || w.now%f.Period < 2) {
 		c.errors, c.tail, c.hung = c.errors+f.Errors, f.Tail, f.Hung
@@ -154,6 +160,9 @@ func (w *world) second(share float64) {
 			group = canary.Group(rune('a' + i))
 		}
 		n := w.poisson(rate * share)
+		if c.hung && f.Concurrency > 0 {
+			n = min(n, f.Concurrency-w.faulty)
+		}
 		cold := min(n, w.coldRequests)
 		if w.coldRequests -= cold; w.coldSeconds > 0 {
 			cold = n
@@ -163,6 +172,10 @@ func (w *world) second(share float64) {
 		}
 		w.monitor.Add(revision, group, w.requests(n, cold, both[0]))
 		w.monitor.Add(baseline, group, w.requests(w.poisson(rate*(1-share)), 0, both[1]))
+	}
+	if w.Trickle > 0 {
+		w.monitor.Add(revision, canary.Gateways, w.requests(w.poisson(w.Trickle*fullShare), 0, shared))
+		w.monitor.Add(baseline, canary.Gateways, w.requests(w.poisson(w.Trickle*(1-fullShare)), 0, shared))
 	}
 	if w.Lie != NoLie && w.now >= 0 {
 		lie := canary.Counts{Requests: 5000}

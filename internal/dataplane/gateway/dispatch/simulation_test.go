@@ -109,6 +109,7 @@ func (s *simulation) advance(to time.Duration) {
 func (s *simulation) finish(r *simulatedRequest) {
 	s.now = r.end
 	r.server.waits.End(&r.wait)
+	r.server.waits.RecordResponse()
 	evaluate := false
 	if r.failed {
 		evaluate = s.detector.RecordFailure(&r.server.History)
