@@ -35,6 +35,7 @@ type rolloutHealth struct {
 	idle        bool   // no requests arrive
 	bad         string // the revision that fails its requests
 	bothFailing bool
+	dissenter   string
 	undecided   bool // the comparison shows signs of a regression
 }
 
@@ -86,7 +87,7 @@ func (r *rolloutFixture) observe() (rolloutHealth, uint64) {
 // Compare finds a regression only while the gateway sends requests to both revisions.
 func (r *rolloutFixture) Compare(k canary.Key) canary.Result {
 	h, n := r.observe()
-	out := canary.Result{Compared: n, Revision: canary.Summary{Requests: n}, Baseline: canary.Summary{Requests: n}, BothFailing: h.bothFailing, Undecided: h.undecided}
+	out := canary.Result{Compared: n, Revision: canary.Summary{Requests: n}, Baseline: canary.Summary{Requests: n}, BothFailing: h.bothFailing, Undecided: h.undecided, Dissenter: h.dissenter}
 	if h.bad == k.Revision && r.share(k.Revision) > 0 && r.share(k.Baseline) > 0 {
 		out.Regression, out.Revision.Errors = canary.ErrorRate, n/2
 	}
@@ -337,6 +338,20 @@ func TestCanary_WithoutTrafficIsInconclusive(t *testing.T) {
 					r.awaitShare(10*time.Second, rev2, 100)
 				}
 			})
+		})
+	}
+}
+
+func TestCanary_OneWorkloadOnlyHoldsTheStep(t *testing.T) {
+	for _, policy := range []service.InconclusivePolicy{service.InconclusivePromote, service.InconclusiveRollback} {
+		withRollout(t, 1, nil, func(r *rolloutFixture) {
+			r.set(rolloutHealth{undecided: true, dissenter: "billing"})
+			s := canaryAt(10)
+			s.OnInconclusive = policy
+			r.release("two", s)
+			time.Sleep(2 * time.Minute)
+			r.awaitShare(0, rev2, 10)
+			r.wantAlert("CanaryInconclusive", true)
 		})
 	}
 }

@@ -316,11 +316,11 @@ func (j *rolloutJudge) judgeStep(elapsed time.Duration, requests uint64) (_ Roll
 		switch {
 		case elapsed < st.StepTimeout:
 			return j.explain(ReasonInconclusive, "The canary of %s is inconclusive so far at %d%%, and continues: %s.", j.Revision, j.Percent, lack), false
-		case st.OnInconclusive == InconclusiveRollback:
-			return j.rollBack(ReasonInconclusive, "its canary was inconclusive, because "+lack), false
-		case st.OnInconclusive == InconclusivePause:
+		case st.OnInconclusive == InconclusivePause, a.Dissenter != "": // one workload must not decide
 			j.waiting, inconclusive.Message = true, inconclusive.Message+" "+commands
 			return inconclusive, false
+		case st.OnInconclusive == InconclusiveRollback:
+			return j.rollBack(ReasonInconclusive, "its canary was inconclusive, because "+lack), false
 		}
 	}
 	if slices.Contains(st.PauseAt, j.Percent) {
