@@ -36,6 +36,7 @@ var benchmarks = []benchmark{
 	{"up", "startup time and idle memory", benchUp},
 	{"rollback", "rollback latency to a warm revision", benchRollback},
 	{"canary", "misses and false alarms of canary analysis on simulated traffic", benchCanary},
+	{"releases", "canaries of good and bad releases on real processes", benchReleases},
 	{"revoke", "time from revoking a token to its closed streams", benchRevoke},
 	{"largerun", "acceptance time and memory of a run of a million tasks", benchLargeRun},
 	{"autoscale", "a step from 0 to 200 concurrent requests", benchAutoscale},
