@@ -161,6 +161,7 @@ func TestContractTest_FailsOnRegression(t *testing.T) {
 	}{
 		{"{}", ExitOK, "No regressions"},
 		{"errorRateThreshold: 0.09\ndegradedThreshold: 0.09\nrecoveryThreshold: 0.05", ExitFailed, "i1        no                    failing-requests"},
+		{"failureCodes: {http: [5xx]}", ExitInconclusive, "Inconclusive: the change to failureCodes"},
 		{"outlierMargin: 0.01", ExitFailed, "rejected as unsafe: outlierMargin is 0.01"},
 		{"wrose: 0.1", ExitInvalid, ""},
 	} {
@@ -177,6 +178,28 @@ func TestContractTest_FailsOnRegression(t *testing.T) {
 	}
 	if code, _, _ := p.run("contract", "test", "hello", "-f", file, "--since", "200h"); code != ExitInvalid {
 		t.Errorf("--since beyond retention: exit code %d, want ExitInvalid", code)
+	}
+}
+
+func TestContractSet_ErrorsNameTheField(t *testing.T) {
+	p := startFakeServer(t)
+	file := filepath.Join(t.TempDir(), "contract.yaml")
+	for contract, want := range map[string]string{
+		"failureCodes: {http: []}":   "failureCodes.http is empty",
+		"failure_codes: {grpc: []}":  "failure_codes.grpc is empty",
+		"failureCodes: [500]":        "failureCodes must be a mapping, got [500]",
+		"failureCodes: {http: 500}":  "failureCodes.http must be a list, got 500",
+		"failureCodes: {grpc: [14]}": "failureCodes.grpc must be a name such as UNAVAILABLE, got 14",
+		"latency: false":             "latency must be a mapping, got false",
+		`latency: {ratio: "NaN"}`:    "latency.ratio must be a finite number",
+		`latency: {ratio: [1]}`:      "ratio must be a number",
+	} {
+		if err := os.WriteFile(file, []byte(contract), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if code, _, stderr := p.run("contract", "set", "hello", "-f", file); code != ExitInvalid || !strings.Contains(stderr, want) {
+			t.Errorf("%s: exit code %d, want %d and %q\n%s", contract, code, ExitInvalid, want, stderr)
+		}
 	}
 }
 

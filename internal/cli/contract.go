@@ -19,12 +19,12 @@ type contractTestCmd struct {
 	File  string        `short:"f" name:"file" required:"" placeholder:"FILE|-" help:"YAML health contract, or - for standard input. Omitted fields use their defaults."`
 	Since time.Duration `name:"since" default:"6h" placeholder:"DURATION" help:"How much health history to replay, up to 168h. Default: ${default}."`
 
-	AllowPartial bool `name:"allow-partial" help:"Allow the test to pass even if most of the health data is missing."`
+	AllowPartial bool `name:"allow-partial" help:"Allow the test to pass even if most of the health data is missing, or a change cannot be replayed."`
 }
 
 // Run replays recorded evidence against a proposed health contract. It exits with ExitFailed if the
 // contract is unsafe or performs worse than the current one. It exits with ExitInconclusive if there
-// is too little evidence.
+// is too little evidence, or a change cannot be replayed.
 func (cmd *contractTestCmd) Run(c *invocation) error {
 	m, err := c.readContract(cmd.File)
 	if err != nil {
@@ -49,7 +49,7 @@ func (cmd *contractTestCmd) Run(c *invocation) error {
 	switch m := resp.Msg; {
 	case m.GetHasRegressions() || m.GetUnsafeReason() != "":
 		return exitError{ExitFailed}
-	case m.GetInconclusive() != "" && !cmd.AllowPartial:
+	case (m.GetInconclusive() != "" || m.GetFailureCodesChanged()) && !cmd.AllowPartial:
 		return exitError{ExitInconclusive}
 	}
 	return nil
@@ -58,6 +58,10 @@ func (cmd *contractTestCmd) Run(c *invocation) error {
 func (p *printer) printContractTest(m *fairleadv1.TestContractResponse, allowPartial bool) {
 	p.line("%s, %s to %s: %d s of health data, %d s missing", m.GetService(), formatTime(m.GetFrom()), formatTime(m.GetTo()), m.GetSeconds(), m.GetLostSeconds())
 	p.line("Replaying the current contract reproduces %d of %d recorded health changes.", m.GetReproduced(), m.GetRecorded())
+	if m.GetFailureCodesChanged() {
+		p.line("\nThe change to failureCodes cannot be replayed, because clients report only whether each request failed.")
+		p.line("The results below use the current failure codes for both contracts.")
+	}
 	p.printRemovals("Removals under the new contract:", m.GetRemovals(), true)
 	p.printRemovals("Removals that the new contract would have avoided:", m.GetAvoidedRemovals(), false)
 	var rows [][]string
@@ -68,9 +72,6 @@ func (p *printer) printContractTest(m *fairleadv1.TestContractResponse, allowPar
 	if len(rows) > 0 {
 		p.line("\nPeriods with too few healthy instances under the new contract:")
 		p.printTable("TIME ZONE GROUP IN-ROTATION UNDER-BOTH-CONTRACTS", rows)
-	}
-	if m.GetFailureCodesChanged() {
-		p.line("\nThe change to failureCodes cannot be replayed, because clients report only whether each request failed.")
 	}
 	if m.GetUnsafeReason() != "" {
 		p.line("\nThe contract would be rejected as unsafe: %s", m.GetUnsafeReason())
@@ -84,6 +85,8 @@ func (p *printer) printContractTest(m *fairleadv1.TestContractResponse, allowPar
 		verdict = p.colorize(red, "Regressions found: the new contract would have removed additional instances or left too few healthy ones.")
 	case m.GetInconclusive() != "" && !allowPartial:
 		verdict = p.colorize(red, "Inconclusive: use --since to select a period with recorded health data, or pass --allow-partial.")
+	case m.GetFailureCodesChanged() && !allowPartial:
+		verdict = p.colorize(red, "Inconclusive: the change to failureCodes was not tested. To test only the other changes, pass --allow-partial.")
 	}
 	p.line("\n%s", verdict)
 }
@@ -113,7 +116,7 @@ func (p *printer) printRemovals(heading string, removals []*fairleadv1.ReplayedE
 type contractCmd struct {
 	Get  contractGetCmd  `cmd:"" help:"Show a service's health contract (its health-check settings)."`
 	Set  contractSetCmd  `cmd:"" help:"Change a service's health-check settings. Unsafe settings are rejected."`
-	Test contractTestCmd `cmd:"" help:"Test health-check settings against recorded health data. Exits with 1 if they eject more instances or leave too few healthy, or 4 if most of the health data is missing."`
+	Test contractTestCmd `cmd:"" help:"Test health-check settings against recorded health data. Exits with 1 if they eject more instances or leave too few healthy, or 4 if most of the health data is missing or a change cannot be replayed."`
 }
 
 type contractGetCmd struct {
@@ -175,5 +178,25 @@ func (cmd *contractSetCmd) Run(c *invocation) error {
 
 func (inv *invocation) readContract(file string) (*fairleadv1.HealthContract, error) {
 	m := &fairleadv1.HealthContract{}
-	return m, inv.readYAML(file, "health contract", "see docs/reference/health-contract.md for the supported fields", m)
+	return m, inv.readYAML(file, "health contract", "see docs/reference/health-contract.md for the supported fields", m, checkFailureCodes)
+}
+
+// checkFailureCodes rejects an empty list, which the API cannot distinguish from an omitted one, and gRPC
+// codes that are not names.
+func checkFailureCodes(contract map[string]any) error {
+	for _, key := range []string{"failureCodes", "failure_codes"} {
+		codes, _ := contract[key].(map[string]any)
+		for _, protocol := range []string{"http", "grpc"} {
+			list, isList := codes[protocol].([]any)
+			if isList && len(list) == 0 {
+				return fmt.Errorf("%s.%s is empty: list at least one code, or omit it for the default", key, protocol)
+			}
+			for _, code := range list {
+				if _, isName := code.(string); protocol == "grpc" && !isName {
+					return wrongType("each entry of "+key+".grpc", "a name such as UNAVAILABLE", code)
+				}
+			}
+		}
+	}
+	return nil
 }

@@ -170,7 +170,8 @@ func policyChangeRow(p *fairleadv1.PolicyChange) []string {
 		return []string{formatTime(p.GetAt()), "-", "-", "-", p.GetKind(), changes[0].GetNew()}
 	}
 	author := cmp.Or(p.GetAuthor(), "unknown")
-	return []string{formatTime(p.GetAt()), "-", "-", "-", p.GetKind(), "set by " + author + ": " + strings.Join(formatFieldChanges(p), ", ")}
+	changes := cmp.Or(strings.Join(formatFieldChanges(p), ", "), "no settings changed")
+	return []string{formatTime(p.GetAt()), "-", "-", "-", p.GetKind(), "set by " + author + ": " + changes}
 }
 
 func formatFieldChanges(p *fairleadv1.PolicyChange) (out []string) {

@@ -1,8 +1,8 @@
 package cli
 
 import (
-	"bytes"
 	"cmp"
+	"encoding/json"
 	"fmt"
 	"regexp"
 	"strconv"
@@ -99,8 +99,8 @@ func (cmd *policySetCmd) setDisruptionBudget(c *invocation) error {
 }
 
 // readYAML decodes a YAML file into m, rejecting unknown fields. Errors include hint and the kind of
-// document, such as "policy".
-func (inv *invocation) readYAML(file, kind, hint string, m proto.Message) error {
+// document, such as "policy". checks examine the document for mistakes that m cannot represent.
+func (inv *invocation) readYAML(file, kind, hint string, m proto.Message, checks ...func(doc map[string]any) error) error {
 	text, _, err := fileFlag{file}.readBytes(inv)
 	if err != nil {
 		return err
@@ -109,8 +109,16 @@ func (inv *invocation) readYAML(file, kind, hint string, m proto.Message) error 
 	if err != nil {
 		return errcode.New(errcode.Invalid, hint, "invalid YAML: %w", err)
 	}
-	if !bytes.HasPrefix(raw, []byte("{")) {
+	var doc map[string]any
+	if json.Unmarshal(raw, &doc) != nil || doc == nil {
 		return errcode.New(errcode.Invalid, hint, "invalid %s: expected a YAML mapping", kind)
+	}
+	err = checkShape(doc, m.ProtoReflect().Descriptor(), "")
+	for _, check := range checks {
+		err = cmp.Or(err, check(doc))
+	}
+	if err != nil {
+		return errcode.New(errcode.Invalid, hint, "invalid %s: %w", kind, err)
 	}
 	if err := protojson.Unmarshal(raw, m); err != nil {
 		return errcode.New(errcode.Invalid, hint, "invalid %s: %s", kind, decodeErrorText(err))

@@ -259,6 +259,11 @@ func (inv *invocation) printOperationSuccess(cl *client, op operation, result *f
 			op.service, r.GetRevision(), r.GetPercent())
 		return nil
 	}
+	if op.verb == "pause" && result.GetReason() == "" && isActive(r) {
+		inv.out.line("%s is paused for later changes; a pause does not stop the regression check or a rollback of %s; to resume: fairlead rollout resume %[1]s",
+			op.service, r.GetRevision())
+		return nil
+	}
 	if op.verb == "pause" {
 		inv.out.line("%s is paused: %s", op.service, cmp.Or(result.GetReason(), "no rollout is in progress; to resume: fairlead rollout resume "+op.service))
 		return nil

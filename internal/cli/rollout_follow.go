@@ -102,6 +102,9 @@ func (f *rolloutFollower) follow(result *fairleadv1.DeploymentResult) error {
 	}
 	result.Outcome, result.Revision, result.Rollout = end.outcome, r.GetRevision(), r
 	result.Reason, result.ReasonCode = r.GetMessage(), r.GetReasonCode()
+	if f.op.verify && reasonOf(r) == service.ReasonNoTraffic {
+		result.Reason = r.GetRevision() + " cannot be verified, because it receives no traffic."
+	}
 	result.Hint = cmp.Or(rolloutHint(f.op.service, r), result.GetHint())
 	return f.report(result, end.code)
 }

@@ -129,6 +129,9 @@ func (p *printer) printRollout(r *fairleadv1.Rollout) {
 	}
 	p.line("rollout        %s", cmp.Or(r.GetMessage(), r.GetPhase()))
 	if text := comparisonText(r); text != "" {
+		if phaseOf(r) == service.PhaseProgressing {
+			text += " (all steps so far)" // the message counts only the current step's requests
+		}
 		p.line("               %s", text)
 	}
 }

@@ -113,6 +113,9 @@ func TestRolloutFollower_ExitCodes(t *testing.T) {
 			if err := json.Unmarshal([]byte(stdout.String()), &result); (err != nil) != (tc.outcome == "") || code != tc.code || result.Outcome != tc.outcome {
 				t.Errorf("%s %s: exit code %d and outcome %q, want %d and %q\n%s", tc.states, tc.options, code, result.Outcome, tc.code, tc.outcome, &stderr)
 			}
+			if strings.Contains(tc.states, "NoTraffic") && !strings.Contains(stderr.String(), "cannot be verified") {
+				t.Errorf("%s %s: the output does not say that nothing was verified:\n%s", tc.states, tc.options, &stderr)
+			}
 			elapsed := time.Since(api.start)
 			if last := time.Duration(len(api.states)-1) * time.Minute; elapsed < last {
 				t.Errorf("%s %s: returned after %s, before the last state", tc.states, tc.options, elapsed)
@@ -167,5 +170,15 @@ func TestDeploy_StrategyFlagsKeepTheStoredStrategy(t *testing.T) {
 		if !d.Strategy.Equal(stored) || !d.StrategyOverride.Equal(tc.want) {
 			t.Errorf("%s: strategy %+v with override %+v, want %+v with %+v", tc.flags, d.Strategy, d.StrategyOverride, stored, tc.want)
 		}
+	}
+}
+
+func TestPause_SaysThatAConfirmationContinues(t *testing.T) {
+	var stdout strings.Builder
+	inv := &invocation{out: newPrinter(Env{Stdout: &stdout}, "table")}
+	result := &fairleadv1.DeploymentResult{Rollout: &fairleadv1.Rollout{Revision: "web-00002", Phase: string(service.PhaseConfirming)}}
+	err := inv.printOperationSuccess(nil, operation{service: "web", verb: "pause"}, result)
+	if err != nil || !strings.Contains(stdout.String(), "rollback of web-00002") {
+		t.Errorf("error %v, output %q", err, &stdout)
 	}
 }

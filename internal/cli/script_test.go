@@ -275,6 +275,7 @@ func (p *fakeServer) ReplayContract(_ context.Context, _ string, c eligibility.C
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	t := engine.ReplayResult{MissingSeconds: p.lostSeconds, From: time.Unix(1_700_000_000, 0), To: time.Unix(1_700_000_600, 0), Seconds: 601, RecordedChanges: 2, ReproducedChanges: 2}
+	t.FailureCodesChanged = !c.FailureCodes.Equal(eligibility.FailureCodes{})
 	t.Ejections = append(t.Ejections, engine.ReplayedEjection{Instance: "i1", At: t.To, Rule: eligibility.FailingRequests, Reason: "a third of requests fail", UnderBothContracts: c.ErrorRateThreshold > 100})
 	return t, nil
 }

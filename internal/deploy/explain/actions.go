@@ -7,6 +7,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -70,7 +71,11 @@ func (e *explainer) restartAdvice(r service.Revision) (out alert.List) {
 	}
 	count := map[service.InstanceHealth]int{}
 	for _, slot := range r.Slots {
-		count[r.SlotHealth(slot, e.cluster, e.Verdicts)]++
+		health := r.SlotHealth(slot, e.cluster, e.Verdicts)
+		slow := slices.ContainsFunc(r.Processes(slot.ID, e.cluster), func(i fleet.Instance) bool { return e.Slow[i.ID] })
+		if health != service.InstanceUnhealthy || !slow { // a slow instance would pass a liveness probe
+			count[health]++
+		}
 	}
 	if n := count[service.InstanceCrashing]; n > 0 {
 		out.Add("CrashLoop", "{count} of {total} instances of {revision} keep exiting. Run `fairlead logs {service} --previous`.",

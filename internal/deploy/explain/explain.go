@@ -18,12 +18,14 @@ type Input struct {
 	Cluster       *service.ClusterState // live state of hosts, instances and gateways
 	Health        service.Health
 	Verdicts      map[string]service.InstanceHealth // by instance ID
-	IsLeader      bool                              // whether hosts and gateways report to this replica
-	PendingStops  []service.PendingStop             // instance stops that are waiting for clients
-	Scaling       alert.List                        // the reasons for autoscaled instance counts
-	ServiceAlerts alert.List                        // most severe first
-	ClientAlerts  alert.List                        // clients that are denied or that rejected an update
-	OtherAlerts   alert.List                        // alerts about instance health and the whole cluster
+	Slow          map[string]bool                   // IDs of the instances that were ejected for their latency
+	Rollout       service.RolloutStatus
+	IsLeader      bool                  // whether hosts and gateways report to this replica
+	PendingStops  []service.PendingStop // instance stops that are waiting for clients
+	Scaling       alert.List            // the reasons for autoscaled instance counts
+	ServiceAlerts alert.List            // most severe first
+	ClientAlerts  alert.List            // clients that are denied or that rejected an update
+	OtherAlerts   alert.List            // alerts about instance health and the whole cluster
 	Now           time.Time
 }
 
@@ -124,6 +126,8 @@ func (e *explainer) summary() alert.Alert {
 	switch {
 	case len(e.ServiceAlerts) > 0:
 		return e.ServiceAlerts[0]
+	case e.regressionSuspected():
+		return Release(e.Rollout)[0]
 	case !e.stored.Desired.Exists() && len(e.orphanedRouteAlerts()) > 0:
 		return e.orphanedRouteAlerts()[0]
 	case e.stored.Desired.Value.Deleted:

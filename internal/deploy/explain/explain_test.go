@@ -148,3 +148,37 @@ func TestExplain_GatewayRouteDrift(t *testing.T) {
 		t.Errorf("summary: %s", r.Summary)
 	}
 }
+
+func TestExplain_LeadsWithSuspectedRegression(t *testing.T) {
+	for phase, reason := range map[service.Phase]alert.Reason{
+		service.PhaseConfirming: "ErrorRateRegression", service.PhaseWatching: service.ReasonSuspected,
+	} {
+		f := inSyncFacts()
+		f.Rollout.Rollout = service.Rollout{Revision: "shop-00001", Phase: phase, Reason: reason, Message: "It may have regressed."}
+		if got := Explain(f).Summary; got.Reason != reason || got.Message != f.Rollout.Message {
+			t.Errorf("summary in phase %s: %s", phase, got)
+		}
+	}
+}
+
+func TestExplain_DoesNotRepeatRollbackReason(t *testing.T) {
+	const message = "shop-00002 was rolled back."
+	for phase, want := range map[service.Phase]int{service.PhaseRolledBack: 0, "": 2} {
+		f := deployingFacts()
+		f.Rollout.Rollout = service.Rollout{Revision: "shop-00002", Phase: phase, Message: message}
+		f.setDeploy(saga.Record{State: saga.Failed, Code: "CrashLoop", Attempt: 1, Error: message, Ended: now}, "routes", "")
+		failed := &f.Snapshot.Revisions[1].Value
+		failed.State, failed.Reason = service.RevisionFailed, message
+		var text string
+		for _, s := range Explain(f).Sections {
+			for _, line := range s.Lines {
+				if s.Title != "actions" {
+					text += line.Message + "\n"
+				}
+			}
+		}
+		if strings.Count(text, message) != want || strings.Contains(text, message+".") {
+			t.Errorf("phase %q: want the reason %d times, with one full stop:\n%s", phase, want, text)
+		}
+	}
+}

@@ -284,6 +284,11 @@ func TestExplain_RestartAdvice(t *testing.T) {
 		}
 	}
 
+	f.Slow = map[string]bool{process.ID: true}
+	if advice := newExplainer(f).actions(); len(advice) > 0 {
+		t.Errorf("advice for a slow instance: %v", advice)
+	}
+
 	process.EarlyExits, process.LiveFor = 3, time.Second
 	wantLines(t, Explain(f), "processes", "Process state=crash-loop")
 	wantLines(t, Explain(f), "actions", "CrashLoop revision=shop-00001 count=1")

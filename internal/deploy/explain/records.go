@@ -107,7 +107,8 @@ func (e *explainer) describeSagas() (out alert.List) {
 		}
 	}
 	if len(out) == 0 && last.ID != "" {
-		out = append(out, describeSagaState(last).AppendIf(last.Error != "", " Error: {error}.", strings.TrimSuffix(last.Error, ".")))
+		out = append(out, describeSagaState(last).
+			AppendIf(last.Error != "" && !e.isRollbackMessage(last.Error), " Error: {error}.", strings.TrimSuffix(last.Error, ".")))
 	}
 	for _, s := range e.PendingStops {
 		out.Add("StopPending", "Before stopping {instances} ({cause}), the control plane waits for {clients}, until {until} at the latest.",
@@ -117,7 +118,8 @@ func (e *explainer) describeSagas() (out alert.List) {
 }
 
 func (e *explainer) sagaStepLines(r saga.Record) (out alert.List) {
-	out = append(out, describeSagaState(r).AppendIf(r.Error != "", " Error: {error}.", r.Error))
+	out = append(out, describeSagaState(r).
+		AppendIf(r.Error != "" && !e.isRollbackMessage(r.Error), " Error: {error}.", strings.TrimSuffix(r.Error, ".")))
 	for _, s := range r.Steps {
 		if s.State == "running" && s.Text == "" && r.PauseReason == "" {
 			s.Text = e.stepActivity(s.Name)
@@ -246,7 +248,7 @@ func (e *explainer) describeRetention(r service.Revision) (out alert.List) {
 	default:
 		add("Unreferenced", "will be retired once it has been unused for {grace}.", e.stored.CollectDelay())
 	}
-	if r.State == service.RevisionFailed && r.Reason != "" {
+	if r.State == service.RevisionFailed && r.Reason != "" && !e.isRollbackMessage(r.Reason) {
 		add("RevisionFailed", "error: {error}.", strings.TrimSuffix(r.Reason, "."))
 	}
 	return out

@@ -33,13 +33,25 @@ func describeSample(revision string, s canary.Summary, crashes int) alert.Alert 
 		AppendIf(crashes > 0, ", unexpected exits: {crashes}", crashes).Append(".")
 }
 
+// regressionSuspected reports whether the rollout is checking, or cannot confirm, a regression.
+func (e *explainer) regressionSuspected() bool {
+	r := e.Rollout
+	return !e.stored.Desired.Value.Deleted && (r.Phase == service.PhaseConfirming || r.Active() && r.Reason == service.ReasonSuspected)
+}
+
+// isRollbackMessage reports whether text is the reason for a rollback that [Release] already gives.
+func (e *explainer) isRollbackMessage(text string) bool {
+	return e.Rollout.Phase == service.PhaseRolledBack && text == e.Rollout.Message
+}
+
 // idleSummary is the headline for a service without problems or open sagas.
 func (e *explainer) idleSummary() alert.Alert {
 	switch r := e.stored.Catalog.Value.Rollout; {
 	case r.Phase == service.PhaseWatching:
 		return alert.New("InSync", "{revision} is deployed, and is being watched for regressions.", r.Revision)
 	case r.Active():
-		return alert.New("RolloutInProgress", "The rollout of {revision} is in progress.", r.Revision)
+		return alert.New("RolloutInProgress", "The rollout of {revision} is in progress.", r.Revision).
+			AppendIf(e.Rollout.Reason == service.ReasonInconclusive, " {cause}", e.Rollout.Message)
 	}
 	return alert.New("InSync", "No rollout in progress.")
 }

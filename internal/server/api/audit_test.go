@@ -30,6 +30,7 @@ var notSensitive = []string{
 	"SecretRef.key", "SecretRef.env", "FetchSecretRequest.key", "Container.pull_secret", // names
 	"PublishTasksRequest.idempotency_key", "KubernetesSource.kubeconfig_path", "ECSSource.queue_url", "AutoScalingSource.queue_url",
 	"AlertReceiverSpec.runbook_url", "SignalSourcesSpec.public_keys",
+	"google.protobuf.Value.string_value", // a health contract's HTTP failure codes
 }
 
 // eachLeaf calls visit once for each string or bytes field below m, with only that field set to text.
@@ -46,6 +47,9 @@ func eachLeaf(m protoreflect.Message, text string, visit func(protoreflect.Field
 		}
 		switch element.Kind() {
 		case protoreflect.MessageKind:
+			if name := element.Message().FullName(); name == "google.protobuf.Struct" || name == "google.protobuf.ListValue" {
+				continue // these contain Value again, without end
+			}
 			set(value)
 			eachLeaf(value.Message(), text, visit)
 		case protoreflect.StringKind:

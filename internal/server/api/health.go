@@ -46,6 +46,18 @@ func (hr *healthReader) verdicts(name string) map[string]service.InstanceHealth 
 	return verdicts
 }
 
+// ejectedAsSlow returns the IDs of a service's instances that were ejected for their latency.
+func (hr *healthReader) ejectedAsSlow(name string) map[string]bool {
+	all, _ := hr.discovery.InstanceStatuses(name)
+	slow := map[string]bool{}
+	for _, s := range all {
+		if s.Rule == eligibility.PersistentlySlow {
+			slow[s.ID] = true
+		}
+	}
+	return slow
+}
+
 // registeredHealth returns the health of a service with self-registered or static instances.
 func (hr *healthReader) registeredHealth(name string) service.Health {
 	all, observing := hr.sortedInstances(name)

@@ -35,16 +35,19 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 		s.Sagas[i].Value.RetryAt = rollout.NextRetry(s.Sagas[i].Value, a.leader)
 	}
 	health := a.health.snapshotHealth(s, w)
+	release := rolloutStatus(a.leader, name, s.Catalog.Value)
 	r := explain.Explain(explain.Input{
 		Snapshot: s, Cluster: w, Health: health, IsLeader: a.leader.Leading(), PendingStops: a.leader.PendingStops(name), Now: time.Now(),
 		Verdicts:      a.health.verdicts(name),
+		Slow:          a.health.ejectedAsSlow(name),
+		Rollout:       release,
 		Scaling:       a.leader.ScalingReasons(name),
 		ServiceAlerts: a.serviceAlerts(name, s.Catalog.Value), ClientAlerts: a.clientAlerts(ctx, name),
 		OtherAlerts: slices.Concat(health.Alerts(), a.overrides.Conditions(ctx, name), a.healthFindings(name, w.ByService[name]),
 			a.secrets.Alerts(ctx, s.Desired.Value), a.clusterAlerts(s.Desired.Value)),
 	})
 	out := &fairleadv1.ExplainServiceResponse{Service: r.Service, Summary: conditionProto(r.Summary), Health: healthProto(health)}
-	if lines := explain.Release(rolloutStatus(a.leader, name, s.Catalog.Value)); lines != nil {
+	if lines := explain.Release(release); lines != nil {
 		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: "release", Lines: conditionsProto(lines)})
 	}
 	if _, access := a.access.lookup(ctx, name); access != nil && s.Deployed() && !s.IsPool() {

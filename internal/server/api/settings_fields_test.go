@@ -24,7 +24,7 @@ func TestHealthContract_HasEveryStoredField(t *testing.T) {
 			case name == "-":
 			case field == nil:
 				t.Errorf("%s has no field %s", message.Name(), name)
-			case field.Message() != nil:
+			case field.Message() != nil && field.Message().FullName() != "google.protobuf.Value":
 				check(f.Type, field.Message())
 			}
 		}

@@ -237,7 +237,7 @@ func TestEnvoy_EjectsFastFailingInstanceWithoutServer(t *testing.T) {
 		attributes view.Attributes
 		fail       func(http.ResponseWriter)
 	}{
-		"429":        {plain, func(w http.ResponseWriter) { w.WriteHeader(http.StatusTooManyRequests) }},
+		"500":        {plain, func(w http.ResponseWriter) { w.WriteHeader(http.StatusInternalServerError) }},
 		"listed 404": {view.Attributes{FailureCodes: view.FailureCodes{HTTP: []uint32{404}}}, func(w http.ResponseWriter) { w.WriteHeader(http.StatusNotFound) }},
 		"gRPC":       {view.Attributes{Protocol: view.GRPC}, func(w http.ResponseWriter) { w.Header().Set("Grpc-Status", "14") }},
 	} {
@@ -252,12 +252,45 @@ func TestEnvoy_EjectsFastFailingInstanceWithoutServer(t *testing.T) {
 			e.server.Stop()
 			const requests = 400
 			for range requests {
-				if status := e.send("/"); status == 0 || status >= 500 {
+				if status := e.send("/"); status == 0 || status > 500 {
 					t.Fatalf("status %d without the xDS server", status)
 				}
 			}
 			if t.Logf("%d of %d requests failed", failed.Load(), requests); failed.Load() > requests/8 {
 				t.Error("the failing instance received over half of its even share")
+			}
+		})
+	}
+}
+
+func TestEnvoy_RateLimitedClientEjectsNoInstance(t *testing.T) {
+	for name, tt := range map[string]struct {
+		codes  []uint32
+		status int
+	}{
+		"default codes": {nil, http.StatusTooManyRequests},
+		"listed 429":    {[]uint32{429}, http.StatusTooManyRequests},
+		"unlisted 500":  {[]uint32{429}, http.StatusInternalServerError},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var received [4]atomic.Int32
+			instances := map[string]http.HandlerFunc{}
+			for i := range received {
+				instances[fmt.Sprint("i", i)] = func(w http.ResponseWriter, r *http.Request) {
+					if received[i].Add(1); r.URL.Path == "/noisy" {
+						w.WriteHeader(tt.status)
+					}
+				}
+			}
+			e := startRealEnvoy(t, view.Attributes{FailureCodes: view.FailureCodes{HTTP: tt.codes}}, instances)
+			const requests = 400
+			for range requests {
+				e.send("/noisy")
+			}
+			for i := range received {
+				if n := received[i].Load(); n < requests/5 {
+					t.Errorf("instance %d received %d of %d requests", i, n, requests)
+				}
 			}
 		})
 	}

@@ -1,6 +1,7 @@
 package xds
 
 import (
+	"net/http"
 	"time"
 
 	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
@@ -31,13 +32,16 @@ func outlierDetection() *clusterv3.OutlierDetection {
 	}
 }
 
-// failureMatcher matches the responses that Envoy's outlier detection counts as failures, or is nil if
-// there are none. Envoy does not apply it to gRPC calls, for which it has a fixed list of codes.
+// failureMatcher matches the responses that Envoy's outlier detection counts as failures. Envoy does not
+// apply it to gRPC calls, for which it has a fixed list of codes.
+//
+// It never matches 429. Envoy applies one matcher to all its rules, and those that work for small services
+// do not compare instances, so one rate-limited client would get half of the instances ejected.
 func failureMatcher(f *view.FailureCodes) *predicatev3.MatchPredicate {
 	var rules []*predicatev3.MatchPredicate // one for each run of consecutive codes
 	var run *typev3.Int64Range
 	for status := 100; status <= 599; status++ {
-		if !f.HTTPFailure(status) {
+		if !f.HTTPFailure(status) || status == http.StatusTooManyRequests {
 			run = nil
 			continue
 		}
@@ -51,8 +55,9 @@ func failureMatcher(f *view.FailureCodes) *predicatev3.MatchPredicate {
 		run.End = int64(status) + 1
 	}
 	switch len(rules) {
-	case 0:
-		return nil
+	case 0: // without a matcher, Envoy would count 5xx
+		all := &predicatev3.MatchPredicate{Rule: &predicatev3.MatchPredicate_AnyMatch{AnyMatch: true}}
+		return &predicatev3.MatchPredicate{Rule: &predicatev3.MatchPredicate_NotMatch{NotMatch: all}}
 	case 1: // Envoy rejects a set with one rule
 		return rules[0]
 	}

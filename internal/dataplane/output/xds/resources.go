@@ -124,9 +124,7 @@ func cluster(t target, protocol view.Protocol, failures view.FailureCodes) *clus
 	options := &upstreamv3.HttpProtocolOptions{
 		CommonHttpProtocolOptions: &corev3.HttpProtocolOptions{IdleTimeout: durationpb.New(upstreamIdleTimeout)},
 		UpstreamProtocolOptions:   &upstreamv3.HttpProtocolOptions_ExplicitHttpConfig_{ExplicitHttpConfig: version},
-	}
-	if m := failureMatcher(&failures); m != nil {
-		options.OutlierDetection = &upstreamv3.HttpProtocolOptions_OutlierDetection{ErrorMatcher: m}
+		OutlierDetection:          &upstreamv3.HttpProtocolOptions_OutlierDetection{ErrorMatcher: failureMatcher(&failures)},
 	}
 	c.TypedExtensionProtocolOptions = map[string]*anypb.Any{string(proto.MessageName(options)): pack(options)}
 	return c
