@@ -11,14 +11,14 @@ import (
 	"time"
 )
 
-// release is a canary of examples/faulty, whose baseline responds in 50 ms and fails 0.1% of its requests.
-type release struct {
+// realRelease is a canary of examples/faulty, whose baseline responds in 50 ms and fails 0.1% of its requests.
+type realRelease struct {
 	name   string
 	env    string
 	within int // canary requests in which it must be rolled back; zero if it must pass
 }
 
-var releases = []release{
+var releases = []realRelease{
 	{"identical", "VERSION=2", 0},
 	{"5% errors", "ERROR_PERCENT=5", 1000},
 	{"total failure", "ERROR_PERCENT=100", 50},
@@ -78,7 +78,7 @@ type rolloutResult struct {
 	}
 }
 
-func (r release) run(ctx context.Context, c *cluster, service, program string, rate float64) (result rolloutResult, err error) {
+func (r realRelease) run(ctx context.Context, c *cluster, service, program string, rate float64) (result rolloutResult, err error) {
 	if _, err := c.runCLI(ctx, "deploy", service, "--instances", "2", "--env", "ERROR_PERCENT=0.1", "--env", "LATENCY=50ms", "--", program); err != nil {
 		return result, err
 	}
