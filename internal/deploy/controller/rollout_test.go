@@ -43,7 +43,7 @@ type rolloutHealth struct {
 func withRollout(t *testing.T, n int, edit func(*service.Desired), f func(r *rolloutFixture)) {
 	t.Helper()
 	withCluster(t, 1, func(base *fixture) {
-		r := &rolloutFixture{fixture: base, observed: time.Now()}
+		r := &rolloutFixture{fixture: base}
 		r.startLeader()
 		r.write("hello", func(d *service.Desired) {
 			d.Template.Command, d.Instances = []string{"one"}, n
@@ -52,6 +52,7 @@ func withRollout(t *testing.T, n int, edit func(*service.Desired), f func(r *rol
 			}
 		})
 		r.awaitServing(10*time.Second, "hello", rev1)
+		r.observed = time.Now()
 		f(r)
 	})
 }

@@ -307,7 +307,7 @@ func (j *rolloutJudge) judgeStep(elapsed time.Duration, requests uint64) (_ Roll
 	case a.Undecided:
 		lack = j.doubt()
 	case requests < uint64(st.MinRequests):
-		lack = fmt.Sprintf("only %d of the %d requests needed for a comparison have arrived", requests, st.MinRequests)
+		lack = fmt.Sprintf("only %d of the %d requests that this step needs have arrived", requests, st.MinRequests)
 	case j.crashes.exits > 0 && j.baselineCrashes.exits == 0 && j.crashes.recovering(st.StepDuration):
 		lack = "one of its instances exited during this step"
 	}
