@@ -85,7 +85,10 @@ func (h *History) FailedRecently() bool {
 
 func (h *History) add(s sample) (count uint32) {
 	count = h.count.Add(1)
-	h.ring[count%historySize].Store(uint32(s))
+	// At high rates the value seldom changes, and a store would invalidate other cores' cache lines.
+	if slot := &h.ring[count%historySize]; slot.Load() != uint32(s) {
+		slot.Store(uint32(s))
+	}
 	return count
 }
 
