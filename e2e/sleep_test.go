@@ -51,10 +51,12 @@ func TestSleep_FirstRequestWakesWithoutControl(t *testing.T) {
 		t.Errorf("the restarted host replaced woken process %d with %d", pid, now)
 	}
 
-	load := f.startLoad("by-gateway", "/", 1)
+	// Without requests, by-resolver could go back to sleep before the resolver has reconnected.
+	load, keepAwake := f.startLoad("by-gateway", "/", 1), f.startLoad("by-resolver", "/", 1)
 	f.control = f.startControl()
 	eventually(t, "the resolver calls the instance directly", func() bool { return !viewIsScaledToZero(r, "by-resolver") })
 	load.finish()
+	keepAwake.finish()
 	if now := f.pidOf("by-gateway"); now != pid {
 		t.Errorf("the new leader replaced woken process %d with %d", pid, now)
 	}
