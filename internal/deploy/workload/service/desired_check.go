@@ -11,7 +11,7 @@ import (
 
 // Limits on the desired state.
 const (
-	MaxInstances    = 1000
+	MaxInstances    = 10_000
 	maxConcurrency  = 100_000
 	maxEnvBytes     = 1 << 20   // all names and values together
 	maxArgBytes     = 120 << 10 // per argument or variable; Linux allows 128 KiB
