@@ -4,6 +4,7 @@
 package porttest
 
 import (
+	"fmt"
 	"net"
 	"os"
 	"strconv"
@@ -75,6 +76,16 @@ var portCounter atomic.Int32
 // loopback address, so that the test can use the port for UDP too.
 func Free(t testing.TB) string {
 	t.Helper()
+	address, release, err := Reserve()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(release)
+	return address
+}
+
+// Reserve is like [Free], but the port stays reserved until release is called.
+func Reserve() (address string, release func(), err error) {
 	for range numPorts {
 		port := firstPort + (os.Getpid()*37+int(portCounter.Add(1)))%numPorts
 		reservation, err := net.ListenPacket("udp4", "127.0.0.254:"+strconv.Itoa(port))
@@ -87,11 +98,9 @@ func Free(t testing.TB) string {
 			continue
 		}
 		l.Close()
-		t.Cleanup(func() { reservation.Close() })
-		return loopback(port)
+		return loopback(port), func() { reservation.Close() }, nil
 	}
-	t.Fatalf("there is no free port between %d and %d", firstPort, firstPort+numPorts-1)
-	return ""
+	return "", nil, fmt.Errorf("there is no free port between %d and %d", firstPort, firstPort+numPorts-1)
 }
 
 func loopback(port int) string { return "127.0.0.1:" + strconv.Itoa(port) }

@@ -215,7 +215,7 @@ func (s *Server) stopWith(signal os.Signal) error {
 // Standby starts a streaming standby of s, and removes it when the test finishes.
 func (s *Server) Standby(t testing.TB) *Server {
 	t.Helper()
-	standby, err := newUnstartedServer(s.settings)
+	standby, err := s.NewStandby()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -224,20 +224,46 @@ func (s *Server) Standby(t testing.TB) *Server {
 			t.Errorf("cannot remove the standby: %v", err)
 		}
 	})
-	out, err := s.Command("pg_basebackup", "-h", s.Dir, "-U", "postgres", "-D", standby.dataDir(), "-R", "-c", "fast", "--no-sync").CombinedOutput()
-	if err != nil {
-		t.Fatalf("cannot copy the server: %v\n%s", err, out)
-	}
-	if err := standby.Start(); err != nil {
-		t.Fatal(err)
-	}
 	return standby
+}
+
+// NewStandby is like Standby, but the caller must call Remove.
+func (s *Server) NewStandby() (*Server, error) {
+	standby, err := newUnstartedServer(s.settings)
+	if err != nil {
+		return nil, err
+	}
+	if err := standby.Follow(s); err != nil {
+		return nil, errors.Join(err, standby.Remove())
+	}
+	return standby, nil
+}
+
+// Follow replaces the data of a stopped server with a copy of primary's, and starts the server as a
+// streaming standby.
+func (s *Server) Follow(primary *Server) error {
+	if err := os.RemoveAll(s.dataDir()); err != nil {
+		return err
+	}
+	out, err := s.Command("pg_basebackup", "-h", primary.Dir, "-U", "postgres", "-D", s.dataDir(), "-R", "-c", "fast", "--no-sync").CombinedOutput()
+	if err != nil {
+		return fmt.Errorf("cannot copy the server: %w\n%s", err, out)
+	}
+	return s.Start()
+}
+
+// Promote makes a standby a primary, and waits until it accepts writes.
+func (s *Server) Promote() error {
+	if out, err := s.Command("pg_ctl", "promote", "-w", "-D", s.dataDir()).CombinedOutput(); err != nil {
+		return fmt.Errorf("cannot promote the standby: %w\n%s", err, out)
+	}
+	return nil
 }
 
 // Signal sends a signal to all of the server's processes, e.g. SIGSTOP.
 func (s *Server) Signal(t testing.TB, signal syscall.Signal) {
 	t.Helper()
-	pids, err := s.processes()
+	pids, err := s.PIDs()
 	if err != nil {
 		t.Fatalf("cannot find the server's processes: %v", err)
 	}
@@ -248,8 +274,12 @@ func (s *Server) Signal(t testing.TB, signal syscall.Signal) {
 	}
 }
 
-// processes returns the pids of the server and its children, which do not share a process group.
-func (s *Server) processes() ([]int, error) {
+// PIDs returns the pids of the server and its children, which do not share a process group. A stopped
+// server has none.
+func (s *Server) PIDs() ([]int, error) {
+	if s.process == nil {
+		return nil, nil
+	}
 	parent := s.process.Process.Pid
 	stats, err := filepath.Glob("/proc/[0-9]*/stat")
 	if err != nil {
