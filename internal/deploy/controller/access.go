@@ -10,14 +10,6 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// gatewayRoutes returns the gateways' routes and the store sequence of their last change. Routes and
-// the records that restrict them are read as of one commit, so no table shows a private service.
-func (sc *storeCache) gatewayRoutes() ([]routetable.Route, uint64) {
-	sc.mu.Lock()
-	defer sc.mu.Unlock()
-	return sc.access.GatewayRoutes(sc.publishedRoutesLocked(), sc.services), sc.routesSequence
-}
-
 // tombstone returns the route that withdraws a service. It keeps the service's visibility, because
 // gateways can report that a service was deleted.
 func (sc *storeCache) tombstone(s *service.Snapshot) routetable.Route {

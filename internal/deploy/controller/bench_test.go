@@ -122,8 +122,10 @@ func BenchmarkOffer(b *testing.B) {
 	for _, n := range []int{1000, 10000} {
 		b.Run(fmt.Sprintf("services=%d", n), func(b *testing.B) {
 			t := steadyTerm(b, n)
+			name := t.cache.serviceSnapshots()[0].Service
 			for b.Loop() {
 				t.cache.routesSequence++
+				t.cache.staleRoutes.add(name)
 				t.feed.sendTable()
 			}
 		})

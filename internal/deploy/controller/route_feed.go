@@ -31,9 +31,9 @@ type routeFeed struct {
 	drifts map[string]routeDrift // by gateway; used only by repairDrift
 
 	mu              sync.Mutex
-	sentSequence    uint64     // store sequence of the last table sent to gateways
-	sentEpoch       view.Epoch // leadership term in which that table was sent
-	unverifiedSince time.Time  // when routes were loaded; zero once checked for corruption
+	table           *routetable.Table // the last one sent to gateways
+	resend          bool              // send the table even if it is unchanged
+	unverifiedSince time.Time         // when routes were loaded; zero once checked for corruption
 }
 
 // routeDrift tracks a gateway whose routes differed from the published table of the same version, for
@@ -91,14 +91,12 @@ func (f *routeFeed) sendTable() {
 		return // gateways keep using their cached tables
 	}
 	f.unverifiedSince = time.Time{}
-	routes, at := f.cache.gatewayRoutes()
 	e := f.leadership.Epoch()
-	if at == f.sentSequence && e == f.sentEpoch {
+	if t := f.table; t != nil && !f.resend && t.Epoch == e && t.Version.Counter == f.cache.routesSequenceNumber() {
 		return
 	}
-	f.sentSequence, f.sentEpoch = at, e
-	v := view.Version{Incarnation: e.Incarnation, Epoch: e.Number, Counter: at}
-	f.gateways.Offer(routetable.NewTable(v, e, routes))
+	f.table, f.resend = f.table.With(e, f.cache.takeGatewayRoutes()), false
+	f.gateways.Offer(f.table)
 }
 
 // markUnverified makes sendTable check the stored routes for corruption before it sends them.
@@ -129,7 +127,7 @@ func (f *routeFeed) retryDeferredSend() {
 // resendTable sends the current route table to the gateways again, even if it is unchanged.
 func (f *routeFeed) resendTable() {
 	f.mu.Lock()
-	f.sentSequence, f.sentEpoch = 0, view.Epoch{}
+	f.resend = true
 	f.mu.Unlock()
 	f.sendTable()
 }

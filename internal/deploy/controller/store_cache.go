@@ -23,6 +23,7 @@ type storeCache struct {
 	sequence uint64
 	// routesSequence is the sequence number of the last commit that changed the route table.
 	routesSequence uint64
+	staleRoutes    staleRoutes
 	services       map[string]*service.Snapshot            // snapshots are replaced, never modified
 	revokedSlots   map[string][]routetable.SlotRange       // slots barred from traffic, by service
 	gateways       map[string]service.Doc[service.Gateway] // by name
@@ -83,6 +84,7 @@ func (sc *storeCache) load(documents []store.Document, sequence uint64) {
 	clear(sc.onExcludedHosts)
 	sc.updateRevokedSlotsLocked(u.edited)
 	sc.routesSequence = sequence
+	sc.staleRoutes.addAll()
 	sc.routesChanged.Notify()
 	sc.commitLocked(u)
 }
@@ -97,6 +99,7 @@ func (sc *storeCache) apply(commit store.Commit) (routes, gateways, hosts bool) 
 		gateways = gateways || change.Kind == service.KindGateway
 		_, revoked := revokedHost(change.Key)
 		hosts = hosts || revoked || change.Kind == service.KindHost
+		sc.staleRoutes.addRecord(change.Key)
 		u.removeDocument(change.Key)
 		if !change.Deleted {
 			u.addDocument(change.Document)
@@ -122,6 +125,7 @@ func (sc *storeCache) commitLocked(u *cacheUpdate) {
 		if sc.services[name] = s; s.Empty() {
 			delete(sc.services, name)
 		}
+		sc.staleRoutes.add(name)
 		sc.markChangedLocked(name)
 	}
 }
@@ -231,25 +235,6 @@ func (sc *storeCache) hostNames() []string {
 	return slices.Collect(maps.Keys(sc.hosts))
 }
 
-// publishedRoutes returns all published routes and the store sequence of their last change. A service
-// whose routes record is corrupt keeps its last known good route, or is omitted if it has none.
-func (sc *storeCache) publishedRoutes() ([]routetable.Route, uint64) {
-	sc.mu.Lock()
-	defer sc.mu.Unlock()
-	return sc.publishedRoutesLocked(), sc.routesSequence
-}
-
-func (sc *storeCache) publishedRoutesLocked() []routetable.Route {
-	out := make([]routetable.Route, 0, len(sc.services))
-	for _, s := range sc.services {
-		if r, ok := publishedRoute(s); ok {
-			r.Revoked = sc.revokedSlots[s.Service]
-			out = append(out, r)
-		}
-	}
-	return out
-}
-
 // publishedRoute returns the service's route table entry. It returns false if the route is unknown,
 // or is being held back because the store was restored from a backup.
 func publishedRoute(s *service.Snapshot) (routetable.Route, bool) {
@@ -328,7 +313,10 @@ func (sc *storeCache) updateRevokedSlotsLocked(services map[string]*service.Snap
 	for name, s := range services {
 		route, _ := publishedRoute(s)
 		revoked, evicted := s.RevokedSlots(route, sc.isHostExcludedLocked)
-		changed = changed || !slices.Equal(revoked, sc.revokedSlots[name]) || evicted != sc.onExcludedHosts[name]
+		if !slices.Equal(revoked, sc.revokedSlots[name]) || evicted != sc.onExcludedHosts[name] {
+			changed = true
+			sc.staleRoutes.add(name)
+		}
 		if sc.onExcludedHosts[name] = evicted; !evicted {
 			delete(sc.onExcludedHosts, name)
 		}
@@ -378,10 +366,7 @@ func (c *Controller) State() State {
 	return State{t.cache, t.cluster}
 }
 
-// Routes returns the published routes and the number of the store commit that last changed them.
-func (s State) Routes() ([]routetable.Route, uint64) { return s.cache.publishedRoutes() }
-
-// RoutesChanged returns a channel that is closed when Routes next changes.
+// RoutesChanged returns a channel that is closed when a route next changes.
 func (s State) RoutesChanged() <-chan struct{} { return s.cache.routesChanged.Wait() }
 
 // HasService reports whether any record of the service exists.

@@ -38,15 +38,13 @@ func (u *testCache) commit(kind string, v any) {
 
 // routesText describes the published routes of hello.
 func (u *testCache) routesText() string {
-	for _, r := range first(u.publishedRoutes()) {
+	for _, r := range (State{cache: u.storeCache}).TakeRouteChanges(true).Routes {
 		if r.Service == "hello" {
 			return service.RouteText(r)
 		}
 	}
 	return "unknown"
 }
-
-func first(all []routetable.Route, _ uint64) []routetable.Route { return all }
 
 // Corrupt routes fall back to the last readable version. Without one they are unknown, not empty.
 func TestMirror_CorruptRoutesAreNotEmpty(t *testing.T) {

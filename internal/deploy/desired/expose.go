@@ -32,7 +32,7 @@ func (w *Writer) Expose(ctx context.Context, r Request, edit exposure.Edit) (e e
 			return err
 		}
 		tx.Put(exposure.Kind, r.Service, old.Version, e)
-		return w.setExposedHostNames(ctx, tx, r.Service, e.HostNames)
+		return w.setExposedHostNames(ctx, tx, r.Service, old, e.HostNames)
 	})
 	return e, sequence, err
 }
@@ -54,7 +54,7 @@ func (w *Writer) Unexpose(ctx context.Context, r Request) (uint64, error) {
 				"removing the exposure would make service %s reachable on more listeners", r.Service)
 		}
 		tx.Delete(exposure.Kind, r.Service, old.Version)
-		return w.setExposedHostNames(ctx, tx, r.Service, nil)
+		return w.setExposedHostNames(ctx, tx, r.Service, old, nil)
 	})
 }
 
@@ -113,8 +113,8 @@ func (w *Writer) checkExposable(ctx context.Context, e exposure.Exposure, s *ser
 	return nil
 }
 
-// setExposedHostNames claims hosts for a service's exposure, and releases its other claims.
-func (w *Writer) setExposedHostNames(ctx context.Context, tx *records.Tx, name string, hosts []string) error {
+// setExposedHostNames claims hosts for a service's exposure, and releases the other claims of old.
+func (w *Writer) setExposedHostNames(ctx context.Context, tx *records.Tx, name string, old service.Doc[exposure.Exposure], hosts []string) error {
 	own := service.HostNameClaim{Service: name, Exposed: true}
 	for _, host := range hosts {
 		claim, version, found, err := records.Get[service.HostNameClaim](ctx, w.Store, service.KindHostName, host)
@@ -126,15 +126,25 @@ func (w *Writer) setExposedHostNames(ctx context.Context, tx *records.Tx, name s
 		}
 		tx.Put(service.KindHostName, host, version, own)
 	}
-	// The previous exposure may be corrupt, so its claims are found by listing.
-	docs, _, err := w.Store.List(ctx, store.Query{Kind: service.KindHostName})
-	for _, d := range docs {
-		var claim service.HostNameClaim
-		if json.Unmarshal(d.Body, &claim) == nil && claim == own && !slices.Contains(hosts, d.Name) {
-			tx.Delete(d.Kind, d.Name, d.Version)
+	prefixes := old.Value.HostNames
+	if old.Exists() && old.Value.Service == "" { // corrupt, so any claim may be its own
+		prefixes = []string{""}
+	}
+	released := map[string]bool{}
+	for _, prefix := range prefixes {
+		docs, _, err := w.Store.List(ctx, store.Query{Kind: service.KindHostName, Prefix: prefix})
+		if err != nil {
+			return err
+		}
+		for _, d := range docs {
+			var claim service.HostNameClaim
+			if json.Unmarshal(d.Body, &claim) == nil && claim == own && !slices.Contains(hosts, d.Name) && !released[d.Name] {
+				released[d.Name] = true
+				tx.Delete(d.Kind, d.Name, d.Version)
+			}
 		}
 	}
-	return err
+	return nil
 }
 
 // requireNotExposed keeps a new deployed service from inheriting an external service's exposure.

@@ -89,27 +89,13 @@ func (ix *Index) Labels(s *service.Snapshot) map[string]string {
 	return ix.policies[s.Service].Value.Labels
 }
 
-// GatewayRoutes returns the routes to send to gateways: the routes of deployed services with their
-// effective visibility, and one for each exposed external service.
-func (ix *Index) GatewayRoutes(deployed []routetable.Route, snapshots map[string]*service.Snapshot) []routetable.Route {
-	out := make([]routetable.Route, 0, len(deployed)+len(ix.exposures))
-	for _, r := range deployed {
-		if ix.exposures[r.Service].Value.External {
-			continue // the tombstone of an earlier service with this name
-		}
-		if s := snapshots[r.Service]; s == nil { // a corrupt route can name any service
-			r.Visibility = routetable.Hidden
-		} else if !r.Deleted {
-			r.Visibility = max(r.Visibility, ix.Access(s).Visibility)
-		}
-		out = append(out, r)
+// ExternalRoute returns the gateways' route for a service, if it is exposed and not deployed.
+func (ix *Index) ExternalRoute(name string) (routetable.Route, bool) {
+	e := ix.exposures[name]
+	if !e.Value.External {
+		return routetable.Route{}, false
 	}
-	for name, e := range ix.exposures {
-		if e.Value.External {
-			r := e.Value.route()
-			r.Sequence, r.Visibility = e.Version, ix.Access(&service.Snapshot{Service: name}).Visibility
-			out = append(out, r)
-		}
-	}
-	return out
+	r := e.Value.route()
+	r.Service, r.Sequence, r.Visibility = name, e.Version, ix.Access(&service.Snapshot{Service: name}).Visibility
+	return r, true
 }

@@ -47,9 +47,10 @@ type Term interface {
 
 // Deployments is the deployment state that the engine reads. It is safe for concurrent use.
 type Deployments interface {
-	// Routes returns the published routes and the sequence of their last change.
-	Routes() ([]routetable.Route, uint64)
-	// RoutesChanged returns a channel that is closed when Routes next changes.
+	// TakeRouteChanges returns the routes of the services that may have changed since the last call, or
+	// every route if all is set.
+	TakeRouteChanges(all bool) routetable.Changes
+	// RoutesChanged returns a channel that is closed when a route next changes.
 	RoutesChanged() <-chan struct{}
 	// HasService reports whether any record of the service exists.
 	HasService(service string) bool
@@ -60,7 +61,7 @@ type Deployments interface {
 	// GatewayListeners returns the addresses at which clients should reach gateways.
 	GatewayListeners() routing.GatewayListeners
 	// ViewAttributes returns a with the protocol, labels and gateways of the service, if it is
-	// deployed. A change in the service advances the sequence that Routes returns.
+	// deployed. A change in the service counts as a change of its route.
 	ViewAttributes(service string, a view.Attributes, gateways routing.GatewayListeners) view.Attributes
 	// Activators returns those of the gateways' listeners that can wake the service.
 	Activators(service string, gateways routing.GatewayListeners) []string
@@ -74,7 +75,7 @@ type Deployments interface {
 	// IsHostExcluded reports whether the host is revoked or retired.
 	IsHostExcluded(host string) bool
 	// HasInstancesOnExcludedHosts reports whether a routed revision still has an instance placed on a
-	// revoked or retired host. A change advances the sequence that Routes returns.
+	// revoked or retired host. A change counts as a change of the route.
 	HasInstancesOnExcludedHosts(service string) bool
 	// ReadinessCheck returns the revision's readiness probe. Its type is empty if probers cannot run it.
 	ReadinessCheck(service, revision string) fleet.NetworkCheck

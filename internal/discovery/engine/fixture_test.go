@@ -141,9 +141,10 @@ var epochKey = store.Key{Kind: leader.Kind, Name: "epoch"}
 
 // fakeLeader is a Leader whose commits are fenced by the stored epoch.
 type fakeLeader struct {
-	revoked []routetable.SlotRange // guarded by mu
-	evicted bool                   // guarded by mu
-	retired bool
+	takenSequence atomic.Uint64
+	revoked       []routetable.SlotRange // guarded by mu
+	evicted       bool                   // guarded by mu
+	retired       bool
 
 	store   store.Store
 	number  uint64
@@ -192,13 +193,23 @@ func (l *fakeLeader) Commit(ctx context.Context, writes []store.Write) error {
 	return err
 }
 
-func (l *fakeLeader) Routes() ([]routetable.Route, uint64) {
+func (l *fakeLeader) TakeRouteChanges(all bool) routetable.Changes {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.deleted {
-		return nil, 2
+		return l.changesAt(2, all)
 	}
-	return []routetable.Route{{Service: "s", Revoked: l.revoked, Splits: []routetable.Split{{Revision: "s-00001", Percent: 100, Group: "s-00001", Allowed: []string{"s-00001"}}}}}, uint64(1 + len(l.revoked))
+	r := routeTo("s-00001")
+	r.Revoked = l.revoked
+	return l.changesAt(uint64(1+len(l.revoked)), all, r)
+}
+
+// changesAt returns all routes if the engine has not received the sequence yet, and otherwise none.
+func (l *fakeLeader) changesAt(sequence uint64, all bool, routes ...routetable.Route) routetable.Changes {
+	if l.takenSequence.Swap(sequence) == sequence && !all {
+		return routetable.Changes{Sequence: sequence}
+	}
+	return routetable.Changes{Sequence: sequence, Full: true, Routes: routes}
 }
 
 func (l *fakeLeader) RoutesChanged() <-chan struct{} { return nil }

@@ -21,10 +21,10 @@ type routingLeader struct {
 	changed  chan struct{}
 }
 
-func (l *routingLeader) Routes() ([]routetable.Route, uint64) {
+func (l *routingLeader) TakeRouteChanges(all bool) routetable.Changes {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.routes, l.sequence
+	return l.changesAt(l.sequence, all, l.routes...)
 }
 
 func (l *routingLeader) RoutesChanged() <-chan struct{} {

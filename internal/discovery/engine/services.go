@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -74,36 +75,45 @@ func (ls *leaderState) syncRoutes() {
 	ls.syncRevocations()
 	ls.syncZoneLimits()
 	ls.failover.sync()
-	all, at := ls.leader.Routes()
 	gateways := ls.leader.GatewayListeners()
-	if at == ls.publisher.routesSequence && gateways.Equal(ls.gateways) {
-		return
+	changes := ls.leader.TakeRouteChanges(ls.publisher.routesSequence == 0 || !gateways.Equal(ls.gateways))
+	ls.publisher.routesSequence, ls.gateways = changes.Sequence, gateways
+	for _, r := range changes.Routes {
+		ls.applyRoute(r)
 	}
-	ls.publisher.routesSequence, ls.gateways = at, gateways
-	routed := map[string]bool{} // by service
-	for _, r := range all {
-		if routed[r.Service] = true; ls.services[r.Service] == nil {
-			ls.applySettings(r.Service)
+	unrouted := changes.Unrouted
+	if changes.Full {
+		others := maps.Clone(ls.services)
+		for _, r := range changes.Routes {
+			delete(others, r.Service)
 		}
-		ls.applyAttributes(r.Service)
-		ls.eval.SetAwaitingReplacements(r.Service, ls.leader.HasInstancesOnExcludedHosts(r.Service))
-		s := ls.services[r.Service]
-		if old := s.route; s.routed && routetable.SameRouting(old, r) && slices.Equal(old.Revoked, r.Revoked) {
-			continue
-		}
-		s.route, s.routed, s.routePending = r, true, true
-		ls.eval.SetRoute(r)
-		ls.inventory.ApplyRoute(r)
+		unrouted = slices.Collect(maps.Keys(others))
 	}
-	for name, s := range ls.services {
-		if !routed[name] {
+	for _, name := range unrouted {
+		if s := ls.services[name]; s != nil {
 			s.route, s.routed = routetable.Route{}, false
 			if ls.failover.services[name] { // its exposure or the gateways may have changed
 				ls.applyAttributes(name)
 			}
+			ls.forgetIfUnused(name)
 		}
 	}
-	ls.forgetServices()
+}
+
+// applyRoute passes on a service's route, and the settings that are published with it.
+func (ls *leaderState) applyRoute(r routetable.Route) {
+	if ls.services[r.Service] == nil {
+		ls.applySettings(r.Service)
+	}
+	ls.applyAttributes(r.Service)
+	ls.eval.SetAwaitingReplacements(r.Service, ls.leader.HasInstancesOnExcludedHosts(r.Service))
+	s := ls.services[r.Service]
+	if old := s.route; s.routed && routetable.SameRouting(old, r) && slices.Equal(old.Revoked, r.Revoked) {
+		return
+	}
+	s.route, s.routed, s.routePending = r, true, true
+	ls.eval.SetRoute(r)
+	ls.inventory.ApplyRoute(r)
 }
 
 // syncRevocations passes the revoked identities to the code that builds views, if they have changed.
@@ -127,16 +137,20 @@ func (ls *leaderState) syncRevocations() {
 // route, and some services never have one. An exposed service keeps its empty view for gateways,
 // and one that fails over keeps it for all clients.
 func (ls *leaderState) forgetServices() {
-	for name, s := range ls.services {
-		if !s.routed && len(ls.reg.ByService(name)) == 0 && !ls.leader.IsExposed(name) && !ls.failover.services[name] {
-			ls.eval.RemoveService(name)
-			ls.engine.cfg.Publisher.Forget(name)
-			delete(ls.services, name)
-			ls.alerts.dropServiceAlerts(name)
-			ls.publisher.pending.Done(name)
-			ls.latency.forget(name)
-			ls.guards.setZones(name, nil)
-		}
+	for name := range ls.services {
+		ls.forgetIfUnused(name)
+	}
+}
+
+func (ls *leaderState) forgetIfUnused(name string) {
+	if !ls.services[name].routed && len(ls.reg.ByService(name)) == 0 && !ls.leader.IsExposed(name) && !ls.failover.services[name] {
+		ls.eval.RemoveService(name)
+		ls.engine.cfg.Publisher.Forget(name)
+		delete(ls.services, name)
+		ls.alerts.dropServiceAlerts(name)
+		ls.publisher.pending.Done(name)
+		ls.latency.forget(name)
+		ls.guards.setZones(name, nil)
 	}
 }
 

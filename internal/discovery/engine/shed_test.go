@@ -189,11 +189,11 @@ type switchingLeader struct {
 	switched atomic.Bool
 }
 
-func (l *switchingLeader) Routes() ([]routetable.Route, uint64) {
+func (l *switchingLeader) TakeRouteChanges(all bool) routetable.Changes {
 	if !l.switched.Load() {
-		return l.fakeLeader.Routes()
+		return l.fakeLeader.TakeRouteChanges(all)
 	}
-	return []routetable.Route{{Service: "s", Splits: []routetable.Split{{Revision: "s-00002", Percent: 100, Group: "s-00002", Allowed: []string{"s-00002"}}}}}, 2
+	return l.changesAt(2, all, routeTo("s-00002"))
 }
 
 func TestShedding_RolloutKeepsLiveEndpoints(t *testing.T) {

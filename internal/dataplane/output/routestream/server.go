@@ -100,7 +100,7 @@ func ServerOptions() []grpc.ServerOption {
 
 // Offer publishes t to current and future gateways without waiting for them. It does nothing if t is
 // older than the current table or the server has stepped down. Offering a table again repairs
-// gateways whose routes have drifted.
+// gateways whose routes have drifted. Updates are cheapest if t was derived from the previous table.
 func (s *Server) Offer(t *routetable.Table) {
 	if t == nil {
 		return
@@ -114,7 +114,6 @@ func (s *Server) Offer(t *routetable.Table) {
 		s.cfg.Log.Warn("ignoring an outdated route table", "offered", t.Version, "newest", s.newest.Version)
 		return
 	}
-	t = shareUnchanged(s.newest, t)
 	if n := len(s.recent); n > 0 && s.recent[n-1].Version == t.Version {
 		s.recent = s.recent[:n-1] // offered again
 	}
@@ -125,19 +124,6 @@ func (s *Server) Offer(t *routetable.Table) {
 	}
 	clear(s.updateCache)
 	s.tableChanged.Notify()
-}
-
-// shareUnchanged returns a copy of t that shares the memory of unchanged routes with oldTable.
-func shareUnchanged(oldTable, t *routetable.Table) *routetable.Table {
-	if oldTable == nil {
-		return t
-	}
-	out, err := oldTable.Apply(t.DeltaFrom(oldTable))
-	if err != nil { // unreachable: the delta is based on oldTable
-		return t
-	}
-	out.MinDeltaBase = t.MinDeltaBase
-	return out
 }
 
 // States returns every registered gateway, connected or not, ordered by name.

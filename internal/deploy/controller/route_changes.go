@@ -1,0 +1,116 @@
+package controller
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+)
+
+// staleRoutes lists, for each of the two readers of routes, the services whose route or published
+// settings may have changed since its last read. It is guarded by storeCache.mu.
+type staleRoutes struct{ gateways, discovery serviceSet }
+
+// serviceSet is a set of service names. The nil set stands for all services.
+type serviceSet map[string]struct{}
+
+// maxStaleRoutes bounds a set whose reader does not run.
+const maxStaleRoutes = 100_000
+
+func (s *serviceSet) add(name string) {
+	if len(*s) >= maxStaleRoutes {
+		*s = nil
+	}
+	if *s != nil {
+		(*s)[name] = struct{}{}
+	}
+}
+
+// take empties the set and returns its previous content.
+func (s *serviceSet) take() (names []string, all bool) {
+	names, all = slices.Collect(maps.Keys(*s)), *s == nil
+	*s = serviceSet{}
+	return names, all
+}
+
+func (r *staleRoutes) add(name string) {
+	r.gateways.add(name)
+	r.discovery.add(name)
+}
+
+func (r *staleRoutes) addAll() { *r = staleRoutes{} }
+
+// addRecord marks the services that depend on a record outside their own snapshots.
+func (r *staleRoutes) addRecord(k store.Key) {
+	switch k.Kind {
+	case exposure.Kind, exposure.KindPolicy:
+		r.add(k.Name)
+	case service.KindHostName: // a service cannot fail over if its name is another's host name
+		r.discovery.add(k.Name)
+	case authz.KindMode:
+		r.addAll()
+	}
+}
+
+// takeGatewayRoutes returns the changes to the gateways' routes since the last call. Routes and the
+// records that restrict them are read as of one commit, so no table shows a private service.
+func (sc *storeCache) takeGatewayRoutes() routetable.Changes {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	names, all := sc.staleRoutes.gateways.take()
+	if all {
+		names = slices.AppendSeq(sc.access.Exposed(), maps.Keys(sc.services))
+	}
+	c := routetable.Changes{Sequence: sc.routesSequence, Full: all}
+	for _, name := range names {
+		r, routed := sc.access.ExternalRoute(name) // replaces the tombstone of an earlier service
+		if !routed {
+			if r, routed = sc.routeLocked(name); routed && !r.Deleted {
+				r.Visibility = max(r.Visibility, sc.access.Access(sc.services[name]).Visibility)
+			}
+		}
+		c.Add(name, r, routed)
+	}
+	return c
+}
+
+// routeLocked returns a service's published route. A service whose routes record is corrupt keeps
+// its last known good route. It has none if that is unknown, or if the record names another service.
+func (sc *storeCache) routeLocked(name string) (routetable.Route, bool) {
+	s := sc.services[name]
+	if s == nil {
+		return routetable.Route{}, false
+	}
+	r, ok := publishedRoute(s)
+	r.Revoked = sc.revokedSlots[name]
+	return r, ok && r.Service == name
+}
+
+// routesSequenceNumber returns the sequence number of the last commit that changed the route table.
+func (sc *storeCache) routesSequenceNumber() uint64 {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return sc.routesSequence
+}
+
+// TakeRouteChanges returns the published routes of the services whose route or published settings may
+// have changed since the last call. If all is set, it returns every route. It has only one caller.
+func (s State) TakeRouteChanges(all bool) routetable.Changes {
+	sc := s.cache
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	names, overflowed := sc.staleRoutes.discovery.take()
+	c := routetable.Changes{Sequence: sc.routesSequence, Full: all || overflowed}
+	if c.Full {
+		names = slices.Collect(maps.Keys(sc.services))
+	}
+	for _, name := range names {
+		r, routed := sc.routeLocked(name)
+		c.Add(name, r, routed)
+	}
+	return c
+}

@@ -1,0 +1,81 @@
+package controller
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// randomRouteRecord returns a change to one of the records that decide a service's route.
+func randomRouteRecord(t *testing.T, random *rand.Rand, version uint64) store.Change {
+	name, either := fmt.Sprint("s", random.IntN(5)), func() bool { return random.IntN(2) == 0 }
+	k, value := store.Key{Name: name}, any(nil)
+	switch random.IntN(5) {
+	case 0:
+		k.Kind, value = service.KindRoutes, service.Routes{Current: routetable.Route{Service: name, Deleted: either()}, Withheld: either()}
+	case 1:
+		k.Kind, value = exposure.Kind, exposure.Exposure{Service: name, External: either(), ClusterLocal: either(), Concurrency: 1}
+	case 2:
+		k.Kind, value = exposure.KindPolicy, map[string][]string{"allowedCallers": {"service/web"}}
+	case 3:
+		k.Kind, value = service.KindDesired, service.Desired{Service: name}
+	case 4:
+		k, value = store.Key{Kind: authz.KindMode, Name: "region"}, "corrupt, which denies"
+	}
+	body, err := json.Marshal(value)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return store.Change{Document: store.Document{Key: k, Version: version, Body: body}, Deleted: random.IntN(3) == 0}
+}
+
+func TestRouteChanges_MatchFullLoad(t *testing.T) {
+	random, cache, stored := rand.New(rand.NewPCG(1, 1)), newStoreCache(""), map[store.Key]store.Document{}
+	var gateways, discovery *routetable.Table
+	for version := uint64(1); version <= 1000; version++ {
+		change := randomRouteRecord(t, random, version)
+		if stored[change.Key] = change.Document; change.Deleted {
+			delete(stored, change.Key)
+		}
+		if cache.apply(store.Commit{Sequence: version, Changes: []store.Change{change}}); random.IntN(3) == 0 {
+			continue
+		}
+		gateways = gateways.With(view.Epoch{}, cache.takeGatewayRoutes())
+		discovery = discovery.With(view.Epoch{}, State{cache: cache}.TakeRouteChanges(false))
+		loaded := newStoreCache("")
+		loaded.load(slices.Collect(maps.Values(stored)), version)
+		if diff := cmp.Diff(gateways.With(view.Epoch{}, loaded.takeGatewayRoutes()).Routes(), gateways.Routes()); diff != "" {
+			t.Fatalf("commit %d: the gateways' routes differ:\n%s", version, diff)
+		}
+		if diff := cmp.Diff(discovery.With(view.Epoch{}, State{cache: loaded}.TakeRouteChanges(true)).Routes(), discovery.Routes()); diff != "" {
+			t.Fatalf("commit %d: discovery's routes differ:\n%s", version, diff)
+		}
+	}
+}
+
+func TestRouteChanges_ListOnlyChangedServices(t *testing.T) {
+	cache := steadyTerm(t, 100).cache
+	take := func() [2]routetable.Changes {
+		return [2]routetable.Changes{cache.takeGatewayRoutes(), State{cache: cache}.TakeRouteChanges(false)}
+	}
+	take()
+	key := store.Key{Kind: exposure.Kind, Name: cache.serviceSnapshots()[0].Service}
+	cache.apply(store.Commit{Sequence: 1 << 20, Changes: []store.Change{{Document: store.Document{Key: key, Version: 1 << 20, Body: []byte("{}")}}}})
+	for _, c := range take() {
+		if c.Full || len(c.Routes) != 1 || len(c.Unrouted) != 0 {
+			t.Errorf("full %v, %d routes and %d unrouted services; want one route", c.Full, len(c.Routes), len(c.Unrouted))
+		}
+	}
+}
