@@ -27,6 +27,9 @@ RACE_SKIP = ^TestCrashpoints$$(awk '/^(Test|Fuzz)/ { printf "|^%s$$", $$1 }' $(R
 # The tag xds marks programs that import gRPC's xds package, which is slow to compile.
 ALL_TAGS := integration,slow,privileged,xds,cloud
 CRASHPOINTS := ./internal/testutil/crashpoints
+# Without a package argument, go test streams the progress. The labels name the case in a panic.
+CRASHPOINT_PAIRS = GODEBUG=tracebacklabels=1 go test -C $(CRASHPOINTS) -vet=off -tags integration -timeout 0 \
+  -shards '$(or $(SHARDS),0-39)' -operation '$(value OPERATION)'
 
 .PHONY: build
 build: ## build bin/fairlead (the default)
@@ -64,7 +67,7 @@ test-all: ## run every test, including slow ones and those that need root
 	@scripts/deps.sh all
 	$(GOTEST) -tags $(ALL_TAGS) $$(go list ./... | grep -vE '/(crashpoints|e2e)$$')
 	$(GOTEST) -tags $(ALL_TAGS) ./e2e
-	$(GOTEST) -tags $(ALL_TAGS) $(CRASHPOINTS) -pairs=sample
+	$(GOTEST) -tags $(ALL_TAGS) $(CRASHPOINTS) -sample=50
 	$(RACE_ENV) $(GOTEST) -tags $(ALL_TAGS) $(RACE) -run '^TestCrashpoints$$/^(deploy|delete)$$' $(CRASHPOINTS)
 
 .PHONY: lint
@@ -102,8 +105,12 @@ soak: ## deploy repeatedly under load while killing each role in turn (needs roo
 	go test -tags slow,privileged ./e2e -count=1 -run 'TestSoak_' -soak=$${SOAK:-1000x200ms,100x3s} -timeout 3h -v
 
 .PHONY: crashpoints
-crashpoints: ## test one shard of all controller fault pairs (SHARD=0/40 to 39/40); single faults and sampled pairs run in make test-all
-	FAIRLEAD_SHARD=$${SHARD:-0/40} go test -tags integration $(CRASHPOINTS) -count=1 -run Crashpoints -pairs=all -timeout 30m
+crashpoints: ## run all pairs of controller faults, resuming an earlier run (takes hours; limit with SHARDS=0-9 or OPERATION=regexp)
+	@$(CRASHPOINT_PAIRS) -run '^TestCrashpoints$$' -state '$(abspath $(or $(STATE),.crashpoints-state))' -commit '$(VERSION)'
+
+.PHONY: crashpoints-sample
+crashpoints-sample: ## run random pairs of controller faults (SIZE=200 for each operation, SEED, OPERATION=regexp)
+	@$(CRASHPOINT_PAIRS) -run '^TestCrashpoints' -sample $(or $(SIZE),200) $(if $(SEED),-seed $(SEED))
 
 .PHONY: mutants
 mutants: ## break each deployment invariant and check that its test fails (filter with RULE=text)

@@ -20,9 +20,9 @@ func benchCrashpoints(ctx context.Context, b *bench) (*section, error) {
 	}
 	args := []string{"test", "-tags=integration", "-count=1", "-run", "^TestCrashpoints$", "-v", "-timeout", "30m"}
 	if b.quick {
-		args = append(args, pkg, "-pairs=none")
+		args = append(args, pkg)
 	} else {
-		args = append(args, pkg, "-pairs=sample")
+		args = append(args, pkg, "-sample=50", "-seed=1")
 	}
 	startedAt := time.Now()
 	out, err := runCommand(ctx, "..", "go", args...)

@@ -67,6 +67,7 @@ type cluster struct {
 	watching     sync.WaitGroup
 	cachedAt     uint64 // store sequence of cached
 	cached       snapshot
+	decoded      sync.Map // by documentVersion
 
 	hasBadRelease atomic.Bool // the second revision fails its requests
 }
@@ -259,6 +260,32 @@ func (w *cluster) decode(d store.Document, v any) {
 	}
 }
 
+// documentVersion identifies the contents of a document.
+type documentVersion struct {
+	store.Key
+	version uint64
+}
+
+// decodeOnce decodes each version of a document once. The caller must not modify the result.
+func decodeOnce[T any](w *cluster, d store.Document) T {
+	key := documentVersion{d.Key, d.Version}
+	if v, ok := w.decoded.Load(key); ok {
+		return v.(T)
+	}
+	var v T
+	w.decode(d, &v)
+	w.decoded.Store(key, v)
+	return v
+}
+
+func (w *cluster) list(q store.Query) (docs []store.Document, sequence uint64) {
+	docs, sequence, err := w.store.List(w.t.Context(), q)
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	return docs, sequence
+}
+
 // snapshot is the decoded contents of the store.
 type snapshot struct {
 	desired   *service.Desired
@@ -270,31 +297,23 @@ type snapshot struct {
 }
 
 func (w *cluster) snapshot() snapshot {
-	docs, sequence, err := w.store.List(w.t.Context(), store.Query{})
-	if err != nil {
-		w.t.Fatal(err)
-	}
-	if sequence == w.cachedAt && sequence > 0 {
+	if _, sequence := w.list(store.Query{Kind: "none"}); sequence == w.cachedAt && sequence > 0 {
 		return w.cached
 	}
+	docs, sequence := w.list(store.Query{})
 	f := snapshot{revisions: map[string]service.Revision{}}
 	for _, d := range docs {
 		switch d.Kind {
 		case service.KindDesired:
-			f.desired = &service.Desired{}
-			w.decode(d, f.desired)
+			f.desired = new(decodeOnce[service.Desired](w, d))
 		case service.KindCatalog:
-			w.decode(d, &f.catalog)
+			f.catalog = decodeOnce[service.Catalog](w, d)
 		case service.KindRoutes:
-			w.decode(d, &f.routes)
+			f.routes = decodeOnce[service.Routes](w, d)
 		case service.KindRevision:
-			var r service.Revision
-			w.decode(d, &r)
-			f.revisions[d.Name] = r
+			f.revisions[d.Name] = decodeOnce[service.Revision](w, d)
 		case service.KindSaga:
-			var r saga.Record
-			w.decode(d, &r)
-			f.sagas = append(f.sagas, r)
+			f.sagas = append(f.sagas, decodeOnce[saga.Record](w, d))
 		}
 		switch d.Kind {
 		case service.KindGateway, service.KindHost, leader.Kind, service.KindRoutes, engine.KindIDReservation:

@@ -1,7 +1,6 @@
 package crashpoints_test
 
 import (
-	"flag"
 	"fmt"
 	"hash/fnv"
 	"strings"
@@ -12,11 +11,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
-)
-
-var (
-	pairs = flag.String("pairs", "none", "fault pairs to test: none, sample or all")
-	only  = flag.String("case", "", "run only the case with this ID, as printed by a failure")
 )
 
 // testCase is an operation and the faults to inject into it, in order.
@@ -49,7 +43,7 @@ func (p testCase) misreported() map[string]bool {
 // parseCase is the inverse of testCase.id.
 func parseCase(t *testing.T, id string) testCase {
 	parts := strings.Split(id, " | ")
-	for _, o := range operations() {
+	for _, o := range allOperations() {
 		if o.name != parts[0] {
 			continue
 		}
@@ -94,11 +88,14 @@ type result struct {
 
 // run runs a case and fails the test if an invariant is violated.
 func run(t *testing.T, p testCase, open func(t *testing.T) store.Store) (res result) {
+	faults := crashpoints.Plan{}
+	for i := range p.points {
+		faults[p.points[i].Name()] = p.faults[i]
+	}
+	if p.op.job != nil {
+		return runJobScenario(t, *p.op.job, faults)
+	}
 	synctest.Test(t, func(t *testing.T) {
-		faults := crashpoints.Plan{}
-		for i := range p.points {
-			faults[p.points[i].Name()] = p.faults[i]
-		}
 		points := crashpoints.New(faults)
 		w := newCluster(t, open(t), points, p.op)
 		defer w.close()
@@ -143,7 +140,7 @@ func (w *cluster) wantStable(p testCase, desc string, e expected) {
 		problem += "\ninvariant violations:\n" + broken
 	}
 	if problem != "" {
-		w.t.Fatalf("%s: %s\nto reproduce: go test -tags integration ./internal/testutil/crashpoints -case %q\n%s", desc, problem, p.id(), w.dump())
+		w.t.Fatalf("%s: %s\ncase: %s\n%s", desc, problem, p.id(), w.dump())
 	}
 }
 

@@ -3,13 +3,17 @@
 package crashpoints_test
 
 import (
+	"cmp"
+	"flag"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"runtime/debug"
+	"runtime/pprof"
+	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -17,11 +21,158 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
 )
 
-// Sampling rates, as one in N, for fault pairs and for repeating a case on SQLite.
-const (
-	pairSampleRate   = 400
-	sqliteSampleRate = 50
+var (
+	only       = flag.String("case", "", "run only the case with this ID, as printed by a failure")
+	sampleSize = flag.Int("sample", 0, "after the single faults, run this many random fault pairs for each operation")
+	sampleSeed = flag.Uint64("seed", uint64(rand.Uint32()), "seed for -sample (random unless set)")
+	statePath  = flag.String("state", "", "run all fault pairs, recording progress in this file and resuming from it")
+	commit     = flag.String("commit", "unknown", "name of the code under test, for the -state file")
+	selected   = flag.String("operation", "", "run only the operations that match this regular expression")
+	shardRange = flag.String("shards", "0-39", "run only the fault pairs in this shard or range of shards")
 )
+
+// sqliteSampleRate is the share of cases, as one in N, that are repeated on SQLite.
+const sqliteSampleRate = 50
+
+func TestMain(m *testing.M) {
+	flag.Parse()
+	debug.SetGCPercent(800) // cases allocate quickly, and little memory stays live
+	if *sampleSize > 0 {
+		fmt.Printf("Sampling %d fault pairs for each operation with seed %d.\n", *sampleSize, *sampleSeed)
+	}
+	m.Run()
+}
+
+// TestCrashpoints injects every fault at every controller call of every operation. With -sample or
+// -state, it also injects a second fault at the calls that follow the first.
+func TestCrashpoints(t *testing.T) {
+	switch {
+	case *only != "":
+		runCase(t, parseCase(t, *only))
+	case *statePath != "":
+		runAllPairs(t, *statePath, selectOperations(t, allOperations()), selectShards(t))
+	default:
+		runSinglesAndSample(t, operations())
+	}
+}
+
+// TestCrashpoints_Jobs injects every fault at every store and host call of every job scenario.
+func TestCrashpoints_Jobs(t *testing.T) { runSinglesAndSample(t, jobOperations()) }
+
+func runSinglesAndSample(t *testing.T, ops []operation) {
+	shards := selectShards(t)
+	for _, o := range selectOperations(t, ops) {
+		t.Run(o.name, func(t *testing.T) {
+			t.Parallel()
+			var pairs []testCase
+			singles := singleFaults(t, o)
+			for _, single := range singles {
+				if res, ok := runSubtest(t, single); ok && *sampleSize > 0 {
+					pairs = append(pairs, shards.filter(withSecondFault(single, res.seen))...)
+				}
+			}
+			if *sampleSize == 0 {
+				return
+			}
+			chosen, injected := sample(pairs, *sampleSize, *sampleSeed), 0
+			for _, pair := range chosen {
+				if res, _ := runSubtest(t, pair); res.hit == 2 {
+					injected++
+				}
+			}
+			fmt.Printf("%s: ran %d single faults and %d of the %d pairs in shards %s; %d passed with both faults injected.\n",
+				o.name, len(singles), len(chosen), len(pairs), *shardRange, injected)
+		})
+	}
+}
+
+// sample returns up to n of the cases. Whether a case is preferred to another depends only on the seed
+// and their IDs, so a call that occurs in only some runs barely changes the result.
+func sample(cases []testCase, n int, seed uint64) []testCase {
+	type ranked struct {
+		testCase
+		rank uint64
+	}
+	all := make([]ranked, len(cases))
+	for i, c := range cases {
+		all[i] = ranked{c, rand.NewPCG(seed, uint64(hash(c.id()))).Uint64()}
+	}
+	slices.SortFunc(all, func(a, b ranked) int { return cmp.Compare(a.rank, b.rank) })
+	out := make([]testCase, min(n, len(all)))
+	for i := range out {
+		out[i] = all[i].testCase
+	}
+	return out
+}
+
+// singleFaults runs an operation without faults, and returns a case for each fault at each of its calls.
+func singleFaults(t *testing.T, o operation) []testCase {
+	baseline := run(t, testCase{op: o}, inMemory)
+	if len(baseline.seen) < 3 {
+		t.Fatalf("only %d points were seen", len(baseline.seen))
+	}
+	return withFaultAt(testCase{op: o}, baseline.seen)
+}
+
+// withSecondFault returns the pairs that start with a single fault. seen lists the calls of its run.
+func withSecondFault(single testCase, seen []crashpoints.Point) []testCase {
+	first := single.points[0].Name()
+	i := slices.IndexFunc(seen, func(p crashpoints.Point) bool { return p.Name() == first })
+	if i < 0 {
+		return nil
+	}
+	return withFaultAt(single, seen[i+1:])
+}
+
+// withFaultAt returns the cases that add one fault at one of the points to c.
+func withFaultAt(c testCase, points []crashpoints.Point) (out []testCase) {
+	for _, point := range points {
+		at := append(slices.Clip(c.points), point)
+		for _, f := range point.Faults {
+			if c.op.exclusive && f == crashpoints.Reordered {
+				continue // reordering an assign after its stop unavoidably overlaps two instances
+			}
+			out = append(out, testCase{c.op, at, append(slices.Clip(c.faults), f)})
+		}
+	}
+	return out
+}
+
+// runSubtest runs a case as a subtest. If it fails, it prints the command that reproduces the failure
+// at once, because the output of tests appears only when they end.
+func runSubtest(t *testing.T, c testCase) (res result, passed bool) {
+	if !t.Run(c.id(), func(t *testing.T) { res = runCase(t, c); passed = !t.Failed() }) {
+		fmt.Println("Failed:", reproduceCommand(c.id()))
+	}
+	return res, passed
+}
+
+func reproduceCommand(id string) string {
+	return fmt.Sprintf("go test -tags integration ./internal/testutil/crashpoints -run '^TestCrashpoints$' -case '%s'", id)
+}
+
+// runCase runs a case in memory, and some cases also on SQLite.
+func runCase(t *testing.T, c testCase) result {
+	// A panic ends the process. With GODEBUG=tracebacklabels=1, its stack trace names the case.
+	pprof.SetGoroutineLabels(pprof.WithLabels(t.Context(), pprof.Labels("case", c.id())))
+	res := run(t, c, inMemory)
+	if c.op.job != nil {
+		return res
+	}
+	if len(c.points) == 1 && res.hit == 0 && !mayVary(c.points[0].Call) {
+		t.Errorf("the point was not reached: the operation is not deterministic")
+	}
+	if hash("again "+c.id())%sqliteSampleRate == 0 {
+		run(t, c, onDisk)
+	}
+	return res
+}
+
+// mayVary reports whether the number of such calls depends on batching, as it does for reports and
+// the discovery engine's writes.
+func mayVary(call string) bool {
+	return strings.HasPrefix(call, "report ") || strings.Contains(call, history.KindTransition+" ") || strings.Contains(call, history.KindInstance+" ")
+}
 
 func onDisk(t *testing.T) store.Store {
 	parent := "/dev/shm"
@@ -38,119 +189,4 @@ func onDisk(t *testing.T) store.Store {
 		t.Fatal(err)
 	}
 	return s
-}
-
-// shard returns a filter for the cases selected by FAIRLEAD_SHARD=i/n, where i starts at 0.
-func shard(t *testing.T) func(id string) bool {
-	s := os.Getenv("FAIRLEAD_SHARD")
-	if s == "" {
-		return func(string) bool { return true }
-	}
-	var i, n uint32
-	if _, err := fmt.Sscanf(s, "%d/%d", &i, &n); err != nil || n == 0 || i >= n {
-		t.Fatalf("FAIRLEAD_SHARD=%q is not i/n", s)
-	}
-	return func(id string) bool { return hash(id)%n == i }
-}
-
-// TestCrashpoints injects every fault at every controller call of every operation. With -pairs, it
-// also injects a second fault at the calls that follow the first.
-func TestCrashpoints(t *testing.T) {
-	if *only != "" {
-		run(t, parseCase(t, *only), inMemory)
-		return
-	}
-	inShard, started := shard(t), time.Now()
-	var cases atomic.Int64
-	t.Cleanup(func() {
-		took := time.Since(started)
-		t.Logf("%d cases in %s: %.0f per minute", cases.Load(), took.Round(time.Second), float64(cases.Load())/took.Minutes())
-	})
-	for _, o := range operations() {
-		t.Run(o.name, func(t *testing.T) {
-			t.Parallel()
-			baseline := run(t, testCase{op: o}, inMemory)
-			if len(baseline.seen) < 3 {
-				t.Fatalf("only %d points were seen", len(baseline.seen))
-			}
-			for _, point := range baseline.seen {
-				for _, f := range point.Faults {
-					if o.exclusive && f == crashpoints.Reordered {
-						continue // reordering an assign after its stop unavoidably overlaps two instances
-					}
-					p := testCase{o, []crashpoints.Point{point}, []crashpoints.Fault{f}}
-					runWithPairs(t, p, inShard, &cases)
-				}
-			}
-		})
-	}
-}
-
-// mayVary reports whether the number of such calls depends on batching, as it does for reports and
-// the discovery engine's writes.
-func mayVary(call string) bool {
-	return strings.HasPrefix(call, "report ") || strings.Contains(call, history.KindTransition+" ") || strings.Contains(call, history.KindInstance+" ")
-}
-
-// runWithPairs runs a single-fault case and the fault pairs that start with it.
-func runWithPairs(t *testing.T, p testCase, inShard func(string) bool, cases *atomic.Int64) {
-	if *pairs != "all" && !inShard(p.id()) {
-		return
-	}
-	var res result
-	ok := t.Run(p.id(), func(t *testing.T) {
-		cases.Add(1)
-		res = run(t, p, inMemory)
-		if res.hit == 0 && !mayVary(p.points[0].Call) {
-			t.Errorf("the point was not reached: the operation is not deterministic")
-		}
-		if hash(p.id())%sqliteSampleRate == 0 {
-			run(t, p, onDisk)
-		}
-	})
-	if !ok || *pairs == "none" {
-		return
-	}
-	after := false
-	for _, second := range res.seen {
-		if second.Name() == p.points[0].Name() {
-			after = true
-			continue
-		}
-		if !after {
-			continue
-		}
-		for _, f := range second.Faults {
-			if p.op.exclusive && f == crashpoints.Reordered {
-				continue
-			}
-			both := testCase{p.op, []crashpoints.Point{p.points[0], second}, []crashpoints.Fault{p.faults[0], f}}
-			if !inShard(both.id()) || *pairs == "sample" && hash(both.id())%pairSampleRate != 0 {
-				continue
-			}
-			t.Run(both.id(), func(t *testing.T) {
-				cases.Add(1)
-				run(t, both, inMemory)
-				if hash("again "+both.id())%sqliteSampleRate == 0 {
-					run(t, both, onDisk)
-				}
-			})
-		}
-	}
-}
-
-// TestCrashpoints_Jobs injects every fault at every store and host call of every scenario.
-func TestCrashpoints_Jobs(t *testing.T) {
-	for _, s := range jobScenarios() {
-		t.Run(s.name, func(t *testing.T) {
-			t.Parallel()
-			for _, point := range runJobScenario(t, s, nil) {
-				for _, fault := range point.Faults {
-					t.Run(point.Name()+" = "+string(fault), func(t *testing.T) {
-						runJobScenario(t, s, crashpoints.Plan{point.Name(): fault})
-					})
-				}
-			}
-		})
-	}
 }

@@ -30,6 +30,13 @@ type jobScenario struct {
 	run  func(c *jobCluster)
 }
 
+func jobOperations() (ops []operation) {
+	for _, s := range jobScenarios() {
+		ops = append(ops, operation{name: "job " + s.name, job: &s})
+	}
+	return ops
+}
+
 func jobScenarios() []jobScenario {
 	scenarios := []jobScenario{
 		{"retries", job.Spec{Tasks: 3, MaxRetries: 1}, func(c *jobCluster) {
@@ -183,8 +190,8 @@ func (c *jobCluster) requireOnly(kinds ...string) {
 }
 
 // runJobScenario runs a scenario with the planned faults, deletes the job, and checks that nothing is
-// left. It returns the calls that the control plane made.
-func runJobScenario(t *testing.T, s jobScenario, plan crashpoints.Plan) (calls []crashpoints.Point) {
+// left.
+func runJobScenario(t *testing.T, s jobScenario, plan crashpoints.Plan) (res result) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		c := &jobCluster{
@@ -225,9 +232,9 @@ func runJobScenario(t *testing.T, s jobScenario, plan crashpoints.Plan) (calls [
 				t.Errorf("worker %s is left over", slot)
 			}
 		})
-		calls = injector.RecordedCalls()
+		res = result{seen: injector.RecordedCalls(), hit: len(injector.InjectedFaults())}
 	})
-	return calls
+	return res
 }
 
 func TestJobs_WithoutFaults(t *testing.T) {

@@ -23,7 +23,11 @@ type operation struct {
 	exclusive bool // two revisions may never run at once
 	sleeps    bool // the service scales to zero, and gets requests only when the operation sends them
 	discovery bool // run the discovery engine and wait for its verdict on new instances
+	// job, if set, is run against the job controller, and the other fields except name are unused.
+	job *jobScenario
 }
+
+func allOperations() []operation { return append(operations(), jobOperations()...) }
 
 func allTrafficTo(release string, instances, revisions int) expected {
 	return expected{traffic: map[string]int{release: 100}, instances: instances, revisions: revisions}

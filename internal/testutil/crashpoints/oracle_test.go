@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -93,13 +94,12 @@ func (w *cluster) watch(o operation) {
 }
 
 func (w *cluster) checkInvariants(o operation) string {
-	live, running := map[string]bool{}, map[string]bool{}
-	for _, i := range w.hosts.Running() {
+	live, running := map[string]bool{}, w.hosts.Running()
+	for _, i := range running {
 		live[i.Revision] = live[i.Revision] || i.State == fleet.InstanceLive
-		running[fmt.Sprint(i.Revision, " restart ", i.RestartGeneration)] = true
-	}
-	if o.exclusive && len(running) > 1 {
-		return fmt.Sprintf("old and new processes overlap: %v", running)
+		if first := running[0]; o.exclusive && (i.Revision != first.Revision || i.RestartGeneration != first.RestartGeneration) {
+			return fmt.Sprintf("old and new processes overlap: %s restart %d and %s restart %d", first.Revision, first.RestartGeneration, i.Revision, i.RestartGeneration)
+		}
 	}
 	if o.pool {
 		return w.checkPool(o, live)
@@ -129,12 +129,11 @@ func (w *cluster) checkPool(o operation, live map[string]bool) string {
 			return fmt.Sprintf("route table %s includes the pool", t.Version)
 		}
 	}
-	var c service.Catalog
 	d, err := w.store.Get(context.Background(), store.Key{Kind: service.KindCatalog, Name: name})
-	if err != nil || json.Unmarshal(d.Body, &c) != nil {
+	if err != nil {
 		return "cannot read the catalog"
 	}
-	if active := service.Primary(c.Traffic); !o.exclusive && !live[active] {
+	if active := service.Primary(decodeOnce[service.Catalog](w, d).Traffic); !o.exclusive && !live[active] {
 		return active + " alone may lease, but has no live instance"
 	}
 	return ""
@@ -279,7 +278,7 @@ func (w *cluster) checkRecords(f snapshot, e expected) string {
 			got[f.release(p.Revision)] += p.Percent
 		}
 	}
-	if fmt.Sprint(got) != fmt.Sprint(e.traffic) {
+	if !maps.Equal(got, e.traffic) {
 		return fmt.Sprintf("catalog traffic = %v, want %v", got, e.traffic)
 	}
 	return ""
@@ -298,7 +297,7 @@ func (w *cluster) checkRoutes(f snapshot, e expected) string {
 			got[f.release(s.Revision)] += s.Percent
 		}
 	}
-	if fmt.Sprint(got) != fmt.Sprint(e.traffic) {
+	if !maps.Equal(got, e.traffic) {
 		return fmt.Sprintf("published traffic = %v, want %v", got, e.traffic)
 	}
 	for _, g := range e.reachableGateways() {

@@ -2,7 +2,7 @@ package crashpoints
 
 import (
 	"context"
-	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -63,17 +63,18 @@ func (w *faultInjectingWatcher) Next(ctx context.Context) (store.Commit, error) 
 
 // visibleReport is the host or gateway state shown to the controller, which a fault may keep stale.
 type visibleReport[T any] struct {
-	state       T
-	fingerprint string    // detects changes to state
-	staleSince  time.Time // when a fault started hiding newer reports
-	staleUntil  time.Time // when newer reports become visible again
+	state      T
+	staleSince time.Time // when a fault started hiding newer reports
+	staleUntil time.Time // when newer reports become visible again
 }
 
 // reportFilter drops, delays or reorders the host or gateway states that a controller reads.
 type reportFilter[T any] struct {
-	process  *Process
-	identify func(T) (name, fingerprint string)
-	age      func(T, time.Duration) T // advances a report's time since last seen
+	process *Process
+	kind    string // "host" or "gateway"
+	name    func(T) string
+	same    func(a, b T) bool        // compares the parts of two reports that make one a new report
+	age     func(T, time.Duration) T // advances a report's time since last seen
 
 	mu      sync.Mutex
 	visible map[string]*visibleReport[T] // by host or gateway name
@@ -86,29 +87,29 @@ func (r *reportFilter[T]) filter(states []T) []T {
 	defer r.mu.Unlock()
 	now := time.Now()
 	for i, s := range states {
-		name, fingerprint := r.identify(s)
+		name := r.name(s)
 		t := r.visible[name]
 		switch {
 		case t == nil:
-			r.visible[name] = &visibleReport[T]{state: s, fingerprint: fingerprint}
+			r.visible[name] = &visibleReport[T]{state: s}
 			continue
 		case now.Before(t.staleUntil):
 			states[i] = r.age(t.state, now.Sub(t.staleSince))
 			continue
-		case fingerprint == t.fingerprint:
+		case r.same(t.state, s):
 			t.state = s
 			continue
 		}
 		previous := *t
-		t.state, t.fingerprint = s, fingerprint
-		f, delay := r.process.injector.faultForCall(r.process.number, "report of "+name, reportFaults)
+		t.state = s
+		f, delay := r.process.injector.faultForCall(r.process.number, "report of "+r.kind+" "+name, reportFaults)
 		switch f {
 		case ErrorBefore:
-			*t = visibleReport[T]{state: previous.state, fingerprint: previous.fingerprint, staleSince: now, staleUntil: now.Add(resendDelay)}
+			*t = visibleReport[T]{state: previous.state, staleSince: now, staleUntil: now.Add(resendDelay)}
 		case Late:
-			*t = visibleReport[T]{state: previous.state, fingerprint: previous.fingerprint, staleSince: now, staleUntil: now.Add(delay)}
+			*t = visibleReport[T]{state: previous.state, staleSince: now, staleUntil: now.Add(delay)}
 		case Swapped: // show the new state now, and then the previous one
-			*t = visibleReport[T]{state: previous.state, fingerprint: previous.fingerprint, staleSince: now, staleUntil: now.Add(time.Second)}
+			*t = visibleReport[T]{state: previous.state, staleSince: now, staleUntil: now.Add(time.Second)}
 			continue
 		default:
 			continue
@@ -122,12 +123,11 @@ func (r *reportFilter[T]) filter(states []T) []T {
 func newHostReportFilter(p *Process) *reportFilter[fleet.HostState] {
 	return &reportFilter[fleet.HostState]{
 		process: p, visible: map[string]*visibleReport[fleet.HostState]{},
-		identify: func(h fleet.HostState) (string, string) {
-			var b strings.Builder
-			for _, i := range h.Instances {
-				fmt.Fprintf(&b, " %s:%s:%d:%d", i.Slot, i.State, i.RestartGeneration, i.Restarts)
-			}
-			return "host " + h.Name, b.String()
+		kind: "host", name: func(h fleet.HostState) string { return h.Name },
+		same: func(a, b fleet.HostState) bool {
+			return slices.EqualFunc(a.Instances, b.Instances, func(x, y fleet.Instance) bool {
+				return x.Slot == y.Slot && x.State == y.State && x.RestartGeneration == y.RestartGeneration && x.Restarts == y.Restarts
+			})
 		},
 		age: func(h fleet.HostState, d time.Duration) fleet.HostState {
 			h.SinceLastSeen = max(h.SinceLastSeen, d)
@@ -141,8 +141,9 @@ func newHostReportFilter(p *Process) *reportFilter[fleet.HostState] {
 func newGatewayReportFilter(p *Process) *reportFilter[routing.GatewayState] {
 	return &reportFilter[routing.GatewayState]{
 		process: p, visible: map[string]*visibleReport[routing.GatewayState]{},
-		identify: func(g routing.GatewayState) (string, string) {
-			return "gateway " + g.Name, fmt.Sprint(g.Serving, g.Persisted, g.Rejected)
+		kind: "gateway", name: func(g routing.GatewayState) string { return g.Name },
+		same: func(a, b routing.GatewayState) bool {
+			return a.Serving == b.Serving && a.Persisted == b.Persisted && maps.Equal(a.Rejected, b.Rejected)
 		},
 		age: func(g routing.GatewayState, d time.Duration) routing.GatewayState {
 			g.SinceLastSeen = max(g.SinceLastSeen, d)
