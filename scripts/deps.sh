@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the programs that a test tier or the benchmarks need, unless they are on PATH. Programs that
 # do not come from Debian go into a cache directory, which the Makefile adds to PATH. Without root, apt
-# or micromamba, it prints instructions instead. Usage: scripts/deps.sh integration|all|bench
+# or micromamba, it prints instructions instead. Usage: scripts/deps.sh integration|all|bench|faults
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -14,7 +14,8 @@ case "${1:-}" in
   integration) need=("${integration[@]}") ;;
   all) need=("${integration[@]}" sqlite3 mount ip nft npm gunicorn django-admin caddy h2spec coredns "${cloud[@]}") ;;
   bench) need=(gcc postgres sqlite3 wrk h2load haproxy caddy traefik dnsperf coredns envoy ip etcd kube-apiserver kube-controller-manager "${containers[@]}") ;;
-  *) echo "usage: scripts/deps.sh integration|all|bench" >&2; exit 2 ;;
+  faults) need=(postgres weed) ;;
+  *) echo "usage: scripts/deps.sh integration|all|bench|faults" >&2; exit 2 ;;
 esac
 
 # These are installed last, because they need package managers from Debian.

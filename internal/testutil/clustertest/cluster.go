@@ -34,7 +34,7 @@ type Config struct {
 	Dir string
 	// ControlFlags are additional flags of both replicas.
 	ControlFlags []string
-	// Faults adds a synchronous PostgreSQL standby, and a bucket that can hang.
+	// Faults adds a synchronous PostgreSQL standby, and a bucket that can hang. It needs SeaweedFS.
 	Faults bool
 }
 
@@ -47,6 +47,8 @@ type Cluster struct {
 	// CADir is the directory of the certificate authority, which the replicas share.
 	CADir    string
 	Database *Database
+	// Bucket is nil without [Config.Faults]; the bucket is then a directory.
+	Bucket *Bucket
 
 	cfg     Config
 	env     []string
@@ -73,7 +75,14 @@ func (c *Cluster) start(ctx context.Context) (err error) {
 		return err
 	}
 	c.closers = append(c.closers, c.Database.remove)
-	if err := c.startControls(ctx, filepath.Join(c.cfg.Dir, "bucket")); err != nil {
+	bucket := filepath.Join(c.cfg.Dir, "bucket")
+	if c.cfg.Faults {
+		if c.Bucket, err = c.startBucket(ctx, bucket); err != nil {
+			return err
+		}
+		bucket, c.env = c.Bucket.url, append(c.env, bucketEnv...)
+	}
+	if err := c.startControls(ctx, bucket); err != nil {
 		return err
 	}
 	if _, err := c.Leader(ctx); err != nil {

@@ -37,9 +37,9 @@ func startDatabase(withStandby bool) (*Database, error) {
 	return d, nil
 }
 
-// FailOver crashes the primary, promotes the standby, and rebuilds the old primary as its standby.
-// The old primary's data is discarded. Commits wait until the new standby is connected.
-func (d *Database) FailOver() error {
+// FailOver crashes the primary, calls whileDown, and promotes the standby. It then discards the old
+// primary's data and rebuilds it as the new standby, for which commits wait.
+func (d *Database) FailOver(whileDown func()) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.standby == nil {
@@ -48,6 +48,7 @@ func (d *Database) FailOver() error {
 	if err := d.primary.Crash(); err != nil {
 		return err
 	}
+	whileDown()
 	if err := d.standby.Promote(); err != nil {
 		return err
 	}

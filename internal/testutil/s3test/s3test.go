@@ -6,7 +6,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -21,6 +20,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/s3test/seaweedfs"
 )
 
 // Credentials that the server accepts. Both access keys have the same secret key.
@@ -89,23 +89,7 @@ func command(t *testing.T, dir, address string) *exec.Cmd {
 	if err := errors.Join(err, os.WriteFile(filepath.Join(dir, "s3.json"), config, 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	port := func(address string) string {
-		_, p, _ := net.SplitHostPort(address)
-		return p
-	}
-	args := []string{
-		"server", "-dir=" + dir, "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-master.peers=none",
-		"-master.volumeSizeLimitMB=64", "-volume.max=1000", "-volume.minFreeSpace=0", "-filer.localSocket=" + filepath.Join(dir, "filer.sock"),
-		"-s3", "-s3.port=" + port(address), "-s3.port.iceberg=0", "-s3.config=" + filepath.Join(dir, "s3.json"),
-		"-s3.localSocket=" + filepath.Join(dir, "s3.sock"),
-	}
-	for _, name := range []string{"master.port", "master.port.grpc", "volume.port", "volume.port.grpc", "filer.port", "filer.port.grpc", "s3.port.grpc"} {
-		args = append(args, "-"+name+"="+port(porttest.Free(t)))
-	}
-	cmd := exec.Command("weed", args...)
-	cmd.Dir, cmd.Env = dir, []string{"TMPDIR=" + dir, "HOME=" + dir}
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	return cmd
+	return seaweedfs.Command(dir, address, func() string { return porttest.Free(t) }, "-s3.config="+filepath.Join(dir, "s3.json"))
 }
 
 // awaitWritable waits until the server stores an object, which is later than it accepts connections.
