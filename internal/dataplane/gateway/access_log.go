@@ -48,7 +48,7 @@ func (x *exchange) logAccess(log *slog.Logger, elapsed time.Duration) {
 	if inst := x.entry.inst; inst != nil {
 		add("revision", inst.Revision)
 		add("instance", inst.ID)
-		add("table", x.entry.rules.VersionText)
+		add("table", x.entry.table)
 	}
 	log.LogAttrs(x.ctx, slog.LevelInfo, "request", attrs...)
 }

@@ -56,6 +56,8 @@ func (f failureCounts) allowRetry() bool {
 // runAttempt sends the request to its assigned instance and reports whether to retry it.
 func (x *exchange) runAttempt() (retry bool) {
 	a := &attempt{exchange: x, backend: x.entry.inst.UserData.(*backend), start: time.Now()}
+	x.g.router.active.begin(a.backend)
+	defer x.g.router.active.end(a.backend)
 	defer a.close()
 	x.entry.Avoid = a.backend.inst
 	if !a.selectProtocol() {

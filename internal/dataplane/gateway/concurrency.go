@@ -61,19 +61,20 @@ func (x *exchange) stopCounting(now time.Duration) {
 // flushLoads returns each deployed revision's mean concurrency between the previous call, at since,
 // and now. It omits idle revisions.
 func (rt *requestRouter) flushLoads(since, now time.Duration) (loads []*pb.RevisionLoad) {
-	rt.mu.Lock()
-	defer rt.mu.Unlock()
-	for key, gq := range rt.queues {
+	for _, gq := range rt.allQueues() {
 		total := gq.concurrency.flush(now)
+		if total == 0 {
+			continue
+		}
 		gq.mu.Lock()
 		rules := gq.q.Rules()
 		gq.mu.Unlock()
-		if total == 0 || now <= since || rules == nil || rules.FromView || len(rules.Splits) == 0 {
+		if now <= since || rules == nil || rules.FromView || len(rules.Splits) == 0 {
 			continue
 		}
 		mean := min(float64(total)/float64(now-since), outcome.MaxCount)
 		loads = append(loads, &pb.RevisionLoad{
-			Service: key.Service, Revision: rules.Splits[0].Revision, MilliConcurrency: uint32(math.Ceil(1000 * mean)),
+			Service: gq.key.Service, Revision: rules.Splits[0].Revision, MilliConcurrency: uint32(math.Ceil(1000 * mean)),
 		})
 	}
 	return loads

@@ -33,6 +33,9 @@ type Tables interface {
 type Views interface {
 	// SetSubscriptions replaces the set of subscribed services. It does not block.
 	SetSubscriptions(services []string)
+	// Subscribe and Unsubscribe change that set. They do not block.
+	Subscribe(services ...string)
+	Unsubscribe(services ...string)
 	// OnChange calls f serially with each cached view and each update, until cancel is called. Once f
 	// returns, the view is in use and can be acknowledged.
 	OnChange(f func(*view.Service)) (cancel func())

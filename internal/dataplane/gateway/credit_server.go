@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"strings"
-	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -16,7 +15,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
-const heartbeatInterval = time.Second
+// creditStreamWindow is the flow-control window of a host's stream, in bytes.
+const creditStreamWindow = 256 << 10
 
 // creditServer serves the streams on which hosts announce their instances and grant credits.
 type creditServer struct {
@@ -63,10 +63,9 @@ func (s *creditServer) authenticate(ctx context.Context, hello *pb.CreditHello) 
 	return nil
 }
 
-// sendToHost sends heartbeats and the messages in box until the stream closes or recvErr fires.
+// sendToHost sends the messages in box until the stream closes or recvErr fires. It sends no
+// heartbeats, because both sides detect a dead connection by gRPC keepalives.
 func (s *creditServer) sendToHost(stream grpc.BidiStreamingServer[pb.ExchangeRequest, pb.ExchangeResponse], box *outbox, recvErr <-chan error) error {
-	heartbeat := time.NewTicker(heartbeatInterval)
-	defer heartbeat.Stop()
 	for {
 		select {
 		case err := <-recvErr:
@@ -80,10 +79,6 @@ func (s *creditServer) sendToHost(stream grpc.BidiStreamingServer[pb.ExchangeReq
 				if err := stream.Send(m); err != nil {
 					return err
 				}
-			}
-		case <-heartbeat.C:
-			if err := stream.Send(&pb.ExchangeResponse{Message: &pb.ExchangeResponse_Heartbeat{Heartbeat: &pb.CreditHeartbeat{}}}); err != nil {
-				return err
 			}
 		}
 	}
@@ -119,7 +114,10 @@ func (s *creditServer) handleMessage(h *host, box *outbox, m *pb.ExchangeRequest
 	case *pb.ExchangeRequest_Recall:
 		rt.returnCredits(h, m.Recall.GetInstance(), int(m.Recall.GetCredits()))
 	case *pb.ExchangeRequest_Synced:
-		for _, id := range rt.instanceIDs(h, h.announced) {
+		for id := range h.instances {
+			if h.announced[id] {
+				continue
+			}
 			s.g.log.Info("removing an instance that its host no longer reports", "host", h.name, "instance", id)
 			s.removeInstance(h, id)
 		}

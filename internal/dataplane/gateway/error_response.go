@@ -122,14 +122,14 @@ func (x *exchange) isLocalClient() bool {
 }
 
 // unknownHostMessage returns the 404 text, which lists known host names and a next step.
-func unknownHostMessage(ix *hostIndex, r *http.Request) string {
+func unknownHostMessage(ix *routeIndex, r *http.Request) string {
 	text := fmt.Sprintf("no route for host name %.255q", normalizeHostname(r.Host))
-	if len(ix.names) == 0 {
+	shown, total := ix.knownHosts(r, maxListedHosts)
+	if total == 0 {
 		return text + "; the gateway has no routes yet"
 	}
-	shown := ix.names[:min(len(ix.names), maxListedHosts)]
 	text += "; known host names: " + strings.Join(shown, ", ")
-	if more := len(ix.names) - len(shown); more > 0 {
+	if more := total - len(shown); more > 0 {
 		text += fmt.Sprintf(" and %d more", more)
 	}
 	if name := normalizeHostname(r.Host); strings.Contains(name, ".") && net.ParseIP(name) == nil {
@@ -139,6 +139,6 @@ func unknownHostMessage(ix *hostIndex, r *http.Request) string {
 	if a, ok := r.Context().Value(http.LocalAddrContextKey).(net.Addr); ok {
 		at = a.String()
 	}
-	example := strings.Replace(ix.names[0], "*", "www", 1)
+	example := strings.Replace(shown[0], "*", "www", 1)
 	return text + fmt.Sprintf("; try: curl -H 'Host: %s' http://%s/", example, at)
 }

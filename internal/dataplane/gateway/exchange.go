@@ -92,13 +92,12 @@ func (x *exchange) finish() {
 
 // serve routes the request, waits for an instance and proxies to it, retrying when that is safe.
 func (x *exchange) serve() {
-	ix := x.g.router.index.Load()
-	if ix == nil {
+	if x.g.router.table.Load() == nil {
 		x.result.unroutable = true
 		x.fail(http.StatusServiceUnavailable, "no-table", "the gateway has no route table: none was received from the control plane and no cached copy could be read")
 		return
 	}
-	if !x.route(ix) || !x.prepareRequest() {
+	if !x.route(x.g.router.index) || !x.prepareRequest() {
 		return
 	}
 	arrived := x.start
@@ -126,10 +125,9 @@ func (x *exchange) route(ix *routeIndex) bool {
 	if x.crossing != nil {
 		return x.crossing.routeGuest(ix)
 	}
-	hosts := ix.hostsFor(x.r)
-	to, ok := hosts.find(x.r.Host)
+	to, ok := ix.find(x.r)
 	if !ok {
-		x.fail(http.StatusNotFound, "unknown-host", unknownHostMessage(hosts, x.r))
+		x.fail(http.StatusNotFound, "unknown-host", unknownHostMessage(ix, x.r))
 		return false
 	}
 	x.svc, x.entry.Tag = to.svc, to.tag
@@ -168,9 +166,8 @@ func (x *exchange) acquireInstance(retry bool) bool {
 // chooseQueue selects the queue for the request, by the service's current traffic split. On failure,
 // it sends an error response and returns nil.
 func (x *exchange) chooseQueue() *groupQueue {
-	ix := x.g.router.index.Load()
-	svc := ix.services[x.svc.name]
-	if svc == nil || svc.deleted {
+	svc := x.g.router.index.liveService(x.svc.name)
+	if svc == nil {
 		x.fail(http.StatusNotFound, "deleted", "service "+x.svc.name+" was deleted")
 		return nil
 	}

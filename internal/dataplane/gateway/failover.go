@@ -141,7 +141,7 @@ func (c *crossing) mayWait(gq *groupQueue, supply dispatch.Supply) bool {
 
 func (c *crossing) failStranded() {
 	x := c.x
-	if svc := x.g.router.index.Load().services[x.svc.name]; svc == nil || svc.deleted {
+	if x.g.router.index.liveService(x.svc.name) == nil {
 		x.fail(http.StatusNotFound, "deleted", "service "+x.svc.name+" was deleted")
 		return
 	}
@@ -178,8 +178,8 @@ func (c *crossing) observe(a *attempt) {
 
 // peekQueue selects a queue by the service's current traffic split, or returns nil if there is none.
 func (x *exchange) peekQueue() *groupQueue {
-	svc := x.g.router.index.Load().services[x.svc.name]
-	if svc == nil || svc.deleted {
+	svc := x.g.router.index.liveService(x.svc.name)
+	if svc == nil {
 		return nil
 	}
 	x.svc = svc

@@ -88,8 +88,8 @@ func (g *Gateway) HostAddr() net.Addr { return g.hostListener.Addr() }
 
 // TableVersion returns the version of the route table in use, or zero if there is none.
 func (g *Gateway) TableVersion() view.Version {
-	if ix := g.router.index.Load(); ix != nil {
-		return ix.version
+	if t := g.router.table.Load(); t != nil {
+		return t.Version
 	}
 	return view.Version{}
 }
@@ -138,6 +138,8 @@ func (g *Gateway) newCreditGRPCServer() *grpc.Server {
 		grpc.WaitForHandlers(true), // so that nothing is added to g.closing after Stop
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second, PermitWithoutStream: true}),
+		// With dynamic windows, gRPC answers each host's heartbeat with a ping to measure the bandwidth.
+		grpc.StaticStreamWindowSize(creditStreamWindow), grpc.StaticConnWindowSize(creditStreamWindow),
 	}
 	if g.cfg.ServerCreds != nil {
 		opts = append(opts, grpc.Creds(g.cfg.ServerCreds))
@@ -179,6 +181,7 @@ func (g *Gateway) Run(ctx context.Context) error {
 	})
 	background, stopBackground := context.WithCancel(context.Background())
 	serving.Go(func() { g.runMaintenance(background) })
+	serving.Go(func() { g.router.broadcastDemand(background) })
 	var err error
 	select {
 	case err = <-failed:

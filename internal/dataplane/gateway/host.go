@@ -2,7 +2,6 @@ package gateway
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -20,7 +19,7 @@ type host struct {
 
 	mu              sync.Mutex
 	announced       map[string]bool // IDs of the instances announced on the current stream
-	instances       map[string]bool // IDs of the instances announced on any stream
+	instances       map[string]bool // IDs of the host's entries in requestRouter.backends
 	rejectionLogged bool            // a rejected announcement was logged on the current stream
 }
 
@@ -70,19 +69,17 @@ func (rt *requestRouter) attachHost(name string, welcome *pb.CreditWelcome) (*ho
 		close(old.replaced)
 	}
 	rt.replaceOutboxLocked(old, box)
-	for id, b := range rt.backends {
-		if b.host != h {
-			continue
-		}
+	for id := range h.instances {
+		b := rt.backends[id]
 		b.queue.mu.Lock()
 		welcome.Balances = append(welcome.Balances, &pb.CreditBalance{Instance: id, Credits: int32(b.inst.Credits())})
 		box.dropCreditUpdates(id)
 		b.queue.mu.Unlock()
 	}
-	for k, gq := range rt.queues {
+	for _, gq := range rt.allQueuesLocked() {
 		gq.mu.Lock()
 		if n := gq.q.ReportedDemand(); n > 0 {
-			box.update(func() { box.demand[k.Group] = int32(n) })
+			box.update(func() { box.demand[gq.key.Group] = int32(n) })
 		}
 		gq.mu.Unlock()
 	}
@@ -108,13 +105,6 @@ func (rt *requestRouter) replaceOutboxLocked(removed, added *outbox) {
 		boxes = append(boxes, added)
 	}
 	rt.outboxes.Store(&boxes)
-}
-
-// broadcastDemand sends the length of a request group's queue to every connected host.
-func (rt *requestRouter) broadcastDemand(group string, queueLength int) {
-	for _, box := range *rt.outboxes.Load() {
-		box.update(func() { box.demand[group] = int32(queueLength) })
-	}
 }
 
 // applyOffer adds the credits that host h offers for an instance, registering the instance if new.
@@ -209,30 +199,12 @@ func (rt *requestRouter) forgetBackendLocked(b *backend) {
 	}
 	b.queue.mu.Lock()
 	b.queue.executeLocked(b.queue.q.Remove(id), nil)
-	if b.queue.q.Idle() {
-		delete(rt.queues, b.queue.key)
-	}
+	rt.deleteIfIdleLocked(b.queue)
 	b.queue.mu.Unlock()
 }
 
-// instanceIDs returns the IDs of h's instances, omitting those in excludedIDs.
-func (rt *requestRouter) instanceIDs(h *host, excludedIDs map[string]bool) []string {
-	rt.mu.Lock()
-	defer rt.mu.Unlock()
-	var out []string
-	for id, b := range rt.backends {
-		if b.host == h && !excludedIDs[id] {
-			out = append(out, id)
-		}
-	}
-	return out
-}
-
 func (rt *requestRouter) closeIdleConns() {
-	rt.mu.Lock()
-	backends := slices.Collect(maps.Values(rt.backends))
-	rt.mu.Unlock()
-	for _, b := range backends {
+	for _, b := range rt.active.list() {
 		b.pool.CloseExpired()
 	}
 }
@@ -255,8 +227,8 @@ func (g *Gateway) EvictHost(name string) {
 	if box := h.outbox.Swap(nil); box != nil {
 		close(box.replaced)
 	}
-	clear(h.instances)
-	for _, id := range g.router.instanceIDs(h, nil) {
+	for id := range h.instances {
 		g.router.removeInstance(h, id)
 	}
+	clear(h.instances)
 }

@@ -2,24 +2,26 @@ package gateway
 
 import (
 	"cmp"
+	"maps"
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/listener"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
-// routeIndex is a route table prepared for lookups. It is immutable.
+// routeIndex is a route table prepared for lookups. It is updated in place, one route at a time, and
+// is safe for concurrent use.
 type routeIndex struct {
-	version  view.Version
+	mu       sync.RWMutex
 	services map[string]*service // keyed by service name
 	// Each kind of listener has its own host names, so a private route cannot affect public responses.
-	public, internal *hostIndex
+	public, internal hostIndex
 }
 
 // target is the service and tag that a host name selects.
@@ -28,9 +30,11 @@ type target struct {
 	tag string
 }
 
-// service is a route prepared for serving requests.
+// service is a route prepared for serving requests. It is immutable.
 type service struct {
 	name       string
+	sequence   uint64 // of the route
+	hosts      []string
 	deleted    bool
 	visibility routetable.Visibility
 	chooser    *dispatch.SplitChooser
@@ -46,86 +50,179 @@ func (s *service) firstByteTimeout() time.Duration {
 	return routetable.DefaultFirstByteTimeout
 }
 
-// buildIndex indexes a route table by host name, using newService to convert each route.
-func buildIndex(t *routetable.Table, newService func(routetable.Route) *service) *routeIndex {
-	ix := &routeIndex{version: t.Version, services: map[string]*service{}}
-	// A contested name goes to a live service over a deleted one, then to the service for which it
-	// is the default NAME.localhost, then to the older route.
-	routes := t.Routes()
-	slices.SortStableFunc(routes, func(a, b routetable.Route) int {
-		switch {
-		case a.Deleted != b.Deleted && b.Deleted:
-			return -1
-		case a.Deleted != b.Deleted:
-			return 1
-		}
-		return cmp.Or(cmp.Compare(a.Sequence, b.Sequence), cmp.Compare(a.Service, b.Service))
-	})
-	for _, r := range routes {
-		ix.services[r.Service] = newService(r)
+// newService converts a route. The caller adds the queues.
+func newService(r routetable.Route) *service {
+	return &service{
+		name: r.Service, sequence: r.Sequence, hosts: r.Hosts, deleted: r.Deleted, visibility: r.Visibility,
+		splits: r.Splits, limits: r.Limits, chooser: dispatch.NewSplitChooser(r.Splits),
 	}
-	ix.public = indexHosts(routes, ix.services, routetable.Public)
-	ix.internal = indexHosts(routes, ix.services, routetable.Internal)
-	return ix
+}
+
+func newRouteIndex() *routeIndex {
+	return &routeIndex{
+		services: map[string]*service{},
+		public:   hostIndex{limit: routetable.Public, claims: map[string][]claim{}, wildcards: map[string][]claim{}},
+		internal: hostIndex{limit: routetable.Internal, claims: map[string][]claim{}, wildcards: map[string][]claim{}},
+	}
+}
+
+// update adds or replaces the changed services and removes the dropped ones, in one step.
+func (ix *routeIndex) update(changed []*service, dropped []string) {
+	ix.mu.Lock()
+	defer ix.mu.Unlock()
+	remove := func(name string) {
+		if old := ix.services[name]; old != nil {
+			delete(ix.services, name)
+			ix.public.remove(old)
+			ix.internal.remove(old)
+		}
+	}
+	for _, name := range dropped {
+		remove(name)
+	}
+	for _, s := range changed {
+		remove(s.name)
+		ix.services[s.name] = s
+		ix.public.add(s)
+		ix.internal.add(s)
+	}
+}
+
+// liveService returns the named service, or nil if it is unknown or deleted.
+func (ix *routeIndex) liveService(name string) *service {
+	ix.mu.RLock()
+	defer ix.mu.RUnlock()
+	if s := ix.services[name]; s != nil && !s.deleted {
+		return s
+	}
+	return nil
+}
+
+// liveServices returns the services that are not deleted, in no order.
+func (ix *routeIndex) liveServices() []*service {
+	ix.mu.RLock()
+	defer ix.mu.RUnlock()
+	return slices.DeleteFunc(slices.Collect(maps.Values(ix.services)), func(s *service) bool { return s.deleted })
 }
 
 // hostsFor returns the host names that are served on the listener that received r.
 func (ix *routeIndex) hostsFor(r *http.Request) *hostIndex {
 	if listener.IsInternal(r) {
-		return ix.internal
+		return &ix.internal
 	}
-	return ix.public
+	return &ix.public
+}
+
+// find returns the target for a request's Host header.
+func (ix *routeIndex) find(r *http.Request) (target, bool) {
+	ix.mu.RLock()
+	defer ix.mu.RUnlock()
+	return ix.hostsFor(r).find(r.Host)
+}
+
+// knownHosts returns up to limit of the host names on the listener that received r, and their number.
+func (ix *routeIndex) knownHosts(r *http.Request, limit int) (first []string, total int) {
+	ix.mu.RLock()
+	defer ix.mu.RUnlock()
+	names := ix.hostsFor(r).names
+	return slices.Clone(names[:min(len(names), limit)]), len(names)
 }
 
 // hostIndex maps the host names of one kind of listener to services.
 type hostIndex struct {
-	exact    map[string]*service
-	wildcard map[string]*service // keyed by the domain that follows "*."
+	limit routetable.Visibility // routes that are more restricted are omitted
+	// claims lists the services that ask for each name. The first one serves it.
+	claims    map[string][]claim
+	wildcards map[string][]claim // keyed by the domain that follows "*."
 	// names lists the host names of live services, sorted. It omits NAME, NAME.fairlead.internal
 	// and the aliases for traffic tags.
 	names []string
 }
 
-// indexHosts indexes the routes that are no more restricted than limit. Earlier routes take priority.
-func indexHosts(routes []routetable.Route, services map[string]*service, limit routetable.Visibility) *hostIndex {
-	ix := &hostIndex{exact: map[string]*service{}, wildcard: map[string]*service{}}
-	routes = slices.DeleteFunc(slices.Clone(routes), func(r routetable.Route) bool { return r.Visibility > limit })
-	for _, r := range routes {
-		ix.exact[naming.InternalHost(r.Service)] = services[r.Service] // not listed in names
-		if !r.Deleted {
-			ix.add(naming.LocalHost(r.Service), services[r.Service])
-		}
-	}
-	for _, r := range routes {
-		for _, h := range r.Hosts {
-			ix.add(h, services[r.Service])
-		}
-		if r.Deleted {
-			ix.add(naming.LocalHost(r.Service), services[r.Service])
-		}
-	}
-	for _, r := range routes { // clients that call instances directly send the bare name to an activator
-		if ix.exact[r.Service] == nil {
-			ix.exact[r.Service] = services[r.Service]
-		}
-	}
-	slices.Sort(ix.names)
-	return ix
+// claim is a service's request for a host name.
+type claim struct {
+	svc  *service
+	kind claimKind
 }
 
-// add routes host to svc, unless the name is taken.
-func (ix *hostIndex) add(host string, svc *service) {
-	table := ix.exact
-	key, wildcard := strings.CutPrefix(host, naming.WildcardPrefix)
-	if wildcard {
-		table = ix.wildcard
+// claimKind is the reason for a claim. Lower values win.
+type claimKind uint8
+
+const (
+	internalName claimKind = iota // NAME.fairlead.internal
+	defaultName                   // NAME.localhost of a live service
+	declaredName                  // listed in the route, or NAME.localhost of a deleted service
+	bareName                      // NAME, which clients that call instances directly send to an activator
+)
+
+// compareClaims orders the claims on one name: by kind, then live services first, then older routes.
+func compareClaims(a, b claim) int {
+	if a.kind == b.kind && a.svc.deleted != b.svc.deleted {
+		if b.svc.deleted {
+			return -1
+		}
+		return 1
 	}
-	if table[key] != nil {
+	return cmp.Or(cmp.Compare(a.kind, b.kind), cmp.Compare(a.svc.sequence, b.svc.sequence), cmp.Compare(a.svc.name, b.svc.name))
+}
+
+// claims yields the host names that s asks for. A name can occur twice.
+func (s *service) claims(yield func(string, claimKind) bool) {
+	local := defaultName
+	if s.deleted {
+		local = declaredName
+	}
+	if !yield(naming.InternalHost(s.name), internalName) || !yield(naming.LocalHost(s.name), local) || !yield(s.name, bareName) {
 		return
 	}
-	table[key] = svc
-	if !svc.deleted {
-		ix.names = append(ix.names, host)
+	for _, host := range s.hosts {
+		if !yield(host, declaredName) {
+			return
+		}
+	}
+}
+
+func (ix *hostIndex) add(s *service) {
+	if s.visibility > ix.limit {
+		return
+	}
+	for host, kind := range s.claims {
+		ix.edit(host, func(claims []claim) []claim {
+			i, _ := slices.BinarySearchFunc(claims, claim{s, kind}, compareClaims)
+			return slices.Insert(claims, i, claim{s, kind})
+		})
+	}
+}
+
+func (ix *hostIndex) remove(s *service) {
+	for host := range s.claims {
+		ix.edit(host, func(claims []claim) []claim {
+			return slices.DeleteFunc(claims, func(c claim) bool { return c.svc == s })
+		})
+	}
+}
+
+// table returns the map that holds the claims on host, and their key.
+func (ix *hostIndex) table(host string) (map[string][]claim, string) {
+	if domain, wildcard := strings.CutPrefix(host, naming.WildcardPrefix); wildcard {
+		return ix.wildcards, domain
+	}
+	return ix.claims, host
+}
+
+// edit changes the claims on host, and keeps names up to date.
+func (ix *hostIndex) edit(host string, change func([]claim) []claim) {
+	table, key := ix.table(host)
+	claims := change(table[key])
+	if table[key] = claims; len(claims) == 0 {
+		delete(table, key)
+	}
+	list := len(claims) > 0 && !claims[0].svc.deleted && (claims[0].kind == defaultName || claims[0].kind == declaredName)
+	switch i, listed := slices.BinarySearch(ix.names, host); {
+	case list && !listed:
+		ix.names = slices.Insert(ix.names, i, host)
+	case listed && !list:
+		ix.names = slices.Delete(ix.names, i, i+1)
 	}
 }
 
@@ -133,13 +230,17 @@ func (ix *hostIndex) add(host string, svc *service) {
 // label. TAG---HOST selects a tag of the service that HOST selects.
 func (ix *hostIndex) find(host string) (target, bool) {
 	tag, name, tagged := naming.CutTag(normalizeHostname(host))
-	svc := ix.exact[name]
-	if svc == nil {
+	claims := ix.claims[name]
+	if claims == nil {
 		if label, domain, _ := strings.Cut(name, "."); naming.IsDNSLabel(label) {
-			svc = ix.wildcard[domain]
+			claims = ix.wildcards[domain]
 		}
 	}
-	if svc == nil || tagged && (tag == "" || svc.deleted || svc.chooser.Choose(tag, 0) < 0) {
+	if claims == nil {
+		return target{}, false
+	}
+	svc := claims[0].svc
+	if tagged && (tag == "" || svc.deleted || svc.chooser.Choose(tag, 0) < 0) {
 		return target{}, false
 	}
 	return target{svc: svc, tag: tag}, true

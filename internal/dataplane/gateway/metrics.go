@@ -111,13 +111,11 @@ func newGauges(rt *requestRouter) prometheus.Collector {
 			v := s.Version
 			out.Gauge(views, float64(v.Counter), s.Name, v.Incarnation, fmt.Sprint(v.Epoch))
 		}
-		if ix := rt.index.Load(); ix != nil {
-			for _, s := range ix.services {
-				if !s.deleted {
-					out.Gauge(routes, 1, s.name, s.visibility.String())
-				}
-			}
-			v := ix.version
+		for _, s := range rt.index.liveServices() {
+			out.Gauge(routes, 1, s.name, s.visibility.String())
+		}
+		if t := rt.table.Load(); t != nil {
+			v := t.Version
 			out.Gauge(served, float64(v.Counter), v.Incarnation, fmt.Sprint(v.Epoch))
 		}
 	}
@@ -146,12 +144,11 @@ type queueStats struct {
 }
 
 func (rt *requestRouter) queueStats() []queueStats {
-	rt.mu.Lock()
-	defer rt.mu.Unlock()
-	out := make([]queueStats, 0, len(rt.queues))
-	for k, gq := range rt.queues {
+	queues := rt.allQueues()
+	out := make([]queueStats, 0, len(queues))
+	for _, gq := range queues {
 		gq.mu.Lock()
-		s := queueStats{service: k.Service, group: k.Group, waiting: gq.q.Waiting(), penalties: gq.detector.Penalties()}
+		s := queueStats{service: gq.key.Service, group: gq.key.Group, waiting: gq.q.Waiting(), penalties: gq.detector.Penalties()}
 		for _, in := range gq.q.Instances() {
 			s.inFlight += in.InFlight()
 			s.upgrades += in.Upgrades()

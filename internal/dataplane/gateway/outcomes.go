@@ -100,14 +100,16 @@ func (b *backend) flushOutcomes() *pb.InstanceOutcomes {
 // flushOutcomes returns and resets the outcome counts of all instances. If the gateway is
 // disconnected from the control plane, it also ejects instances that fail more than their peers.
 func (rt *requestRouter) flushOutcomes(disconnected bool, uptime time.Duration) ([]*pb.InstanceOutcomes, []dispatch.Ejection) {
+	active := rt.active.listAndPrune()
 	rt.mu.Lock()
 	rows := rt.finalOutcomes
 	rt.finalOutcomes = nil
-	byQueue := make(map[*groupQueue]map[string]dispatch.Results, len(rt.queues))
-	for _, gq := range rt.queues {
-		byQueue[gq] = nil
-	}
-	for id, m := range rt.backends {
+	byQueue := map[*groupQueue]map[string]dispatch.Results{}
+	for _, m := range active {
+		id := m.inst.ID
+		if rt.backends[id] != m {
+			continue
+		}
 		r := m.flushOutcomes()
 		if r == nil {
 			continue
@@ -120,9 +122,9 @@ func (rt *requestRouter) flushOutcomes(disconnected bool, uptime time.Duration) 
 	}
 	rt.mu.Unlock()
 	var ejections []dispatch.Ejection
-	for gq, results := range byQueue {
+	for _, gq := range rt.allQueues() {
 		gq.mu.Lock()
-		out, cs := gq.q.EvaluateOutliers(results, disconnected, uptime)
+		out, cs := gq.q.EvaluateOutliers(byQueue[gq], disconnected, uptime)
 		gq.executeLocked(cs, nil)
 		gq.mu.Unlock()
 		ejections = append(ejections, out...)

@@ -59,8 +59,8 @@ func (g *Gateway) servePeers() error {
 // routeGuest selects the service of a request from a peer. It refuses the request before its body is
 // read, so that the sender still has all of it.
 func (c *crossing) routeGuest(ix *routeIndex) bool {
-	svc := ix.services[c.guest.Service]
-	if svc == nil || svc.deleted || svc.visibility == routetable.Hidden {
+	svc := ix.liveService(c.guest.Service)
+	if svc == nil || svc.visibility == routetable.Hidden {
 		c.refusal = crossregion.RefusedNotExposed
 		c.x.fail(http.StatusServiceUnavailable, "not-exposed", "gateways do not serve service "+c.guest.Service)
 		return false

@@ -1,8 +1,6 @@
 package gateway
 
 import (
-	"maps"
-	"slices"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/view"
@@ -20,13 +18,11 @@ func (gq *groupQueue) attributes() *view.Attributes {
 
 // updatePenalties runs once a second to count overdue requests, and to start and end penalties.
 func (rt *requestRouter) updatePenalties(now time.Time) {
-	rt.mu.Lock()
-	queues, backends := slices.Collect(maps.Values(rt.queues)), slices.Collect(maps.Values(rt.backends))
-	rt.mu.Unlock()
+	queues := rt.allQueues()
 	for _, gq := range queues {
 		gq.detector.Tick()
 	}
-	for _, b := range backends {
+	for _, b := range rt.active.list() {
 		b.queue.detector.RecordOverdue(&b.inst.History, &b.waits, &b.outcomes.timing, now)
 	}
 	for _, gq := range queues {

@@ -105,12 +105,10 @@ func (rt *requestRouter) liveRevisions() map[revisionKey]bool {
 	for _, b := range rt.backends {
 		live[revisionKey{b.queue.key.Service, b.inst.Revision}] = true
 	}
-	if ix := rt.index.Load(); ix != nil {
-		for name, s := range ix.services {
-			live[revisionKey{service: name}] = !s.deleted
-			for _, split := range s.splits {
-				live[revisionKey{name, split.Revision}] = !s.deleted
-			}
+	for _, s := range rt.index.liveServices() {
+		live[revisionKey{service: s.name}] = true
+		for _, split := range s.splits {
+			live[revisionKey{s.name, split.Revision}] = true
 		}
 	}
 	return live

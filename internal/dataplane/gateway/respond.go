@@ -95,7 +95,7 @@ func (a *attempt) writeHeader(resp *http.Response) {
 	if a.backend == nil {
 		crossregion.CopyResponseHeader(h, resp.Header, x.crossing.region, !x.g.cfg.HideRouteHeaders)
 	} else if !x.g.cfg.HideRouteHeaders {
-		a.routeHeaders = [2]string{a.backend.inst.Revision, x.entry.rules.VersionText}
+		a.routeHeaders = [2]string{a.backend.inst.Revision, x.entry.table}
 		h["Fairlead-Revision"], h["Fairlead-Table"] = a.routeHeaders[0:1:1], a.routeHeaders[1:2:2]
 	}
 	if h["Content-Type"] == nil {

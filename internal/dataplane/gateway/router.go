@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"cmp"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -15,25 +16,36 @@ import (
 )
 
 // requestRouter owns the request queues and updates them as the route table, views and hosts change.
-// The lock order is host.mu, requestRouter.mu, groupQueue.mu, outbox.mu.
+// The lock order is host.mu, requestRouter.mu, groupQueue.mu, outbox.mu. The locks of index, active
+// and demand come last.
 type requestRouter struct {
 	mu            sync.Mutex
-	queues        map[dispatch.Key]*groupQueue
+	queues        map[string][]*groupQueue // keyed by service name
+	queueList     []*groupQueue            // immutable result of allQueues; nil after a change
 	backends      map[string]*backend      // keyed by instance ID
 	finalOutcomes []*pb.InstanceOutcomes   // from instances removed since the last flush
 	hosts         map[string]*host         // keyed by host name
 	views         map[string]*view.Service // keyed by service name
-	subscribed    []string                 // sorted service names
 	viewSource    Views                    // may be nil
 	zone          string                   // preferred zone, if any
 	handshaker    upstream.Handshaker      // may be nil
 	start         time.Time                // origin of the queues' monotonic clock
 	setFailover   func(service string, f view.Failover)
 
-	index    atomic.Pointer[routeIndex]
+	table    atomic.Pointer[appliedTable] // nil until there is one
+	index    *routeIndex
+	active   activeBackends
+	demand   demandReports
 	outboxes atomic.Pointer[[]*outbox] // of the connected hosts; copy-on-write
 
 	newQueue func() *dispatch.Queue // replaced in tests
+}
+
+// appliedTable is a route table that all queues follow.
+type appliedTable struct {
+	*routetable.Table
+	number      uint64 // counts the tables that this process has applied
+	versionText string
 }
 
 // groupQueue is one request group's dispatch queue, with the lock that guards it.
@@ -41,6 +53,11 @@ type groupQueue struct {
 	key dispatch.Key
 	mu  sync.Mutex
 	q   *dispatch.Queue
+	// rulesTable is the number of the table that last set q's rules. It is guarded by mu.
+	rulesTable uint64
+	// unsettled lists the instances from the view that refused a connection or are no longer listed.
+	// It is guarded by mu.
+	unsettled map[*backend]struct{}
 	// responses counts the responses started by any instance in the group.
 	responses atomic.Uint64
 	// detector penalizes the group's slow and failing instances.
@@ -63,6 +80,7 @@ type backend struct {
 	host     *host         // nil if the instance comes from the service's view
 	protocol view.Protocol // from the revision's template; may be empty
 	outcomes outcomeCounters
+	activity activity
 	stall    stallTracker
 	waits    outlier.Waits
 	// unreachableUntil is the uptime until which other regions are preferred to the instance, or zero.
@@ -84,13 +102,14 @@ type queueEntry struct {
 	decision dispatch.Verb
 	reason   dispatch.Reason
 	inst     *dispatch.Instance
-	rules    *dispatch.Rules
+	table    string // version of the route table under which inst was assigned
 }
 
 func newRequestRouter(views Views, zone string) *requestRouter {
 	rt := &requestRouter{
 		newQueue: dispatch.NewQueue, setFailover: func(string, view.Failover) {},
-		queues: map[dispatch.Key]*groupQueue{}, backends: map[string]*backend{},
+		index: newRouteIndex(), demand: demandReports{wake: make(chan struct{}, 1)},
+		queues: map[string][]*groupQueue{}, backends: map[string]*backend{},
 		hosts: map[string]*host{}, views: map[string]*view.Service{}, viewSource: views, zone: zone,
 	}
 	rt.outboxes.Store(new([]*outbox))
@@ -108,41 +127,84 @@ func (rt *requestRouter) applyTable(t *routetable.Table) {
 func (rt *requestRouter) applyInitialTable(t *routetable.Table) {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
-	if rt.index.Load() == nil {
+	if rt.table.Load() == nil {
 		rt.applyTableLocked(t)
 	}
 }
 
+// applyTableLocked updates only the services whose routes differ from the previous table.
 func (rt *requestRouter) applyTableLocked(t *routetable.Table) {
 	if t == nil {
 		return
 	}
-	rules, limits := map[*groupQueue]*dispatch.Rules{}, map[*groupQueue]int{}
-	ix := buildIndex(t, func(r routetable.Route) *service {
-		s := &service{
-			name: r.Service, deleted: r.Deleted, visibility: r.Visibility, splits: r.Splits, limits: r.Limits,
-			chooser: dispatch.NewSplitChooser(r.Splits),
+	var previous appliedTable
+	if p := rt.table.Load(); p != nil {
+		previous = *p
+	}
+	next := &appliedTable{Table: t, number: previous.number + 1, versionText: t.Version.String()}
+	changed, dropped := t.Diff(previous.Table)
+	var services []*service
+	var added, removed []string // services that become live, or cease to be
+	for _, r := range changed {
+		switch wasLive := rt.index.liveService(r.Service) != nil; {
+		case !wasLive && !r.Deleted:
+			added = append(added, r.Service)
+		case wasLive && r.Deleted:
+			removed = append(removed, r.Service)
 		}
-		groupRules := dispatch.RulesByGroup(t.Version, r)
-		for _, sp := range r.Splits {
-			gq := rt.ensureQueueLocked(dispatch.Key{Service: r.Service, Group: sp.Group})
-			s.queues = append(s.queues, gq)
-			rules[gq], limits[gq] = groupRules[sp.Group], r.ViewConcurrency
+		services = append(services, rt.applyRouteLocked(next, r))
+	}
+	for _, name := range dropped {
+		if rt.index.liveService(name) != nil {
+			removed = append(removed, name)
 		}
-		return s
-	})
-	for _, gq := range rt.queues {
+		rt.applyRouteLocked(next, routetable.Route{Service: name, Deleted: true})
+	}
+	rt.index.update(services, dropped)
+	rt.table.Store(next)
+	if previous.Table == nil {
+		rt.setSubscriptionsLocked(added)
+	} else {
+		rt.editSubscriptionsLocked(added, removed)
+	}
+}
+
+// applyRouteLocked makes a service's queues follow r, and returns the service for the index. It deletes
+// the queues that are left without a route, requests or instances. A request that still refers to one
+// is routed again.
+func (rt *requestRouter) applyRouteLocked(t *appliedTable, r routetable.Route) *service {
+	s, rules := newService(r), dispatch.RulesByGroup(t.Version, r)
+	for _, split := range r.Splits {
+		s.queues = append(s.queues, rt.ensureQueueLocked(dispatch.Key{Service: r.Service, Group: split.Group}))
+	}
+	for _, gq := range slices.Clone(rt.queues[r.Service]) {
+		limit := r.ViewConcurrency
+		if rules[gq.key.Group] == nil {
+			limit = 0
+		}
 		gq.mu.Lock()
-		gq.executeLocked(gq.q.SetRules(rules[gq]), nil)
-		if n := limits[gq]; n != gq.viewConcurrency {
-			gq.viewConcurrency = n
+		gq.rulesTable = t.number
+		gq.executeLocked(gq.q.SetRules(rules[gq.key.Group]), nil)
+		if limit != gq.viewConcurrency {
+			gq.viewConcurrency = limit
 			rt.syncViewBackendsLocked(gq)
 		}
+		rt.deleteIfIdleLocked(gq)
 		gq.mu.Unlock()
 	}
-	rt.index.Store(ix)
-	rt.pruneLocked()
-	rt.subscribeLocked(ix)
+	return s
+}
+
+// tableVersionLocked returns the version of the newest table that contains the queue's rules, or "" if
+// rules is nil. While a table is being applied, the rules can be ahead of the router.
+func (gq *groupQueue) tableVersionLocked(rules *dispatch.Rules) string {
+	if rules == nil {
+		return ""
+	}
+	if t := gq.router.table.Load(); t != nil && t.number >= gq.rulesTable {
+		return t.versionText
+	}
+	return rules.VersionText
 }
 
 // awaitTableUpdate waits for any route table update in progress.
@@ -152,36 +214,52 @@ func (rt *requestRouter) awaitTableUpdate() {
 }
 
 func (rt *requestRouter) ensureQueueLocked(k dispatch.Key) *groupQueue {
-	gq := rt.queues[k]
-	if gq == nil {
-		gq = &groupQueue{key: k, q: rt.newQueue(), router: rt, mtls: upstream.MTLS{Service: k.Service, Handshaker: rt.handshaker}}
-		gq.q.SetStatuses(dispatch.EndpointStatuses(rt.views[k.Service], k.Group, rt.zone))
-		gq.view.Store(rt.views[k.Service])
-		rt.queues[k] = gq
+	for _, gq := range rt.queues[k.Service] {
+		if gq.key == k {
+			return gq
+		}
 	}
+	gq := &groupQueue{key: k, q: rt.newQueue(), router: rt, mtls: upstream.MTLS{Service: k.Service, Handshaker: rt.handshaker}}
+	gq.q.SetView(rt.views[k.Service], k.Group, rt.zone)
+	gq.view.Store(rt.views[k.Service])
+	rt.queues[k.Service], rt.queueList = append(rt.queues[k.Service], gq), nil
 	return gq
 }
 
-// pruneLocked deletes the queues that have no route, requests or instances. A request that still
-// refers to a deleted queue is routed again.
-func (rt *requestRouter) pruneLocked() {
-	for k, gq := range rt.queues {
-		gq.mu.Lock()
-		if gq.q.Idle() {
-			delete(rt.queues, k)
-		}
-		gq.mu.Unlock()
+// deleteIfIdleLocked deletes a queue that has no route, requests or instances. The caller holds rt.mu
+// and gq.mu.
+func (rt *requestRouter) deleteIfIdleLocked(gq *groupQueue) {
+	if !gq.q.Idle() {
+		return
+	}
+	rest := slices.DeleteFunc(rt.queues[gq.key.Service], func(other *groupQueue) bool { return other == gq })
+	if rt.queues[gq.key.Service], rt.queueList = rest, nil; len(rest) == 0 {
+		delete(rt.queues, gq.key.Service)
 	}
 }
 
-func (rt *requestRouter) queuedRequestsByService() map[string]int {
+// allQueues returns every queue, in no order. The result must not be modified.
+func (rt *requestRouter) allQueues() []*groupQueue {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
+	return rt.allQueuesLocked()
+}
+
+func (rt *requestRouter) allQueuesLocked() []*groupQueue {
+	if rt.queueList == nil {
+		for _, queues := range rt.queues {
+			rt.queueList = append(rt.queueList, queues...)
+		}
+	}
+	return rt.queueList
+}
+
+func (rt *requestRouter) queuedRequestsByService() map[string]int {
 	out := map[string]int{}
-	for k, gq := range rt.queues {
+	for _, gq := range rt.allQueues() {
 		gq.mu.Lock()
 		if n := gq.q.Waiting(); n > 0 {
-			out[k.Service] += n
+			out[gq.key.Service] += n
 		}
 		gq.mu.Unlock()
 	}
@@ -196,14 +274,14 @@ func (gq *groupQueue) executeLocked(commands []dispatch.Command, ownEntry *queue
 		switch c.Verb {
 		case dispatch.Grant, dispatch.Reject, dispatch.Reroute:
 			t := c.Request.UserData.(*queueEntry)
-			t.decision, t.reason, t.inst, t.rules = c.Verb, c.Reason, c.Instance, c.Rules
+			t.decision, t.reason, t.inst, t.table = c.Verb, c.Reason, c.Instance, gq.tableVersionLocked(c.Rules)
 			if t == ownEntry {
 				decided = true // the caller is not waiting on t.ready
 			} else {
 				t.ready <- struct{}{}
 			}
 		case dispatch.ReportDemand:
-			gq.router.broadcastDemand(gq.key.Group, c.N)
+			gq.router.demand.set(gq.key.Group, c.N)
 		case dispatch.Close: // done by removeInstance, outside the lock
 		default:
 			if h := c.Instance.UserData.(*backend).host; h != nil {
@@ -257,5 +335,8 @@ func (b *backend) releaseCredit() {
 func (b *backend) releaseRefused() {
 	b.queue.mu.Lock()
 	b.queue.executeLocked(b.queue.q.ReleaseRefused(b.inst), nil)
+	if b.host == nil {
+		b.queue.markUnsettledLocked(b)
+	}
 	b.queue.mu.Unlock()
 }

@@ -28,8 +28,18 @@ func (rt *requestRouter) syncViewBackendsLocked(gq *groupQueue) {
 	}
 	gq.executeLocked(gq.q.SetLimit(gq.viewConcurrency, func(id string) bool {
 		_, listed := v.Endpoint(id)
+		if !listed {
+			gq.markUnsettledLocked(rt.backends[id])
+		}
 		return listed
 	}), nil)
+}
+
+func (gq *groupQueue) markUnsettledLocked(b *backend) {
+	if gq.unsettled == nil {
+		gq.unsettled = map[*backend]struct{}{}
+	}
+	gq.unsettled[b] = struct{}{}
 }
 
 // maintainViewBackends does for instances from views what hosts do for theirs. It resumes those that
@@ -37,19 +47,33 @@ func (rt *requestRouter) syncViewBackendsLocked(gq *groupQueue) {
 func (rt *requestRouter) maintainViewBackends() {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
-	for _, b := range rt.backends {
-		if b.host != nil {
-			continue
-		}
-		b.queue.mu.Lock()
-		if b.inst.State() == dispatch.Refused {
-			rt.syncViewBackendsLocked(b.queue)
-		}
-		drained := b.inst.State() == dispatch.Terminating && b.inst.InFlight()+b.inst.Upgrades() == 0
-		b.queue.mu.Unlock()
-		if drained {
+	for _, gq := range rt.allQueuesLocked() {
+		for _, b := range rt.settleLocked(gq) {
 			rt.forgetBackendLocked(b)
 			b.pool.Close()
 		}
 	}
+}
+
+// settleLocked resumes gq's suspended instances, and returns those that have drained. The caller holds
+// rt.mu but not gq.mu.
+func (rt *requestRouter) settleLocked(gq *groupQueue) (drained []*backend) {
+	gq.mu.Lock()
+	defer gq.mu.Unlock()
+	for b := range gq.unsettled {
+		if b.inst.State() == dispatch.Refused {
+			rt.syncViewBackendsLocked(gq)
+			break
+		}
+	}
+	for b := range gq.unsettled {
+		if b.inst.State() == dispatch.Terminating {
+			if b.inst.InFlight()+b.inst.Upgrades() > 0 {
+				continue
+			}
+			drained = append(drained, b)
+		}
+		delete(gq.unsettled, b)
+	}
+	return drained
 }

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -14,52 +13,58 @@ import (
 func (rt *requestRouter) applyView(v *view.Service) {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
+	if rt.table.Load() != nil && rt.index.liveService(v.Name) == nil {
+		return // it was on its way when the subscription ended
+	}
 	rt.views[v.Name] = v
 	rt.setFailover(v.Name, v.Failover)
-	for k, gq := range rt.queues {
-		if k.Service == v.Name {
-			gq.view.Store(v)
-			gq.mu.Lock()
-			gq.executeLocked(gq.q.SetStatuses(dispatch.EndpointStatuses(v, k.Group, rt.zone)), nil)
-			if gq.viewConcurrency > 0 {
-				rt.syncViewBackendsLocked(gq)
-			}
-			gq.mu.Unlock()
+	for _, gq := range rt.queues[v.Name] {
+		gq.view.Store(v)
+		gq.mu.Lock()
+		gq.executeLocked(gq.q.SetView(v, gq.key.Group, rt.zone), nil)
+		if gq.viewConcurrency > 0 {
+			rt.syncViewBackendsLocked(gq)
+		}
+		gq.mu.Unlock()
+	}
+}
+
+// setSubscriptionsLocked subscribes to the services of the first table, and drops other cached views.
+func (rt *requestRouter) setSubscriptionsLocked(services []string) {
+	if rt.viewSource == nil {
+		return
+	}
+	rt.viewSource.SetSubscriptions(services)
+	for name := range rt.views {
+		if rt.index.liveService(name) == nil {
+			rt.dropViewLocked(name)
 		}
 	}
 }
 
-// subscribeLocked subscribes to the views of the live services in ix, and drops all other views.
-func (rt *requestRouter) subscribeLocked(ix *routeIndex) {
+func (rt *requestRouter) editSubscriptionsLocked(added, removed []string) {
 	if rt.viewSource == nil {
 		return
 	}
-	names := make([]string, 0, len(ix.services))
-	for name, s := range ix.services {
-		if !s.deleted {
-			names = append(names, name)
-		}
+	if len(added) > 0 {
+		rt.viewSource.Subscribe(added...)
 	}
-	slices.Sort(names)
-	if rt.subscribed != nil && slices.Equal(names, rt.subscribed) {
-		return
+	if len(removed) > 0 {
+		rt.viewSource.Unsubscribe(removed...)
 	}
-	rt.subscribed = names
-	rt.viewSource.SetSubscriptions(names)
-	for name := range rt.views {
-		if _, found := slices.BinarySearch(names, name); !found {
-			delete(rt.views, name)
-			rt.setFailover(name, view.Failover{})
-		}
+	for _, name := range removed {
+		rt.dropViewLocked(name)
 	}
+}
+
+func (rt *requestRouter) dropViewLocked(service string) {
+	delete(rt.views, service)
+	rt.setFailover(service, view.Failover{})
 }
 
 // failOpen lets each queue use unhealthy instances if it has waited too long for a healthy one.
 func (rt *requestRouter) failOpen(uptime time.Duration) {
-	rt.mu.Lock()
-	queues := slices.Collect(maps.Values(rt.queues))
-	rt.mu.Unlock()
-	for _, gq := range queues {
+	for _, gq := range rt.allQueues() {
 		gq.mu.Lock()
 		gq.executeLocked(gq.q.FailOpen(uptime), nil)
 		gq.mu.Unlock()

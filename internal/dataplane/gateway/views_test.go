@@ -30,6 +30,17 @@ func (v *fakeViews) SetSubscriptions(services []string) {
 	v.subscriptions = append(v.subscriptions, services)
 }
 
+func (v *fakeViews) Subscribe(services ...string) { v.edit(services, nil) }
+
+func (v *fakeViews) Unsubscribe(services ...string) { v.edit(nil, services) }
+
+func (v *fakeViews) edit(added, removed []string) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	next := slices.Sorted(slices.Values(slices.Concat(v.subscriptions[len(v.subscriptions)-1], added)))
+	v.subscriptions = append(v.subscriptions, slices.DeleteFunc(next, func(s string) bool { return slices.Contains(removed, s) }))
+}
+
 func (v *fakeViews) OnChange(f func(*view.Service)) func() {
 	v.delivery.Lock()
 	defer v.delivery.Unlock()

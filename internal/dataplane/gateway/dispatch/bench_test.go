@@ -3,6 +3,8 @@ package dispatch_test
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -82,5 +84,42 @@ func BenchmarkArriveGrantEndWhileOneRamps(b *testing.B) {
 				q.Release(q.Submit(r, 0)[0].Instance)
 			}
 		})
+	}
+}
+
+// largeView returns a view of the instances of a benchQueue in three zones.
+func largeView(instances int) *view.Service {
+	s := &view.Service{}
+	for i := range instances {
+		s.Endpoints = append(s.Endpoints, view.Endpoint{ID: fmt.Sprintf("i%03d", i), Zone: fmt.Sprint("z", i%3), Weight: view.FullWeight})
+	}
+	slices.SortFunc(s.Endpoints, func(a, b view.Endpoint) int { return strings.Compare(a.ID, b.ID) })
+	return s
+}
+
+// Half of the credits are in use, and the gateway prefers its zone.
+func BenchmarkPick_BusyZones(b *testing.B) {
+	for _, n := range []int{30, 300, 3000, 9000} {
+		b.Run(fmt.Sprintf("instances=%d", n), func(b *testing.B) {
+			q := benchQueue(n, 4)
+			q.SetView(largeView(n), "", "z0")
+			for range 2 * n {
+				q.Submit(&dispatch.Request{Deadline: time.Hour}, 0)
+			}
+			r := &dispatch.Request{Deadline: time.Hour}
+			for b.Loop() {
+				q.Release(q.Submit(r, 0)[0].Instance)
+			}
+		})
+	}
+}
+
+func BenchmarkSetView_OneOf3000Changes(b *testing.B) {
+	q, views := benchQueue(3000, 4), [2]*view.Service{largeView(3000), largeView(3000)}
+	copy(views[1].Endpoints, views[0].Endpoints)
+	views[1].Endpoints[1].Weight = 0
+	b.ReportAllocs()
+	for i := 0; b.Loop(); i++ {
+		q.SetView(views[i%2], "", "z0")
 	}
 }

@@ -1,7 +1,23 @@
 package dispatch
 
+import (
+	"slices"
+	"strings"
+)
+
 // Register adds an instance to the queue. It gets no requests until [Queue.AddCredits] is called.
-func (q *Queue) Register(inst *Instance) { q.instances[inst.ID] = inst }
+// Its ID must be new to the queue.
+func (q *Queue) Register(inst *Instance) {
+	inst.routed = q.rules.routes(inst)
+	inst.status, inst.listed = q.statuses[inst.ID]
+	q.instances[inst.ID], q.ordered = inst, slices.Insert(q.ordered, q.position(inst.ID), inst)
+}
+
+// position returns the index in q.ordered at which the instance is or belongs.
+func (q *Queue) position(id string) int {
+	i, _ := slices.BinarySearchFunc(q.ordered, id, func(inst *Instance, id string) int { return strings.Compare(inst.ID, id) })
+	return i
+}
 
 // AddCredits adds n credits to an instance, creating the instance or ending its suspension as needed.
 // Credits for a terminating instance go straight back to its host. The caller must execute the
@@ -12,7 +28,7 @@ func (q *Queue) AddCredits(id, revision, revisionUID string, n int) (*Instance, 
 	inst := q.instances[id]
 	if inst == nil {
 		inst = &Instance{ID: id, Revision: revision, RevisionUID: revisionUID}
-		q.instances[id] = inst
+		q.Register(inst)
 	}
 	if inst.state == Terminating {
 		if n > 0 {
@@ -24,6 +40,7 @@ func (q *Queue) AddCredits(id, revision, revisionUID string, n int) (*Instance, 
 	inst.creditsToReturn = max(0, inst.creditsToReturn-n)
 	if inst.state == Live && inst.selectable && !q.failingOpen {
 		q.freeCredits += n
+		q.reindex(inst)
 	} else {
 		inst.state = Live
 		q.updateSelectable()
@@ -63,6 +80,7 @@ func (q *Queue) ReturnCredits(id string, n int) []Command {
 		if inst.selectable {
 			q.freeCredits -= give
 		}
+		q.reindex(inst)
 		q.appendCommand(Command{Verb: ReturnCredits, Instance: inst, N: give})
 	}
 	inst.creditsToReturn = min(max(inst.creditsToReturn, n), inst.credits) // repeated calls do not add up
@@ -98,6 +116,8 @@ func (q *Queue) Remove(id string) []Command {
 	}
 	inst.state, inst.credits, inst.creditsToReturn = Gone, 0, 0
 	delete(q.instances, id)
+	i := q.position(id)
+	q.ordered = slices.Delete(q.ordered, i, i+1)
 	q.updateSelectable()
 	q.appendCommand(Command{Verb: Close, Instance: inst})
 	return q.dispatch()

@@ -96,7 +96,7 @@ func (q *Queue) updateHistories(results map[string]Results, uptime time.Duration
 func (q *Queue) ejectOutliers(uptime time.Duration) (ejections []Ejection) {
 	active, ejected, sum := 0, 0, outlier.Counts{}
 	var candidates []string
-	for _, x := range q.Instances() {
+	for _, x := range q.ordered {
 		r := q.histories[x.ID]
 		switch {
 		case x.state != Live || q.rules == nil || !q.rules.AllowsRevision(x.Revision, x.RevisionUID):

@@ -1,8 +1,11 @@
 package dispatch
 
 import (
+	"maps"
+	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -43,19 +46,53 @@ const numPriorities = 4
 // group. It returns nil if the view is nil or lists gateways. An empty gatewayZone disables zone
 // preference.
 func EndpointStatuses(s *view.Service, group, gatewayZone string) map[string]EndpointStatus {
+	return newViewContext(s, group, gatewayZone).statuses()
+}
+
+// viewContext is a view, with what else decides the statuses of its endpoints.
+type viewContext struct {
+	view          *view.Service // nil if there are no statuses
+	group         string
+	preferredZone string // empty if there is none
+}
+
+func newViewContext(s *view.Service, group, gatewayZone string) viewContext {
 	if s == nil || s.ScaledToZero {
+		return viewContext{}
+	}
+	if !prefersZone(s, group, gatewayZone) {
+		gatewayZone = ""
+	}
+	return viewContext{s, group, gatewayZone}
+}
+
+func (c viewContext) status(e *view.Endpoint) EndpointStatus {
+	return EndpointStatus{
+		Weight: e.Weight, Revision: e.Revision, HealthIgnored: e.InRotation() && c.view.HealthIgnored(c.group, e.Zone),
+		RemoteZone: c.preferredZone != "" && e.Zone != c.preferredZone,
+		Excluded:   !e.InRotation() && !e.IsLastResort() && c.view.GuardFloor == view.NoFloor,
+		Overridden: e.RemovalReason == view.RemovedByOverride,
+	}
+}
+
+func (c viewContext) statuses() map[string]EndpointStatus {
+	if c.view == nil {
 		return nil
 	}
-	prefer := prefersZone(s, group, gatewayZone)
-	out := make(map[string]EndpointStatus, len(s.Endpoints))
-	for _, e := range s.Endpoints {
-		out[e.ID] = EndpointStatus{
-			Weight: e.Weight, Revision: e.Revision, HealthIgnored: e.InRotation() && s.HealthIgnored(group, e.Zone),
-			RemoteZone: prefer && e.Zone != gatewayZone, Excluded: !e.InRotation() && !e.IsLastResort() && s.GuardFloor == view.NoFloor,
-			Overridden: e.RemovalReason == view.RemovedByOverride,
-		}
+	out := make(map[string]EndpointStatus, len(c.view.Endpoints))
+	for i := range c.view.Endpoints {
+		out[c.view.Endpoints[i].ID] = c.status(&c.view.Endpoints[i])
 	}
 	return out
+}
+
+// agreesWith reports whether an endpoint that is the same in both views also has the same status.
+func (c viewContext) agreesWith(other viewContext) bool {
+	sameGuard := func(a, b view.ZoneStatus) bool {
+		return a.Group == b.Group && a.Zone == b.Zone && a.DegradedConfidence == b.DegradedConfidence
+	}
+	return c.view != nil && other.view != nil && c.group == other.group && c.preferredZone == other.preferredZone &&
+		c.view.GuardFloor == other.view.GuardFloor && slices.EqualFunc(c.view.Zones, other.view.Zones, sameGuard)
 }
 
 // prefersZone reports whether instances in zone are used first. The service's policy must allow it.
@@ -65,22 +102,81 @@ func prefersZone(s *view.Service, requestGroup, zone string) bool {
 	if zone == "" || s.AnyZone || s.HealthIgnored(requestGroup, zone) {
 		return false
 	}
-	total, zoneWeights := 0, map[string]int{}
-	for _, e := range s.Endpoints {
-		if e.InRotation() && !s.HealthIgnored(requestGroup, e.Zone) {
-			zoneWeights[e.Zone] += e.Weight
-			total += e.Weight
+	type capacity struct {
+		zone    string
+		ignored bool
+		weight  int
+	}
+	zones := make([]capacity, 0, 8) // there are few, so a search is faster than a map
+	for i := range s.Endpoints {
+		e := &s.Endpoints[i]
+		at := slices.IndexFunc(zones, func(c capacity) bool { return c.zone == e.Zone })
+		if at < 0 {
+			at, zones = len(zones), append(zones, capacity{zone: e.Zone, ignored: s.HealthIgnored(requestGroup, e.Zone)})
+		}
+		zones[at].weight += max(0, e.Weight)
+	}
+	own, total, n := 0, 0, 0
+	for _, c := range zones {
+		if c.weight > 0 && !c.ignored {
+			total, n = total+c.weight, n+1
+		}
+		if c.zone == zone {
+			own = c.weight
 		}
 	}
-	return zoneWeights[zone] > 0 && zoneWeights[zone]*len(zoneWeights) >= total
+	return own > 0 && own*n >= total
 }
 
 // SetStatuses sets health and weights by instance ID. The caller must execute the returned commands.
 func (q *Queue) SetStatuses(statuses map[string]EndpointStatus) []Command {
 	q.resetCommands()
-	q.statuses = statuses
+	q.viewed = viewContext{}
+	clear(q.statuses)
+	maps.Copy(q.statuses, statuses)
+	for _, inst := range q.ordered {
+		inst.status, inst.listed = q.statuses[inst.ID]
+	}
 	q.updateSelectable()
 	return q.dispatch()
+}
+
+// SetView is [Queue.SetStatuses] with the result of [EndpointStatuses], but usually converts only the
+// endpoints that differ from the previous view. s must not be modified afterwards.
+func (q *Queue) SetView(s *view.Service, group, gatewayZone string) []Command {
+	old, next := q.viewed, newViewContext(s, group, gatewayZone)
+	if !next.agreesWith(old) {
+		commands := q.SetStatuses(next.statuses())
+		q.viewed = next
+		return commands
+	}
+	q.resetCommands()
+	q.viewed = next
+	var listed []*view.Endpoint
+	changed := false
+	for before, after := range viewdiff.ChangedEndpoints(old.view.Endpoints, s.Endpoints) {
+		if changed = true; after != nil {
+			listed = append(listed, after)
+		} else {
+			delete(q.statuses, before.ID)
+			q.copyStatus(before.ID)
+		}
+	}
+	for _, e := range listed {
+		q.statuses[e.ID] = next.status(e)
+		q.copyStatus(e.ID)
+	}
+	if changed {
+		q.updateSelectable()
+	}
+	return q.dispatch()
+}
+
+// copyStatus updates the instance's copy of its status, if the instance is registered.
+func (q *Queue) copyStatus(id string) {
+	if inst := q.instances[id]; inst != nil {
+		inst.status, inst.listed = q.statuses[id]
+	}
 }
 
 // FailOpenDelay is how long a request waits for a healthy instance before [Queue.FailOpen] applies.
@@ -115,14 +211,16 @@ func (q *Queue) expectsHealthyInstance() bool {
 
 // updateOverriddenSlots records the slots whose instance is overridden. A host can offer a restarted
 // instance before the view lists it, so a slot stays overridden until the view shows otherwise.
-func (q *Queue) updateOverriddenSlots(instances []*Instance) {
-	for _, inst := range instances {
-		if s, listed := q.statuses[inst.ID]; listed && !s.Overridden {
-			delete(q.overriddenSlots, inst.Slot)
+func (q *Queue) updateOverriddenSlots() {
+	if len(q.overriddenSlots) > 0 {
+		for _, inst := range q.ordered {
+			if inst.listed && !inst.status.Overridden {
+				delete(q.overriddenSlots, inst.Slot)
+			}
 		}
 	}
-	for _, inst := range instances {
-		if q.statuses[inst.ID].Overridden && inst.Slot != "" {
+	for _, inst := range q.ordered {
+		if inst.status.Overridden && inst.Slot != "" {
 			q.overriddenSlots[inst.Slot] = true
 		}
 	}
@@ -134,17 +232,19 @@ func (q *Queue) updateOverriddenSlots(instances []*Instance) {
 }
 
 // updateSelectable recomputes which instances may receive requests: the live ones that the route
-// allows. Unhealthy (ejected) instances are included only if there is no alternative.
+// allows. Unhealthy (ejected) instances are included only if there is no alternative. It takes linear
+// time, so it must not run for every request.
 func (q *Queue) updateSelectable() {
 	q.selectable, q.freeCredits, q.uneven = q.selectable[:0], 0, false
-	all := q.Instances()
-	q.updateOverriddenSlots(all)
+	for i := range q.tiers {
+		q.tiers[i].reset()
+	}
+	q.updateOverriddenSlots()
 	healthy, credits := 0, 0
-	for _, inst := range all {
-		inst.selectable = inst.state == Live && q.rules != nil && q.rules.allows(inst) &&
-			!q.rules.isSlotRevoked(inst.Slot)
+	for _, inst := range q.ordered {
+		inst.selectable = inst.state == Live && inst.routed
 		inst.weight, inst.priority = view.FullWeight, 0
-		if s, known := q.statuses[inst.ID]; known {
+		if s := &inst.status; inst.listed {
 			inst.weight, inst.priority = s.Weight, s.priority()
 			inst.selectable = inst.selectable && !s.Excluded && !s.Overridden
 		} else if q.overriddenSlots[inst.Slot] {
@@ -159,13 +259,14 @@ func (q *Queue) updateSelectable() {
 	}
 	anyHealthy := healthy > 0 || q.expectsHealthyInstance()
 	q.failingOpen = q.failingOpen && anyHealthy && credits == 0
-	for _, inst := range all {
+	for _, inst := range q.ordered {
 		if !anyHealthy || q.failingOpen { // ignore health
 			inst.weight, inst.priority = view.FullWeight, 0
 		}
 		inst.selectable = inst.selectable && inst.weight > 0
 		if inst.selectable {
 			q.selectable = append(q.selectable, inst)
+			q.tiers[inst.priority].add(inst)
 			q.freeCredits += inst.idleCredits()
 			q.uneven = q.uneven || inst.weight != q.selectable[0].weight || inst.priority != q.selectable[0].priority
 		}

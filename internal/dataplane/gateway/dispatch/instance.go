@@ -44,6 +44,12 @@ type Instance struct {
 	selectable bool
 	weight     int      // effective load-balancing weight, in thousandths
 	priority   priority // instances with lower values receive requests first
+	entry      tierEntry
+	// routed is set if the rules allow the instance's revision and slot.
+	routed bool
+	// status is valid if listed is set, which means that the view has the instance.
+	status EndpointStatus
+	listed bool
 
 	// History holds the latest results, which the caller may record without the queue's lock.
 	History outlier.History

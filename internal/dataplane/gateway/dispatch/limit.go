@@ -5,10 +5,10 @@ package dispatch
 // flight are unaffected. The caller must execute the returned commands.
 func (q *Queue) SetLimit(n int, listed func(id string) bool) []Command {
 	q.resetCommands()
-	for id, inst := range q.instances {
+	for _, inst := range q.ordered {
 		switch {
 		case !inst.FromView:
-		case listed(id):
+		case listed(inst.ID):
 			inst.state, inst.credits = Live, max(n, inst.inFlight)
 			inst.creditsToReturn = inst.credits - n
 		default:

@@ -25,7 +25,7 @@ func (q *Queue) pick(lastResort *Instance) *Instance {
 		}
 	}
 	for prio := range priority(numPriorities) {
-		if inst := q.weightedRandom(func(inst *Instance) bool { return inst.isFree(prio, lastResort) }); inst != nil {
+		if inst := q.weightedRandom(q.compared(prio), func(inst *Instance) bool { return inst.isFree(prio, lastResort) }); inst != nil {
 			return inst
 		}
 	}
@@ -52,9 +52,13 @@ func (q *Queue) pickAtPriority(prio priority, excluded *Instance) *Instance {
 	if usable && (reduced || drawn.inFlight == 0) {
 		return drawn
 	}
-	best := q.leastBusy(prio, maxWeight, excluded)
+	compared := q.compared(prio)
+	best := q.leastBusy(compared, prio, maxWeight, excluded)
+	if usable && (best == nil || drawn.lessBusy(best)) { // a sample may omit it
+		return drawn
+	}
 	if best == nil {
-		return q.leastBusy(prio, 0, excluded)
+		return q.leastBusy(compared, prio, 0, excluded)
 	}
 	if !best.History.FailedRecently() {
 		return best
@@ -64,14 +68,14 @@ func (q *Queue) pickAtPriority(prio priority, excluded *Instance) *Instance {
 	if usable {
 		return drawn
 	}
-	return q.weightedRandom(func(inst *Instance) bool { return inst.weight == maxWeight && inst.isCandidate(prio, excluded) })
+	return q.weightedRandom(compared, func(inst *Instance) bool { return inst.weight == maxWeight && inst.isCandidate(prio, excluded) })
 }
 
 // substitute draws an instance of the same revision and priority to take a penalized instance's place.
 // It returns penalized if there is none.
 func (q *Queue) substitute(penalized *Instance) *Instance {
-	return cmp.Or(q.weightedRandom(func(inst *Instance) bool {
-		return inst.priority == penalized.priority && inst.Revision == penalized.Revision && !inst.History.Penalized()
+	return cmp.Or(q.weightedRandom(q.compared(penalized.priority), func(inst *Instance) bool {
+		return inst.Revision == penalized.Revision && !inst.History.Penalized()
 	}), penalized)
 }
 
@@ -82,19 +86,15 @@ func (q *Queue) randomCandidate(prio priority) (drawn *Instance, maxWeight int) 
 		drawn = q.selectable[q.randomBelow(uint64(len(q.selectable)))]
 		return drawn, drawn.weight
 	}
-	for _, inst := range q.selectable {
-		if inst.priority == prio {
-			maxWeight = max(maxWeight, inst.weight)
-		}
-	}
-	return q.weightedRandom(func(inst *Instance) bool { return inst.priority == prio }), maxWeight
+	t := &q.tiers[prio]
+	return t.at(q.randomBelow(max(t.total, 1))), t.maxWeight
 }
 
-// leastBusy returns the least loaded instance with the given priority, a free credit and at least
-// minWeight, or nil. It skips the excluded instance and breaks ties at random.
-func (q *Queue) leastBusy(prio priority, minWeight int, excluded *Instance) *Instance {
+// leastBusy returns the least loaded of the instances with the given priority, a free credit and at
+// least minWeight, or nil. It skips the excluded instance and breaks ties at random.
+func (q *Queue) leastBusy(instances []*Instance, prio priority, minWeight int, excluded *Instance) *Instance {
 	ties := q.ties[:0]
-	for _, inst := range q.selectable {
+	for _, inst := range instances {
 		switch {
 		case !inst.isCandidate(prio, excluded) || inst.weight < minWeight:
 		case len(ties) == 0 || inst.lessBusy(ties[0]):
@@ -109,17 +109,17 @@ func (q *Queue) leastBusy(prio priority, minWeight int, excluded *Instance) *Ins
 	return ties[q.randomBelow(uint64(len(ties)))]
 }
 
-// weightedRandom picks a selectable instance that satisfies matches, or returns nil if there is none.
+// weightedRandom picks one of the instances that satisfies matches, or returns nil if there is none.
 // Each instance's probability is proportional to its credits multiplied by its weight.
-func (q *Queue) weightedRandom(matches func(*Instance) bool) *Instance {
+func (q *Queue) weightedRandom(instances []*Instance, matches func(*Instance) bool) *Instance {
 	var total uint64
-	for _, inst := range q.selectable {
+	for _, inst := range instances {
 		if matches(inst) {
 			total += inst.weightedCredits()
 		}
 	}
 	at := q.randomBelow(max(total, 1))
-	for _, inst := range q.selectable {
+	for _, inst := range instances {
 		if !matches(inst) {
 			continue
 		}

@@ -1,10 +1,8 @@
 package dispatch
 
 import (
-	"maps"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"time"
 )
 
@@ -14,11 +12,14 @@ import (
 type Queue struct {
 	rules           *Rules // nil if the group has no route
 	instances       map[string]*Instance
+	ordered         []*Instance // all instances, sorted by ID
 	selectable      []*Instance
+	tiers           [numPriorities]tier        // the selectable instances by priority
 	freeCredits     int                        // summed over the selectable instances
 	random          *rand.Rand                 // nil means the runtime's unpredictable generator
-	ties            []*Instance                // scratch space for leastBusy
-	statuses        map[string]EndpointStatus  // keyed by instance ID; immutable; nil without a view
+	ties, sample    []*Instance                // scratch space for leastBusy and compared
+	viewed          viewContext                // the source of statuses
+	statuses        map[string]EndpointStatus  // keyed by instance ID; empty without a view
 	uneven          bool                       // selectable instances differ in weight or priority
 	failingOpen     bool                       // unhealthy instances are used as a last resort
 	histories       map[string]*requestHistory // keyed by instance ID
@@ -30,7 +31,10 @@ type Queue struct {
 
 // NewQueue returns an empty queue with no rules.
 func NewQueue() *Queue {
-	return &Queue{instances: map[string]*Instance{}, histories: map[string]*requestHistory{}, overriddenSlots: map[string]bool{}}
+	return &Queue{
+		instances: map[string]*Instance{}, histories: map[string]*requestHistory{}, overriddenSlots: map[string]bool{},
+		statuses: map[string]EndpointStatus{},
+	}
 }
 
 // Waiting returns the number of queued requests.
@@ -49,11 +53,7 @@ func (q *Queue) Rules() *Rules { return q.rules }
 func (q *Queue) Instance(id string) *Instance { return q.instances[id] }
 
 // Instances returns all instances, sorted by ID.
-func (q *Queue) Instances() []*Instance {
-	out := slices.AppendSeq(make([]*Instance, 0, len(q.instances)), maps.Values(q.instances))
-	slices.SortFunc(out, func(a, b *Instance) int { return strings.Compare(a.ID, b.ID) })
-	return out
-}
+func (q *Queue) Instances() []*Instance { return slices.Clone(q.ordered) }
 
 // Idle reports whether the queue has no route, requests or instances, and can be deleted.
 func (q *Queue) Idle() bool {
@@ -65,6 +65,9 @@ func (q *Queue) Idle() bool {
 func (q *Queue) SetRules(r *Rules) []Command {
 	q.resetCommands()
 	q.rules = r
+	for _, inst := range q.ordered {
+		inst.routed = r.routes(inst)
+	}
 	q.updateSelectable()
 	for w := q.waiting.head; w != nil; {
 		next := w.next
@@ -146,9 +149,11 @@ func (q *Queue) Release(inst *Instance) []Command {
 	case inst.selectable:
 		q.freeCredits++
 		if q.waiting.n == 0 {
+			q.reindex(inst)
 			return nil
 		}
 	}
+	q.reindex(inst)
 	return q.dispatch()
 }
 
@@ -185,5 +190,6 @@ func (q *Queue) assign(r *Request) {
 	inst := q.pick(r.Avoid)
 	inst.inFlight++
 	q.freeCredits--
+	q.reindex(inst)
 	q.appendCommand(Command{Verb: Grant, Request: r, Instance: inst, Rules: q.rules})
 }

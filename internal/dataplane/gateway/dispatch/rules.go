@@ -43,6 +43,11 @@ func (r *Rules) allows(inst *Instance) bool {
 	return inst.FromView == r.FromView && (r.FromView || r.AllowsRevision(inst.Revision, inst.RevisionUID))
 }
 
+// routes reports whether inst may receive requests as far as r, which may be nil, is concerned.
+func (r *Rules) routes(inst *Instance) bool {
+	return r != nil && r.allows(inst) && !r.isSlotRevoked(inst.Slot)
+}
+
 // allowsRevisionName is like [Rules.AllowsRevision] but does not check the revision's UID.
 func (r *Rules) allowsRevisionName(revision string) bool {
 	return !r.Hold && !slices.ContainsFunc(r.Splits, func(s routetable.Split) bool { return !slices.Contains(s.Allowed, revision) })

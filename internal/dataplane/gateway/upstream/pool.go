@@ -200,6 +200,13 @@ func (p *Pool) forget(c *conn) {
 	delete(p.open, c)
 }
 
+// HasConnections reports whether [Pool.CloseExpired] may have work to do, now or later.
+func (p *Pool) HasConnections() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.open)+len(p.idle)+len(p.shared) > 0
+}
+
 // Drain makes idle HTTP/2 connections expire after MaxIdle too, because the instance's host may be
 // waiting for them to close.
 func (p *Pool) Drain() { p.draining.Store(true) }
