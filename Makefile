@@ -99,6 +99,16 @@ bench: ## compare with peers and print ratios (not part of CI; see bench/RESULTS
 	@scripts/deps.sh bench
 	cd bench && go run . $(BENCH)
 
+.PHONY: bench-region
+bench-region: ## measure a whole region at 600, 6,000 and 60,000 instances (25 minutes and 8 GiB; BENCH='-quick -sizes 6000' is shorter)
+	@scripts/deps.sh integration
+	cd bench && go run . $(BENCH) region
+
+.PHONY: fault-run
+fault-run: ## check a region of 6,000 instances under 30 minutes of faults (BENCH='-fault-seed N -fault-duration 5m -fault-instances 600')
+	@scripts/deps.sh faults
+	cd bench && go run . $(BENCH) fault
+
 .PHONY: soak
 soak: ## deploy repeatedly under load while killing each role in turn (needs root; SOAK=1000x200ms,100x3s); a short form runs in make test-all
 	@scripts/deps.sh integration

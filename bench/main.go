@@ -14,6 +14,7 @@ import (
 	"os"
 	"os/signal"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -27,6 +28,8 @@ type benchmark struct {
 }
 
 var benchmarks = []benchmark{
+	{"region", "a whole region of real servers and simulated clients", benchRegion},
+	{"fault", "a region under faults", benchFault},
 	{"gateway", "gateway compared with Caddy, Traefik and HAProxy", benchGateway},
 	{"brownout", "avoidance of slow and failing instances compared with Envoy and HAProxy", benchBrownout},
 	{"deploy", "deploy time for a program that starts instantly", benchDeploy},
@@ -41,6 +44,7 @@ var benchmarks = []benchmark{
 	{"largerun", "acceptance time and memory of a run of a million tasks", benchLargeRun},
 	{"autoscale", "a step from 0 to 200 concurrent requests", benchAutoscale},
 	{"wake", "first request to a service that is scaled to zero", benchWake},
+	{"routes", "one route change among 50 and among 5,000", benchRoutes},
 	{"heal", "recovery from a corrupt route table", benchRouteRepair},
 	{"crashpoints", "crash-point test throughput", benchCrashpoints},
 	{"relay", "relay memory per subscriber", benchRelayMemory},
@@ -68,9 +72,11 @@ type bench struct {
 	sampleDuration time.Duration // length of each load run
 	fairlead       string        // path of the binary under test; empty to build it
 
-	// Settings of the gateway benchmark.
-	protocols, proxies []string
-	profileDir         string // empty to save no profiles
+	profileDir string // empty to save no profiles
+
+	protocols, proxies []string // of the gateway benchmark
+	regionSizes        []int    // of the region benchmark, in ascending order
+	fault              faultSettings
 }
 
 func main() {
@@ -90,7 +96,9 @@ func run(ctx context.Context) error {
 	flag.IntVar(&b.runs, "runs", 0, "runs per measurement (default 5, 3 with -quick)")
 	flag.DurationVar(&b.sampleDuration, "sample", 0, "duration of each load sample, in whole seconds (default 2s, 1s with -quick)")
 	flag.StringVar(&b.fairlead, "fairlead", "", "measure this `binary` instead of building one")
-	flag.StringVar(&b.profileDir, "profile", "", "gateway: save Fairlead's CPU profiles as `DIR`/PROTOCOL.pprof")
+	flag.StringVar(&b.profileDir, "profile", "", "gateway, region: save Fairlead's profiles in `DIR`")
+	sizesFlag(&b.regionSizes)
+	b.fault.defineFlags()
 	subsetFlag(&b.protocols, "protocols", "http1", "http2", "grpc")
 	subsetFlag(&b.proxies, "proxies", "fairlead", "caddy", "traefik", "haproxy")
 	flag.Usage = usage
@@ -122,6 +130,24 @@ func subsetFlag(selected *[]string, name string, choices ...string) {
 				return fmt.Errorf("unknown name %q", s)
 			}
 		}
+		return nil
+	})
+}
+
+// sizesFlag defines the flag that lists the region benchmark's instance counts.
+func sizesFlag(sizes *[]int) {
+	*sizes = []int{600, 6000, referenceInstances}
+	flag.Func("sizes", "region: comma-separated `list` of instance counts (default 600,6000,60000)", func(list string) error {
+		*sizes = nil
+		for text := range strings.SplitSeq(list, ",") {
+			n, err := strconv.Atoi(text)
+			if err != nil || n < 600 {
+				return fmt.Errorf("%q is not a number of at least 600", text)
+			}
+			*sizes = append(*sizes, n)
+		}
+		slices.Sort(*sizes)
+		*sizes = slices.Compact(*sizes)
 		return nil
 	})
 }
@@ -179,7 +205,7 @@ func (b *bench) commandToReproduce(name string) string {
 
 func benchmarksByName(args []string) ([]benchmark, error) {
 	if len(args) == 0 {
-		return benchmarks, nil
+		return slices.DeleteFunc(slices.Clone(benchmarks), func(b benchmark) bool { return b.name == "fault" }), nil
 	}
 	var chosen []benchmark
 	for _, a := range args {
@@ -197,7 +223,7 @@ func benchmarksByName(args []string) ([]benchmark, error) {
 }
 
 func usage() {
-	fmt.Fprintln(os.Stderr, "usage: go run . [FLAGS] [NAME]...   (no name: all)")
+	fmt.Fprintln(os.Stderr, "usage: go run . [FLAGS] [NAME]...   (no name: all except fault)")
 	for _, one := range benchmarks {
 		fmt.Fprintf(os.Stderr, "  %-10s %s\n", one.name, one.description)
 	}

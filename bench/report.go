@@ -15,6 +15,8 @@ type section struct {
 	name, description, command string
 	tables                     []table
 	notes                      []string
+	files                      map[string][]byte // plots that the notes refer to, by file name
+	first                      bool              // a new section goes before the others
 }
 
 // table is a table of results. Every row has as many cells as head.
@@ -92,10 +94,18 @@ func writeSection(file string, s *section, m machine, gitCommit string) error {
 	parts[0] = resultsPreface
 	text := fmt.Sprintf("%s: %s\n\n`%s` at %s; %s.\n%s", s.name, s.description, s.command, gitCommit, m, s.markdown())
 	place := slices.IndexFunc(parts[1:], func(p string) bool { return strings.HasPrefix(p, s.name+":") })
-	if place >= 0 {
+	switch {
+	case place >= 0:
 		parts[1+place] = text
-	} else {
+	case s.first:
+		parts = slices.Insert(parts, 1, text)
+	default:
 		parts = append(parts, text)
+	}
+	for name, content := range s.files {
+		if err := os.WriteFile(name, content, 0o644); err != nil {
+			return err
+		}
 	}
 	for i, p := range parts {
 		parts[i] = strings.TrimSpace(p)

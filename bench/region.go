@@ -1,0 +1,263 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime/debug"
+	"time"
+
+	"connectrpc.com/connect"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/testutil/clustertest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/regionsim"
+)
+
+// The load on the reference region. Smaller regions get a proportional number of changes.
+const (
+	referenceInstances = 60_000
+	steadyChanges      = 2_500 // per minute
+	burstChanges       = 40_000
+	deployInterval     = 30 * time.Second
+)
+
+// regionResult holds the measurements of one region. A phase that failed leaves its fields unset.
+type regionResult struct {
+	size           regionsim.Size
+	setup          time.Duration
+	steady, burst  regionPhase
+	status, deploy time.Duration // of a small service; the deploy excludes the time to become ready
+	rowRates       []regionWindow
+	failover       time.Duration
+	failoverPeak   int64 // resident KiB of the new leader
+	violations     map[regionsim.ViolationKind]regionsim.Violation
+}
+
+// regionPhase is a period of churn, and the propagation of its changes.
+type regionPhase struct {
+	regionWindow
+	regionsim.Propagation
+}
+
+// regionRun is a cluster under simulated load.
+type regionRun struct {
+	*bench
+	cluster *clustertest.Cluster
+	sim     *regionsim.Region
+	result  regionResult
+	started time.Time
+}
+
+func benchRegion(ctx context.Context, b *bench) (*section, error) {
+	defer debug.SetGCPercent(debug.SetGCPercent(400)) // the simulator shares the CPUs
+	var results []*regionResult
+	for _, instances := range append([]int{0}, b.regionSizes...) {
+		result, err := b.runRegion(ctx, instances, instances == b.regionSizes[len(b.regionSizes)-1])
+		if err != nil {
+			return nil, fmt.Errorf("%d instances: %w", instances, err)
+		}
+		results = append(results, result)
+		debug.FreeOSMemory()
+	}
+	return reportRegions(results[0], results[1:]), nil
+}
+
+// runRegion measures a region of one size. Only the largest is also overloaded and loses its leader.
+func (b *bench) runRegion(ctx context.Context, instances int, largest bool) (*regionResult, error) {
+	program, err := b.buildFairlead(ctx)
+	if err != nil {
+		return nil, err
+	}
+	dir, err := os.MkdirTemp(b.dir, "r")
+	if err != nil {
+		return nil, err
+	}
+	defer os.RemoveAll(dir)
+	r := &regionRun{bench: b, result: regionResult{size: regionsim.SizeFor(instances)}, started: time.Now()}
+	r.logf("starting a region of %s", r.result.size)
+	// The default floor would spread the subscribers' first connections over two minutes.
+	if r.cluster, err = clustertest.Start(ctx, clustertest.Config{Binary: program, Dir: dir, ControlFlags: []string{"--reconnect-floor=6000"}}); err != nil {
+		return nil, err
+	}
+	defer r.cluster.Close()
+	defer r.saveLogs()
+	setup, cancel := context.WithTimeout(ctx, 20*time.Minute)
+	defer cancel()
+	if r.sim, err = regionsim.Start(setup, r.cluster, regionsim.Config{Size: r.result.size, Dir: filepath.Join(dir, "keys"), Seed: 1, Logf: r.logf}); err != nil {
+		return nil, err
+	}
+	defer r.sim.Close()
+	r.result.setup = time.Since(r.started)
+	phases := []func(context.Context) error{r.measureSmallService}
+	if instances > 0 {
+		phases = []func(context.Context) error{r.measureSteadyState}
+	}
+	if largest && instances > 0 {
+		phases = append(phases, r.measureSmallService, r.measureBurst, r.measureFailover, r.measureRowRates)
+	}
+	for _, phase := range phases {
+		limited, cancel := context.WithTimeout(ctx, 10*time.Minute)
+		err := phase(limited)
+		cancel()
+		if err != nil {
+			return nil, fmt.Errorf("%w; streams: %v", err, r.sim.LastErrors())
+		}
+	}
+	r.result.violations = r.sim.Violations()
+	r.logf("violations: %v; streams: %v", r.result.violations, r.sim.LastErrors())
+	return &r.result, nil
+}
+
+func (r *regionRun) logf(format string, args ...any) {
+	fmt.Printf("%5.0fs  %s\n", time.Since(r.started).Seconds(), fmt.Sprintf(format, args...))
+}
+
+// period returns d, or a third of it with -quick.
+func (r *regionRun) period(d time.Duration) time.Duration {
+	if r.quick {
+		return d / 3
+	}
+	return d
+}
+
+// setLoad starts deploys, and the given number of changes per minute in a region of the reference size.
+func (r *regionRun) setLoad(changes int) {
+	r.sim.SetChurn(changes * r.result.size.Instances / referenceInstances)
+	r.sim.SetDeployInterval(deployInterval)
+}
+
+func (r *regionRun) measureSteadyState(ctx context.Context) (err error) {
+	r.setLoad(steadyChanges)
+	if err := sleep(ctx, r.period(45*time.Second)); err != nil { // warm up
+		return err
+	}
+	r.result.steady, err = r.measureChurn(ctx, "steady", steadyChanges, r.period(2*time.Minute))
+	return err
+}
+
+func (r *regionRun) measureBurst(ctx context.Context) (err error) {
+	r.result.burst, err = r.measureChurn(ctx, "burst", burstChanges, r.period(time.Minute))
+	return err
+}
+
+// measureChurn measures a period with the given number of changes per minute.
+func (r *regionRun) measureChurn(ctx context.Context, name string, changes int, d time.Duration) (p regionPhase, err error) {
+	r.settle(ctx)
+	r.setLoad(changes)
+	if p.regionWindow, err = r.measureWindow(ctx, name, d); err != nil {
+		return p, err
+	}
+	p.Propagation = r.settle(ctx)
+	r.logf("%s: %d exits reached 99%% of subscribers in %s (median), %s (p99); withdrawals within 5 s: %.3f%%; additions within 30 s: %.3f%%",
+		name, p.WithdrawalsTo99.Count, p.WithdrawalsTo99.Quantile(0.5), p.WithdrawalsTo99.Quantile(0.99),
+		100*p.Withdrawals.Within(5*time.Second), 100*p.Additions.Within(30*time.Second))
+	return p, ctx.Err()
+}
+
+// settle stops the churn, and waits a minute at most for its changes to arrive. Later ones count as late.
+func (r *regionRun) settle(ctx context.Context) regionsim.Propagation {
+	r.sim.SetChurn(0)
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	if err := r.sim.AwaitPropagated(ctx, true); err != nil {
+		r.logf("%v", err)
+	}
+	return r.sim.TakePropagation()
+}
+
+// measureSmallService times deploys and status requests of a service with three instances.
+func (r *regionRun) measureSmallService(ctx context.Context) error {
+	const name = "small"
+	r.setLoad(steadyChanges)
+	var deploys, requests []time.Duration
+	for i := range 1 + r.runs {
+		start := time.Now()
+		if err := r.sim.Deploy(ctx, name, 3); err != nil {
+			return err
+		}
+		if i > 0 { // the first creates the service
+			deploys = append(deploys, time.Since(start)-regionsim.StartupTime-minReady)
+		}
+		for range 10 {
+			if err := sleep(ctx, 100*time.Millisecond); err != nil {
+				return err
+			}
+			start := time.Now()
+			if _, err := r.sim.Services.GetStatus(ctx, connect.NewRequest(&pb.GetStatusRequest{Service: name})); err != nil {
+				return err
+			}
+			requests = append(requests, time.Since(start))
+		}
+	}
+	r.result.status, r.result.deploy = median(requests), median(deploys)
+	r.logf("small service: status in %s, deploy in %s beyond readiness", r.result.status, r.result.deploy)
+	return nil
+}
+
+// measureFailover kills the leader, crashes one instance of every service, and waits until all
+// subscribers have withdrawn all of them.
+func (r *regionRun) measureFailover(ctx context.Context) error {
+	r.settle(ctx)
+	leader, err := r.cluster.Leader(ctx)
+	if err != nil {
+		return err
+	}
+	start := time.Now()
+	leader.Kill()
+	if r.sim.CrashOneOfEachService() == 0 {
+		return errors.New("no instance could be crashed")
+	}
+	if err := r.sim.AwaitPropagated(ctx, false); err != nil {
+		return err
+	}
+	r.result.failover = time.Since(start)
+	r.logf("leader killed: fresh views after %s", r.result.failover.Round(100*time.Millisecond))
+	if err := leader.Start(ctx); err != nil {
+		return err
+	}
+	r.setLoad(steadyChanges)
+	w, err := r.measureWindow(ctx, "failover", r.period(45*time.Second)) // false withdrawals could come late
+	r.result.failoverPeak = w.processes["leader"].peakKiB
+	return err
+}
+
+// measureRowRates raises the rate of outcome rows until the region cannot sustain it.
+func (r *regionRun) measureRowRates(ctx context.Context) error {
+	r.setLoad(steadyChanges)
+	for _, rows := range []int{30, 45, 70, 100, 150} {
+		r.sim.SetRowsPerReport(rows)
+		if err := sleep(ctx, 3*time.Second); err != nil {
+			return err
+		}
+		w, err := r.measureWindow(ctx, fmt.Sprintf("rows-%d", rows), r.period(30*time.Second))
+		if err != nil {
+			return err
+		}
+		w.offeredRows = float64(rows * r.result.size.Subscribers)
+		if r.result.rowRates = append(r.result.rowRates, w); !w.sustained() {
+			break
+		}
+	}
+	return nil
+}
+
+// saveLogs copies the processes' logs to the profile directory, if there is one.
+func (r *regionRun) saveLogs() {
+	for _, p := range r.cluster.Processes() {
+		if log, err := os.ReadFile(p.Log); err == nil {
+			r.saveFile(p.Name+".log", log)
+		}
+	}
+}
+
+func (r *regionRun) saveFile(name string, content []byte) {
+	if r.profileDir == "" {
+		return
+	}
+	if err := os.WriteFile(filepath.Join(r.profileDir, fmt.Sprintf("%d-%s", r.result.size.Instances, name)), content, 0o644); err != nil {
+		r.logf("%v", err)
+	}
+}

@@ -1,0 +1,199 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"math"
+	"os"
+	"runtime/pprof"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/testutil/clustertest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/regionsim"
+)
+
+// regionProcesses names the measured processes. PostgreSQL's are added together.
+var regionProcesses = []string{"leader", "standby", "relay 1", "relay 2", "gateway", "PostgreSQL", "load generator"}
+
+// regionWindow is the cost and activity of a region during one period. Rates are per second.
+type regionWindow struct {
+	processes   map[string]processCost
+	machineBusy float64 // cores
+	tickP99     time.Duration
+
+	offeredRows, sentRows, acceptedRows, mergedRows float64
+	lostRows, lostTicks, disconnects                float64 // totals
+	deliveries, probes, changes, evidenceBytes      float64
+	deploys, failedDeploys                          uint64 // totals
+}
+
+type processCost struct {
+	cores float64
+	// residentKiB is the highest sample in the period, and peakKiB the highest since the process started.
+	residentKiB, peakKiB int64
+}
+
+// sustained reports whether the region accepted 98% of the offered rows, and kept up with its ticks.
+func (w regionWindow) sustained() bool {
+	return w.acceptedRows >= 0.98*w.offeredRows && w.lostRows+w.lostTicks+w.disconnects == 0 && w.tickP99 <= time.Second
+}
+
+// regionSample is a reading of a region's cumulative counters.
+type regionSample struct {
+	cpu     *processTable
+	sim     regionsim.Counters
+	metrics map[string]map[string]float64 // by process
+}
+
+// metric returns the sum of a metric's series in the processes whose names start with process.
+func (s regionSample) metric(process, name string) (sum float64) {
+	for p, all := range s.metrics {
+		for series, value := range all {
+			if strings.HasPrefix(p, process) && (series == name || strings.HasPrefix(series, name+"{")) {
+				sum += value
+			}
+		}
+	}
+	return sum
+}
+
+func (r *regionRun) sample(ctx context.Context, roles map[string]*clustertest.Process) (s regionSample, err error) {
+	s.metrics = map[string]map[string]float64{}
+	s.sim = r.sim.Counters()
+	if s.cpu, err = readProcessTable(); err != nil {
+		return s, err
+	}
+	for _, name := range []string{"relay 1", "relay 2", "leader"} {
+		if s.metrics[name], err = roles[name].Metrics(ctx); err != nil {
+			return s, err
+		}
+	}
+	return s, nil
+}
+
+// measureWindow measures the region for the duration d.
+func (r *regionRun) measureWindow(ctx context.Context, name string, d time.Duration) (w regionWindow, err error) {
+	c := r.cluster
+	leader, err := c.Leader(ctx)
+	if err != nil {
+		return w, err
+	}
+	roles := map[string]*clustertest.Process{"leader": leader, "standby": c.Controls[0], "relay 1": c.Relays[0], "relay 2": c.Relays[1], "gateway": c.Gateway}
+	if leader == c.Controls[0] {
+		roles["standby"] = c.Controls[1]
+	}
+	pids := map[string][]int{"PostgreSQL": c.PostgresPIDs(), "load generator": {os.Getpid()}}
+	for role, p := range roles {
+		pids[role] = []int{p.PID()}
+	}
+	before, err := r.sample(ctx, roles)
+	if err != nil {
+		return w, err
+	}
+	defer r.profile(ctx, name, roles, d)()
+	resident := map[string]int64{}
+	for end := time.Now().Add(d); time.Now().Before(end); {
+		if err := sleep(ctx, min(2*time.Second, time.Until(end))); err != nil {
+			return w, err
+		}
+		for role := range pids {
+			resident[role] = max(resident[role], totalMemoryKiB(pids[role], "VmRSS"))
+		}
+	}
+	after, err := r.sample(ctx, roles)
+	if err != nil {
+		return w, err
+	}
+	w = compareSamples(before, after)
+	w.offeredRows = float64(regionsim.DefaultRowsPerReport * r.result.size.Subscribers)
+	elapsed := after.cpu.at.Sub(before.cpu.at).Seconds()
+	var text strings.Builder
+	for _, role := range regionProcesses {
+		cost := processCost{(after.cpu.cpu(pids[role]...) - before.cpu.cpu(pids[role]...)).Seconds() / elapsed, resident[role], totalMemoryKiB(pids[role], "VmHWM")}
+		w.processes[role] = cost
+		fmt.Fprintf(&text, "%s %.2f cores, %d MiB; ", role, cost.cores, cost.residentKiB>>10)
+	}
+	r.logf("%s: %smachine %.2f cores", name, text.String(), w.machineBusy)
+	r.logf("%s: tick p99 %s; per second: %.0f rows sent, %.0f accepted, %.0f merged, %.0f probes, %.0f changes, %.0f deliveries; lost %.0f rows, %.0f ticks, %.0f streams",
+		name, w.tickP99, w.sentRows, w.acceptedRows, w.mergedRows, w.probes, w.changes, w.deliveries, w.lostRows, w.lostTicks, w.disconnects)
+	return w, nil
+}
+
+// totalMemoryKiB adds a memory field of the processes that still exist. It counts shared pages repeatedly.
+func totalMemoryKiB(pids []int, field string) (sum int64) {
+	for _, pid := range pids {
+		kib, _ := memoryKiB(pid, field)
+		sum += kib
+	}
+	return sum
+}
+
+func compareSamples(before, after regionSample) regionWindow {
+	elapsed := after.cpu.at.Sub(before.cpu.at).Seconds()
+	increase := func(process, name string) float64 { return after.metric(process, name) - before.metric(process, name) }
+	a, b := after.sim, before.sim
+	return regionWindow{
+		processes:     map[string]processCost{},
+		machineBusy:   (after.cpu.machineCPU - before.cpu.machineCPU).Seconds() / elapsed,
+		tickP99:       histogramQuantile(before.metrics["leader"], after.metrics["leader"], "fairlead_discovery_tick_seconds", 0.99),
+		sentRows:      float64(a.Rows-b.Rows) / elapsed,
+		acceptedRows:  increase("relay", "fairlead_relay_outcome_rows_total") / elapsed,
+		mergedRows:    increase("leader", "fairlead_discovery_outcome_rows_total") / elapsed,
+		lostRows:      increase("relay", "fairlead_relay_outcome_rows_dropped_total"),
+		lostTicks:     increase("leader", "fairlead_discovery_dropped_ticks_total"),
+		evidenceBytes: increase("leader", "fairlead_discovery_archived_evidence_bytes_total") / elapsed,
+		disconnects:   float64(a.Disconnects - b.Disconnects),
+		deliveries:    float64(a.Deliveries-b.Deliveries) / elapsed,
+		probes:        float64(a.Probes-b.Probes) / elapsed,
+		changes:       float64(a.Changes-b.Changes) / elapsed,
+		deploys:       a.Deploys - b.Deploys,
+		failedDeploys: a.FailedDeploys - b.FailedDeploys,
+	}
+}
+
+// histogramQuantile returns the upper bound of the bucket that holds the quantile q of a Prometheus
+// histogram's observations between two scrapes. It returns an hour if no finite bucket does.
+func histogramQuantile(before, after map[string]float64, name string, q float64) time.Duration {
+	total, bound := after[name+"_count"]-before[name+"_count"], time.Hour.Seconds()
+	for series, count := range after {
+		if text, ok := strings.CutPrefix(series, name+`_bucket{le="`); ok && total > 0 && count-before[series] >= q*total {
+			if le, err := strconv.ParseFloat(strings.TrimSuffix(text, `"}`), 64); err == nil {
+				bound = min(bound, le)
+			}
+		}
+	}
+	return time.Duration(math.Round(bound*1000)) * time.Millisecond
+}
+
+// profile starts to record CPU profiles for the duration d, if a profile directory is set. The returned
+// function waits for them, and adds heap profiles and metrics.
+func (r *regionRun) profile(ctx context.Context, phase string, roles map[string]*clustertest.Process, d time.Duration) (finish func()) {
+	if r.profileDir == "" {
+		return func() {}
+	}
+	var own bytes.Buffer
+	_ = pprof.StartCPUProfile(&own) // no other profile is in progress
+	var fetching sync.WaitGroup
+	for _, role := range []string{"leader", "relay 1", "gateway"} {
+		fetching.Go(func() {
+			for _, file := range [][2]string{
+				{"cpu.pprof", fmt.Sprintf("/debug/pprof/profile?seconds=%.0f", d.Seconds())}, {"heap.pprof", "/debug/pprof/heap"}, {"metrics.txt", "/metrics"},
+			} {
+				content, err := roles[role].Get(ctx, file[1])
+				if err != nil {
+					r.logf("%v", err)
+				}
+				r.saveFile(phase+"-"+strings.Fields(role)[0]+"-"+file[0], content)
+			}
+		})
+	}
+	return func() {
+		pprof.StopCPUProfile()
+		r.saveFile(phase+"-generator-cpu.pprof", own.Bytes())
+		fetching.Wait()
+	}
+}

@@ -1,0 +1,264 @@
+// Package regionsim puts the load of a whole region on a real control plane, its relays and its
+// gateway. Simulated hosts, probers and subscribers each have their own certificate and connections,
+// and speak the real protocols over mutual TLS on loopback. Instances are records rather than
+// processes, and requests to them are only reported.
+package regionsim
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"connectrpc.com/connect"
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc/credentials"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/testutil/clustertest"
+)
+
+const (
+	library = "regionsim"
+	// DefaultRowsPerReport gives the reference region 120,000 rows and 1.2 million results a second.
+	DefaultRowsPerReport = 20
+	// setupConcurrency limits the joins and deploys that Start has in progress.
+	setupConcurrency = 32
+)
+
+// Config configures a Region.
+type Config struct {
+	Size Size
+	// Dir is a directory for the keys of hosts and probers.
+	Dir string
+	// Seed selects each subscriber's services, and the services that are redeployed.
+	Seed uint64
+	// Logf, if set, receives progress messages.
+	Logf func(format string, args ...any)
+}
+
+// Region is a running simulation. Its methods are safe for concurrent use.
+type Region struct {
+	// Services is a client of the cluster's API.
+	Services fairleadv1connect.ServiceAPIServiceClient
+
+	cfg      Config
+	started  time.Time
+	controls []string
+	ctx      context.Context
+	cancel   context.CancelFunc
+	running  sync.WaitGroup
+
+	serviceList []*service // largest first
+	services    map[string]*service
+	subscribers []*subscriber
+	zones       map[string]*zone
+	instances   sync.Map // *instance by ID
+
+	rowsPerReport  atomic.Int64
+	churnPerMinute atomic.Int64
+	deployInterval atomic.Int64 // in nanoseconds
+
+	counters     counters
+	latencies    latencyLog
+	violations   violationLog
+	disconnects  disconnects
+	deployErrors errorLog
+}
+
+// Start joins the hosts and probers, deploys the services, and connects the subscribers. It returns
+// once every subscriber has every instance of its services in rotation. The subscribers report outcomes
+// from the start, but there is no churn until SetChurn or SetDeployInterval is called.
+func Start(ctx context.Context, cluster *clustertest.Cluster, cfg Config) (_ *Region, err error) {
+	if cfg.Logf == nil {
+		cfg.Logf = func(string, ...any) {}
+	}
+	r := &Region{cfg: cfg, started: time.Now(), services: map[string]*service{}, zones: map[string]*zone{}}
+	r.ctx, r.cancel = context.WithCancel(context.Background())
+	defer func() {
+		if err != nil {
+			err = fmt.Errorf("%w; streams: %v", err, r.LastErrors())
+			r.Close()
+		}
+	}()
+	r.Services = fairleadv1connect.NewServiceAPIServiceClient(cluster.API())
+	r.violations.byKind = map[ViolationKind]Violation{}
+	r.rowsPerReport.Store(DefaultRowsPerReport)
+	for _, p := range cluster.Controls {
+		r.controls = append(r.controls, p.Addr)
+	}
+	for _, name := range Zones {
+		r.zones[name] = newZone(r.ctx)
+	}
+	r.plan(cluster)
+	for _, step := range []struct {
+		name string
+		run  func(context.Context, *clustertest.Cluster) error
+	}{
+		{"joined hosts and probers", r.joinNodes},
+		{"issued the subscribers' certificates", r.issueCallers},
+		{"deployed the services", r.createServices},
+		{"connected the subscribers", r.connectSubscribers},
+	} {
+		start := time.Now()
+		if err := step.run(ctx, cluster); err != nil {
+			return nil, err
+		}
+		cfg.Logf("%s in %s", step.name, time.Since(start).Round(100*time.Millisecond))
+	}
+	r.running.Go(r.churn)
+	r.running.Go(r.redeploy)
+	return r, nil
+}
+
+// Close disconnects all simulated clients.
+func (r *Region) Close() {
+	r.cancel()
+	r.running.Wait()
+	for _, z := range r.zones {
+		z.disconnect()
+	}
+}
+
+// plan creates the records of the services and subscribers.
+func (r *Region) plan(cluster *clustertest.Cluster) {
+	for i, size := range r.cfg.Size.ServiceSizes() {
+		s := &service{region: r, name: fmt.Sprintf("svc-%03d", i), size: size, pending: map[changeKey]*change{}}
+		r.serviceList, r.services[s.name] = append(r.serviceList, s), s
+	}
+	random := rand.New(rand.NewPCG(r.cfg.Seed, 0))
+	for i := range r.cfg.Size.Subscribers {
+		sub := &subscriber{region: r, name: fmt.Sprintf("client-%05d", i), zone: Zones[i%len(Zones)]}
+		for j := range cluster.Relays {
+			sub.relays = append(sub.relays, cluster.Relays[(i+j)%len(cluster.Relays)].Addr)
+		}
+		for _, n := range random.Perm(len(r.serviceList))[:min(servicesPerSubscriber, len(r.serviceList))] {
+			s := r.serviceList[n]
+			x := &subscription{service: s, number: len(s.subscriptions)}
+			s.subscriptions, sub.subscriptions = append(s.subscriptions, x), append(sub.subscriptions, x)
+		}
+		r.subscribers = append(r.subscribers, sub)
+	}
+}
+
+// forEach calls f with each number below n, a few at a time, and returns the first error.
+func forEach(ctx context.Context, n int, f func(context.Context, int) error) error {
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(setupConcurrency)
+	for i := 0; i < n && ctx.Err() == nil; i++ {
+		g.Go(func() error { return f(ctx, i) })
+	}
+	return g.Wait()
+}
+
+// joinNodes enrolls and starts the hosts and probers, and waits until the leader lists all hosts.
+func (r *Region) joinNodes(ctx context.Context, cluster *clustertest.Cluster) error {
+	admin := fairleadv1connect.NewAdminAPIServiceClient(cluster.API())
+	join := func(ctx context.Context, role identity.Role, name string) (*identity.Keystore, error) {
+		token, err := admin.CreateToken(ctx, connect.NewRequest(&pb.CreateTokenRequest{Role: string(role), Name: name}))
+		if err != nil {
+			return nil, fmt.Errorf("cannot create a token for %s: %w", name, err)
+		}
+		keys, err := identity.OpenKeystore(filepath.Join(r.cfg.Dir, name), identity.ForRole(role))
+		if err != nil {
+			return nil, err
+		}
+		return keys, identity.Join(ctx, keys, identity.JoinConfig{Address: r.controls[0], Token: token.Msg.GetToken(), Name: name})
+	}
+	size := r.cfg.Size
+	err := forEach(ctx, size.Hosts+size.Probers, func(ctx context.Context, i int) (err error) {
+		zone := Zones[i%len(Zones)]
+		if i >= size.Hosts {
+			p := &prober{region: r, name: fmt.Sprintf("prober-%03d", i-size.Hosts), zone: zone}
+			if p.keys, err = join(ctx, identity.Prober, p.name); err == nil {
+				r.zones[zone].add(p.run, nil)
+			}
+			return err
+		}
+		h := &host{
+			region: r, name: fmt.Sprintf("host-%04d", i), zone: zone, ip: net.IPv4(127, 64, byte(i/250), byte(1+i%250)),
+			slots: map[string]*instance{}, gateways: map[string]*gatewayLink{},
+		}
+		if h.keys, err = join(ctx, identity.Host, h.name); err == nil {
+			r.zones[zone].add(h.run, h)
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return r.await(ctx, func() string {
+		resp, err := admin.ListHosts(ctx, connect.NewRequest(&pb.ListHostsRequest{}))
+		if err != nil {
+			return err.Error()
+		}
+		if n := len(slices.DeleteFunc(resp.Msg.GetHosts(), func(h *pb.HostStatus) bool { return !h.GetConnected() })); n < size.Hosts {
+			return fmt.Sprintf("%d of %d hosts are connected", n, size.Hosts)
+		}
+		return ""
+	})
+}
+
+func (r *Region) issueCallers(ctx context.Context, cluster *clustertest.Cluster) error {
+	client := fairleadv1connect.NewIdentityServiceClient(cluster.API())
+	return forEach(ctx, len(r.subscribers), func(ctx context.Context, i int) error {
+		s := r.subscribers[i]
+		key, err := credential.NewKey()
+		if err != nil {
+			return err
+		}
+		csr, err := key.NewCSR()
+		if err != nil {
+			return err
+		}
+		resp, err := client.IssueCaller(ctx, connect.NewRequest(&pb.IssueCallerRequest{Name: s.name, CsrPem: csr}))
+		if err != nil {
+			return fmt.Errorf("cannot issue a certificate to %s: %w", s.name, err)
+		}
+		cred, err := credential.Files{Key: key.PEM, Cert: resp.Msg.GetCertificatePem(), Bundle: resp.Msg.GetBundlePem()}.Parse()
+		if err == nil {
+			s.creds = credentials.NewTLS(credential.ClientTLS(cred, time.Now, string(identity.Relay)))
+		}
+		return err
+	})
+}
+
+func (r *Region) createServices(ctx context.Context, _ *clustertest.Cluster) error {
+	var done atomic.Int64
+	return forEach(ctx, len(r.serviceList), func(ctx context.Context, i int) error {
+		s := r.serviceList[i]
+		if err := r.Deploy(ctx, s.name, s.size); err != nil {
+			return err
+		}
+		if n := done.Add(1); n%50 == 0 {
+			r.cfg.Logf("deployed %d of %d services", n, len(r.serviceList))
+		}
+		return nil
+	})
+}
+
+func (r *Region) connectSubscribers(ctx context.Context, _ *clustertest.Cluster) error {
+	// Applications do not all start in the same instant.
+	const interval = 4 * time.Millisecond
+	start := time.Now()
+	for i, s := range r.subscribers {
+		time.Sleep(time.Until(start.Add(time.Duration(i) * interval)))
+		r.zones[s.zone].add(s.run, nil)
+	}
+	return r.AwaitConverged(ctx)
+}
+
+// instance returns the instance with the given ID, or nil if its host has removed it.
+func (r *Region) instance(id string) *instance {
+	inst, _ := r.instances.Load(id)
+	found, _ := inst.(*instance)
+	return found
+}

@@ -1,0 +1,48 @@
+package regionsim
+
+import "fmt"
+
+// servicesPerSubscriber is the number of views that each subscriber receives.
+const servicesPerSubscriber = 10
+
+// Zones lists the zones over which hosts, probers and subscribers are spread.
+var Zones = []string{"a", "b", "c"}
+
+// Size gives the number of each kind of object in a region.
+type Size struct {
+	Instances, Services, Hosts, Probers, Subscribers int
+}
+
+// SizeFor scales the reference region, which has 60,000 instances, 450 services, 1,200 hosts, 90
+// probers and 6,000 subscribers. A region without instances has only a few hosts and probers.
+func SizeFor(instances int) Size {
+	s := Size{Instances: instances, Hosts: max(2*len(Zones), instances/50), Probers: max(2*len(Zones), instances*90/60_000)}
+	if instances > 0 {
+		s.Services, s.Subscribers = max(servicesPerSubscriber, instances*450/60_000), max(len(Zones), instances/10)
+	}
+	return s
+}
+
+func (s Size) String() string {
+	return fmt.Sprintf("%d instances, %d services, %d hosts, %d probers, %d subscribers", s.Instances, s.Services, s.Hosts, s.Probers, s.Subscribers)
+}
+
+// ServiceSizes returns the instance count of each service, largest first. The counts follow Zipf's
+// law: in the reference region they range from about 3,000 to 30, with a median of about 55. Every
+// service has an instance in each zone, so the total can exceed a very small s.Instances.
+func (s Size) ServiceSizes() []int {
+	const offset = 4
+	var sum float64
+	for i := range s.Services {
+		sum += 1 / float64(i+offset)
+	}
+	sizes, left := make([]int, s.Services), s.Instances
+	for i := s.Services - 1; i > 0; i-- {
+		sizes[i] = max(len(Zones), int(float64(s.Instances)/sum/float64(i+offset)+0.5))
+		left -= sizes[i]
+	}
+	if s.Services > 0 {
+		sizes[0] = max(len(Zones), left)
+	}
+	return sizes
+}

@@ -1,0 +1,120 @@
+package regionsim
+
+import (
+	"context"
+	"math/rand/v2"
+	"net"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/reconnect"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
+)
+
+// dialer opens one connection for each stream of a simulated client.
+type dialer struct {
+	creds  credentials.TransportCredentials
+	source net.IP // nil lets the kernel choose
+	errors *errorLog
+}
+
+// reconnect calls session with a new connection to each of addresses in turn, until ctx is done. The
+// session's context ends if idle fires, so the session must reset it whenever it receives a message.
+func (d dialer) reconnect(ctx context.Context, loop reconnect.Loop, session func(context.Context, *grpc.ClientConn, *time.Timer) error) {
+	loop.Jitter = rand.Float64
+	loop.OnDisconnect = func(ctx context.Context, _ string, err error) {
+		if ctx.Err() == nil {
+			d.errors.add(err)
+		}
+	}
+	loop.RunStream = func(ctx context.Context, address string) (bool, error) {
+		conn, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(d.creds), grpc.WithContextDialer(d.dial),
+			grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(reconnect.MaxMessageSize)),
+			grpc.WithReadBufferSize(0), grpc.WithWriteBufferSize(4<<10), grpc.WithStaticStreamWindowSize(1<<20), grpc.WithStaticConnWindowSize(1<<20))
+		if err != nil {
+			return false, err
+		}
+		defer conn.Close()
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		idle := time.AfterFunc(reconnect.AdmissionTimeout, cancel)
+		defer idle.Stop()
+		return false, session(ctx, conn, idle)
+	}
+	loop.Run(ctx)
+}
+
+func (d dialer) dial(ctx context.Context, address string) (net.Conn, error) {
+	return (&net.Dialer{LocalAddr: &net.TCPAddr{IP: d.source}}).DialContext(ctx, "tcp", address)
+}
+
+// loopOver returns a connection loop for a fixed list of servers.
+func loopOver(addresses ...string) reconnect.Loop {
+	return reconnect.Loop{Addresses: func() []string { return addresses }}
+}
+
+// outbox queues the messages for one stream, so that adding one never waits for the network. A nil
+// outbox stands for a closed stream, and drops its messages.
+type outbox[T any] struct {
+	ready chan struct{}
+
+	mu    sync.Mutex
+	queue []*T
+}
+
+func newOutbox[T any]() *outbox[T] { return &outbox[T]{ready: make(chan struct{}, 1)} }
+
+func (o *outbox[T]) add(m *T) {
+	if o == nil {
+		return
+	}
+	o.mu.Lock()
+	o.queue = append(o.queue, m)
+	o.mu.Unlock()
+	notify.Signal(o.ready)
+}
+
+// run sends the queued messages, and a heartbeat every second, until ctx is done or a send fails.
+func (o *outbox[T]) run(ctx context.Context, send func(*T) error, heartbeat *T) {
+	ticker := time.NewTicker(reconnect.HeartbeatInterval)
+	defer ticker.Stop()
+	for {
+		batch := []*T{heartbeat}
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		case <-o.ready:
+			o.mu.Lock()
+			batch, o.queue = o.queue, nil
+			o.mu.Unlock()
+		}
+		for _, m := range batch {
+			if send(m) != nil {
+				return // the receiver gets the error
+			}
+		}
+	}
+}
+
+// errorLog counts the streams that ended, and keeps the latest cause for diagnosis.
+type errorLog struct {
+	mu    sync.Mutex
+	count int
+	last  error
+}
+
+func (l *errorLog) add(err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.count, l.last = l.count+1, err
+}
+
+func (l *errorLog) read() (count int, last error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.count, l.last
+}

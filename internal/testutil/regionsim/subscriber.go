@@ -1,0 +1,239 @@
+package regionsim
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/reconnect"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// resultsPerRow is the number of requests that a subscriber makes to each instance that it reports.
+const resultsPerRow = 10
+
+// subscriber simulates an application that uses the resolver. It acknowledges views, and reports the
+// outcomes of imaginary requests to their endpoints.
+type subscriber struct {
+	region        *Region
+	name, zone    string
+	creds         credentials.TransportCredentials
+	relays        []string // in order of preference
+	subscriptions []*subscription
+	connected     atomic.Bool
+	spread        time.Duration // the server's period for reconnections
+}
+
+// subscription is one subscriber's cache of one service.
+type subscription struct {
+	service *service
+	number  int // among the service's subscriptions
+	view    atomic.Pointer[cachedView]
+}
+
+func (s *subscriber) run(ctx context.Context) {
+	loop := loopOver(s.relays...)
+	loop.JitterWindow = func() time.Duration { return s.spread }
+	dialer{creds: s.creds, errors: &s.region.disconnects.subscribers}.reconnect(ctx, loop, s.session)
+}
+
+// subscriberStream is one connection of a subscriber.
+type subscriberStream struct {
+	*subscriber
+	stream     pb.SubscriptionService_SubscribeClient
+	sendMu     sync.Mutex
+	epoch      view.Epoch
+	regionName string
+	heartbeat  atomic.Int64 // the interval, in nanoseconds
+}
+
+func (s *subscriber) session(ctx context.Context, conn *grpc.ClientConn, idle *time.Timer) error {
+	stream, err := pb.NewSubscriptionServiceClient(conn).Subscribe(ctx)
+	if err != nil {
+		return err
+	}
+	st := &subscriberStream{subscriber: s, stream: stream}
+	st.heartbeat.Store(int64(reconnect.HeartbeatInterval))
+	hello := &pb.SubscribeHello{Name: s.name, Session: s.name, Library: library, CacheEmpty: true}
+	for _, sub := range s.subscriptions {
+		hello.CacheEmpty = hello.GetCacheEmpty() && sub.view.Load() == nil
+	}
+	st.send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Hello{Hello: hello}})
+	defer s.connected.Store(false)
+	for {
+		m, err := stream.Recv()
+		if err != nil {
+			return err
+		}
+		switch m := m.GetMessage().(type) {
+		case *pb.SubscribeResponse_Welcome:
+			err = st.welcome(ctx, conn, m.Welcome)
+		case *pb.SubscribeResponse_Admission:
+			s.spread = m.Admission.GetSpread().AsDuration()
+		case *pb.SubscribeResponse_Heartbeat:
+			st.heartbeat.Store(int64(max(reconnect.HeartbeatInterval, time.Duration(m.Heartbeat.GetNextMs())*time.Millisecond)))
+		case *pb.SubscribeResponse_Change:
+			err = st.apply(m.Change)
+		case *pb.SubscribeResponse_Changes:
+			err = st.apply(m.Changes.GetChanges()...)
+		case *pb.SubscribeResponse_Rejected:
+			err = fmt.Errorf("subscriptions were rejected: %v", m.Rejected)
+		case *pb.SubscribeResponse_Rejection:
+			err = reconnect.Rejection{Reason: m.Rejection.GetReason(), RetryAfter: m.Rejection.GetRetry().AsDuration()}
+		}
+		if err != nil {
+			return err
+		}
+		idle.Reset(max(reconnect.IdleTimeout, 3*time.Duration(st.heartbeat.Load())))
+	}
+}
+
+func (st *subscriberStream) send(m *pb.SubscribeRequest) {
+	st.sendMu.Lock()
+	defer st.sendMu.Unlock()
+	_ = st.stream.Send(m) // Recv returns the error
+}
+
+// welcome adopts the server's epoch. The first welcome also starts the subscriptions and reports.
+func (st *subscriberStream) welcome(ctx context.Context, conn *grpc.ClientConn, w *pb.SubscribeWelcome) error {
+	epoch := wire.Epoch(w.GetEpoch())
+	if epoch.Incarnation == "" {
+		epoch.Incarnation = st.epoch.Incarnation
+	} else {
+		st.regionName = w.GetRegion()
+	}
+	st.epoch = epoch
+	edit := &pb.SubscriptionEdit{}
+	for _, sub := range st.subscriptions {
+		add := &pb.Subscription{Service: sub.service.name}
+		if v := sub.view.Load(); v != nil {
+			if epoch.Number < v.Version.Epoch {
+				return errors.New("the server follows a former leader") // as a real client would notice
+			}
+			add.Cached = wire.SnapshotRefProto(v.Version, viewdiff.DigestOf(v.Service).String())
+		}
+		edit.Add = append(edit.Add, add)
+	}
+	if !st.connected.Swap(true) {
+		st.spread = w.GetAdmission().GetSpread().AsDuration()
+		st.send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: edit}})
+		go st.report(ctx, conn)
+	}
+	return nil
+}
+
+// apply updates the cached views and acknowledges them.
+func (st *subscriberStream) apply(changes ...*pb.ViewChange) error {
+	acks := &pb.ViewsApplied{}
+	for _, c := range changes {
+		sub := st.subscriptionTo(c.GetService())
+		if sub == nil {
+			return st.region.violations.add(UnrequestedView, "%s received a view of %s", st.name, c.GetService())
+		}
+		v, err := sub.service.apply(sub, c, st.regionName, st.epoch)
+		if err != nil {
+			return err
+		}
+		acks.Views = append(acks.Views, &pb.AppliedView{Service: c.GetService(), Epoch: v.Epoch, Counter: v.Counter})
+	}
+	st.send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Applied{Applied: acks}})
+	st.region.counters.deliveries.Add(uint64(len(changes)))
+	return nil
+}
+
+func (s *subscriber) subscriptionTo(name string) *subscription {
+	for _, sub := range s.subscriptions {
+		if sub.service.name == name {
+			return sub
+		}
+	}
+	return nil
+}
+
+// report sends request outcomes every second, and heartbeats, until ctx is done.
+func (st *subscriberStream) report(ctx context.Context, conn *grpc.ClientConn) {
+	if !retry.Sleep(ctx, rand.N(time.Second)) {
+		return
+	}
+	ticker := time.NewTicker(time.Second)
+	defer ticker.Stop()
+	var outcomes pb.EvidenceService_ReportOutcomesClient
+	batch := &pb.ReportOutcomesRequest{Zone: st.zone}
+	for sinceHeartbeat := time.Second; ; sinceHeartbeat += time.Second {
+		if sinceHeartbeat+time.Second > time.Duration(st.heartbeat.Load()) {
+			sinceHeartbeat = 0
+			st.send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Heartbeat{Heartbeat: &pb.Heartbeat{}}})
+		}
+		if outcomes == nil {
+			outcomes, _ = pb.NewEvidenceServiceClient(conn).ReportOutcomes(ctx) // retried in a second
+		}
+		if st.fillBatch(batch); outcomes != nil && len(batch.GetRows()) > 0 {
+			batch.Sequence++
+			if outcomes.Send(batch) == nil {
+				st.region.counters.rows.Add(uint64(len(batch.GetRows())))
+			} else {
+				outcomes = nil
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		}
+	}
+}
+
+// latencies is the histogram of every successful row: most requests take 8 ms, and some 11 or 23 ms.
+var latencies = []uint64{7*32 + 8, 2*32 + 9, 1*32 + 11}
+
+// fillBatch replaces the rows of batch with requests to distinct endpoints, chosen evenly from all the
+// subscriber's views. Requests to a lost zone fail.
+func (s *subscriber) fillBatch(batch *pb.ReportOutcomesRequest) {
+	var views [servicesPerSubscriber][]view.Endpoint
+	total := 0
+	for i, sub := range s.subscriptions {
+		if v := sub.view.Load(); v != nil {
+			views[i] = v.Endpoints
+			total += len(v.Endpoints)
+		}
+	}
+	want := min(total, int(s.region.rowsPerReport.Load()))
+	rows := batch.GetRows()[:cap(batch.GetRows())]
+	n, current, skipped := 0, 0, 0
+	for i := range want {
+		// Take one endpoint from each of want equal ranges.
+		from, to := i*total/want, (i+1)*total/want
+		position := from + rand.N(to-from)
+		for position-skipped >= len(views[current]) {
+			skipped, current = skipped+len(views[current]), current+1
+		}
+		e := &views[current][position-skipped]
+		if e.Weight == 0 {
+			continue
+		}
+		if n == len(rows) {
+			rows = append(rows, nil)
+		}
+		if rows[n] == nil {
+			rows[n] = &pb.InstanceOutcomes{}
+		}
+		row := rows[n]
+		row.Instance, row.Ok, row.Failed, row.Latency, row.Bytes, row.BusyMicros = e.ID, resultsPerRow, 0, latencies, 20_000, 100_000
+		if s.region.zoneIsLost(e.Zone) {
+			row.Ok, row.Failed, row.Latency = 0, resultsPerRow, nil
+		}
+		n++
+	}
+	batch.Rows = rows[:n]
+}

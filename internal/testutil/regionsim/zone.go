@@ -1,0 +1,79 @@
+package regionsim
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+)
+
+// zone runs the simulated clients of one zone.
+type zone struct {
+	parent context.Context
+	lost   atomic.Bool
+
+	mu      sync.Mutex
+	clients []func(context.Context)
+	hosts   []*host
+	ctx     context.Context
+	cancel  context.CancelFunc
+	running sync.WaitGroup
+}
+
+func newZone(parent context.Context) *zone {
+	z := &zone{parent: parent}
+	z.ctx, z.cancel = context.WithCancel(parent)
+	return z
+}
+
+// add starts a client. h is nil unless the client is a host.
+func (z *zone) add(run func(context.Context), h *host) {
+	z.mu.Lock()
+	defer z.mu.Unlock()
+	z.clients = append(z.clients, run)
+	if h != nil {
+		z.hosts = append(z.hosts, h)
+	}
+	ctx := z.ctx
+	z.running.Go(func() { run(ctx) })
+}
+
+func (z *zone) disconnect() {
+	z.mu.Lock()
+	defer z.mu.Unlock()
+	z.lost.Store(true)
+	for _, h := range z.hosts {
+		h.isolate()
+	}
+	z.cancel()
+	z.running.Wait()
+}
+
+func (z *zone) reconnect() {
+	z.mu.Lock()
+	defer z.mu.Unlock()
+	if !z.lost.Load() {
+		return
+	}
+	for _, h := range z.hosts {
+		h.isolate() // including the instances that restarted meanwhile
+	}
+	z.lost.Store(false)
+	ctx, cancel := context.WithCancel(z.parent)
+	z.ctx, z.cancel = ctx, cancel
+	for _, run := range z.clients {
+		z.running.Go(func() { run(ctx) })
+	}
+}
+
+// LoseZone partitions one of [Zones] from the rest of the region. Its hosts, probers and subscribers
+// disconnect, and other zones' probes and requests to its instances fail.
+func (r *Region) LoseZone(name string) { r.zones[name].disconnect() }
+
+// RestoreZone ends a partition. The zone's hosts still have their instances, and its subscribers their
+// views.
+func (r *Region) RestoreZone(name string) { r.zones[name].reconnect() }
+
+func (r *Region) zoneIsLost(name string) bool {
+	z := r.zones[name]
+	return z != nil && z.lost.Load()
+}
