@@ -26,7 +26,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
-	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/view"
@@ -50,7 +49,8 @@ type Config struct {
 	RegionTraffic func() []routing.RegionTraffic
 	// Library is the client software and version, for status output.
 	Library string
-	// Path is the route table's cache file, which no other process may write.
+	// Path is the route table's cache file, which no other process may write. A large table also has a
+	// base file next to it.
 	Path string
 	// Servers lists the control-plane addresses, which are tried in turn.
 	Servers []string
@@ -83,6 +83,7 @@ type Client struct {
 	deregister    chan *deregistration
 	running       atomic.Bool
 	federation    *federationCache
+	storage       tableStorage // used only by Open and persist
 
 	mu                  sync.Mutex
 	latest              *routetable.Cache
@@ -110,20 +111,17 @@ func Open(cfg Config) (*Client, error) {
 	}
 	cfg.setDefaults()
 	c := &Client{
-		cfg: cfg, persistNeeded: make(chan struct{}, 1), ackNeeded: make(chan struct{}, 1), deregister: make(chan *deregistration),
+		cfg: cfg, storage: tableStorage{path: cfg.Path},
+		persistNeeded: make(chan struct{}, 1), ackNeeded: make(chan struct{}, 1), deregister: make(chan *deregistration),
 	}
 	if err := os.MkdirAll(filepath.Dir(cfg.Path), 0o700); err != nil {
 		c.warnLocked("cannot create the route cache directory: " + err.Error())
 	}
-	var snapshot routetable.Snapshot
-	loaded := tableFile.Load(cfg.Path, &snapshot)
+	snapshot, loaded := c.storage.load()
 	for _, n := range loaded.Warnings {
 		c.warnLocked(n)
 	}
 	if loaded.Found {
-		for i, r := range snapshot.Routes {
-			snapshot.Routes[i] = wire.ReparseRoute(r)
-		}
 		c.latest = routetable.Restore(snapshot, cfg.Validate)
 		c.persisted, c.lastSeen, c.fromDisk = c.latest, loaded.ModTime, c.latest.Received()
 		c.table.Store(c.latest.Serving())
@@ -296,8 +294,6 @@ func (c *Client) warnIfSuspiciousUpdateLocked(result routetable.ApplyResult, epo
 // epochPersistTimeout limits how long a route update waits for a new epoch to be written to disk.
 const epochPersistTimeout = time.Second
 
-var tableFile = cachefile.Format{Magic: "fairlead-table", Description: "the route table", Version: 1}
-
 // persist writes the cache if it has changed, and reports whether the file is up to date.
 func (c *Client) persist() bool {
 	c.mu.Lock()
@@ -306,7 +302,7 @@ func (c *Client) persist() bool {
 	if cache == persisted {
 		return true
 	}
-	err := tableFile.Save(c.cfg.Path, cache.Snapshot())
+	err := c.storage.save(cache)
 	c.recordCacheWriteResult(cache, err)
 	return err == nil
 }

@@ -2,6 +2,7 @@ package routeclient_test
 
 import (
 	"errors"
+	"fmt"
 	"net"
 	"os"
 	"strings"
@@ -447,5 +448,27 @@ func TestStatus_AgeIsTimeSinceLastContact(t *testing.T) {
 	s := awaitStatus(t, h, "the client is connected", func(s routeclient.Status) bool { return s.Connected })
 	if s.Age > time.Minute {
 		t.Errorf("from the stream: %s", s.Age)
+	}
+}
+
+// A full table is one message, which can exceed gRPC's default limit of 4 MiB.
+func TestClient_ReceivesAndRestoresLargeTable(t *testing.T) {
+	changes := routetable.Changes{Sequence: 1}
+	for i := range 5000 {
+		r := routetable.Route{Service: fmt.Sprint("s", i), Sequence: 1}
+		for k := range 4 {
+			r.Hosts = append(r.Hosts, fmt.Sprint(i, ".", k, strings.Repeat(".example", 30)))
+		}
+		changes.Routes = append(changes.Routes, r)
+	}
+	large := new(routetable.Table).With(leader, changes)
+	c, path := serve(t, "", admitAll), file(t)
+	c.Offer(large)
+	h := open(t, config(path, c.address))
+	stop := run(t, h)
+	awaitStatus(t, h, "the table is persisted", persisted(large.Version))
+	stop()
+	if got := open(t, config(path, deadAddress)).Table(); got.Len() != 5000 || got.Digest != large.Digest {
+		t.Errorf("restored %d routes, which differ from those sent", got.Len())
 	}
 }

@@ -88,7 +88,7 @@ func TestTableFile_CorruptFileIsMovedWithWarning(t *testing.T) {
 		"one bit flipped": {flipped, ".unreadable-1"},
 		"longer":          {append(append([]byte(nil), whole...), 'x'), ".unreadable-1"},
 		"something else":  {[]byte("{\"a\": 1}\n{}"), ".unreadable-1"},
-		"newer format":    {[]byte(strings.Replace(string(whole), "table 1 ", "table 2 ", 1)), ".newer-1"},
+		"newer format":    {[]byte(strings.Replace(string(whole), "table 2 ", "table 3 ", 1)), ".newer-1"},
 		"newer header":    {[]byte("fairlead-table 3 zstd whatever\n\x00\x01"), ".newer-1"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -188,20 +188,17 @@ func TestMain(m *testing.M) {
 
 func write(path string, count uint64) {
 	e := view.Epoch{Incarnation: "i", Number: 1, Nonce: "n"}
+	storage := tableStorage{path: path}
 	for i := uint64(1); i <= count; i++ {
 		routes := make([]routetable.Route, 200)
 		for j := range routes {
-			routes[j] = routetable.Route{Service: string(rune('a'+j%26)) + strings.Repeat("x", j), Sequence: i}
+			routes[j] = routetable.Route{Service: string(rune('a'+j%26)) + strings.Repeat("x", j), Sequence: (i + 1) / 2} // every other write needs a new base
 		}
 		c, _, err := (*routetable.Cache)(nil).Apply(routetable.NewTable(view.Version{Incarnation: "i", Epoch: 1, Counter: i}, e, routes).FullDelta(), routetable.ApplyOptions{})
 		if err != nil {
 			panic(err)
 		}
-		b, err := encode(c.Snapshot())
-		if err != nil {
-			panic(err)
-		}
-		if err := replace(path, b); err != nil {
+		if err := storage.save(c); err != nil {
 			panic(err)
 		}
 		if _, err := os.Stdout.Write([]byte{'.'}); err != nil {
@@ -227,7 +224,7 @@ func TestTableFile_SurvivesKillDuringWrite(t *testing.T) {
 		}
 		time.AfterFunc(time.Duration(round)*700*time.Microsecond, func() { cmd.Process.Kill() }) // vary the point of interruption
 		cmd.Wait()
-		if got := load(path); !got.Found || len(got.Warnings) != 0 {
+		if s, got := (&tableStorage{path: path}).load(); len(s.Routes) != 200 || len(got.Warnings) != 0 {
 			t.Fatalf("round %d: %q", round, got.Warnings)
 		}
 	}
@@ -237,8 +234,8 @@ func TestTableFile_SurvivesKillDuringWrite(t *testing.T) {
 func FuzzFile(f *testing.F) {
 	f.Add(content(f, newTestCache(f, 7)))
 	f.Add([]byte(nil))
-	f.Add([]byte("fairlead-table 2 x\n"))
-	f.Add([]byte("fairlead-table 1 sha256:x 3\n{}\n"))
+	f.Add([]byte("fairlead-table 3 x\n"))
+	f.Add([]byte("fairlead-table 2 sha256:x 3\n{}\n"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		s, err := decode(b)
 		if err != nil {

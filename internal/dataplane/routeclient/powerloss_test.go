@@ -13,7 +13,7 @@ import (
 )
 
 // A power loss can undo anything that was not synced. Before reporting success, the child must write,
-// sync and rename the new file, and then sync the directory.
+// sync and rename the new file, and then sync the directory. A new base file must be durable first.
 func TestTableFile_IsSyncedBeforeWriteReturns(t *testing.T) {
 	strace, err := exec.LookPath("strace")
 	if err != nil {
@@ -28,7 +28,8 @@ func TestTableFile_IsSyncedBeforeWriteReturns(t *testing.T) {
 		t.Fatalf("child output %q: %v", out, err)
 	}
 	got := calls(t, record, path)
-	want := strings.TrimSpace(strings.Repeat("write-new sync-new rename sync-dir done ", 3))
+	const base, table = "sync-base rename-base sync-dir ", "write-new sync-new rename sync-dir done "
+	want := strings.TrimSpace(base + table + table + base + table)
 	if got != want {
 		t.Errorf("system calls:\n%s\nwant\n%s", got, want)
 	}
@@ -49,6 +50,8 @@ func calls(t *testing.T, record, path string) string {
 		name  string
 		shape *regexp.Regexp
 	}{
+		{"sync-base", regexp.MustCompile(`f(?:data)?sync\(\d+<` + regexp.QuoteMeta(path) + `-base-\w+\.tmp>`)},
+		{"rename-base", regexp.MustCompile(`rename\w*\(.*"` + regexp.QuoteMeta(path) + `-base-\w+\.tmp"`)},
 		{"write-new", of("write", path+".tmp")},
 		{"sync-new", of("f(?:data)?sync", path+".tmp")},
 		{"rename", regexp.MustCompile(`rename\w*\(.*"` + regexp.QuoteMeta(path) + `.tmp".*"` + regexp.QuoteMeta(path) + `"`)},

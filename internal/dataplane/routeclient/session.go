@@ -295,9 +295,8 @@ func (c *Client) ackMessage() *pb.WatchRoutesRequest {
 	m := &pb.RouteAck{Serving: cachedVersionProto(c.applied), Persisted: cachedVersionProto(c.persisted)}
 	nacks, orphaned := c.applied.NackReasons(), c.applied.Orphaned()
 	for _, service := range slices.Sorted(maps.Keys(nacks)) {
-		m.Rejected = append(m.Rejected, &pb.ServiceRejection{
-			Service: service, Reason: nacks[service], Orphaned: slices.Contains(orphaned, service),
-		})
+		_, isOrphan := slices.BinarySearch(orphaned, service)
+		m.Rejected = append(m.Rejected, &pb.ServiceRejection{Service: service, Reason: nacks[service], Orphaned: isOrphan})
 	}
 	if c.persistErr != nil {
 		m.PersistError = c.persistErr.Error()

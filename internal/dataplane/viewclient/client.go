@@ -20,7 +20,6 @@ import (
 	"google.golang.org/grpc/peer"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/cachefile"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/reconnect"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
@@ -99,6 +98,7 @@ type Client struct {
 	takeDownstream atomic.Pointer[func(all bool, incarnation string) []*pb.DownstreamClient] // see SetDownstream
 	unlisted       authz.UseSet                                                              // see RecordUnlisted
 	cacheDirLock   dirLock                                                                   // used only by the flush goroutine
+	persistPause   time.Duration                                                             // likewise; earned by the writes of the current flush
 
 	// Watch publishes the views to route by. A view is acknowledged once all consumers have processed
 	// it. Views cached on disk appear after PublishCached or PublishAllCached.
@@ -347,7 +347,7 @@ func (c *Client) Run(ctx context.Context) error {
 		c.running.Store(false)
 	}()
 	flusher.Go(func() {
-		c.Panics.RunWithRestart(flushCtx, "persisting views", func() { cachefile.FlushLoop(flushCtx, c.persistNeeded, c.persist) })
+		c.Panics.RunWithRestart(flushCtx, "persisting views", func() { c.persistLoop(flushCtx) })
 	})
 	if c.cfg.Failover {
 		flusher.Go(func() {

@@ -1,6 +1,7 @@
 package viewclient
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -13,11 +14,13 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/cachefile"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
 	"github.com/fairlead-platform/fairlead/internal/model/fence"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
 const (
@@ -122,6 +125,24 @@ func (c *Client) decodeLocked(service string, x *serviceState) {
 	x.persisted, x.fromDisk = x.current, true
 }
 
+// A view's file is rewritten whole, so the client pauses after each flush in proportion to what it
+// wrote. That bounds the cost of constant changes to large views, and hardly delays small ones.
+const (
+	pausePerFile     = 10 * time.Millisecond
+	pausePerEndpoint = 100 * time.Microsecond
+	maxPersistPause  = 5 * time.Second
+)
+
+// persistLoop writes changes to disk until ctx is done, and then once more.
+func (c *Client) persistLoop(ctx context.Context) {
+	cachefile.FlushLoop(ctx, c.persistNeeded, func() bool {
+		c.persistPause = 0
+		ok := c.persist()
+		retry.Sleep(ctx, min(c.persistPause, maxPersistPause))
+		return ok
+	})
+}
+
 // persist writes all pending changes and reports whether it succeeded.
 func (c *Client) persist() bool {
 	err := c.writeCacheFiles()
@@ -144,6 +165,7 @@ func (c *Client) writeCacheFiles() error {
 		err := viewFile.Save(viewFilePath(c.cfg.Dir, service), cached.Snapshot())
 		if err == nil {
 			c.markPersisted(service, cached)
+			c.persistPause += pausePerFile + time.Duration(len(cached.Received().Endpoints))*pausePerEndpoint
 		}
 		errs = append(errs, err)
 	}

@@ -29,10 +29,18 @@ type FallbackRoute struct {
 
 // Snapshot returns the cache's state for use with Restore.
 func (c *Cache) Snapshot() Snapshot {
+	s, _ := c.SnapshotSince(nil)
+	return s
+}
+
+// SnapshotSince is like [Cache.Snapshot], but omits the received routes that are the same in base,
+// which may be nil. It also returns the services that only base has.
+func (c *Cache) SnapshotSince(base *Table) (s Snapshot, dropped []string) {
 	if c == nil {
-		return Snapshot{}
+		return Snapshot{}, nil
 	}
-	s := Snapshot{Routes: c.received.Routes(), HighWaterMarks: c.marks}
+	s.HighWaterMarks = c.marks
+	s.Routes, dropped = c.received.Diff(base)
 	if c.received != nil {
 		s.Version, s.Epoch = c.received.Version, c.received.Epoch
 	}
@@ -47,7 +55,7 @@ func (c *Cache) Snapshot() Snapshot {
 		}
 	}
 	slices.SortFunc(s.Fallbacks, func(a, b FallbackRoute) int { return compareByService(a.Route, b.Route) })
-	return s
+	return s, dropped
 }
 
 // Restore rebuilds a Cache from s. Routes that no longer pass validation are not served.

@@ -1,0 +1,109 @@
+package routeclient
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/cachefile"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
+)
+
+var (
+	tableFile = cachefile.Format{Magic: "fairlead-table", Description: "the route table", Version: 2}
+	baseFile  = cachefile.Format{Magic: "fairlead-table-base", Description: "the route table's base file", Version: 1}
+)
+
+// minChangesForBase is the number of routes that the table file can always hold by itself.
+const minChangesForBase = 64
+
+// tableRecord is the content of the table file.
+type tableRecord struct {
+	routetable.Snapshot
+	// Base, if set, is the digest of the routes in a base file. Routes and Dropped then list only the
+	// differences from those.
+	Base    string   `json:"base,omitempty"`
+	Dropped []string `json:"dropped,omitempty"`
+}
+
+// tableStorage keeps a route cache on disk, so that a small change to a large table is a small write.
+// Most routes are in a base file, which is named after its content and never changes. Replacing the
+// table file is the only step that commits a version, so a crash leaves the old one or the new one.
+// It is not safe for concurrent use.
+type tableStorage struct {
+	path string
+	base *routetable.Table // on disk and synced; nil if there is none
+	tidy bool              // there are no other base files
+}
+
+func (s *tableStorage) basePath(digest string) string { return s.path + "-base-" + digest }
+
+// load reads the cache. Without its base file, a table is corrupt.
+func (s *tableStorage) load() (routetable.Snapshot, cachefile.LoadResult) {
+	var record tableRecord
+	result := tableFile.Load(s.path, &record)
+	if result.Found && record.Base != "" {
+		var routes []routetable.Route
+		base := cachefile.LoadResult{}
+		if _, err := viewdiff.ParseDigest(record.Base); err == nil {
+			base = baseFile.Load(s.basePath(record.Base), &routes)
+		}
+		if !base.Found {
+			moved := cachefile.MoveCorrupt(s.path, errors.New("cannot read the route table: its base file is missing or corrupt"))
+			return routetable.Snapshot{}, cachefile.LoadResult{Warnings: append(base.Warnings, moved)}
+		}
+		routes = slices.DeleteFunc(routes, func(r routetable.Route) bool { return slices.Contains(record.Dropped, r.Service) })
+		record.Routes = append(routes, record.Routes...) // the last route of a service wins
+	}
+	for i, r := range record.Routes {
+		record.Routes[i] = wire.ReparseRoute(r)
+	}
+	return record.Snapshot, result
+}
+
+// save makes cache durable. It writes a new base file once the differences from the current one exceed
+// the square root of the table's size, which about minimizes the total amount written.
+func (s *tableStorage) save(cache *routetable.Cache) error {
+	if s.base != nil {
+		if _, err := os.Stat(s.basePath(s.base.Digest.String())); err != nil {
+			s.base, s.tidy = nil, false // removed by something else
+		}
+	}
+	var record tableRecord
+	record.Snapshot, record.Dropped = cache.SnapshotSince(s.base)
+	table := cache.Received()
+	if n := len(record.Routes) + len(record.Dropped); n > minChangesForBase && n*n > table.Len() {
+		s.tidy = false
+		if err := baseFile.Save(s.basePath(table.Digest.String()), table.Routes()); err != nil {
+			return err
+		}
+		s.base, record.Routes, record.Dropped = table, nil, nil
+	}
+	if s.base != nil {
+		record.Base = s.base.Digest.String()
+	}
+	if err := tableFile.Save(s.path, record); err != nil {
+		return err // the file may now refer to either base, so both stay
+	}
+	if !s.tidy {
+		s.tidy = s.removeBasesExcept(record.Base) == nil // retried after the next write
+	}
+	return nil
+}
+
+// removeBasesExcept removes the other base files, but not corrupt ones that were kept for inspection.
+func (s *tableStorage) removeBasesExcept(digest string) error {
+	dir, prefix := filepath.Split(s.basePath(""))
+	entries, err := os.ReadDir(filepath.Clean(dir))
+	for _, e := range entries {
+		rest, isBase := strings.CutPrefix(e.Name(), prefix)
+		if isBase && rest != digest && !strings.Contains(rest, "-") {
+			err = errors.Join(err, os.Remove(filepath.Join(dir, e.Name())))
+		}
+	}
+	return err
+}
