@@ -338,8 +338,8 @@ func (p *fakeServer) Rollout(string) (service.RolloutStatus, bool) {
 	return service.RolloutStatus{}, false
 }
 
-func (p *fakeServer) AssessHosts(*service.ClusterState) {}
-func (p *fakeServer) Leading() bool                     { return true }
+func (p *fakeServer) AssessHosts(*service.ClusterState) bool { return false }
+func (p *fakeServer) Leading() bool                          { return true }
 func (p *fakeServer) Epoch() view.Epoch {
 	return view.Epoch{Incarnation: p.store.Incarnation(), Number: 1}
 }

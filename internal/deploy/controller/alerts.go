@@ -37,7 +37,7 @@ func (c *Controller) Alerts() []alert.Alert {
 	out := c.restoreAlert.list()
 	if t := c.currentTerm(); t != nil {
 		out = slices.Concat(out, t.members.alerts.list(), t.recovery.alerts.list(), t.hostMonitor.alerts.list())
-		for host, message := range t.cluster.clusterState().UnhealthyHosts() {
+		for host, message := range t.cluster.unhealthyHosts() {
 			out = append(out, alert.Alert{Reason: ReasonHostUnhealthy, Message: message, Details: details{"host": host}})
 		}
 	}

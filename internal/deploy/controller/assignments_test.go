@@ -75,8 +75,9 @@ func TestAdmitHost_AddressIsPinnedWhileItHasSlots(t *testing.T) {
 // rejectingHosts rejects the reports of instances whose revision UID is "old".
 type rejectingHosts struct{ controller.Hosts }
 
-func (h rejectingHosts) States() []fleet.HostState {
-	states := h.Hosts.States()
+func (h rejectingHosts) ChangesSince(version uint64) fleet.HostChanges {
+	changes := h.Hosts.ChangesSince(version)
+	states := changes.Hosts
 	for k, s := range states {
 		states[k].Instances = nil
 		for _, i := range s.Instances {
@@ -87,7 +88,7 @@ func (h rejectingHosts) States() []fleet.HostState {
 			}
 		}
 	}
-	return states
+	return changes
 }
 
 func TestRejectedInstance_RaisesAlertAndIsStopped(t *testing.T) {

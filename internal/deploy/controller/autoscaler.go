@@ -5,7 +5,6 @@ import (
 	"errors"
 	"log/slog"
 	"maps"
-	"slices"
 	"sync"
 	"time"
 
@@ -60,7 +59,7 @@ func (a *autoscaler) run(ctx context.Context) {
 
 // scaleAll decides the count of every autoscaled revision, and starts the work that this requires.
 func (a *autoscaler) scaleAll(ctx context.Context) {
-	cluster := sync.OnceValue(a.cluster.clusterState) // expensive, and not needed while counts are steady
+	cluster := sync.OnceValue(a.cluster.clusterState) // not needed while counts are steady
 	active := map[string]bool{}
 	for _, s := range a.cache.serviceSnapshots() {
 		if !s.Autoscaled() {
@@ -148,7 +147,7 @@ func needsResize(rev service.Revision, n int, cs *service.ClusterState) bool {
 }
 
 func slotsAdded(before, after service.Revision) []service.Slot {
-	return slices.DeleteFunc(slices.Clone(after.Slots), func(s service.Slot) bool { return slices.Contains(before.Slots, s) })
+	return service.SlotsExcept(after.Slots, before.Slots)
 }
 
 // start runs a task in the background, unless one of its kind is still running for rev.
@@ -236,11 +235,7 @@ func (r *resizer) stopLeaving(ctx context.Context, rev service.Revision) error {
 	if doc.Value.UID != rev.UID || len(left.Leaving) == len(rev.Leaving) {
 		return err
 	}
-	for _, slot := range rev.Leaving {
-		if !slices.Contains(left.Leaving, slot) {
-			doc.Value = doc.Value.RemoveLeaving(slot.ID)
-		}
-	}
+	doc.Value = doc.Value.RemoveLeaving(service.SlotsExcept(rev.Leaving, left.Leaving))
 	_, saveErr := r.op.commit(ctx, useReservedSpace{}, putRevision(doc))
 	return errors.Join(err, saveErr)
 }

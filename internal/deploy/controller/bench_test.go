@@ -29,8 +29,11 @@ type staticCluster struct {
 
 type staticHosts struct{ *staticCluster }
 
-func (s staticHosts) States() []fleet.HostState { return s.hosts }
-func (s staticHosts) Changed() <-chan struct{}  { return s.never }
+func (s staticHosts) ChangesSince(uint64) fleet.HostChanges {
+	return fleet.HostChanges{Hosts: s.hosts, Complete: true}
+}
+
+func (s staticHosts) Changed() <-chan struct{} { return s.never }
 func (s staticHosts) Prepare(context.Context, view.Epoch, string, string, service.Template) error {
 	return nil
 }

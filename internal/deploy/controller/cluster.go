@@ -12,7 +12,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 )
 
@@ -21,7 +20,7 @@ type cluster struct {
 	leadership     *leader.Term
 	cache          *storeCache
 	timers         *timers
-	hosts          Hosts
+	hosts          *hostTracker
 	gateways       Gateways
 	callers        Callers
 	verdicts       Verdicts
@@ -30,43 +29,60 @@ type cluster struct {
 	federation     *federation.Holder
 	rollbackWindow time.Duration
 
-	termStart time.Time           // when this replica became the leader
+	termStart time.Time           // when this replica had loaded the store as the leader
 	placing   *semaphore.Weighted // held while committing a placement that reserves memory
 	kills     killCounters
+	commands  commandWindow
+	waits     waitPacer
 	// gatewaySeen is the time from termStart until a gateway was last seen to be reachable.
 	gatewaySeen atomic.Int64
 	idle        idleClocks
 }
 
-// clusterState returns the current runtime state of the cluster.
+// clusterState returns the current runtime state of the cluster. It is cheap, because it shares the
+// table of hosts with other callers, and reads a service's instances only when they are needed.
 func (c *cluster) clusterState() *service.ClusterState {
-	sequence := c.cache.lastSequence()
+	w, _ := c.stateAndTable()
+	return w
+}
+
+// unhealthyHosts returns [service.ClusterState.UnhealthyHosts].
+func (c *cluster) unhealthyHosts() map[string]string {
+	w, table := c.stateAndTable()
+	return table.unhealthyHosts(w)
+}
+
+func (c *cluster) stateAndTable() (*service.ClusterState, *hostTable) {
+	sequence, table := c.cache.lastSequence(), c.hosts.current()
 	w := &service.ClusterState{
-		Hosts:       map[string]fleet.HostState{},
-		Instances:   map[string][]fleet.Instance{},
-		ByService:   map[string][]fleet.Instance{},
-		Expired:     map[string]bool{},
-		Load:        map[string]int{},
-		Gateways:    c.knownGateways(),
-		Incarnation: c.leadership.Epoch().Incarnation,
-		Sequence:    sequence,
+		Now:           time.Now(),
+		Hosts:         table.hosts,
+		Reports:       c.hosts.index.stableReports(),
+		LatestReport:  c.hosts.index.host,
+		Expired:       table.expired,
+		GatewayByHost: table.gatewayByHost,
+		AssignedSlots: sync.OnceValue(c.cache.usage.assignedSlots),
+		Gateways:      c.knownGateways(),
+		Incarnation:   c.leadership.Epoch().Incarnation,
+		Sequence:      sequence,
 		RetryDue: func(r saga.Record) bool {
 			return c.timers.retryDue(r, c.cache.snapshot(saga.OwnerOf(r.ID)).Desired.Value.Generation)
 		},
-		Reservations:       sync.OnceValue(c.cache.reservations),
+		Reservations:       sync.OnceValue(c.cache.usage.copyReservations),
 		Rollouts:           c.rollouts,
 		Demand:             c.demand.measure,
 		RecentlyScaled:     c.timers.recentlyScaled,
 		CannotResumeReason: cannotResumeReason,
 		UnusedDuration:     c.timers.unusedFor,
 		StrayDuration:      c.timers.strayFor,
-		Retired:            c.cache.isHostRetired,
-		Revoked:            c.cache.copyRevokedHosts(),
+		Retired:            func(host string) bool { return table.retired[host] },
+		Revoked:            table.revoked,
 		StaleCallers:       c.callers.StaleCallers,
-		Draining:           c.cache.drainingHosts(),
+		Draining:           table.draining,
 		ZoneLimits:         c.zoneLimits(),
+		RecentExitEvents:   c.timers.recentExitEvents,
 		ExitsToRecord: func(key string, all int) int {
-			return c.timers.unrecordedExits(key, all, time.Since(c.termStart) < reportTimeout)
+			return c.timers.unrecordedExits(key, all, c.hosts.arrivalTimeLeft() > 0)
 		},
 		WarmExpired: func(revision string) bool { return c.timers.warmFor(revision) >= c.rollbackWindow },
 	}
@@ -81,25 +97,8 @@ func (c *cluster) clusterState() *service.ClusterState {
 	}
 	w.Shortage = func(name string) error { return c.cache.snapshot(name).Shortage(w) }
 	w.IdleFor, w.ActivatorProblem = c.idleFor, c.activatorCheck(w.Gateways)
-	unhealthy := sync.OnceValue(w.UnhealthyHosts)
-	w.UnhealthyReason = func(host string) string { return unhealthy()[host] }
-	w.GatewayByHost = c.timers.refreshHostContacts(w.Gateways)
-	if termAge := time.Since(c.termStart); termAge >= hostLeaseTTL {
-		for _, name := range c.cache.hostNames() {
-			w.Expired[name] = w.GatewayByHost[name] == "" // overwritten below for hosts seen in this term
-		}
-	}
-	for _, h := range c.hosts.States() {
-		w.Hosts[h.Name] = h
-		w.Expired[h.Name] = min(h.SinceLastSeen, time.Since(c.termStart)) >= hostLeaseTTL && w.GatewayByHost[h.Name] == ""
-		w.Load[h.Name] = len(h.Instances) + len(h.Tasks)
-		for _, i := range h.Instances {
-			w.Instances[i.Slot] = append(w.Instances[i.Slot], i)
-			w.ByService[i.Service] = append(w.ByService[i.Service], i)
-		}
-	}
-	w.ExpireRevokedHosts()
-	return w
+	w.UnhealthyReason = func(host string) string { return table.unhealthyHosts(w)[host] }
+	return w, table
 }
 
 // zoneLimits returns the zones that are evacuated or in a shift-back.
@@ -127,4 +126,10 @@ func (c *cluster) unreportedHosts(w *service.ClusterState) []string {
 	return slices.DeleteFunc(slices.Compact(names), func(name string) bool {
 		return w.Hosts[name].Reported || w.Hosts[name].Left || w.IsRetired(name)
 	})
+}
+
+// hostsReconnecting reports whether a new leader still expects over a tenth of the hosts to report.
+func (c *cluster) hostsReconnecting() bool {
+	t := c.hosts.current()
+	return t.reported < t.stored*9/10 && c.hosts.arrivalTimeLeft() > 0
 }

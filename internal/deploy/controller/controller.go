@@ -170,16 +170,20 @@ func (c *Controller) RetryAt(sagaID string) time.Time {
 	return time.Time{}
 }
 
-// AssessHosts fills in the fields of w that describe host health and load: Expired, Load,
-// Reservations, Shortage, ZoneLimits, UnhealthyReason, Demand, IdleFor and ActivatorProblem. It does
-// nothing unless this replica is the leader.
-func (c *Controller) AssessHosts(w *service.ClusterState) {
-	if t := c.currentTerm(); t != nil {
-		own := t.cluster.clusterState()
-		w.Expired, w.Load, w.UnhealthyReason = own.Expired, own.Load, own.UnhealthyReason
-		w.Reservations, w.Shortage, w.ZoneLimits = own.Reservations, own.Shortage, own.ZoneLimits
-		w.Demand, w.IdleFor, w.ActivatorProblem = own.Demand, own.IdleFor, own.ActivatorProblem
+// AssessHosts fills in the fields of w that describe hosts, their instances, health and load, and the
+// demand for services. It does nothing and returns false unless this replica is the leader.
+func (c *Controller) AssessHosts(w *service.ClusterState) bool {
+	t := c.currentTerm()
+	if t == nil {
+		return false
 	}
+	own := t.cluster.clusterState()
+	w.Now, w.Hosts, w.Reports, w.LatestReport = own.Now, own.Hosts, own.Reports, own.LatestReport
+	w.Expired, w.Retired, w.Revoked, w.Draining = own.Expired, own.Retired, own.Revoked, own.Draining
+	w.AssignedSlots, w.UnhealthyReason = own.AssignedSlots, own.UnhealthyReason
+	w.Reservations, w.Shortage, w.ZoneLimits = own.Reservations, own.Shortage, own.ZoneLimits
+	w.Demand, w.IdleFor, w.ActivatorProblem = own.Demand, own.IdleFor, own.ActivatorProblem
+	return true
 }
 
 // Place calls place with the current state of the cluster, so that another controller can choose hosts

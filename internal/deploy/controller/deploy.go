@@ -104,10 +104,16 @@ func (ds *deploySaga) placeAndPrepare(ctx context.Context, r *saga.Run, rev serv
 		limit := rev.Template.EffectiveReadyTimeout() - time.Since(ds.op.started)
 		var placed service.Revision
 		err := ds.op.await(ctx, r, limit, func() (bool, time.Duration, error) {
+			if ds.op.cluster.hostsReconnecting() {
+				return false, 0, nil // or the first hosts to report would get all instances
+			}
+			usage := ds.op.cache.usage
+			usage.plan(rev.Service, nil)
 			w := ds.starter.excludeFullHosts(ds.op.clusterState())
 			n := ds.deployCount(rev, w)
 			var err error
 			placed, err = evictDisconnected(rev, w).WithCount(ds.op.snapshot().Desired.Value, n).ShrinkUnhealthyFirst(n, w).Grow(n, w)
+			usage.plan(rev.Service, slotsAdded(rev, placed))
 			return err == nil, 0, ignoreError(err, service.ErrNoHost)
 		})
 		if errors.Is(err, errWaitTimeout) {

@@ -66,7 +66,7 @@ func (c *Controller) newExecutor(t *leaderTerm, serviceName string, work service
 			op: op, readiness: readiness, publisher: publisher, stopper: stopper, starter: starter,
 			handover: handover,
 		},
-		teardown: &teardownSaga{op: op, publisher: publisher, stopper: stopper, hosts: cfg.Hosts},
+		teardown: &teardownSaga{op: op, publisher: publisher, stopper: stopper},
 		collect:  &revisionCleanupSaga{op: op, stopper: stopper},
 		repair: &repairer{
 			op: op, recovery: t.recovery, publisher: publisher, stopper: stopper, starter: starter,

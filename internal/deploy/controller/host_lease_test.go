@@ -145,8 +145,8 @@ func TestAssessHosts_ReportsLoadAndExpiredHosts(t *testing.T) {
 		time.Sleep(time.Minute)
 		var w service.ClusterState
 		c.AssessHosts(&w)
-		if w.Expired["a"] || !w.Expired["b"] || w.Load["a"] == 0 || w.UnhealthyReason("a") != "" {
-			t.Errorf("expired = %v, load = %v, unhealthy = %q; want b expired, and a healthy with load", w.Expired, w.Load, w.UnhealthyReason("a"))
+		if w.Expired["a"] || !w.Expired["b"] || w.AssignedSlots()["a"] == 0 || w.UnhealthyReason("a") != "" {
+			t.Errorf("expired = %v, load = %v, unhealthy = %q; want b expired, and a healthy with load", w.Expired, w.AssignedSlots(), w.UnhealthyReason("a"))
 		}
 	})
 }

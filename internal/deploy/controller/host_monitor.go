@@ -28,18 +28,23 @@ type hostMonitor struct {
 // watchHosts triggers reconciliation as soon as a host shuts down or stops accepting instances. It
 // also lets hosts that are shutting down exit once their instances have moved.
 func (m *hostMonitor) watchHosts(ctx context.Context) {
+	var table *hostTable
+	var leaving []string
 	seen := ""
 	for ctx.Err() == nil {
 		changed := m.hosts.Changed()
-		states := m.hosts.States()
-		if now := schedulingFingerprint(states); now != seen {
-			seen = now
-			m.cache.markAllDirty()
-			m.cache.wakeReconciler()
+		if current := m.cluster.hosts.current(); current != table {
+			table = current
+			var fingerprint string
+			if leaving, fingerprint = unschedulableHosts(table.hosts); fingerprint != seen {
+				seen = fingerprint
+				m.cache.markAllDirty()
+				m.cache.wakeReconciler()
+			}
 		}
-		m.permitExits(ctx, states)
+		m.permitExits(ctx, leaving)
 		var recheck <-chan time.Time // a host's permission to exit also depends on the store
-		if slices.ContainsFunc(states, func(h fleet.HostState) bool { return h.Leaving && h.Connected }) {
+		if len(leaving) > 0 {
 			recheck = time.After(pollInterval + memberCheckInterval)
 		}
 		retry.Sleep(ctx, pollInterval) // coalesce bursts of reports
@@ -51,25 +56,28 @@ func (m *hostMonitor) watchHosts(ctx context.Context) {
 	}
 }
 
-// schedulingFingerprint returns a string that changes when a host starts or stops accepting
-// instances.
-func schedulingFingerprint(states []fleet.HostState) string {
-	var b strings.Builder
-	for _, h := range states {
+// unschedulableHosts returns the connected hosts that are shutting down, and a string that changes when
+// any host starts or stops accepting instances.
+func unschedulableHosts(hosts map[string]fleet.HostState) (leaving []string, fingerprint string) {
+	var lines []string
+	for name, h := range hosts {
 		if h.Leaving || h.Left || h.UnschedulableReason != "" {
-			fmt.Fprintf(&b, "%s %v %v %v\n", h.Name, h.Leaving, h.Left, h.UnschedulableReason != "")
+			lines = append(lines, fmt.Sprintln(name, h.Leaving, h.Left, h.UnschedulableReason != ""))
+		}
+		if h.Leaving && h.Connected {
+			leaving = append(leaving, name)
 		}
 	}
-	return b.String()
+	slices.Sort(lines)
+	slices.Sort(leaving)
+	return leaving, strings.Join(lines, "")
 }
 
 // permitExits lets each host that is shutting down exit once it has no instances left, or if no other
 // host can take them.
-func (m *hostMonitor) permitExits(ctx context.Context, states []fleet.HostState) {
-	for _, h := range states {
-		if !h.Leaving || !h.Connected {
-			continue
-		}
+func (m *hostMonitor) permitExits(ctx context.Context, leaving []string) {
+	for _, name := range leaving {
+		h := m.cluster.hosts.index.host(name)
 		r, ok := m.mayExit(h)
 		if !ok {
 			continue
@@ -85,7 +93,7 @@ func (m *hostMonitor) permitExits(ctx context.Context, states []fleet.HostState)
 
 // mayExit reports whether a host that is shutting down may exit, and returns the command to send.
 func (m *hostMonitor) mayExit(h fleet.HostState) (service.ExitPermission, bool) {
-	if !h.Reported {
+	if !h.Reported || !h.Leaving {
 		return service.ExitPermission{}, false
 	}
 	running := 0
@@ -94,7 +102,7 @@ func (m *hostMonitor) mayExit(h fleet.HostState) (service.ExitPermission, bool) 
 			running++
 		}
 	}
-	slots := m.cache.countSlotsOn(h.Name)
+	slots := m.cache.usage.storedSlotsOn(h.Name)
 	if slots == 0 && running == 0 {
 		return service.ExitPermission{Empty: true}, true
 	}
@@ -111,7 +119,7 @@ func (m *hostMonitor) watchUnauthorized(ctx context.Context) {
 	for retry.Sleep(ctx, reportTimeout) {
 		var alerts []alert.Alert
 		rejected := map[string][]fleet.Instance{}
-		for _, h := range m.hosts.States() {
+		for _, h := range m.cluster.hosts.current().hosts {
 			if !h.Connected || len(h.Rejected) == 0 {
 				continue
 			}
@@ -134,12 +142,12 @@ func (m *hostMonitor) stopUnauthorized(ctx context.Context, byService map[string
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
 	w := m.cluster.clusterState()
-	w.ByService = byService
+	w.Reports = func(name string) *service.Reports { return service.NewReports(byService[name]) }
 	var strays []fleet.Instance
 	for name := range byService {
 		strays = append(strays, m.cache.snapshot(name).StraysToStop(w)...)
 	}
-	err := forEachParallel(strays, func(i fleet.Instance) error {
+	err := forEachParallel(m.cluster.commands, strays, func(i fleet.Instance) error {
 		stop := service.Stop{Slot: i.Slot, RevisionUID: i.RevisionUID, Reason: "no valid assignment"}
 		return m.hosts.Stop(ctx, m.leadership.Epoch(), i.Host, stop)
 	})

@@ -92,21 +92,25 @@ func (h *housekeeper) deleteRoutes(ctx context.Context) error {
 	return err
 }
 
+// maxExitEvents limits the exits that one commit describes, so that they cannot displace a service's history.
+const maxExitEvents = 20
+
 // recordExits adds events for unexpected process exits. If the write fails, the events are dropped so
 // that they do not block other work.
 func (h *housekeeper) recordExits(ctx context.Context) error {
 	s := h.op.snapshot()
 	list := s.UnrecordedExits(h.op.clusterState())
 	var staged []any
-	for _, e := range list {
+	for _, e := range list[:min(len(list), maxExitEvents)] {
 		staged = append(staged, h.op.eventWrite(saga.Record{Generation: s.Desired.Value.Generation, Subject: e.Revision.Name}, "instance",
 			alert.Alert{Reason: alert.Reason(cmp.Or(e.LastReason, "InstanceExited")), Message: e.Text(), Details: details{"slot": e.Slot.ID, "host": e.Slot.Host}}))
+	}
+	if more := len(list) - maxExitEvents; more > 0 {
+		staged = append(staged, h.op.serviceEventWrite("instance", alert.New("InstancesExited", "{instances} more instances exited unexpectedly", more)))
 	}
 	if _, err := h.op.commit(ctx, staged...); err != nil {
 		h.op.log.Warn("cannot record instance exit events", "service", h.op.service, "error", err)
 	}
-	for _, e := range list {
-		h.timers.markExitsRecorded(service.SlotKey(e.Slot.ID, e.Revision.UID), e.Total)
-	}
+	h.timers.markExitsRecorded(h.op.service, list)
 	return nil
 }

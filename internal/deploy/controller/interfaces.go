@@ -17,10 +17,10 @@ import (
 // returns an error may still have taken effect. Each carries the leader's epoch. A host rejects
 // epochs below the highest it has persisted, which locks out old leaders.
 type Hosts interface {
-	// States returns the last reported state of every host seen by this leader, including disconnected
-	// ones, sorted by name.
-	States() []fleet.HostState
-	// Changed returns a channel that is closed when States next changes.
+	// ChangesSince returns the hosts whose state changed after version. For version zero, it returns
+	// every host seen by this leader, including disconnected ones.
+	ChangesSince(version uint64) fleet.HostChanges
+	// Changed returns a channel that is closed when a host's state next changes.
 	Changed() <-chan struct{}
 	// Prepare fetches the artifact and checks that the command is executable and that the user and
 	// working directory exist.
@@ -29,7 +29,7 @@ type Hosts interface {
 	// assignment. A higher RestartGeneration replaces the process.
 	Assign(ctx context.Context, e view.Epoch, host string, a service.Assignment) error
 	// Stop stops a slot. It returns nil once the host has persisted the command; the exit appears later
-	// in States. Stopping an unknown slot succeeds.
+	// in its state. Stopping an unknown slot succeeds.
 	Stop(ctx context.Context, e view.Epoch, host string, s service.Stop) error
 	// PermitExit lets a host that is shutting down exit. It has no effect on other hosts.
 	PermitExit(ctx context.Context, e view.Epoch, host string, r service.ExitPermission) error

@@ -283,7 +283,7 @@ func (m *membership) persistAcks(ctx context.Context) {
 // checkAddressChange rejects an unverified change of IP address by a host that has instances. Such a
 // change could redirect the instances' traffic to another machine.
 func (m *membership) checkAddressChange(recorded, connecting fleet.Host) error {
-	if recorded.Name == "" || recorded.IP == connecting.IP || connecting.IPConfirmed || m.cache.countSlotsOn(connecting.Name) == 0 {
+	if recorded.Name == "" || recorded.IP == connecting.IP || connecting.IPConfirmed || m.cache.usage.storedSlotsOn(connecting.Name) == 0 {
 		return nil
 	}
 	return errcode.New(errcode.Forbidden, "",
@@ -293,7 +293,11 @@ func (m *membership) checkAddressChange(recorded, connecting fleet.Host) error {
 
 // updateClusterAlerts recomputes the alerts about hosts, gateways and corrupt store records.
 func (m *membership) updateClusterAlerts(w *service.ClusterState) {
-	hosts, unreachable := hostAlerts(m.cache, w, time.Since(m.cluster.termStart))
+	termAge := time.Since(m.cluster.termStart)
+	if m.cluster.hostsReconnecting() {
+		termAge = 0
+	}
+	hosts, unreachable := hostAlerts(m.cache, w, termAge)
 	m.alerts.replace(slices.Concat(hosts, gatewayAlerts(m.cache, w), corruptRecordAlerts(m.cache))...)
 	m.metrics.unreachableHosts.Set(float64(unreachable))
 }
@@ -367,7 +371,7 @@ func (c *Controller) DrainHost(ctx context.Context, name string, drain bool) err
 // checkRetirable returns an error if the host is connected or its instances may still be serving.
 func (m *membership) checkRetirable(name string) error {
 	absent := time.Since(m.cluster.termStart)
-	for _, h := range m.hosts.States() {
+	for _, h := range m.hosts.ChangesSince(0).Hosts {
 		if h.Name != name {
 			continue
 		}

@@ -12,20 +12,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// reservations returns the memory that all services have reserved.
-func (sc *storeCache) reservations() service.Reservations {
-	sc.mu.Lock()
-	defer sc.mu.Unlock()
-	out := service.Reservations{}
-	for _, s := range sc.services {
-		out.AddService(s)
-	}
-	for _, r := range sc.jobRuns {
-		out.Set(r, false)
-	}
-	return out
-}
-
 // reserveMemory checks that the placements among the staged writes still fit on their hosts, and blocks
 // other such placements until release is called. Sagas choose hosts concurrently, so two can pick the
 // same memory. The second to commit gets [saga.ErrStale], and chooses again.

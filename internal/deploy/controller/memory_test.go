@@ -7,7 +7,6 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 const gibibyte = 1 << 30
@@ -127,10 +126,7 @@ func TestPlacement_BlockedDrainIsReportedAndAllowsRepairs(t *testing.T) {
 	withThreeGibibyteHosts(t, func(r *fixture, c *controller.Controller) {
 		r.hosts.StartShutdown("b")
 		time.Sleep(promptly)
-		w := service.ClusterState{Hosts: map[string]fleet.HostState{}}
-		for _, h := range r.hosts.States() {
-			w.Hosts[h.Name] = h
-		}
+		var w service.ClusterState
 		c.AssessHosts(&w)
 		if got := w.DrainStatus("b"); got.Reason != "DrainBlocked" {
 			t.Errorf("drain status = %v, want DrainBlocked", got)

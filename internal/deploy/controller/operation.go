@@ -37,8 +37,11 @@ func (o *operation) clusterState() *service.ClusterState { return o.cluster.clus
 // errWaitTimeout is returned by operation.await when the condition is not met in time.
 var errWaitTimeout = errors.New("timed out")
 
-// condition reports whether a wait is over. It is evaluated on every relevant change; a positive
-// recheck also requests an evaluation after that delay.
+// forever is a duration that never elapses.
+const forever = 100 * 365 * 24 * time.Hour
+
+// condition reports whether a wait is over. It is evaluated after every relevant change, as often as
+// [waitPacer] allows. A positive recheck also requests an evaluation after that delay.
 type condition func() (done bool, recheck time.Duration, err error)
 
 // await blocks until cond is met or fails. It also fails if ctx is done, the timeout elapses
@@ -46,6 +49,7 @@ type condition func() (done bool, recheck time.Duration, err error)
 // cannot interrupt them.
 func (o *operation) await(ctx context.Context, r *saga.Run, timeout time.Duration, cond condition) error {
 	deadline := time.Now().Add(timeout)
+	defer o.cluster.waits.begin(o.service)()
 	for {
 		hosts, gateways, verdicts := o.hosts.Changed(), o.gateways.Changed(), o.verdicts.Changed()
 		views, records := o.callers.Changed(), o.cache.serviceChanged(o.service)
@@ -65,10 +69,17 @@ func (o *operation) await(ctx context.Context, r *saga.Run, timeout time.Duratio
 		if left <= 0 {
 			return errWaitTimeout
 		}
-		if recheck <= 0 || recheck > pollInterval*5 {
-			recheck = pollInterval * 5
+		if recheck <= 0 || recheck > maxWaitInterval {
+			recheck = maxWaitInterval
 		}
 		timer := time.NewTimer(min(recheck, left))
+		if pause := o.cluster.waits.pause(countSlots(o.snapshot())); pause > 0 {
+			select {
+			case <-time.After(min(pause, left)):
+			case <-records:
+			case <-ctx.Done():
+			}
+		}
 		select {
 		case <-hosts:
 		case <-gateways:
@@ -80,6 +91,13 @@ func (o *operation) await(ctx context.Context, r *saga.Run, timeout time.Duratio
 		}
 		timer.Stop()
 	}
+}
+
+func countSlots(s *service.Snapshot) (n int) {
+	for i := range s.Revisions {
+		n += len(s.Revisions[i].Value.Slots) + len(s.Revisions[i].Value.Leaving)
+	}
+	return n
 }
 
 func (o *operation) snapshot() *service.Snapshot { return o.cache.snapshot(o.service) }
@@ -119,13 +137,13 @@ func (o *operation) isExclusive(revision string) bool {
 // awaitReportsAfterElection gives the slots' hosts time to reconnect to a new leader and list their
 // instances. A timeout is not an error.
 func (o *operation) awaitReportsAfterElection(ctx context.Context, r *saga.Run, slots []service.Slot) error {
-	limit := reportTimeout - time.Since(o.cluster.termStart)
-	err := o.await(ctx, r, max(limit, 0), func() (bool, time.Duration, error) {
+	err := o.await(ctx, r, maxArrivalPeriod, func() (bool, time.Duration, error) {
 		w := o.clusterState()
-		return !slices.ContainsFunc(slots, func(s service.Slot) bool {
+		left := o.cluster.hosts.arrivalTimeLeft()
+		return left == 0 || !slices.ContainsFunc(slots, func(s service.Slot) bool {
 			h := w.Hosts[s.Host]
 			return !h.Connected || !h.Reported
-		}), 0, nil
+		}), left, nil
 	})
 	return ignoreError(err, errWaitTimeout)
 }
@@ -133,10 +151,12 @@ func (o *operation) awaitReportsAfterElection(ctx context.Context, r *saga.Run, 
 // awaitFirstReports waits briefly for newly connected hosts to list their instances. Until then, the
 // controller cannot tell which of the slots already run and which must be started.
 func (o *operation) awaitFirstReports(ctx context.Context, r *saga.Run, slots []service.Slot) error {
-	err := o.await(ctx, r, reportTimeout, func() (bool, time.Duration, error) {
+	deadline := time.Now().Add(reportTimeout)
+	err := o.await(ctx, r, maxArrivalPeriod, func() (bool, time.Duration, error) {
 		hosts := o.clusterState().Hosts
 		pending := func(s service.Slot) bool { return hosts[s.Host].Connected && !hosts[s.Host].Reported }
-		return !slices.ContainsFunc(slots, pending), 0, nil
+		left := max(time.Until(deadline), o.cluster.hosts.arrivalTimeLeft())
+		return left <= 0 || !slices.ContainsFunc(slots, pending), left, nil
 	})
 	return ignoreError(err, errWaitTimeout)
 }

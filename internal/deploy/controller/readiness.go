@@ -97,17 +97,19 @@ func (rd *readiness) newRevertTracker(rev service.Revision) *readyTracker {
 // countReady returns the number of ready slots and the time until another may become ready.
 func (t *readyTracker) countReady(slots []service.Slot, cs *service.ClusterState) (n int, recheck time.Duration) {
 	for _, s := range slots {
-		if i, ok := newestInstance(t.rev.Processes(s.ID, cs)); ok && len(i.LastLines) > 0 {
+		processes, reachable := t.rev.Processes(s.ID, cs), cs.Hosts[s.Host].Reachable()
+		if i, ok := newestInstance(processes); ok && len(i.LastLines) > 0 {
 			t.lastOutput[s.ID] = i.LastLines
 		}
-		if !cs.Hosts[s.Host].Reachable() {
+		if !reachable {
 			t.unreachableHosts[s.Host] = true
 		}
-		live, ok := findLive(t.rev.Processes(s.ID, cs), s.Host, t.restartGeneration)
-		if h := cs.Hosts[s.Host]; !ok || !h.Reachable() {
+		live, ok := findLive(processes, s.Host, t.restartGeneration)
+		if !ok || !reachable {
 			delete(t.liveInstances, s.ID)
 			continue
 		}
+		live.LiveFor = cs.LiveFor(live)
 		seen, known := t.liveInstances[s.ID]
 		if !known || seen.id != live.ID {
 			seen = liveInstance{id: live.ID, since: time.Now().Add(-live.LiveFor)}

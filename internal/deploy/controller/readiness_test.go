@@ -15,8 +15,10 @@ func TestReadyTracker_KeepsOutputAcrossRestarts(t *testing.T) {
 	w := newReadyTracker(defaultMinReady, service.Revision{}, 0)
 	seen := func(state fleet.InstanceState, lines ...string) *service.ClusterState {
 		return &service.ClusterState{
-			Hosts:     map[string]fleet.HostState{"a": {Connected: true}},
-			Instances: map[string][]fleet.Instance{"s.0": {{ID: "i", Slot: "s.0", Host: "a", State: state, LastLines: lines}}},
+			Hosts: map[string]fleet.HostState{"a": {Connected: true}},
+			Reports: func(string) *service.Reports {
+				return service.NewReports([]fleet.Instance{{ID: "i", Slot: "s.0", Host: "a", State: state, LastLines: lines}})
+			},
 		}
 	}
 	w.countReady(slots, seen(fleet.InstanceExited, "fatal error"))

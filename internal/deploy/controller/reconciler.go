@@ -22,7 +22,6 @@ type reconciler struct {
 	timers      *timers
 	cluster     *cluster
 	feed        *routeFeed
-	hosts       Hosts
 	newExecutor func(name string, work service.Work) *executor
 	running     *sync.WaitGroup
 	metrics     *metrics
@@ -98,12 +97,10 @@ func (r *reconciler) allServices() []*service.Snapshot {
 	for _, s := range list {
 		known[s.Service] = true
 	}
-	for _, h := range r.hosts.States() {
-		for _, i := range h.Instances {
-			if !known[i.Service] {
-				known[i.Service] = true
-				list = append(list, r.cache.snapshot(i.Service))
-			}
+	r.cluster.hosts.current()
+	for _, name := range r.cluster.hosts.index.serviceNames() {
+		if !known[name] {
+			list = append(list, r.cache.snapshot(name))
 		}
 	}
 	return list
@@ -148,6 +145,7 @@ func (r *reconciler) startWorker(ctx context.Context, name string) {
 	r.metrics.workers.Inc()
 	r.running.Go(func() {
 		seen := r.runWorker(ctx, name)
+		r.cache.usage.plan(name, nil)
 		r.metrics.workers.Dec()
 		r.mu.Lock()
 		delete(r.workers, name)

@@ -73,11 +73,11 @@ func (rs *restartSaga) replaceAllProcesses(ctx context.Context, r *saga.Run) err
 func (rs *restartSaga) rebalance(ctx context.Context, r *saga.Run, revision string, restartGen int32) error {
 	for range rs.op.snapshot().Revision(revision).Value.Slots {
 		rev, w := rs.op.snapshot().Revision(revision), rs.op.clusterState()
-		moves := rev.Value.SlotsToRebalance(w)
-		if len(moves) == 0 {
+		slot, _, ok := rev.Value.NextMove(w)
+		if !ok {
 			return nil
 		}
-		if err := rs.moveSlot(ctx, r, rev, moves[0], restartGen); err != nil {
+		if err := rs.moveSlot(ctx, r, rev, slot, restartGen); err != nil {
 			return err
 		}
 	}
@@ -231,7 +231,7 @@ func (rs *restartSaga) markRestartComplete(_ context.Context, r *saga.Run) error
 
 // infiniteMinReady is an Assignment.MinReady that never elapses. The host then keeps the old process
 // running next to its replacement.
-const infiniteMinReady = 100 * 365 * 24 * time.Hour
+const infiniteMinReady = forever
 
 // outdatedProcesses returns the slot's processes that predate rev's latest requested restart.
 func outdatedProcesses(rev service.Revision, slot service.Slot, w *service.ClusterState) []fleet.Instance {

@@ -145,7 +145,7 @@ func (r *recovery) restoreProgress(w *service.ClusterState) service.RestoreProgr
 		HostsReported: elapsed >= reportTimeout && !slices.ContainsFunc(r.cache.hostNames(), awaited),
 		Ready: func(i fleet.Instance) bool {
 			v := r.verdicts.Lookup(i.Service, i.ID)
-			return i.State == fleet.InstanceLive && i.LiveFor >= r.minReady && (v.Ready || v.Overridden)
+			return i.State == fleet.InstanceLive && w.LiveFor(i) >= r.minReady && (v.Ready || v.Overridden)
 		},
 	}
 }

@@ -102,12 +102,13 @@ type lateReports struct {
 	pending *atomic.Bool
 }
 
-func (h lateReports) States() []fleet.HostState {
-	states := h.Hosts.States()
+func (h lateReports) ChangesSince(version uint64) fleet.HostChanges {
+	changes := h.Hosts.ChangesSince(version)
+	states := changes.Hosts
 	for i := range states {
 		states[i].Reported = states[i].Reported && !h.pending.Load()
 	}
-	return states
+	return changes
 }
 
 func TestScale_AssignsSlotPlacedBeforeHostsFirstReport(t *testing.T) {

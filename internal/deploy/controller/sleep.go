@@ -93,7 +93,7 @@ func (sl *sleeper) wake(ctx context.Context, cause alert.Alert) error {
 // to be in the right state, so that an earlier command that is still on its way has no effect.
 func (sl *sleeper) send(ctx context.Context, s *service.Snapshot, cs *service.ClusterState, to fleet.SleepGeneration) error {
 	behind := slices.DeleteFunc(s.SleepingInstances(cs), func(i fleet.Instance) bool { return i.Sleep >= to || !cs.Hosts[i.Host].Reachable() })
-	return forEachParallel(s.Revisions, func(rev service.Doc[service.Revision]) error {
+	return forEachParallel(sl.op.cluster.commands, s.Revisions, func(rev service.Doc[service.Revision]) error {
 		slots := slices.DeleteFunc(slices.Clone(rev.Value.Slots), func(slot service.Slot) bool {
 			return !slices.ContainsFunc(behind, func(i fleet.Instance) bool { return i.Slot == slot.ID })
 		})

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -30,12 +31,12 @@ type starter struct {
 }
 
 // send runs an idempotent command on a host. It retries transient errors for up to hostRetryTimeout.
-// Outside a saga run (r is nil), it tries only once.
+// Outside a saga run (r is nil), it tries only once. The caller must cancel ctx if r is interrupted.
 func (st *starter) send(ctx context.Context, r *saga.Run, host string, attemptTimeout time.Duration, command func(context.Context) error) error {
 	var deadline time.Time
 	var delay time.Duration
 	for {
-		err := st.sendOnce(ctx, r, attemptTimeout, command)
+		err := withTimeout(ctx, attemptTimeout, command)
 		if r == nil || !isRetryable(err) || ctx.Err() != nil {
 			return err
 		}
@@ -46,7 +47,7 @@ func (st *starter) send(ctx context.Context, r *saga.Run, host string, attemptTi
 		}
 		delay = retry.Double(delay, hostRetryDelay, maxHostRetryDelay)
 		retry.Sleep(ctx, delay)
-		waitErr := st.op.await(ctx, r, time.Until(deadline), func() (bool, time.Duration, error) { return st.op.clusterState().Hosts[host].Reachable(), 0, nil })
+		waitErr := st.op.await(ctx, nil, time.Until(deadline), func() (bool, time.Duration, error) { return st.op.clusterState().Hosts[host].Reachable(), 0, nil })
 		if errors.Is(waitErr, errWaitTimeout) {
 			return err
 		}
@@ -56,28 +57,31 @@ func (st *starter) send(ctx context.Context, r *saga.Run, host string, attemptTi
 	}
 }
 
-// sendOnce runs the command with a timeout, and cancels it if the saga is interrupted.
-func (st *starter) sendOnce(ctx context.Context, r *saga.Run, timeout time.Duration, command func(context.Context) error) error {
-	callCtx, cancel := context.WithTimeout(ctx, timeout)
+func withTimeout(ctx context.Context, timeout time.Duration, command func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	if r == nil {
-		return command(callCtx)
-	}
+	return command(ctx)
+}
+
+// sendEach calls send concurrently for every item. It cancels the calls if the saga run r, which may be
+// nil, is interrupted.
+func sendEach[T any](ctx context.Context, op *operation, r *saga.Run, items []T, send func(context.Context, T) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
 	var interrupted error
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		never := func() (bool, time.Duration, error) { return false, 0, nil }
-		if interrupted = st.op.await(callCtx, r, timeout, never); callCtx.Err() != nil || errors.Is(interrupted, errWaitTimeout) {
-			interrupted = nil
-		}
-		if interrupted != nil {
-			cancel()
-		}
-	}()
-	err := command(callCtx)
+	var watcher sync.WaitGroup
+	if r != nil && len(items) > 0 {
+		watcher.Go(func() {
+			never := func() (bool, time.Duration, error) { return false, 0, nil }
+			if err := op.await(ctx, r, forever, never); ctx.Err() == nil {
+				interrupted = err
+				cancel()
+			}
+		})
+	}
+	err := forEachParallel(op.cluster.commands, items, func(item T) error { return send(ctx, item) })
 	cancel()
-	<-done
+	watcher.Wait()
 	return cmp.Or(interrupted, err)
 }
 
@@ -87,7 +91,7 @@ func (st *starter) prepare(ctx context.Context, r *saga.Run, rev service.Revisio
 	if needsPull(rev.Template) {
 		timeout = pullTimeout
 	}
-	return forEachParallel(distinctHosts(rev.Slots), func(host string) error {
+	return sendEach(ctx, st.op, r, distinctHosts(rev.Slots), func(ctx context.Context, host string) error {
 		err := st.send(ctx, r, host, timeout, func(ctx context.Context) error {
 			return st.hosts.Prepare(ctx, st.leadership.Epoch(), host, rev.Name, rev.Template)
 		})
@@ -108,8 +112,10 @@ func (st *starter) prepare(ctx context.Context, r *saga.Run, rev service.Revisio
 func needsPull(t service.Template) bool { return t.IsContainer() || t.Source != "" }
 
 func distinctHosts(slots []service.Slot) (hosts []string) {
+	seen := map[string]bool{}
 	for _, s := range slots {
-		if !slices.Contains(hosts, s.Host) {
+		if !seen[s.Host] {
+			seen[s.Host] = true
 			hosts = append(hosts, s.Host)
 		}
 	}
@@ -124,8 +130,8 @@ func (st *starter) pullAndAssign(ctx context.Context, r *saga.Run, rev service.R
 		return st.assign(ctx, r, rev, slots)
 	}
 	exclusive := st.op.isExclusive(rev.Name)
-	err := forEachParallel(distinctHosts(slots), func(host string) error {
-		_ = st.sendOnce(ctx, r, pullTimeout, func(ctx context.Context) error {
+	err := sendEach(ctx, st.op, r, distinctHosts(slots), func(ctx context.Context, host string) error {
+		_ = withTimeout(ctx, pullTimeout, func(ctx context.Context) error {
 			return st.hosts.Prepare(ctx, st.leadership.Epoch(), host, rev.Name, rev.Template)
 		})
 		if err := cmp.Or(ctx.Err(), r.Interrupted()); err != nil || exclusive {
@@ -166,7 +172,7 @@ func (st *starter) sendAssignmentsAt(ctx context.Context, r *saga.Run, rev servi
 	if rev.Template.HasPort() {
 		hostNames = st.op.snapshot().ProbeHostNames()
 	}
-	return forEachParallel(slots, func(s service.Slot) error {
+	return sendEach(ctx, st.op, r, slots, func(ctx context.Context, s service.Slot) error {
 		a := rev.Assignment(s.ID, minReady)
 		a.ProbeHostNames, a.Sleep = hostNames, sleep
 		err := st.send(ctx, r, s.Host, commandTimeout, func(ctx context.Context) error {
@@ -183,6 +189,9 @@ func (st *starter) sendAssignmentsAt(ctx context.Context, r *saga.Run, rev servi
 func (st *starter) excludeFullHosts(w *service.ClusterState) *service.ClusterState {
 	st.mu.Lock()
 	defer st.mu.Unlock()
+	if len(st.fullHosts) > 0 {
+		w.Hosts = maps.Clone(w.Hosts)
+	}
 	for name, reason := range st.fullHosts {
 		h := w.Hosts[name]
 		h.UnschedulableReason = reason // the host's own reason may date from during the failed download
@@ -205,17 +214,6 @@ func (st *starter) usesFullHost(rev service.Revision) bool {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	return slices.ContainsFunc(rev.Slots, func(s service.Slot) bool { return st.fullHosts[s.Host] != "" })
-}
-
-// forEachParallel calls f concurrently for every item and joins the errors in item order.
-func forEachParallel[T any](items []T, f func(T) error) error {
-	errs := make([]error, len(items))
-	var wait sync.WaitGroup
-	for i, item := range items {
-		wait.Go(func() { errs[i] = f(item) })
-	}
-	wait.Wait()
-	return errors.Join(errs...)
 }
 
 // isRetryable reports whether a failed host command may succeed if it is sent again.

@@ -120,21 +120,21 @@ func (st *stopper) withdraw(ctx context.Context, r *saga.Run, instances []fleet.
 // stopLeaving stops the instances marked for removal (rev.Leaving), and returns rev without them.
 // Instances on disconnected hosts stay in rev for a later attempt, unless the host is retired.
 func (st *stopper) stopLeaving(ctx context.Context, rev service.Revision, reason string) (service.Revision, error) {
-	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
-	defer cancel()
 	cs := st.op.clusterState()
 	drain := rev.Template.DrainTime()
 	if reason == service.StopScaledDown {
 		drain = rev.Template.ScaleDownDrainTime()
 	}
 	var mu sync.Mutex
-	var stopped []string
-	err := forEachParallel(rev.Leaving, func(s service.Slot) error {
+	var stopped []service.Slot
+	err := forEachParallel(st.op.cluster.commands, rev.Leaving, func(s service.Slot) error {
 		connected := cs.Hosts[s.Host].Connected
 		if !connected && !cs.IsRetired(s.Host) {
 			return nil
 		}
 		if connected {
+			ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+			defer cancel()
 			err := st.hosts.Stop(ctx, st.leadership.Epoch(), s.Host, service.Stop{
 				Slot: s.ID, RevisionUID: rev.UID, Drain: drain, Reason: reason,
 				KeepLogs: st.op.snapshot().RolloutIncomplete(rev),
@@ -145,13 +145,10 @@ func (st *stopper) stopLeaving(ctx context.Context, rev service.Revision, reason
 		}
 		mu.Lock()
 		defer mu.Unlock()
-		stopped = append(stopped, s.ID)
+		stopped = append(stopped, s)
 		return nil
 	})
-	for _, id := range stopped {
-		rev = rev.RemoveLeaving(id)
-	}
-	return rev, err
+	return rev.RemoveLeaving(stopped), err
 }
 
 // stopIfUnused removes a revision's instances from discovery and stops them. It does nothing if the
@@ -249,7 +246,7 @@ func (st *stopper) stopStrays(ctx context.Context) error {
 	if err := st.withdraw(ctx, nil, strays, "no assignment"); err != nil {
 		return err
 	}
-	err := forEachParallel(strays, func(i fleet.Instance) error {
+	err := forEachParallel(st.op.cluster.commands, strays, func(i fleet.Instance) error {
 		stop := service.Stop{Slot: i.Slot, RevisionUID: i.RevisionUID, Reason: "no assignment"}
 		if err := st.hosts.Stop(ctx, st.leadership.Epoch(), i.Host, stop); err != nil {
 			return fmt.Errorf("host %s: %w", i.Host, err)

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
@@ -18,6 +19,7 @@ import (
 // storeCache is a decoded in-memory copy of the store, always consistent as of one commit.
 type storeCache struct {
 	digestKey string // HMAC key for hashing revision settings
+	usage     *hostUsage
 
 	mu       sync.Mutex
 	sequence uint64
@@ -37,6 +39,7 @@ type storeCache struct {
 	wake           chan struct{}               // signals the reconciler to take the dirty services
 	watchers       map[string]chan struct{}    // by service; closed on its next change
 
+	hostsVersion    uint64          // see hostRecordVersion
 	revokedHosts    map[string]bool // hosts whose identity was revoked; only grows (ADR 0030)
 	onExcludedHosts map[string]bool // services with a routed instance on a revoked or retired host
 }
@@ -45,6 +48,7 @@ type storeCache struct {
 func newStoreCache(digestKey string) *storeCache {
 	return &storeCache{
 		digestKey:    digestKey,
+		usage:        newHostUsage(),
 		wake:         make(chan struct{}, 1),
 		revokedSlots: map[string][]routetable.SlotRange{},
 		services:     map[string]*service.Snapshot{},
@@ -74,11 +78,26 @@ func (sc *storeCache) load(documents []store.Document, sequence uint64) {
 	sc.gateways, sc.hosts = map[string]service.Doc[service.Gateway]{}, map[string]service.Doc[fleet.Host]{}
 	sc.claims, sc.corrupt = map[string]string{}, map[store.Key]string{}
 	sc.access = exposure.NewIndex()
-	clear(sc.jobRuns)
+	staleRuns := maps.Clone(sc.jobRuns)
 	u := &cacheUpdate{cache: sc, original: before, edited: map[string]*service.Snapshot{}}
 	for _, d := range documents {
 		u.addDocument(d)
+		if d.Kind == job.KindRun {
+			delete(staleRuns, d.Name)
+		}
 	}
+	for name := range staleRuns {
+		u.setRun(name, service.Revision{})
+	}
+	for name, s := range before {
+		sc.usage.replaceService(s, u.edited[name])
+	}
+	for name, s := range u.edited {
+		if before[name] == nil {
+			sc.usage.replaceService(nil, s)
+		}
+	}
+	sc.hostsVersion++
 	sc.sequence = sequence
 	clear(sc.revokedSlots)
 	clear(sc.onExcludedHosts)
@@ -89,7 +108,8 @@ func (sc *storeCache) load(documents []store.Document, sequence uint64) {
 	sc.commitLocked(u)
 }
 
-// apply updates the cache with the next commit and reports which kinds of records it changed.
+// apply updates the cache with the next commit and reports which kinds of records it changed. A
+// host that merely joins does not count.
 func (sc *storeCache) apply(commit store.Commit) (routes, gateways, hosts bool) {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
@@ -98,18 +118,27 @@ func (sc *storeCache) apply(commit store.Commit) (routes, gateways, hosts bool) 
 		routes = routes || change.Kind == service.KindRoutes || change.Kind == exposure.Kind || change.Kind == exposure.KindPolicy || change.Kind == authz.KindMode
 		gateways = gateways || change.Kind == service.KindGateway
 		_, revoked := revokedHost(change.Key)
-		hosts = hosts || revoked || change.Kind == service.KindHost
+		before := sc.hosts[change.Name].Value
 		sc.staleRoutes.addRecord(change.Key)
-		u.removeDocument(change.Key)
+		if change.Deleted || change.Kind != job.KindRun { // a run's memory must not appear free meanwhile
+			u.removeDocument(change.Key)
+		}
 		if !change.Deleted {
 			u.addDocument(change.Document)
 		}
+		after := sc.hosts[change.Name].Value
+		hosts = hosts || revoked || before.Retired != after.Retired || before.Draining != after.Draining
 	}
 	sc.sequence = commit.Sequence
 	if hosts { // a host may have been retired or revoked
+		sc.hostsVersion++
 		routes = sc.updateRevokedSlotsLocked(sc.services) || routes
 	}
-	routes = sc.updateRevokedSlotsLocked(u.edited) || routes
+	placed := u.placementEdits()
+	for name, s := range placed {
+		sc.usage.replaceService(u.original[name], s)
+	}
+	routes = sc.updateRevokedSlotsLocked(placed) || routes
 	routes = routes || u.changesPublishedSettings()
 	if routes {
 		sc.routesSequence = commit.Sequence
@@ -205,19 +234,17 @@ func (sc *storeCache) hostRecord(name string) service.Doc[fleet.Host] {
 	return sc.hosts[name]
 }
 
-func (sc *storeCache) drainingHosts() map[string]bool {
+func (sc *storeCache) hostRecords() map[string]service.Doc[fleet.Host] {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
-	var out map[string]bool
-	for name, h := range sc.hosts {
-		if h.Value.Draining && !h.Value.Retired {
-			if out == nil {
-				out = map[string]bool{}
-			}
-			out[name] = true
-		}
-	}
-	return out
+	return maps.Clone(sc.hosts)
+}
+
+// hostRecordVersion returns a number that changes whenever a host is drained, retired or revoked.
+func (sc *storeCache) hostRecordVersion() uint64 {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return sc.hostsVersion
 }
 
 func (sc *storeCache) isHostRetired(host string) bool { return sc.hostRecord(host).Value.Retired }
@@ -266,29 +293,6 @@ func (sc *storeCache) markAllDirty() {
 	for name := range sc.services {
 		sc.dirty[name] = true
 	}
-}
-
-// countSlotsOn counts the slots placed on a host, including those that are marked to stop.
-func (sc *storeCache) countSlotsOn(host string) int {
-	sc.mu.Lock()
-	defer sc.mu.Unlock()
-	n := 0
-	count := func(r service.Revision) {
-		for _, slot := range slices.Concat(r.Slots, r.Leaving) {
-			if slot.Host == host {
-				n++
-			}
-		}
-	}
-	for _, s := range sc.services {
-		for _, r := range s.Revisions {
-			count(r.Value)
-		}
-	}
-	for _, r := range sc.jobRuns {
-		count(r)
-	}
-	return n
 }
 
 // markDirty queues the service for reconciliation.

@@ -2,6 +2,7 @@ package controller
 
 import (
 	"encoding/json"
+	"maps"
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
@@ -49,6 +50,26 @@ func (u *cacheUpdate) mutableSnapshot(serviceName string) *service.Snapshot {
 	return s
 }
 
+// placementEdits returns the edited snapshots, except those in which only the history has changed.
+func (u *cacheUpdate) placementEdits() map[string]*service.Snapshot {
+	out := maps.Clone(u.edited)
+	maps.DeleteFunc(out, func(name string, after *service.Snapshot) bool {
+		before := u.original[name]
+		return before != nil && len(before.Corrupt)+len(after.Corrupt) == 0 && before.Desired.Version == after.Desired.Version &&
+			before.Catalog.Version == after.Catalog.Version && before.Routes.Version == after.Routes.Version &&
+			slices.EqualFunc(before.Revisions, after.Revisions, func(a, b service.Doc[service.Revision]) bool { return a.Version == b.Version })
+	})
+	return out
+}
+
+// setRun records the placement of a run's workers. The zero Revision means that it has none.
+func (u *cacheUpdate) setRun(recordName string, workers service.Revision) {
+	u.cache.usage.replaceRun(u.cache.jobRuns[recordName], workers)
+	if u.cache.jobRuns[recordName] = workers; len(workers.Slots)+len(workers.Leaving) == 0 {
+		delete(u.cache.jobRuns, recordName)
+	}
+}
+
 // decodeRecord decodes a cluster-wide record. On failure it lists the record as corrupt in the cache
 // and returns false.
 func decodeRecord[T any](u *cacheUpdate, d store.Document) (service.Doc[T], bool) {
@@ -87,9 +108,9 @@ func (u *cacheUpdate) addDocument(d store.Document) {
 	case job.KindRun:
 		var r job.Run // the job controller reports one that is corrupt
 		if json.Unmarshal(d.Body, &r) == nil && len(r.Workers.Slots)+len(r.Workers.Leaving) > 0 {
-			u.cache.jobRuns[d.Name] = r.Revision()
+			u.setRun(d.Name, r.Revision())
 		} else {
-			delete(u.cache.jobRuns, d.Name)
+			u.setRun(d.Name, service.Revision{})
 		}
 	case service.KindRevoked:
 		if host, ok := revokedHost(d.Key); ok {
@@ -117,7 +138,7 @@ func (u *cacheUpdate) removeDocument(k store.Key) {
 		delete(u.cache.gateways, k.Name)
 		return
 	case job.KindRun:
-		delete(u.cache.jobRuns, k.Name)
+		u.setRun(k.Name, service.Revision{})
 		return
 	case service.KindHost:
 		delete(u.cache.hosts, k.Name)

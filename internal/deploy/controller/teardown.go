@@ -26,7 +26,6 @@ type teardownSaga struct {
 	op        *operation
 	publisher *publisher
 	stopper   *stopper
-	hosts     Hosts
 }
 
 func (t *teardownSaga) definition() saga.Definition {
@@ -95,14 +94,9 @@ func (t *teardownSaga) stopAll(ctx context.Context, r *saga.Run) error {
 // awaitNone waits until no connected host reports a matching instance of the service.
 func (t *teardownSaga) awaitNone(ctx context.Context, r *saga.Run, timeout time.Duration, match func(fleet.Instance) bool) error {
 	return t.op.await(ctx, r, timeout, func() (bool, time.Duration, error) {
-		for _, h := range t.hosts.States() {
-			for _, i := range h.Instances {
-				if h.Connected && i.Service == t.op.service && match(i) {
-					return false, 0, nil
-				}
-			}
-		}
-		return true, 0, nil
+		w := t.op.clusterState()
+		remains := func(i fleet.Instance) bool { return w.Hosts[i.Host].Connected && match(i) }
+		return !slices.ContainsFunc(w.InstancesOf(t.op.service), remains), 0, nil
 	})
 }
 

@@ -44,11 +44,12 @@ func (c *Controller) newTerm(leadership *leader.Term) *leaderTerm {
 	newExecutor := func(name string, work service.Work) *executor { return c.newExecutor(t, name, work) }
 	t.writer = &writer{leadership: leadership, cache: t.cache, ids: c.ids}
 	t.cluster = &cluster{
-		leadership: t.leadership, cache: t.cache, timers: &t.timers, hosts: cfg.Hosts, gateways: cfg.Gateways,
-		callers: cfg.Callers, verdicts: cfg.Verdicts, rollbackWindow: cfg.RollbackWindow, placing: semaphore.NewWeighted(1), termStart: time.Now(),
+		leadership: t.leadership, cache: t.cache, timers: &t.timers, commands: make(commandWindow, maxCommandsInFlight), gateways: cfg.Gateways,
+		callers: cfg.Callers, verdicts: cfg.Verdicts, rollbackWindow: cfg.RollbackWindow, placing: semaphore.NewWeighted(1),
 		demand: demandMeter{cache: t.cache, requests: cfg.Requests, backlog: cfg.Backlog}, federation: cfg.Federation,
 		rollouts: &rolloutObserver{Analyzer: cfg.Analyzer, watchPeriod: cfg.RollbackWindow, stages: map[string]rolloutStage{}},
 	}
+	t.cluster.hosts = newHostTracker(cfg.Hosts, t.cluster)
 	t.feed = &routeFeed{
 		leadership: t.leadership, cache: t.cache, writer: t.writer, cluster: t.cluster, gateways: cfg.Gateways,
 		setGateways: cfg.SetGateways, running: &t.running, metrics: c.metrics, log: cfg.Logger,
@@ -70,7 +71,7 @@ func (c *Controller) newTerm(leadership *leader.Term) *leaderTerm {
 	}
 	t.kills = &killRecorder{queue: make(chan fleet.Instance, maxQueuedKills), cache: t.cache, writer: t.writer, log: cfg.Logger}
 	t.reconciler = &reconciler{
-		cache: t.cache, timers: &t.timers, cluster: t.cluster, feed: t.feed, hosts: cfg.Hosts,
+		cache: t.cache, timers: &t.timers, cluster: t.cluster, feed: t.feed,
 		newExecutor: newExecutor, running: &t.running, metrics: c.metrics, log: cfg.Logger,
 		workers: map[string]bool{}, problems: map[string]string{}, backoffs: map[string]serviceBackoff{},
 	}
@@ -99,6 +100,9 @@ func (t *leaderTerm) run(ctx context.Context) {
 // Load replaces the cached records with a full copy of the store, read at the given sequence.
 func (t *leaderTerm) Load(documents []store.Document, sequence uint64) {
 	t.cache.load(documents, sequence)
+	if t.cluster.termStart.IsZero() { // hosts and gateways cannot connect before the first load
+		t.cluster.termStart = time.Now()
+	}
 	t.pending = storeChanges{reloaded: true, routes: true, gateways: true}
 }
 

@@ -14,11 +14,13 @@ import (
 // It is kept only in memory, so every timer restarts when a leader is elected.
 type timers struct {
 	mu           sync.Mutex
-	retries      map[string]retryTimer     // saga backoffs, by saga ID
-	unusedSince  map[string]time.Time      // when each revision or unassigned process became unused
-	exitEvents   map[string]exitCount      // process exits already in the event history, by slot key
-	hostContacts map[string]gatewayContact // when a gateway last saw each host
-	scaledAt     map[string]time.Time      // when the autoscaler last changed each revision
+	retries      map[string]retryTimer           // saga backoffs, by saga ID
+	unusedSince  map[string]time.Time            // when each revision became unused
+	straySince   map[string]map[string]time.Time // when each unassigned process was first seen, by revision UID and slot
+	exitEvents   map[string]map[string]exitCount // process exits already in the event history, by revision and slot key
+	exitEventAt  map[string]time.Time            // when each service's exits were last recorded
+	hostContacts map[string]gatewayContact       // when a gateway last saw each host
+	scaledAt     map[string]time.Time            // when the autoscaler last changed each revision
 }
 
 // gatewayContact records which gateway last saw a host, and when.
@@ -44,7 +46,8 @@ type retryTimer struct {
 
 func newTimers() timers {
 	return timers{
-		retries: map[string]retryTimer{}, unusedSince: map[string]time.Time{}, exitEvents: map[string]exitCount{},
+		retries: map[string]retryTimer{}, unusedSince: map[string]time.Time{}, exitEvents: map[string]map[string]exitCount{},
+		straySince: map[string]map[string]time.Time{}, exitEventAt: map[string]time.Time{},
 		hostContacts: map[string]gatewayContact{}, scaledAt: map[string]time.Time{},
 	}
 }
@@ -100,16 +103,34 @@ func (t *timers) unusedFor(revision string) time.Duration {
 	return time.Since(since)
 }
 
-// Key prefixes in timers.unusedSince, whose other keys are plain revision names. The trailing space
-// prevents collisions with those names.
-const (
-	strayKeyPrefix = "stray " // precedes the slot key of a process that has no assignment
-	warmKeyPrefix  = "warm "  // precedes the name of a revision kept running for a fast rollback
-)
+// warmKeyPrefix precedes, in timers.unusedSince, the name of a revision kept running for a fast
+// rollback. The trailing space prevents collisions with the other keys, which are revision names.
+const warmKeyPrefix = "warm "
 
 // strayFor returns how long a host has been running an instance that is not assigned to it.
 func (t *timers) strayFor(slotKey string) time.Duration {
-	return t.unusedFor(strayKeyPrefix + slotKey)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	slot, uid, _ := strings.Cut(slotKey, " ")
+	if t.straySince[uid] == nil {
+		t.straySince[uid] = map[string]time.Time{}
+	}
+	since, ok := t.straySince[uid][slot]
+	if !ok {
+		t.straySince[uid][slot] = time.Now()
+		return 0
+	}
+	return time.Since(since)
+}
+
+// exitCountsLocked returns the exit counts of the slot's revision.
+func (t *timers) exitCountsLocked(slotKey string) map[string]exitCount {
+	slot, _, _ := strings.Cut(slotKey, " ")
+	revision := slot[:max(strings.LastIndexByte(slot, '.'), 0)]
+	if t.exitEvents[revision] == nil {
+		t.exitEvents[revision] = map[string]exitCount{}
+	}
+	return t.exitEvents[revision]
 }
 
 // warmFor returns how long the revision has been kept running for a fast rollback.
@@ -123,14 +144,15 @@ func (t *timers) warmFor(revision string) time.Duration {
 func (t *timers) unrecordedExits(slotKey string, totalExits int, justElected bool) int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	e, known := t.exitEvents[slotKey]
+	counts := t.exitCountsLocked(slotKey)
+	e, known := counts[slotKey]
 	switch {
 	case !known && justElected:
-		t.exitEvents[slotKey] = exitCount{recorded: totalExits}
+		counts[slotKey] = exitCount{recorded: totalExits}
 		return 0
 	case totalExits < e.recorded: // the count was reset, e.g. by a restart command
 		e = exitCount{at: e.at}
-		t.exitEvents[slotKey] = e
+		counts[slotKey] = e
 	}
 	if !e.at.IsZero() && time.Since(e.at) < service.ExitEventInterval {
 		return 0
@@ -138,12 +160,23 @@ func (t *timers) unrecordedExits(slotKey string, totalExits int, justElected boo
 	return totalExits - e.recorded
 }
 
-// markExitsRecorded notes that the event history now covers totalExits process exits of the slot,
-// and restarts the timer that rate-limits such events.
-func (t *timers) markExitsRecorded(slotKey string, totalExits int) {
+// markExitsRecorded notes that the service's event history now covers the exits, and restarts the timers
+// that rate-limit such events.
+func (t *timers) markExitsRecorded(serviceName string, exits []service.SlotExit) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.exitEvents[slotKey] = exitCount{recorded: totalExits, at: time.Now()}
+	t.exitEventAt[serviceName] = time.Now()
+	for _, e := range exits {
+		key := service.SlotKey(e.Slot.ID, e.Revision.UID)
+		t.exitCountsLocked(key)[key] = exitCount{recorded: e.Total, at: time.Now()}
+	}
+}
+
+// recentExitEvents reports whether exits of the service were recorded within the period.
+func (t *timers) recentExitEvents(serviceName string, period time.Duration) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return time.Since(t.exitEventAt[serviceName]) < period
 }
 
 // markScaled notes that the autoscaler is about to assign slots of the revision.
@@ -187,8 +220,10 @@ func (t *timers) clearObsolete(s *service.Snapshot) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, r := range s.Revisions {
-		for _, slot := range r.Value.Slots {
-			delete(t.unusedSince, strayKeyPrefix+service.SlotKey(slot.ID, r.Value.UID))
+		if strays := t.straySince[r.Value.UID]; len(strays) > 0 {
+			for _, slot := range r.Value.Slots {
+				delete(strays, slot.ID)
+			}
 		}
 		if s.Catalog.Value.Warm != r.Value.Name {
 			delete(t.unusedSince, warmKeyPrefix+r.Value.Name)
@@ -208,18 +243,14 @@ func (t *timers) clearObsolete(s *service.Snapshot) {
 func (t *timers) prune(revisionExists, sagaExists func(name string) bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	maps.DeleteFunc(t.unusedSince, func(name string, since time.Time) bool {
-		if strings.HasPrefix(name, strayKeyPrefix) { // expire by age; the host has stopped the process by then
-			return time.Since(since) > absenceTimeout
-		}
-		return !revisionExists(strings.TrimPrefix(name, warmKeyPrefix))
+	maps.DeleteFunc(t.unusedSince, func(name string, _ time.Time) bool { return !revisionExists(strings.TrimPrefix(name, warmKeyPrefix)) })
+	maps.DeleteFunc(t.straySince, func(_ string, strays map[string]time.Time) bool {
+		// Expire by age; the host has stopped the process by then.
+		maps.DeleteFunc(strays, func(_ string, since time.Time) bool { return time.Since(since) > absenceTimeout })
+		return len(strays) == 0
 	})
-	for k := range t.exitEvents {
-		slot, _, _ := strings.Cut(k, " ")
-		if !revisionExists(slot[:max(strings.LastIndexByte(slot, '.'), 0)]) {
-			delete(t.exitEvents, k)
-		}
-	}
+	maps.DeleteFunc(t.exitEvents, func(revision string, _ map[string]exitCount) bool { return !revisionExists(revision) })
+	maps.DeleteFunc(t.exitEventAt, func(_ string, at time.Time) bool { return time.Since(at) >= service.ExitEventInterval })
 	maps.DeleteFunc(t.scaledAt, func(_ string, at time.Time) bool { return time.Since(at) >= reportTimeout })
 	maps.DeleteFunc(t.retries, func(id string, _ retryTimer) bool { return !sagaExists(id) })
 }

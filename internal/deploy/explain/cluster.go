@@ -111,8 +111,9 @@ func (e *explainer) describeProcesses() (out alert.List) {
 			out = append(out, e.describeSlot(r, slot, i >= len(r.Slots))...)
 		}
 	}
-	for _, i := range e.cluster.ByService[e.stored.Service] {
-		if i.State != fleet.InstanceExited && !e.stored.Revision(i.Revision).Value.HasSlotFor(i) {
+	slots := e.stored.SlotFinder()
+	for _, i := range e.cluster.InstancesOf(e.stored.Service) {
+		if i.State != fleet.InstanceExited && !slots.HasSlot(i) {
 			out.Add("StrayProcess", "{slot} on {host}: {state}; no longer needed, so it will be stopped.", i.Slot, i.Host, e.cluster.ProcessState(i, e.Verdicts[i.ID]))
 		}
 	}

@@ -56,7 +56,7 @@ func (e *explainer) differences() (out alert.List) {
 
 func (e *explainer) unreachableHostAlerts() (out alert.List) {
 	count := map[string]int{}
-	for _, i := range e.cluster.ByService[e.stored.Service] {
+	for _, i := range e.cluster.InstancesOf(e.stored.Service) {
 		if h := e.cluster.Hosts[i.Host]; e.IsLeader && !h.Reachable() && !e.cluster.Revoked[i.Host] && i.State != fleet.InstanceExited {
 			count[i.Host]++
 		}

@@ -99,7 +99,7 @@ func newExplainer(input Input) *explainer {
 	for i, r := range e.stored.Revisions {
 		revisions[i] = r.Value
 	}
-	e.strandedCredits = service.FindStrandedCredits(w.ByService[e.stored.Service], revisions, e.cluster)
+	e.strandedCredits = service.FindStrandedCredits(w.InstancesOf(e.stored.Service), revisions, e.cluster)
 	e.nextWork, e.reach = service.Plan(e.stored, e.cluster), e.stored.Reachability(e.cluster)
 	if cause := e.nextWork.NeedsOperator; cause != "" && len(e.ServiceAlerts) == 0 {
 		e.ServiceAlerts = alert.List{alert.New("NeedsOperator", "{cause}", cause)}

@@ -39,7 +39,7 @@ func wantLines(t *testing.T, r Report, title string, wants ...string) {
 func inSyncFacts() Input {
 	f := deployingFacts()
 	f.Snapshot.Desired.Value.Generation, f.Snapshot.DesiredDigest = 1, "digest of one"
-	f.Snapshot.Revisions, f.Cluster.ByService = f.Snapshot.Revisions[:1], map[string][]fleet.Instance{}
+	f.Snapshot.Revisions, f.Cluster.Reports("shop").All = f.Snapshot.Revisions[:1], nil
 	f.addInstance(1, fleet.Instance{ID: "i1", State: fleet.InstanceLive, Pid: 4711})
 	return f
 }

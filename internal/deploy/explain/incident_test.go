@@ -42,10 +42,10 @@ func deployingFacts() Input {
 		},
 		DesiredDigest: "digest of two",
 	}
+	reports := service.NewReports(nil)
 	w := &service.ClusterState{
 		Hosts:       map[string]fleet.HostState{"h1": {Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Reported: true}},
-		Instances:   map[string][]fleet.Instance{},
-		ByService:   map[string][]fleet.Instance{},
+		Reports:     func(string) *service.Reports { return reports },
 		Incarnation: incarnation, Sequence: 40,
 	}
 	f := Input{Snapshot: s, Cluster: w, IsLeader: true, Now: now}
@@ -98,8 +98,8 @@ func (f *Input) setGateway(name string, table uint64, sinceLastSeen time.Duratio
 func (f *Input) addInstance(n int32, i fleet.Instance) {
 	i.Service, i.Revision, i.Host, i.Zone = "shop", service.RevisionName("shop", n), "h1", "a"
 	i.Slot = fleet.SlotID(i.Revision, 0)
-	f.Cluster.Instances[i.Slot] = []fleet.Instance{i}
-	f.Cluster.ByService["shop"] = append(f.Cluster.ByService["shop"], i)
+	f.Cluster.Reports("shop").BySlot[i.Slot] = []fleet.Instance{i}
+	f.Cluster.Reports("shop").All = append(f.Cluster.Reports("shop").All, i)
 }
 
 // setDeploy records a deploy of the second revision. Step at has the given state, and earlier steps
@@ -201,7 +201,7 @@ func TestExplain_GatewayPartitionedDuringDeploy(t *testing.T) {
 // attempt.
 func TestExplain_RevisionNeverReady(t *testing.T) {
 	f := deployingFacts()
-	f.Cluster.ByService = map[string][]fleet.Instance{}
+	f.Cluster.Reports("shop").All = nil
 	f.addInstance(1, fleet.Instance{ID: "i1", State: fleet.InstanceLive, Pid: 4711})
 	f.addInstance(2, fleet.Instance{ID: "i9", State: fleet.InstanceExited, Restarts: 6, ExitStatus: "exit status 3", Detail: "no database"})
 	f.setDeploy(saga.Record{
@@ -219,7 +219,7 @@ func TestExplain_ExclusiveHandover(t *testing.T) {
 		Service: "shop", Current: service.WithQueueing(plan(2)), Reason: "deploy operation, generation 2", At: now.Add(-20 * time.Second),
 	}}
 	f.Snapshot.Revisions[0].Value.Slots, f.Snapshot.Revisions[1].Value.Slots = nil, nil
-	f.Cluster.Instances, f.Cluster.ByService = map[string][]fleet.Instance{}, map[string][]fleet.Instance{}
+	*f.Cluster.Reports("shop") = *service.NewReports(nil)
 	f.addInstance(1, fleet.Instance{ID: "i1", State: fleet.InstanceDraining, Pid: 4711})
 	f.Cluster.Gateways[0].State.Waiting = map[string]int{"shop": 10, "other": 3}
 	f.Cluster.Gateways[1].State.Waiting = map[string]int{"shop": 4}
@@ -244,7 +244,7 @@ func TestExplain_ExclusiveHandover(t *testing.T) {
 
 	f = deployingFacts()
 	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 30, Value: service.Routes{Service: "shop", Current: service.WithQueueing(plan(2)), At: now}}
-	f.Cluster.Instances, f.Cluster.ByService = map[string][]fleet.Instance{}, map[string][]fleet.Instance{}
+	*f.Cluster.Reports("shop") = *service.NewReports(nil)
 	f.addInstance(2, fleet.Instance{ID: "i2", State: fleet.InstanceStarting, Pid: 4712})
 	wantLines(t, Explain(f), "routes", "AwaitingStart slot=shop-00002.0")
 	f.Snapshot.Revisions[1].Value.Slots[0].Host = "h2" // the slot moves to another host
@@ -266,7 +266,7 @@ func TestExplain_UnreachableHost(t *testing.T) {
 func TestExplain_UnavailableCredits(t *testing.T) {
 	f := inSyncFacts()
 	f.setGateway("gw-2", 30, 12*time.Second)
-	f.Cluster.ByService["shop"][0].UnavailableCredits = map[string]int{"gw-2": 33}
+	f.Cluster.Reports("shop").All[0].UnavailableCredits = map[string]int{"gw-2": 33}
 	r := Explain(f)
 	wantLines(t, r, "gateways", "CreditsUnavailable credits=33 total=100")
 	wantLines(t, r, "actions", "RetireGateway gateway=gw-2")
@@ -274,7 +274,7 @@ func TestExplain_UnavailableCredits(t *testing.T) {
 
 func TestExplain_RestartAdvice(t *testing.T) {
 	f := inSyncFacts()
-	process := &f.Cluster.Instances["shop-00001.0"][0]
+	process := &f.Cluster.Reports("shop").BySlot["shop-00001.0"][0]
 	f.Verdicts = map[string]service.InstanceHealth{process.ID: service.InstanceUnhealthy}
 	wantLines(t, Explain(f), "processes", "Process state=unhealthy")
 	wantLines(t, Explain(f), "actions", "NoLivenessProbe revision=shop-00001 count=1")

@@ -70,9 +70,9 @@ func (e *explainer) queueCauses() (out alert.List) {
 // displacedProcesses returns r's processes that still run after their slot was moved or removed.
 func (e *explainer) displacedProcesses(r service.Revision) []service.Process {
 	var out []service.Process
-	for _, i := range e.cluster.ByService[e.stored.Service] {
-		matches := func(s service.Slot) bool { return s.ID == i.Slot && s.Host == i.Host }
-		if r.Owns(i) && i.State != fleet.InstanceExited && !e.cluster.IsRetired(i.Host) && !slices.ContainsFunc(r.Slots, matches) {
+	slots := service.NewSlotFinder(r)
+	for _, i := range e.cluster.InstancesOf(e.stored.Service) {
+		if r.Owns(i) && i.State != fleet.InstanceExited && !e.cluster.IsRetired(i.Host) && !slots.IsCurrent(i) {
 			out = append(out, service.Process{Instance: i, RevisionLabel: r.Name})
 		}
 	}

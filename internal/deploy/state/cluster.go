@@ -23,7 +23,7 @@ func (rd *Reader) ClusterState(ctx context.Context) (*service.ClusterState, erro
 
 // readClusterState returns the state of all hosts and gateways. It adds unreadable records to corrupt.
 func (rd *Reader) readClusterState(ctx context.Context, corrupt *[]service.CorruptRecord) (*service.ClusterState, error) {
-	docs, _, err := rd.Store.List(ctx, store.Query{Kind: service.KindGateway})
+	docs, sequence, err := rd.Store.List(ctx, store.Query{Kind: service.KindGateway})
 	if err != nil {
 		return nil, err
 	}
@@ -34,49 +34,54 @@ func (rd *Reader) readClusterState(ctx context.Context, corrupt *[]service.Corru
 		g.Value.Name = d.Name
 		gateways = append(gateways, g.Value)
 	}
-	docs, sequence, err := rd.Store.List(ctx, store.Query{Kind: service.KindHost})
-	if err != nil {
-		return nil, err
-	}
-	var hosts []fleet.Host
-	for _, d := range docs {
-		if h, ok := decode[fleet.Host](d, corrupt); ok {
-			hosts = append(hosts, h.Value)
+	cs := &service.ClusterState{}
+	if !rd.AssessHosts(cs) {
+		if err := rd.readHosts(ctx, cs, corrupt); err != nil {
+			return nil, err
 		}
 	}
-	cs := rd.assembleHostState(hosts)
 	cs.Gateways = service.KnownGateways(gateways, rd.Gateways.States(), math.MaxInt64)
 	cs.Incarnation, cs.Sequence = rd.Store.Incarnation(), sequence
 	cs.GatewayByHost, cs.StaleCallers = service.GatewaysByHost(cs.Gateways), rd.StaleCallers
 	return cs, nil
 }
 
-// assembleHostState combines the stored hosts with their latest reports. The result has no gateways.
-func (rd *Reader) assembleHostState(storedHosts []fleet.Host) *service.ClusterState {
-	cs := &service.ClusterState{
-		Hosts: map[string]fleet.HostState{}, Instances: map[string][]fleet.Instance{}, ByService: map[string][]fleet.Instance{},
-		Draining: map[string]bool{}, Revoked: map[string]bool{}, Expired: map[string]bool{},
+// readHosts fills in the stored hosts and their latest reports. It adds unreadable records to corrupt.
+func (rd *Reader) readHosts(ctx context.Context, cs *service.ClusterState, corrupt *[]service.CorruptRecord) error {
+	docs, _, err := rd.Store.List(ctx, store.Query{Kind: service.KindHost})
+	if err != nil {
+		return err
 	}
+	cs.Hosts, cs.Draining, cs.Revoked, cs.Expired = map[string]fleet.HostState{}, map[string]bool{}, map[string]bool{}, map[string]bool{}
 	retired := map[string]bool{} // keyed by host name
-	for _, h := range storedHosts {
-		retired[h.Name] = h.Retired
+	for _, d := range docs {
+		doc, ok := decode[fleet.Host](d, corrupt)
+		if !ok {
+			continue
+		}
+		h := doc.Value
+		retired[h.Name], cs.Draining[h.Name] = h.Retired, h.Draining && !h.Retired
 		if rd.Revocations.Contains(identity.ID{Role: identity.Host, Name: h.Name}) {
 			cs.Revoked[h.Name] = true
 		}
-		cs.Draining[h.Name] = h.Draining && !h.Retired
 	}
 	cs.Retired = func(host string) bool { return retired[host] }
+	byService := map[string][]fleet.Instance{}
 	for _, h := range rd.Hosts.States() {
 		cs.Hosts[h.Name] = h
 		for _, i := range h.Instances {
 			i.Host, i.Zone = cmp.Or(i.Host, h.Name), cmp.Or(i.Zone, h.Zone)
-			cs.Instances[i.Slot] = append(cs.Instances[i.Slot], i)
-			cs.ByService[i.Service] = append(cs.ByService[i.Service], i)
+			byService[i.Service] = append(byService[i.Service], i)
 		}
 	}
-	rd.AssessHosts(cs)
+	reports := make(map[string]*service.Reports, len(byService))
+	for name, instances := range byService {
+		reports[name] = service.NewReports(instances)
+	}
+	none := service.NewReports(nil)
+	cs.Reports = func(name string) *service.Reports { return cmp.Or(reports[name], none) }
 	cs.ExpireRevokedHosts()
-	return cs
+	return nil
 }
 
 // ActiveHosts returns the hosts that no operator has removed, ordered by name.
@@ -90,22 +95,11 @@ func (rd *Reader) ConnectivityWarnings(ctx context.Context, needsGateway bool) [
 	if rd.Standby != nil && rd.Standby() {
 		return nil
 	}
-	hosts := map[string]connectionStatus{}
-	for _, h := range rd.Hosts.States() {
-		hosts[h.Name] = connectionStatus{h.Connected, h.SinceLastSeen}
-	}
 	gateways := map[string]connectionStatus{}
 	for _, g := range rd.Gateways.States() {
 		gateways[g.Name] = connectionStatus{g.Connected, g.SinceLastSeen}
 	}
-	var out []string
-	if known, err := rd.ActiveHosts(ctx); err == nil {
-		names := make([]string, 0, len(known))
-		for _, h := range known {
-			names = append(names, h.Name)
-		}
-		out = append(out, warnIfNoneConnected("host", "instances cannot start", names, hosts)...)
-	}
+	out := rd.hostConnectivityWarnings(ctx)
 	if known, err := records.List[service.Gateway](ctx, rd.Store, service.KindGateway, ""); err == nil && needsGateway {
 		names := make([]string, 0, len(known))
 		for _, g := range known {
@@ -114,6 +108,29 @@ func (rd *Reader) ConnectivityWarnings(ctx context.Context, needsGateway bool) [
 		out = append(out, warnIfNoneConnected("gateway", "traffic cannot be routed", names, gateways)...)
 	}
 	return out
+}
+
+func (rd *Reader) hostConnectivityWarnings(ctx context.Context) []string {
+	cs, err := rd.ClusterState(ctx)
+	if err != nil {
+		return nil
+	}
+	hosts := map[string]connectionStatus{}
+	for name, h := range cs.Hosts {
+		if h.Connected {
+			return nil
+		}
+		hosts[name] = connectionStatus{sinceLastSeen: h.SinceLastSeen}
+	}
+	known, err := rd.ActiveHosts(ctx)
+	if err != nil {
+		return nil
+	}
+	names := make([]string, 0, len(known))
+	for _, h := range known {
+		names = append(names, h.Name)
+	}
+	return warnIfNoneConnected("host", "instances cannot start", names, hosts)
 }
 
 type connectionStatus struct {

@@ -38,8 +38,9 @@ type Reader struct {
 	Hosts       HostLister
 	Gateways    GatewayLister
 	Revocations *identity.RevocationList
-	// AssessHosts fills in each host's availability, load and health, as used to place instances.
-	AssessHosts func(*service.ClusterState)
+	// AssessHosts fills in the hosts and their instances from the leader's memory. If it returns false,
+	// they are read from Store and Hosts.
+	AssessHosts func(*service.ClusterState) bool
 	// Standby, if set, reports whether this replica is a standby, to which hosts and gateways do not connect.
 	Standby func() bool
 	// StaleCallers returns the clients whose cached endpoint lists may still include the instances.
@@ -176,13 +177,15 @@ func (rd *Reader) PrepareLogQuery(ctx context.Context, d service.Desired, q *ser
 			"service %s has no revision %q", q.Service, q.Revision)
 	}
 	// Without a filter, earlier failures are omitted: only the requested revisions are relevant.
+	listed := map[string]bool{}
 	for i, r := range revisions {
 		requested := i == len(revisions)-1 && r.State != service.RevisionRetired || d.TargetsRevision(r.Name)
 		if requested || q.Revision != "" || q.Instance != "" {
 			q.SavedLogRevisionUIDs = append(q.SavedLogRevisionUIDs, r.UID)
 		}
 		for _, slot := range slices.Concat(r.Slots, r.Leaving) {
-			if (q.Revision == "" || q.Revision == r.Name) && !slices.Contains(q.Hosts, slot.Host) {
+			if (q.Revision == "" || q.Revision == r.Name) && !listed[slot.Host] {
+				listed[slot.Host] = true
 				q.Hosts = append(q.Hosts, slot.Host)
 			}
 		}

@@ -59,3 +59,29 @@ type HostState struct {
 	// Volumes names the volumes that the host's containers can mount.
 	Volumes []string
 }
+
+// livenessGrace is how long a host's instances are assumed to stay live after its last message. Hosts
+// send a heartbeat every second.
+const livenessGrace = 2 * time.Second
+
+// LiveFor returns how long the host's instance i has been live at now. The time keeps advancing between
+// reports for as long as the host sends heartbeats.
+func (h HostState) LiveFor(i Instance, now time.Time) time.Duration {
+	if i.State != InstanceLive || i.ReportedAt.IsZero() {
+		return i.LiveFor
+	}
+	if !h.Connected || h.SinceLastSeen > livenessGrace {
+		now = now.Add(-h.SinceLastSeen)
+	}
+	return i.LiveFor + max(now.Sub(i.ReportedAt), 0)
+}
+
+// HostChanges lists the hosts whose state changed after some version. A heartbeat is not a change.
+type HostChanges struct {
+	// Hosts may include unchanged hosts. Their slices are shared, and must not be modified.
+	Hosts []HostState
+	// Complete is true if Hosts lists every host.
+	Complete bool
+	// Version is the version that includes these changes.
+	Version uint64
+}

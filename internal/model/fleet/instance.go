@@ -86,6 +86,10 @@ type Instance struct {
 	// LiveFor is how long the instance had been continuously live when reported, by the host's
 	// monotonic clock. It is zero if the instance is not live.
 	LiveFor time.Duration `json:"liveFor"`
+	// ReportedAt, if set, is when LiveFor applied, by the leader's clock. See [HostState.LiveFor].
+	ReportedAt time.Time `json:"-"`
+	// Serial, if set, differs between any two reports of the instance.
+	Serial uint64 `json:"-"`
 	// Detail explains the state for display, for example that the process listens on the wrong port.
 	Detail string `json:"detail,omitempty"`
 	// LastLines is the end of the instance's log. It is empty while the instance is live.

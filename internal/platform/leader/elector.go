@@ -104,14 +104,16 @@ func (e *Elector) runTerm(parent context.Context, t *Term, tasks []Task) (err er
 			indexes = append(indexes, task.Index(t))
 		}
 	}
+	var running sync.WaitGroup
+	running.Go(func() { t.keepAlive(ctx) }) // loading a large store can take longer than the lease
 	if t.cache, err = watchcache.Open(ctx, e.cfg.Store, e.cfg.Logger, indexes...); err != nil {
-		return err
+		cancel(err)
+		running.Wait()
+		return context.Cause(ctx)
 	}
 	e.cfg.Logger.Info("became leader", "epoch", t.FirstEpoch, "reason", t.reason)
 	e.cfg.OnChange(true)
 	t.cache.NotifyIndexes()
-	var running sync.WaitGroup
-	running.Go(func() { t.keepAlive(ctx) })
 	running.Go(func() { cancel(t.cache.Run(ctx)) })
 	for _, task := range tasks {
 		running.Go(func() { task.Run(ctx, t) })

@@ -218,14 +218,13 @@ func (a *adminAPI) ListHosts(ctx context.Context, _ *connect.Request[fairleadv1.
 	if err != nil {
 		return nil, err
 	}
-	reservations := service.Reservations{}
+	reservations := service.NewReservations()
 	for _, r := range revisions {
 		reservations.Set(r, false)
 	}
-	reserved := reservations.ByHost()
 	for _, h := range known {
 		status := hostProto(h, w)
-		status.MemoryBytes, status.ReservedMemoryBytes = w.Hosts[h.Name].MemoryBytes, reserved[h.Name]
+		status.MemoryBytes, status.ReservedMemoryBytes = w.Hosts[h.Name].MemoryBytes, reservations.OnHost(h.Name)
 		out.Hosts = append(out.Hosts, status)
 	}
 	byService := make(map[string]service.Catalog, len(catalogs))
@@ -253,7 +252,8 @@ func hostProto(h fleet.Host, cluster *service.ClusterState) *fairleadv1.HostStat
 		Name: h.Name, Zone: h.Zone, Connected: s.Connected, LastSeenAge: durationpb.New(s.SinceLastSeen),
 		Detail: conditionProto(cluster.DrainStatus(h.Name)), FreeBytes: s.FreeBytes, UnschedulableReason: s.UnschedulableReason,
 	}
-	for _, i := range s.Instances {
+	instances, _ := cluster.InstancesOn(h.Name)
+	for _, i := range instances {
 		if i.State.HasProcess() {
 			out.Instances++
 		}

@@ -75,8 +75,8 @@ type Leader interface {
 	// RetryAt returns when a saga will next be retried, or zero if no retry is scheduled. Retry timers
 	// restart when the leader changes.
 	RetryAt(saga string) time.Time
-	// AssessHosts fills in the host health and load that the controller uses for placement.
-	AssessHosts(*service.ClusterState)
+	// AssessHosts fills in the hosts and their instances. It returns false unless this replica leads.
+	AssessHosts(*service.ClusterState) bool
 	// PendingStops lists the instances that cannot stop until clients confirm their removal.
 	PendingStops(service string) []service.PendingStop
 	// ScalingReasons explains the instance count of each autoscaled revision.

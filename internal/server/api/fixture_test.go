@@ -134,11 +134,11 @@ func (w *fixture) Logs(_ context.Context, q service.LogQuery, emit func(service.
 	return emit(service.LogBatch{Lines: w.lines})
 }
 
-func (w *fixture) AssessHosts(*service.ClusterState)   {}
-func (w *fixture) Leading() bool                       { return true }
-func (w *fixture) Epoch() view.Epoch                   { return view.Epoch{Incarnation: w.st.Incarnation(), Number: 3} }
-func (w *fixture) RetryAt(string) time.Time            { return w.retryAt }
-func (w *fixture) ScalingReasons(string) []alert.Alert { return nil }
+func (w *fixture) AssessHosts(*service.ClusterState) bool { return false }
+func (w *fixture) Leading() bool                          { return true }
+func (w *fixture) Epoch() view.Epoch                      { return view.Epoch{Incarnation: w.st.Incarnation(), Number: 3} }
+func (w *fixture) RetryAt(string) time.Time               { return w.retryAt }
+func (w *fixture) ScalingReasons(string) []alert.Alert    { return nil }
 
 func (w *fixture) Rollout(string) (service.RolloutStatus, bool) {
 	return w.rollout, w.rollout.Revision != ""

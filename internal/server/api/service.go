@@ -238,7 +238,7 @@ func (a *serviceAPI) checkLogInstance(ctx context.Context, q service.LogQuery) e
 		return nil
 	}
 	w, err := a.state.ClusterState(ctx)
-	if err != nil || slices.ContainsFunc(w.ByService[q.Service], func(i fleet.Instance) bool { return i.ID == q.Instance }) {
+	if err != nil || slices.ContainsFunc(w.InstancesOf(q.Service), func(i fleet.Instance) bool { return i.ID == q.Instance }) {
 		return err
 	}
 	// Only hosts know which removed instances have retained logs.

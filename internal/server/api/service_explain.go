@@ -43,7 +43,7 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 		Rollout:       release,
 		Scaling:       a.leader.ScalingReasons(name),
 		ServiceAlerts: a.serviceAlerts(name, s.Catalog.Value), ClientAlerts: a.clientAlerts(ctx, name),
-		OtherAlerts: slices.Concat(health.Alerts(), a.overrides.Conditions(ctx, name), a.healthFindings(name, w.ByService[name]),
+		OtherAlerts: slices.Concat(health.Alerts(), a.overrides.Conditions(ctx, name), a.healthFindings(name, w.InstancesOf(name)),
 			a.secrets.Alerts(ctx, s.Desired.Value), a.clusterAlerts(s.Desired.Value)),
 	})
 	out := &fairleadv1.ExplainServiceResponse{Service: r.Service, Summary: conditionProto(r.Summary), Health: healthProto(health)}

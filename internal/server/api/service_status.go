@@ -86,7 +86,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 	out.Alerts = append(out.Alerts, conditionsProto(limits, d.SleepWarnings(cluster))...)
 	out.Notes = placementWarnings(revisions, map[string]service.Catalog{name: catalog}, cluster)
 	out.Instances = a.instanceStatuses(name, revisions, cluster)
-	out.MissingCredits = convertAll(service.FindStrandedCredits(cluster.ByService[name], revisions, cluster), strandedCreditsProto)
+	out.MissingCredits = convertAll(service.FindStrandedCredits(cluster.InstancesOf(name), revisions, cluster), strandedCreditsProto)
 	out.View, out.Subscribers = viewSubscribers(a.views, name)
 	out.Stops, out.Denied = pendingStops(a.leader, name), int32(a.views.DeniedCount(name))
 	sagas, err := a.state.Sagas(ctx, name)
@@ -206,10 +206,10 @@ func unreachableGatewayProto(g service.KnownGateway) *fairleadv1.UnreachableGate
 // instanceStatuses returns a service's instances on all hosts, sorted by revision and slot.
 func (a *serviceAPI) instanceStatuses(name string, revisions []service.Revision, cluster *service.ClusterState) []*fairleadv1.InstanceStatus {
 	var out []*fairleadv1.InstanceStatus
-	verdicts := a.verdictsByInstanceID(name)
-	for _, i := range cluster.ByService[name] {
+	verdicts, slots := a.verdictsByInstanceID(name), service.NewSlotFinder(revisions...)
+	for _, i := range cluster.InstancesOf(name) {
 		s := instanceProto(i, verdicts[i.ID], cluster)
-		s.SlotState = slotState(i, revisions)
+		s.SlotState = slotState(i, slots)
 		out = append(out, s)
 	}
 	slices.SortFunc(out, func(x, y *fairleadv1.InstanceStatus) int {
@@ -242,18 +242,13 @@ func instanceProto(i fleet.Instance, health engine.InstanceStatus, cluster *serv
 
 // slotState returns "leaving" if the instance's slot is being removed, "stray" if the instance runs
 // without a slot, and otherwise "".
-func slotState(i fleet.Instance, revisions []service.Revision) string {
-	matches := func(s service.Slot) bool { return s.ID == i.Slot && s.Host == i.Host }
-	for _, r := range revisions {
-		switch {
-		case !r.Owns(i):
-		case slices.ContainsFunc(r.Slots, matches):
-			return ""
-		case slices.ContainsFunc(r.Leaving, matches):
-			return "leaving"
-		}
-	}
-	if i.State == fleet.InstanceExited {
+func slotState(i fleet.Instance, slots service.SlotFinder) string {
+	switch {
+	case slots.IsCurrent(i):
+		return ""
+	case slots.HasSlot(i):
+		return "leaving"
+	case i.State == fleet.InstanceExited:
 		return ""
 	}
 	return "stray"

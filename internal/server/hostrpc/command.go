@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -142,7 +143,7 @@ func (s *Server) SetGateways(e view.Epoch, gs []service.Gateway) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.stepDownReason != "" {
+	if s.stepDownReason != "" || proto.Equal(list, s.gateways) {
 		return
 	}
 	s.gateways = list

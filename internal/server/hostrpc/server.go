@@ -4,10 +4,12 @@ package hostrpc
 
 import (
 	"cmp"
+	"container/list"
 	"context"
 	"errors"
 	"io"
 	"log/slog"
+	"runtime"
 	"sync"
 
 	"google.golang.org/grpc"
@@ -63,9 +65,16 @@ type Server struct {
 	pb.UnimplementedHostControlServiceServer
 	cfg Config
 	log *slog.Logger
+	// verifiers limits how many full reports are verified at once. All hosts send one after an election,
+	// which must not starve the leader's other work, such as renewing its lease.
+	verifiers chan struct{}
 
 	mu             sync.Mutex
 	hosts          map[string]*hostEntry // keyed by host name
+	byName         []*hostEntry
+	byVersion      list.List // of *hostEntry, most recently changed last
+	version        uint64    // increases with each change to a host
+	firstVersion   uint64    // the version at which hosts was last empty
 	changed        notify.Broadcast
 	gateways       *pb.GatewayList        // nil until SetGateways
 	logRequests    map[string]*logRequest // keyed by request ID
@@ -76,7 +85,10 @@ type Server struct {
 // New returns a Server with no hosts.
 func New(cfg Config) *Server {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	return &Server{cfg: cfg, log: cfg.Logger, hosts: map[string]*hostEntry{}, logRequests: map[string]*logRequest{}}
+	return &Server{
+		cfg: cfg, log: cfg.Logger, hosts: map[string]*hostEntry{}, logRequests: map[string]*logRequest{},
+		verifiers: make(chan struct{}, max(runtime.GOMAXPROCS(0)-1, 1)), version: 1, firstVersion: 1,
+	}
 }
 
 // Register adds HostControlService to a gRPC server.
@@ -98,6 +110,9 @@ func (s *Server) StepDown(reason string) {
 		o.abort(errcode.New(errcode.Unavailable, "retry the command", "cannot read the logs of %q: %s", o.query.Service, reason))
 	}
 	clear(s.hosts)
+	s.byVersion.Init()
+	s.version++
+	s.byName, s.firstVersion = nil, s.version
 	s.gateways = nil
 	s.changed.Notify()
 }

@@ -1,18 +1,16 @@
 package hostrpc
 
 import (
+	"container/list"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 )
-
-// livenessGrace is how long a host's instances are assumed to stay live after its last message. Hosts
-// send a heartbeat every second.
-const livenessGrace = 2 * time.Second
 
 // exitRetention is how long an instance's exit is remembered after its host stops reporting it. It is
 // long enough for readers of the host's state, which poll every second, to see the exit.
@@ -27,18 +25,17 @@ type hostEntry struct {
 	leaving     bool // the host announced a shutdown on the latest stream
 	left        bool // the host has shut down and stopped all its instances
 	capacity    *pb.HostCapacity
-	fullReports uint64                      // number of full instance reports received
-	instances   map[string]reportedInstance // keyed by instance ID
-	exited      map[string]time.Time        // when the host stopped reporting each exited instance, by instance ID
-	rejected    []fleet.Instance            // reported instances that failed authorization
-	// snapshot is the cache for [CachedLister]. Set it to nil when the instances or exited map changes.
+	fullReports uint64                     // number of full instance reports received
+	instances   map[string]*fleet.Instance // keyed by instance ID
+	exited      map[string]time.Time       // when the host stopped reporting each exited instance, by instance ID
+	rejected    []fleet.Instance           // reported instances that failed authorization
+	// snapshot is shared with readers. Set it to nil when the instances or exited map changes.
 	snapshot *instanceSnapshot
-}
-
-// reportedInstance is an instance's state and the time of its report.
-type reportedInstance struct {
-	fleet.Instance
-	reportedAt time.Time
+	version  uint64        // of the server at the host's last change
+	position *list.Element // in Server.byVersion
+	// verifying is true while a report is being checked. The host's next messages wait meanwhile, so it
+	// must not count as silent.
+	verifying bool
 }
 
 // addConn registers a new connection for a host, replacing any previous one. stepDownCount comes from
@@ -50,18 +47,21 @@ func (s *Server) addConn(h fleet.Host, hello *pb.HostHello, stepDownCount int) *
 		return nil
 	}
 	c := &conn{
-		name: h.Name, ip: h.IP, verifiedTokens: map[string][]byte{},
+		name: h.Name, ip: h.IP,
 		sendQueue: make(chan *pb.AttachResponse, sendQueueSize), closed: make(chan struct{}),
 	}
 	a := s.hosts[h.Name]
 	if a == nil {
-		a = &hostEntry{instances: map[string]reportedInstance{}, exited: map[string]time.Time{}}
+		a = &hostEntry{instances: map[string]*fleet.Instance{}, exited: map[string]time.Time{}}
+		a.position = s.byVersion.PushBack(a)
 		s.hosts[h.Name] = a
+		at, _ := slices.BinarySearchFunc(s.byName, h.Name, func(e *hostEntry, name string) int { return strings.Compare(e.host.Name, name) })
+		s.byName = slices.Insert(s.byName, at, a)
 	}
 	if a.conn != nil {
 		a.conn.close("replaced by a newer connection from the same host")
 	}
-	a.host, a.conn, a.lastSeen, a.reported = h, c, time.Now(), false
+	a.host, a.conn, a.lastSeen, a.reported, a.verifying = h, c, time.Now(), false, false
 	a.leaving, a.left, a.capacity = hello.GetLeaving(), false, hello.GetCapacity()
 	if s.gateways != nil {
 		c.sendQueue <- gatewaysMessage(s.gateways) // cannot block: the queue is empty
@@ -69,9 +69,16 @@ func (s *Server) addConn(h fleet.Host, hello *pb.HostHello, stepDownCount int) *
 	for _, o := range s.logRequests {
 		o.addHost(c)
 	}
-	s.changed.Notify()
+	s.markChangedLocked(a)
 	s.log.Info("host connected", "name", h.Name, "zone", h.Zone)
 	return c
+}
+
+func (s *Server) markChangedLocked(e *hostEntry) {
+	s.version++
+	e.version = s.version
+	s.byVersion.MoveToBack(e.position)
+	s.changed.Notify()
 }
 
 func (s *Server) removeConn(c *conn) {
@@ -79,8 +86,8 @@ func (s *Server) removeConn(c *conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if a := s.hosts[c.name]; a != nil && a.conn == c {
-		a.conn = nil
-		s.changed.Notify()
+		a.conn, a.verifying = nil, false
+		s.markChangedLocked(a)
 		s.log.Info("host disconnected", "name", c.name) // the controller warns if it stays unreachable
 	}
 }
@@ -93,7 +100,10 @@ func (s *Server) updateHost(c *conn, capacity *pb.HostCapacity, leaving *pb.Host
 	if a == nil || a.conn != c {
 		return
 	}
-	a.lastSeen = time.Now()
+	wasUnreachable := time.Since(a.lastSeen) >= fleet.UnreachableAfter
+	if a.lastSeen = time.Now(); wasUnreachable {
+		s.markChangedLocked(a)
+	}
 	if capacity == nil && leaving == nil {
 		return
 	}
@@ -112,12 +122,25 @@ func (s *Server) updateHost(c *conn, capacity *pb.HostCapacity, leaving *pb.Host
 		a.snapshot = nil
 		c.close("")
 	}
-	s.changed.Notify()
+	s.markChangedLocked(a)
+}
+
+// beginReport notes that a report is being verified. It returns the host's number of instances.
+func (s *Server) beginReport(c *conn) int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	a := s.hosts[c.name]
+	if a == nil || a.conn != c {
+		return 0
+	}
+	a.verifying = true
+	return len(a.instances)
 }
 
 // applyReport updates a host's instances. A full report replaces them all.
 func (s *Server) applyReport(c *conn, r *pb.HostReport) {
-	errs := s.verifyReport(c, r)
+	known := s.beginReport(c)
+	errs := s.verifyReport(c, r, known)
 	for i, m := range r.GetInstances() {
 		if m.GetGraceExpired() && !m.GetTask() && errs[i] == nil && s.cfg.OnForcedKill != nil {
 			s.cfg.OnForcedKill(instanceFromProto(m, fleet.Host{Name: c.name}))
@@ -130,7 +153,8 @@ func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 		return
 	}
 	now := time.Now()
-	a.snapshot = nil
+	a.snapshot, a.verifying, a.lastSeen = nil, false, now
+	s.markChangedLocked(a)
 	maps.DeleteFunc(a.exited, func(_ string, at time.Time) bool { return now.Sub(at) > exitRetention })
 	if r.GetFull() {
 		a.clearInstances(now)
@@ -138,7 +162,7 @@ func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 		a.fullReports++
 	}
 	for _, id := range r.GetRemoved() {
-		if !a.instances[id].Task {
+		if in := a.instances[id]; in == nil || !in.Task {
 			a.exited[id] = now
 		}
 		delete(a.instances, id)
@@ -153,11 +177,11 @@ func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 			in := instanceFromProto(m, a.host)
 			if in.State.HasProcess() != exits && s.acceptInstanceLocked(a, in, errs[i]) {
 				delete(a.exited, in.ID)
-				a.instances[in.ID] = reportedInstance{in, now}
+				in.ReportedAt, in.Serial = now, a.version
+				a.instances[in.ID] = new(in)
 			}
 		}
 	}
-	s.changed.Notify()
 }
 
 // clearInstances empties a host's instance list before it is replaced, remembering which had exited.
@@ -194,18 +218,38 @@ func strandedCredits(list []*pb.InstanceStrandedCredits) map[string]int {
 	return out
 }
 
-// States returns every host that has connected, sorted by name. An instance's uptime (LiveFor) keeps
-// advancing between reports for as long as its host is reachable.
-func (s *Server) States() []fleet.HostState { return s.collectStates((*hostEntry).state) }
+// States returns a copy of every host that has connected, sorted by name. An instance's uptime (LiveFor)
+// keeps advancing between reports for as long as its host is reachable.
+func (s *Server) States() []fleet.HostState {
+	hosts, now := s.ChangesSince(0).Hosts, time.Now()
+	for k := range hosts {
+		h := &hosts[k]
+		h.Instances, h.Tasks = slices.Clone(h.Instances), slices.Clone(h.Tasks)
+		for _, instances := range [][]fleet.Instance{h.Instances, h.Tasks} {
+			for i := range instances {
+				in := &instances[i]
+				in.LiveFor, in.ReportedAt, in.Serial = h.LiveFor(*in, now), time.Time{}, 0
+			}
+		}
+	}
+	return hosts
+}
 
-// collectStates returns the result of stateOf for each host, sorted by host name.
-func (s *Server) collectStates(stateOf func(*hostEntry, time.Time) fleet.HostState) []fleet.HostState {
+// ChangesSince returns the hosts that changed after version, or all hosts sorted by name if version is
+// zero or dates from an earlier leadership term. A host keeps the same slices until its next report.
+func (s *Server) ChangesSince(version uint64) fleet.HostChanges {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	now := time.Now()
-	out := make([]fleet.HostState, 0, len(s.hosts))
-	for _, name := range slices.Sorted(maps.Keys(s.hosts)) {
-		out = append(out, stateOf(s.hosts[name], now))
+	out, now := fleet.HostChanges{Version: s.version, Complete: version < s.firstVersion}, time.Now()
+	if out.Complete {
+		out.Hosts = make([]fleet.HostState, len(s.byName))
+		for i, e := range s.byName {
+			out.Hosts[i] = e.state(now)
+		}
+		return out
+	}
+	for p := s.byVersion.Back(); p != nil && p.Value.(*hostEntry).version > version; p = p.Prev() {
+		out.Hosts = append(out.Hosts, p.Value.(*hostEntry).state(now))
 	}
 	return out
 }
@@ -222,27 +266,27 @@ func (e *hostEntry) summary(now time.Time) fleet.HostState {
 }
 
 func (e *hostEntry) state(now time.Time) fleet.HostState {
-	st := e.summary(now)
-	st.Instances = make([]fleet.Instance, 0, len(e.instances))
-	st.RecentlyExited = slices.Sorted(maps.Keys(e.exited))
-	st.Rejected = slices.Clone(e.rejected)
-	until := now
-	if !st.Connected || st.SinceLastSeen > livenessGrace {
-		until = e.lastSeen
+	if e.snapshot == nil {
+		e.snapshot = e.takeSnapshot()
 	}
-	for _, id := range slices.Sorted(maps.Keys(e.instances)) {
-		t := e.instances[id]
-		in := t.Instance
-		if in.State == fleet.InstanceLive {
-			in.LiveFor += max(until.Sub(t.reportedAt), 0)
-		}
-		if in.Task {
-			st.Tasks = append(st.Tasks, in)
-		} else {
-			st.Instances = append(st.Instances, in)
-		}
+	st := e.summary(now)
+	st.Instances, st.Tasks, st.RecentlyExited = e.snapshot.instances, e.snapshot.tasks, e.snapshot.exited
+	if st.Rejected = slices.Clone(e.rejected); e.verifying {
+		st.SinceLastSeen = 0
 	}
 	return st
+}
+
+func (e *hostEntry) takeSnapshot() *instanceSnapshot {
+	s := &instanceSnapshot{instances: make([]fleet.Instance, 0, len(e.instances)), exited: slices.Sorted(maps.Keys(e.exited))}
+	for _, id := range slices.Sorted(maps.Keys(e.instances)) {
+		if in := e.instances[id]; in.Task {
+			s.tasks = append(s.tasks, *in)
+		} else {
+			s.instances = append(s.instances, *in)
+		}
+	}
+	return s
 }
 
 // Changed returns a channel that is closed when a host's state next changes. Values that merely grow
@@ -263,17 +307,12 @@ func (s *Server) CachedLister() CachedLister { return CachedLister{s} }
 
 // States returns every host's state, like [Server.States], but caches a host's instances until its
 // next report. Callers must not modify the slices. Instance uptimes do not advance between reports.
-func (l CachedLister) States() []fleet.HostState {
-	return l.server.collectStates(func(a *hostEntry, now time.Time) fleet.HostState {
-		if a.snapshot == nil {
-			st := a.state(now)
-			a.snapshot = &instanceSnapshot{st.Instances, st.Tasks, st.RecentlyExited}
-		}
-		st := a.summary(now)
-		st.Instances, st.Tasks, st.RecentlyExited = a.snapshot.instances, a.snapshot.tasks, a.snapshot.exited
-		return st
-	})
-}
+func (l CachedLister) States() []fleet.HostState { return l.server.ChangesSince(0).Hosts }
 
 // Changed returns a channel that is closed when a host's state next changes.
 func (l CachedLister) Changed() <-chan struct{} { return l.server.Changed() }
+
+// ChangesSince is [Server.ChangesSince].
+func (l CachedLister) ChangesSince(version uint64) fleet.HostChanges {
+	return l.server.ChangesSince(version)
+}

@@ -37,10 +37,8 @@ type conn struct {
 	once        sync.Once
 	closeReason string // if not empty, sent to the host before closing
 
-	ip string // IP address of the host's instances
-	// verifiedTokens caches signature checks. It maps each valid slot-assignment token from this host
-	// to the assignment data that it signs. Only the receiving goroutine uses it.
-	verifiedTokens map[string][]byte
+	ip     string // IP address of the host's instances
+	tokens tokenCache
 
 	pendingCommands sync.Map // pendingCommand by command ID
 }

@@ -176,11 +176,13 @@ type faultInjectingHosts struct {
 	reports *reportFilter[fleet.HostState]
 }
 
-func (h *faultInjectingHosts) States() []fleet.HostState {
+func (h *faultInjectingHosts) ChangesSince(version uint64) fleet.HostChanges {
 	if !h.process.faultsInReports {
-		return h.Hosts.States()
+		return h.Hosts.ChangesSince(version)
 	}
-	return h.reports.filter(h.Hosts.States())
+	all := h.Hosts.ChangesSince(0) // a report that was held back is no longer a change
+	all.Hosts = h.reports.filter(all.Hosts)
+	return all
 }
 
 // runInSlotOrder waits for earlier commands to the same slot, and then runs fn with any fault planned

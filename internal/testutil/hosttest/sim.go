@@ -155,6 +155,11 @@ func (s *Sim) States() []fleet.HostState {
 	return out
 }
 
+// ChangesSince returns every host, whether or not it has changed.
+func (s *Sim) ChangesSince(uint64) fleet.HostChanges {
+	return fleet.HostChanges{Hosts: s.States(), Complete: true}
+}
+
 func (h *simHost) state() fleet.HostState {
 	st := fleet.HostState{Host: h.Host, Connected: h.connected, Reported: h.reported, Leaving: h.leaving, Left: h.left, UnschedulableReason: h.unschedulableReason}
 	st.MemoryBytes = h.memoryBytes

@@ -31,8 +31,11 @@ func (cs *ClusterState) UnschedulableReason(host string) string {
 	return cmp.Or(cs.DrainReason(host), cs.Hosts[host].UnschedulableReason)
 }
 
+// maxListedHosts limits the hosts that a message names.
+const maxListedHosts = 10
+
 // placementError explains why no host can take an instance. It returns [ErrNoHost], which may be
-// transient, or [ErrNoCapacity] with each host's reason.
+// transient, or [ErrNoCapacity] with the hosts' reasons.
 func (f hostFilter) placementError(slotsByHost map[string]int) error {
 	cs := f.cluster
 	var reason []string
@@ -44,13 +47,20 @@ func (f hostFilter) placementError(slotsByHost map[string]int) error {
 	if len(reason) == 0 {
 		return ErrNoHost
 	}
+	if more := len(reason) - maxListedHosts; more > 0 {
+		reason = append(reason[:maxListedHosts], fmt.Sprintf("and %d more", more))
+	}
 	return fmt.Errorf("%w (%s)", ErrNoCapacity, strings.Join(reason, "; "))
 }
 
 // CheckCapacity returns an error if no host accepts new instances.
 func (cs *ClusterState) CheckCapacity() error {
-	_, err := hostFilter{cluster: cs}.pick(nil)
-	return err
+	for name, h := range cs.Hosts {
+		if h.Reachable() && cs.UnschedulableReason(name) == "" {
+			return nil
+		}
+	}
+	return hostFilter{cluster: cs}.placementError(nil)
 }
 
 // SlotsOnDrainingHosts returns the slots to move off draining hosts, or nil if no host accepts new
@@ -66,12 +76,7 @@ func (r Revision) SlotsOnDrainingHosts(cs *ClusterState) []Slot {
 	return out
 }
 
-func (r Revision) slotsExcept(slots []Slot) []Slot {
-	if len(slots) == 0 {
-		return r.Slots
-	}
-	return slices.DeleteFunc(slices.Clone(r.Slots), func(s Slot) bool { return slices.Contains(slots, s) })
-}
+func (r Revision) slotsExcept(slots []Slot) []Slot { return SlotsExcept(r.Slots, slots) }
 
 // SlotsStayingInPlace returns r's slots, except those that must move off draining hosts.
 func (r Revision) SlotsStayingInPlace(cs *ClusterState) []Slot {
@@ -97,8 +102,8 @@ func (s *Snapshot) SlotsToAwait(r Revision, cs *ClusterState) []Slot {
 		return nil
 	}
 	staying, skip := r.SlotsStayingInPlace(cs), r.SlotsOnPartitionedHosts(cs)
-	losesCapacity := slices.ContainsFunc(r.Leaving, func(slot Slot) bool {
-		return slices.Contains(r.AwaitingReplacement, slot.ID) && cs.Hosts[slot.Host].Reachable() && !r.slotDown(slot, cs)
+	losesCapacity := slices.ContainsFunc(r.slotsAwaitingReplacement(), func(slot Slot) bool {
+		return cs.Hosts[slot.Host].Reachable() && !r.slotDown(slot, cs)
 	})
 	if !losesCapacity && !r.Exclusive() {
 		// Added slots come last. This count may be too high, which only waits for more.
@@ -109,7 +114,7 @@ func (s *Snapshot) SlotsToAwait(r Revision, cs *ClusterState) []Slot {
 			})
 		})...)
 	}
-	return filter(staying, func(slot Slot) bool { return !slices.Contains(skip, slot) })
+	return SlotsExcept(staying, skip)
 }
 
 // EvictDraining marks instances on draining hosts to be stopped, if at least n others remain.
@@ -128,7 +133,7 @@ func (cs *ClusterState) DrainStatus(host string) alert.Alert {
 		return alert.Alert{}
 	}
 	running := map[string]int{} // process count by service
-	for _, i := range slices.Concat(cs.Hosts[host].Instances, cs.Hosts[host].Tasks) {
+	for _, i := range slices.Concat(cs.InstancesOn(host)) {
 		if i.State != fleet.InstanceExited {
 			running[i.Service]++
 		}

@@ -19,11 +19,9 @@ func (s *Snapshot) mustStayStopped(r Revision) bool {
 // Predecessors returns the service's running processes that are not in r's current slots. With
 // [HandoverExclusive], they must exit before r starts. It omits processes on retired hosts.
 func (r Revision) Predecessors(cs *ClusterState) []fleet.Instance {
-	return slices.DeleteFunc(slices.Clone(cs.ByService[r.Service]), func(i fleet.Instance) bool {
-		current := r.Owns(i) && slices.ContainsFunc(r.Slots, func(s Slot) bool {
-			return s.ID == i.Slot && s.Host == i.Host
-		})
-		return current || i.State == fleet.InstanceExited || cs.IsRetired(i.Host)
+	slots := NewSlotFinder(r)
+	return filter(cs.InstancesOf(r.Service), func(i fleet.Instance) bool {
+		return !slots.IsCurrent(i) && i.State != fleet.InstanceExited && !cs.IsRetired(i.Host)
 	})
 }
 
@@ -49,8 +47,9 @@ func (f strayFinder) gracePeriod(i fleet.Instance) time.Duration {
 // ReplaceSlots marks each instance in old to be stopped, and places a new one on the same host.
 func (r Revision) ReplaceSlots(old []Slot) Revision {
 	r.Leaving, r.Slots = slices.Concat(r.Leaving, old), slices.Clone(r.Slots)
+	replaced := NewSlotSet(old)
 	for i, s := range r.Slots {
-		if slices.Contains(old, s) {
+		if replaced.Has(s.ID, s.Host) {
 			r.Slots[i].ID = fleet.SlotID(r.Name, r.NextIndex)
 			r.NextIndex++
 		}
@@ -126,7 +125,7 @@ type Process struct {
 // Processes on retired hosts are assumed to have exited.
 func (s *Snapshot) OtherProcesses(name string, cs *ClusterState) []Process {
 	var out []Process
-	for _, i := range cs.ByService[s.Service] {
+	for _, i := range cs.InstancesOf(s.Service) {
 		if cs.IsRetired(i.Host) || i.State == fleet.InstanceExited {
 			continue
 		}

@@ -45,7 +45,7 @@ func (s *Snapshot) UnrecordedExits(cs *ClusterState) []SlotExit {
 	for _, r := range s.ActiveRevisions() {
 		for _, slot := range r.Value.Slots {
 			i, all, ok := latestProcess(r.Value.Processes(slot.ID, cs), slot.Host)
-			if !ok {
+			if !ok || all == 0 && i.RestartGeneration == 0 {
 				continue
 			}
 			if n := cs.ExitsToRecord(SlotKey(slot.ID, r.Value.UID), all); n > 0 {
@@ -80,8 +80,14 @@ func lastExitText(i fleet.Instance) string {
 }
 
 // planExitEvents plans to add unexpected process exits to the service's event history.
+// Some instance of a large service is always exiting, so its exits are collected for a while.
 func (p planner) planExitEvents() Work {
-	if !slices.ContainsFunc(p.cluster.ByService[p.snapshot.Service], func(i fleet.Instance) bool { return i.Restarts > 0 || i.State == fleet.InstanceExited }) {
+	instances := p.cluster.InstancesOf(p.snapshot.Service)
+	period := min(time.Duration(len(instances)/10)*10*time.Second, ExitEventInterval)
+	if p.cluster.RecentExitEvents != nil && p.cluster.RecentExitEvents(p.snapshot.Service, period) {
+		return Work{}
+	}
+	if !slices.ContainsFunc(instances, func(i fleet.Instance) bool { return i.Restarts > 0 || i.State == fleet.InstanceExited }) {
 		return Work{} // fast path
 	}
 	if exits := p.snapshot.UnrecordedExits(p.cluster); len(exits) > 0 {

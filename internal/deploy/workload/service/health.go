@@ -215,7 +215,7 @@ const (
 // verdict is discovery's assessment of the instance.
 func (cs *ClusterState) ProcessState(i fleet.Instance, verdict InstanceHealth) fleet.InstanceState {
 	switch {
-	case i.State == fleet.InstanceExited && !i.CrashLooping():
+	case i.State == fleet.InstanceExited && !cs.crashLooping(i):
 	case cs.IsRetired(i.Host):
 		return InstanceHostRetired
 	case cs.Revoked[i.Host]:
@@ -223,7 +223,7 @@ func (cs *ClusterState) ProcessState(i fleet.Instance, verdict InstanceHealth) f
 	case cs.HostUnreachable(i.Host):
 		return InstanceHostUnreachable
 	case i.State == fleet.InstanceDraining, i.State == fleet.InstanceDormant:
-	case i.CrashLooping():
+	case cs.crashLooping(i):
 		return InstanceCrashLoop
 	case verdict == InstanceUnhealthy:
 		return fleet.InstanceUnhealthy

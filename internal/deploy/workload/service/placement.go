@@ -1,10 +1,8 @@
 package service
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
@@ -31,9 +29,12 @@ func (l ZoneLimits) withheld(zone string) int {
 // spreads across zones and hosts, and breaks ties by load and name.
 func (r Revision) Grow(n int, cs *ClusterState) (Revision, error) {
 	r.Slots = slices.Clone(r.Slots)
-	hosts := newHostFilter(r, cs)
+	if len(r.Slots) >= n {
+		return r, nil
+	}
+	hosts := newPlacer(r, cs)
 	for len(r.Slots) < n {
-		h, err := hosts.pick(r.Slots)
+		h, err := hosts.next()
 		if err != nil {
 			return r, fmt.Errorf("cannot place an instance of %s: %w", r.Name, err)
 		}
@@ -52,28 +53,21 @@ func (r Revision) shrink(n int, limits ZoneLimits) Revision {
 	if n == 0 {
 		r.AwaitingReplacement = nil
 	}
-	r.Slots, r.Leaving = slices.Clone(r.Slots), slices.Clone(r.Leaving)
-	for len(r.Slots) > n {
-		zones, hosts := countSlots(r.Slots)
-		best := 0
-		for i, s := range r.Slots {
-			b := r.Slots[best]
-			if cmp.Or(
-				cmp.Compare(limits.withheld(s.Zone), limits.withheld(b.Zone)),
-				cmp.Compare(zones[s.Zone], zones[b.Zone]),
-				cmp.Compare(hosts[s.Host], hosts[b.Host])) >= 0 {
-				best = i
-			}
-		}
-		r.Leaving = append(r.Leaving, r.Slots[best])
-		r.Slots = slices.Delete(r.Slots, best, best+1)
+	if len(r.Slots) <= n {
+		return r.evict(nil)
 	}
+	return r.evict(surplusSlots(r.Slots, len(r.Slots)-n, limits))
+}
+
+// evict returns a copy of r in which the slots are marked to stop.
+func (r Revision) evict(slots []Slot) Revision {
+	r.Slots, r.Leaving = slices.Clone(r.slotsExcept(slots)), append(slices.Clone(r.Leaving), slots...)
 	return r
 }
 
-// RemoveLeaving returns r with slot removed from Leaving, its list of instances awaiting a stop.
-func (r Revision) RemoveLeaving(slot string) Revision {
-	r.Leaving = slices.DeleteFunc(slices.Clone(r.Leaving), func(s Slot) bool { return s.ID == slot })
+// RemoveLeaving returns r with slots removed from Leaving, its list of instances awaiting a stop.
+func (r Revision) RemoveLeaving(slots []Slot) Revision {
+	r.Leaving = SlotsExcept(r.Leaving, slots)
 	return r
 }
 
@@ -117,10 +111,17 @@ func (cs *ClusterState) IsRetired(host string) bool {
 // reachable. If r forbids old and new instances to overlap, an operator must first remove the host
 // from the cluster, because the old instances may still be running.
 func (r Revision) SlotsOnLostHosts(cs *ClusterState) []Slot {
-	if !slices.ContainsFunc(slices.Collect(maps.Values(cs.Hosts)), fleet.HostState.Reachable) {
+	exclusive := r.Exclusive()
+	lost := filter(r.Slots, func(s Slot) bool { return cs.Lost(s.Host) && (!exclusive || cs.IsRetired(s.Host)) })
+	if len(lost) == 0 {
 		return nil
 	}
-	return filter(r.Slots, func(s Slot) bool { return cs.Lost(s.Host) && (!r.Exclusive() || cs.IsRetired(s.Host)) })
+	for _, h := range cs.Hosts {
+		if h.Reachable() {
+			return lost
+		}
+	}
+	return nil
 }
 
 // SlotsOnPartitionedHosts returns the slots on hosts that only gateways can reach.
@@ -129,36 +130,7 @@ func (r Revision) SlotsOnPartitionedHosts(cs *ClusterState) []Slot {
 }
 
 // EvictLost marks r's instances on lost hosts for removal; they are stopped if the host returns.
-func (r Revision) EvictLost(cs *ClusterState) Revision {
-	gone := r.SlotsOnLostHosts(cs)
-	r.Leaving = append(slices.Clone(r.Leaving), gone...)
-	r.Slots = slices.DeleteFunc(slices.Clone(r.Slots), func(s Slot) bool { return slices.Contains(gone, s) })
-	return r
-}
-
-// pick returns the best host for one more instance.
-func (f hostFilter) pick(existingSlots []Slot) (fleet.Host, error) {
-	cs := f.cluster
-	zones, hosts := countSlots(existingSlots)
-	var best *fleet.HostState
-	for _, h := range cs.Hosts {
-		if !h.Reachable() || f.rejection(h.Name, hosts[h.Name]) != "" {
-			continue
-		}
-		if best == nil || cmp.Or(
-			cmp.Compare(f.penalty(h.Name), f.penalty(best.Name)),
-			cmp.Compare(zones[h.Zone], zones[best.Zone]),
-			cmp.Compare(hosts[h.Name], hosts[best.Name]),
-			cmp.Compare(cs.Load[h.Name], cs.Load[best.Name]),
-			cmp.Compare(h.Name, best.Name)) < 0 {
-			best = &h
-		}
-	}
-	if best == nil {
-		return fleet.Host{}, f.placementError(hosts)
-	}
-	return best.Host, nil
-}
+func (r Revision) EvictLost(cs *ClusterState) Revision { return r.evict(r.SlotsOnLostHosts(cs)) }
 
 // countSlots returns the number of slots per zone and per host.
 func countSlots(slots []Slot) (zones, hosts map[string]int) {
@@ -188,29 +160,18 @@ func RevokedHostAdvice(host string) string {
 		"host %s is revoked. Stop its processes, then run `fairlead hosts retire %[1]s`.", host)
 }
 
-// SlotsToRebalance returns the slots to move to spread r evenly over zones and hosts. It returns nil
-// if r forbids old and new instances to overlap, or if one of its hosts is unreachable or draining.
-func (r Revision) SlotsToRebalance(cs *ClusterState) []Slot {
-	if r.Exclusive() {
-		return nil
+// NextMove returns the next slot to move to spread r evenly over zones and hosts, and its new host. ok is
+// false if r is balanced, forbids old and new instances to overlap, or has a host that is unreachable
+// or draining.
+func (r Revision) NextMove(cs *ClusterState) (from Slot, to fleet.Host, ok bool) {
+	unsettled := func(s Slot) bool { return !cs.Hosts[s.Host].Reachable() || cs.DrainReason(s.Host) != "" }
+	if len(r.Slots) < 2 || r.Exclusive() || slices.ContainsFunc(r.Slots, unsettled) {
+		return Slot{}, fleet.Host{}, false
 	}
-	for _, s := range r.Slots {
-		if !cs.Hosts[s.Host].Reachable() || cs.DrainReason(s.Host) != "" {
-			return nil
-		}
-	}
-	var moves []Slot
-	for range r.Slots {
-		shrunk := r.Shrink(len(r.Slots) - 1)
-		from := shrunk.Leaving[len(shrunk.Leaving)-1]
-		to, err := newHostFilter(r, cs).pick(shrunk.Slots)
-		if err != nil || !r.improvesSpread(from, to) || cs.ZoneLimits.withheld(to.Zone) > cs.ZoneLimits.withheld(from.Zone) {
-			break
-		}
-		moves = append(moves, from)
-		r.Slots = append(shrunk.Slots, Slot{ID: from.ID, Host: to.Name, Zone: to.Zone})
-	}
-	return moves
+	surplus := surplusSlots(r.Slots, 1, nil)
+	from = surplus[0]
+	to, err := newPlacer(r.evict(surplus), cs).next()
+	return from, to, err == nil && r.improvesSpread(from, to) && cs.ZoneLimits.withheld(to.Zone) <= cs.ZoneLimits.withheld(from.Zone)
 }
 
 // improvesSpread reports whether moving the slot reduces the imbalance between zones, or between
@@ -225,26 +186,27 @@ func (r Revision) improvesSpread(slot Slot, newHost fleet.Host) bool {
 
 // SpreadWarnings returns a warning if the revision's instances could be spread more evenly.
 func (r Revision) SpreadWarnings(cs *ClusterState) alert.List {
-	moves := r.SlotsToRebalance(cs)
-	if len(moves) == 0 {
+	from, to, ok := r.NextMove(cs)
+	if !ok {
 		return nil
 	}
 	_, hosts := countSlots(r.Slots)
-	rest := r
-	rest.Slots = r.slotsExcept(moves[:1])
-	to, err := newHostFilter(r, cs).pick(rest.Slots)
-	if err != nil {
-		return nil
-	}
 	return alert.List{alert.New("UnevenPlacement", "{service}: {instances} of {total} instances are on host {host}, and {spare_host} has capacity. "+
-		"Run `"+r.Template.Kind.Command("restart")+" {service}` to spread them.", r.Service, hosts[moves[0].Host], len(r.Slots), moves[0].Host, to.Name)}
+		"Run `"+r.Template.Kind.Command("restart")+" {service}` to spread them.", r.Service, hosts[from.Host], len(r.Slots), from.Host, to.Name)}
 }
 
 // ActiveSlots returns the slots that may receive the revision's traffic and use its identity. These
 // are the current slots, and outgoing ones whose replacements are not ready yet.
 func (r Revision) ActiveSlots() []Slot {
-	awaiting := func(s Slot) bool { return slices.Contains(r.AwaitingReplacement, s.ID) }
-	return slices.Concat(r.Slots, filter(r.Leaving, awaiting))
+	return slices.Concat(r.Slots, r.slotsAwaitingReplacement())
+}
+
+func (r Revision) slotsAwaitingReplacement() []Slot {
+	awaiting := make(map[string]bool, len(r.AwaitingReplacement))
+	for _, id := range r.AwaitingReplacement {
+		awaiting[id] = true
+	}
+	return filter(r.Leaving, func(s Slot) bool { return awaiting[s.ID] })
 }
 
 // RevokedSlots returns the slots that route must no longer use, because they were removed or their

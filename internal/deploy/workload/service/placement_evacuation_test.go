@@ -46,16 +46,16 @@ func TestResize_PrefersZonesThatAdmitTraffic(t *testing.T) {
 	}
 }
 
-func TestSlotsToRebalance_MovesNothingIntoEvacuatedZone(t *testing.T) {
+func TestNextMove_MovesNothingIntoEvacuatedZone(t *testing.T) {
 	cs := parseCluster("a: b:s+ b:s+")
 	b := cs.Hosts["b"]
 	b.UnschedulableReason = "the disk is full"
 	cs.Hosts["b"], cs.ZoneLimits = b, ZoneLimits{"a": 0}
-	if moves := cs.revision("s").SlotsToRebalance(cs); len(moves) != 0 {
-		t.Errorf("moves during the evacuation = %v, want none", moves)
+	if from, _, ok := cs.revision("s").NextMove(cs); ok {
+		t.Errorf("moves during the evacuation = %v, want none", from)
 	}
 	cs.ZoneLimits = nil
-	if moves := cs.revision("s").SlotsToRebalance(cs); len(moves) != 1 {
-		t.Errorf("moves after the evacuation = %v, want one", moves)
+	if from, _, ok := cs.revision("s").NextMove(cs); !ok {
+		t.Errorf("moves after the evacuation = %v, want one", from)
 	}
 }

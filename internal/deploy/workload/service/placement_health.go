@@ -52,9 +52,12 @@ func (r Revision) ShrinkUnhealthyFirst(n int, cs *ClusterState) Revision {
 // WorstFirst returns the slots in restart order: those with no process or an unhealthy one, then
 // those whose health is unconfirmed, then healthy ones. The sort is stable.
 func (r Revision) WorstFirst(slots []Slot, cs *ClusterState) []Slot {
-	out := slices.Clone(slots)
-	slices.SortStableFunc(out, func(a, b Slot) int { return r.healthRank(a, cs) - r.healthRank(b, cs) })
-	return out
+	var byRank [3][]Slot
+	for _, s := range slots {
+		rank := r.healthRank(s, cs)
+		byRank[rank] = append(byRank[rank], s)
+	}
+	return slices.Concat(byRank[:]...)
 }
 
 // healthRank returns 0 for an empty or unhealthy slot, 1 if health is unconfirmed, or else 2.
@@ -76,43 +79,34 @@ const minEjectedPerHost = 2
 // all of its live instances are ejected, although one of their services is healthy elsewhere.
 func (cs *ClusterState) UnhealthyHosts() map[string]string {
 	unhealthy := map[string]string{}
-	if cs.Ejected == nil || !cs.anyHostOnlyEjected() {
+	if cs.Ejected == nil {
 		return unhealthy
 	}
-	healthyServices, healthyHosts := map[string]bool{}, map[string]bool{}
-	ejected := map[string][]string{} // the service of each ejected instance, by host
-	for _, h := range cs.Hosts {
+	hasVerdict := func(i fleet.Instance) bool { return i.State == fleet.InstanceLive && i.Address != "" }
+	healthy := func(i fleet.Instance) bool { return hasVerdict(i) && !cs.Ejected(i.Service, i.ID) }
+	healthyServices := map[string]bool{}
+	isServiceHealthy := func(name string) bool {
+		if _, known := healthyServices[name]; !known {
+			healthyServices[name] = slices.ContainsFunc(cs.InstancesOf(name), healthy)
+		}
+		return healthyServices[name]
+	}
+	for host, h := range cs.Hosts {
+		if slices.ContainsFunc(h.Instances, healthy) { // usually needs only one verdict
+			continue
+		}
+		var services []string // of each ejected instance
 		for _, i := range h.Instances {
-			switch {
-			case i.State != fleet.InstanceLive || i.Address == "": // without an address, it has no verdict
-			case !cs.Ejected(i.Service, i.ID):
-				healthyServices[i.Service], healthyHosts[h.Name] = true, true
-			case cs.Overridden == nil || !cs.Overridden(i.Service, i.ID):
-				ejected[h.Name] = append(ejected[h.Name], i.Service)
+			if hasVerdict(i) && (cs.Overridden == nil || !cs.Overridden(i.Service, i.ID)) {
+				services = append(services, i.Service)
 			}
 		}
-	}
-	for host, services := range ejected {
 		slices.Sort(services)
-		elsewhere := slices.Compact(filter(services, func(name string) bool { return healthyServices[name] }))
-		if n := len(services); n >= minEjectedPerHost && !healthyHosts[host] && len(elsewhere) > 0 {
+		if elsewhere := slices.Compact(filter(services, isServiceHealthy)); len(services) >= minEjectedPerHost && len(elsewhere) > 0 {
 			unhealthy[host] = fmt.Sprintf("Host %s has no healthy instances (0/%d), although its services (%s) are "+
 				"healthy elsewhere. New instances avoid it. Run `fairlead hosts drain %[1]s`.",
-				host, n, strings.Join(elsewhere, ", "))
+				host, len(services), strings.Join(elsewhere, ", "))
 		}
 	}
 	return unhealthy
-}
-
-// anyHostOnlyEjected reports whether some host has ejected instances and no healthy one. It usually
-// needs one verdict per host, not one per instance.
-func (cs *ClusterState) anyHostOnlyEjected() bool {
-	hasVerdict := func(i fleet.Instance) bool { return i.State == fleet.InstanceLive && i.Address != "" }
-	healthy := func(i fleet.Instance) bool { return hasVerdict(i) && !cs.Ejected(i.Service, i.ID) }
-	for _, h := range cs.Hosts {
-		if slices.ContainsFunc(h.Instances, hasVerdict) && !slices.ContainsFunc(h.Instances, healthy) {
-			return true
-		}
-	}
-	return false
 }

@@ -12,7 +12,8 @@ import (
 // parseCluster builds a ClusterState from a list of live instances: "host:service+" is in rotation and
 // "host:service-" is ejected. "host:service?" has not started to listen.
 func parseCluster(text string) *ClusterState {
-	w := &ClusterState{Hosts: map[string]fleet.HostState{}, Instances: map[string][]fleet.Instance{}}
+	byService := map[string][]fleet.Instance{}
+	w := &ClusterState{Hosts: map[string]fleet.HostState{}, Reports: func(name string) *Reports { return NewReports(byService[name]) }}
 	out := map[string]bool{} // by instance
 	for i, x := range strings.Fields(text) {
 		host, name, _ := strings.Cut(x, ":")
@@ -28,7 +29,7 @@ func parseCluster(text string) *ClusterState {
 		if name != "" {
 			in := fleet.Instance{Address: "127.0.0.1:1", ID: id, Slot: fmt.Sprintf("%s-00001.%d", name, i), Service: name, Revision: name + "-00001", Host: host, State: state}
 			h.Instances = append(h.Instances, in)
-			w.Instances[in.Slot] = []fleet.Instance{in}
+			byService[name] = append(byService[name], in)
 		}
 		w.Hosts[host] = h
 	}
@@ -42,7 +43,7 @@ func (cs *ClusterState) revision(name string) Revision {
 	r := Revision{Name: name + "-00001", Service: name}
 	for i := range 10 {
 		id := fleet.SlotID(r.Name, i)
-		if ps := cs.Instances[id]; len(ps) > 0 {
+		if ps := r.Processes(id, cs); len(ps) > 0 {
 			r.Slots = append(r.Slots, Slot{ID: id, Host: ps[0].Host, Zone: ps[0].Host[:1]})
 		}
 	}
@@ -98,7 +99,7 @@ func TestWorstFirst_OrdersByHealth(t *testing.T) {
 	}
 	w := parseCluster("a:s+ b:s+")
 	r := w.revision("s")
-	w.Instances[r.Slots[1].ID][0].State = fleet.InstanceExited
+	r.Processes(r.Slots[1].ID, w)[0].State = fleet.InstanceExited
 	if got := r.WorstFirst(r.Slots, w); got[0].ID != "s-00001.1" {
 		t.Errorf("first slot = %s, want the one whose instance exited", got[0].ID)
 	}

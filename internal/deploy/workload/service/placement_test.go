@@ -9,7 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
-func TestSlotsToRebalance_FindsUnevenPlacement(t *testing.T) {
+func TestNextMove_FindsUnevenPlacement(t *testing.T) {
 	for name, c := range map[string]struct {
 		hosts string // the first letter is the zone
 		slots string
@@ -35,8 +35,9 @@ func TestSlotsToRebalance_FindsUnevenPlacement(t *testing.T) {
 			r.Slots = append(r.Slots, Slot{ID: fmt.Sprintf("hello-00001.%d", i), Host: h, Zone: h[:1]})
 		}
 		var from []string
-		for _, s := range r.SlotsToRebalance(w) {
+		for s, to, ok := r.NextMove(w); ok; s, to, ok = r.NextMove(w) {
 			from = append(from, s.Host)
+			r.Slots = append(r.slotsExcept([]Slot{s}), Slot{ID: s.ID, Host: to.Name, Zone: to.Zone})
 		}
 		if got := strings.Join(from, " "); got != c.moves {
 			t.Errorf("%s: moved slots from %q, want %q", name, got, c.moves)

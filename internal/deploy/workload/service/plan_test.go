@@ -57,9 +57,10 @@ func steadySnapshot() *Snapshot {
 }
 
 func healthyCluster(s *Snapshot) *ClusterState {
+	reports := NewReports(nil)
 	w := &ClusterState{
-		Hosts:     map[string]fleet.HostState{"a": {Host: fleet.Host{Name: "a", Zone: "z1"}, Connected: true, Reported: true}, "b": {Host: fleet.Host{Name: "b", Zone: "z2"}, Connected: true, Reported: true}},
-		Instances: map[string][]fleet.Instance{}, ByService: map[string][]fleet.Instance{}, Expired: map[string]bool{}, Load: map[string]int{},
+		Hosts:   map[string]fleet.HostState{"a": {Host: fleet.Host{Name: "a", Zone: "z1"}, Connected: true, Reported: true}, "b": {Host: fleet.Host{Name: "b", Zone: "z2"}, Connected: true, Reported: true}},
+		Reports: func(string) *Reports { return reports }, Expired: map[string]bool{},
 		Gateways: []KnownGateway{gatewayAt("g1", 8, 8)}, Incarnation: "i", Sequence: 100,
 		RetryDue: func(saga.Record) bool { return false }, CannotResumeReason: func(saga.Record) string { return "" },
 		UnusedDuration: func(string) time.Duration { return time.Hour }, StrayDuration: func(string) time.Duration { return time.Hour }, ExitsToRecord: func(_ string, all int) int { return all }, WarmExpired: func(string) bool { return false },
@@ -67,8 +68,8 @@ func healthyCluster(s *Snapshot) *ClusterState {
 	for _, r := range s.Revisions {
 		for _, slot := range r.Value.Slots {
 			i := fleet.Instance{ID: "i" + slot.ID, Slot: slot.ID, Service: "s", Revision: r.Value.Name, Host: slot.Host, State: fleet.InstanceLive}
-			w.Instances[slot.ID] = append(w.Instances[slot.ID], i)
-			w.ByService["s"] = append(w.ByService["s"], i)
+			w.Reports("s").BySlot[slot.ID] = append(w.Reports("s").BySlot[slot.ID], i)
+			w.Reports("s").All = append(w.Reports("s").All, i)
 		}
 	}
 	return w
@@ -76,7 +77,7 @@ func healthyCluster(s *Snapshot) *ClusterState {
 
 // setRevisionUID sets the UID of the first revision, its instance and its route.
 func setRevisionUID(s *Snapshot, w *ClusterState, uid string) {
-	w.Instances["s-00001.0"][0].RevisionUID, w.ByService["s"][0].RevisionUID = uid, uid
+	w.Reports("s").BySlot["s-00001.0"][0].RevisionUID, w.Reports("s").All[0].RevisionUID = uid, uid
 	s.Revisions[0].Value.UID = uid
 	s.Routes.Value.Current = s.AppliedRoute()
 }
@@ -119,11 +120,11 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 		"nothing": {edit: func(*Snapshot, *ClusterState) {}},
 		"a new service": {edit: func(s *Snapshot, w *ClusterState) {
 			*s = Snapshot{Service: "s", Desired: s.Desired, DesiredDigest: s.DesiredDigest}
-			w.ByService = nil
+			w.Reports("s").All = nil
 		}, kind: WorkDeploy, revision: "s-00001"},
 		"recreated service with old instances still running": {edit: func(s *Snapshot, w *ClusterState) {
 			*s = Snapshot{Service: "s", Desired: s.Desired, DesiredDigest: s.DesiredDigest}
-			w.ByService = map[string][]fleet.Instance{"s": {{Service: "s", Revision: "s-00007"}, {Service: "s", Revision: "s-x"}}}
+			w.Reports("s").All = []fleet.Instance{{Service: "s", Revision: "s-00007"}, {Service: "s", Revision: "s-x"}}
 		}, kind: WorkDeploy, revision: "s-00008"},
 		"another template": {edit: func(s *Snapshot, _ *ClusterState) { desireSecond(s) }, kind: WorkDeploy, revision: "s-00002"},
 		"forced deploy of the same template": {edit: func(s *Snapshot, _ *ClusterState) {
@@ -195,19 +196,19 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 		"warm revision is not collected": {edit: func(s *Snapshot, w *ClusterState) {
 			addSecondRevision(s, RevisionServing, saga.Done)
 			s.Catalog.Value.Warm = "s-00002"
-			w.Instances["s-00002.0"] = []fleet.Instance{{Slot: "s-00002.0", Host: "b", State: fleet.InstanceLive}}
+			w.Reports("s").BySlot["s-00002.0"] = []fleet.Instance{{Slot: "s-00002.0", Host: "b", State: fleet.InstanceLive}}
 		}},
 		"serving instance crashed": {edit: func(_ *Snapshot, w *ClusterState) {
-			w.ByService["s"][0].Restarts, w.Instances["s-00001.0"][0].Restarts = 1, 1
+			w.Reports("s").All[0].Restarts, w.Reports("s").BySlot["s-00001.0"][0].Restarts = 1, 1
 		}, kind: WorkRecordExits, revision: "s-00001"},
 		"exit in an older restart generation or on another host": {edit: func(_ *Snapshot, w *ClusterState) {
-			w.Instances["s-00001.0"] = append(w.Instances["s-00001.0"],
+			w.Reports("s").BySlot["s-00001.0"] = append(w.Reports("s").BySlot["s-00001.0"],
 				fleet.Instance{Slot: "s-00001.0", Revision: "s-00001", Host: "b", Restarts: 7, State: fleet.InstanceLive})
-			w.Instances["s-00001.0"][0].RestartGeneration = 1
-			w.Instances["s-00001.0"] = append(w.Instances["s-00001.0"],
+			w.Reports("s").BySlot["s-00001.0"][0].RestartGeneration = 1
+			w.Reports("s").BySlot["s-00001.0"] = append(w.Reports("s").BySlot["s-00001.0"],
 				fleet.Instance{Slot: "s-00001.0", Revision: "s-00001", Host: "a", Restarts: 3, State: fleet.InstanceExited})
-			w.ByService["s"] = w.Instances["s-00001.0"][:1:1]
-			w.ByService["s"] = append(w.ByService["s"], w.Instances["s-00001.0"][2])
+			w.Reports("s").All = w.Reports("s").BySlot["s-00001.0"][:1:1]
+			w.Reports("s").All = append(w.Reports("s").All, w.Reports("s").BySlot["s-00001.0"][2])
 		}},
 		"warm revision has a missing slot": {edit: func(s *Snapshot, w *ClusterState) {
 			addSecondRevision(s, RevisionServing, saga.Done)
@@ -222,7 +223,7 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 			addSecondRevision(s, RevisionServing, saga.Done)
 			s.Catalog.Value.Warm = "s-00002"
 			w.WarmExpired = func(string) bool { return true }
-			w.Instances["s-00002.0"] = []fleet.Instance{{Slot: "s-00002.0", Host: "b", State: fleet.InstanceLive}}
+			w.Reports("s").BySlot["s-00002.0"] = []fleet.Instance{{Slot: "s-00002.0", Host: "b", State: fleet.InstanceLive}}
 		}, kind: WorkExpireWarm, revision: "s-00002"},
 		"deploying A, B, A creates a third revision": {edit: func(s *Snapshot, _ *ClusterState) {
 			s.Desired.Value.Generation = 3
@@ -251,27 +252,27 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 		"routes that vanished": {edit: func(s *Snapshot, _ *ClusterState) { s.Routes = Doc[Routes]{} }, kind: WorkRepairRoutes},
 		"only the drifted routes have live instances": {edit: func(s *Snapshot, w *ClusterState) {
 			addSecondRevision(s, RevisionServing, saga.Done)
-			w.Instances["s-00002.0"] = []fleet.Instance{{Slot: "s-00002.0", State: fleet.InstanceLive}}
-			w.Instances["s-00001.0"] = []fleet.Instance{{Slot: "s-00001.0", State: fleet.InstanceStarting}}
+			w.Reports("s").BySlot["s-00002.0"] = []fleet.Instance{{Slot: "s-00002.0", State: fleet.InstanceLive}}
+			w.Reports("s").BySlot["s-00001.0"] = []fleet.Instance{{Slot: "s-00001.0", State: fleet.InstanceStarting}}
 			s.Routes.Value.Current = routeTo("s-00002")
 		}, kind: WorkNeedsOperator, needs: "were left unchanged"},
 		"drifted routes before the catalog's host reports": {edit: func(s *Snapshot, w *ClusterState) {
 			addSecondRevision(s, RevisionServing, saga.Done)
-			w.Instances["s-00002.0"] = []fleet.Instance{{Slot: "s-00002.0", State: fleet.InstanceLive}}
-			delete(w.Instances, "s-00001.0")
+			w.Reports("s").BySlot["s-00002.0"] = []fleet.Instance{{Slot: "s-00002.0", State: fleet.InstanceLive}}
+			delete(w.Reports("s").BySlot, "s-00001.0")
 			delete(w.Hosts, "a")
 			s.Routes.Value.Current = routeTo("s-00002")
 		}},
 		"drifted routes before any host reports": {edit: func(s *Snapshot, w *ClusterState) {
 			addSecondRevision(s, RevisionServing, saga.Done)
-			clear(w.Instances)
+			clear(w.Reports("s").BySlot)
 			clear(w.Hosts)
 			s.Routes.Value.Current = routeTo("s-00002")
 			s.Catalog.Value.NeedsOperator = "existing alert" // must be preserved
 		}, needs: "existing alert"},
 		"drifted routes with all hosts lost": {edit: func(s *Snapshot, w *ClusterState) {
 			addSecondRevision(s, RevisionServing, saga.Done)
-			clear(w.Instances)
+			clear(w.Reports("s").BySlot)
 			clear(w.Hosts)
 			w.Expired = map[string]bool{"a": true, "b": true}
 			s.Routes.Value.Current = routeTo("s-00002")
@@ -281,9 +282,9 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 			s.Desired.Value.Traffic = []Target{{Revision: "s-00007", Percent: 100}}
 			s.Catalog.Value.NeedsOperator = "cannot send traffic to revision s-00007: it does not exist"
 		}, needs: "s-00007"},
-		"missing slot": {edit: func(s *Snapshot, w *ClusterState) { delete(w.Instances, "s-00001.0") }, kind: WorkRepairSlots, revision: "s-00001"},
+		"missing slot": {edit: func(s *Snapshot, w *ClusterState) { delete(w.Reports("s").BySlot, "s-00001.0") }, kind: WorkRepairSlots, revision: "s-00001"},
 		"a slot of a host that has not reported": {edit: func(s *Snapshot, w *ClusterState) {
-			delete(w.Instances, "s-00001.0")
+			delete(w.Reports("s").BySlot, "s-00001.0")
 			w.Hosts["a"] = fleet.HostState{Host: fleet.Host{Name: "a"}, Connected: true}
 		}},
 		"unreferenced revision": {edit: func(s *Snapshot, _ *ClusterState) { addSecondRevision(s, RevisionServing, saga.Done) }, kind: WorkCollect, revision: "s-00002"},
@@ -320,15 +321,15 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 			addSecondRevision(s, RevisionFailed, saga.Waiting)
 		}},
 		"unassigned instance": {edit: func(s *Snapshot, w *ClusterState) {
-			w.ByService["s"] = append(w.ByService["s"], fleet.Instance{Slot: "s-00001.7", Revision: "s-00001", Host: "b", State: fleet.InstanceLive})
+			w.Reports("s").All = append(w.Reports("s").All, fleet.Instance{Slot: "s-00001.7", Revision: "s-00001", Host: "b", State: fleet.InstanceLive})
 		}, kind: WorkStopStrays},
 		"instance with an old revision UID": {edit: func(s *Snapshot, w *ClusterState) {
 			setRevisionUID(s, w, "new")
-			w.ByService["s"] = append(w.ByService["s"], fleet.Instance{Slot: "s-00001.0", Revision: "s-00001", RevisionUID: "old", Host: "a", State: fleet.InstanceLive})
+			w.Reports("s").All = append(w.Reports("s").All, fleet.Instance{Slot: "s-00001.0", Revision: "s-00001", RevisionUID: "old", Host: "a", State: fleet.InstanceLive})
 		}, kind: WorkStopStrays},
 		"routable instance with an old revision UID": {edit: func(s *Snapshot, w *ClusterState) {
 			setRevisionUID(s, w, "new")
-			w.ByService["s"] = append(w.ByService["s"], fleet.Instance{Slot: "s-00001.0", Revision: "s-00001", RevisionUID: "old", Host: "a", State: fleet.InstanceLive})
+			w.Reports("s").All = append(w.Reports("s").All, fleet.Instance{Slot: "s-00001.0", Revision: "s-00001", RevisionUID: "old", Host: "a", State: fleet.InstanceLive})
 			old := routeTo("s-00001")
 			old.Splits[0].RevisionUIDs = []string{"old"}
 			s.Routes.Value.Earlier = []PublishedRoute{{Sequence: 5, Route: old}}
@@ -337,7 +338,7 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 		"a process with the revision's UID": {edit: func(s *Snapshot, w *ClusterState) { setRevisionUID(s, w, "new") }},
 		"slot runs only an old revision UID": {edit: func(s *Snapshot, w *ClusterState) {
 			setRevisionUID(s, w, "new")
-			w.Instances["s-00001.0"][0].RevisionUID = "old"
+			w.Reports("s").BySlot["s-00001.0"][0].RevisionUID = "old"
 		}, kind: WorkRepairSlots, revision: "s-00001"},
 		"routes without a revision UID": {edit: func(s *Snapshot, w *ClusterState) {
 			old := s.Routes.Value.Current
@@ -345,7 +346,7 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 			s.Routes.Value.Current = old
 		}, kind: WorkRepairRoutes},
 		"unknown revision that a gateway may route to": {edit: func(s *Snapshot, w *ClusterState) {
-			w.ByService["s"] = append(w.ByService["s"], fleet.Instance{Slot: "s-00009.0", Revision: "s-00009", Host: "b", State: fleet.InstanceLive})
+			w.Reports("s").All = append(w.Reports("s").All, fleet.Instance{Slot: "s-00009.0", Revision: "s-00009", Host: "b", State: fleet.InstanceLive})
 			w.Gateways = []KnownGateway{gatewayAt("g1", 200, 200)}
 		}},
 		"unused host name claim": {edit: func(s *Snapshot, _ *ClusterState) { s.Claims = []Doc[string]{{Value: "x.example", Version: 3}} }, kind: WorkReleaseHostNames},
@@ -364,7 +365,7 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 		"route deletion not persisted by one gateway": {edit: func(s *Snapshot, w *ClusterState) {
 			*s = Snapshot{Service: "s", Routes: Doc[Routes]{Value: Routes{Current: routetable.Route{Service: "s", Deleted: true}}, Version: 8}}
 			w.Gateways = append(w.Gateways, gatewayAt("g2", 8, 7))
-			w.ByService = nil
+			w.Reports("s").All = nil
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -493,11 +494,12 @@ func TestReachability_UnknownTableReachesEverything(t *testing.T) {
 
 func TestPlacement_SpreadsAcrossZonesThenHosts(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w := &ClusterState{Hosts: map[string]fleet.HostState{}, Load: map[string]int{}}
+		load := map[string]int{}
+		w := &ClusterState{Hosts: map[string]fleet.HostState{}, AssignedSlots: func() map[string]int { return load }}
 		for i := range rapid.IntRange(1, 6).Draw(t, "hosts") {
 			name := fmt.Sprintf("h%d", i)
 			w.Hosts[name] = fleet.HostState{Host: fleet.Host{Name: name, Zone: fmt.Sprintf("z%d", rapid.IntRange(0, 2).Draw(t, "zone"))}, Connected: i == 0 || rapid.Bool().Draw(t, "connected")}
-			w.Load[name] = rapid.IntRange(0, 3).Draw(t, "load")
+			load[name] = rapid.IntRange(0, 3).Draw(t, "load")
 		}
 		n := rapid.IntRange(0, 9).Draw(t, "n")
 		r, err := Revision{Name: "r"}.Grow(n, w)

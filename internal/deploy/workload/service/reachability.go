@@ -166,7 +166,7 @@ func (f cachedRouteFinder) staleCallersFunc() func(string) routing.StaleCallers 
 	}
 	return func(revision string) routing.StaleCallers {
 		var ids []string
-		for _, i := range f.cluster.ByService[f.snapshot.Service] {
+		for _, i := range f.cluster.InstancesOf(f.snapshot.Service) {
 			if i.Revision == revision && i.State.HasProcess() {
 				ids = append(ids, i.ID)
 			}

@@ -366,8 +366,9 @@ func (s *Snapshot) StraysToStop(cs *ClusterState) []fleet.Instance {
 	}
 	var out []fleet.Instance
 	var reach *Reachability
-	for _, i := range cs.ByService[s.Service] {
-		if i.State == fleet.InstanceExited || !cs.Hosts[i.Host].Connected || s.Revision(i.Revision).Value.HasSlotFor(i) || cs.StrayDuration(SlotKey(i.Slot, i.RevisionUID)) < (strayFinder{s, cs}).gracePeriod(i) {
+	slots := s.SlotFinder()
+	for _, i := range cs.InstancesOf(s.Service) {
+		if i.State == fleet.InstanceExited || slots.HasSlot(i) || !cs.Hosts[i.Host].Connected || cs.StrayDuration(SlotKey(i.Slot, i.RevisionUID)) < (strayFinder{s, cs}).gracePeriod(i) {
 			continue
 		}
 		if reach == nil {

@@ -3,6 +3,7 @@ package service
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 
@@ -43,28 +44,67 @@ func (r Resources) validate() error {
 // FormatMemory formats a number of bytes as whole mebibytes, such as "512Mi".
 func FormatMemory(bytes int64) string { return fmt.Sprintf("%dMi", bytes>>20) }
 
-// Reservation is the memory that one revision's instances hold on their hosts.
-type Reservation struct {
-	Service      string
-	Slots        []Slot
-	BytesPerSlot int64
-	// Preemptible is set for a standby revision, which runs only to make a rollback fast. It does not
+// reservation is the memory that one revision's instances hold on their hosts.
+type reservation struct {
+	service      string
+	slots        []Slot
+	bytesPerSlot int64
+	// preemptible is set for a standby revision, which runs only to make a rollback fast. It does not
 	// block placement, and is stopped if its memory is needed.
-	Preemptible bool
+	preemptible bool
 }
 
-// Reservations holds the cluster's memory reservations, keyed by revision name.
-type Reservations map[string]Reservation
-
-// Set records r's current placement.
-func (rs Reservations) Set(r Revision, preemptible bool) {
-	if bytes := r.Template.Resources.ReservedMemory(); bytes > 0 {
-		rs[r.Name] = Reservation{Service: r.Service, Slots: r.Slots, BytesPerSlot: bytes, Preemptible: preemptible}
+// addTo adds the reservation to bytesByHost. A sign of -1 subtracts it.
+func (res reservation) addTo(bytesByHost map[string]int64, sign int64) {
+	for _, s := range res.slots {
+		if bytesByHost[s.Host] += sign * res.bytesPerSlot; bytesByHost[s.Host] == 0 {
+			delete(bytesByHost, s.Host)
+		}
 	}
 }
 
+// Reservations holds the cluster's memory reservations.
+type Reservations struct {
+	byRevision        map[string]reservation
+	firm, preemptible map[string]int64 // bytes by host
+}
+
+// NewReservations returns an empty set of reservations.
+func NewReservations() *Reservations {
+	return &Reservations{map[string]reservation{}, map[string]int64{}, map[string]int64{}}
+}
+
+// Clone returns an independent copy.
+func (rs *Reservations) Clone() *Reservations {
+	return &Reservations{maps.Clone(rs.byRevision), maps.Clone(rs.firm), maps.Clone(rs.preemptible)}
+}
+
+// Set records r's current placement.
+func (rs *Reservations) Set(r Revision, preemptible bool) {
+	rs.Remove(r.Name)
+	if bytes := r.Template.Resources.ReservedMemory(); bytes > 0 {
+		res := reservation{service: r.Service, slots: r.Slots, bytesPerSlot: bytes, preemptible: preemptible}
+		rs.byRevision[r.Name] = res
+		res.addTo(rs.totals(res), 1)
+	}
+}
+
+// Remove drops the named revision's reservation, if it has one.
+func (rs *Reservations) Remove(revision string) {
+	res := rs.byRevision[revision]
+	res.addTo(rs.totals(res), -1)
+	delete(rs.byRevision, revision)
+}
+
+func (rs *Reservations) totals(res reservation) map[string]int64 {
+	if res.preemptible {
+		return rs.preemptible
+	}
+	return rs.firm
+}
+
 // AddService records the placement of a service's revisions, except those that are being stopped.
-func (rs Reservations) AddService(s *Snapshot) {
+func (rs *Reservations) AddService(s *Snapshot) {
 	for _, doc := range s.Revisions {
 		switch r, catalog := doc.Value, s.Catalog.Value; {
 		case r.State == RevisionPending || catalog.Referenced(r.Name) || s.Desired.Value.TargetsRevision(r.Name):
@@ -75,20 +115,8 @@ func (rs Reservations) AddService(s *Snapshot) {
 	}
 }
 
-// ByHost returns the reserved bytes on each host, including preemptible reservations.
-func (rs Reservations) ByHost() map[string]int64 {
-	bytes := map[string]int64{}
-	for _, res := range rs {
-		res.addTo(bytes)
-	}
-	return bytes
-}
-
-func (res Reservation) addTo(bytesByHost map[string]int64) {
-	for _, s := range res.Slots {
-		bytesByHost[s.Host] += res.BytesPerSlot
-	}
-}
+// OnHost returns the reserved bytes on a host, including preemptible reservations.
+func (rs *Reservations) OnHost(host string) int64 { return rs.firm[host] + rs.preemptible[host] }
 
 // hostFilter decides which hosts can run instances of one revision.
 type hostFilter struct {
@@ -99,14 +127,16 @@ type hostFilter struct {
 }
 
 func newHostFilter(r Revision, cs *ClusterState) hostFilter {
-	f := hostFilter{cluster: cs, template: r.Template, serving: r.State == RevisionServing, reserved: map[string]int64{}}
+	f := hostFilter{cluster: cs, template: r.Template, serving: r.State == RevisionServing}
 	if r.Template.Resources.ReservedMemory() == 0 || cs.Reservations == nil {
 		return f
 	}
-	for name, res := range cs.Reservations() {
-		stopsFirst := r.Exclusive() && res.Service == r.Service
-		if name != r.Name && !res.Preemptible && !stopsFirst {
-			res.addTo(f.reserved)
+	all, exclusive := cs.Reservations(), r.Exclusive()
+	f.reserved = maps.Clone(all.firm)
+	for name, res := range all.byRevision {
+		stopsFirst := exclusive && res.service == r.Service
+		if !res.preemptible && (name == r.Name || stopsFirst) {
+			res.addTo(f.reserved, -1)
 		}
 	}
 	return f
@@ -170,21 +200,21 @@ func onOvercommittedHost(r Revision, cs *ClusterState) bool {
 	if r.Template.Resources.ReservedMemory() == 0 || cs.Reservations == nil {
 		return false
 	}
-	reserved := cs.Reservations().ByHost()
+	reserved := cs.Reservations()
 	return slices.ContainsFunc(r.Slots, func(s Slot) bool {
 		total := cs.Hosts[s.Host].MemoryBytes
-		return total > 0 && reserved[s.Host] > total
+		return total > 0 && reserved.OnHost(s.Host) > total
 	})
 }
 
-// LimitWarnings returns a warning for each host that runs r without enforcing its resource limits.
+// LimitWarnings returns warnings for the first hosts that run r without enforcing its resource limits.
 func LimitWarnings(r Revision, cs *ClusterState) (out alert.List) {
 	if !r.Template.Resources.Limited() {
 		return nil
 	}
 	warned := map[string]bool{}
 	for _, s := range r.Slots {
-		if cause := cs.Hosts[s.Host].NoLimitsReason; cause != "" && !warned[s.Host] {
+		if cause := cs.Hosts[s.Host].NoLimitsReason; cause != "" && !warned[s.Host] && len(warned) < maxListedHosts {
 			warned[s.Host] = true
 			out.Add("LimitsNotEnforced", "The resource limits of {revision} are not enforced on host {host}: {cause}. "+
 				"Run the host as root, or in a delegated cgroup v2 subtree.", r.Name, s.Host, cause)

@@ -18,8 +18,9 @@ func (s *Snapshot) UnrecordedInstances(cs *ClusterState) []fleet.Instance {
 
 // unroutedInstances returns the running instances to which the stored routes send no requests.
 func (f strayFinder) unroutedInstances() []fleet.Instance {
-	return filter(f.cluster.ByService[f.snapshot.Service], func(i fleet.Instance) bool {
-		routed := RoutesTo(f.snapshot.Routes.Value.Current, i.Revision) && f.snapshot.Revision(i.Revision).Value.HasSlotFor(i)
+	slots := f.snapshot.SlotFinder()
+	return filter(f.cluster.InstancesOf(f.snapshot.Service), func(i fleet.Instance) bool {
+		routed := RoutesTo(f.snapshot.Routes.Value.Current, i.Revision) && slots.HasSlot(i)
 		return !routed && i.State != fleet.InstanceExited && !f.cluster.IsRetired(i.Host)
 	})
 }
@@ -65,7 +66,7 @@ func (s *Snapshot) RestorePending(cs *ClusterState, p RestoreProgress) bool {
 // It includes every reported revision, so that none is stopped too early. It is never published.
 func (f cachedRouteFinder) guessCachedRoute() routetable.Route {
 	plan := routetable.Route{Service: f.snapshot.Service}
-	for _, i := range f.cluster.ByService[f.snapshot.Service] {
+	for _, i := range f.cluster.InstancesOf(f.snapshot.Service) {
 		if !RoutesTo(plan, i.Revision) {
 			plan.Splits = append(plan.Splits, routetable.Split{Revision: i.Revision, Allowed: []string{i.Revision}})
 		}

@@ -452,7 +452,7 @@ func (j *rolloutJudge) countCrashes(revision string) crashCount {
 		if exits -= j.ExitsBefore[slot.ID]; exits <= 0 {
 			continue
 		}
-		c.exits, c.shortestLife, c.last = c.exits+exits, min(c.shortestLife, i.LiveFor), cmp.Or(c.last, lastExitText(i))
+		c.exits, c.shortestLife, c.last = c.exits+exits, min(c.shortestLife, j.cs.LiveFor(i)), cmp.Or(c.last, lastExitText(i))
 		if exits >= 2 {
 			c.repeated++
 		}

@@ -3,10 +3,10 @@ package service
 import (
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 // ResizeActive applies [Revision.Resize] to all active revisions, so that no two use the same memory.
@@ -28,15 +28,21 @@ func (cs *ClusterState) withReservation(r Revision) *ClusterState {
 	if r.Template.Resources.ReservedMemory() == 0 || cs.Reservations == nil {
 		return cs
 	}
-	next, reservations := *cs, maps.Clone(cs.Reservations())
+	next, reservations := *cs, cs.Reservations().Clone()
 	reservations.Set(r, false)
-	next.Reservations = func() Reservations { return reservations }
+	next.Reservations = func() *Reservations { return reservations }
 	return &next
 }
 
 // Shortage returns an [ErrNoCapacity] error if the hosts cannot take all of the instances that the
 // service must add or move.
 func (s *Snapshot) Shortage(cs *ClusterState) error {
+	mustPlace := func(r Doc[Revision]) bool {
+		return len(r.Value.SlotsStayingInPlace(cs))-len(r.Value.SlotsOnLostHosts(cs)) < s.InstanceCount(r.Value)
+	}
+	if !slices.ContainsFunc(s.ActiveRevisions(), mustPlace) {
+		return nil
+	}
 	if _, err := s.ResizeActive(cs); errors.Is(err, ErrNoCapacity) {
 		return err
 	}
@@ -83,14 +89,21 @@ func (p planner) planReplaceLost() Work {
 // The others are kept, so that they serve again if their host returns.
 func (r Revision) ReplaceLost(cs *ClusterState) (Revision, int) {
 	lost := r.SlotsOnLostHosts(cs)
-	for i, slot := range lost {
-		next := r
-		next.Slots, next.Leaving = r.slotsExcept([]Slot{slot}), append(slices.Clip(r.Leaving), slot)
-		next, err := next.Grow(len(r.Slots), cs)
-		if err != nil {
-			return r, i
-		}
-		r = next
+	if len(lost) == 0 {
+		return r, 0
 	}
-	return r, len(lost)
+	hosts := newPlacer(r, cs)
+	var added []Slot
+	for _, slot := range lost {
+		hosts.spread.zones[slot.Zone]--
+		h, err := hosts.next()
+		if err != nil {
+			break
+		}
+		added = append(added, Slot{ID: fleet.SlotID(r.Name, r.NextIndex), Host: h.Name, Zone: h.Zone})
+		r.NextIndex++
+	}
+	r = r.evict(lost[:len(added)])
+	r.Slots = append(r.Slots, added...)
+	return r, len(added)
 }

@@ -32,12 +32,9 @@ func (d Desired) maySleep() bool {
 
 // SleepingInstances returns the instances that go to sleep and wake up with the service.
 func (s *Snapshot) SleepingInstances(cs *ClusterState) []fleet.Instance {
-	return filter(cs.ByService[s.Service], func(i fleet.Instance) bool {
-		if !s.Catalog.Value.Referenced(i.Revision) {
-			return false
-		}
-		r := s.Revision(i.Revision).Value
-		return r.Owns(i) && slices.ContainsFunc(r.Slots, func(slot Slot) bool { return slot.ID == i.Slot && slot.Host == i.Host })
+	slots := s.SlotFinder()
+	return filter(cs.InstancesOf(s.Service), func(i fleet.Instance) bool {
+		return s.Catalog.Value.Referenced(i.Revision) && slots.IsCurrent(i)
 	})
 }
 
@@ -85,7 +82,7 @@ func (p planner) wakeCause(next Work) (alert.Alert, bool) {
 	s, cs := p.snapshot, p.cluster
 	if !s.Catalog.Value.Sleep.Asleep() {
 		dormant := func(i fleet.Instance) bool { return i.Sleep.Asleep() && cs.Hosts[i.Host].Reachable() }
-		if slices.ContainsFunc(cs.ByService[s.Service], dormant) && slices.ContainsFunc(s.SleepingInstances(cs), dormant) {
+		if slices.ContainsFunc(cs.InstancesOf(s.Service), dormant) && slices.ContainsFunc(s.SleepingInstances(cs), dormant) {
 			return alert.New(ReasonStillDormant, "a host missed the last wake-up"), true
 		}
 		return alert.Alert{}, false
@@ -150,7 +147,7 @@ func (p planner) sleepBlocker() (alert.Alert, bool) {
 			if cs.GatewayByHost[slot.Host] == "" {
 				return alert.New(ReasonNoActivator, "no gateway is connected to host {host}", slot.Host), true
 			}
-			idle = min(idle, list[at].LiveFor)
+			idle = min(idle, cs.LiveFor(list[at]))
 		}
 	}
 	var missing []string

@@ -49,14 +49,19 @@ type Snapshot struct {
 	DesiredDigest string
 }
 
-// ClusterState is the runtime state of the cluster as observed by the leader. It is immutable.
+// ClusterState is the runtime state of the cluster as observed by the leader. Its maps are shared, so
+// they must not be modified.
 type ClusterState struct {
-	// Hosts is keyed by host name.
+	// Now is when the state was observed.
+	Now time.Time
+	// Hosts is keyed by host name. A host's list of instances and time since it was last seen may be a
+	// fraction of a second old.
 	Hosts map[string]fleet.HostState
-	// Instances holds the reported processes, keyed by slot.
-	Instances map[string][]fleet.Instance
-	// ByService holds the same processes, keyed by service.
-	ByService map[string][]fleet.Instance
+	// Reports returns the processes of a service, which are no older than Hosts. Repeated calls return
+	// the same result. It may be nil.
+	Reports func(service string) *Reports
+	// LatestReport returns a host's state with its current instances. It may be nil.
+	LatestReport func(host string) fleet.HostState
 	// Expired is the set of hosts that count as lost because they are revoked or have long been
 	// unreachable. A host that a gateway can still reach does not time out.
 	Expired map[string]bool
@@ -70,10 +75,10 @@ type ClusterState struct {
 	Draining map[string]bool
 	// ZoneLimits holds the zones that are evacuated or in a shift-back.
 	ZoneLimits ZoneLimits
-	// Load is the number of processes on each host.
-	Load map[string]int
+	// AssignedSlots returns the number of slots on each host, which may not have started yet. It may be nil.
+	AssignedSlots func() map[string]int
 	// Reservations returns the memory reserved on hosts. It may be nil.
-	Reservations func() Reservations
+	Reservations func() *Reservations
 	// Shortage returns the [Snapshot.Shortage] of the named service. It may be nil.
 	Shortage func(service string) error
 	// Demand returns the service's current demand. It may be nil.
@@ -101,6 +106,8 @@ type ClusterState struct {
 	Rollouts RolloutObserver
 	// ExitsToRecord returns how many of a slot's unexpected exits to add to the event history now.
 	ExitsToRecord func(slotKey string, totalExits int) int
+	// RecentExitEvents reports whether exits of the service were recorded within the period. It may be nil.
+	RecentExitEvents func(service string, period time.Duration) bool
 	// StrayDuration returns how long the process with this [SlotKey] has been seen running unassigned.
 	StrayDuration func(slotKey string) time.Duration
 	// Ejected reports whether a once-ready instance now fails its health checks, or an instance is
@@ -149,9 +156,9 @@ func KnownGateways(members []Gateway, states []routing.GatewayState, termAge tim
 
 // Revision returns the named revision, or the zero Doc.
 func (s *Snapshot) Revision(name string) Doc[Revision] {
-	for _, r := range s.Revisions {
-		if r.Value.Name == name {
-			return r
+	for i := len(s.Revisions) - 1; i >= 0; i-- { // those in use are usually the newest
+		if s.Revisions[i].Value.Name == name {
+			return s.Revisions[i]
 		}
 	}
 	return Doc[Revision]{}
@@ -174,7 +181,7 @@ func (s *Snapshot) NextRevisionNumber(cs *ClusterState) int32 {
 	for _, r := range s.Revisions {
 		n = max(n, r.Value.Number)
 	}
-	for _, i := range cs.ByService[s.Service] {
+	for _, i := range cs.InstancesOf(s.Service) {
 		n = max(n, revisionNumber(s.Service, i.Revision))
 	}
 	// Rejected reports are untrusted, so they cannot raise the number; only their names are skipped.
@@ -248,11 +255,16 @@ func (r Revision) Owns(i fleet.Instance) bool {
 
 // Processes returns this revision's processes in the given slot, as last reported by the hosts.
 func (r Revision) Processes(slot string, cs *ClusterState) []fleet.Instance {
-	other := func(i fleet.Instance) bool { return i.RevisionUID != r.UID }
-	if list := cs.Instances[slot]; !slices.ContainsFunc(list, other) {
-		return list // fast path
+	if cs.Reports == nil {
+		return nil
 	}
-	return slices.DeleteFunc(slices.Clone(cs.Instances[slot]), other)
+	list := cs.Reports(r.Service).BySlot[slot]
+	for i := range list {
+		if list[i].RevisionUID != r.UID {
+			return filter(list, func(i fleet.Instance) bool { return i.RevisionUID == r.UID })
+		}
+	}
+	return list
 }
 
 // EffectiveReadyTimeout returns how long instances may take to become ready. Unless ReadyTimeout is
@@ -280,10 +292,4 @@ func filter[T any](list []T, match func(T) bool) (out []T) {
 		}
 	}
 	return out
-}
-
-// HasSlotFor reports whether process i runs in one of r's slots, including slots marked to stop.
-func (r Revision) HasSlotFor(i fleet.Instance) bool {
-	matches := func(slot Slot) bool { return slot.ID == i.Slot && slot.Host == i.Host }
-	return r.Owns(i) && (slices.ContainsFunc(r.Slots, matches) || slices.ContainsFunc(r.Leaving, matches))
 }

@@ -1,0 +1,190 @@
+package controller
+
+import (
+	"maps"
+	"reflect"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+)
+
+// heartbeatPollInterval is how often all hosts are read, to learn when each was last seen.
+const heartbeatPollInterval = 500 * time.Millisecond
+
+// hostIndex groups the instances that hosts report by service. It is safe for concurrent use.
+type hostIndex struct {
+	source Hosts
+
+	mu       sync.Mutex
+	version  uint64    // of source
+	polledAt time.Time // when all hosts were last read
+	hosts    map[string]*fleet.HostState
+	services map[string]*indexedService
+}
+
+// indexedService holds the instances of one service.
+type indexedService struct {
+	byHost  map[string][]*fleet.Instance // point into the hosts' latest lists
+	reports *service.Reports             // nil until it is needed after a change
+}
+
+var noReports = service.NewReports(nil)
+
+func newHostIndex(source Hosts) *hostIndex {
+	return &hostIndex{source: source, hosts: map[string]*fleet.HostState{}, services: map[string]*indexedService{}}
+}
+
+// refresh applies the latest reports. It returns false if at most the hosts' instances have changed.
+func (x *hostIndex) refresh() (hostsChanged bool) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if time.Since(x.polledAt) >= heartbeatPollInterval {
+		x.version = 0
+	}
+	changes := x.source.ChangesSince(x.version)
+	x.version = changes.Version
+	for _, h := range changes.Hosts {
+		old := x.hosts[h.Name]
+		if old == nil {
+			old = &fleet.HostState{}
+			x.hosts[h.Name] = old
+		}
+		hostsChanged = hostsChanged || !sameCondition(old, &h)
+		x.replaceInstances(h.Name, old.Instances, h.Instances)
+		*old = h
+	}
+	if !changes.Complete {
+		return hostsChanged
+	}
+	x.polledAt = time.Now()
+	if len(x.hosts) > len(changes.Hosts) {
+		x.removeHostsExcept(changes.Hosts)
+	}
+	return true
+}
+
+func (x *hostIndex) removeHostsExcept(keep []fleet.HostState) {
+	gone := maps.Clone(x.hosts)
+	for _, h := range keep {
+		delete(gone, h.Name)
+	}
+	for name, h := range gone {
+		x.replaceInstances(name, h.Instances, nil)
+		delete(x.hosts, name)
+	}
+}
+
+// sameCondition reports whether two states of a host allow the same commands and placements.
+func sameCondition(a, b *fleet.HostState) bool {
+	return a.Host == b.Host && a.Connected == b.Connected && a.Reachable() == b.Reachable() && a.Reported == b.Reported &&
+		a.Leaving == b.Leaving && a.Left == b.Left && a.UnschedulableReason == b.UnschedulableReason &&
+		a.MemoryBytes == b.MemoryBytes && len(a.Rejected) == len(b.Rejected)
+}
+
+// replaceInstances replaces a host's list. Services whose instances are unchanged keep their reports.
+func (x *hostIndex) replaceInstances(host string, before, after []fleet.Instance) {
+	if len(before) == len(after) && (len(after) == 0 || &before[0] == &after[0]) {
+		return
+	}
+	grouped := make(map[string][]*fleet.Instance, len(after))
+	for i := range before {
+		grouped[before[i].Service] = nil
+	}
+	for i := range after {
+		grouped[after[i].Service] = append(grouped[after[i].Service], &after[i])
+	}
+	for name, list := range grouped {
+		s := x.services[name]
+		if s == nil {
+			s = &indexedService{byHost: map[string][]*fleet.Instance{}}
+			x.services[name] = s
+		}
+		if !slices.EqualFunc(s.byHost[host], list, sameReport) {
+			s.reports = nil
+		}
+		if s.byHost[host] = list; list == nil {
+			delete(s.byHost, host)
+		}
+		if len(s.byHost) == 0 {
+			delete(x.services, name)
+		}
+	}
+}
+
+func sameReport(a, b *fleet.Instance) bool {
+	if a.Serial != 0 {
+		return a.ID == b.ID && a.Serial == b.Serial
+	}
+	return reflect.DeepEqual(a, b)
+}
+
+// reports returns a service's instances, ordered by host. The result stays the same until they change.
+func (x *hostIndex) reports(name string) *service.Reports {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	s := x.services[name]
+	if s == nil {
+		return noReports
+	}
+	if s.reports == nil {
+		n := 0
+		for _, list := range s.byHost {
+			n += len(list)
+		}
+		all := make([]fleet.Instance, 0, n)
+		for _, host := range slices.Sorted(maps.Keys(s.byHost)) {
+			for _, i := range s.byHost[host] {
+				all = append(all, *i)
+			}
+		}
+		s.reports = service.NewReports(all)
+	}
+	return s.reports
+}
+
+// stableReports returns a function like reports whose result for each service never changes.
+func (x *hostIndex) stableReports() func(string) *service.Reports {
+	var mu sync.Mutex
+	seen := map[string]*service.Reports{}
+	return func(name string) *service.Reports {
+		mu.Lock()
+		defer mu.Unlock()
+		r := seen[name]
+		if r == nil {
+			r = x.reports(name)
+			seen[name] = r
+		}
+		return r
+	}
+}
+
+// serviceNames returns the services that have a process on any host.
+func (x *hostIndex) serviceNames() []string {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return slices.Collect(maps.Keys(x.services))
+}
+
+// host returns a host's state as of the last refresh, or the zero value.
+func (x *hostIndex) host(name string) fleet.HostState {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if h := x.hosts[name]; h != nil {
+		return *h
+	}
+	return fleet.HostState{}
+}
+
+// copyHosts returns the state of every host, by name.
+func (x *hostIndex) copyHosts() map[string]fleet.HostState {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	out := make(map[string]fleet.HostState, len(x.hosts))
+	for name, h := range x.hosts {
+		out[name] = *h
+	}
+	return out
+}

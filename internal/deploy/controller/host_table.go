@@ -1,0 +1,140 @@
+package controller
+
+import (
+	"sync"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+)
+
+const (
+	// arrivalGap is how long a new leader waits for more hosts after one has sent its first report.
+	arrivalGap = 3 * time.Second
+	// maxArrivalPeriod limits that wait, counting from the start of the term.
+	maxArrivalPeriod = 2 * time.Minute
+	// lossWindow is how long the loss of a host is postponed while others are about to be lost too. The
+	// instances of a whole zone are then replaced in one operation, which no further loss interrupts.
+	lossWindow = 2 * time.Second
+)
+
+// hostTable holds the fields of [service.ClusterState] that describe all hosts. It is never modified,
+// and is shared until the condition of a host changes or the hosts' heartbeats are read again.
+type hostTable struct {
+	hosts                      map[string]fleet.HostState
+	gatewayByHost              map[string]string
+	expired, revoked, draining map[string]bool
+	retired                    map[string]bool
+
+	builtAt       time.Time
+	recordVersion uint64 // see storeCache.hostRecordVersion
+	stored        int    // hosts in the store that are not retired
+	reported      int    // hosts that have reported to this leader
+
+	unhealthyOnce sync.Once
+	unhealthy     map[string]string
+}
+
+// unhealthyHosts returns [service.ClusterState.UnhealthyHosts], which it computes once.
+func (t *hostTable) unhealthyHosts(w *service.ClusterState) map[string]string {
+	t.unhealthyOnce.Do(func() { t.unhealthy = w.UnhealthyHosts() })
+	return t.unhealthy
+}
+
+// hostTracker maintains the hostTable, and decides when a host counts as lost.
+type hostTracker struct {
+	index   *hostIndex
+	cache   *storeCache
+	cluster *cluster
+
+	mu          sync.Mutex
+	table       *hostTable
+	arrived     map[string]bool // hosts that have reported to this leader
+	lastArrival time.Time
+	resumedAt   time.Time // when the leader last recovered from a stall
+}
+
+func newHostTracker(hosts Hosts, c *cluster) *hostTracker {
+	return &hostTracker{index: newHostIndex(hosts), cache: c.cache, cluster: c, table: &hostTable{}, arrived: map[string]bool{}}
+}
+
+// current applies the hosts' latest reports and returns the table.
+func (tr *hostTracker) current() *hostTable {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	if version := tr.cache.hostRecordVersion(); tr.index.refresh() || version != tr.table.recordVersion {
+		tr.table = tr.buildLocked(version)
+	}
+	return tr.table
+}
+
+// arrivalTimeLeft returns how much longer a new leader should wait for hosts that have yet to report.
+// A large fleet takes a while to reconnect, so the wait continues for as long as hosts keep arriving.
+func (tr *hostTracker) arrivalTimeLeft() time.Duration {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	return tr.arrivalTimeLeftLocked()
+}
+
+func (tr *hostTracker) arrivalTimeLeftLocked() time.Duration {
+	age := time.Since(tr.cluster.termStart)
+	return max(reportTimeout-age, min(arrivalGap-time.Since(tr.lastArrival), maxArrivalPeriod-age), 0)
+}
+
+func (tr *hostTracker) buildLocked(recordVersion uint64) *hostTable {
+	t := &hostTable{
+		hosts: tr.index.copyHosts(), gatewayByHost: tr.cluster.timers.refreshHostContacts(tr.cluster.knownGateways()),
+		revoked: tr.cache.copyRevokedHosts(), draining: map[string]bool{}, retired: map[string]bool{},
+		builtAt: time.Now(), recordVersion: recordVersion,
+	}
+	if last := tr.table.builtAt; !last.IsZero() && t.builtAt.Sub(last) >= fleet.UnreachableAfter {
+		tr.resumedAt = t.builtAt // the leader normally builds a table every second
+	}
+	termAge := time.Since(tr.cluster.termStart)
+	silent := map[string]time.Duration{} // for hosts that are lost or about to be
+	noteSilence := func(host string, d time.Duration) {
+		if d >= hostLeaseTTL-lossWindow && t.gatewayByHost[host] == "" {
+			silent[host] = d
+		}
+	}
+	for name, h := range t.hosts {
+		if h.Reported && !tr.arrived[name] {
+			tr.arrived[name], tr.lastArrival = true, t.builtAt
+		}
+		noteSilence(name, min(h.SinceLastSeen, termAge))
+	}
+	t.reported = len(tr.arrived)
+	for name, h := range tr.cache.hostRecords() {
+		if _, seen := t.hosts[name]; !seen {
+			noteSilence(name, termAge)
+		}
+		if h.Value.Retired {
+			t.retired[name] = true
+			continue
+		}
+		if t.stored++; h.Value.Draining {
+			t.draining[name] = true
+		}
+	}
+	t.expired = tr.expiredLocked(silent)
+	(&service.ClusterState{Hosts: t.hosts, Expired: t.expired, Revoked: t.revoked}).ExpireRevokedHosts()
+	return t
+}
+
+// expiredLocked returns those of the silent hosts that count as lost. It adds none while the silence
+// may be the leader's fault, because it has just stalled or is still admitting other hosts.
+func (tr *hostTracker) expiredLocked(silent map[string]time.Duration) map[string]bool {
+	leaderBehind := tr.arrivalTimeLeftLocked() > 0 || time.Since(tr.resumedAt) < reportTimeout
+	moreToCome, overdue := false, false
+	for name, d := range silent {
+		moreToCome = moreToCome || d < hostLeaseTTL
+		overdue = overdue || d >= hostLeaseTTL+lossWindow && !tr.table.expired[name]
+	}
+	postpone, expired := leaderBehind || moreToCome && !overdue, map[string]bool{}
+	for name, d := range silent {
+		if d >= hostLeaseTTL && (!postpone || tr.table.expired[name]) {
+			expired[name] = true
+		}
+	}
+	return expired
+}
