@@ -10,6 +10,7 @@ import (
 	"net/http/httputil"
 	"net/url"
 	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"time"
@@ -20,6 +21,12 @@ import (
 
 // bucketEnv has the credentials with which the replicas use the S3 server.
 var bucketEnv = []string{"AWS_ACCESS_KEY_ID=test", "AWS_SECRET_ACCESS_KEY=test", "AWS_REGION=us-east-1", "AWS_EC2_METADATA_DISABLED=true"}
+
+// s3Config accepts those credentials, and the unsigned requests that create the bucket.
+const s3Config = `{"identities": [
+	{"name": "test", "actions": ["Admin"], "credentials": [{"accessKey": "test", "secretKey": "test"}]},
+	{"name": "anonymous", "actions": ["Admin"]}
+]}`
 
 // Bucket is a SeaweedFS bucket behind a proxy that can stop forwarding.
 type Bucket struct {
@@ -67,14 +74,15 @@ func (c *Cluster) startBucket(ctx context.Context, dir string) (*Bucket, error) 
 		return nil, err
 	}
 	c.closers = append(c.closers, func() { logFile.Close() })
-	err = os.MkdirAll(dir, 0o755)
+	config := filepath.Join(dir, "s3.json")
+	err = errors.Join(os.MkdirAll(dir, 0o755), os.WriteFile(config, []byte(s3Config), 0o600))
 	freeAddress := func() string {
 		address, errReserve := c.reserveAddress()
 		err = errors.Join(err, errReserve)
 		return address
 	}
 	server := &url.URL{Scheme: "http", Host: freeAddress()}
-	cmd := seaweedfs.Command(dir, server.Host, freeAddress)
+	cmd := seaweedfs.Command(dir, server.Host, freeAddress, "-s3.config="+config)
 	if err != nil {
 		return nil, err
 	}
@@ -102,10 +110,10 @@ func (c *Cluster) startBucket(ctx context.Context, dir string) (*Bucket, error) 
 
 // createBucket waits until the server stores an object, which is later than it accepts connections.
 func createBucket(ctx context.Context, bucketURL string) error {
-	for {
+	for deadline := time.Now().Add(2 * time.Minute); ; {
 		_ = put(ctx, bucketURL, "") // an earlier attempt may have created it
 		err := put(ctx, bucketURL+"/ready", "x")
-		if err == nil || !retry.Sleep(ctx, 200*time.Millisecond) {
+		if err == nil || time.Now().After(deadline) || !retry.Sleep(ctx, 200*time.Millisecond) {
 			return err
 		}
 	}

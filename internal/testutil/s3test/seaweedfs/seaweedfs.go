@@ -11,7 +11,6 @@ import (
 
 // Command returns a command that serves S3 at address and keeps its files in dir, whose path must be
 // short enough for sockets. freeAddress supplies the addresses of the server's internal listeners.
-// Without the flag -s3.config, the server accepts any credentials.
 func Command(dir, address string, freeAddress func() string, flags ...string) *exec.Cmd {
 	port := func(address string) string {
 		_, p, _ := net.SplitHostPort(address)

@@ -1,0 +1,120 @@
+package faultrun
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+	"github.com/fairlead-platform/fairlead/internal/testutil/clustertest"
+)
+
+const mebibyte = 1 << 20
+
+// Usage is the memory of the processes in one role.
+type Usage struct {
+	// Heap is measured in bytes after a forced garbage collection, and Resident in bytes.
+	Heap, Resident, Goroutines float64
+}
+
+// Memory compares a role's median usage in the first and the last third of a run.
+type Memory struct {
+	Role        string
+	Early, Late Usage
+}
+
+// Usage counts as flat if it grows by at most a quarter plus a constant, which covers buffers that
+// fill up to a limit. Resident memory is not checked, because it depends on the collector's timing.
+const (
+	maxGrowth      = 1.25
+	heapSlack      = 8 * mebibyte
+	goroutineSlack = 50
+)
+
+func (m Memory) check() error {
+	switch {
+	case m.Late.Heap > m.Early.Heap*maxGrowth+heapSlack:
+		return fmt.Errorf("the heap of the %s grew from %.0f to %.0f MiB", m.Role, m.Early.Heap/mebibyte, m.Late.Heap/mebibyte)
+	case m.Late.Goroutines > m.Early.Goroutines*maxGrowth+goroutineSlack:
+		return fmt.Errorf("the goroutines of the %s grew from %.0f to %.0f", m.Role, m.Early.Goroutines, m.Late.Goroutines)
+	}
+	return nil
+}
+
+// roles lists the roles whose memory is compared. The replicas swap roles, and subscribers move
+// between the relays, so the usage of one process is not expected to be flat.
+var roles = []string{"leader", "standby", "relays", "gateway"}
+
+// memorySamples has each role's samples in order of time.
+type memorySamples map[string][]Usage
+
+// compare returns the early and late usage of each role, and the problems that they show.
+func (s memorySamples) compare() (all []Memory, problems []string) {
+	for _, role := range roles {
+		third := len(s[role]) / 3
+		if third == 0 {
+			problems = append(problems, fmt.Sprintf("there are only %d samples of the %s", len(s[role]), role))
+			continue
+		}
+		m := Memory{Role: role, Early: medianUsage(s[role][:third]), Late: medianUsage(s[role][len(s[role])-third:])}
+		if err := m.check(); err != nil {
+			problems = append(problems, err.Error())
+		}
+		all = append(all, m)
+	}
+	return all, problems
+}
+
+func medianUsage(samples []Usage) Usage {
+	var heap, resident, goroutines []float64
+	for _, u := range samples {
+		heap, resident, goroutines = append(heap, u.Heap), append(resident, u.Resident), append(goroutines, u.Goroutines)
+	}
+	median := func(values []float64) float64 {
+		slices.Sort(values)
+		return values[len(values)/2]
+	}
+	return Usage{median(heap), median(resident), median(goroutines)}
+}
+
+// sampleMemory samples every role until ctx is done. It skips a role while a fault affects it.
+func sampleMemory(ctx context.Context, c *clustertest.Cluster, interval time.Duration) memorySamples {
+	samples := memorySamples{}
+	for retry.Sleep(ctx, interval) {
+		processes := map[string][]*clustertest.Process{"relays": c.Relays, "gateway": {c.Gateway}}
+		for i, p := range c.Controls {
+			if other := c.Controls[1-i]; !p.LeadingSince().IsZero() && other.LeadingSince().IsZero() {
+				processes["leader"], processes["standby"] = []*clustertest.Process{p}, []*clustertest.Process{other}
+			}
+		}
+		for role, members := range processes {
+			if u, ok := measure(ctx, members); ok {
+				samples[role] = append(samples[role], u)
+			}
+		}
+	}
+	return samples
+}
+
+// measure returns the total usage of the processes, if all of them respond.
+func measure(ctx context.Context, processes []*clustertest.Process) (total Usage, ok bool) {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	for _, p := range processes {
+		if !p.Running() {
+			return Usage{}, false
+		}
+		if _, err := p.Get(ctx, "/debug/pprof/heap?gc=1"); err != nil {
+			return Usage{}, false
+		}
+		metrics, err := p.Metrics(ctx)
+		if err != nil {
+			return Usage{}, false
+		}
+		total.Heap += metrics["go_memstats_heap_alloc_bytes"]
+		total.Resident += metrics["process_resident_memory_bytes"]
+		total.Goroutines += metrics["go_goroutines"]
+	}
+	return total, total.Heap > 0
+}
