@@ -145,7 +145,7 @@ func (c *controlRole) wireComponents() {
 		Defaults: c.opts.ShiftBack, Audit: c.audit, Log: c.p.log.With("component", "evacuation"),
 	})
 	c.p.ops.Registry().MustRegister(c.evacuations.Collector())
-	c.ingest = ingest.New(ingest.Config{PeerName: peerName, NewClientHandler: c.newClientOutcomeHandler, NewRelayHandler: c.newRelayOutcomeHandler, Probing: c.proberHooks()})
+	c.ingest = ingest.New(ingest.Config{PeerName: peerName, NewClientHandler: c.newClientOutcomeHandler, NewRelaySink: c.newRelaySink, Probing: c.proberHooks()})
 	deploy := withCrashPoints(controller.Config{
 		Store: c.store, Hosts: c.hosts, Gateways: c.gateways, Verdicts: verdictAdapter{c.discovery}, Callers: c.discovery,
 		SetGateways: c.hosts.SetGateways,
@@ -247,10 +247,9 @@ func reporterID(ctx context.Context) (string, error) {
 	return role + "/" + name, err
 }
 
-// newRelayOutcomeHandler returns a handler that passes one relay's merged outcome reports to
-// discovery. The handler returns false to close the relay's stream.
-func (c *controlRole) newRelayOutcomeHandler(context.Context) (func(*pb.ReportMergedRequest) bool, error) {
-	return ingest.RelayHandler(c.discovery.NewRelayReceiver()), nil
+// newRelaySink returns a receiver that passes one relay's merged outcome reports to discovery.
+func (c *controlRole) newRelaySink(context.Context) ingest.MergedSink {
+	return c.discovery.NewRelayReceiver()
 }
 
 func newSessionID() string { return ulid.Make().String() }

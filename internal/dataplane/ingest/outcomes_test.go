@@ -1,11 +1,17 @@
 package ingest
 
 import (
+	"fmt"
+	"reflect"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/platform/validate"
 )
 
 func TestMergedBatch_RoundTrips(t *testing.T) {
@@ -26,12 +32,138 @@ func TestMergedBatch_RoundTrips(t *testing.T) {
 			Instances: []outcome.MergedOutcomes{{Instance: "i", Outcomes: some, Partition: partition, Stats: stats, Samples: samples}},
 			Loads:     []outcome.Load{{Service: "s", Revision: "r", OK: 1, Failed: 2, InFlight: 3}},
 		}
-		m := EncodeRelayBatch(sent)
-		if row := m.GetRows()[0]; name == "no partition" && row.GetHealthyCallers() != nil {
+		m := EncodeRelayBatch(sent)[0].Message
+		m.Sequence = sent.Sequence
+		var generated pb.ReportMergedRequest
+		if err := proto.Unmarshal(marshal(t, m), &generated); err != nil {
+			t.Fatal(err)
+		}
+		if row := generated.GetRows()[0]; name == "no partition" && row.GetHealthyCallers() != nil {
 			t.Errorf("the empty partition was encoded: %v", row)
 		}
-		if d := cmp.Diff(sent, decodeRelayBatch(m)); d != "" {
+		if d := cmp.Diff(sent, decodeMerged(t, &generated)); d != "" {
 			t.Errorf("%s (-sent +read): %s", name, d)
 		}
+	}
+}
+
+func marshal(tb testing.TB, m proto.Message) []byte {
+	tb.Helper()
+	b, err := proto.Marshal(m)
+	if err != nil {
+		tb.Fatal(err)
+	}
+	return b
+}
+
+func decodeMerged(t *testing.T, m *pb.ReportMergedRequest) outcome.MergedBatch {
+	t.Helper()
+	var d RelayDecoder
+	if err := d.Decode(marshal(t, m)); err != nil {
+		t.Fatal(err)
+	}
+	return d.batch
+}
+
+// fill sets every field of m to a distinct value.
+func fill(m protoreflect.Message, n *uint32) {
+	for i := range m.Descriptor().Fields().Len() {
+		f := m.Descriptor().Fields().Get(i)
+		*n++
+		switch {
+		case f.IsList() && f.Message() != nil:
+			fill(m.Mutable(f).List().AppendMutable().Message(), n)
+		case f.Message() != nil:
+			fill(m.Mutable(f).Message(), n)
+		default:
+			v := map[protoreflect.Kind]any{
+				protoreflect.StringKind: fmt.Sprint("s", *n), protoreflect.BoolKind: true, protoreflect.Uint32Kind: *n,
+				protoreflect.Uint64Kind: uint64(*n), protoreflect.Fixed64Kind: uint64(*n) << 40,
+			}[f.Kind()]
+			if f.IsList() {
+				m.Mutable(f).List().Append(protoreflect.ValueOf(v))
+			} else {
+				m.Set(f, protoreflect.ValueOf(v))
+			}
+		}
+	}
+}
+
+// This fails if a field is added to a row but not to the handwritten code.
+func TestRows_EveryFieldSurvives(t *testing.T) {
+	client, merged := &pb.ReportOutcomesRequest{}, &pb.ReportMergedRequest{}
+	fill(client.ProtoReflect(), new(uint32))
+	if got, err := decodeClientReport(marshal(t, client)); err != nil || !proto.Equal(got, client) {
+		t.Errorf("decoded %v, %v; want %v", got, err, client)
+	}
+	fill(merged.ProtoReflect(), new(uint32))
+	want := merged.GetRows()[0]
+	want.Total.Caller, want.HealthyCallers.Caller = 0, 0 // unused
+	var got pb.ReportMergedRequest
+	err := proto.Unmarshal(marshal(t, EncodeRelayBatch(decodeMerged(t, merged))[0].Message), &got)
+	if err != nil || !proto.Equal(got.GetRows()[0], want) {
+		t.Errorf("got %v, %v; want %v", got.GetRows(), err, want)
+	}
+}
+
+func FuzzDecodeReports(f *testing.F) {
+	for _, m := range []proto.Message{&pb.ReportOutcomesRequest{}, &pb.ReportMergedRequest{}} {
+		fill(m.ProtoReflect(), new(uint32))
+		for b := marshal(f, m); len(b) > 0; b = b[:max(len(b)-17, 0)] {
+			f.Add(b)
+		}
+	}
+	f.Fuzz(func(t *testing.T, b []byte) {
+		var client pb.ReportOutcomesRequest
+		if got, err := decodeClientReport(b); proto.Unmarshal(b, &client) == nil && validate.Request(&client) == nil {
+			if err != nil || !proto.Equal(got, &client) {
+				t.Errorf("decoded %v, %v; want %v", got, err, &client)
+			}
+		}
+		var merged pb.ReportMergedRequest
+		var d RelayDecoder
+		if err := d.Decode(b); proto.Unmarshal(b, &merged) == nil && validate.Request(&merged) == nil {
+			if diff := cmp.Diff(decodeMerged(t, &merged), d.batch); err != nil || diff != "" {
+				t.Errorf("error %v, difference from the canonical encoding: %s", err, diff)
+			}
+		}
+	})
+}
+
+func TestRelayDecoder_RejectsUnprintableIdentity(t *testing.T) {
+	row := &pb.MergedOutcomes{Total: &pb.Subtotal{Sources: []*pb.ClientFailures{{Identity: "a\x1b[2J"}}}}
+	if new(RelayDecoder).Decode(marshal(t, &pb.ReportMergedRequest{Rows: []*pb.MergedOutcomes{row}})) == nil {
+		t.Error("the report was accepted")
+	}
+}
+
+func TestEncodeRelayBatch_SplitsLargeBatches(t *testing.T) {
+	sent := outcome.MergedBatch{Reports: 7, Labels: []string{"z"}, Loads: []outcome.Load{{Service: "s"}}}
+	for i := range 5000 {
+		sent.Instances = append(sent.Instances, outcome.MergedOutcomes{
+			Instance: fmt.Sprintf("%026d", i), Outcomes: outcome.Outcomes{OK: 10, Reporters: 1},
+			Stats: outcome.Stats{Requests: 10, Timing: outcome.Timing{Latency: outcome.Histogram{323}}},
+		})
+	}
+	sent.Instances[4999].Zones = []outcome.Subtotal{{LabelIndex: 1}}
+	var d RelayDecoder
+	var rows, loads int
+	for _, r := range EncodeRelayBatch(sent) {
+		b := marshal(t, r.Message)
+		allocations := testing.AllocsPerRun(1, func() {
+			if err := d.Decode(b); err != nil {
+				t.Fatal(err)
+			}
+		})
+		if len(b) > 2*relayReportBytes || d.batch.Reports != 7 || len(d.batch.Instances) != r.Rows || allocations > 50 {
+			t.Errorf("%d bytes, %d reports, %d of %d rows, %v allocations", len(b), d.batch.Reports, len(d.batch.Instances), r.Rows, allocations)
+		}
+		if !reflect.DeepEqual(d.batch.Instances, sent.Instances[rows:][:r.Rows]) {
+			t.Errorf("the rows from %d on differ", rows)
+		}
+		rows, loads = rows+r.Rows, loads+len(d.batch.Loads)
+	}
+	if rows != 5000 || loads != 1 || len(d.batch.Labels) != 1 {
+		t.Errorf("%d rows, %d loads, and labels %v in the last message", rows, loads, d.batch.Labels)
 	}
 }

@@ -22,8 +22,8 @@ type Config struct {
 	// NewClientHandler returns the handler for one client's stream of outcome reports. The handler is
 	// called serially and returns false if this server is not accepting reports.
 	NewClientHandler func(ctx context.Context) (func(*pb.ReportOutcomesRequest) bool, error)
-	// NewRelayHandler is like NewClientHandler, for relays. If nil, relay reports are rejected.
-	NewRelayHandler func(ctx context.Context) (func(*pb.ReportMergedRequest) bool, error)
+	// NewRelaySink returns the receiver of one relay's stream. If nil, relay reports are rejected.
+	NewRelaySink func(ctx context.Context) MergedSink
 	// Probing configures ProbeService. The zero value disables it.
 	Probing ProbeConfig
 }
@@ -52,33 +52,40 @@ func (s *Server) ReportOutcomes(stream pb.EvidenceService_ReportOutcomesServer) 
 	if err != nil {
 		return status.Error(codes.Unauthenticated, err.Error())
 	}
-	return receiveAll(stream.Recv, handle, func() error { return stream.SendAndClose(&pb.ReportOutcomesResponse{}) })
+	var report *pb.ReportOutcomesRequest
+	decode := func(b []byte) (err error) {
+		report, err = decodeClientReport(b)
+		return err
+	}
+	submit := func() bool {
+		m := report
+		report = nil // an idle stream must not retain it
+		return handle(m)
+	}
+	return receiveAll(stream, decode, submit, &pb.ReportOutcomesResponse{})
 }
 
 // ReportMerged is like ReportOutcomes, for outcomes that a relay has merged from its clients.
 func (s *Server) ReportMerged(stream pb.EvidenceService_ReportMergedServer) error {
-	if s.cfg.NewRelayHandler == nil {
+	if s.cfg.NewRelaySink == nil {
 		return status.Error(codes.Unimplemented, "this server does not accept reports from relays")
 	}
-	handle, err := s.cfg.NewRelayHandler(stream.Context())
-	if err != nil {
-		return status.Error(codes.Unauthenticated, err.Error())
-	}
-	return receiveAll(stream.Recv, handle, func() error { return stream.SendAndClose(&pb.ReportMergedResponse{}) })
+	sink, d := s.cfg.NewRelaySink(stream.Context()), &RelayDecoder{}
+	return receiveAll(stream, d.Decode, func() bool { return d.Submit(sink) }, &pb.ReportMergedResponse{})
 }
 
-// receiveAll passes each message from recv to handle. It fails with Unavailable if handle returns
-// false. At the end of the stream, it returns the result of finish.
-func receiveAll[M any](recv func() (M, error), handle func(M) bool, finish func() error) error {
-	for {
-		batch, err := recv()
+// receiveAll calls decode and then submit for each message. It fails with Unavailable if submit returns
+// false. At the end of the stream, it sends the response.
+func receiveAll(stream grpc.ServerStream, decode func([]byte) error, submit func() bool, response any) error {
+	for m := (&rawMessage{decode: decode}); ; {
+		err := m.receive(stream)
 		if errors.Is(err, io.EOF) {
-			return finish()
+			return stream.SendMsg(response)
 		}
 		if err != nil {
 			return err
 		}
-		if !handle(batch) {
+		if !submit() {
 			return status.Error(codes.Unavailable, "cannot accept request outcomes: this replica is not the leader or is still starting")
 		}
 	}

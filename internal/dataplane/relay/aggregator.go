@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -18,6 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
 	"github.com/fairlead-platform/fairlead/internal/model/canary"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -39,6 +41,10 @@ type aggregator struct {
 	trafficBytes      uint64                           // bytes of traffic that those reports cover
 	dropped           uint64                           // outcome summaries that were unusable, failed to send or did not fit a batch
 	forbidden         uint64                           // outcome summaries from clients not allowed to call the service
+
+	// Reused for each report.
+	allowed []*pb.InstanceOutcomes
+	decoder ingest.RowDecoder
 }
 
 type serviceRevision struct{ service, revision string }
@@ -59,12 +65,10 @@ func newAggregator(log *slog.Logger) *aggregator {
 func (a *aggregator) indexView(v *view.Service) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	old := a.views[v.Name]
+	old := cmp.Or(a.views[v.Name], &view.Service{})
 	a.views[v.Name] = v
-	if old != nil {
-		for revision := range revisionsOf(old) {
-			delete(a.revisions, revision)
-		}
+	for revision := range revisionsOf(old) {
+		delete(a.revisions, revision)
 	}
 	delete(a.mixed, v.Name)
 	for revision := range revisionsOf(v) {
@@ -73,17 +77,19 @@ func (a *aggregator) indexView(v *view.Service) {
 			a.mixed[v.Name] = true
 		}
 	}
-	for _, e := range v.Endpoints {
-		a.serviceByInstance[e.ID] = v.Name
-	}
-	if old == nil {
-		return
-	}
-	for _, e := range old.Endpoints {
-		if _, still := v.Endpoint(e.ID); !still {
-			delete(a.serviceByInstance, e.ID)
+	for before, after := range viewdiff.ChangedEndpoints(old.Endpoints, v.Endpoints) {
+		if before == nil {
+			a.serviceByInstance[after.ID] = v.Name
+			a.merger.Forget(after.ID)
+		} else if after == nil {
+			a.forgetInstance(before.ID)
 		}
 	}
+}
+
+func (a *aggregator) forgetInstance(id string) {
+	delete(a.serviceByInstance, id)
+	a.merger.Forget(id)
 }
 
 // revisionsOf iterates over the revisions of v's endpoints. It may repeat a revision.
@@ -103,7 +109,7 @@ func (a *aggregator) forgetService(service string) {
 	defer a.mu.Unlock()
 	if v := a.views[service]; v != nil {
 		for _, e := range v.Endpoints {
-			delete(a.serviceByInstance, e.ID)
+			a.forgetInstance(e.ID)
 			delete(a.revisions, serviceRevision{service, e.Revision})
 		}
 		delete(a.views, service)
@@ -125,18 +131,24 @@ func (a *aggregator) newStreamHandler(reporterID string, peer authz.Caller) func
 func (a *aggregator) newReportHandler(reporterID string, caller authz.Caller) func(*pb.ReportOutcomesRequest) bool {
 	t, group := outcome.NewStream(reporterID), canary.GroupOf(caller)
 	return func(m *pb.ReportOutcomesRequest) bool {
-		allowed := make([]*pb.InstanceOutcomes, 0, len(m.GetRows()))
+		size := proto.Size(m)
 		a.mu.Lock()
 		defer a.mu.Unlock()
+		a.allowed = a.allowed[:0]
+		last, denied := "", false
 		for _, o := range m.GetRows() {
-			if v := a.views[a.serviceByInstance[o.GetInstance()]]; v != nil && authz.Check(caller, v.Name, v.Callers) != nil {
-				a.forbidden++
-				continue
+			if service := a.merger.Service(o.GetInstance()); service != last {
+				v := a.views[service]
+				last, denied = service, v != nil && authz.Check(caller, service, v.Callers) != nil
 			}
-			allowed = append(allowed, o)
+			if denied {
+				a.forbidden++
+			} else {
+				a.allowed = append(a.allowed, o)
+			}
 		}
-		seen, calls := ingest.DecodeOutcomes(allowed)
-		a.reportBytes += uint64(proto.Size(m))
+		seen, calls := a.decoder.Decode(a.allowed)
+		a.reportBytes += uint64(size)
 		a.trafficBytes += calls
 		t.SetCaller(outcome.Caller{Zone: m.GetZone(), Revision: m.GetRevision()})
 		if a.merger.Add(t, m.GetSequence(), seen) {
@@ -155,7 +167,7 @@ func (a *aggregator) addSamples(group canary.Group, observations []outcome.Obser
 	}
 	for i := range observations {
 		o := &observations[i]
-		if service := a.serviceByInstance[o.Instance]; a.mixed[service] {
+		if service := a.merger.Service(o.Instance); a.mixed[service] {
 			if e, found := a.views[service].Endpoint(o.Instance); found {
 				a.samples.Add(service, e.Revision, group, canary.CountsOf(o))
 			}
@@ -188,7 +200,7 @@ func (a *aggregator) addLoads(caller authz.Caller, loads []outcome.Load) {
 }
 
 // flush returns the request outcomes merged since the last call, or nil if there are none.
-func (a *aggregator) flush() *pb.ReportMergedRequest {
+func (a *aggregator) flush() []ingest.RelayReport {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	batch := a.merger.Flush()
@@ -199,13 +211,13 @@ func (a *aggregator) flush() *pb.ReportMergedRequest {
 	batch.Loads = slices.Collect(maps.Values(a.loads))
 	clear(a.loads)
 	batch.RevisionSamples = a.samples.Flush()
-	m := ingest.EncodeRelayBatch(batch)
-	m.Bytes, m.TrafficBytes = a.reportBytes, a.trafficBytes
+	reports := ingest.EncodeRelayBatch(batch)
+	reports[0].Message.Bytes, reports[0].Message.TrafficBytes = a.reportBytes, a.trafficBytes
 	a.reportBytes, a.trafficBytes = 0, 0
-	if len(m.Rows)+len(m.Loads) == 0 {
+	if len(batch.Instances)+len(batch.Loads) == 0 {
 		return nil
 	}
-	return m
+	return reports
 }
 
 const flushInterval = time.Second
@@ -218,38 +230,45 @@ func (a *aggregator) sendLoop(ctx context.Context, conn grpc.ClientConnInterface
 	defer func() { closeStream() }()
 	tick := time.NewTicker(flushInterval)
 	defer tick.Stop()
-	for number := uint64(1); ; number++ {
+	var sequence uint64
+	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
 		}
-		m := a.flush()
-		if m == nil {
-			continue
-		}
-		m.Sequence = number
+		reports := a.flush()
 		var err error
-		if stream == nil {
+		if stream == nil && len(reports) > 0 {
 			streamCtx, cancel := context.WithCancel(ctx)
 			closeStream = cancel
 			stream, err = pb.NewEvidenceServiceClient(conn).ReportMerged(streamCtx)
 		}
-		if err == nil {
-			err = stream.Send(m)
+		for err == nil && len(reports) > 0 {
+			sequence++
+			reports[0].Message.Sequence = sequence
+			if err = stream.Send(reports[0].Message); err == nil {
+				reports = reports[1:]
+			}
 		}
 		if errors.Is(err, io.EOF) && stream != nil { // the stream is closed, so fetching its status does not block
 			if _, reason := stream.CloseAndRecv(); reason != nil {
 				err = reason
 			}
 		}
-		a.mu.Lock()
 		if err != nil {
 			closeStream()
 			stream = nil
-			a.dropped += uint64(len(m.GetRows()) + len(m.GetLoads()))
-			a.log.Debug("cannot forward request results to the control plane; dropping the batch", "error", err)
+			a.drop(reports, err)
 		}
-		a.mu.Unlock()
 	}
+}
+
+func (a *aggregator) drop(unsent []ingest.RelayReport, cause error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, r := range unsent {
+		a.dropped += uint64(r.Rows + len(r.Message.GetLoads()))
+	}
+	a.log.Debug("cannot forward request results to the control plane; dropping the batch", "error", cause)
 }

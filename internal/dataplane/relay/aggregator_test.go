@@ -3,6 +3,7 @@ package relay
 import (
 	"bytes"
 	"context"
+	"errors"
 	"io"
 	"log/slog"
 	"slices"
@@ -14,6 +15,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
@@ -91,7 +93,7 @@ func TestAggregator_WorkloadsAreReporters(t *testing.T) {
 		for i, w := range workloads {
 			handle(&pb.ReportOutcomesRequest{Sequence: uint64(i + 1), Workload: w, Rows: []*pb.InstanceOutcomes{{Instance: "i", Failed: 1}}})
 		}
-		row := f.flush().GetRows()[0]
+		row := received(t, f.flush()).GetRows()[0]
 		var got []string
 		for _, s := range row.GetTotal().GetSources() {
 			got = append(got, s.GetIdentity())
@@ -126,7 +128,7 @@ func TestAggregator_SumsLoads(t *testing.T) {
 	for _, name := range []string{"a", "b", "denied"} {
 		report(name)
 	}
-	m := f.flush()
+	m := received(t, f.flush())
 	want := []outcome.Load{{Service: "s", Revision: "new", OK: 10, Failed: 4, InFlight: 2}}
 	if got := ingest.DecodeLoads(m.GetLoads()); !slices.Equal(got, want) || len(m.GetRows()) > 0 || f.forbidden != 1 {
 		t.Errorf("loads = %v, rows = %v, %d forbidden; want %v, no rows, 1 forbidden", got, m.GetRows(), f.forbidden, want)
@@ -135,5 +137,40 @@ func TestAggregator_SumsLoads(t *testing.T) {
 	report("a")
 	if m := f.flush(); m != nil {
 		t.Errorf("batch after the service was forgotten = %v, want none", m)
+	}
+}
+
+// received returns the first of the reports as generated code would decode it.
+func received(t *testing.T, reports []ingest.RelayReport) *pb.ReportMergedRequest {
+	t.Helper()
+	m := &pb.ReportMergedRequest{}
+	b, err := proto.Marshal(reports[0].Message)
+	if err = errors.Join(err, proto.Unmarshal(b, m)); err != nil {
+		t.Fatal(err)
+	}
+	return m
+}
+
+func TestAggregator_FollowsEndpointChanges(t *testing.T) {
+	f := newAggregator(slog.New(slog.DiscardHandler))
+	handle := f.newReportHandler("caller/c", authz.Caller{Role: "caller", Name: "c"})
+	for i, ids := range [][]string{{"a", "b"}, {"b", "c"}, {"a"}} {
+		v := &view.Service{Name: "s"}
+		for _, id := range ids {
+			v.Endpoints = append(v.Endpoints, view.Endpoint{ID: id})
+		}
+		f.indexView(v)
+		handle(&pb.ReportOutcomesRequest{Sequence: uint64(i + 1), Rows: []*pb.InstanceOutcomes{
+			{Instance: "a", Ok: 1}, {Instance: "b", Ok: 1}, {Instance: "c", Ok: 1},
+		}})
+		var got []string
+		for _, row := range received(t, f.flush()).GetRows() {
+			if got = append(got, row.GetInstance()); row.GetRequests() != 1 {
+				t.Errorf("row = %v, want one request", row)
+			}
+		}
+		if !slices.Equal(got, ids) {
+			t.Errorf("forwarded rows for %v, want %v", got, ids)
+		}
 	}
 }

@@ -15,6 +15,7 @@ func NewMetrics(r *Relay) prometheus.Collector {
 	shareDesc := c.Desc("admission_share", "Maximum new client connections accepted per 10 seconds.")
 	ageDesc := c.Desc("views_age_seconds", "Seconds since the last contact with the control plane, or 0 while connected.")
 	viewsDesc := c.Desc("views", "Services whose endpoints this relay watches.")
+	acceptedDesc := c.Desc("outcome_rows_total", "Request result summaries from clients that were accepted.")
 	droppedDesc := c.Desc("outcome_rows_dropped_total", "Request result summaries that could not be sent to the control plane.")
 	discardedDesc := c.Desc("outcome_rows_discarded_total", "Request result summaries from clients that were discarded, by reason.", "reason")
 	c.Scrape = func(out telemetry.Samples) {
@@ -32,6 +33,7 @@ func NewMetrics(r *Relay) prometheus.Collector {
 		}
 		r.outcomes.mu.Lock()
 		defer r.outcomes.mu.Unlock()
+		out.Counter(acceptedDesc, r.outcomes.merger.Accepted())
 		out.Counter(droppedDesc, r.outcomes.dropped)
 		out.Counter(discardedDesc, r.outcomes.forbidden, string(outcome.NotAllowed))
 		for reason, n := range r.outcomes.merger.Discarded() {

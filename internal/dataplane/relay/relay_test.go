@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
+	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
@@ -23,6 +24,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/relay"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/testutil/grpctest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
@@ -125,12 +127,25 @@ func (w *testNetwork) startControlPlane(t testing.TB, address string, e view.Epo
 			NewClientHandler: func(context.Context) (func(*pb.ReportOutcomesRequest) bool, error) {
 				return func(*pb.ReportOutcomesRequest) bool { return true }, nil
 			},
-			NewRelayHandler: func(context.Context) (func(*pb.ReportMergedRequest) bool, error) {
-				return func(m *pb.ReportMergedRequest) bool { c.merged <- m; return true }, nil
-			},
+			NewRelaySink: func(context.Context) ingest.MergedSink { return mergedSink(c.merged) },
 		}).Register(g)
 	})
 	return c
+}
+
+// mergedSink passes on a relay's reports as generated code would decode them.
+type mergedSink chan<- *pb.ReportMergedRequest
+
+func (mergedSink) AddWireBytes(uint64, uint64) {}
+
+func (s mergedSink) Submit(batch outcome.MergedBatch) bool {
+	m := &pb.ReportMergedRequest{}
+	b, err := proto.Marshal(ingest.EncodeRelayBatch(batch)[0].Message)
+	if err != nil || proto.Unmarshal(b, m) != nil {
+		return false
+	}
+	s <- m
+	return true
 }
 
 type testRelay struct {

@@ -7,28 +7,13 @@ import (
 	"testing"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
-	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// sampleSink formats the revision samples that the server would receive.
-type sampleSink []string
-
-func (s *sampleSink) AddWireBytes(uint64, uint64) {}
-
-func (s *sampleSink) Submit(m outcome.MergedBatch) bool {
-	for _, x := range m.RevisionSamples {
-		*s = append(*s, fmt.Sprint(x))
-	}
-	slices.Sort(*s)
-	return true
-}
-
 func TestAggregator_SamplesGroupsOnlyWithSeveralRevisions(t *testing.T) {
 	a := newAggregator(slog.New(slog.DiscardHandler))
-	samples := func(endpoints ...view.Endpoint) (got sampleSink) {
+	samples := func(endpoints ...view.Endpoint) (got []string) {
 		a.indexView(&view.Service{Name: "s", Endpoints: endpoints, Attributes: view.Attributes{Deployed: true, Callers: []string{"agent/*"}}})
 		for _, id := range []string{"gateway/g", "agent/m1/web", "agent/m2/web", "agent/m1/anonymous", "caller/denied"} {
 			a.newReportHandler(id, authz.ParseCaller(id))(&pb.ReportOutcomesRequest{
@@ -37,7 +22,10 @@ func TestAggregator_SamplesGroupsOnlyWithSeveralRevisions(t *testing.T) {
 				Loads:    []*pb.RevisionLoad{{Service: "s", Revision: "old", Ok: 7}},
 			})
 		}
-		ingest.RelayHandler(&got)(a.flush())
+		for _, x := range received(t, a.flush()).GetSamples() {
+			got = append(got, fmt.Sprintf("{%s %s %s %d %d %v}", x.GetService(), x.GetRevision(), x.GetGroup(), x.GetRequests(), x.GetErrors(), x.GetLatency()))
+		}
+		slices.Sort(got)
 		return got
 	}
 	i1, i2 := view.Endpoint{ID: "i1", Revision: "new"}, view.Endpoint{ID: "i2", Revision: "old"}

@@ -3,7 +3,7 @@ package outcome
 import (
 	"maps"
 	"math"
-	"math/bits"
+	"slices"
 )
 
 // IdentityTracker detects when several streams report request results under one client identity, as
@@ -43,7 +43,8 @@ func (t IdentityTracker) Expire(tick int64) {
 // more streams gains a client no influence. Each instance has its own Quota.
 type Quota struct {
 	tick  int64
-	usage [64]quotaUsage // by identity hash; colliding identities share a limit
+	seen  ClientSet    // the identities that have reported; colliding ones share a limit
+	usage []quotaUsage // one for each member of seen, in order
 }
 
 // quotaUsage counts one identity's request results against its per-second limit. Counts above the
@@ -59,7 +60,11 @@ type quotaUsage struct {
 func (q *Quota) Scale(x Outcomes, tick int64) Outcomes {
 	q.advanceTo(tick)
 	n := x.OK + x.Failed
-	u := &q.usage[bits.TrailingZeros64(uint64(x.Reporters))]
+	at := (q.seen & (x.Reporters - 1)).Count() // x.Reporters has one member
+	if q.seen&x.Reporters == 0 {
+		q.seen, q.usage = q.seen|x.Reporters, slices.Insert(q.usage, at, quotaUsage{})
+	}
+	u := &q.usage[at]
 	u.cur = uint16(min(uint32(u.cur)+n, math.MaxUint16))
 	part := MaxResultsPerClient << 16 / max(uint32(u.prev), uint32(u.cur), MaxResultsPerClient)
 	ok, failed := uint32(u.okRemainder)+x.OK*part, uint32(u.failedRemainder)+x.Failed*part

@@ -98,13 +98,24 @@ func (a *Accumulator) Empty() bool { return a.requests == 0 && a.overdue == 0 }
 
 // Stats returns the sums.
 func (a *Accumulator) Stats() Stats {
-	entries := make(Histogram, 0, latencyBuckets)
+	entries := a.appendHistogram(make(Histogram, 0, latencyBuckets))
+	return Stats{a.requests, a.errors, Timing{a.busyMicros, append(Histogram(nil), entries...), a.overdue}}
+}
+
+// AppendStats is like Stats, but stores the histogram at the end of *buf.
+func (a *Accumulator) AppendStats(buf *Histogram) Stats {
+	start := len(*buf)
+	*buf = a.appendHistogram(*buf)
+	return Stats{a.requests, a.errors, Timing{a.busyMicros, slices.Clip((*buf)[start:]), a.overdue}}
+}
+
+func (a *Accumulator) appendHistogram(h Histogram) Histogram {
 	for i, n := range &a.latency {
 		if n > 0 {
-			entries = append(entries, uint64(n)*latencyBuckets+uint64(i))
+			h = append(h, uint64(n)*latencyBuckets+uint64(i))
 		}
 	}
-	return Stats{a.requests, a.errors, Timing{a.busyMicros, append(Histogram(nil), entries...), a.overdue}}
+	return h
 }
 
 // Recorder collects a client's timings for one instance. It is lock-free and safe for concurrent use.

@@ -126,9 +126,16 @@ func truncate(s string, limit int) string {
 
 func unprintable(r rune) bool { return !unicode.IsPrint(r) }
 
+// SelfValidating marks a message type that enforces its limits while it is decoded, because it arrives
+// at a rate at which reflection is too expensive.
+type SelfValidating interface{ ValidatesItself() }
+
 // Request returns an errcode.Invalid error if a field of the protobuf message is out of bounds. It
 // modifies the message: it shortens informational fields and discards unknown ones.
 func Request(message any) error {
+	if _, ok := message.(SelfValidating); ok {
+		return nil
+	}
 	m, ok := message.(proto.Message)
 	if !ok {
 		return fmt.Errorf("cannot validate %T: not a protobuf message", message)
