@@ -184,8 +184,9 @@ func setCloseOnExec() error {
 // garbage collection dominates a busy gateway's slowest requests (see bench/RESULTS.md).
 const gcPercent = 400
 
-// controlGCPercent is the default GOGC value of a control plane that runs without a gateway.
-const controlGCPercent = 200
+// controlGCPercent is the default GOGC value of a control plane that runs without a gateway. The
+// leader of a large region has a large heap, and this keeps its resident memory near twice that size.
+const controlGCPercent = 100
 
 // agentGCPercent is the default GOGC value of an agent, which runs on every machine and proxies no
 // requests.

@@ -40,6 +40,20 @@ func (s *State) advanceSlowStart(c *Params, a *assessment, nowTick int64) bool {
 	return true
 }
 
+// CatchUpSlowStart takes the slow start steps that were due between the instance's last evaluation and
+// the given tick, a period whose evidence is not replayed. The steps are not stored as they are taken.
+func (s *State) CatchUpSlowStart(c *Params, tick int64) {
+	if s.EvaluatedAt >= tick || !s.InRotation() || s.HalfOpenSince != 0 || s.Rule == ElevatedErrors || c.Ramp == 0 {
+		return
+	}
+	for !s.SlowStartDone(c) && s.StepSince+c.stepSeconds() <= tick {
+		s.Step, s.StepSince = s.Step+1, s.StepSince+c.stepSeconds()
+	}
+	if s.SlowStartDone(c) {
+		s.Step = slowStartDoneStep
+	}
+}
+
 // SlowStartWeight returns the fraction of full weight that slow start currently allows the instance.
 func (s *State) SlowStartWeight(c *Params) Permille { return c.steps[min(int(s.Step), len(c.steps)-1)] }
 

@@ -16,12 +16,12 @@ type State struct {
 	Weight  Permille // routing weight, before the reduction for slow start
 	Ready   bool     // set permanently when the instance first enters rotation
 	Step    uint8    // index of the current slow start weight
-	Saved   Decision // verdict to restore when a lease expiry or manual ejection ends
+	Saved   Decision `json:",omitzero"` // verdict to restore when a lease expiry or manual ejection ends
 	Since   int64    // last change of verdict or rule
 
 	Probes   ProbeState
 	Self     SelfReportState
-	Outcomes OutcomeState
+	Outcomes OutcomeState `json:",omitzero"`
 	Latency  LatencyState `json:",omitzero"`
 
 	ReadyAt       int64 // when the instance first entered rotation, or 0
@@ -32,8 +32,8 @@ type State struct {
 	NeedsHalfOpen bool   `json:",omitempty"` // ejected by outcomes, and no half-open test has passed since
 	HalfOpenOK    uint32 `json:",omitempty"` // successes in the latest half-open test, up to halfOpenSuccesses
 
-	Flaps      [flapLimit]int64 // when health last moved the instance in or out of rotation, oldest first
-	Quarantine Quarantine       // keeps the instance out of rotation after too many Flaps
+	Flaps      [flapLimit]int64 `json:",omitzero"` // when health last moved the instance in or out of rotation, oldest first
+	Quarantine Quarantine       `json:",omitzero"` // keeps the instance out of rotation after too many Flaps
 }
 
 // Decision is a verdict and the rule that produced it.
@@ -82,11 +82,11 @@ type OutcomeState struct {
 	LastHealthy     int64        // last tick with enough traffic and few errors; a high error rate clears it
 
 	// The arrays cover two ten-second windows: index 0 is the latest, and index 1 the one before.
-	Count      [2]uint32            // number of requests
-	Unanswered [2]uint32            // number of requests that got no response
-	Reporters  [2]outcome.ClientSet // clients that reported outcomes
-	Failing    [2]outcome.ClientSet // clients that see more failures here than on peers
-	Refusing   [2]outcome.ClientSet // clients whose connections were refused
+	Count      [2]uint32            `json:",omitzero"` // number of requests
+	Unanswered [2]uint32            `json:",omitzero"` // number of requests that got no response
+	Reporters  [2]outcome.ClientSet `json:",omitzero"` // clients that reported outcomes
+	Failing    [2]outcome.ClientSet `json:",omitzero"` // clients that see more failures here than on peers
+	Refusing   [2]outcome.ClientSet `json:",omitzero"` // clients whose connections were refused
 
 	Episode        *FailureRun              `json:",omitempty"` // request counts since it began to fail more than its peers, or nil
 	RefusalSources outcome.FailuresByClient `json:",omitempty"` // client identities that reported failures while connections were refused

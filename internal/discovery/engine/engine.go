@@ -169,6 +169,7 @@ type Engine struct {
 	changed notify.Broadcast
 
 	ejectionLatency *prometheus.HistogramVec // nil without Config.Metrics
+	tickDuration    prometheus.Histogram
 }
 
 // New returns an Engine that is idle until Run is called.
@@ -185,10 +186,10 @@ func New(cfg Config) *Engine {
 		cfg.Acks = noopPublisher{}
 	}
 	cfg.Bucket, cfg.Retention = history.BoundedBucket(cfg.Bucket), cfg.Retention.WithDefaults()
-	e := &Engine{cfg: cfg, log: cfg.Logger}
+	e := &Engine{cfg: cfg, log: cfg.Logger, tickDuration: newTickHistogram()}
 	if cfg.Metrics != nil {
 		e.ejectionLatency = newEjectionLatencyHistogram(cfg.Metrics)
-		cfg.Metrics.MustRegister(newProberCollector(e), newCollector(e), newStateCollector(e))
+		cfg.Metrics.MustRegister(e.tickDuration, newProberCollector(e), newCollector(e), newStateCollector(e))
 	}
 	return e
 }
@@ -212,6 +213,8 @@ func (e *Engine) Run(ctx context.Context, leadership Term, deployments Deploymen
 	defer t.probes.Close()
 	t.tasks.Go(func() { t.archiver.RunHistoryArchiver(ctx) })
 	defer e.cfg.Publisher.EndTerm()
+	defer t.publishers.Wait()
+	t.publishers.Go(func() { t.runExits(ctx) })
 	t.run(ctx)
 }
 
@@ -405,17 +408,19 @@ func (e *Engine) Readiness(service, instance string) Readiness {
 	if !known || row.Service != service {
 		return Readiness{HealthUnknown: true, Reason: "the instance is not registered yet"}
 	}
-	s, ok := t.eval.Status(row.NumericID)
+	s := t.eval.State(row.NumericID)
 	_, overridden := t.overrides.lookup(row)
+	everReady := s != nil && (row.EverReady || s.Ready)
 	switch {
-	case overridden || ok && s.Rule == eligibility.OperatorEjected: // the verdict lags by one tick
-		return Readiness{EverReady: s.EverReady, Overridden: true, Reason: "an operator took it out of rotation"}
-	case !ok:
+	case overridden || s != nil && s.Rule == eligibility.OperatorEjected: // the verdict lags by one tick
+		return Readiness{EverReady: everReady, Overridden: true, Reason: "an operator took it out of rotation"}
+	case s == nil:
 		return Readiness{HealthUnknown: true, Reason: "the instance's health has not been evaluated yet"}
-	case s.Verdict.InRotation() && s.Rule != eligibility.Starting:
-		return Readiness{Ready: true, EverReady: s.EverReady, HealthUnknown: s.Verdict == view.Unknown}
+	case s.InRotation():
+		return Readiness{Ready: true, EverReady: everReady, HealthUnknown: s.Verdict == eligibility.Unknown}
 	}
-	return Readiness{EverReady: s.EverReady, Reason: string(s.Verdict) + ": " + s.Explanation.Reason}
+	status, _ := t.eval.Status(row.NumericID) // last, because the explanation is expensive
+	return Readiness{EverReady: everReady, Reason: string(status.Verdict) + ": " + status.Explanation.Reason}
 }
 
 // Changed returns a channel that is closed at the next verdict change, published route change or

@@ -126,7 +126,7 @@ func (c *churn) change(random *rand.Rand) {
 	c.hosts.edit(func(hosts []fleet.HostState) {
 		h := &hosts[random.IntN(len(hosts))]
 		i := &h.Instances[random.IntN(len(h.Instances))]
-		switch random.IntN(8) {
+		switch random.IntN(10) {
 		case 0:
 			c.add(h, 3)
 		case 1: // an unexplained removal, which needs confirmation
@@ -143,6 +143,9 @@ func (c *churn) change(random *rand.Rand) {
 			h.SinceLastSeen = time.Minute - h.SinceLastSeen
 		case 7:
 			withdrawn = []string{i.ID}
+		case 8, 9: // a restart, without a report of the exit
+			c.created++
+			i.ID, i.State = fmt.Sprintf("i%05d", c.created), fleet.InstanceLive
 		}
 	})
 	c.leader.Withdraw("s", withdrawn)
@@ -204,21 +207,18 @@ func (c *churn) checkAssignment() {
 			if err != nil || json.Unmarshal(d.Body, &stored) != nil {
 				c.t.Fatalf("cannot read the prober's record: %v", err)
 			}
-			var ids []string
 			want := map[uint32]scheduler.ProbeTarget{}
 			for _, row := range rows {
 				if probers := picks[row.ID].Probers; slices.Contains(probers, c.names[s]) {
 					x := t.probes.Target(row.ID)
-					ids = append(ids, row.ID)
 					want[row.NumericID] = scheduler.ProbeTarget{
 						NumericID: row.NumericID, ID: row.ID, Address: row.Address,
 						Check: x.Check, Interval: x.Interval, SoleProber: len(probers) == 1,
 					}
 				}
 			}
-			if !slices.Equal(ids, stored.Targets) || !maps.Equal(want, received) {
-				c.t.Fatalf("prober %s (-rebuilt +incremental):\n%s%s",
-					c.names[s], cmp.Diff(ids, stored.Targets), cmp.Diff(want, received))
+			if stored.Inactive || !maps.Equal(want, received) {
+				c.t.Fatalf("prober %+v (-rebuilt +incremental):\n%s", stored, cmp.Diff(want, received))
 			}
 		}
 	})

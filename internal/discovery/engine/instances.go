@@ -2,7 +2,6 @@ package engine
 
 import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
-	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
@@ -14,7 +13,7 @@ import (
 func (ls *leaderState) newInventory(sources []source.Source, numericIDs map[string]uint32) *inventory.Inventory {
 	return inventory.New(inventory.Config{
 		Lock: &ls.mu, Sources: sources, Registry: ls.reg, Eval: ls.eval, Ingest: ls.ingest,
-		Deployments: ls.leader, Log: ls.log, Contract: ls.settings.effectiveContract, Wake: ls.requestFlush,
+		Deployments: ls.leader, Log: ls.log, Contract: ls.settings.effectiveContract, Wake: ls.reportExits,
 		Route:    func(name string) routetable.Route { return ls.services.get(name).route },
 		Persist:  ls.records.CreateInstance,
 		OnChange: ls.updateInstance, OnRemove: ls.removeInstance, OnUnready: ls.latency.recordFailure,
@@ -39,20 +38,6 @@ func (ls *leaderState) removeInstance(x registry.Instance) {
 	ls.eval.RemoveInstance(x.NumericID)
 	ls.ingest.RemoveInstance(x.NumericID)
 	ls.probes.Remove(x.ID)
-}
-
-// evaluateExited ejects instances that exited since the last tick and returns the records to store.
-func (ls *leaderState) evaluateExited() (out []history.Record) {
-	at := ls.engine.cfg.Now().UTC()
-	for _, row := range ls.inventory.NewlyExited() {
-		if x, evaluated := ls.eval.ApplyExit(row); evaluated {
-			row, _ = ls.reg.Put(row)
-			ls.trackInstance(row)
-			ls.records.StageInstance(row)
-			out = append(out, ls.applyTransition(x, at)...)
-		}
-	}
-	return out
 }
 
 // DiffSources compares the registered instances with those that hosts and other sources report. It

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -21,6 +22,29 @@ const (
 
 const metricPrefix = "fairlead_discovery_"
 
+func newTickHistogram() prometheus.Histogram {
+	return prometheus.NewHistogram(prometheus.HistogramOpts{
+		Name:    metricPrefix + "tick_seconds",
+		Help:    "Duration of the once-per-second evaluation and publication, without the wait for the store.",
+		Buckets: []float64{.005, .01, .025, .05, .075, .1, .125, .15, .175, .2, .225, .25, .275, .3, .4, .5, .75, 1, 2, 5},
+	})
+}
+
+// forEachService calls f for each service. It takes the lock for one service at a time, so f may visit
+// the service's instances.
+func (ls *leaderState) forEachService(f func(name string, s *serviceState)) {
+	ls.mu.Lock()
+	names := slices.Collect(maps.Keys(ls.services))
+	ls.mu.Unlock()
+	for _, name := range names {
+		ls.mu.Lock()
+		if s := ls.services[name]; s != nil {
+			f(name, s)
+		}
+		ls.mu.Unlock()
+	}
+}
+
 // scrapeIfLeader returns a metrics callback that calls scrape only while this replica is the leader.
 func scrapeIfLeader(e *Engine, scrape func(*leaderState, telemetry.Samples)) func(telemetry.Samples) {
 	return func(out telemetry.Samples) {
@@ -38,6 +62,8 @@ func newCollector(e *Engine) prometheus.Collector {
 	blockedDesc := c.Desc("blocked_ejections", "Instances with failing requests that still receive traffic because a safety rule prevents their ejection.", "service", "rule")
 	slowDesc := c.Desc("slow_instances", "Instances that have a reduced weight, are ejected or are being tested because of their latency.", "service")
 	discardedDesc := c.Desc("discarded_evidence_total", "Health reports discarded since this replica became leader, by reason.", "reason")
+	rowsDesc := c.Desc("outcome_rows_total", "Request result summaries accepted from clients and relays since this replica became leader.")
+	archivedDesc := c.Desc("archived_evidence_bytes_total", "Compressed health data written to the bucket since this replica became leader.")
 	overflowDesc := c.Desc("caller_overflows_total", "Times that request results were not broken down by client zone or revision because there were too many of them, since this replica became leader.")
 	suspectsDesc := c.Desc("suspect_probers", "Probers for which most targets are failing.")
 	sealedDesc := c.Desc("sealed_ticks_total", "Seconds of health data processed since this replica became leader.")
@@ -59,7 +85,8 @@ func newCollector(e *Engine) prometheus.Collector {
 				}
 			}
 		}
-		for name, s := range t.services {
+		t.mu.Unlock()
+		t.forEachService(func(name string, s *serviceState) {
 			for _, r := range s.traffic.means(t.tickCount) {
 				out.Gauge(requestsDesc, r.Requests, name, r.Revision)
 				out.Gauge(errorsDesc, r.Errors, name, r.Revision)
@@ -77,7 +104,8 @@ func newCollector(e *Engine) prometheus.Collector {
 			for _, m := range mismatches {
 				out.Gauge(mismatchesDesc, 1, name, m.Signal)
 			}
-		}
+		})
+		t.mu.Lock()
 		sealed, shedding, oldest := t.tickCount, t.publisher.pacer.OverloadCount(), t.publisher.pending.OldestAge(time.Since(t.publisher.startedAt))
 		t.mu.Unlock()
 		for reason, n := range t.ingest.Discarded() {
@@ -85,6 +113,8 @@ func newCollector(e *Engine) prometheus.Collector {
 		}
 		late, lost := t.records.Counts()
 		out.Counter(sealedDesc, sealed)
+		out.Counter(rowsDesc, t.ingest.AcceptedRows())
+		out.Counter(archivedDesc, t.archiver.Evidence.WrittenBytes())
 		out.Counter(droppedDesc, t.archiver.Evidence.DroppedTicks())
 		out.Counter(lateDesc, late)
 		out.Counter(lostDesc, lost)
@@ -171,18 +201,18 @@ func newStateCollector(e *Engine) prometheus.Collector {
 			out.Gauge(evidenceAgeDesc, float64(usage.Ticks))
 			out.Gauge(shortenedDesc, shortened)
 		}
-		t.mu.Lock()
-		defer t.mu.Unlock()
 		outage, _ := t.archiver.BucketOutage()
 		out.Gauge(unavailableDesc, outage.Seconds())
-		for name := range t.services {
+		t.forEachService(func(name string, _ *serviceState) {
 			changes, quarantined := t.eval.Flapping(name)
 			for _, a := range t.alerts.forService(name) {
 				out.Gauge(alertsDesc, 1, name, string(a.Reason))
 			}
 			out.Gauge(changesDesc, float64(changes), name)
 			out.Gauge(quarantinedDesc, float64(quarantined), name)
-		}
+		})
+		t.mu.Lock()
+		defer t.mu.Unlock()
 		for name, s := range t.overrides.services {
 			pending := slices.DeleteFunc(s.record.Current(e.cfg.Now()), func(o override.Override) bool { return !o.Pending })
 			out.Gauge(overridesDesc, float64(len(s.active)), name, "active")

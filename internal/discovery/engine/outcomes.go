@@ -1,10 +1,12 @@
 package engine
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/model/canary"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
@@ -43,12 +45,12 @@ func (r *ClientReceiver) lookup(position int, id string) cachedInstance {
 	if position < len(r.lookupCache) && r.lookupCache[position].id == id {
 		return r.lookupCache[position]
 	}
-	x := cachedInstance{id: id}
+	var x cachedInstance
 	if x.numericID, x.service = r.term.reg.NumericID(id); x.numericID == 0 {
 		return x // not cached: it may be registered by the next report
 	}
 	if row, known := r.term.reg.ByNumericID(x.numericID); known {
-		x.revision = row.Revision
+		x.id, x.revision = row.ID, row.Revision // id would retain the whole report
 	}
 	if position > 0 && position <= len(r.lookupCache) && r.lookupCache[position-1].service == x.service {
 		x.service = r.lookupCache[position-1].service // a shared string compares faster
@@ -165,7 +167,14 @@ type RelayReceiver struct {
 	stream   evidence.RelayDeduplicator
 	id       reporterID
 	sequence uint64 // the highest so far
+
+	// Reused for each batch.
+	instances []*registry.Instance
+	rows      []evidence.MergedOutcomes
 }
+
+// unknownInstance stands in for an instance that is not registered. It is read-only.
+var unknownInstance registry.Instance
 
 // NewRelayReceiver returns a receiver for the request outcomes that one relay forwards.
 func (e *Engine) NewRelayReceiver() *RelayReceiver {
@@ -178,13 +187,15 @@ func (r *RelayReceiver) AddWireBytes(reportBytes, requestBytes uint64) {
 	r.engine.addWireBytes(reportBytes, requestBytes)
 }
 
-// Submit ingests one second of merged outcomes. It returns false if this replica is not the leader.
+// Submit ingests one message of merged outcomes. It returns false if this replica is not the leader.
 func (r *RelayReceiver) Submit(m outcome.MergedBatch) bool {
 	t := r.engine.currentLeaderState()
 	if t == nil {
 		return false
 	}
-	rows := make([]evidence.MergedOutcomes, len(m.Instances))
+	rows := slices.Grow(r.rows[:0], len(m.Instances))[:len(m.Instances)]
+	r.rows, r.instances = rows, r.instances[:0]
+	refused := false
 	fresh := m.Sequence > r.sequence && len(m.Instances) <= outcome.MaxRelayBatchInstances
 	r.sequence = max(r.sequence, m.Sequence)
 	last, service := "", &serviceState{}
@@ -192,9 +203,12 @@ func (r *RelayReceiver) Submit(m outcome.MergedBatch) bool {
 	if fresh {
 		t.recordSamples(m.RevisionSamples)
 	}
-	for i, o := range m.Instances {
-		x, _ := t.reg.Get(o.Instance)
-		numericID := x.NumericID
+	for i := range m.Instances { // in a loop of their own, the cache misses of these lookups overlap
+		r.instances = append(r.instances, cmp.Or(t.reg.Peek(m.Instances[i].Instance), &unknownInstance))
+	}
+	for i, x := range r.instances {
+		o, numericID := &m.Instances[i], x.NumericID
+		refused = refused || o.Refused != 0
 		if x.Service != last {
 			last, service = x.Service, t.services.get(x.Service)
 			service.lastRequest = time.Now()
@@ -212,7 +226,7 @@ func (r *RelayReceiver) Submit(m outcome.MergedBatch) bool {
 		// The relay has checked its clients' loads.
 		t.addLoads(r.id, canary.Relayed, m.Loads, outcome.MaxRelayBatchInstances, func(*outcome.Load) outcome.DiscardReason { return "" })
 	}
-	if slices.ContainsFunc(m.Instances, func(o outcome.MergedOutcomes) bool { return o.Refused != 0 }) {
+	if refused {
 		t.requestFlush()
 	}
 	return true

@@ -428,22 +428,41 @@ func TestProbers_SelfReportSufficesWithoutAny(t *testing.T) {
 	})
 }
 
-// storedAssignment returns the stored targets by prober, and the highest assignment version.
+// storedAssignment returns the targets by prober that follow from the stored probers, and the highest
+// assignment version.
 func (f *simFleet) storedAssignment() (targets map[string]string, version uint64) {
 	f.t.Helper()
 	docs, _, err := f.store.List(f.t.Context(), store.Query{Kind: scheduler.KindProber})
 	if err != nil {
 		f.t.Fatal(err)
 	}
-	targets = map[string]string{}
+	var probers, instances []scheduler.Node
 	for _, d := range docs {
 		var r scheduler.ProberRecord
 		if err := json.Unmarshal(d.Body, &r); err != nil {
 			f.t.Fatal(err)
 		}
-		targets[r.Name] = strings.Join(r.Targets, " ")
-		version = max(version, r.Version)
+		if version = max(version, r.Version); !r.Inactive && !r.Expired {
+			probers = append(probers, scheduler.Node{ID: r.Name, Zone: r.Zone})
+		}
 	}
+	targets = map[string]string{}
+	f.leader.inspect(func(t *leaderState) {
+		for _, x := range t.reg.ByService("s") {
+			if len(t.probes.Target(x.ID).Probers) > 0 {
+				instances = append(instances, scheduler.Node{ID: x.ID, Zone: x.Zone})
+			}
+		}
+		picks := scheduler.Assign(probers, instances, scheduler.MaxTargets)
+		for _, x := range instances {
+			for _, numericID := range t.probes.Target(x.ID).Probers {
+				name := t.probes.ProberName(numericID)
+				if targets[name] = strings.TrimSpace(targets[name] + " " + x.ID); !slices.Contains(picks[x.ID].Probers, name) {
+					f.t.Errorf("%s is assigned to %s, but the stored probers give %v", x.ID, name, picks[x.ID].Probers)
+				}
+			}
+		}
+	})
 	return targets, version
 }
 

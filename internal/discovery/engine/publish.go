@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
 )
@@ -20,51 +21,94 @@ type viewPublisher struct {
 	log            *slog.Logger
 	deferFirstView func(service string) bool // reports whether a new leader must wait before publishing
 	onPublish      func(service string, p evaluate.PublishResult)
+	retry          func() // requests another call to publish
 
 	startedAt         time.Time
 	pending           slo.DeferredChanges // services with delayed changes
 	pacer             slo.Pacer
-	zoneLimits        map[string]int // as of the last publication
-	routesSequence    uint64         // store sequence of the latest routes received
-	publishedSequence uint64         // routesSequence as of the last publication
+	held              map[string]int  // number of verdict changes that are being stored, by service
+	overdue           map[string]bool // services whose batched changes were due while they were held
+	zoneLimits        map[string]int  // as of the last publication
+	routesSequence    uint64          // store sequence of the latest routes received
+	publishedSequence uint64          // routesSequence as of the last publication
+}
+
+// hold keeps the views of the records' services from being published until release, so that one goroutine
+// does not publish a change that another is still storing. The caller holds vp.mu for both.
+func (vp *viewPublisher) hold(records []history.Record) {
+	for i := range records {
+		vp.held[records[i].Service]++
+	}
+}
+
+func (vp *viewPublisher) release(records []history.Record) {
+	for i := range records {
+		name := records[i].Service
+		if vp.held[name]--; vp.held[name] == 0 {
+			delete(vp.held, name)
+		}
+	}
 }
 
 // publish sends changed views to subscribers, and reports whether a route table change took effect.
-// Urgent changes are always sent. Batched changes are sent when due, and only if onTick is set.
+// Urgent changes are always sent. Batched changes are sent when due, and only if onTick is set. Only the
+// tick loop may call it.
 func (vp *viewPublisher) publish(onTick bool) (routesApplied bool) {
 	vp.mu.Lock()
-	defer vp.mu.Unlock()
 	routesApplied, vp.publishedSequence = vp.publishedSequence != vp.routesSequence, vp.routesSequence
-	vp.zoneLimits = vp.eval.ZoneLimits()
-	now, window := time.Since(vp.startedAt), vp.pacer.Window()
-	// Route changes wait only under overload, because rollouts depend on them.
-	due := func(name string) bool {
-		return onTick && vp.pending.Due(name, now, window) || vp.services.get(name).routePending && !vp.eval.Shedding
-	}
 	for _, name := range vp.pending.Services() {
-		if due(name) {
+		if vp.due(name, onTick) {
 			vp.eval.MarkDirty(name)
 		}
 	}
-	for _, name := range vp.eval.TakeDirty() {
-		if vp.deferFirstView(name) {
-			vp.eval.MarkDirty(name) // retry at the next publication
-			continue
-		}
-		p := vp.eval.Publish(name, due(name))
-		if p.Changed {
-			vp.views.Publish(p.View, p.Kind)
-		}
-		if p.Deferred {
-			vp.pending.Add(name, now)
-		} else {
-			vp.pending.Done(name)
-			routesApplied = routesApplied || vp.services.get(name).routePending
-			vp.services.get(name).routePending = false
-		}
-		vp.onPublish(name, p)
+	dirty := vp.eval.Dirty()
+	vp.mu.Unlock()
+	complete := true
+	for _, name := range dirty {
+		applied, held := vp.publishService(name, onTick)
+		routesApplied, complete = routesApplied || applied, complete && !held
 	}
+	if !complete {
+		vp.retry()
+		return routesApplied
+	}
+	vp.mu.Lock()
+	defer vp.mu.Unlock()
+	vp.zoneLimits = vp.eval.ZoneLimits()
 	return routesApplied
+}
+
+// due reports whether a service's batched changes must be published now. Route changes wait only under
+// overload, because rollouts depend on them.
+func (vp *viewPublisher) due(name string, onTick bool) bool {
+	return onTick && vp.pending.Due(name, time.Since(vp.startedAt), vp.pacer.Window()) || vp.overdue[name] ||
+		vp.services.get(name).routePending && !vp.eval.Shedding
+}
+
+// publishService sends one service's view if it has changed, unless it is held.
+func (vp *viewPublisher) publishService(name string, onTick bool) (routeApplied, held bool) {
+	vp.mu.Lock()
+	defer vp.mu.Unlock()
+	due := vp.due(name, onTick)
+	if vp.held[name] > 0 {
+		vp.overdue[name] = due
+		return false, true
+	}
+	if delete(vp.overdue, name); vp.deferFirstView(name) || !vp.eval.TakeIfDirty(name) && !onTick {
+		return false, false
+	}
+	p := vp.eval.Publish(name, due)
+	if p.Changed {
+		vp.views.Publish(p.View, p.Kind)
+	}
+	if p.Deferred {
+		vp.pending.Add(name, time.Since(vp.startedAt))
+	} else {
+		vp.pending.Done(name)
+		routeApplied, vp.services.get(name).routePending = vp.services.get(name).routePending, false
+	}
+	vp.onPublish(name, p)
+	return routeApplied, false
 }
 
 // adjustBatchWindow sets how long non-urgent changes are batched, and notifies subscribers of overload.
@@ -150,7 +194,7 @@ func (ls *leaderState) deferFirstView(name string) bool {
 	if !ls.isSettling() {
 		return false
 	}
-	if ls.leader.HasInstancesOnExcludedHosts(name) && len(ls.reg.ByService(name)) == 0 {
+	if ls.leader.HasInstancesOnExcludedHosts(name) && ls.reg.CountInService(name) == 0 {
 		return true // a host may yet report replacements that the store lacks
 	}
 	return ls.inventory.AwaitsReports(name) || ls.failover.awaitsEvidence(name)

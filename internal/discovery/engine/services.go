@@ -143,7 +143,7 @@ func (ls *leaderState) forgetServices() {
 }
 
 func (ls *leaderState) forgetIfUnused(name string) {
-	if !ls.services[name].routed && len(ls.reg.ByService(name)) == 0 && !ls.leader.IsExposed(name) && !ls.failover.services[name] {
+	if !ls.services[name].routed && ls.reg.CountInService(name) == 0 && !ls.leader.IsExposed(name) && !ls.failover.services[name] {
 		ls.eval.RemoveService(name)
 		ls.engine.cfg.Publisher.Forget(name)
 		delete(ls.services, name)

@@ -38,21 +38,24 @@ const (
 
 // leaderState holds the components of discovery for one leadership term, and runs them every tick.
 type leaderState struct {
-	engine      *Engine
-	leader      Leader
-	done        <-chan struct{} // closed when the term ends
-	log         *slog.Logger
-	ingest      *evidence.Collector
-	records     *history.Writer
-	archiver    *history.Archiver
-	reservedIDs idReservation
-	tasks       sync.WaitGroup
-	archiveDue  chan struct{} // signals that buffered evidence is due to be archived
-	urgent      chan struct{} // signals a change that must not wait for the tick
+	engine       *Engine
+	leader       Leader
+	done         <-chan struct{} // closed when the term ends
+	log          *slog.Logger
+	ingest       *evidence.Collector
+	records      *history.Writer
+	archiver     *history.Archiver
+	reservedIDs  idReservation
+	tasks        sync.WaitGroup
+	archiveDue   chan struct{}  // signals that buffered evidence is due to be archived
+	urgent       chan struct{}  // signals a change that must not wait for the tick
+	hostsChanged chan struct{}  // wakes runExits
+	publishers   sync.WaitGroup // goroutines that publish views, other than the tick loop
 
 	concurrency concurrencyTable
 
-	// One lock guards the remaining components, so that a tick is atomic.
+	// One lock guards the remaining components. It is held for one step of a tick, or for one service,
+	// and never while waiting for the store or the bucket.
 	mu         sync.Mutex
 	reg        *registry.Registry
 	inventory  *inventory.Inventory
@@ -82,7 +85,7 @@ func (e *Engine) startTerm(ctx context.Context, l Leader) *leaderState {
 	start := time.Now()
 	t := &leaderState{
 		engine: e, leader: l, done: ctx.Done(), log: e.log, services: serviceMap{},
-		archiveDue: make(chan struct{}, 1), urgent: make(chan struct{}, 1),
+		archiveDue: make(chan struct{}, 1), urgent: make(chan struct{}, 1), hostsChanged: make(chan struct{}, 1),
 	}
 	t.failover.ls = t
 	t.alerts = &alertSet{active: map[alertKey]alert.Alert{}, now: e.cfg.Now, log: e.log, event: t.recordEvent}
@@ -95,6 +98,7 @@ func (e *Engine) startTerm(ctx context.Context, l Leader) *leaderState {
 			t.publisher = &viewPublisher{
 				mu: &t.mu, views: e.cfg.Publisher, eval: t.eval, services: t.services, log: t.log, startedAt: start,
 				announceDelay: e.cfg.Acks.SetShedding, deferFirstView: t.deferFirstView,
+				retry: t.requestFlush, held: map[string]int{}, overdue: map[string]bool{},
 				onPublish: func(name string, v evaluate.PublishResult) {
 					t.latency.recordPublished(name, v.Changed, time.Now())
 					t.updateHealthAlerts(name, v)
@@ -144,7 +148,7 @@ func (ls *leaderState) orphanedSettingsDeletes(names []string) map[string][]stor
 	names = slices.AppendSeq(names, maps.Keys(ls.settings.policies))
 	out := map[string][]store.Write{}
 	for _, name := range names {
-		if !ls.leader.HasService(name) && !ls.leader.IsExposed(name) && !ls.failover.services[name] && len(ls.reg.ByService(name)) == 0 {
+		if !ls.leader.HasService(name) && !ls.leader.IsExposed(name) && !ls.failover.services[name] && ls.reg.CountInService(name) == 0 {
 			for _, kind := range []string{KindContract, KindPolicy} {
 				out[name] = append(out[name], newStoreDelete(store.Key{Kind: kind, Name: name}))
 			}
@@ -199,7 +203,7 @@ func (ls *leaderState) rebuild(ctx context.Context, stored storedState) bool {
 	sources := ls.engine.cfg.Sources(ls.leader)
 	rows, states, from, last := ls.restoreInstances(stored, sources)
 	retained, last := ls.loadEvidence(ctx, from, last)
-	for _, n := range retained.Instances {
+	for n := range retained.Instances {
 		stored.numericIDs[n.ID] = n.NumericID
 	}
 	for _, numericID := range stored.numericIDs {
@@ -210,7 +214,7 @@ func (ls *leaderState) rebuild(ctx context.Context, stored storedState) bool {
 	}
 	ls.reg = registry.New(top - 1)
 	e := ls.leader.Epoch()
-	from = max(from, last-rebuild.MaxTicks)
+	from = max(from, last-rebuild.MaxTicks, retained.After)
 	ls.eval = evaluate.New(view.Version{Region: ls.engine.cfg.Region, Incarnation: e.Incarnation, Epoch: e.Number}, e, from)
 	ls.ingest = evidence.New(last, scheduler.ResultTTLTicks)
 	ls.probes = ls.newScheduler(stored.probers)
@@ -223,13 +227,18 @@ func (ls *leaderState) rebuild(ctx context.Context, stored storedState) bool {
 		eval: ls.eval, policy: ls.settings.policy, records: ls.records, now: ls.engine.cfg.Now, log: ls.log,
 		services: map[string]serviceGuards{},
 	}
-	for _, row := range rows {
-		row = ls.inventory.Restore(row, last)
-		ls.applySettings(row.Service)
+	restored := make([]registry.Instance, len(rows))
+	for i, row := range rows {
+		restored[i] = ls.inventory.Restore(row, last)
+	}
+	for _, row := range restored {
+		if ls.services[row.Service] == nil {
+			ls.applySettings(row.Service)
+		}
 		ls.trackInstance(row)
 		ls.records.StageInstance(row)
 	}
-	evaluate.Rebuild(ls.eval, rows, states, slices.Values(retained.Ticks))
+	evaluate.Rebuild(ls.eval, rows, states, retained.Ticks)
 	for _, row := range rows { // the registration ticks are known only now
 		ls.acceptEvidenceFor(row)
 	}
@@ -244,7 +253,7 @@ func (ls *leaderState) rebuild(ctx context.Context, stored storedState) bool {
 	for _, row := range rows { // end the overrides that only the stored verdicts still have
 		ls.applyOverride(row)
 	}
-	ls.log.Info("loaded registered instances and their health history", "instances", len(rows))
+	ls.log.Info("loaded registered instances and their health history", "instances", len(rows), "replayed_seconds", last-from)
 	return true
 }
 
@@ -277,7 +286,7 @@ func (ls *leaderState) restoreInstances(stored storedState, sources []source.Sou
 // loadEvidence returns the evidence archived after oldestStateTick, to bring stored health states up
 // to date. lastVerdictTick is when a stored verdict last changed. This leader numbers its ticks from
 // lastUsedTick+1, which is later than both that change and the archive.
-func (ls *leaderState) loadEvidence(ctx context.Context, oldestStateTick, lastVerdictTick int64) (archived evidence.LoadResult, lastUsedTick int64) {
+func (ls *leaderState) loadEvidence(ctx context.Context, oldestStateTick, lastVerdictTick int64) (archived evidence.Replay, lastUsedTick int64) {
 	loadCtx, cancel := context.WithTimeout(ctx, evidenceLoadTimeout)
 	defer cancel()
 	lastCtx, cancelLast := context.WithTimeout(loadCtx, bucketResponseTimeout)

@@ -25,11 +25,19 @@ func (ls *leaderState) tick(ctx context.Context) {
 	ls.mu.Lock()
 	ls.syncRoutes()
 	ls.applyOverrides()
-	// 2. Update the instances and collect this tick's evidence.
+	// 2. Update the instances. Exits that runExits has not seen yet must not wait for the rest.
+	if exits := ls.evaluateExited(); len(exits) > 0 {
+		ls.publishers.Go(func() { ls.publishExits(ctx, exits) })
+	}
 	ls.inventory.Tick()
 	ls.routeExternalServices()
 	ls.probes.CheckProbers()
+	ls.mu.Unlock()
+	// 3. Collect this tick's evidence. This is most of the work, and needs no lock.
 	tick := ls.ingest.EndTick()
+	full := ls.archiver.Evidence.Add(tick, ls.instanceByNumericID)
+	// 4. Compute verdicts.
+	ls.mu.Lock()
 	ls.checkAlerts()
 	ls.checkErrorRates(tick)
 	ls.recordZoneOutcomes(tick)
@@ -37,21 +45,21 @@ func (ls *leaderState) tick(ctx context.Context) {
 	ls.analyzeRevisions()
 	ls.tickCount++
 	ls.lastTickAt = ls.engine.cfg.Now()
-	full := ls.archiver.Evidence.Add(tick, ls.instanceByNumericID)
-	// 3. Compute verdicts.
 	transitions := ls.evaluateTick(tick)
+	ls.publisher.hold(transitions)
 	ls.probes.Tick(tick)
 	ls.failover.tick()
 	ls.mu.Unlock()
 	if full {
 		notify.Signal(ls.archiveDue)
 	}
-	// 4. Store transitions before publishing them, unless the store is slow.
+	// 5. Store transitions before publishing them, unless the store is slow.
 	took := time.Since(start)
-	ls.records.QueueAndWait(ctx, transitions)
+	ls.storeAndRelease(ctx, transitions)
 	start = time.Now()
 	routesApplied := ls.publisher.publish(true)
 	took += time.Since(start)
+	ls.engine.tickDuration.Observe(took.Seconds())
 	load := ls.engine.cfg.Acks.SampleLoad()
 	load.TickDuration = took
 	ls.publisher.adjustBatchWindow(load)
@@ -106,21 +114,22 @@ func (ls *leaderState) applyTransition(x evaluate.Transition, at time.Time) []hi
 	return []history.Record{r}
 }
 
-// flushUrgent publishes the changes that cannot wait for the next tick: exited instances, refused
-// connections, overrides and new routes.
+// flushUrgent publishes the changes that cannot wait for the next tick: exits that other sources than
+// hosts report, refused connections, overrides and new routes.
 func (ls *leaderState) flushUrgent(ctx context.Context) {
 	if ls.overrides.stale.Load() {
 		ls.reloadOverrides(ctx)
 	}
-	ls.inventory.Refresh(false)
+	ls.inventory.RefreshExits(false)
 	ls.mu.Lock()
 	ls.syncRoutes()
 	ls.applyOverrides()
 	ls.inventory.ApplyOrchestratorListings()
-	ejected := append(ls.evaluateExited(), ls.evaluateRefused()...)
+	ejected := ls.evaluateExited()
+	ejected = append(ejected, ls.evaluateRefused()...)
 	ls.mu.Unlock()
 	if len(ejected) > 0 {
-		ls.records.QueueAndWait(ctx, ejected)
+		ls.storeAndRelease(ctx, ejected)
 	}
 	if routesApplied := ls.publisher.publish(false); routesApplied || len(ejected) > 0 {
 		ls.engine.changed.Notify()
@@ -128,7 +137,7 @@ func (ls *leaderState) flushUrgent(ctx context.Context) {
 }
 
 // evaluateRefused ejects instances that refuse connections, without waiting for the once-per-second
-// evaluation. It returns the history records to store.
+// evaluation. Its result is like that of evaluateExited.
 func (ls *leaderState) evaluateRefused() (out []history.Record) {
 	at := ls.engine.cfg.Now().UTC()
 	ls.ingest.EmitEarly(func(r evidence.InstanceEvidence) bool {
@@ -138,10 +147,13 @@ func (ls *leaderState) evaluateRefused() (out []history.Record) {
 		}
 		return ejected
 	})
+	ls.publisher.hold(out)
 	return out
 }
 
 func (ls *leaderState) instanceByNumericID(id uint32) (evidence.InstanceRef, bool) {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
 	x, ok := ls.reg.ByNumericID(id)
 	return evidence.InstanceRef{NumericID: x.NumericID, ID: x.ID, Service: x.Service}, ok
 }

@@ -184,7 +184,7 @@ func BenchmarkOneFails(b *testing.B) {
 	}
 }
 
-// BenchmarkRebuild measures a new leader loading and replaying ten minutes of evidence.
+// BenchmarkRebuild measures a new leader loading and replaying up to ten minutes of evidence.
 func BenchmarkRebuild(b *testing.B) {
 	for _, n := range fleetSizes {
 		b.Run(fmt.Sprintf("instances=%d", n), func(b *testing.B) {
@@ -209,11 +209,12 @@ func BenchmarkRebuild(b *testing.B) {
 			}
 			for b.Loop() {
 				loaded, err := k.Load(b.Context(), 0)
-				if err != nil || len(loaded.Ticks) != 600 {
-					b.Fatalf("%d ticks, %v", len(loaded.Ticks), err)
+				if err != nil {
+					b.Fatal(err)
 				}
 				e := newEmptyFleet()
-				Rebuild(e, slices.Clone(rows), maps.Clone(recorded), slices.Values(loaded.Ticks))
+				e.Advance(evidence.Tick{Number: loaded.After})
+				Rebuild(e, slices.Clone(rows), maps.Clone(recorded), loaded.Ticks)
 				if e.publish() != 450 {
 					b.Fatal("not every service has a view")
 				}

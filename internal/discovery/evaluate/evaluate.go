@@ -51,9 +51,9 @@ type Evaluator struct {
 type instance struct {
 	service    *service
 	record     registry.Instance
-	overridden bool  // ejected by an operator
-	stale      bool  // its element of service.viewInputs is out of date
-	index      int32 // position in service.viewInputs
+	overridden bool         // ejected by an operator
+	stale      bool         // its element of service.viewInputs is out of date
+	counted    healthCounts // its part of service.counts
 	state      eligibility.State
 	dueTick    int64 // when to evaluate it next, or 0
 	queuedTick int64 // when Evaluator.queue next visits it; may precede dueTick
@@ -164,12 +164,12 @@ func (e *Evaluator) SetInstance(inst registry.Instance, savedState *eligibility.
 			x.state, x.overridden = *savedState, savedState.Rule == eligibility.OperatorEjected
 		}
 		e.instances.Set(inst.NumericID, x)
-		s.instances, s.needsRebuild = append(s.instances, x), true
+		s.insert(x, inst.ID)
 	}
 	inst.EverReady = inst.EverReady || x.state.Ready
 	// Thousands of instances share these few strings.
 	inst.Service, inst.Revision, inst.Host, inst.Zone = s.name, unique.Make(inst.Revision).Value(), unique.Make(inst.Host).Value(), unique.Make(inst.Zone).Value()
-	s.needsRebuild = s.needsRebuild || inst.Revision != x.record.Revision || inst.Zone != x.record.Zone
+	s.regrouped = s.regrouped || inst.Revision != x.record.Revision || inst.Zone != x.record.Zone
 	x.record = inst
 	s.hadMTLSInstance = s.hadMTLSInstance || inst.MTLS
 	s.removalConfirmed = false
@@ -179,18 +179,19 @@ func (e *Evaluator) SetInstance(inst registry.Instance, savedState *eligibility.
 }
 
 // ApplyExit ejects an exited instance without waiting for the next tick. It returns false if the
-// instance is unknown, has not exited, or had a transition in the last tick.
+// instance is unknown, has not exited, or was already ejected ahead of that tick.
 func (e *Evaluator) ApplyExit(inst registry.Instance) (t Transition, ok bool) {
 	x := e.instances.Get(inst.NumericID)
-	if x == nil || !inst.Gone || x.state.Since >= e.now {
+	if x == nil || !inst.Gone || x.state.Since > e.now {
 		return Transition{}, false
 	}
 	e.SetInstance(inst, nil)
-	s := x.service
-	ch, _, due := x.state.Evaluate(s.params, x.forcedEjection(), e.now)
+	s, tick := x.service, max(e.now, x.state.Since+1) // the history holds one change per instance and tick
+	ch, _, due := x.state.Evaluate(s.params, x.forcedEjection(), tick)
+	s.invalidate(x)
 	e.schedule(inst.NumericID, x, due)
 	return Transition{
-		Service: s.name, Instance: x.record.ID, NumericID: inst.NumericID, Tick: e.now, Change: ch, State: x.state, params: s.params,
+		Service: s.name, Instance: x.record.ID, NumericID: inst.NumericID, Tick: tick, Change: ch, State: x.state, params: s.params,
 	}, true
 }
 
@@ -229,7 +230,7 @@ func (e *Evaluator) RemoveInstance(numericID uint32) {
 	}
 	e.instances.Set(numericID, nil)
 	s := x.service
-	s.instances, s.needsRebuild = slices.DeleteFunc(s.instances, func(y *instance) bool { return x == y }), true
+	s.remove(x)
 	e.dirty[s.name] = true
 }
 
@@ -360,13 +361,13 @@ func (e *Evaluator) evaluate(numericID uint32, x *instance, ev eligibility.Evide
 	if !changed {
 		return out
 	}
+	ready := !wasReady && x.state.Ready
+	x.record.EverReady = x.record.EverReady || ready
 	s.invalidate(x)
 	e.dirty[s.name] = true
 	if ch.From == ch.To && ch.FromRule == ch.Rule && !ch.Quarantined {
 		return out // weight changes affect the view but are not transitions
 	}
-	ready := !wasReady && x.state.Ready
-	x.record.EverReady = x.record.EverReady || ready
 	return append(out, Transition{
 		Service: s.name, Instance: x.record.ID, NumericID: numericID, Tick: e.now, Change: ch,
 		State: x.state, FirstReady: ready, params: s.params,
@@ -378,9 +379,19 @@ func (inst *instance) forcedEjection() eligibility.ForcedEjection {
 	return eligibility.ForcedEjection{Exited: inst.record.Gone, LeaseExpired: inst.record.Expired, OperatorEjected: inst.overridden}
 }
 
+// TakeIfDirty is like TakeDirty for one service. It reports whether the view may have changed.
+func (e *Evaluator) TakeIfDirty(name string) bool {
+	dirty := e.dirty[name]
+	delete(e.dirty, name)
+	return dirty
+}
+
+// Dirty returns the services whose views may have changed, sorted.
+func (e *Evaluator) Dirty() []string { return slices.Sorted(maps.Keys(e.dirty)) }
+
 // TakeDirty returns the services whose views may have changed since the last call, sorted.
 func (e *Evaluator) TakeDirty() []string {
-	names := slices.Sorted(maps.Keys(e.dirty))
+	names := e.Dirty()
 	clear(e.dirty)
 	return names
 }

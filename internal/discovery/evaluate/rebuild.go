@@ -19,6 +19,8 @@ const WarmupTicks = 20
 func Rebuild(e *Evaluator, instances []registry.Instance, savedStates map[uint32]*eligibility.State, ticks iter.Seq[evidence.Tick]) {
 	for _, row := range instances {
 		e.SetInstance(row, savedStates[row.NumericID])
+		x := e.instances.Get(row.NumericID)
+		x.state.CatchUpSlowStart(x.service.params, e.now)
 	}
 	for t := range ticks {
 		if e.rebuildTick == 0 {

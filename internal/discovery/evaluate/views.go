@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"sort"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
@@ -223,9 +224,11 @@ type service struct {
 	region            string
 	tags              []view.Tag
 	shares            []view.Share        // the route's traffic split
-	instances         []*instance         // sorted by ID in refreshViewInputs
+	instances         []*instance         // sorted by ID, unless needsRebuild is set
 	viewInputs        []assemble.Instance // cached endpoint and health of each element of instances
-	needsRebuild      bool                // the set of instances or the contract changed
+	needsRebuild      bool                // all of viewInputs is out of date
+	regrouped         bool                // an instance was added or removed, or changed its revision or zone
+	counts            healthCounts
 	routeChanged      bool
 	stale             []*instance // instances whose element of viewInputs is out of date
 	published         *view.Service
@@ -244,23 +247,71 @@ type service struct {
 	awaitingReplacements bool // instances on a revoked or retired host are not replaced yet
 }
 
-// invalidate marks an instance as changed, so that the next view recomputes its endpoint.
+// healthCounts counts instances for the alerts that are checked with every view.
+type healthCounts struct{ inRotation, stale, slow int32 }
+
+// setCounted replaces an instance's part of the service's counts.
+func (s *service) setCounted(x *instance, c healthCounts) {
+	s.counts.inRotation += c.inRotation - x.counted.inRotation
+	s.counts.stale += c.stale - x.counted.stale
+	s.counts.slow += c.slow - x.counted.slow
+	x.counted = c
+}
+
+func (inst *instance) healthCounts() (c healthCounts) {
+	if r := &inst.record; !r.Gone && !r.Terminating && r.EverReady && inst.state.Verdict != eligibility.Ineligible {
+		if c.inRotation = 1; inst.state.Rule == eligibility.NoRecentEvidence {
+			c.stale = 1
+		}
+	}
+	if inst.state.SlowAndNotRecovered() && !inst.record.Terminating {
+		c.slow = 1
+	}
+	return c
+}
+
+// invalidate must be called after an instance has changed, so that the next view recomputes its endpoint.
 func (s *service) invalidate(x *instance) {
+	s.setCounted(x, x.healthCounts())
 	if !x.stale && !s.needsRebuild {
 		x.stale, s.stale = true, append(s.stale, x)
 	}
 }
 
+// position returns where an ID is or belongs in s.viewInputs, which must not need a rebuild.
+func (s *service) position(id string) int {
+	return sort.Search(len(s.viewInputs), func(i int) bool { return s.viewInputs[i].ID >= id })
+}
+
+// insert adds an instance. The caller must then set its record and invalidate it.
+func (s *service) insert(x *instance, id string) {
+	i := len(s.instances)
+	if !s.needsRebuild {
+		i = s.position(id)
+		s.viewInputs = slices.Insert(s.viewInputs, i, assemble.Instance{Endpoint: view.Endpoint{ID: id}})
+	}
+	s.instances, s.regrouped = slices.Insert(s.instances, i, x), true
+}
+
+func (s *service) remove(x *instance) {
+	i := slices.Index(s.instances, x)
+	if !s.needsRebuild {
+		s.viewInputs = slices.Delete(s.viewInputs, i, i+1)
+	}
+	s.instances, s.regrouped, x.stale = slices.Delete(s.instances, i, i+1), true, false
+	s.setCounted(x, healthCounts{})
+}
+
 // assemble builds the service's view, incrementally if possible.
 func (s *service) assemble() assemble.Result {
-	full := s.needsRebuild || s.routeChanged
+	full := s.needsRebuild || s.regrouped || s.routeChanged
 	changed := s.refreshViewInputs()
 	if !full {
 		if a, ok := s.assembler.AssembleIncremental(s.viewInputs, changed); ok {
 			return a
 		}
 	}
-	s.routeChanged = false
+	s.routeChanged, s.regrouped = false, false
 	return s.assembler.Assemble(s.route, s.viewInputs)
 }
 
@@ -271,16 +322,17 @@ func (s *service) refreshViewInputs() (changed []int32) {
 		slices.SortFunc(s.instances, func(a, b *instance) int { return cmp.Compare(a.record.ID, b.record.ID) })
 		s.viewInputs = slices.Grow(s.viewInputs[:0], len(s.instances))[:len(s.instances)]
 		for i, x := range s.instances {
-			x.index = int32(i)
 			s.viewInputs[i] = s.viewInput(x)
 		}
 	}
 	for _, x := range s.stale {
-		if x.stale = false; !s.needsRebuild {
-			s.viewInputs[x.index] = s.viewInput(x)
-			changed = append(changed, x.index)
+		if x.stale && !s.needsRebuild { // a removed instance is not stale
+			i := s.position(x.record.ID)
+			s.viewInputs[i], changed = s.viewInput(x), append(changed, int32(i))
 		}
+		x.stale = false
 	}
+	clear(s.stale)
 	s.needsRebuild, s.stale = false, s.stale[:0]
 	return changed
 }
@@ -405,8 +457,11 @@ func (e *Evaluator) BlockedEjections(name string) map[eligibility.EjectionBlocke
 // SlowInstances returns the sorted numeric IDs of a service's instances that were found to be slow and
 // have not recovered.
 func (e *Evaluator) SlowInstances(name string) (numericIDs []uint32) {
+	if s := e.services[name]; s == nil || s.counts.slow == 0 {
+		return nil
+	}
 	for _, x := range e.instancesOf(name) {
-		if x.state.SlowAndNotRecovered() && !x.record.Terminating {
+		if x.healthCounts().slow > 0 {
 			numericIDs = append(numericIDs, x.record.NumericID)
 		}
 	}
@@ -417,16 +472,10 @@ func (e *Evaluator) SlowInstances(name string) (numericIDs []uint32) {
 // StaleCounts returns how many of a service's instances in rotation lack recent evidence, and the
 // total in rotation.
 func (e *Evaluator) StaleCounts(name string) (stale, inRotation int) {
-	for _, x := range e.instancesOf(name) {
-		if x.record.Gone || x.record.Terminating || !x.record.EverReady || x.state.Verdict == eligibility.Ineligible {
-			continue
-		}
-		inRotation++
-		if x.state.Rule == eligibility.NoRecentEvidence {
-			stale++
-		}
+	if s := e.services[name]; s != nil {
+		return int(s.counts.stale), int(s.counts.inRotation)
 	}
-	return stale, inRotation
+	return 0, 0
 }
 
 // ReceivedSignals returns the health signals ever received for a service's instances. conclusive is

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
 	"strconv"
 	"strings"
@@ -16,28 +17,44 @@ import (
 )
 
 // Archive stores evidence in object storage, several ticks to a file, and reads it back. While
-// storage is unavailable, it buffers the newest maxPendingTicks ticks.
+// storage is unavailable, it buffers the newest ticks, up to maxPendingTicks and maxPendingBytes.
 type Archive struct {
 	bucket bucket.Bucket
 	prefix string
 
 	usage           atomic.Pointer[Usage]
-	lastDeletedTick int64 // used only by Trim
+	writtenBytes    atomic.Uint64
+	lastDeletedTick int64  // used only by Trim
+	scratch         []byte // used only by Add
 
 	mu           sync.Mutex
-	pending      []Tick
-	instances    IDMap[InstanceRef] // instances in the pending ticks
+	pending      []encodedTick
+	pendingBytes int
+	names        []*instanceName // the instances in the pending ticks and in the last file
+	namesByID    IDMap[instanceName]
 	droppedTicks uint64
 	sinceFlush   int // ticks added since a flush was last due
 }
 
+type instanceName struct {
+	InstanceRef
+	lastTick int64 // the last one with evidence about the instance
+}
+
 const (
 	// TicksPerFlush is how many ticks of evidence an Archive collects before a write is due.
-	TicksPerFlush   = 30
-	maxPendingTicks = 600 // limit of the Archive's buffer
+	TicksPerFlush = 30
+	// Limits of the Archive's buffer.
+	maxPendingTicks = 600
+	maxPendingBytes = 96 << 20
 	// maxFileSpanTicks bounds the tick numbers in one file, generously, because they can have gaps.
 	maxFileSpanTicks = 6 * maxPendingTicks
 	concurrentReads  = 8 // hides the latency of S3
+
+	// A new leader replays the newest maxReplayBytes of files, so that the time until its first views is
+	// bounded. It replays minReplayTicks in any case: enough to warm up, and then a minute.
+	maxReplayBytes = 8 << 20
+	minReplayTicks = 90
 )
 
 // NewArchive returns an Archive that keeps its files in b, under a prefix for the given store ID.
@@ -46,28 +63,83 @@ func NewArchive(b bucket.Bucket, storeID string) *Archive {
 }
 
 // Add buffers one tick's evidence and reports whether Flush is due. lookup resolves numeric instance
-// IDs.
+// IDs, and is called without a lock. Calls to Add must not overlap.
 func (a *Archive) Add(t Tick, lookup func(numericID uint32) (InstanceRef, bool)) bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	for _, r := range t.Instances {
-		if a.instances.Get(r.Instance) != nil {
-			continue
-		}
-		if n, ok := lookup(r.Instance); ok {
-			a.instances.Set(r.Instance, &n)
+	var added []*instanceName
+	for _, id := range a.renewNames(t) {
+		if ref, ok := lookup(id); ok {
+			added = append(added, &instanceName{ref, t.Number})
 		}
 	}
-	a.pending = append(a.pending, t)
-	if over := len(a.pending) - maxPendingTicks; over > 0 {
-		a.pending, a.droppedTicks = append([]Tick(nil), a.pending[over:]...), a.droppedTicks+uint64(over)
+	a.scratch = appendTick(a.scratch[:0], t)
+	data := slices.Clone(a.scratch)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, n := range added {
+		a.names = append(a.names, n)
+		a.namesByID.Set(n.NumericID, n)
+	}
+	a.pending, a.pendingBytes = append(a.pending, encodedTick{t.Number, data}), a.pendingBytes+len(data)
+	for len(a.pending) > maxPendingTicks || len(a.pending) > 1 && a.pendingBytes > maxPendingBytes {
+		a.removeOldest()
+		a.droppedTicks++
 	}
 	if a.sinceFlush++; a.sinceFlush < TicksPerFlush {
 		return false
 	}
 	a.sinceFlush = 0 // also limits retries while the bucket is unavailable
+	a.forgetNames(a.pending[0].number - TicksPerFlush)
 	return true
 }
+
+// renewNames keeps the names of the instances in t, and returns the instances that have none.
+func (a *Archive) renewNames(t Tick) (unnamed []uint32) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for i := range t.Instances {
+		if n := a.namesByID.Get(t.Instances[i].Instance); n != nil {
+			n.lastTick = t.Number
+		} else {
+			unnamed = append(unnamed, t.Instances[i].Instance)
+		}
+	}
+	return unnamed
+}
+
+// forgetNames drops the instances without evidence since the given tick. The caller holds a.mu.
+func (a *Archive) forgetNames(tick int64) {
+	a.names = slices.DeleteFunc(a.names, func(n *instanceName) bool {
+		if n.lastTick < tick {
+			a.namesByID.Set(n.NumericID, nil)
+		}
+		return n.lastTick < tick
+	})
+}
+
+// removeOldest removes the first pending tick. The caller holds a.mu.
+func (a *Archive) removeOldest() {
+	a.pendingBytes -= len(a.pending[0].data)
+	a.pending[0], a.pending = encodedTick{}, a.pending[1:]
+}
+
+// buffered returns the pending ticks and the instances in them.
+func (a *Archive) buffered() (ticks []encodedTick, instances []InstanceRef) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if len(a.pending) == 0 {
+		return nil, nil
+	}
+	instances = make([]InstanceRef, 0, len(a.names))
+	for _, n := range a.names {
+		if n.lastTick >= a.pending[0].number {
+			instances = append(instances, n.InstanceRef)
+		}
+	}
+	return slices.Clone(a.pending), instances
+}
+
+// WrittenBytes returns the total size of the files that Flush has written.
+func (a *Archive) WrittenBytes() uint64 { return a.writtenBytes.Load() }
 
 // DroppedTicks returns how many ticks of evidence were lost because object storage was unavailable.
 func (a *Archive) DroppedTicks() uint64 {
@@ -85,48 +157,25 @@ func (a *Archive) PendingTicks() int {
 
 // Flush writes the buffered evidence to object storage as one file. On error it remains buffered.
 func (a *Archive) Flush(ctx context.Context) error {
-	a.mu.Lock()
-	s := Segment{Incarnation: strings.TrimSuffix(strings.TrimPrefix(a.prefix, "evidence/"), "/"), Ticks: a.pending}
-	s.Instances = a.instancesIn(s.Ticks)
-	a.mu.Unlock()
-	if len(s.Ticks) == 0 {
+	ticks, instances := a.buffered()
+	if len(ticks) == 0 {
 		return nil
 	}
 	var b bytes.Buffer
-	if err := s.Encode(&b); err != nil {
+	if err := writeSegment(&b, strings.TrimSuffix(strings.TrimPrefix(a.prefix, "evidence/"), "/"), instances, ticks); err != nil {
 		return err
 	}
-	name := archiveFileName(a.prefix, s.Ticks[0].Number, s.Ticks[len(s.Ticks)-1].Number)
-	if _, err := a.bucket.Put(ctx, name, &b, false); err != nil {
+	last, size := ticks[len(ticks)-1].number, b.Len()
+	if _, err := a.bucket.Put(ctx, archiveFileName(a.prefix, ticks[0].number, last), &b, false); err != nil {
 		return fmt.Errorf("cannot store health data: %w", err)
 	}
+	a.writtenBytes.Add(uint64(size))
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	last := s.Ticks[len(s.Ticks)-1].Number
-	for len(a.pending) > 0 && a.pending[0].Number <= last {
-		a.pending = a.pending[1:]
-	}
-	a.pending = append([]Tick(nil), a.pending...)
-	left := a.instancesIn(a.pending) // ticks added during the write
-	a.instances = IDMap[InstanceRef]{}
-	for _, n := range left {
-		a.instances.Set(n.NumericID, &n)
+	for len(a.pending) > 0 && a.pending[0].number <= last {
+		a.removeOldest()
 	}
 	return nil
-}
-
-// instancesIn returns the instances that appear in ticks. The caller holds a.mu.
-func (a *Archive) instancesIn(ticks []Tick) (out []InstanceRef) {
-	var seen IDMap[InstanceRef]
-	for _, t := range ticks {
-		for _, r := range t.Instances {
-			if n := a.instances.Get(r.Instance); n != nil && seen.Get(r.Instance) == nil {
-				seen.Set(r.Instance, n)
-				out = append(out, *n)
-			}
-		}
-	}
-	return out
 }
 
 func archiveFileName(prefix string, firstTick, lastTick int64) string {
@@ -141,13 +190,11 @@ func parseArchiveFileName(name, prefix string) (first, last int64, ok bool) {
 	return first, last, found && errA == nil && errB == nil && first <= last
 }
 
-// LoadResult is evidence read from an [Archive].
+// LoadResult is one service's evidence, read from an [Archive].
 type LoadResult struct {
 	Ticks     []Tick
 	Instances map[uint32]InstanceRef // the instances in Ticks, by numeric ID
-	// LastTick is the highest tick number found. [Archive.Load] takes it from the file names, so that
-	// tick may be missing from Ticks.
-	LastTick int64
+	LastTick  int64                  // the highest number in Ticks
 }
 
 // file is an archive file and the ticks that it covers.
@@ -185,23 +232,26 @@ func (a *Archive) LastTick(ctx context.Context, nearTick int64) (last int64, err
 	return 0, nil
 }
 
-// readSince calls visit, oldest first, for each readable file with evidence newer than cutoffTick. It
-// returns the highest tick number in those files' names.
-func (a *Archive) readSince(ctx context.Context, cutoffTick int64, visit func(*Segment)) (lastTick int64, _ error) {
+// filesAfter returns the files with evidence newer than cutoffTick, oldest first.
+func (a *Archive) filesAfter(ctx context.Context, cutoffTick int64) ([]file, error) {
 	files, err := a.filesFrom(ctx, cutoffTick-maxFileSpanTicks)
-	files = slices.DeleteFunc(files, func(f file) bool { return f.lastTick <= cutoffTick })
-	errs := []error{err}
+	return slices.DeleteFunc(files, func(f file) bool { return f.lastTick <= cutoffTick }), err
+}
+
+// readFiles calls visit for each readable file, in order.
+func (a *Archive) readFiles(ctx context.Context, files []file, visit func(*segmentReader)) error {
+	var errs []error
 	for batch := range slices.Chunk(files, concurrentReads) {
-		segments, failures := make([]*Segment, len(batch)), make([]error, len(batch))
+		segments, failures := make([]*segmentReader, len(batch)), make([]error, len(batch))
 		var reads sync.WaitGroup
 		for i, f := range batch {
-			lastTick = max(lastTick, f.lastTick)
 			reads.Go(func() { segments[i], failures[i] = a.read(ctx, f.Name) })
 		}
 		reads.Wait()
-		for _, s := range segments {
+		for i, s := range segments {
 			if s != nil {
 				visit(s)
+				failures[i] = s.err
 			}
 		}
 		err := errors.Join(failures...)
@@ -210,33 +260,75 @@ func (a *Archive) readSince(ctx context.Context, cutoffTick int64, visit func(*S
 			break
 		}
 	}
-	return lastTick, errors.Join(errs...)
+	return errors.Join(errs...)
 }
 
-// Load returns the stored evidence that is newer than cutoffTick. If some files are unreadable, it
-// returns the rest along with an error.
-func (a *Archive) Load(ctx context.Context, cutoffTick int64) (out LoadResult, err error) {
-	out.Instances = map[uint32]InstanceRef{}
-	out.LastTick, err = a.readSince(ctx, cutoffTick, func(s *Segment) {
-		for _, n := range s.Instances {
-			out.Instances[n.NumericID] = n
+// replayFiles returns the files that a new leader replays, of those with evidence newer than cutoffTick.
+// The replay starts after the returned tick.
+func (a *Archive) replayFiles(ctx context.Context, cutoffTick int64) (_ []file, after int64, _ error) {
+	files, err := a.filesAfter(ctx, cutoffTick)
+	var size int64
+	for i := len(files) - 1; i > 0; i-- {
+		size += files[i].Size
+		if size+files[i-1].Size > maxReplayBytes && files[len(files)-1].lastTick-files[i].firstTick+1 >= minReplayTicks {
+			return files[i:], max(cutoffTick, files[i].firstTick-1), err
 		}
-		for _, t := range s.Ticks {
-			if t.Number > cutoffTick {
-				out.Ticks = append(out.Ticks, t)
+	}
+	return files, cutoffTick, err
+}
+
+// ReplayStart returns the value of [Replay.After] that [Archive.Load] would return.
+func (a *Archive) ReplayStart(ctx context.Context, cutoffTick int64) (after int64, err error) {
+	ctx, cancel := context.WithTimeout(ctx, scanTimeout)
+	defer cancel()
+	_, after, err = a.replayFiles(ctx, cutoffTick)
+	return after, err
+}
+
+// Replay is the evidence from which a new leader rebuilds verdicts. It stays encoded until it is used.
+type Replay struct {
+	After    int64 // the evidence follows this tick
+	segments []*segmentReader
+}
+
+// Instances iterates over the instances in the evidence. It may repeat them.
+func (r Replay) Instances(yield func(InstanceRef) bool) {
+	for _, s := range r.segments {
+		for x := range s.instances() {
+			if !yield(x) {
+				return
 			}
 		}
-	})
-	return out, err
+	}
 }
 
-func (a *Archive) read(ctx context.Context, name string) (*Segment, error) {
+// Ticks iterates over the evidence in order.
+func (r Replay) Ticks(yield func(Tick) bool) {
+	for _, s := range r.segments {
+		for t := range s.ticks() {
+			if t.Number > r.After && !yield(t) {
+				return
+			}
+		}
+	}
+}
+
+// Load returns the stored evidence that is newer than cutoffTick or, in a large region, the newest part
+// of it. If some files are unreadable, it returns the rest along with an error.
+func (a *Archive) Load(ctx context.Context, cutoffTick int64) (Replay, error) {
+	files, after, err := a.replayFiles(ctx, cutoffTick)
+	r := Replay{After: after}
+	err = errors.Join(err, a.readFiles(ctx, files, func(s *segmentReader) { r.segments = append(r.segments, s) }))
+	return r, err
+}
+
+func (a *Archive) read(ctx context.Context, name string) (*segmentReader, error) {
 	r, _, err := a.bucket.Open(ctx, name)
 	if err != nil {
 		return nil, fmt.Errorf("cannot read health data file %s: %w", name, err)
 	}
 	defer r.Close()
-	s, err := Decode(r)
+	s, err := openSegment(r)
 	if err != nil {
 		return nil, fmt.Errorf("cannot read health data file %s: %w", name, err)
 	}
@@ -288,27 +380,37 @@ func (a *Archive) Trim(ctx context.Context, cutoffTick, maxBytes int64) error {
 // buffered. If some files are unreadable, it returns the rest along with an error.
 func (a *Archive) LoadService(ctx context.Context, cutoffTick int64, service string) (LoadResult, error) {
 	out := LoadResult{Instances: map[uint32]InstanceRef{}}
-	a.mu.Lock()
-	waiting, instances := slices.Clone(a.pending), a.instancesIn(a.pending)
-	a.mu.Unlock()
-	_, err := a.readSince(ctx, cutoffTick, func(s *Segment) { out.appendTicks(s.Ticks, s.Instances, cutoffTick, service) })
+	waiting, instances := a.buffered()
+	files, err := a.filesAfter(ctx, cutoffTick)
+	err = errors.Join(err, a.readFiles(ctx, files, func(s *segmentReader) { out.appendTicks(s.ticks(), s.instances(), cutoffTick, service) }))
 	if ctx.Err() != nil {
 		return out, ctx.Err()
 	}
-	out.appendTicks(waiting, instances, max(cutoffTick, out.LastTick), service)
+	out.appendTicks(decodeAfter(waiting, cutoffTick), slices.Values(instances), max(cutoffTick, out.LastTick), service)
 	return out, err
+}
+
+// decodeAfter iterates over those of the ticks that are newer than cutoffTick.
+func decodeAfter(ticks []encodedTick, cutoffTick int64) iter.Seq[Tick] {
+	return func(yield func(Tick) bool) {
+		for _, t := range ticks {
+			if t.number > cutoffTick && !yield(t.decode()) {
+				return
+			}
+		}
+	}
 }
 
 // appendTicks adds one service's evidence from the ticks newer than cutoffTick. It finds the
 // service's numeric instance IDs in instances.
-func (lr *LoadResult) appendTicks(ticks []Tick, instances []InstanceRef, cutoffTick int64, service string) {
+func (lr *LoadResult) appendTicks(ticks iter.Seq[Tick], instances iter.Seq[InstanceRef], cutoffTick int64, service string) {
 	inService := map[uint32]bool{}
-	for _, n := range instances {
+	for n := range instances {
 		if n.Service == service {
 			inService[n.NumericID], lr.Instances[n.NumericID] = true, n
 		}
 	}
-	for _, t := range ticks {
+	for t := range ticks {
 		if t.Number <= cutoffTick {
 			continue
 		}

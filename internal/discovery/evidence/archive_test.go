@@ -5,10 +5,12 @@ import (
 	"context"
 	"errors"
 	"io"
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
 )
@@ -45,17 +47,69 @@ func fill(t *testing.T, k *Archive, times int) (all []Tick) {
 	return all
 }
 
+// load decodes the result of [Archive.Load].
+func load(t *testing.T, k *Archive, cutoffTick int64) (LoadResult, error) {
+	r, err := k.Load(t.Context(), cutoffTick)
+	out := LoadResult{Instances: map[uint32]InstanceRef{}}
+	for x := range r.Instances {
+		out.Instances[x.NumericID] = x
+	}
+	for tick := range r.Ticks {
+		out.Ticks, out.LastTick = append(out.Ticks, tick), tick.Number
+	}
+	return out, err
+}
+
+// inflatingBucket lists every file with the given size.
+type inflatingBucket struct {
+	bucket.Bucket
+	size int64
+}
+
+func (b inflatingBucket) List(ctx context.Context, prefix, after string) ([]bucket.Info, error) {
+	list, err := b.Bucket.List(ctx, prefix, after)
+	for i := range list {
+		list[i].Size = b.size
+	}
+	return list, err
+}
+
+func TestArchive_ReplayIsLimitedToNewestFiles(t *testing.T) {
+	k, b := newTestArchive(t)
+	fill(t, k, 6)
+	for size, wantAfter := range map[int64]int64{1: 0, maxReplayBytes / 4: 60, maxReplayBytes: 180 - minReplayTicks} {
+		k.bucket = inflatingBucket{b, size}
+		got, err := load(t, k, 0)
+		after, _ := k.ReplayStart(t.Context(), 0)
+		if err != nil || after != wantAfter || got.Ticks[0].Number != after+1 || got.LastTick != 180 {
+			t.Errorf("files of %d bytes: start %d, ticks %d to %d, %v; want those after %d", size, after, got.Ticks[0].Number, got.LastTick, err, wantAfter)
+		}
+	}
+}
+
+func TestArchive_BufferIsLimitedInBytes(t *testing.T) {
+	k, _ := newTestArchive(t)
+	large := eligibility.Evidence{CallerFault: &eligibility.CallerFault{Caller: strings.Repeat("z", 1<<20)}}
+	const ticks = 4 * TicksPerFlush
+	for n := range uint32(ticks) {
+		k.Add(Tick{Number: int64(n + 1), Instances: []InstanceEvidence{{Instance: n + 1, Evidence: large}}}, lookupRef)
+	}
+	if pending, names := k.buffered(); k.pendingBytes > maxPendingBytes || len(pending)+int(k.DroppedTicks()) != ticks || len(names) != len(pending) {
+		t.Errorf("%d bytes, %d ticks and %d names are buffered, and %d ticks were dropped", k.pendingBytes, len(pending), len(names), k.DroppedTicks())
+	}
+}
+
 func TestArchive_LoadsInOrder(t *testing.T) {
 	k, _ := newTestArchive(t)
 	all := fill(t, k, 3)
-	got, err := k.Load(t.Context(), 0)
+	got, err := load(t, k, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if d := cmp.Diff(all, got.Ticks); d != "" || got.LastTick != 90 || len(got.Instances) != 3 {
 		t.Errorf("last %d, %d names:\n%s", got.LastTick, len(got.Instances), d)
 	}
-	if got, err = k.Load(t.Context(), 70); err != nil || len(got.Ticks) != 20 {
+	if got, err = load(t, k, 70); err != nil || len(got.Ticks) != 20 {
 		t.Errorf("after 70: %d ticks, %v; want 20", len(got.Ticks), err)
 	}
 }
@@ -76,7 +130,7 @@ func TestArchive_SkipsAndReportsCorruptSegment(t *testing.T) {
 	if _, err := b.Put(t.Context(), torn, bytes.NewReader(text[:len(text)/2]), false); err != nil {
 		t.Fatal(err)
 	}
-	got, err := k.Load(t.Context(), 0)
+	got, err := load(t, k, 0)
 	if !errors.Is(err, ErrInvalidFile) || len(got.Ticks) != 60 || got.LastTick != 90 {
 		t.Errorf("%d ticks, last %d, %v; want 60, 90, ErrInvalidFile", len(got.Ticks), got.LastTick, err)
 	}
@@ -107,7 +161,7 @@ func TestArchive_DropsOldestDuringOutage(t *testing.T) {
 	if err := k.Flush(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	got, err := k.Load(t.Context(), 0)
+	got, err := load(t, k, 0)
 	if err != nil || len(got.Ticks) != maxPendingTicks || got.Ticks[0].Number != 51 || len(got.Instances) != 1 {
 		t.Errorf("%d ticks from %d, %d names, %v", len(got.Ticks), got.Ticks[0].Number, len(got.Instances), err)
 	}
@@ -134,7 +188,7 @@ func TestArchive_AddDuringFlushKeepsNames(t *testing.T) {
 	if err := k.Flush(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if got, err := k.Load(t.Context(), 1); err != nil || len(got.Ticks) != 1 || len(got.Instances) != 2 {
+	if got, err := load(t, k, 1); err != nil || len(got.Ticks) != 1 || len(got.Instances) != 2 {
 		t.Errorf("%d ticks, %d names, %v; want 1 and 2", len(got.Ticks), len(got.Instances), err)
 	}
 }
@@ -187,7 +241,7 @@ func TestArchive_NewLeaderListsOnlyRecentFiles(t *testing.T) {
 		}
 	}
 	listed = 0
-	if got, err := k.Load(t.Context(), newest-60); err != nil || len(got.Ticks) != 1 || listed != 1 {
+	if got, err := load(t, k, newest-60); err != nil || len(got.Ticks) != 1 || listed != 1 {
 		t.Errorf("Load returned %d ticks, %v after listing %d files; want 1 and 1", len(got.Ticks), err, listed)
 	}
 }

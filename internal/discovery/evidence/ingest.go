@@ -29,6 +29,10 @@ type Instance struct {
 // Collector receives evidence about instances and emits it as one [Tick] per second. It is safe for
 // concurrent use.
 type Collector struct {
+	// sealing keeps outcomes out while a tick ends, because a service's instances are compared with each
+	// other. Other callers wait only for mu, which EndTick releases after each service. Lock it first.
+	sealing sync.Mutex
+
 	mu             sync.Mutex
 	instances      IDMap[instanceBuffer]
 	services       map[string]*service                  // keyed by name; only services with instances
@@ -43,6 +47,7 @@ type Collector struct {
 	lastTickSize   int            // number of instances with evidence in the previous tick
 	scratch        []cappedCounts // reused by AddOutcomes
 	labelOverflows uint64
+	acceptedRows   uint64
 	discarded      map[outcome.DiscardReason]uint64
 	receivedBytes  map[string]uint64 // by type of report
 }
@@ -191,6 +196,13 @@ func (c *Collector) Discarded() map[outcome.DiscardReason]uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return maps.Clone(c.discarded)
+}
+
+// AcceptedRows returns the number of rows of outcomes that were accepted from clients and relays.
+func (c *Collector) AcceptedRows() uint64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.acceptedRows
 }
 
 // CountDiscarded counts n health reports that were rejected before they reached the Collector.

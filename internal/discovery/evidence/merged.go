@@ -14,7 +14,7 @@ type MergedOutcomes struct {
 	Samples           outcome.SampleSet // latencies for health decisions, capped per client
 }
 
-// MergedBatch is one second of outcomes that a relay has summed over its clients.
+// MergedBatch is one second of outcomes that a relay has summed over its clients, or a part of them.
 type MergedBatch struct {
 	Sequence  uint64
 	Reports   uint32                    // number of client reports merged; bounds the plausible counts
@@ -29,6 +29,8 @@ const maxMergedReports = 1 << 20
 // AddMerged records outcomes that a relay has summed over its clients, discarding invalid ones.
 // It returns false if it rejects the whole batch.
 func (c *Collector) AddMerged(r *RelayDeduplicator, b MergedBatch) (admitted bool) {
+	c.sealing.Lock()
+	defer c.sealing.Unlock()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
@@ -50,12 +52,13 @@ func (c *Collector) AddMerged(r *RelayDeduplicator, b MergedBatch) (admitted boo
 		switch {
 		case o == nil:
 			c.discarded[outcome.UnknownInstance]++
-		case !o.Profile.Outcomes:
+		case !o.acceptsOutcomes:
 			c.discarded[outcome.Undeclared]++
 			o.service.lastDroppedTick.outcomes = c.tick
 		case !outcome.Plausible(x, b.Reports) || !b.Instances[i].Partition.SumsTo(x):
 			c.discarded[outcome.OutOfRange]++
 		default:
+			c.acceptedRows++
 			o.stats.Add(&b.Instances[i].Stats)
 			if o.samples.AddMerged(b.Instances[i].Samples, b.Reports); len(o.samples) > 0 {
 				c.markDirty(o)

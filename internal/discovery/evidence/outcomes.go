@@ -27,6 +27,8 @@ func NewClientStream(identity string) *ClientStream {
 // AddOutcomes records a client's batch of outcomes, skipping invalid entries and unknown instances.
 // It returns false if it rejects the whole batch.
 func (c *Collector) AddOutcomes(r *ClientStream, b Batch) (admitted bool) {
+	c.sealing.Lock()
+	defer c.sealing.Unlock()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	r.SetCaller(b.Caller)
@@ -77,6 +79,7 @@ func (c *Collector) AddOutcomes(r *ClientStream, b Batch) (admitted bool) {
 			if x.buffer.service != current {
 				current, total = x.buffer.service, r.batchTotals[x.buffer.service]
 			}
+			c.acceptedRows++
 			c.addInstanceOutcomes(r, shared, x, total, &b.Instances[i])
 		}
 	}

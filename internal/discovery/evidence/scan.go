@@ -42,8 +42,11 @@ func (a *Archive) Stored(ctx context.Context, after, through int64, onError func
 				}
 				continue
 			}
-			if !yieldRange(ctx, s.Ticks, &last, through, yield) {
+			if !yieldRange(ctx, s.ticks(), &last, through, yield) {
 				return
+			}
+			if s.err != nil {
+				onError(s.err)
 			}
 		}
 	}
@@ -57,21 +60,21 @@ func (a *Archive) Retained(ctx context.Context, after, through int64, onError fu
 		a.mu.Unlock()
 		storedThrough := through
 		if len(buffered) > 0 {
-			storedThrough = min(through, buffered[0].Number-1)
+			storedThrough = min(through, buffered[0].number-1)
 		}
 		for t := range a.Stored(ctx, after, storedThrough, onError) {
 			if !yield(t) {
 				return
 			}
 		}
-		yieldRange(ctx, buffered, new(after), through, yield)
+		yieldRange(ctx, decodeAfter(buffered, after), new(after), through, yield)
 	}
 }
 
 // yieldRange yields the ticks that follow *last, up to through, and updates *last. It returns false
 // if the iteration must stop.
-func yieldRange(ctx context.Context, ticks []Tick, last *int64, through int64, yield func(Tick) bool) bool {
-	for _, t := range ticks {
+func yieldRange(ctx context.Context, ticks iter.Seq[Tick], last *int64, through int64, yield func(Tick) bool) bool {
+	for t := range ticks {
 		if t.Number <= *last || t.Number > through {
 			continue
 		}
@@ -86,5 +89,5 @@ func yieldRange(ctx context.Context, ticks []Tick, last *int64, through int64, y
 func (a *Archive) Buffers(tick int64) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return len(a.pending) > 0 && a.pending[0].Number <= tick
+	return len(a.pending) > 0 && a.pending[0].number <= tick
 }

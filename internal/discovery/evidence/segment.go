@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
+	"slices"
 
 	"github.com/klauspost/compress/zstd"
 
@@ -15,7 +17,7 @@ import (
 )
 
 // Segment is the content of one archive file of evidence. It is stored as a JSON header line followed
-// by the ticks, compressed and checksummed with zstd.
+// by the instances and the ticks, compressed and checksummed with zstd.
 type Segment struct {
 	Incarnation string
 	Instances   []InstanceRef
@@ -24,53 +26,69 @@ type Segment struct {
 
 // InstanceRef names the instance behind a numeric ID in archived health evidence.
 type InstanceRef struct {
-	NumericID uint32 `json:"handle"`
-	ID        string `json:"id"`
-	Service   string `json:"service"`
+	NumericID   uint32
+	ID, Service string
 }
 
 // segmentHeader is the first line of an archive file. First and Last are tick numbers.
 type segmentHeader struct {
-	Format      string        `json:"format"`
-	Incarnation string        `json:"incarnation"`
-	First       int64         `json:"first"`
-	Last        int64         `json:"last"`
-	Instances   []InstanceRef `json:"instances"`
+	Format      string `json:"format"`
+	Incarnation string `json:"incarnation"`
+	First       int64  `json:"first"`
+	Last        int64  `json:"last"`
 }
 
 const (
-	fileFormat     = "fairlead evidence 6"
-	maxFileBytes   = 256 << 20 // limits an archive file's size and its decompression window
-	maxHeaderBytes = 64 << 20
+	fileFormat     = "fairlead evidence 7"
+	maxFileBytes   = 256 << 20 // limits an archive file's size, before and after decompression
+	maxHeaderBytes = 4 << 10
 )
 
 // ErrInvalidFile indicates an archive file that is truncated, corrupt or in an unsupported format.
 var ErrInvalidFile = errors.New("invalid health data file")
 
+// encodedTick is a [Tick] in its stored form, which takes a fraction of the memory and has no pointers
+// for the garbage collector to follow.
+type encodedTick struct {
+	number int64
+	data   []byte // immutable
+}
+
+func (t encodedTick) decode() Tick { return (&decoder{b: t.data}).readTick() }
+
 // Encode writes s to w as an archive file. s.Ticks must not be empty.
 func (s *Segment) Encode(w io.Writer) error {
-	if len(s.Ticks) == 0 {
+	ticks := make([]encodedTick, len(s.Ticks))
+	for i, t := range s.Ticks {
+		ticks[i] = encodedTick{t.Number, appendTick(nil, t)}
+	}
+	return writeSegment(w, s.Incarnation, s.Instances, ticks)
+}
+
+func writeSegment(w io.Writer, incarnation string, instances []InstanceRef, ticks []encodedTick) error {
+	if len(ticks) == 0 {
 		return errors.New("cannot encode an empty health data file")
 	}
-	h, err := json.Marshal(segmentHeader{fileFormat, s.Incarnation, s.Ticks[0].Number, s.Ticks[len(s.Ticks)-1].Number, s.Instances})
+	h, err := json.Marshal(segmentHeader{fileFormat, incarnation, ticks[0].number, ticks[len(ticks)-1].number})
 	if err != nil {
 		return fmt.Errorf("cannot encode health data header: %w", err)
 	}
 	if _, err := w.Write(append(h, '\n')); err != nil {
 		return fmt.Errorf("cannot write health data: %w", err)
 	}
-	z, err := zstd.NewWriter(w, zstd.WithEncoderCRC(true), zstd.WithEncoderConcurrency(1))
+	z, err := zstd.NewWriter(w, zstd.WithEncoderCRC(true), zstd.WithEncoderConcurrency(1), zstd.WithEncoderLevel(zstd.SpeedFastest))
 	if err != nil {
 		return fmt.Errorf("cannot compress health data: %w", err)
 	}
-	var b []byte
-	for _, t := range s.Ticks {
-		b = appendTick(b[:0], t)
-		if _, err := z.Write(b); err != nil {
-			return errors.Join(fmt.Errorf("cannot write health data: %w", err), z.Close())
-		}
+	names := binary.AppendUvarint(nil, uint64(len(instances)))
+	for _, x := range instances {
+		names = appendText(appendText(appendUvarints(names, x.NumericID), x.ID), x.Service)
 	}
-	if err := z.Close(); err != nil {
+	_, err = z.Write(names)
+	for i := 0; i < len(ticks) && err == nil; i++ {
+		_, err = z.Write(ticks[i].data)
+	}
+	if err = errors.Join(err, z.Close()); err != nil {
 		return fmt.Errorf("cannot write health data: %w", err)
 	}
 	return nil
@@ -78,36 +96,91 @@ func (s *Segment) Encode(w io.Writer) error {
 
 // Decode parses an archive file of evidence. For invalid content, the error wraps [ErrInvalidFile].
 func Decode(r io.Reader) (*Segment, error) {
+	f, err := openSegment(r)
+	if err != nil {
+		return nil, err
+	}
+	s := &Segment{Incarnation: f.Incarnation, Instances: slices.Collect(f.instances()), Ticks: slices.Collect(f.ticks())}
+	if f.err != nil {
+		return nil, f.err
+	}
+	return s, nil
+}
+
+// segmentReader decodes an archive file, whose checksum is verified, one tick at a time.
+type segmentReader struct {
+	segmentHeader
+	names, body []byte // the encoded instances and ticks
+	err         error  // set if an iteration over the ticks found invalid content
+}
+
+var errTruncated = fmt.Errorf("%w: contents are truncated", ErrInvalidFile)
+
+func openSegment(r io.Reader) (*segmentReader, error) {
 	all, err := io.ReadAll(io.LimitReader(r, maxFileBytes))
 	if err != nil {
 		return nil, fmt.Errorf("cannot read file contents: %w", err)
 	}
 	line, packed, ok := bytes.Cut(all, []byte{'\n'})
-	var h segmentHeader
-	if !ok || len(line) > maxHeaderBytes || json.Unmarshal(line, &h) != nil || h.Format != fileFormat {
+	s := &segmentReader{}
+	if !ok || len(line) > maxHeaderBytes || json.Unmarshal(line, &s.segmentHeader) != nil || s.Format != fileFormat {
 		return nil, fmt.Errorf("%w: missing or unsupported header, expected format %q", ErrInvalidFile, fileFormat)
 	}
-	z, err := zstd.NewReader(bytes.NewReader(packed), zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(maxFileBytes))
+	z, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(maxFileBytes))
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrInvalidFile, err)
 	}
 	defer z.Close()
-	plain, err := io.ReadAll(z)
-	if err != nil {
+	if s.names, err = z.DecodeAll(packed, nil); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrInvalidFile, err)
 	}
-	s := &Segment{Incarnation: h.Incarnation, Instances: h.Instances}
-	d := decoder{b: plain}
-	for len(d.b) > 0 {
-		s.Ticks = append(s.Ticks, d.readTick())
-		if d.failed {
-			return nil, fmt.Errorf("%w: contents are truncated", ErrInvalidFile)
-		}
+	d := decoder{b: s.names}
+	for range d.readLength() {
+		d.readUvarint()
+		d.readBytes(d.readLength())
+		d.readBytes(d.readLength())
 	}
-	if len(s.Ticks) == 0 || s.Ticks[0].Number != h.First || s.Ticks[len(s.Ticks)-1].Number != h.Last {
-		return nil, fmt.Errorf("%w: contents do not match the header, which lists records %d to %d", ErrInvalidFile, h.First, h.Last)
+	if s.body = d.b; d.failed {
+		return nil, errTruncated
 	}
 	return s, nil
+}
+
+func (s *segmentReader) instances() iter.Seq[InstanceRef] {
+	return func(yield func(InstanceRef) bool) {
+		d := decoder{b: s.names}
+		for range d.readLength() {
+			if !yield(InstanceRef{uint32(d.readUvarint()), d.readText(), d.readText()}) {
+				return
+			}
+		}
+	}
+}
+
+func (s *segmentReader) ticks() iter.Seq[Tick] {
+	return func(yield func(Tick) bool) {
+		d, n, last := decoder{b: s.body}, 0, int64(0)
+		for ; len(d.b) > 0; n++ {
+			t := d.readTick()
+			if d.failed {
+				s.err = errTruncated
+				return
+			}
+			if n == 0 && t.Number != s.First {
+				break
+			}
+			if last = t.Number; !yield(t) {
+				return
+			}
+		}
+		if n == 0 || last != s.Last {
+			s.err = fmt.Errorf("%w: contents do not match the header, which lists records %d to %d", ErrInvalidFile, s.First, s.Last)
+		}
+	}
+}
+
+func appendText(b []byte, s string) []byte {
+	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 
 // appendTick appends the binary encoding of one tick of health evidence to b.
@@ -161,8 +234,7 @@ func appendUvarints[T uint32 | uint64](b []byte, numbers ...T) []byte {
 func appendClientFailures(b []byte, failures outcome.FailuresByClient) []byte {
 	b = binary.AppendUvarint(b, uint64(len(failures)))
 	for _, s := range failures {
-		b = binary.AppendUvarint(b, uint64(len(s.Identity)))
-		b = append(b, s.Identity...)
+		b = appendText(b, s.Identity)
 		b = appendUvarints(b, s.Results, s.Failed, s.Compared, s.ExpectedMilliFailures)
 	}
 	return b
@@ -187,8 +259,7 @@ func appendCallerFault(b []byte, c *eligibility.CallerFault) []byte {
 		return b
 	}
 	b = append(b, boolByte(c.Revision))
-	b = binary.AppendUvarint(b, uint64(len(c.Caller)))
-	b = append(b, c.Caller...)
+	b = appendText(b, c.Caller)
 	return appendUvarints(b, c.Results, c.Failed)
 }
 
@@ -225,6 +296,16 @@ func (d *decoder) readBytes(n int) []byte {
 	return out
 }
 
+func (d *decoder) readText() string { return string(d.readBytes(d.readLength())) }
+
+// readList reads the length of a list and makes room for it in *list.
+func readList[S ~[]T, T any](d *decoder, list *S) int {
+	const maxReserved = 1 << 16 // the length is not trusted
+	n := d.readLength()
+	*list = slices.Grow(*list, min(n, maxReserved))
+	return n
+}
+
 // readLength reads a list length, which cannot exceed the number of remaining bytes.
 func (d *decoder) readLength() int {
 	n := d.readUvarint()
@@ -243,7 +324,7 @@ func (d *decoder) readTick() (t Tick) {
 	}
 	d.b, t.Number = d.b[size:], number
 	t.NewLeader = d.readBytes(1)[0] == 1
-	for range d.readLength() {
+	for range readList(d, &t.Instances) {
 		t.Instances = append(t.Instances, d.readInstanceEvidence())
 		if d.failed {
 			break
@@ -254,7 +335,7 @@ func (d *decoder) readTick() (t Tick) {
 
 func (d *decoder) readInstanceEvidence() InstanceEvidence {
 	r := InstanceEvidence{Instance: uint32(d.readUvarint())}
-	for range d.readLength() {
+	for range readList(d, &r.Probes) {
 		p := eligibility.Probe{Prober: uint32(d.readUvarint())}
 		two := d.readBytes(2)
 		p.Result, p.Suspect = eligibility.ProbeResult(two[0]), two[1] == 1
@@ -276,7 +357,7 @@ func (d *decoder) readInstanceEvidence() InstanceEvidence {
 		}
 		o.Unanswered, o.PeerResults, o.PeerFailed = uint32(d.readUvarint()), uint32(d.readUvarint()), uint32(d.readUvarint())
 		for range d.readLength() {
-			s := outcome.ClientFailures{Identity: string(d.readBytes(d.readLength()))}
+			s := outcome.ClientFailures{Identity: d.readText()}
 			s.Results, s.Failed, s.Compared, s.ExpectedMilliFailures = d.readUvarint(), d.readUvarint(), d.readUvarint(), d.readUvarint()
 			o.TopFailingClients = append(o.TopFailingClients, s)
 		}
@@ -286,13 +367,13 @@ func (d *decoder) readInstanceEvidence() InstanceEvidence {
 		r.Latency = append(r.Latency, d.readLatency())
 	}
 	if d.readBytes(1)[0] == 1 {
-		r.CallerFault = &eligibility.CallerFault{Revision: d.readBytes(1)[0] == 1, Caller: string(d.readBytes(d.readLength()))}
+		r.CallerFault = &eligibility.CallerFault{Revision: d.readBytes(1)[0] == 1, Caller: d.readText()}
 		r.CallerFault.Results, r.CallerFault.Failed = uint32(d.readUvarint()), uint32(d.readUvarint())
 	}
 	if d.readBytes(1)[0] == 1 {
 		r.Stats = &outcome.Stats{Requests: uint32(d.readUvarint()), Errors: uint32(d.readUvarint())}
 		r.Stats.BusyMicros, r.Stats.Overdue = d.readUvarint(), uint32(d.readUvarint())
-		for range d.readLength() {
+		for range readList(d, &r.Stats.Latency) {
 			r.Stats.Latency = append(r.Stats.Latency, d.readUvarint())
 		}
 	}
@@ -302,12 +383,12 @@ func (d *decoder) readInstanceEvidence() InstanceEvidence {
 func (d *decoder) readLatency() outcome.Latency {
 	head := d.readBytes(4)
 	x := outcome.Latency{Seconds: head[0], OtherZones: head[1] == 1, Newer: head[2] == 1, SoleClient: head[3] == 1}
-	for range d.readLength() {
+	for range readList(d, &x.Own) {
 		s := outcome.LatencySamples{Bucket: d.readBytes(1)[0]}
 		s.FromGateways, s.FromOthers, s.Reporters = uint16(d.readUvarint()), uint16(d.readUvarint()), outcome.ClientSet(d.readUvarint())
 		x.Own = append(x.Own, s)
 	}
-	for range d.readLength() {
+	for range readList(d, &x.Peers) {
 		x.Peers = append(x.Peers, d.readUvarint())
 	}
 	return x

@@ -27,12 +27,16 @@ type InstanceEvidence struct {
 
 // EndTick ends the current tick, returns its evidence, and starts the next tick.
 func (c *Collector) EndTick() Tick {
+	c.sealing.Lock()
+	defer c.sealing.Unlock()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	t := Tick{Number: c.tick, NewLeader: c.tick == c.firstTick}
 	t.Instances, c.early = slices.Grow(c.early, c.lastTickSize+c.lastTickSize/16), nil
 	for _, s := range c.services {
 		t.Instances = c.emitService(s, t.Instances)
+		c.mu.Unlock() // see Collector.sealing
+		c.mu.Lock()
 	}
 	if c.lastTickSize = len(t.Instances); c.lastTickSize == 0 {
 		t.Instances = nil
@@ -103,6 +107,8 @@ func (c *Collector) emitService(s *service, out []InstanceEvidence) []InstanceEv
 // be ejected before the tick ends. If accept returns true, the instance's evidence for this tick is
 // final, and later reports count towards the next tick.
 func (c *Collector) EmitEarly(accept func(InstanceEvidence) bool) {
+	c.sealing.Lock()
+	defer c.sealing.Unlock()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	refusals := c.countExclusiveRefusals()

@@ -175,8 +175,11 @@ func (a *Archiver) archiveExcess(ctx context.Context) error {
 	now := a.Tick()
 	var errs []error
 	for _, name := range a.Writer.servicesWithRecords() {
-		if excess := a.Writer.archivable(name, now, a.Registered); len(excess) > 0 {
-			errs = append(errs, a.archive(ctx, name, excess))
+		for batch := range slices.Chunk(a.Writer.archivable(name, now, a.Registered), maxWritesPerCommit) {
+			if err := a.archive(ctx, name, batch); err != nil {
+				errs = append(errs, err)
+				break
+			}
 		}
 	}
 	policies, err := a.policyChanges(ctx)
@@ -225,7 +228,7 @@ func (a *Archiver) archive(ctx context.Context, service string, refs []recordRef
 		writes = append(writes, store.Write{Key: d.Key, Expect: d.Version, Delete: true})
 	}
 	if len(docs) == 0 {
-		a.Writer.removeFromIndex(refs)
+		a.Writer.removeFromIndex(service, refs)
 		return nil
 	}
 	if err := a.Writer.commit(ctx, nil); err != nil { // verifies leadership
@@ -237,7 +240,7 @@ func (a *Archiver) archive(ctx context.Context, service string, refs []recordRef
 	if err := a.Writer.commit(ctx, writes); err != nil {
 		return fmt.Errorf("cannot delete archived records from the store: %w", err)
 	}
-	a.Writer.removeFromIndex(refs)
+	a.Writer.removeFromIndex(service, refs)
 	return nil
 }
 

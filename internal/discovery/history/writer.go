@@ -8,6 +8,7 @@ import (
 	"hash/maphash"
 	"log/slog"
 	"maps"
+	"math"
 	"slices"
 	"strings"
 	"sync"
@@ -26,7 +27,11 @@ const (
 	// MaxStoredTransitions is how many verdict changes per service stay in the store after archiving.
 	// Each registered instance's last change also stays, because a new leader resumes from it.
 	MaxStoredTransitions = 500
-	MaxExcessTransitions = 50 // allowed above the maximum before archiving starts
+	// maxRegionTransitions lowers that limit if there are many services, because a new leader reads every
+	// stored change.
+	maxRegionTransitions   = 25_000
+	MaxExcessTransitions   = 50 // allowed above the maximum before archiving starts
+	minArchivedTransitions = 40 // per file, unless they are old
 	// maxPendingRecords limits the verdict changes held in memory while the store is unavailable.
 	maxPendingRecords  = 10_000
 	maxPendingDocs     = 1000 // the same limit for other documents, such as audit entries
@@ -57,6 +62,7 @@ type Writer struct {
 	wake              chan struct{}                    // capacity 1
 	storedRecords     map[string][]recordRef           // by service, oldest first
 	lastChanges       map[string]map[string]lastChange // by service, then by instance ID
+	queuedCount       uint64                           // number of the latest record
 	dropped           uint64                           // records lost because the queue was full
 	lateCount         uint64                           // records that took effect before they were stored
 }
@@ -64,7 +70,8 @@ type Writer struct {
 // pendingRecord is a verdict change that is waiting to be stored.
 type pendingRecord struct {
 	Record
-	writtenAsLate bool // the last write marked the change as stored only after it took effect
+	number        uint64 // position among all queued records
+	writtenAsLate bool   // the last write marked the change as stored only after it took effect
 }
 
 // lastChange identifies an instance's latest stored verdict change.
@@ -116,8 +123,8 @@ func (wr *Writer) ChangedAt(service, instance string) time.Time {
 
 // QueueAndWait calls Queue and waits up to maxCommitWait for the writes to be stored.
 func (wr *Writer) QueueAndWait(ctx context.Context, records []Record) {
-	written, queued := wr.Queue(records)
-	if !queued {
+	written, last := wr.queue(records)
+	if written == nil {
 		return
 	}
 	timer := time.NewTimer(maxCommitWait)
@@ -125,7 +132,7 @@ func (wr *Writer) QueueAndWait(ctx context.Context, records []Record) {
 	select {
 	case <-written:
 	case <-timer.C:
-		wr.markPendingLate()
+		wr.markLate(last)
 	case <-ctx.Done():
 	}
 }
@@ -133,10 +140,16 @@ func (wr *Writer) QueueAndWait(ctx context.Context, records []Record) {
 // Queue starts storing the records and all staged writes. It returns a channel that is closed once
 // they are stored, or nil and false if there is nothing new to store.
 func (wr *Writer) Queue(records []Record) (written <-chan struct{}, queued bool) {
+	written, _ = wr.queue(records)
+	return written, written != nil
+}
+
+// queue implements Queue, and also returns the number of the latest record.
+func (wr *Writer) queue(records []Record) (written <-chan struct{}, last uint64) {
 	wr.mu.Lock()
 	defer wr.mu.Unlock()
 	if len(records) == 0 && !wr.needsCommit {
-		return nil, false
+		return nil, 0
 	}
 	wr.needsCommit = false
 	select {
@@ -145,14 +158,15 @@ func (wr *Writer) Queue(records []Record) (written <-chan struct{}, queued bool)
 	default: // earlier writes are pending
 	}
 	for _, x := range records {
-		wr.pendingRecords = append(wr.pendingRecords, &pendingRecord{Record: x})
+		wr.queuedCount++
+		wr.pendingRecords = append(wr.pendingRecords, &pendingRecord{Record: x, number: wr.queuedCount})
 	}
 	if excess := len(wr.pendingRecords) - maxPendingRecords; excess > 0 && excess <= len(wr.pendingRecords)-wr.recordsInFlight {
 		wr.pendingRecords = slices.Delete(wr.pendingRecords, wr.recordsInFlight, wr.recordsInFlight+excess)
 		wr.dropped += uint64(excess)
 	}
 	notify.Signal(wr.wake)
-	return wr.written, true
+	return wr.written, wr.queuedCount
 }
 
 // Stored returns a channel that is closed once everything queued so far is stored.
@@ -162,12 +176,13 @@ func (wr *Writer) Stored() <-chan struct{} {
 	return wr.written
 }
 
-// markPendingLate notes in each pending record that the change took effect before it was stored.
-func (wr *Writer) markPendingLate() {
+// markLate notes in the pending records up to the given number that the change took effect before it
+// was stored.
+func (wr *Writer) markLate(last uint64) {
 	wr.mu.Lock()
 	defer wr.mu.Unlock()
 	for _, w := range wr.pendingRecords {
-		if !w.StoredLate {
+		if !w.StoredLate && w.number <= last {
 			w.StoredLate = true
 			wr.lateCount++
 		}
@@ -198,30 +213,43 @@ func (wr *Writer) commitNextBatch(ctx context.Context) (morePending bool) {
 	err := wr.commit(ctx, writes)
 	if err != nil && ctx.Err() == nil {
 		wr.log.Warn("cannot store instances and their health changes; retrying", "writes", len(writes), "error", err)
-		wr.markPendingLate()
+		wr.markLate(math.MaxUint64)
 		retry.Sleep(ctx, commitRetryDelay)
 	}
 	return wr.finishBatch(err == nil)
 }
 
+// nextBatch encodes the next writes. It does so without the lock, for which the engine would wait.
 func (wr *Writer) nextBatch() (writes []store.Write) {
+	records, docs, instances := wr.startBatch()
+	for i := range records {
+		writes = append(writes, records[i].toStoreWrite())
+	}
+	writes = append(writes, docs...)
+	for id, w := range instances {
+		writes = append(writes, w.toStoreWrite(id))
+	}
+	return writes
+}
+
+// startBatch marks the next writes as in flight, and returns them.
+func (wr *Writer) startBatch() (records []Record, docs []store.Write, instances map[string]instanceWrite) {
 	wr.mu.Lock()
 	defer wr.mu.Unlock()
 	wr.recordsInFlight = min(len(wr.pendingRecords), maxWritesPerCommit)
-	for _, w := range wr.pendingRecords[:wr.recordsInFlight] {
-		w.writtenAsLate = w.StoredLate
-		writes = append(writes, w.toStoreWrite())
+	records = make([]Record, wr.recordsInFlight)
+	for i, w := range wr.pendingRecords[:wr.recordsInFlight] {
+		records[i], w.writtenAsLate = w.Record, w.StoredLate
 	}
-	wr.docsInFlight = min(len(wr.pendingDocs), maxWritesPerCommit-len(writes))
-	writes = append(writes, wr.pendingDocs[:wr.docsInFlight]...)
+	wr.docsInFlight = min(len(wr.pendingDocs), maxWritesPerCommit-len(records))
 	wr.instancesInFlight = map[string]instanceWrite{}
 	for id, w := range wr.pendingInstances {
-		if len(writes) == maxWritesPerCommit {
+		if len(records)+wr.docsInFlight+len(wr.instancesInFlight) == maxWritesPerCommit {
 			break
 		}
-		writes, wr.instancesInFlight[id] = append(writes, w.toStoreWrite(id)), w
+		wr.instancesInFlight[id] = w
 	}
-	return writes
+	return records, slices.Clone(wr.pendingDocs[:wr.docsInFlight]), wr.instancesInFlight
 }
 
 // finishBatch dequeues the in-flight writes if they were committed, and reports whether any remain.
@@ -330,14 +358,16 @@ func (wr *Writer) StageDelete(id string) {
 // archivable returns a service's records that exceed the count or age limit. It excludes each
 // registered instance's last record, from which a new leader resumes.
 func (wr *Writer) archivable(service string, nowTick int64, registered func(id string) bool) (excess []recordRef) {
-	list := wr.recordRefs(service)
-	last := map[string]string{} // record name by instance ID
+	list, limit := wr.recordRefs(service), wr.storedLimit()
+	n, old := 0, false
+	if len(list) > limit+MaxExcessTransitions {
+		n = len(list) - limit
+	} else if len(list) == 0 || nowTick-list[0].tick <= ArchiveTriggerAgeSeconds {
+		return nil
+	}
+	last := make(map[string]string, len(list)) // record name by instance ID
 	for _, e := range list {
 		last[e.instance] = e.key.Name
-	}
-	n, old := 0, false
-	if len(list) > MaxStoredTransitions+MaxExcessTransitions {
-		n = len(list) - MaxStoredTransitions
 	}
 	for i, e := range list {
 		needed := last[e.instance] == e.key.Name && registered(e.instance)
@@ -345,10 +375,17 @@ func (wr *Writer) archivable(service string, nowTick int64, registered func(id s
 			excess, old = append(excess, e), old || nowTick-e.tick > ArchiveTriggerAgeSeconds
 		}
 	}
-	if n == 0 && !old {
+	if len(excess) < minArchivedTransitions && !old { // a large service would get a tiny file in every round
 		return nil
 	}
-	return excess[:min(len(excess), maxWritesPerCommit)]
+	return excess
+}
+
+// storedLimit returns how many verdict changes per service stay in the store.
+func (wr *Writer) storedLimit() int {
+	wr.mu.Lock()
+	defer wr.mu.Unlock()
+	return min(MaxStoredTransitions, maxRegionTransitions/max(len(wr.storedRecords), 1))
 }
 
 // recordRefs lists a service's stored records, oldest first.
@@ -358,20 +395,22 @@ func (wr *Writer) recordRefs(service string) []recordRef {
 	return append([]recordRef(nil), wr.storedRecords[service]...)
 }
 
-func (wr *Writer) removeFromIndex(deleted []recordRef) {
+func (wr *Writer) removeFromIndex(service string, deleted []recordRef) {
 	wr.mu.Lock()
 	defer wr.mu.Unlock()
 	gone := map[string]bool{} // by record name
 	for _, e := range deleted {
 		gone[e.key.Name] = true
 	}
-	for name, list := range wr.storedRecords {
-		wr.storedRecords[name] = slices.DeleteFunc(list, func(e recordRef) bool { return gone[e.key.Name] })
-		maps.DeleteFunc(wr.lastChanges[name], func(_ string, x lastChange) bool { return gone[x.recordName] })
-		if len(wr.storedRecords[name]) == 0 {
-			delete(wr.storedRecords, name)
-			delete(wr.lastChanges, name)
+	wr.storedRecords[service] = slices.DeleteFunc(wr.storedRecords[service], func(e recordRef) bool { return gone[e.key.Name] })
+	for _, e := range deleted {
+		if wr.lastChanges[service][e.instance].recordName == e.key.Name {
+			delete(wr.lastChanges[service], e.instance)
 		}
+	}
+	if len(wr.storedRecords[service]) == 0 {
+		delete(wr.storedRecords, service)
+		delete(wr.lastChanges, service)
 	}
 }
 

@@ -78,11 +78,11 @@ func (inv *Inventory) compareListing(sc *scope, useCache bool, status *ScopeStat
 	if !sc.failingSince.IsZero() {
 		status.Lag += time.Since(sc.failingSince)
 	}
-	if useCache && sc.cachedSummary != nil {
-		status.Listed, status.Registered = sc.cachedSummary.running, sc.cachedSummary.running
+	if useCache && sc.isSynced() {
+		status.Listed, status.Registered = sc.summary.running, sc.summary.running
 		return nil
 	}
-	status.Listed, status.Registered = inv.summarize(sc).running, len(inv.runningInstances(sc.scopeID))
+	status.Listed, status.Registered = countRunning(sc.instances()), len(inv.runningInstances(sc.scopeID))
 	if sc.listing.Partial {
 		return nil
 	}

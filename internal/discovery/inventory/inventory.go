@@ -3,6 +3,7 @@
 package inventory
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"slices"
@@ -46,14 +47,14 @@ type Config struct {
 	Route     func(service string) routetable.Route
 	Contract  func(service string) eligibility.Contract
 	Persist   func(context.Context, registry.Instance) error
-	Wake      func() // requests publication before the next tick
+	Wake      func(deployed bool) // requests publication of a source's exits before the next tick
 	OnChange  func(registry.Instance)
 	OnRemove  func(registry.Instance)
 	OnUnready func(numericID uint32, at time.Time) // called when a previously ready instance reports unready or draining
 }
 
 // Inventory keeps the leader's registry in line with the instances that hosts and other sources
-// report. Callers must hold Config.Lock, except for Start and Refresh.
+// report. Callers must hold Config.Lock, except for Start, Refresh and RefreshExits.
 type Inventory struct {
 	cfg                 Config
 	reg                 *registry.Registry
@@ -62,6 +63,7 @@ type Inventory struct {
 	plannedStops        map[string]int64          // tick at which the stop was planned, by instance ID
 	withPendingRemovals map[string]bool           // services that may have missing instances awaiting a second check
 	changedServices     map[string]bool           // services whose instances changed since TakeExternalRevisions
+	unchecked           []*scope                  // those whose lists changed since NewlyExited
 	deferredRemovals    uint64                    // times that a missing instance was kept for a second check
 }
 
@@ -149,23 +151,35 @@ func (inv *Inventory) Refresh(isTick bool) {
 	}
 }
 
+// RefreshExits asks either the sources of deployed instances or the others for current instance lists.
+func (inv *Inventory) RefreshExits(deployed bool) {
+	for _, s := range inv.sinks {
+		if s.refresh != nil && s.traits.Deployed == deployed {
+			s.refresh(false)
+		}
+	}
+}
+
 // Tick updates the registry from the sources' instance lists that have changed. For unchanged lists,
-// it resubmits the instances' readiness so that it does not become stale.
+// it resubmits the instances' readiness so that it does not become stale. It releases Config.Lock
+// between lists, so that a mass change does not delay other callers.
 func (inv *Inventory) Tick() {
 	now := inv.cfg.Eval.Now() + 1
 	for _, s := range inv.sinks {
 		inv.markExcludedGone(s)
 		for _, sc := range s.scopes {
-			if sc.cachedSummary != nil {
-				inv.cfg.Ingest.AddSelfReports(sc.cachedSummary.ready)
-				inv.submitAllReadiness(sc, sc.cachedSummary.unready)
+			if sc.isSynced() {
+				inv.resubmitReadiness(sc)
 			}
 		}
 	}
 	for _, sc := range inv.unsyncedScopes() {
-		if !sc.listing.Partial {
+		current := inv.sinkOf(registry.Instance{Source: sc.source}).scopes[sc.name] == sc
+		if current && !sc.listing.Partial {
 			inv.applyListing(sc, now)
 		}
+		inv.cfg.Lock.Unlock()
+		inv.cfg.Lock.Lock()
 	}
 	for id, since := range inv.plannedStops {
 		if x, known := inv.reg.Get(id); !known || now-since > PlannedStopTicks {
@@ -184,7 +198,7 @@ func (inv *Inventory) ApplyOrchestratorListings() {
 			continue
 		}
 		for _, sc := range s.scopes {
-			if sc.cachedSummary == nil && !sc.listing.Partial {
+			if !sc.isSynced() && !sc.listing.Partial {
 				inv.applyListing(sc, inv.cfg.Eval.Now()+1)
 			}
 		}
@@ -211,9 +225,8 @@ func (inv *Inventory) markExcludedGone(s *sourceSink) {
 func (inv *Inventory) removeExited(nowTick int64) {
 	for _, x := range inv.reg.Gone() {
 		state, sc := inv.ensureState(x.ID), inv.sinkOf(x).scopes[x.Scope]
-		same := func(i source.Instance) bool { return i.ID == x.ID }
 		switch {
-		case sc != nil && slices.ContainsFunc(sc.instances(), same):
+		case sc != nil && sc.lists(x.ID):
 			state.unlistedAt = 0
 		case state.unlistedAt == 0:
 			state.unlistedAt = nowTick
@@ -237,25 +250,51 @@ func (inv *Inventory) put(x registry.Instance) {
 	inv.cfg.OnChange(x)
 }
 
-// Invalidate makes the next tick reprocess inst and the instances that are reported together with it.
-// Call it when a setting that affects them changes, such as the health contract.
+// Invalidate makes the next tick reprocess inst.
+// Call it when a setting that affects it changes, such as the health contract.
 func (inv *Inventory) Invalidate(inst registry.Instance) {
-	if sc := inv.sinkOf(inst).scopes[inst.Scope]; sc != nil {
-		sc.cachedSummary = nil
+	if sc := inv.sinkOf(inst).scopes[inst.Scope]; sc != nil && sc.summary != nil {
+		if sc.invalid == nil {
+			sc.invalid = map[string]bool{}
+		}
+		sc.invalid[inst.ID] = true
 	}
 }
 
-// NewlyExited returns the instances that a source reports as exited but the registry still has running.
+// NewlyExited returns the instances that a source has reported as exited since the last call, but that
+// the registry still has running. That includes those that a host omits because they have exited.
 func (inv *Inventory) NewlyExited() (out []registry.Instance) {
-	for _, sc := range inv.unsyncedScopes() {
-		for _, i := range sc.instances() {
-			if x, _ := inv.reg.Get(i.ID); i.Gone && !x.Gone && sc.contains(x) {
+	for _, sc := range inv.unchecked {
+		sc.unchecked = false
+		add := func(id string, exited func(registry.Instance) bool) {
+			if x, _ := inv.reg.Get(id); !x.Gone && sc.contains(x) && exited(x) {
 				x.Gone, x.Listening = true, false
 				out = append(out, x)
 			}
 		}
+		instances := sc.instances()
+		for i := range instances {
+			if instances[i].Gone {
+				add(instances[i].ID, func(registry.Instance) bool { return true })
+			}
+		}
+		if sc.deployed && sc.summary != nil && sc.listing.ExitExpected != nil {
+			_, omitted := sc.changes()
+			for _, id := range omitted {
+				add(id, sc.listing.ExitExpected)
+			}
+		}
 	}
+	inv.unchecked = nil
+	slices.SortStableFunc(out, func(a, b registry.Instance) int { return cmp.Compare(a.Scope, b.Scope) })
 	return out
+}
+
+// listChanged records that a scope's instance list differs from the last one.
+func (inv *Inventory) listChanged(sc *scope) {
+	if sc.changed = true; !sc.unchecked {
+		sc.unchecked, inv.unchecked = true, append(inv.unchecked, sc)
+	}
 }
 
 // PlanStop marks an instance as terminating before it is stopped. After PlannedStopTicks, the state
@@ -295,9 +334,12 @@ func (inv *Inventory) markTerminating(x registry.Instance) bool {
 // AwaitsReports reports whether any of a service's instances was loaded from the store and has not
 // yet been reported to this leader.
 func (inv *Inventory) AwaitsReports(service string) bool {
-	return slices.ContainsFunc(inv.reg.ByService(service), func(x registry.Instance) bool {
-		return !x.Gone && inv.ensureState(x.ID).awaitingReport
-	})
+	for x := range inv.reg.InService(service) {
+		if !x.Gone && inv.ensureState(x.ID).awaitingReport {
+			return true
+		}
+	}
+	return false
 }
 
 // OutcomesOnly reports whether outcomes are a service's only possible evidence, because its source

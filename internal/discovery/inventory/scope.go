@@ -3,6 +3,7 @@ package inventory
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"reflect"
 	"slices"
 	"time"
@@ -33,24 +34,86 @@ type scope struct {
 	listing        source.Listing
 	pendingUpdates []source.Instance // single-instance changes not yet merged into listing
 	failingSince   time.Time
-	checkedSerial  uint64          // listing.Serial at the last check for missing instances
-	checkedAt      int64           // tick of the last check for missing instances
-	cachedSummary  *listingSummary // nil until the registry matches listing
+	checkedSerial  uint64 // listing.Serial at the last check for missing instances
+	checkedAt      int64  // tick of the last check for missing instances
+
+	// summary describes the last list that the registry matched. If it is nil, the whole list must be
+	// applied. Otherwise only the differences from that list, and the invalid instances, must be.
+	summary *listingSummary
+	changed bool            // listing has been replaced since
+	invalid map[string]bool // IDs of instances whose registry entry or settings have changed since
+
+	unchecked bool // the scope is in Inventory.unchecked
 }
+
+// isSynced reports whether the registry is known to match the scope's list.
+func (sc *scope) isSynced() bool { return sc.summary != nil && !sc.changed && len(sc.invalid) == 0 }
 
 // listingSummary holds the running instances of one instance list, grouped by readiness. It is cached
-// so that an unchanged list need not be reprocessed in every tick.
+// so that unchanged instances need not be reprocessed in every tick.
 type listingSummary struct {
-	running int
-	ready   []evidence.SelfReport // prebuilt evidence that each of these instances is ready
-	unready []source.Instance     // reprocessed every tick, so that Config.OnUnready is called for each
+	instances []source.Instance // the list
+	running   int
+	ready     []evidence.SelfReport // prebuilt evidence that each of these instances is ready; immutable
+	unready   []source.Instance     // reprocessed every tick, so that Config.OnUnready is called for each
 }
 
-// sameListing reports whether a and b have equal metadata and share one Instances slice in memory.
-func sameListing(a, b source.Listing) bool {
-	x, y := a.Instances, b.Instances
-	return a.Partial == b.Partial && a.Serial == b.Serial && a.ReadinessCurrent == b.ReadinessCurrent &&
-		len(x) == len(y) && (len(x) == 0 || &x[0] == &y[0])
+func sameMetadata(a, b source.Listing) bool {
+	return a.Partial == b.Partial && a.Serial == b.Serial && a.ReadinessCurrent == b.ReadinessCurrent
+}
+
+// sameSlice reports whether a and b are the same slice in memory.
+func sameSlice(a, b []source.Instance) bool {
+	return len(a) == len(b) && (len(a) == 0 || &a[0] == &b[0])
+}
+
+func equalInstances(a, b *source.Instance) bool {
+	x, y := &a.Readiness, &b.Readiness
+	return a.Instance == b.Instance && a.RevisionUID == b.RevisionUID && x.State == y.State && x.Detail == y.Detail &&
+		x.SelfReport.Unready == y.SelfReport.Unready && x.SelfReport.Draining == y.SelfReport.Draining &&
+		slices.Equal(x.SelfReport.Dependencies, y.SelfReport.Dependencies)
+}
+
+// changes returns the listed instances that are new, different or invalid since sc.summary, and the IDs
+// of those that are no longer listed.
+func (sc *scope) changes() (changed []source.Instance, omitted []string) {
+	old, current := sc.summary.instances, sc.instances()
+	before := make(map[string]*source.Instance, len(old))
+	for id := range sc.invalid {
+		before[id] = nil
+	}
+	for i := range old {
+		if !sc.invalid[old[i].ID] {
+			before[old[i].ID] = &old[i]
+		}
+	}
+	for i := range current {
+		x := &current[i]
+		if was := before[x.ID]; was == nil || was != x && !equalInstances(was, x) {
+			changed = append(changed, *x)
+		}
+		delete(before, x.ID)
+	}
+	return changed, slices.Sorted(maps.Keys(before))
+}
+
+func (sc *scope) lists(id string) bool {
+	instances := sc.instances()
+	for i := range instances {
+		if instances[i].ID == id {
+			return true
+		}
+	}
+	return false
+}
+
+func countRunning(instances []source.Instance) (n int) {
+	for i := range instances {
+		if !instances[i].Gone {
+			n++
+		}
+	}
+	return n
 }
 
 // instances returns the last full instance list, updated with the single changes reported since.
@@ -74,7 +137,7 @@ func (sc *scope) instances() []source.Instance {
 func (inv *Inventory) unsyncedScopes() (out []*scope) {
 	for _, s := range inv.sinks {
 		for _, sc := range s.scopes {
-			if sc.cachedSummary == nil {
+			if !sc.isSynced() {
 				out = append(out, sc)
 			}
 		}
@@ -93,37 +156,97 @@ func (inv *Inventory) mayUpdate(reporter scopeID, inst source.Instance) bool {
 // applyListing updates the registry from the latest instance list of one host or other group. It also
 // records each instance's readiness as evidence.
 func (inv *Inventory) applyListing(sc *scope, nowTick int64) {
+	if sc.summary == nil || !inv.applyChanges(sc, nowTick) {
+		sc.summary = nil
+		inv.applyWholeListing(sc, nowTick)
+	}
+	sc.changed, sc.invalid = false, nil
+}
+
+// applyChanges applies only the differences from the last list that the registry matched. It does
+// nothing and returns false if they include an unexpected removal, or another reporter's instance.
+func (inv *Inventory) applyChanges(sc *scope, nowTick int64) bool {
+	changed, omitted := sc.changes()
+	var gone []registry.Instance
+	for _, id := range omitted {
+		if x, _ := inv.reg.Get(id); sc.contains(x) && !x.Gone {
+			if !inv.exitExpected(sc, x) {
+				return false
+			}
+			x.Gone, x.MissedListings = true, 0
+			gone = append(gone, x)
+		}
+	}
+	for i := range changed {
+		if x := inv.reg.Peek(changed[i].ID); x != nil && !sc.contains(*x) {
+			return false
+		}
+		omitted = append(omitted, changed[i].ID)
+	}
+	summary := inv.summaryWithout(sc.summary, omitted)
+	for _, x := range inv.admit(sc, changed, nowTick) {
+		if row, differs := inv.reg.Put(x); differs {
+			inv.put(row)
+		}
+	}
+	inv.putGone(sc, gone)
+	if sc.listing.ReadinessCurrent {
+		inv.cfg.Ingest.AddSelfReports(summary.ready)
+		inv.submitAllReadiness(sc, summary.unready)
+		inv.submitAllReadiness(sc, changed)
+	}
+	sc.summary = inv.addToSummary(summary, sc, changed)
+	return true
+}
+
+// admit returns the registry entries of those of the listed instances that sc may update.
+func (inv *Inventory) admit(sc *scope, instances []source.Instance, nowTick int64) (out []registry.Instance) {
+	for _, i := range instances {
+		if !inv.mayUpdate(sc.scopeID, i) {
+			continue
+		}
+		if inv.reg.Peek(i.ID) == nil && sc.deployed && slices.Contains(inv.cfg.Deployments.StoppingSlots(i.Service), i.Slot) {
+			inv.plannedStops[i.ID] = nowTick // a stop command may already be in flight
+		}
+		inv.ensureState(i.ID).awaitingReport = false
+		out = append(out, inv.toRegistryInstance(sc.scopeID, sc.deployed, i))
+	}
+	return out
+}
+
+// exitExpected reports whether an instance that sc no longer lists is known to have stopped.
+func (inv *Inventory) exitExpected(sc *scope, x registry.Instance) bool {
+	return x.Terminating || sc.deployed && inv.ensureState(x.ID).awaitingReport ||
+		sc.listing.ExitExpected != nil && sc.listing.ExitExpected(x)
+}
+
+// putGone records the removal of instances that sc no longer lists.
+func (inv *Inventory) putGone(sc *scope, gone []registry.Instance) {
+	for _, x := range gone {
+		inv.put(x)
+	}
+	// An intended or confirmed removal may empty the view. Clients would otherwise keep its last endpoints, and send
+	// traffic to addresses that were given up.
+	for _, x := range gone {
+		if !sc.deployed {
+			inv.cfg.Eval.ConfirmRemoval(x.Service)
+		}
+	}
+}
+
+func (inv *Inventory) applyWholeListing(sc *scope, nowTick int64) {
 	l := registry.Listing{Source: sc.source, Scope: sc.name}
 	l.Repeated = sc.checkedAt != 0 && sc.checkedSerial == sc.listing.Serial &&
 		(!sc.listing.Watching || nowTick-sc.checkedAt < source.ConfirmTicks)
 	if !l.Repeated {
 		sc.checkedSerial, sc.checkedAt = sc.listing.Serial, nowTick
 	}
-	for _, i := range sc.instances() {
-		if !inv.mayUpdate(sc.scopeID, i) {
-			continue
-		}
-		_, known := inv.reg.Get(i.ID)
-		if !known && sc.deployed && slices.Contains(inv.cfg.Deployments.StoppingSlots(i.Service), i.Slot) {
-			inv.plannedStops[i.ID] = nowTick // a stop command may already be in flight
-		}
-		inv.ensureState(i.ID).awaitingReport = false
-		l.Instances = append(l.Instances, inv.toRegistryInstance(sc.scopeID, sc.deployed, i))
-	}
-	result := inv.reg.Sync(l, func(x registry.Instance) bool {
-		return x.Terminating || sc.deployed && inv.ensureState(x.ID).awaitingReport ||
-			sc.listing.ExitExpected != nil && sc.listing.ExitExpected(x)
-	})
-	for _, x := range append(result.Changed, result.Gone...) {
+	l.Instances = inv.admit(sc, sc.instances(), nowTick)
+	result := inv.reg.Sync(l, func(x registry.Instance) bool { return inv.exitExpected(sc, x) })
+	for _, x := range result.Changed {
 		inv.put(x)
 	}
-	// An intended or confirmed removal may empty the view. Clients would otherwise keep its last endpoints, and send
-	// traffic to addresses that were given up.
-	for _, x := range result.Gone {
-		if !sc.deployed {
-			inv.cfg.Eval.ConfirmRemoval(x.Service)
-		}
-	}
+	inv.putGone(sc, result.Gone)
 	if len(result.Unconfirmed) > 0 && sc.listing.Confirm != nil {
 		sc.listing.Confirm()
 	}
@@ -138,7 +261,7 @@ func (inv *Inventory) applyListing(sc *scope, nowTick int64) {
 	}
 	// A remaining difference, such as an unconfirmed removal, can resolve without a new listing.
 	if len(inv.diffAgainstRegistry(sc)) == 0 {
-		sc.cachedSummary = inv.summarize(sc)
+		sc.summary = inv.summarize(sc)
 	}
 }
 
@@ -198,6 +321,12 @@ func (inv *Inventory) DeferredRemovals() uint64 { return inv.deferredRemovals }
 // Readiness returns the latest readiness evidence of a registered instance.
 func (inv *Inventory) Readiness(id string) source.Readiness { return inv.ensureState(id).readiness }
 
+// resubmitReadiness submits the readiness of the instances in an unchanged list again.
+func (inv *Inventory) resubmitReadiness(sc *scope) {
+	inv.cfg.Ingest.AddSelfReports(sc.summary.ready)
+	inv.submitAllReadiness(sc, sc.summary.unready)
+}
+
 // submitAllReadiness submits the readiness of each running instance as health evidence.
 func (inv *Inventory) submitAllReadiness(sc *scope, instances []source.Instance) {
 	for _, i := range instances {
@@ -251,12 +380,32 @@ func (inv *Inventory) toSelfReport(service string, r source.Readiness) eligibili
 
 // summarize counts the running instances in sc's list and groups them by readiness.
 func (inv *Inventory) summarize(sc *scope) *listingSummary {
-	out := &listingSummary{}
-	for _, i := range sc.instances() {
+	return inv.addToSummary(&listingSummary{}, sc, sc.instances())
+}
+
+// summaryWithout returns a copy of the groups in s that omits the instances with the given IDs.
+func (inv *Inventory) summaryWithout(s *listingSummary, ids []string) *listingSummary {
+	omit := make(map[uint32]bool, len(ids))
+	for _, id := range ids {
+		numericID, _ := inv.reg.NumericID(id)
+		omit[numericID] = true
+	}
+	return &listingSummary{
+		ready: slices.DeleteFunc(slices.Clone(s.ready), func(r evidence.SelfReport) bool { return omit[r.Instance] }),
+		unready: slices.DeleteFunc(slices.Clone(s.unready), func(i source.Instance) bool {
+			numericID, _ := inv.reg.NumericID(i.ID)
+			return omit[numericID]
+		}),
+	}
+}
+
+// addToSummary makes out the summary of sc's list, by adding the instances that it lacks.
+func (inv *Inventory) addToSummary(out *listingSummary, sc *scope, instances []source.Instance) *listingSummary {
+	out.instances, out.running = sc.instances(), countRunning(sc.instances())
+	for _, i := range instances {
 		if i.Gone {
 			continue
 		}
-		out.running++
 		switch s := inv.toSelfReport(i.Service, i.Readiness); {
 		case !sc.listing.ReadinessCurrent:
 		case s.Ready && !s.Draining:
@@ -273,11 +422,21 @@ func (inv *Inventory) summarize(sc *scope) *listingSummary {
 func (inv *Inventory) VerifyCache() error {
 	for _, s := range inv.sinks {
 		for _, sc := range s.scopes {
-			d, want := inv.diffAgainstRegistry(sc), inv.summarize(sc)
-			if sc.cachedSummary != nil && (len(d) > 0 || !reflect.DeepEqual(sc.cachedSummary, want)) {
-				return fmt.Errorf("cached summary of the instances on %s is stale: got %v, want %v; differences from the registry: %v", sc.name, sc.cachedSummary, want, d)
+			if !sc.isSynced() {
+				continue
+			}
+			d, got, want := inv.diffAgainstRegistry(sc), sc.summary.sorted(), inv.summarize(sc).sorted()
+			if len(d) > 0 || !reflect.DeepEqual(got, want) {
+				return fmt.Errorf("cached summary of the instances on %s is stale: got %v, want %v; differences from the registry: %v", sc.name, got, want, d)
 			}
 		}
 	}
 	return nil
+}
+
+// sorted returns a copy of s in a form that can be compared.
+func (s listingSummary) sorted() listingSummary {
+	s.ready = slices.SortedFunc(slices.Values(s.ready), func(a, b evidence.SelfReport) int { return cmp.Compare(a.Instance, b.Instance) })
+	s.unready = slices.SortedFunc(slices.Values(s.unready), func(a, b source.Instance) int { return cmp.Compare(a.ID, b.ID) })
+	return s
 }

@@ -42,7 +42,7 @@ func (s *sourceSink) Start(refresh func(periodic bool)) {
 }
 
 // PublishExitsNow requests that instance exits be published before the next tick.
-func (s *sourceSink) PublishExitsNow() { s.inv.cfg.Wake() }
+func (s *sourceSink) PublishExitsNow() { s.inv.cfg.Wake(s.traits.Deployed) }
 
 // CountUnauthorized counts a request that was rejected because of its sender's identity.
 func (s *sourceSink) CountUnauthorized() {
@@ -76,8 +76,11 @@ func (s *sourceSink) SetListings(listings ...source.Listing) {
 			sc = &scope{scopeID: scopeID{s.name, l.Scope}, deployed: s.traits.Deployed}
 			s.scopes[l.Scope] = sc
 		}
-		if !sameListing(sc.listing, l) {
-			sc.cachedSummary = nil
+		if !sameMetadata(sc.listing, l) {
+			sc.summary = nil
+		}
+		if !sameSlice(sc.listing.Instances, l.Instances) {
+			s.inv.listChanged(sc)
 		}
 		sc.listing, sc.pendingUpdates, sc.failingSince = l, nil, time.Time{}
 	}
@@ -88,7 +91,7 @@ func (s *sourceSink) Update(e source.Event) {
 	defer s.lock().Unlock()
 	id := scopeID{s.name, e.Scope}
 	if sc := s.scopes[e.Scope]; sc != nil {
-		sc.pendingUpdates, sc.cachedSummary = append(sc.pendingUpdates, e.Instance), nil
+		sc.pendingUpdates, sc.summary = append(sc.pendingUpdates, e.Instance), nil
 	}
 	if !s.inv.mayUpdate(id, e.Instance) {
 		return
@@ -112,7 +115,7 @@ func (s *sourceSink) ReportError(scope string, err error) {
 	defer s.lock().Unlock()
 	for name, sc := range s.scopes {
 		if (scope == source.AllScopes || scope == name) && sc.failingSince.IsZero() {
-			sc.failingSince, sc.cachedSummary = time.Now(), nil
+			sc.failingSince, sc.summary = time.Now(), nil
 			sc.listing.Watching, sc.listing.ReadinessCurrent = false, false
 		}
 	}

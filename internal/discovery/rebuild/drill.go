@@ -8,8 +8,10 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -49,7 +51,8 @@ const (
 type Report struct {
 	Result Result `json:"result"`
 	Reason Reason `json:"reason,omitempty"`
-	// Duration is the time taken to read the store and the bucket and to replay the evidence.
+	// Duration is the time taken to read the store and the bucket and to replay the evidence,
+	// without the drill's pauses.
 	Duration        time.Duration      `json:"duration"`
 	Compared        int                `json:"compared"`
 	Skipped         map[SkipReason]int `json:"skipped,omitempty"`
@@ -83,7 +86,7 @@ func (l *Leader) drill(ctx context.Context) Report {
 	start := time.Now()
 	d := drill{live: live, after: max(live.firstTick-1, live.tick-MaxTicks)}
 	err := d.rebuild(ctx, l)
-	report := Report{Duration: time.Since(start), Coverage: d.gaps.Coverage, Skipped: map[SkipReason]int{}}
+	report := Report{Duration: time.Since(start) - d.pacer.paused, Coverage: d.gaps.Coverage, Skipped: map[SkipReason]int{}}
 	if err == nil && ctx.Err() == nil {
 		d.compare(l, &report)
 	}
@@ -111,20 +114,25 @@ type drill struct {
 	after   int64                     // the replay starts after this tick
 	latest  map[string]history.Record // the last stored verdict change, by instance ID
 	gaps    gapFinder
+	pacer   pacer
 	rebuilt *evaluate.Evaluator
 }
 
 func (d *drill) rebuild(ctx context.Context, l *Leader) error {
+	d.pacer.resumed = time.Now()
+	if after, err := l.Evidence.ReplayStart(ctx, d.after); err == nil { // a failure shows in the coverage
+		d.after = after
+	}
 	var instances []registry.Instance
 	d.latest = make(map[string]history.Record, len(d.live.instances))
 	err := scanStore(ctx, l.Store, store.Query{Kind: history.KindInstance}, func(x *registry.Instance) {
-		if !x.Gone {
+		if d.pacer.pause(ctx); !x.Gone {
 			instances = append(instances, *x)
 		}
 	})
 	if err == nil {
 		err = scanStore(ctx, l.Store, store.Query{Kind: history.KindTransition}, func(r *history.Record) {
-			if d.latest[r.Instance].Tick <= r.Tick {
+			if d.pacer.pause(ctx); d.latest[r.Instance].Tick <= r.Tick {
 				r.Reason, r.EvidenceSummary, r.Next = "", nil, "" // to save memory
 				d.latest[r.Instance] = *r
 			}
@@ -138,8 +146,38 @@ func (d *drill) rebuild(ctx context.Context, l *Leader) error {
 	}
 	states, _ := Checkpoints(instances, d.latest)
 	d.rebuilt = d.live.newEvaluator(d.after)
-	evaluate.Rebuild(d.rebuilt, instances, states, d.gaps.read(ctx, l.Evidence.Stored, d.after, d.after, d.live.tick))
+	evaluate.Rebuild(d.rebuilt, instances, states, func(yield func(evidence.Tick) bool) {
+		for t := range d.gaps.read(ctx, l.Evidence.Stored, d.after, d.after, d.live.tick) {
+			if d.pacer.pause(ctx); !yield(t) {
+				return
+			}
+		}
+	})
 	return nil
+}
+
+// A drill works in bursts and then pauses, so that it takes about an eighth of a core from the leader.
+const (
+	drillBurst      = 50 * time.Millisecond
+	drillPauseRatio = 7
+	maxDrillPause   = time.Second // a longer burst was mostly spent waiting for the store or the bucket
+)
+
+// pacer limits the share of time that a drill spends working.
+type pacer struct {
+	resumed time.Time
+	paused  time.Duration // in total
+}
+
+// pause sleeps if a burst of work is complete. It stops doing so in time for a drill that meets the
+// Objective to finish within drillTimeout.
+func (p *pacer) pause(ctx context.Context) {
+	if worked := time.Since(p.resumed); worked >= drillBurst && p.paused < Objective {
+		start := time.Now()
+		retry.Sleep(ctx, min(drillPauseRatio*worked, maxDrillPause))
+		p.resumed = time.Now()
+		p.paused += p.resumed.Sub(start)
+	}
 }
 
 // compare adds the counts of compared and skipped instances, and the differences, to r.
@@ -154,7 +192,8 @@ func (d *drill) compare(l *Leader, r *Report) {
 		switch {
 		case x.gone || x.Rule == eligibility.Starting:
 			skip = NotRunning
-		case x.ahead || stored.Tick > d.live.tick || stored.Registration.Gone || state == nil && l.hasExited(x.numericID):
+		case x.ahead || stored.Tick > d.live.tick || stored.Registration.Gone ||
+			(state == nil || stored.Tick == 0) && l.hasExited(x.numericID): // its records were deleted during the scan
 			skip = ChangedMeanwhile
 		case state == nil:
 			r.addDifference(Difference{x.service, x.id, x.Decision, eligibility.Decision{}, "the instance is not in the store"})

@@ -27,7 +27,8 @@ import (
 )
 
 const (
-	// MaxTicks limits how many seconds of evidence a new leader replays.
+	// MaxTicks limits how many seconds of evidence a new leader replays. In a large region,
+	// [evidence.Archive.Load] limits it further.
 	MaxTicks = 1800
 	// minTicks is the least evidence, in seconds, from which conclusions are drawn.
 	minTicks = 60

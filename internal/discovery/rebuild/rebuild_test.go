@@ -140,7 +140,7 @@ func healthyEvidence(instances int, tick int64) (out []evidence.InstanceEvidence
 	return out
 }
 
-// BenchmarkRebuild measures a drill over 30 minutes of evidence and a preview over 10, for 60,000
+// BenchmarkRebuild measures a drill and a preview over 10 minutes of evidence, for 60,000
 // instances. It reports CPU time, which depends less on the machine's load than elapsed time does.
 func BenchmarkRebuild(b *testing.B) {
 	const instances, last = 60_000, 10_000

@@ -124,6 +124,10 @@ func (r *Registry) NumericID(id string) (numericID uint32, service string) {
 	return 0, ""
 }
 
+// Peek is like Get, but does not copy the instance. The result is nil if the instance is unknown. It is
+// read-only, and valid until the Registry is next changed.
+func (r *Registry) Peek(id string) *Instance { return r.byID[id] }
+
 // Get returns the instance with the given ID.
 func (r *Registry) Get(id string) (Instance, bool) {
 	if x := r.byID[id]; x != nil {
@@ -142,6 +146,14 @@ func (r *Registry) ByNumericID(numericID uint32) (Instance, bool) {
 
 // ByService returns a service's instances, sorted by ID.
 func (r *Registry) ByService(service string) []Instance { return sortedCopy(r.byService[service]) }
+
+// InService iterates over a service's instances, which must not be modified.
+func (r *Registry) InService(service string) iter.Seq[*Instance] {
+	return maps.Values(r.byService[service])
+}
+
+// CountInService returns the number of a service's instances.
+func (r *Registry) CountInService(service string) int { return len(r.byService[service]) }
 
 // InScope returns a source's instances with the given Scope, such as a host name, sorted by ID.
 func (r *Registry) InScope(source Source, scope string) []Instance {
@@ -209,6 +221,12 @@ func (r *Registry) Put(x Instance) (stored Instance, changed bool) {
 }
 
 func (r *Registry) insert(x Instance) {
+	for sibling := range r.InService(x.Service) { // shared strings save memory, and compare without a cache miss
+		if x.Service = sibling.Service; x.Revision == sibling.Revision {
+			x.Revision = sibling.Revision
+		}
+		break
+	}
 	r.byID[x.ID], r.byNumericID[x.NumericID] = &x, &x
 	r.byService.add(x.Service, &x)
 	if r.bySource[x.Source] == nil {
@@ -255,10 +273,9 @@ func (ix index) remove(key, id string) {
 // sortedCopy returns copies of the instances, sorted by ID.
 func sortedCopy(group map[string]*Instance) []Instance {
 	out := make([]Instance, 0, len(group))
-	for _, x := range group {
-		out = append(out, *x)
+	for _, id := range slices.Sorted(maps.Keys(group)) {
+		out = append(out, *group[id])
 	}
-	slices.SortFunc(out, compareID)
 	return out
 }
 

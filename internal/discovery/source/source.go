@@ -2,7 +2,7 @@
 // [Source] for one system. To add one, pass the suite in sourcetest and list it in the daemon.
 //
 // A source reports its instances in groups called scopes, such as one per host. A listing is the full
-// list of a scope's instances. The cost of a change grows with the size of its scope.
+// list of a scope's instances. Discovery compares it with the previous one, and applies the differences.
 package source
 
 import (

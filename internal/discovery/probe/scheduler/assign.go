@@ -17,10 +17,6 @@ type Assignment struct {
 	crossZone bool
 }
 
-func (a Assignment) equal(q Assignment) bool {
-	return a.crossZone == q.crossZone && slices.Equal(a.Probers, q.Probers)
-}
-
 // MaxTargets is the capacity of one prober: 400 probes per second at a 5s interval.
 const MaxTargets = 2000
 
@@ -29,24 +25,57 @@ const MaxTargets = 2000
 //
 // It uses rendezvous hashing, so adding or removing a prober moves few targets.
 func Assign(probers []Node, targets []Node, capacity int) map[string]Assignment {
-	probers, targets = slices.Clone(probers), slices.Clone(targets)
-	slices.SortFunc(probers, func(a, b Node) int { return cmp.Compare(a.ID, b.ID) })
-	slices.SortFunc(targets, func(a, b Node) int { return cmp.Compare(a.ID, b.ID) }) // oldest first, so that they keep their probers
-	zones := map[string][]*candidate{}
-	for _, l := range probers {
-		zones[l.Zone] = append(zones[l.Zone], &candidate{name: l.ID, seed: hash(l.ID), capacity: capacity})
-	}
-	names := slices.Sorted(maps.Keys(zones))
-	out := make(map[string]Assignment, len(targets))
+	targets = slices.Clone(targets)
+	slices.SortFunc(targets, compareNodes) // oldest first, so that they keep their probers
+	p, out := newPicker(probers, capacity), make(map[string]Assignment, len(targets))
 	for _, s := range targets {
-		for _, zone := range rotateFrom(names, s.Zone) { // fall back to the next zone by name
-			if chosen := pickProbers(zones[zone], hash(s.ID)); len(chosen) > 0 {
-				out[s.ID] = Assignment{chosen, zone != s.Zone}
-				break
-			}
+		if a, _ := p.pick(s); len(a.Probers) > 0 {
+			out[s.ID] = a
 		}
 	}
 	return out
+}
+
+func compareNodes(a, b Node) int { return cmp.Compare(a.ID, b.ID) }
+
+// picker assigns targets to a fixed set of probers, one at a time. The zero value has no probers.
+type picker struct {
+	zones map[string][]*candidate
+	names []string // of the zones, sorted
+}
+
+func newPicker(probers []Node, capacity int) picker {
+	zones := map[string][]*candidate{}
+	for _, l := range slices.SortedFunc(slices.Values(probers), compareNodes) {
+		zones[l.Zone] = append(zones[l.Zone], &candidate{name: l.ID, seed: hash(l.ID), capacity: capacity})
+	}
+	return picker{zones, slices.Sorted(maps.Keys(zones))}
+}
+
+// pick chooses a target's probers, and reserves their capacity until [Target.release].
+func (p picker) pick(target Node) (a Assignment, reserved []*candidate) {
+	first, _ := slices.BinarySearch(p.names, target.Zone)
+	for i := range p.names { // fall back to the next zone by name
+		zone := p.names[(first+i)%len(p.names)]
+		if reserved = pickProbers(p.zones[zone], hash(target.ID)); len(reserved) > 0 {
+			a.crossZone = zone != target.Zone
+			break
+		}
+	}
+	for _, c := range reserved {
+		a.Probers = append(a.Probers, c.name)
+	}
+	return a, reserved
+}
+
+// hasRoom reports whether any prober can take another target.
+func (p picker) hasRoom() bool {
+	for _, candidates := range p.zones {
+		if slices.ContainsFunc(candidates, func(c *candidate) bool { return c.capacity > 0 }) {
+			return true
+		}
+	}
+	return false
 }
 
 // candidate is a prober to which targets can be assigned.
@@ -56,15 +85,9 @@ type candidate struct {
 	capacity int    // how many more targets it can take
 }
 
-// rotateFrom rotates the sorted names so that they begin at start, or at the next greater name.
-func rotateFrom(names []string, start string) []string {
-	at, _ := slices.BinarySearch(names, start)
-	return slices.Concat(names[at:], names[:at])
-}
-
 // pickProbers returns the two available candidates that rank highest for a target, or fewer if they
 // are full. It reduces their capacity by one.
-func pickProbers(candidates []*candidate, targetHash uint64) (names []string) {
+func pickProbers(candidates []*candidate, targetHash uint64) (chosen []*candidate) {
 	var first, second *candidate
 	var high, next uint64
 	for _, r := range candidates {
@@ -79,10 +102,10 @@ func pickProbers(candidates []*candidate, targetHash uint64) (names []string) {
 	for _, r := range []*candidate{first, second} {
 		if r != nil {
 			r.capacity--
-			names = append(names, r.name)
+			chosen = append(chosen, r)
 		}
 	}
-	return names
+	return chosen
 }
 
 func hash(text string) uint64 {

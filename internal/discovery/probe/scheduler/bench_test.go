@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"context"
 	"fmt"
 	"sync"
 	"testing"
@@ -9,14 +10,16 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// BenchmarkProbers measures assigning 60,000 instances in three zones to 90 probers.
+// BenchmarkProbers measures reassigning 60,000 instances in three zones to 90 probers.
 func BenchmarkProbers(b *testing.B) {
 	t := New(Config{
 		Lock: &sync.Mutex{}, Eval: evaluate.New(view.Version{}, view.Epoch{}, 0),
 		ReadinessCheck: func(string, string) (none fleet.NetworkCheck) { return }, OnAssigned: func(string) {},
+		Commit: func(context.Context, []store.Write) error { return nil },
 	}, nil)
 	for i := range 90 {
 		t.probers[fmt.Sprint("p", i)] = &registeredProber{ProberRecord: ProberRecord{Name: fmt.Sprint("p", i), Zone: string(rune('a' + i%3))}}
@@ -29,22 +32,10 @@ func BenchmarkProbers(b *testing.B) {
 		t.cfg.Eval.SetInstance(x, nil)
 		t.Track(x, eligibility.DefaultContract())
 	}
-	b.Run("computing an assignment", func(b *testing.B) {
-		for b.Loop() {
-			t.reassignAll = true
-			t.newPlan().compute()
-		}
-	})
-	b.Run("putting it in force where nothing moved", func(b *testing.B) {
-		t.reassignAll = true
-		plan := t.newPlan()
-		plan.compute()
-		t.applyPlan(plan)
-		t.reassignAll = true
-		plan = t.newPlan()
-		plan.compute()
-		for b.Loop() {
-			t.applyPlan(plan)
-		}
-	})
+	t.updateAssignments(b.Context())
+	for b.Loop() { // one prober leaves or returns
+		t.probers["p0"].unreachable = !t.probers["p0"].unreachable
+		t.scheduleFullPlan()
+		t.updateAssignments(b.Context())
+	}
 }

@@ -10,28 +10,16 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// plan holds the inputs and results of one assignment of instances to probers.
+// plan is a change to the set of probers.
 type plan struct {
-	probers       []Node
-	targets       []Node
-	records       map[string]ProberRecord // current records, by prober name
-	stored        map[string]bool         // whether the record is in the store, by prober name
-	recordDeletes []store.Write
-	version       uint64
-
-	oldAssignments map[string]Assignment // by instance ID
-	newAssignments map[string]Assignment // by instance ID
-	moved          []string              // instances whose probers changed
+	probers        []Node // the reachable ones, sorted
+	version        uint64
 	changedRecords []ProberRecord
-
-	dirtyTargets map[string]bool // IDs of targets that changed since the last plan
-	// incremental limits the plan to dirtyTargets. This is valid only while no prober is full.
-	incremental bool
-	saturated   bool // the new assignments fill at least one prober
+	deletedRecords []string // prober names
 }
 
-// Run computes the assignment whenever probers or targets change, until ctx ends. An assignment
-// takes effect only after it is stored.
+// Run reassigns the targets whenever the probers change, until ctx ends. A set of probers is used only
+// after it is stored.
 func (sc *Scheduler) Run(ctx context.Context) {
 	for {
 		select {
@@ -45,18 +33,18 @@ func (sc *Scheduler) Run(ctx context.Context) {
 	}
 }
 
-// updateAssignments computes, stores and applies the assignment of instances to probers.
+const (
+	maxProbersPerCommit = 500
+	targetsPerLock      = 500 // limits how long a reassignment holds Config.Lock at a time
+)
+
+// updateAssignments stores the set of probers, and then assigns the targets to them.
 func (sc *Scheduler) updateAssignments(ctx context.Context) (ok bool) {
 	p := sc.newPlan()
 	if p == nil {
 		return true
 	}
-	p.compute()
-	if p.incremental && p.saturated {
-		sc.abandonPlan(p)
-		return sc.updateAssignments(ctx)
-	}
-	for part := range slices.Chunk(p.proberRecordWrites(), maxProbersPerCommit) {
+	for part := range slices.Chunk(p.writes(), maxProbersPerCommit) {
 		if err := sc.cfg.Commit(ctx, part); err != nil {
 			if ctx.Err() == nil {
 				sc.cfg.Log.Warn("cannot store the probe assignment; keeping the previous one", "error", err)
@@ -65,135 +53,103 @@ func (sc *Scheduler) updateAssignments(ctx context.Context) (ok bool) {
 			return false
 		}
 	}
-	sc.cfg.Lock.Lock()
-	defer sc.cfg.Lock.Unlock()
-	sc.applyPlan(p)
+	ids := sc.applyPlan(p)
+	slices.Sort(ids) // oldest first, so that they keep their probers
+	for part := range slices.Chunk(ids, targetsPerLock) {
+		sc.reassign(part)
+	}
 	return true
 }
 
-// abandonPlan discards p, so that the next plan recomputes the probers of all instances.
+// abandonPlan makes the next plan write p's records again, because they may or may not be stored.
 func (sc *Scheduler) abandonPlan(p *plan) {
 	sc.cfg.Lock.Lock()
 	defer sc.cfg.Lock.Unlock()
-	sc.reassignAll = true
-	maps.Copy(sc.dirty, p.dirtyTargets)
+	sc.probersChanged = true
+	for _, r := range p.changedRecords {
+		if m := sc.probers[r.Name]; m != nil {
+			m.stored = false
+		}
+	}
 }
 
-// maxProbersPerCommit limits the prober records in one store commit, because each can be large.
-const maxProbersPerCommit = 50
-
-// newPlan snapshots the probers and the instances to assign. It returns nil if nothing changed.
-func (sc *Scheduler) newPlan() *plan {
-	sc.cfg.Lock.Lock()
-	defer sc.cfg.Lock.Unlock()
-	if !sc.reassignAll && len(sc.dirty) == 0 {
-		return nil
-	}
-	out := &plan{records: map[string]ProberRecord{}, stored: map[string]bool{}, version: sc.version + 1, oldAssignments: sc.assignments}
+// reachableProbers returns the probers that can have targets, sorted by name.
+func (sc *Scheduler) reachableProbers() (out []Node) {
 	for _, m := range sc.sortedProbers() {
-		if m.NumericID == 0 {
-			m.NumericID = sc.maxProberID + 1
-			sc.addProber(m)
-		}
-		out.records[m.Name], out.stored[m.Name] = m.ProberRecord, m.stored
 		if !m.unreachable {
-			out.probers = append(out.probers, Node{m.Name, m.Zone})
-		}
-	}
-	for _, name := range slices.Sorted(maps.Keys(sc.pendingDeletes)) {
-		out.recordDeletes = append(out.recordDeletes, store.Write{Key: ProberRecord{Name: name}.key(), Unconditional: true, Delete: true})
-	}
-	out.incremental = !sc.reassignAll && !sc.saturated && len(sc.activeProbers) > 0 && slices.Equal(sc.activeProbers, out.probers)
-	out.dirtyTargets, sc.dirty, sc.reassignAll = sc.dirty, map[string]bool{}, false
-	ids := maps.Keys(sc.targets)
-	if out.incremental {
-		ids = maps.Keys(out.dirtyTargets)
-	}
-	for id := range ids {
-		if x := sc.targets[id]; x != nil && !x.stopped {
-			out.targets = append(out.targets, Node{x.id, x.zone})
+			out = append(out, Node{m.Name, m.Zone})
 		}
 	}
 	return out
 }
 
-// compute assigns probers to the plan's targets and lists the targets and records that change.
-func (p *plan) compute() {
-	if len(p.probers) == 0 { // no prober is reachable, so keep the assignment
-		p.newAssignments = p.oldAssignments
-		return
+// newPlan lists the prober records that must change. It returns nil if nothing changed.
+func (sc *Scheduler) newPlan() *plan {
+	sc.cfg.Lock.Lock()
+	defer sc.cfg.Lock.Unlock()
+	if !sc.probersChanged {
+		return nil
 	}
-	p.newAssignments = Assign(p.probers, p.targets, MaxTargets)
-	targets := map[string][]string{} // instance IDs by prober name
-	for id, x := range p.newAssignments {
-		for _, name := range x.Probers {
-			targets[name] = append(targets[name], id)
+	sc.probersChanged = false
+	p := &plan{probers: sc.reachableProbers(), version: sc.version + 1, deletedRecords: slices.Sorted(maps.Keys(sc.pendingDeletes))}
+	for _, m := range sc.sortedProbers() {
+		if m.NumericID == 0 {
+			m.NumericID = sc.maxProberID + 1
+			sc.addProber(m)
+		}
+		r := m.ProberRecord
+		if len(p.probers) > 0 { // if no prober is reachable, they keep their targets
+			r.Inactive = m.unreachable
+		}
+		if !m.stored || r != m.ProberRecord {
+			r.Version = p.version
+			p.changedRecords = append(p.changedRecords, r)
 		}
 	}
-	for _, s := range p.targets {
-		if old, ok := p.oldAssignments[s.ID]; !ok || p.dirtyTargets[s.ID] || !old.equal(p.newAssignments[s.ID]) {
-			p.moved = append(p.moved, s.ID)
-		}
-	}
-	affected := map[string]bool{} // probers that had a dirty target
-	for id := range p.dirtyTargets {
-		for _, name := range p.oldAssignments[id].Probers {
-			affected[name] = true
-		}
-	}
-	for name, r := range p.records {
-		if p.incremental {
-			if !affected[name] && len(targets[name]) == 0 {
-				continue
-			}
-			clean := slices.DeleteFunc(slices.Clone(r.Targets), func(id string) bool { return p.dirtyTargets[id] })
-			targets[name] = append(clean, targets[name]...)
-		}
-		slices.Sort(targets[name])
-		p.saturated = p.saturated || len(targets[name]) >= MaxTargets
-		if p.stored[name] && slices.Equal(r.Targets, targets[name]) {
-			continue
-		}
-		r.Targets, r.Version = targets[name], p.version
-		p.changedRecords = append(p.changedRecords, r)
-	}
+	return p
 }
 
-func (p *plan) proberRecordWrites() []store.Write {
-	writes := p.recordDeletes
+func (p *plan) writes() (writes []store.Write) {
+	for _, name := range p.deletedRecords {
+		writes = append(writes, store.Write{Key: ProberRecord{Name: name}.key(), Unconditional: true, Delete: true})
+	}
 	for _, r := range p.changedRecords {
 		writes = append(writes, r.toStoreWrite())
 	}
 	return writes
 }
 
-// applyPlan puts a stored assignment into effect and notifies the affected probers.
-func (sc *Scheduler) applyPlan(p *plan) {
-	if len(p.changedRecords) > 0 {
-		sc.version = p.version
-	}
+// applyPlan makes new targets use a stored set of probers. It returns the IDs of the existing targets if
+// they must be reassigned.
+func (sc *Scheduler) applyPlan(p *plan) (ids []string) {
+	sc.cfg.Lock.Lock()
+	defer sc.cfg.Lock.Unlock()
 	for _, r := range p.changedRecords {
+		sc.version = p.version
 		if m := sc.probers[r.Name]; m != nil {
-			m.Targets, m.Version, m.stored = r.Targets, r.Version, true
+			m.Inactive, m.Version = r.Inactive, r.Version
+			m.stored = m.ProberRecord == r // it may have changed during the commit
 		}
 	}
-	for _, w := range p.recordDeletes {
-		delete(sc.pendingDeletes, w.Name)
+	for _, name := range p.deletedRecords {
+		delete(sc.pendingDeletes, name)
 	}
-	sc.activeProbers, sc.saturated = p.probers, p.saturated
-	if p.incremental {
-		for id := range p.dirtyTargets {
-			delete(sc.assignments, id)
-		}
-		maps.Copy(sc.assignments, p.newAssignments)
-	} else {
-		sc.assignments, sc.unassigned = p.newAssignments, len(p.targets)-len(p.newAssignments)
+	if slices.Equal(sc.activeProbers, p.probers) {
+		return nil
 	}
-	for _, id := range p.moved {
+	if sc.activeProbers, sc.picker = p.probers, newPicker(p.probers, MaxTargets); len(p.probers) == 0 {
+		return nil
+	}
+	clear(sc.waiting)
+	return slices.AppendSeq(make([]string, 0, len(sc.targets)), maps.Keys(sc.targets))
+}
+
+func (sc *Scheduler) reassign(ids []string) {
+	sc.cfg.Lock.Lock()
+	defer sc.cfg.Lock.Unlock()
+	for _, id := range ids {
 		if x := sc.targets[id]; x != nil && !x.stopped {
-			pick := p.newAssignments[id]
-			x.crossZone = pick.crossZone
-			sc.reassign(x, sc.proberIDs(pick.Probers))
+			sc.assign(x)
 		}
 	}
 }

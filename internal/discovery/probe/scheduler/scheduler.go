@@ -35,14 +35,16 @@ const (
 	ResultTTLTicks = 10
 )
 
-// ProberRecord is the stored identity and assignment of a prober.
+// ProberRecord is the stored identity and state of a prober. The assignment follows from the records of
+// all probers, so a change of targets needs no write.
 type ProberRecord struct {
 	Name      string `json:"name"`
 	Zone      string `json:"zone"`
 	NumericID uint32 `json:"handle"` // never reused
-	// Version is the assignment version that last changed Targets.
-	Version uint64   `json:"version"`
-	Targets []string `json:"targets"` // sorted instance IDs
+	// Version is the assignment version that last changed the record.
+	Version uint64 `json:"version"`
+	// Inactive marks an unreachable prober whose targets went to others.
+	Inactive bool `json:"inactive,omitempty"`
 	// Expired marks a prober that was removed. Its record remains to reserve NumericID.
 	Expired bool `json:"expired,omitempty"`
 }
@@ -91,21 +93,20 @@ type Scheduler struct {
 	inHandover         map[string]bool    // IDs of targets whose previous probers are still accepted
 	// pendingDeletes names the probers whose records must be deleted.
 	pendingDeletes       map[string]bool
-	version              uint64                // of the newest assignment
-	maxProberID          uint32                // highest numeric prober ID issued
-	unassigned           int                   // targets left without a prober
-	reassignAll          bool                  // all targets must be reassigned
-	reassignPendingSince time.Time             // when a prober became unreachable; zero once reassigned
-	hasProbers           bool                  // at least one prober has not expired
-	assignments          map[string]Assignment // current assignment by instance; used only by Run
-	wake                 chan struct{}         // wakes Run
+	version              uint64        // of the newest assignment
+	maxProberID          uint32        // highest numeric prober ID issued
+	probersChanged       bool          // the records or the assignment may be out of date
+	reassignPendingSince time.Time     // when a prober became unreachable; zero once reassigned
+	hasProbers           bool          // at least one prober has not expired
+	wake                 chan struct{} // wakes Run
 	noProberReachable    bool
 
 	targetsByNumericID evidence.IDMap[Target]
 	starting           map[uint32]bool // numeric IDs of targets probed at StartupInterval
-	dirty              map[string]bool // IDs of targets that changed since the last assignment
-	activeProbers      []Node          // the probers that the current assignment uses
-	saturated          bool            // an active prober is at capacity
+	activeProbers      []Node          // the probers that the current assignment uses, sorted
+	picker             picker          // assigns targets to activeProbers
+	waiting            map[string]bool // IDs of targets for which no prober had room
+	numProbed          int             // targets with a prober
 }
 
 type registeredProber struct {
@@ -117,17 +118,14 @@ type registeredProber struct {
 	unreachable  bool          // its targets go to other probers
 	lastProbe    time.Time     // zero if no result has arrived
 	suspectSince time.Time     // zero unless most of its probes fail
+
+	targets   map[uint32]bool // by numeric ID; true if the target is in another zone
+	crossZone int             // number of true values in targets
 }
 
-// scheduleFullPlan makes Run recompute the probers of all instances.
+// scheduleFullPlan makes Run store the probers and, if they differ, reassign all instances.
 func (sc *Scheduler) scheduleFullPlan() {
-	sc.reassignAll = true
-	notify.Signal(sc.wake)
-}
-
-// targetChanged schedules the assignment of one target that was added, changed or removed.
-func (sc *Scheduler) targetChanged(id string) {
-	sc.dirty[id] = true
+	sc.probersChanged = true
 	notify.Signal(sc.wake)
 }
 
@@ -157,7 +155,7 @@ func New(cfg Config, docs []store.Document) *Scheduler {
 	sc := &Scheduler{
 		cfg: cfg, probers: map[string]*registeredProber{}, probersByNumericID: map[uint32]*registeredProber{},
 		targets: map[string]*Target{}, inHandover: map[string]bool{}, pendingDeletes: map[string]bool{},
-		wake: make(chan struct{}, 1), starting: map[uint32]bool{}, dirty: map[string]bool{},
+		wake: make(chan struct{}, 1), starting: map[uint32]bool{}, waiting: map[string]bool{},
 	}
 	for _, d := range docs {
 		var r ProberRecord
@@ -165,14 +163,16 @@ func New(cfg Config, docs []store.Document) *Scheduler {
 			sc.cfg.Log.Warn("skipping a corrupt prober record", "record", d.Key, "error", err)
 			continue
 		}
-		m := &registeredProber{ProberRecord: r, stored: true, lastSeen: now, unreachable: r.Expired}
-		if !r.Expired {
+		m := &registeredProber{ProberRecord: r, stored: true, lastSeen: now, unreachable: r.Expired || r.Inactive}
+		if !m.unreachable {
 			m.deadline = now.Add(ReconnectGrace)
 		}
 		sc.addProber(m)
 		sc.version = max(sc.version, r.Version)
 	}
 	sc.updateHasProbers()
+	sc.activeProbers = sc.reachableProbers()
+	sc.picker = newPicker(sc.activeProbers, MaxTargets)
 	return sc
 }
 
@@ -272,7 +272,7 @@ type ProberState struct {
 	Unreachable       bool // its targets go to other probers
 	Targets           int
 	CrossZone         int       // number of targets in other zones
-	AssignmentVersion uint64    // version that last changed its targets
+	AssignmentVersion uint64    // increases whenever the set of probers changes
 	LastProbe         time.Time // zero if no result has arrived
 	SuspectSince      time.Time // zero unless most of its probes fail
 	SuspectReason     string
@@ -280,29 +280,23 @@ type ProberState struct {
 
 // Probers returns the probers, sorted by name, and the number of targets left without one.
 func (sc *Scheduler) Probers() (probers []ProberState, unassigned int) {
-	targets, crossZone := map[uint32]int{}, map[uint32]int{} // by numeric prober ID
-	for _, x := range sc.targets {
-		for _, h := range x.Probers {
-			targets[h]++
-			if x.crossZone {
-				crossZone[h]++
-			}
-		}
-	}
 	for _, m := range sc.sortedProbers() {
 		if m.Expired {
 			continue
 		}
 		s := ProberState{
 			Name: m.Name, Zone: m.Zone, Connected: m.stream != nil, SinceLastSeen: time.Since(m.lastSeen), Unreachable: m.unreachable,
-			Targets: targets[m.NumericID], CrossZone: crossZone[m.NumericID], AssignmentVersion: m.Version, LastProbe: m.lastProbe, SuspectSince: m.suspectSince,
+			Targets: len(m.targets), CrossZone: m.crossZone, AssignmentVersion: sc.version, LastProbe: m.lastProbe, SuspectSince: m.suspectSince,
 		}
 		if !m.suspectSince.IsZero() {
 			s.SuspectReason = sc.describeProbeFailures(m)
 		}
 		probers = append(probers, s)
 	}
-	return probers, sc.unassigned
+	if len(sc.activeProbers) > 0 {
+		unassigned = len(sc.waiting)
+	}
+	return probers, unassigned
 }
 
 // HasProbers reports whether any prober is registered, even if it is currently unreachable.

@@ -86,10 +86,8 @@ func (sc *Scheduler) Connect(name, zone string) *ProberStream {
 	}
 	s.prober, m.stream = m, s
 	s.pending = map[uint32]bool{}
-	for _, id := range m.Targets {
-		if x := sc.targets[id]; x != nil {
-			s.pending[x.numericID] = true
-		}
+	for numericID := range m.targets {
+		s.pending[numericID] = true
 	}
 	s.markSeen()
 	if m.NumericID == 0 || !m.stored || m.unreachable {
@@ -181,7 +179,7 @@ func (s *ProberStream) NextUpdate() (n ProberUpdate) {
 	s.pending = map[uint32]bool{}
 	n.Full, s.sentFull = !s.sentFull, true
 	n.TargetsChanged = n.Full || len(n.Targets) > 0 || len(n.RemovedTargets) > 0
-	n.Epoch, n.AssignmentVersion = s.sc.cfg.Epoch(), s.prober.Version
+	n.Epoch, n.AssignmentVersion = s.sc.cfg.Epoch(), s.sc.version
 	n.ProbeNow, s.probeNow = s.probeNow, nil
 	return n
 }

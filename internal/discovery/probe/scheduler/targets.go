@@ -2,6 +2,7 @@ package scheduler
 
 import (
 	"cmp"
+	"maps"
 	"reflect"
 	"slices"
 	"time"
@@ -31,11 +32,12 @@ type Target struct {
 	baseInterval int                 // the health contract's probe interval, in seconds
 	startTick    int64               // when probing started
 
-	Probers         []uint32 // numeric IDs of the assigned probers
-	PreviousProbers []uint32 // replaced probers whose results still count
-	handoverEnd     int64    // tick at which PreviousProbers is cleared
-	crossZone       bool     // the probers are outside the instance's zone
-	stopped         bool     // no longer probed
+	Probers         []uint32     // numeric IDs of the assigned probers
+	PreviousProbers []uint32     // replaced probers whose results still count
+	handoverEnd     int64        // tick at which PreviousProbers is cleared
+	crossZone       bool         // the probers are outside the instance's zone
+	reserved        []*candidate // the probers whose capacity the target uses
+	stopped         bool         // no longer probed
 
 	refusedProbers []uint32     // probers whose latest connection the instance refused
 	Results        []LastResult // one per prober
@@ -61,8 +63,7 @@ func (sc *Scheduler) Track(x registry.Instance, c eligibility.Contract) {
 	case c.Profile.Probe && ready && !x.Gone && !x.Terminating:
 	case old != nil && !old.stopped:
 		old.stopped = true
-		sc.reassign(old, nil)
-		sc.targetChanged(x.ID)
+		sc.unassign(old)
 		return
 	default:
 		return
@@ -76,26 +77,57 @@ func (sc *Scheduler) Track(x registry.Instance, c eligibility.Contract) {
 	next := &Target{id: x.ID, zone: x.Zone, numericID: x.NumericID, address: x.Address, Check: check, startTick: now}
 	if old != nil {
 		next.Probers, next.PreviousProbers, next.handoverEnd, next.crossZone, next.startTick = old.Probers, old.PreviousProbers, old.handoverEnd, old.crossZone, old.startTick
-	} else {
-		next.Probers, next.crossZone = sc.storedProbers(x.ID, x.Zone)
+		next.reserved = old.reserved
 	}
 	sc.targets[x.ID] = next
 	sc.targetsByNumericID.Set(x.NumericID, next)
 	sc.setInterval(next, c.ProbeInterval, now)
-	sc.targetChanged(x.ID)
+	switch {
+	case len(next.Probers) > 0 && (old.zone == next.zone || len(sc.activeProbers) == 0):
+	case len(next.Probers) == 0 && len(sc.waiting) > 0: // older targets go first
+		sc.waiting[x.ID] = true
+	default:
+		sc.assign(next)
+	}
 }
 
-// storedProbers returns the numeric IDs of the probers whose stored records list the instance.
-// crossZone is true if any of those probers is outside zone.
-func (sc *Scheduler) storedProbers(instance, zone string) (numericIDs []uint32, crossZone bool) {
-	for _, m := range sc.probers {
-		if _, found := slices.BinarySearch(m.Targets, instance); found {
-			numericIDs = append(numericIDs, m.NumericID)
-			crossZone = crossZone || m.Zone != zone
+// assign gives a target the best probers that have room, or makes it wait for one.
+func (sc *Scheduler) assign(x *Target) {
+	x.release()
+	a, reserved := sc.picker.pick(Node{x.id, x.zone})
+	if x.reserved = reserved; len(a.Probers) == 0 {
+		sc.waiting[x.id] = true
+	} else {
+		delete(sc.waiting, x.id)
+	}
+	sc.setProbers(x, sc.proberIDs(a.Probers), a.crossZone)
+}
+
+// unassign takes a target away from its probers.
+func (sc *Scheduler) unassign(x *Target) {
+	x.release()
+	delete(sc.waiting, x.id)
+	sc.setProbers(x, nil, false)
+}
+
+// release returns the capacity that the target reserved.
+func (t *Target) release() {
+	for _, c := range t.reserved {
+		c.capacity++
+	}
+	t.reserved = nil
+}
+
+// assignWaiting gives any free capacity to the oldest targets that have no prober.
+func (sc *Scheduler) assignWaiting() {
+	if len(sc.waiting) == 0 || !sc.picker.hasRoom() {
+		return
+	}
+	for _, id := range slices.Sorted(maps.Keys(sc.waiting)) {
+		if sc.assign(sc.targets[id]); sc.waiting[id] {
+			return
 		}
 	}
-	slices.Sort(numericIDs)
-	return numericIDs, crossZone
 }
 
 // checkFor returns how to probe an instance. In order of preference, it uses the health contract's
@@ -126,26 +158,59 @@ var tcpCheck = &fleet.NetworkCheck{Probe: fleet.Probe{Type: fleet.ProbeTCP}}
 // Remove stops probing the instance with the given ID.
 func (sc *Scheduler) Remove(id string) {
 	if x := sc.targets[id]; x != nil {
+		sc.unassign(x)
 		delete(sc.targets, id)
 		delete(sc.inHandover, id)
 		delete(sc.starting, x.numericID)
 		sc.targetsByNumericID.Set(x.numericID, nil)
-		sc.notifyProbers(x)
-		sc.targetChanged(id)
 	}
 }
 
-// reassign sets a target's probers. Results from the previous ones are accepted for HandoverTicks.
-func (sc *Scheduler) reassign(x *Target, probers []uint32) {
-	if slices.Equal(x.Probers, probers) {
+// setProbers sets a target's probers. Results from the previous ones are accepted for HandoverTicks.
+func (sc *Scheduler) setProbers(x *Target, probers []uint32, crossZone bool) {
+	same := slices.Equal(x.Probers, probers)
+	if same && x.crossZone == crossZone {
 		return
 	}
-	sc.notifyProbers(x) // the previous probers
-	x.PreviousProbers, x.handoverEnd, x.Probers = x.Probers, sc.cfg.Eval.Now()+HandoverTicks, probers
+	previous := x.Probers
 	sc.notifyProbers(x)
-	x.refusedProbers = nil
-	sc.inHandover[x.id] = true
+	sc.removeFromProbers(x)
+	x.Probers, x.crossZone = probers, crossZone
+	sc.addToProbers(x)
+	sc.notifyProbers(x)
+	if same {
+		return
+	}
+	if x.refusedProbers = nil; len(previous) > 0 {
+		x.PreviousProbers, x.handoverEnd, sc.inHandover[x.id] = previous, sc.cfg.Eval.Now()+HandoverTicks, true
+	}
 	sc.cfg.OnAssigned(x.id)
+}
+
+func (sc *Scheduler) addToProbers(x *Target) {
+	sc.numProbed += min(len(x.Probers), 1)
+	for _, h := range x.Probers {
+		if m := sc.probersByNumericID[h]; m != nil {
+			if m.targets == nil {
+				m.targets = map[uint32]bool{}
+			}
+			if m.targets[x.numericID] = x.crossZone; x.crossZone {
+				m.crossZone++
+			}
+		}
+	}
+}
+
+func (sc *Scheduler) removeFromProbers(x *Target) {
+	sc.numProbed -= min(len(x.Probers), 1)
+	for _, h := range x.Probers {
+		if m := sc.probersByNumericID[h]; m != nil {
+			if m.targets[x.numericID] {
+				m.crossZone--
+			}
+			delete(m.targets, x.numericID)
+		}
+	}
 }
 
 // expireHandovers stops accepting results from probers that were replaced HandoverTicks ago.
@@ -163,6 +228,7 @@ func (sc *Scheduler) expireHandovers(tick int64) {
 // that were replaced HandoverTicks ago. It is called once per second.
 func (sc *Scheduler) Tick(tick evidence.Tick) {
 	sc.expireHandovers(tick.Number)
+	sc.assignWaiting()
 	update := func(numericID uint32) {
 		if x := sc.targetsByNumericID.Get(numericID); x != nil && !x.stopped {
 			sc.setInterval(x, x.baseInterval, tick.Number)
@@ -220,11 +286,4 @@ func (sc *Scheduler) Target(id string) Target {
 }
 
 // NumProbed returns the number of instances that have a prober.
-func (sc *Scheduler) NumProbed() (n int) {
-	for _, x := range sc.targets {
-		if !x.stopped && len(x.Probers) > 0 {
-			n++
-		}
-	}
-	return n
-}
+func (sc *Scheduler) NumProbed() int { return sc.numProbed }

@@ -25,6 +25,12 @@ type Lister interface {
 	Changed() <-chan struct{}
 }
 
+// ChangeLister is a Lister that can also list only the hosts that changed, which makes an exit cheap to
+// find in a large region.
+type ChangeLister interface {
+	ChangesSince(version uint64) fleet.HostChanges
+}
+
 // Source discovers the instances that run on Fairlead hosts, from the hosts' own reports.
 type Source struct{ Hosts Lister }
 
@@ -37,7 +43,7 @@ func (Source) Traits() source.Traits { return source.Traits{Deployed: true} }
 func (s Source) Run(ctx context.Context, sink source.Sink) {
 	r := &forwarder{hosts: s.Hosts, sink: sink, reports: map[string]*cachedReport{}}
 	changed := s.Hosts.Changed()
-	sink.Start(func(bool) { r.sendListings() })
+	sink.Start(r.sendListings)
 	for {
 		select {
 		case <-ctx.Done():
@@ -57,6 +63,7 @@ type forwarder struct {
 	mu       sync.Mutex
 	reports  map[string]*cachedReport // by host name
 	listings []source.Listing         // reused buffer
+	version  uint64                   // of the last HostChanges
 }
 
 // cachedReport caches one host's instances, as reported and as converted for discovery.
@@ -67,20 +74,34 @@ type cachedReport struct {
 	present   bool // the host appeared in the current call to sendListings
 }
 
-// sendListings sends every host's instance list to discovery, and drops hosts that are gone.
-func (f *forwarder) sendListings() {
+// list returns every host for a tick, which needs their heartbeats, and otherwise those that changed.
+func (f *forwarder) list(isTick bool) fleet.HostChanges {
+	hosts, ok := f.hosts.(ChangeLister)
+	if !ok {
+		return fleet.HostChanges{Hosts: f.hosts.States(), Complete: true}
+	}
+	if isTick {
+		f.version = 0
+	}
+	changes := hosts.ChangesSince(f.version)
+	f.version = changes.Version
+	return changes
+}
+
+// sendListings sends hosts' instance lists to discovery, and drops hosts that are gone.
+func (f *forwarder) sendListings(isTick bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	states := f.hosts.States()
+	changes := f.list(isTick)
 	f.listings = f.listings[:0]
-	for i := range states {
-		h := &states[i]
+	for i := range changes.Hosts {
+		h := &changes.Hosts[i]
 		c := f.reports[h.Name]
 		if c == nil || c.zone != h.Zone || !equalInstances(c.raw, h.Instances) {
 			c = &cachedReport{zone: h.Zone, converted: instancesOnHost(h)}
 			f.reports[h.Name] = c
 		}
-		c.raw, c.present = h.Instances, true
+		c.raw, c.present = h.Instances, changes.Complete
 		f.listings = append(f.listings, source.Listing{
 			Scope: h.Name, Instances: c.converted, Partial: !h.Reported,
 			Serial: h.FullReports, Watching: h.Connected, Age: h.SinceLastSeen,
@@ -89,6 +110,9 @@ func (f *forwarder) sendListings() {
 		})
 	}
 	f.sink.SetListings(f.listings...)
+	if !changes.Complete {
+		return
+	}
 	for name, c := range f.reports {
 		if !c.present {
 			delete(f.reports, name)

@@ -98,7 +98,7 @@ func (h *Harness) Restart() {
 		Contract: func(string) eligibility.Contract { return eligibility.DefaultContract() },
 		Persist:  func(ctx context.Context, _ registry.Instance) error { return ctx.Err() },
 		OnChange: func(registry.Instance) {}, OnRemove: func(registry.Instance) {},
-		OnUnready: func(uint32, time.Time) {}, Wake: func() {},
+		OnUnready: func(uint32, time.Time) {}, Wake: func(bool) {},
 	}, nil)
 	for _, x := range h.reg.ByService("web") {
 		h.inventory.Restore(x, 1)
