@@ -66,9 +66,16 @@ func (c *Controller) AllServiceAlerts() (map[string][]alert.Alert, []service.Kno
 	if t == nil {
 		return nil, nil
 	}
-	out, w := map[string][]alert.Alert{}, t.cluster.clusterState()
+	out, w := map[string][]alert.Alert{}, t.cluster.observe()
+	t.alertFree.prune()
 	for _, s := range t.cache.serviceSnapshots() {
-		alerts := slices.Concat(s.Alerts(w), c.scalingAlerts(s.Service), t.cluster.rollouts.alerts(s, func() *service.ClusterState { return w }))
+		var alerts []alert.Alert
+		if !t.alertFree.has(s, w) {
+			if alerts = s.Alerts(w.ClusterState); len(alerts) == 0 {
+				t.alertFree.add(s, w)
+			}
+		}
+		alerts = slices.Concat(alerts, c.scalingAlerts(s.Service), t.cluster.rollouts.alerts(s, func() *service.ClusterState { return w.ClusterState }))
 		if message := cmp.Or(c.NeedsOperator(s.Service), s.Catalog.Value.NeedsOperator); message != "" {
 			alerts = append(alerts, alert.Alert{Reason: ReasonNeedsOperator, Message: message, Details: details{"service": s.Service}})
 		}

@@ -23,12 +23,15 @@ type hostIndex struct {
 	polledAt time.Time // when all hosts were last read
 	hosts    map[string]*fleet.HostState
 	services map[string]*indexedService
+	// clock advances with each change that can give a service work; see changedAfter.
+	clock, allChangedAt uint64
 }
 
 // indexedService holds the instances of one service.
 type indexedService struct {
-	byHost  map[string][]*fleet.Instance // point into the hosts' latest lists
-	reports *service.Reports             // nil until it is needed after a change
+	byHost    map[string][]*fleet.Instance // point into the hosts' latest lists
+	reports   *service.Reports             // nil until it is needed after a change
+	changedAt uint64                       // by hostIndex.clock
 }
 
 var noReports = service.NewReports(nil)
@@ -52,8 +55,13 @@ func (x *hostIndex) refresh() (hostsChanged bool) {
 			old = &fleet.HostState{}
 			x.hosts[h.Name] = old
 		}
-		hostsChanged = hostsChanged || !sameCondition(old, &h)
 		x.replaceInstances(h.Name, old.Instances, h.Instances)
+		if !sameCondition(old, &h) {
+			hostsChanged = true
+			for i := range h.Instances {
+				x.services[h.Instances[i].Service].changedAt = x.tick()
+			}
+		}
 		*old = h
 	}
 	if !changes.Complete {
@@ -81,7 +89,7 @@ func (x *hostIndex) removeHostsExcept(keep []fleet.HostState) {
 func sameCondition(a, b *fleet.HostState) bool {
 	return a.Host == b.Host && a.Connected == b.Connected && a.Reachable() == b.Reachable() && a.Reported == b.Reported &&
 		a.Leaving == b.Leaving && a.Left == b.Left && a.UnschedulableReason == b.UnschedulableReason &&
-		a.MemoryBytes == b.MemoryBytes && len(a.Rejected) == len(b.Rejected)
+		a.MemoryBytes == b.MemoryBytes && a.NoLimitsReason == b.NoLimitsReason && len(a.Rejected) == len(b.Rejected)
 }
 
 // replaceInstances replaces a host's list. Services whose instances are unchanged keep their reports.
@@ -103,7 +111,9 @@ func (x *hostIndex) replaceInstances(host string, before, after []fleet.Instance
 			x.services[name] = s
 		}
 		if !slices.EqualFunc(s.byHost[host], list, sameReport) {
-			s.reports = nil
+			if s.reports = nil; !maps.Equal(occupancy(s.byHost[host]), occupancy(list)) {
+				s.changedAt = x.tick()
+			}
 		}
 		if s.byHost[host] = list; list == nil {
 			delete(s.byHost, host)
@@ -119,6 +129,48 @@ func sameReport(a, b *fleet.Instance) bool {
 		return a.ID == b.ID && a.Serial == b.Serial
 	}
 	return reflect.DeepEqual(a, b)
+}
+
+// occupant is the part of an instance's report that an ordinary restart does not change.
+type occupant struct {
+	slot, revisionUID string
+	sleep             fleet.SleepGeneration
+	crashLooping      bool
+}
+
+func occupancy(instances []*fleet.Instance) map[occupant]bool {
+	out := make(map[occupant]bool, len(instances))
+	for _, i := range instances {
+		out[occupant{i.Slot, i.RevisionUID, i.Sleep, i.CrashLooping()}] = true
+	}
+	return out
+}
+
+func (x *hostIndex) tick() uint64 {
+	x.clock++
+	return x.clock
+}
+
+func (x *hostIndex) now() uint64 {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return x.clock
+}
+
+// markAllChanged makes every service count as changed now.
+func (x *hostIndex) markAllChanged() {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.allChangedAt = x.tick()
+}
+
+// changedAfter reports whether the occupants of the service's slots, or the condition of their hosts,
+// changed after the given result of now.
+func (x *hostIndex) changedAfter(name string, clock uint64) bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	s := x.services[name]
+	return s == nil || max(s.changedAt, x.allChangedAt) > clock
 }
 
 // reports returns a service's instances, ordered by host. The result stays the same until they change.

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"maps"
 	"sync"
 	"time"
 
@@ -63,7 +64,11 @@ func (tr *hostTracker) current() *hostTable {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 	if version := tr.cache.hostRecordVersion(); tr.index.refresh() || version != tr.table.recordVersion {
-		tr.table = tr.buildLocked(version)
+		next := tr.buildLocked(version)
+		if version != tr.table.recordVersion || !maps.Equal(next.expired, tr.table.expired) {
+			tr.index.markAllChanged()
+		}
+		tr.table = next
 	}
 	return tr.table
 }

@@ -22,6 +22,7 @@ type reconciler struct {
 	timers      *timers
 	cluster     *cluster
 	feed        *routeFeed
+	resting     *restingServices
 	newExecutor func(name string, work service.Work) *executor
 	running     *sync.WaitGroup
 	metrics     *metrics
@@ -41,7 +42,7 @@ type serviceBackoff struct {
 	failure        string // error to log; empty if the work only failed to make progress
 }
 
-// run reconciles changed services immediately, and all services every resyncInterval.
+// run reconciles changed services immediately, and all that are not at rest every resyncInterval.
 func (r *reconciler) run(ctx context.Context) {
 	tick := time.NewTicker(resyncInterval)
 	defer tick.Stop()
@@ -78,9 +79,9 @@ func (r *reconciler) startWorkers(ctx context.Context, services []*service.Snaps
 		return
 	}
 	start := time.Now()
-	w := r.cluster.clusterState()
+	w := r.cluster.observe()
 	for _, s := range services {
-		if !r.canStartWorker(s) {
+		if r.resting.has(s, w) || !r.canStartWorker(s) {
 			continue
 		}
 		if work := r.planWork(s, w); work.Kind != service.WorkNone {
@@ -118,9 +119,12 @@ func (r *reconciler) canStartWorker(s *service.Snapshot) bool {
 }
 
 // planWork decides what to do next for the service, and tracks problems that need an operator.
-func (r *reconciler) planWork(s *service.Snapshot, w *service.ClusterState) service.Work {
+func (r *reconciler) planWork(s *service.Snapshot, w observation) service.Work {
 	r.timers.clearObsolete(s)
-	work := service.Plan(s, w)
+	work := service.Plan(s, w.ClusterState)
+	if work.Kind == service.WorkNone && work.NeedsOperator == "" {
+		r.resting.add(s, w)
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if old := r.problems[s.Service]; old != work.NeedsOperator {
@@ -163,7 +167,7 @@ func (r *reconciler) runWorker(ctx context.Context, name string) *service.Snapsh
 	var last service.Work
 	for {
 		s := r.cache.snapshot(name)
-		work := r.planWork(s, r.cluster.clusterState())
+		work := r.planWork(s, r.cluster.observe())
 		if work.Kind == service.WorkNone || ctx.Err() != nil {
 			r.resetBackoff(name)
 			return s
@@ -235,6 +239,7 @@ func (r *reconciler) updateFailedReleasesGauge() {
 // prune drops the state of deleted services, revisions and sagas.
 func (r *reconciler) prune() {
 	r.cluster.rollouts.prune(r.cache)
+	r.resting.prune()
 	r.timers.prune(
 		func(revision string) bool {
 			return r.cache.snapshot(state.OwnerOf(key(service.KindRevision, revision))).Revision(revision).Exists()

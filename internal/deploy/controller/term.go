@@ -27,6 +27,7 @@ type leaderTerm struct {
 	kills       *killRecorder
 	reconciler  *reconciler
 	autoscaler  *autoscaler
+	alertFree   *restingServices
 	metrics     *metrics
 	timers      timers
 	stops       pendingStops
@@ -50,6 +51,7 @@ func (c *Controller) newTerm(leadership *leader.Term) *leaderTerm {
 		rollouts: &rolloutObserver{Analyzer: cfg.Analyzer, watchPeriod: cfg.RollbackWindow, stages: map[string]rolloutStage{}},
 	}
 	t.cluster.hosts = newHostTracker(cfg.Hosts, t.cluster)
+	t.alertFree = newRestingServices(t.cluster.hosts.index)
 	t.feed = &routeFeed{
 		leadership: t.leadership, cache: t.cache, writer: t.writer, cluster: t.cluster, gateways: cfg.Gateways,
 		setGateways: cfg.SetGateways, running: &t.running, metrics: c.metrics, log: cfg.Logger,
@@ -71,7 +73,7 @@ func (c *Controller) newTerm(leadership *leader.Term) *leaderTerm {
 	}
 	t.kills = &killRecorder{queue: make(chan fleet.Instance, maxQueuedKills), cache: t.cache, writer: t.writer, log: cfg.Logger}
 	t.reconciler = &reconciler{
-		cache: t.cache, timers: &t.timers, cluster: t.cluster, feed: t.feed,
+		cache: t.cache, timers: &t.timers, cluster: t.cluster, feed: t.feed, resting: newRestingServices(t.cluster.hosts.index),
 		newExecutor: newExecutor, running: &t.running, metrics: c.metrics, log: cfg.Logger,
 		workers: map[string]bool{}, problems: map[string]string{}, backoffs: map[string]serviceBackoff{},
 	}

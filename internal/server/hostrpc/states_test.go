@@ -40,3 +40,29 @@ func TestStates_TrackRecentlyExitedInstances(t *testing.T) {
 		return st.FullReports == 2 && len(st.Instances) == 0 && slices.Equal(st.RecentlyExited, []string{"exited", "gone"})
 	})
 }
+
+func TestChangesSince_ReturnsOnlyChangedHosts(t *testing.T) {
+	p := newFixture(t, nil, func(c *hostrpc.Config) { c.Signer = nil })
+	connect := func(name string) {
+		t.Helper()
+		changed := p.Changed()
+		if _, _, err := p.dial(t, name, name); err != nil {
+			t.Fatal(err)
+		}
+		<-changed
+	}
+	connect("beta")
+	first := p.ChangesSince(0)
+	connect("alpha")
+	second := p.ChangesSince(first.Version)
+	if !first.Complete || second.Complete || len(second.Hosts) != 1 || second.Hosts[0].Name != "alpha" {
+		t.Errorf("changes = %+v, then %+v; want all hosts, then only alpha", first, second)
+	}
+	if all := p.ChangesSince(0).Hosts; len(all) != 2 || all[0].Name != "alpha" {
+		t.Errorf("all hosts = %+v, want alpha and beta", all)
+	}
+	p.StepDown("no longer the leader")
+	if got := p.ChangesSince(second.Version); !got.Complete || len(got.Hosts) != 0 {
+		t.Errorf("changes after stepping down = %+v, want a complete, empty list", got)
+	}
+}

@@ -165,13 +165,31 @@ func RevokedHostAdvice(host string) string {
 // or draining.
 func (r Revision) NextMove(cs *ClusterState) (from Slot, to fleet.Host, ok bool) {
 	unsettled := func(s Slot) bool { return !cs.Hosts[s.Host].Reachable() || cs.DrainReason(s.Host) != "" }
-	if len(r.Slots) < 2 || r.Exclusive() || slices.ContainsFunc(r.Slots, unsettled) {
+	if r.Exclusive() || r.evenlySpread(cs) || slices.ContainsFunc(r.Slots, unsettled) {
 		return Slot{}, fleet.Host{}, false
 	}
 	surplus := surplusSlots(r.Slots, 1, nil)
 	from = surplus[0]
 	to, err := newPlacer(r.evict(surplus), cs).next()
 	return from, to, err == nil && r.improvesSpread(from, to) && cs.ZoneLimits.withheld(to.Zone) <= cs.ZoneLimits.withheld(from.Zone)
+}
+
+// evenlySpread reports whether no host has two of r's slots, and no zone has two more than another.
+func (r Revision) evenlySpread(cs *ClusterState) bool {
+	zones, hosts := countSlots(r.Slots)
+	most := 0
+	for _, n := range zones {
+		most = max(most, n)
+	}
+	if most < 2 || len(hosts) < len(r.Slots) {
+		return most < 2
+	}
+	for _, h := range cs.Hosts {
+		if most-zones[h.Zone] >= 2 {
+			return false
+		}
+	}
+	return true
 }
 
 // improvesSpread reports whether moving the slot reduces the imbalance between zones, or between

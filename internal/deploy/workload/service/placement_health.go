@@ -92,7 +92,7 @@ func (cs *ClusterState) UnhealthyHosts() map[string]string {
 		return healthyServices[name]
 	}
 	for host, h := range cs.Hosts {
-		if slices.ContainsFunc(h.Instances, healthy) { // usually needs only one verdict
+		if cs.Expired[host] || slices.ContainsFunc(h.Instances, healthy) { // usually needs only one verdict
 			continue
 		}
 		var services []string // of each ejected instance

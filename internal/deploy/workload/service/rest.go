@@ -1,0 +1,41 @@
+package service
+
+import (
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+)
+
+// AtRest reports whether the service runs exactly its slots and waits for nothing. If [Plan] has no work
+// for such a service, the passage of time creates none, and restarts only add exits to record.
+func (s *Snapshot) AtRest(cs *ClusterState) bool {
+	c := &s.Catalog.Value
+	isOpen := func(d Doc[saga.Record]) bool { return d.Value.Open() }
+	if !s.Desired.Exists() || c.Warm != "" || c.Rollout.Active() || s.MaySleep() || slices.ContainsFunc(s.Sagas, isOpen) {
+		return false
+	}
+	if !s.IsPool() && !routetable.SameRouting(s.Routes.Value.Current, s.AppliedRoute()) {
+		return false
+	}
+	inSlots := 0
+	for i := range s.Revisions {
+		r := &s.Revisions[i].Value
+		unused := len(r.Slots) == 0 && (r.State == RevisionRetired || s.IsFailedRelease(r.Name))
+		if !unused && !c.Referenced(r.Name) || r.HasStoppableSlots(cs) {
+			return false
+		}
+		for k, slot := range slices.Concat(r.Slots, r.Leaving) {
+			processes := r.Processes(slot.ID, cs)
+			if k < len(r.Slots) && (len(processes) == 0 || cs.Lost(slot.Host) || cs.DrainReason(slot.Host) != "") {
+				return false
+			}
+			for p := range processes {
+				if processes[p].Host == slot.Host {
+					inSlots++
+				}
+			}
+		}
+	}
+	return inSlots == len(cs.InstancesOf(s.Service))
+}
