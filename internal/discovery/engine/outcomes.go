@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"cmp"
 	"slices"
 	"time"
 
@@ -169,12 +168,10 @@ type RelayReceiver struct {
 	sequence uint64 // the highest so far
 
 	// Reused for each batch.
-	instances []*registry.Instance
+	records   []*registry.Instance
+	instances []cachedInstance
 	rows      []evidence.MergedOutcomes
 }
-
-// unknownInstance stands in for an instance that is not registered. It is read-only.
-var unknownInstance registry.Instance
 
 // NewRelayReceiver returns a receiver for the request outcomes that one relay forwards.
 func (e *Engine) NewRelayReceiver() *RelayReceiver {
@@ -194,7 +191,7 @@ func (r *RelayReceiver) Submit(m outcome.MergedBatch) bool {
 		return false
 	}
 	rows := slices.Grow(r.rows[:0], len(m.Instances))[:len(m.Instances)]
-	r.rows, r.instances = rows, r.instances[:0]
+	r.rows = rows
 	refused := false
 	fresh := m.Sequence > r.sequence && len(m.Instances) <= outcome.MaxRelayBatchInstances
 	r.sequence = max(r.sequence, m.Sequence)
@@ -203,18 +200,15 @@ func (r *RelayReceiver) Submit(m outcome.MergedBatch) bool {
 	if fresh {
 		t.recordSamples(m.RevisionSamples)
 	}
-	for i := range m.Instances { // in a loop of their own, the cache misses of these lookups overlap
-		r.instances = append(r.instances, cmp.Or(t.reg.Peek(m.Instances[i].Instance), &unknownInstance))
-	}
-	for i, x := range r.instances {
-		o, numericID := &m.Instances[i], x.NumericID
+	for i, x := range r.lookUp(t.reg, m.Instances) {
+		o, numericID := &m.Instances[i], x.numericID
 		refused = refused || o.Refused != 0
-		if x.Service != last {
-			last, service = x.Service, t.services.get(x.Service)
+		if x.service != last {
+			last, service = x.service, t.services.get(x.service)
 			service.lastRequest = time.Now()
 		}
 		if fresh {
-			service.recordRequests(x.Revision, canary.Relayed, canary.Counts{Requests: uint64(o.Stats.Requests), Errors: uint64(o.Stats.Errors), Latency: o.Stats.Latency})
+			service.recordRequests(x.revision, canary.Relayed, canary.Counts{Requests: uint64(o.Stats.Requests), Errors: uint64(o.Stats.Errors), Latency: o.Stats.Latency})
 		}
 		if isFailing(o.OK, o.Failed) {
 			t.latency.recordFailure(numericID, time.Now())
@@ -230,4 +224,20 @@ func (r *RelayReceiver) Submit(m outcome.MergedBatch) bool {
 		t.requestFlush()
 	}
 	return true
+}
+
+// lookUp returns the registry's entry for each row, or a zero one. Cache misses are most of the cost of
+// a row, and in short loops of their own they overlap.
+func (r *RelayReceiver) lookUp(reg *registry.Registry, rows []outcome.MergedOutcomes) []cachedInstance {
+	r.records, r.instances = r.records[:0], slices.Grow(r.instances[:0], len(rows))[:len(rows)]
+	for i := range rows {
+		r.records = append(r.records, reg.Peek(rows[i].Instance))
+	}
+	clear(r.instances)
+	for i, x := range r.records {
+		if out := &r.instances[i]; x != nil {
+			out.numericID, out.service, out.revision = x.NumericID, x.Service, x.Revision
+		}
+	}
+	return r.instances
 }

@@ -45,7 +45,7 @@ type Collector struct {
 	firstTick      int64
 	scanID         uint64         // identifies the current scan of a client's report, to detect repeated instances
 	lastTickSize   int            // number of instances with evidence in the previous tick
-	scratch        []cappedCounts // reused by AddOutcomes
+	scratch        []cappedCounts // reused by AddOutcomes and AddMerged
 	labelOverflows uint64
 	acceptedRows   uint64
 	discarded      map[outcome.DiscardReason]uint64

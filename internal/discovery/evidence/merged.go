@@ -46,15 +46,18 @@ func (c *Collector) AddMerged(r *RelayDeduplicator, b MergedBatch) (admitted boo
 	for i := range b.Subtotals {
 		c.addSubtotal(&b.Subtotals[i], b.Reports, labels)
 	}
-	for i := range b.Instances {
-		x := &b.Instances[i].Outcomes
+	c.scratch = c.scratch[:0]
+	for i := range b.Instances { // in a loop of their own, the cache misses of these lookups overlap
 		o := c.instances.Get(b.Instances[i].Instance)
-		switch {
+		if o != nil && !o.acceptsOutcomes {
+			o = nil
+		}
+		c.scratch = append(c.scratch, cappedCounts{buffer: o})
+	}
+	for i := range b.Instances {
+		switch x, o := &b.Instances[i].Outcomes, c.scratch[i].buffer; {
 		case o == nil:
-			c.discarded[outcome.UnknownInstance]++
-		case !o.acceptsOutcomes:
-			c.discarded[outcome.Undeclared]++
-			o.service.lastDroppedTick.outcomes = c.tick
+			c.discardReport(&outcome.InstanceCounts{Instance: b.Instances[i].Instance})
 		case !outcome.Plausible(x, b.Reports) || !b.Instances[i].Partition.SumsTo(x):
 			c.discarded[outcome.OutOfRange]++
 		default:

@@ -76,7 +76,7 @@ func writeSegment(w io.Writer, incarnation string, instances []InstanceRef, tick
 	if _, err := w.Write(append(h, '\n')); err != nil {
 		return fmt.Errorf("cannot write health data: %w", err)
 	}
-	z, err := zstd.NewWriter(w, zstd.WithEncoderCRC(true), zstd.WithEncoderConcurrency(1), zstd.WithEncoderLevel(zstd.SpeedFastest))
+	z, err := zstd.NewWriter(nil, zstd.WithEncoderCRC(true), zstd.WithEncoderConcurrency(1), zstd.WithEncoderLevel(zstd.SpeedFastest))
 	if err != nil {
 		return fmt.Errorf("cannot compress health data: %w", err)
 	}
@@ -84,6 +84,11 @@ func writeSegment(w io.Writer, incarnation string, instances []InstanceRef, tick
 	for _, x := range instances {
 		names = appendText(appendText(appendUvarints(names, x.NumericID), x.ID), x.Service)
 	}
+	size := len(names)
+	for _, t := range ticks {
+		size += len(t.data)
+	}
+	z.ResetContentSize(w, int64(size)) // lets a reader allocate once
 	_, err = z.Write(names)
 	for i := 0; i < len(ticks) && err == nil; i++ {
 		_, err = z.Write(ticks[i].data)

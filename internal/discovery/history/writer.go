@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/json"
 	"hash/maphash"
+	"iter"
 	"log/slog"
 	"maps"
 	"math"
@@ -465,10 +466,10 @@ func newOwnershipRecord(x registry.Instance) ownership.Record {
 // It passes each verdict change to visit.
 func (wr *Writer) Load(transitions, instances []store.Document, visit func(Record)) (map[string]Record, map[string]registry.Instance) {
 	last := map[string]Record{}
-	for _, d := range transitions {
-		var x Record
-		if err := json.Unmarshal(d.Body, &x); err != nil {
-			wr.log.Warn("skipping a corrupt health history record", "record", d.Key, "error", err)
+	for d, decoded := range decodeAll[Record](transitions) {
+		x := decoded.value
+		if decoded.err != nil {
+			wr.log.Warn("skipping a corrupt health history record", "record", d.Key, "error", decoded.err)
 			continue
 		}
 		wr.addToIndex(x)
@@ -479,13 +480,44 @@ func (wr *Writer) Load(transitions, instances []store.Document, visit func(Recor
 	}
 	clear(wr.instances)
 	loaded := make(map[string]registry.Instance, len(instances))
-	for _, d := range instances {
-		var x registry.Instance
-		if err := json.Unmarshal(d.Body, &x); err != nil || x.ID != d.Name || x.NumericID == 0 {
+	for d, decoded := range decodeAll[registry.Instance](instances) {
+		x := decoded.value
+		if err := decoded.err; err != nil || x.ID != d.Name || x.NumericID == 0 {
 			wr.log.Warn("skipping a corrupt instance record", "record", d.Key, "error", err)
 			continue
 		}
 		loaded[x.ID], wr.instances[x.ID] = x, maphash.Comparable(hashSeed, x)
 	}
 	return last, loaded
+}
+
+type decoded[T any] struct {
+	value T
+	err   error
+}
+
+// decodeAll iterates over the documents and their decoded bodies, in order. It decodes on all cores,
+// because no views are published until a new leader has finished.
+func decodeAll[T any](docs []store.Document) iter.Seq2[*store.Document, *decoded[T]] {
+	const batchSize, perGoroutine = 4096, 256
+	return func(yield func(*store.Document, *decoded[T]) bool) {
+		results := make([]decoded[T], min(len(docs), batchSize))
+		for batch := range slices.Chunk(docs, batchSize) {
+			clear(results)
+			var decoders sync.WaitGroup
+			for first := 0; first < len(batch); first += perGoroutine {
+				decoders.Go(func() {
+					for i := first; i < min(first+perGoroutine, len(batch)); i++ {
+						results[i].err = json.Unmarshal(batch[i].Body, &results[i].value)
+					}
+				})
+			}
+			decoders.Wait()
+			for i := range batch {
+				if !yield(&batch[i], &results[i]) {
+					return
+				}
+			}
+		}
+	}
 }

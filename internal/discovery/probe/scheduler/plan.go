@@ -21,6 +21,7 @@ type plan struct {
 // Run reassigns the targets whenever the probers change, until ctx ends. A set of probers is used only
 // after it is stored.
 func (sc *Scheduler) Run(ctx context.Context) {
+	sc.restartGrace()
 	for {
 		select {
 		case <-ctx.Done():
@@ -29,6 +30,17 @@ func (sc *Scheduler) Run(ctx context.Context) {
 		}
 		for ctx.Err() == nil && !sc.updateAssignments(ctx) {
 			retry.Sleep(ctx, time.Second)
+		}
+	}
+}
+
+// restartGrace starts ReconnectGrace again, because probers cannot connect while a leader loads its state.
+func (sc *Scheduler) restartGrace() {
+	sc.cfg.Lock.Lock()
+	defer sc.cfg.Lock.Unlock()
+	for _, m := range sc.probers {
+		if !m.unreachable && m.stream == nil {
+			m.deadline = time.Now().Add(ReconnectGrace)
 		}
 	}
 }
