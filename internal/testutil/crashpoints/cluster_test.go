@@ -167,7 +167,7 @@ func (w *cluster) start() {
 		// The engine's reads are not crash points. Its writes are, because they go through the leader.
 		views := &publisher{c: w.clients}
 		eng := engine.New(engine.Config{Store: w.store, Bucket: unavailableBucket{}, Sources: func(engine.Leader) []source.Source {
-			return []source.Source{hostsource.Source{Hosts: hosts}}
+			return []source.Source{hostsource.Source{Hosts: hostLister{hosts}}}
 		}, Publisher: views, Acks: views})
 		cfg.Callers, cfg.Verdicts, runEngine = waitRecorder{eng, w.clients}, engineVerdicts{eng}, func(ctx context.Context, t *leader.Term) { eng.Run(ctx, t, l.State()) }
 	}
@@ -364,3 +364,9 @@ func (w *cluster) dump() string {
 	fmt.Fprintf(&b, "hit: %q\nneeds operator: %q\n%s", w.points.InjectedFaults(), w.current.NeedsOperator(name), w.log)
 	return b.String()
 }
+
+// hostLister shows discovery the same reports, with the same faults, as the controller.
+type hostLister struct{ hosts controller.Hosts }
+
+func (l hostLister) States() []fleet.HostState { return l.hosts.ChangesSince(0).Hosts }
+func (l hostLister) Changed() <-chan struct{}  { return l.hosts.Changed() }
