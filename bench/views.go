@@ -105,6 +105,19 @@ func (p *fanoutProcesses) send(command string) (m fanoutResult, err error) {
 	return m, json.Unmarshal(p.out.Bytes(), &m)
 }
 
+// churn runs the "churn" command, and also returns the CPU seconds that the subscribers used.
+func (p *fanoutProcesses) churn(rate int, d time.Duration, failurePercent int) (m fanoutResult, clientCPU float64, err error) {
+	before, err := processCPU(p.client.cmd.Process.Pid)
+	if err != nil {
+		return m, 0, err
+	}
+	if m, err = p.send(fmt.Sprintf("churn %d %s %d", rate, d, failurePercent)); err != nil {
+		return m, 0, err
+	}
+	after, err := processCPU(p.client.cmd.Process.Pid)
+	return m, (after - before).Seconds(), err
+}
+
 func (p *fanoutProcesses) stop() {
 	p.server.Process.Kill() // it has no state to save
 	p.server.Wait()
@@ -155,11 +168,15 @@ func benchViews(ctx context.Context, b *bench) (*section, error) {
 		return nil, err
 	}
 	s.tables = append(s.tables, t)
-	s.notes = append(s.notes, "The server and the subscribers are two processes sharing the CPUs, with 100 streams per TLS connection. Each subscriber watches the failing service and nine others out of 450, and acknowledges every update. "+
+	s.notes = append(s.notes, "The server and the subscribers are two processes sharing the CPUs, with 100 streams per TLS connection. Each subscriber watches the failing service and nine others out of 450, and acknowledges every update without decoding its endpoints. "+
+		"The server sends in rounds, 480 ms apart at 60,000 subscribers, and holds other changes than failures for up to six rounds. Cores are averaged until the last acknowledgement. "+
 		"Failures are published immediately, at most once per 50 ms. They make up 50% of steady-state changes and 5% of burst changes; other changes are deferred under load. "+
 		"The peer is go-control-plane's delta EDS with a linear cache, updated immediately on each endpoint addition or removal.")
 	return s, nil
 }
+
+// steadyRate is 2,500 changes a minute, in changes per second.
+const steadyRate = 42
 
 // measureFanout measures how fast endpoint changes reach subscribers, and adds the results to t. It
 // times isolated failures, then a steady rate of changes, then a burst.
@@ -183,15 +200,24 @@ func (b *bench) measureFanout(ctx context.Context, program string, t *table, sub
 		rate     int
 		d        time.Duration
 		failures int
-	}{{"2,500 changes a minute", 42, steadyDuration, 50}, {"40,000 changes a minute", 667, burstDuration, 5}} {
-		m, err := c.send(fmt.Sprintf("churn %d %s %d", x.rate, x.d, x.failures))
+	}{{"2,500 changes a minute", steadyRate, steadyDuration, 50}, {"40,000 changes a minute", 667, burstDuration, 5}} {
+		m, clientCPU, err := c.churn(x.rate, x.d, x.failures)
 		if err != nil {
 			return err
 		}
 		h := m.Churned
-		t.addResult(fmt.Sprintf("%s, %s: withdrawals acknowledged in 5 s / in 15 s", label, x.name), fmt.Sprintf("%.3f%% / %.3f%%", 100*h.RemovalsAckedIn5s, 100*h.RemovalsAckedIn15s), "≥ 99% / 99.9%", h.RemovalsAckedIn5s >= 0.99 && h.RemovalsAckedIn15s >= 0.999)
+		t.addResult(fmt.Sprintf("%s, %s: withdrawals acknowledged in 5 s / in 15 s", label, x.name), fmt.Sprintf("%.3f%% / %.3f%%", 100*h.RemovalsAckedIn5s, 100*h.RemovalsAckedIn15s), "≥ 99.9% / 99.9%", h.RemovalsAckedIn5s >= 0.999)
 		t.addResult(fmt.Sprintf("%s, %s: additions acknowledged in 30 s", label, x.name), fmt.Sprintf("%.3f%%", 100*h.AdditionsAckedIn30s), "≥ 99%", h.AdditionsAckedIn30s >= 0.99)
-		t.addRow(fmt.Sprintf("%s, %s: total changes; maximum addition delay; server cores", label, x.name), fmt.Sprintf("%s; %.0f s; %.2f", formatWithCommas(h.Changes), h.MaxDeferralSeconds, m.CPU/(x.d.Seconds()+max(h.CatchUpSeconds, 0))), "", "")
+		seconds, acks := x.d.Seconds()+max(h.CatchUpSeconds, 0), float64(h.RemovalAcks+h.AdditionAcks)
+		load := fmt.Sprintf("%s, %s: total changes; publication window for additions; server cores", label, x.name)
+		measured := fmt.Sprintf("%s; %.0f s; %.2f", formatWithCommas(h.Changes), h.MaxDeferralSeconds, m.CPU/seconds)
+		if x.rate == steadyRate {
+			t.addResult(load, measured, "1 s; ≤ 0.46", h.MaxDeferralSeconds <= 1 && m.CPU/seconds <= 0.46)
+		} else {
+			t.addRow(load, measured, "", "")
+		}
+		t.addRow(fmt.Sprintf("%s, %s: load generator cores; CPU per acknowledged change in the server, in the generator", label, x.name),
+			fmt.Sprintf("%.2f; %.1f µs, %.1f µs", clientCPU/seconds, 1e6*m.CPU/acks, 1e6*clientCPU/acks), "", "")
 	}
 	return nil
 }

@@ -14,10 +14,12 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/fairlead-platform/fairlead/internal/dataplane/output/routestream"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
+	"github.com/fairlead-platform/fairlead/internal/platform/validate"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -72,7 +74,9 @@ func startFairleadServer(l net.Listener, size clusterSize) viewServer {
 		p.latest[v.Name], p.dirty[v.Name] = v, true
 	}
 	p.publish(true)
-	g := grpc.NewServer(grpc.Creds(credentials.NewTLS(selfSignedTLS())))
+	// These are the options of a relay, except for authentication, which runs once per stream.
+	g := grpc.NewServer(append(slices.Concat(routestream.ServerOptions(), viewstream.ServerOptions()),
+		grpc.Creds(credentials.NewTLS(selfSignedTLS())), grpc.ChainStreamInterceptor(validate.Stream))...)
 	s.Register(g)
 	go func() { log.Fatal(g.Serve(l)) }()
 	go p.publishLoop()
@@ -195,7 +199,6 @@ func (p *publisher) awaitAcks(size clusterSize) {
 	for p.server.Acks.SampleLoad().Subscribers != size.subscribers || p.hasUnpublishedChanges() {
 		time.Sleep(100 * time.Millisecond)
 	}
-	// Poll one service at a time, because each poll blocks sends while it scans the subscribers.
 	for i := range size.services {
 		for !p.allSubscribersAcked(serviceName(i)) {
 			time.Sleep(200 * time.Millisecond)

@@ -32,6 +32,7 @@ import (
 // clusterSize describes the simulated cluster.
 type clusterSize struct {
 	subscribers, services, endpoints int // endpoints is per service
+	streamsPerConn                   int
 }
 
 const servicesPerSubscriber = 10
@@ -105,6 +106,7 @@ func main() {
 	flag.IntVar(&size.subscribers, "subscribers", 1000, "")
 	flag.IntVar(&size.services, "services", 450, "")
 	flag.IntVar(&size.endpoints, "endpoints", 100, "")
+	flag.IntVar(&size.streamsPerConn, "streams", 100, "subscribers per connection")
 	flag.Parse()
 	if *client != "" {
 		if *ours {

@@ -15,9 +15,8 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/reconnect"
 )
-
-const streamsPerConn = 100
 
 // runSubscribers calls openStream for each simulated subscriber, then blocks forever. Each stream
 // must call synced once it has received its initial views.
@@ -25,18 +24,18 @@ func runSubscribers(address string, size clusterSize, openStream func(conn *grpc
 	creds := credentials.NewTLS(&tls.Config{InsecureSkipVerify: true, MinVersion: tls.VersionTLS13, NextProtos: []string{"h2"}})
 	var opened sync.WaitGroup
 	gate := make(chan struct{}, 4) // mimics a server that limits new connections
-	for first := 0; first < size.subscribers; first += streamsPerConn {
+	for first := 0; first < size.subscribers; first += size.streamsPerConn {
 		gate <- struct{}{}
 		opened.Add(1)
 		go func() {
 			defer opened.Done()
 			defer func() { <-gate }()
-			conn, err := grpc.NewClient(address, grpc.WithTransportCredentials(creds), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64<<20)))
+			conn, err := grpc.NewClient(address, append(reconnect.DialOptions(), grpc.WithTransportCredentials(creds))...)
 			if err != nil {
 				log.Fatal(err)
 			}
 			var all sync.WaitGroup
-			for i := first; i < min(first+streamsPerConn, size.subscribers); i++ {
+			for i := first; i < min(first+size.streamsPerConn, size.subscribers); i++ {
 				all.Add(1)
 				if err := openStream(conn, i, all.Done); err != nil {
 					log.Fatal(err)
@@ -54,7 +53,7 @@ func runSubscribers(address string, size clusterSize, openStream func(conn *grpc
 func runFairleadSubscribers(address string, size clusterSize) {
 	runSubscribers(address, size, func(conn *grpc.ClientConn, i int, synced func()) error {
 		name := fmt.Sprintf("c%05d", i)
-		stream, err := pb.NewSubscriptionServiceClient(conn).Subscribe(metadata.AppendToOutgoingContext(context.Background(), "name", name))
+		stream, err := pb.NewSubscriptionServiceClient(conn).Subscribe(metadata.AppendToOutgoingContext(context.Background(), "name", name), grpc.ForceCodecV2(newReplyCodec()))
 		if err != nil {
 			return err
 		}
@@ -74,43 +73,20 @@ func runFairleadSubscribers(address string, size clusterSize) {
 	})
 }
 
-// newAck acknowledges a batch of changes in one message, as the real client does.
-func newAck(changes ...*pb.ViewChange) *pb.SubscribeRequest {
-	out := &pb.ViewsApplied{}
-	for _, c := range changes {
-		out.Views = append(out.Views, &pb.AppliedView{Service: c.GetService(), Epoch: 1, Counter: c.GetCounter()})
-	}
-	return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Applied{Applied: out}}
-}
-
 // acknowledge replies to each change and heartbeat. It calls synced once the initial views arrive.
 func acknowledge(stream pb.SubscriptionService_SubscribeClient, synced func()) {
-	for changes, all := 0, false; ; {
-		m, err := stream.Recv()
-		if err != nil {
+	for r, all := new(reply), false; ; {
+		if err := stream.RecvMsg(r); err != nil {
 			log.Fatalf("stream closed: %v", err)
 		}
-		var reply *pb.SubscribeRequest
-		switch m := m.GetMessage().(type) {
-		case *pb.SubscribeResponse_Change:
-			reply = newAck(m.Change)
-			changes++
-		case *pb.SubscribeResponse_Changes:
-			reply = newAck(m.Changes.GetChanges()...)
-			changes += len(m.Changes.GetChanges())
-		case *pb.SubscribeResponse_Heartbeat:
-			reply = &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Heartbeat{Heartbeat: &pb.Heartbeat{}}}
-		case *pb.SubscribeResponse_Rejection, *pb.SubscribeResponse_Rejected:
-			log.Fatalf("subscription rejected: %v", m)
-		}
-		if reply == nil {
+		if r.encoded == nil {
 			continue
 		}
-		if !all && changes >= servicesPerSubscriber {
+		if !all && r.changes >= servicesPerSubscriber {
 			all = true
 			synced()
 		}
-		if err := stream.Send(reply); err != nil {
+		if err := stream.SendMsg(r); err != nil {
 			log.Fatalf("cannot acknowledge: %v", err)
 		}
 	}

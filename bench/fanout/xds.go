@@ -51,7 +51,7 @@ func startXDSServer(l net.Listener, size clusterSize) viewServer {
 		},
 		StreamDeltaResponseFunc: func(int64, *discovery.DeltaDiscoveryRequest, *discovery.DeltaDiscoveryResponse) { x.sent.Add(1) },
 	})
-	g := grpc.NewServer(grpc.Creds(credentials.NewTLS(selfSignedTLS())))
+	g := grpc.NewServer(grpc.Creds(credentials.NewTLS(selfSignedTLS())), grpc.StaticStreamWindowSize(1<<20), grpc.StaticConnWindowSize(1<<20)) // as for Fairlead
 	endpointservice.RegisterEndpointDiscoveryServiceServer(g, s)
 	go func() { log.Fatal(g.Serve(l)) }()
 	return x

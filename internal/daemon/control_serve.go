@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -15,6 +16,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/routestream"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
@@ -59,7 +61,7 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	auditor := api.Auditor{Recorder: c.audit}
 	guard := rpcauth.Guard{Socket: rpcauth.SocketControl, Revoked: c.revoked, OnDenied: auditor.OnRejected}
 	guard.Authenticate = c.api.Users.Authenticator.Authenticate
-	c.grpc = grpc.NewServer(append(routestream.ServerOptions(),
+	c.grpc = grpc.NewServer(append(slices.Concat(routestream.ServerOptions(), viewstream.ServerOptions()),
 		grpc.Creds(c.keys.ServerCredentials(c.revoked)),
 		grpc.ChainUnaryInterceptor(guard.Unary, auditor.Unary, validate.Unary),
 		grpc.ChainStreamInterceptor(guard.Stream, auditor.Stream, validate.Stream))...)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/downstream"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/routestream"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/xds"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/relay"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
@@ -118,7 +120,7 @@ func (r *relayRole) checkReady() error {
 
 func (r *relayRole) serve(ctx context.Context) {
 	guard := rpcauth.Guard{Socket: rpcauth.SocketRelay, Revoked: r.revoked}
-	r.grpc = grpc.NewServer(append(routestream.ServerOptions(),
+	r.grpc = grpc.NewServer(append(slices.Concat(routestream.ServerOptions(), viewstream.ServerOptions()),
 		grpc.Creds(r.keys.TLSServerCredentials(identity.ServerOptions{Revoked: r.revoked})),
 		grpc.ChainUnaryInterceptor(guard.Unary, validate.Unary),
 		grpc.ChainStreamInterceptor(guard.Stream, validate.Stream))...)

@@ -18,11 +18,13 @@ func (t *Tracker) Propagation(service string) (slo.Report, bool) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	svc := t.services[service]
+	if svc != nil {
+		svc.mu.Lock()
+		defer svc.mu.Unlock()
+	}
 	if svc == nil || svc.newest == nil {
 		return slo.Report{Service: service}, false
 	}
-	svc.mu.Lock()
-	defer svc.mu.Unlock()
 	return t.propagationReportLocked(service, svc), true
 }
 
@@ -83,7 +85,7 @@ func (t *Tracker) describeStaleLocked(svc *serviceState, uptime time.Duration) s
 	}
 	var all []late
 	n := 0
-	for _, s := range svc.subscriptions {
+	for _, s := range svc.members.all {
 		sub := s.sub
 		behind, name := 0, sub.Identity()
 		if sub.IsRelay() {

@@ -78,17 +78,7 @@ func (t *Tracker) CountSubscribers(service string) SubscriberCounts {
 func (svc *serviceState) countSubscribersByVersion() SubscriberCounts {
 	svc.mu.Lock()
 	defer svc.mu.Unlock()
-	out := SubscriberCounts{Subscribers: svc.subscriberCount, Versions: map[slo.VersionKey]int{}}
-	for _, s := range svc.subscriptions {
-		if s.relay != nil {
-			for version, count := range s.relay.counts.Versions {
-				out.Versions[version] += count
-			}
-		} else if !s.applied.IsZero() {
-			out.Versions[slo.VersionKeyOf(s.applied)]++
-		}
-	}
-	return out
+	return SubscriberCounts{Subscribers: svc.subscriberCount, Versions: svc.members.countByVersion()}
 }
 
 // ApplyReports applies the reports in one message from a relay to that relay's subscriptions.
@@ -219,13 +209,19 @@ func (svc *serviceState) takeConnectionEvents(report *RelayReport, limit int) in
 		return taken
 	}
 	report.ConnectionLost, report.Unsubscribed = take(&svc.connectionLost), take(&svc.unsubscribed)
-	for _, s := range svc.subscriptions {
-		if left > 0 && !s.sentToLeader && s.sub.Role != RoleGateway && !s.sub.IsRelay() {
+	for i := len(svc.members.all) - 1; left > 0 && svc.unreported > 0; i-- { // new clients tend to be last
+		if s := svc.members.all[i]; s.isUnreported() {
 			s.sentToLeader, report.Subscribed = true, append(report.Subscribed, s.sub.Session)
 			left--
+			svc.unreported--
 		}
 	}
 	return limit - left
+}
+
+// isUnreported reports whether a relay has yet to report the subscription to the leader.
+func (s *Subscription) isUnreported() bool {
+	return !s.sentToLeader && s.sub.Role != RoleGateway && !s.sub.IsRelay()
 }
 
 // ResetReports makes TakeReports report every connected client again. A relay calls it after
@@ -236,8 +232,11 @@ func (t *Tracker) ResetReports() {
 	defer t.mu.Unlock()
 	for _, svc := range t.services {
 		svc.connectionLost = nil
-		for _, s := range svc.subscriptions {
-			s.sentToLeader = false
+		for _, s := range svc.members.all {
+			if s.sentToLeader {
+				s.sentToLeader = false
+				svc.unreported++
+			}
 		}
 	}
 }

@@ -2,8 +2,6 @@ package acks
 
 import (
 	"fmt"
-	"iter"
-	"slices"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
@@ -21,26 +19,30 @@ func (t *Tracker) StaleCallers(service string, instances []string) (stale routin
 	if len(instances) == 0 {
 		return stale
 	}
+	if svc != nil {
+		svc.mu.Lock()
+		defer svc.mu.Unlock()
+	}
 	if svc == nil || svc.newest == nil {
-		if sessions.awaitedCallers(now).Empty() && (svc == nil || svc.staleCallers(maxVersion, routing.AckGracePeriod).Empty()) {
+		if sessions.awaitedCallers(now).Empty() && (svc == nil || svc.staleCallersLocked(maxVersion, routing.AckGracePeriod).Empty()) {
 			return stale
 		}
 		return routing.StaleCallers{Reason: "clients that cached endpoints under an earlier leader"}
 	}
-	since, out := routing.FirstViewWithout(svc.newestFirst(), instances)
+	since, out := svc.rotation.firstWithout(svc.newest, instances)
 	if !out {
 		return routing.StaleCallers{Reason: "the current endpoint list, which still includes the instance"}
 	}
-	version, until := slo.VersionKeyOf(since.View.Version), since.At+routing.AckGracePeriod
+	version, until := since.version, since.at+routing.AckGracePeriod
 	if sessions != nil {
 		until = max(until, sessions.catchUpUntil)
 	}
 	if now < until+svc.maxExtraGrace {
-		stale = svc.staleCallers(version, until-now)
+		stale = svc.staleCallersLocked(version, until-now)
 	}
 	sessions.addStale(&stale, version, now)
 	stale.Scanned += sessions.disconnectedCount()
-	stale.GraceExtended = !stale.Empty() && now >= since.At+routing.AckGracePeriod
+	stale.GraceExtended = !stale.Empty() && now >= since.at+routing.AckGracePeriod
 	return stale
 }
 
@@ -53,11 +55,11 @@ func (t *Tracker) Unacknowledged(service string, version view.Version, age time.
 	if svc == nil {
 		return 0
 	}
-	stale := svc.staleCallers(minVersion, routing.AckGracePeriod-age)
-	t.sessions[service].addStale(&stale, minVersion, t.Now())
 	svc.mu.Lock()
 	defer svc.mu.Unlock()
-	for _, s := range svc.subscriptions {
+	stale := svc.staleCallersLocked(minVersion, routing.AckGracePeriod-age)
+	t.sessions[service].addStale(&stale, minVersion, t.Now())
+	for _, s := range svc.members.special {
 		if s.sub.Role == RoleGateway && age < routing.AckGracePeriod && slo.VersionKeyOf(s.applied).Before(minVersion) {
 			stale.Callers++
 		}
@@ -65,14 +67,12 @@ func (t *Tracker) Unacknowledged(service string, version view.Version, age time.
 	return stale.Callers
 }
 
-// staleCallers returns the connected clients that still have time to acknowledge minVersion and have
-// not done so. graceLeft is the time until the standard deadline, negative if it has passed.
+// staleCallersLocked returns the connected clients that still have time to acknowledge minVersion and
+// have not done so. graceLeft is the time until the standard deadline, negative if it has passed.
 // Subscriber.ExtraGrace extends that deadline for individual clients.
-func (svc *serviceState) staleCallers(minVersion slo.VersionKey, graceLeft time.Duration) (stale routing.StaleCallers) {
-	svc.mu.Lock()
-	defer svc.mu.Unlock()
-	stale.Scanned, stale.RemainingWait = len(svc.subscriptions), max(0, graceLeft)
-	for _, s := range svc.subscriptions {
+func (svc *serviceState) staleCallersLocked(minVersion slo.VersionKey, graceLeft time.Duration) (stale routing.StaleCallers) {
+	stale.Scanned, stale.RemainingWait = len(svc.members.special), max(0, graceLeft)
+	for _, s := range svc.members.special {
 		switch before := slo.VersionKeyOf(s.applied).Before(minVersion); {
 		case s.sub.Role == RoleGateway, graceLeft+s.sub.ExtraGrace <= 0:
 		case s.sub.IsRelay():
@@ -86,16 +86,12 @@ func (svc *serviceState) staleCallers(minVersion slo.VersionKey, graceLeft time.
 			stale.RemainingWait = max(stale.RemainingWait, graceLeft+s.sub.ExtraGrace)
 		}
 	}
-	return stale
-}
-
-// newestFirst iterates over the service's recently published views, newest first.
-func (svc *serviceState) newestFirst() iter.Seq[routing.PublishedView] {
-	return func(yield func(routing.PublishedView) bool) {
-		for _, r := range slices.Backward(svc.history) {
-			if !yield(r) {
-				return
-			}
+	if graceLeft > 0 {
+		count, examples, scanned := svc.members.behind(minVersion, svc.newest != nil, routing.MaxCallerNames-len(stale.Names))
+		for _, s := range examples {
+			stale.Names = append(stale.Names, s.sub.Identity())
 		}
+		stale.Callers, stale.Scanned = stale.Callers+count, stale.Scanned+scanned
 	}
+	return stale
 }

@@ -1,7 +1,6 @@
 package acks
 
 import (
-	"slices"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
@@ -45,7 +44,8 @@ func (s *Subscriber) hasSession() bool { return s.Role != RoleGateway && s.Role 
 type Subscription struct {
 	sub          *Subscriber
 	service      *serviceState // nil before Join and after Leave
-	index        int32         // position in service.subscriptions
+	index        int32         // position in service.members.all
+	special      bool          // listed in service.members.special
 	sentToLeader bool          // relay processes only: included in a RelayReport
 	applied      view.Version
 	lastMeasured slo.VersionKey // newest view already counted in latency statistics
@@ -61,13 +61,15 @@ func (s *Subscription) Applied() view.Version { return s.applied }
 func (t *Tracker) Join(subscription *Subscription, subscriber *Subscriber, service string, cachedVersion view.Version) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	// Joining again only resets the version.
-	if subscription.applied = cachedVersion; subscription.service != nil {
+	if svc := subscription.service; svc != nil { // joining again only resets the version
+		svc.members.setApplied(subscription, cachedVersion)
 		return
 	}
 	svc := t.ensureServiceLocked(service)
-	*subscription = Subscription{sub: subscriber, service: svc, index: int32(len(svc.subscriptions)), applied: cachedVersion}
-	svc.subscriptions = append(svc.subscriptions, subscription)
+	*subscription = Subscription{sub: subscriber, service: svc, applied: cachedVersion}
+	if svc.members.add(subscription); subscription.isUnreported() {
+		svc.unreported++
+	}
 	svc.maxExtraGrace = max(svc.maxExtraGrace, subscriber.ExtraGrace)
 	if svc.newest != nil {
 		subscription.lastMeasured = slo.VersionKeyOf(svc.newest.Version)
@@ -90,12 +92,15 @@ func (t *Tracker) Join(subscription *Subscription, subscriber *Subscriber, servi
 func (t *Tracker) Ack(s *Subscription, v view.Version) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	if svc := s.service; svc != nil {
-		svc.mu.Lock()
-		defer svc.mu.Unlock()
-		t.recordLatencyLocked(s, v)
+	svc := s.service
+	if svc == nil {
+		s.applied = v
+		return
 	}
-	s.applied = v
+	svc.mu.Lock()
+	defer svc.mu.Unlock()
+	t.recordLatencyLocked(s, v)
+	svc.members.setApplied(s, v)
 }
 
 // RecordLatency counts view version v as propagated to a subscriber that cannot acknowledge it yet,
@@ -135,12 +140,11 @@ func (t *Tracker) Leave(s *Subscription, mayHaveView bool) {
 			svc.ackLatency.RecordDepartures(s.lastMeasured, 1, t.Now())
 		}
 	}
-	last := len(svc.subscriptions) - 1
-	moved := svc.subscriptions[last]
-	svc.subscriptions[s.index], moved.index = moved, s.index
-	svc.subscriptions = slices.Delete(svc.subscriptions, last, last+1)
+	if svc.members.remove(s); s.isUnreported() {
+		svc.unreported--
+	}
 	s.service, s.relay = nil, nil
-	if last == 0 && svc.newest == nil {
+	if len(svc.members.all) == 0 && svc.newest == nil {
 		delete(t.services, svc.name)
 	}
 }

@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
@@ -35,8 +34,8 @@ type Tracker struct {
 	// joined is set if a client has subscribed since the last call to TakeReports began.
 	joined atomic.Bool
 
-	// Acknowledgements hold mu for reading, together with the service's lock, so that services do
-	// not contend with each other. All other changes hold it for writing.
+	// Publications and acknowledgements hold mu for reading, together with the service's lock, so that
+	// services do not contend with each other. All other changes hold it for writing.
 	mu             sync.RWMutex
 	services       map[string]*serviceState
 	sessions       map[string]*sessionSet // client processes by service; empty in a relay
@@ -52,15 +51,17 @@ type Tracker struct {
 // serviceState holds one service's recent views and its subscribers' acknowledgements.
 type serviceState struct {
 	name                         string
-	newest                       *view.Service
-	history                      []routing.PublishedView // the newest is last
-	subscriptions                []*Subscription
 	subscriberCount              int           // includes clients behind relays, but not the relays
 	maxExtraGrace                time.Duration // largest Subscriber.ExtraGrace so far
 	unsubscribed, connectionLost []uint64      // session IDs that this relay has yet to report
 
-	mu         sync.Mutex // guards ackLatency and the subscriptions' versions
+	// mu guards the following fields and the subscriptions' versions, unless Tracker.mu is write-locked.
+	mu         sync.Mutex
+	newest     *view.Service
+	rotation   rotationLog
+	members    members
 	ackLatency slo.Tracker
+	unreported int // clients that this relay has yet to report to the leader
 }
 
 // New returns a Tracker for the views published to watch. Call it before attaching any server to
@@ -81,12 +82,24 @@ func New(watch *viewwatch.Watch, cfg Config) *Tracker {
 func (t *Tracker) Now() time.Duration { return t.cfg.Clock().Sub(t.startedAt) }
 
 func (t *Tracker) recordPublishedView(v *view.Service, kind viewdiff.ChangeKind) {
+	t.mu.RLock()
+	if svc := t.services[v.Name]; svc != nil {
+		defer t.mu.RUnlock()
+		t.setNewestLocked(svc, v, kind)
+		return
+	}
+	t.mu.RUnlock()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	svc, now := t.ensureServiceLocked(v.Name), t.Now()
+	t.setNewestLocked(t.ensureServiceLocked(v.Name), v, kind)
+}
+
+func (t *Tracker) setNewestLocked(svc *serviceState, v *view.Service, kind viewdiff.ChangeKind) {
+	svc.mu.Lock()
+	defer svc.mu.Unlock()
+	now := t.Now()
+	svc.rotation.add(svc.newest, v, now)
 	svc.newest = v
-	svc.history = viewwatch.TrimHistory(append(svc.history, routing.PublishedView{View: v, At: now}),
-		func(p routing.PublishedView) *view.Service { return p.View })
 	svc.ackLatency.RecordPublication(slo.VersionKeyOf(v.Version), kind, svc.subscriberCount+t.sessions[v.Name].disconnectedCount(), now)
 }
 
@@ -95,8 +108,8 @@ func (t *Tracker) forgetViews(service string) {
 	defer t.mu.Unlock()
 	svc := t.ensureServiceLocked(service)
 	svc.addLatency(&t.pastLatency)
-	svc.newest, svc.history, svc.ackLatency = nil, nil, slo.Tracker{}
-	if len(svc.subscriptions) == 0 {
+	svc.newest, svc.rotation, svc.ackLatency = nil, nil, slo.Tracker{}
+	if len(svc.members.all) == 0 {
 		delete(t.services, service)
 	}
 }
@@ -107,7 +120,7 @@ func (t *Tracker) reset() {
 	defer t.mu.Unlock()
 	for _, svc := range t.services {
 		svc.addLatency(&t.pastLatency)
-		for _, s := range svc.subscriptions {
+		for _, s := range svc.members.all {
 			s.service = nil
 		}
 	}

@@ -45,6 +45,20 @@ func (m MinLimit) ServerLimit(subscribers, servers int) int {
 	return max(1, limit/servers)
 }
 
+// idleShareDivisor determines how much of its share a server keeps while only others are busy.
+const idleShareDivisor = 4
+
+// Shares divides the region's limit like [MinLimit.ServerLimit], but in favour of the busyServers that
+// are rejecting subscribers. It returns the limits of an idle and of a busy server.
+func (m MinLimit) Shares(subscribers, servers, busyServers int) (idle, busy int) {
+	equal, total := m.ServerLimit(subscribers, servers), m.RegionLimit(subscribers)
+	if busyServers == 0 || equal == total {
+		return equal, equal
+	}
+	idle = max(1, equal/idleShareDivisor)
+	return idle, max(equal, (total-idle*(servers-busyServers))/busyServers)
+}
+
 // TimeToAdmit returns how long the given number of subscribers need to connect under a rate limit.
 func TimeToAdmit(subscribers, limitPerWindow int) time.Duration {
 	return time.Duration(subscribers) * Window / time.Duration(max(1, limitPerWindow))

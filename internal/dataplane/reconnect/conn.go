@@ -4,6 +4,7 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
 )
@@ -18,6 +19,18 @@ const (
 	// MaxMessageSize limits a received message, in bytes.
 	MaxMessageSize = 256 << 20
 )
+
+// windowSize is the HTTP/2 flow-control window of each stream and connection, in bytes.
+const windowSize = 1 << 20
+
+// DialOptions returns the options for a connection that receives views. Its flow-control windows are
+// fixed: to size them dynamically, gRPC would answer nearly every update with a ping.
+func DialOptions() []grpc.DialOption {
+	return []grpc.DialOption{
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MaxMessageSize)),
+		grpc.WithStaticStreamWindowSize(windowSize), grpc.WithStaticConnWindowSize(windowSize),
+	}
+}
 
 // DialTarget converts an address to a gRPC target.
 func DialTarget(address string) string {

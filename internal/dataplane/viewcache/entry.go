@@ -83,13 +83,13 @@ func (entry *Entry) Apply(change viewdiff.Change, uptime time.Duration) (*Entry,
 		return entry, err
 	}
 	next := &Entry{received: received, highestVersions: entry.highestVersionsWith(change.To)}
-	next.limitEndpointRemovals(entry, uptime)
+	next.limitEndpointRemovals(entry, &change, uptime)
 	return next, nil
 }
 
 // limitEndpointRemovals sets entry.serving from entry.received. If entry.received is unexpectedly empty or
 // removes too many endpoints, entry.serving keeps some of oldEntry's endpoints.
-func (entry *Entry) limitEndpointRemovals(oldEntry *Entry, uptime time.Duration) {
+func (entry *Entry) limitEndpointRemovals(oldEntry *Entry, change *viewdiff.Change, uptime time.Duration) {
 	entry.serving = entry.received // unless the shrink cap applies; see docs/concepts.md
 	old := oldEntry.Serving()
 	if old == nil || entry.received.Deleted || entry.received.Empty {
@@ -102,7 +102,10 @@ func (entry *Entry) limitEndpointRemovals(oldEntry *Entry, uptime time.Duration)
 		entry.nackReason = "the control plane sent an empty endpoint list; keeping the last known endpoints as a precaution"
 		return
 	}
-	removed := entry.trackRemovals(oldEntry, uptime)
+	removed := entry.trackRemovals(oldEntry, change, uptime)
+	if len(removed) == 0 {
+		return
+	}
 	in := entry.received.InRotation()
 	var retained []view.Endpoint
 	for _, e := range removed {
@@ -146,7 +149,7 @@ func (entry *Entry) trackOrphans(oldEntry *Entry) {
 
 // trackRemovals returns the endpoints that have left rotation since oldEntry, and records their
 // removal time. Deregistered endpoints, evacuations and operator overrides do not count.
-func (entry *Entry) trackRemovals(oldEntry *Entry, uptime time.Duration) (removed []view.Endpoint) {
+func (entry *Entry) trackRemovals(oldEntry *Entry, change *viewdiff.Change, uptime time.Duration) (removed []view.Endpoint) {
 	entry.removedAt = map[string]time.Duration{}
 	exempt := func(id string) bool {
 		// A listed endpoint with a missing or unrecognized reason counts as a health removal.
@@ -158,7 +161,12 @@ func (entry *Entry) trackRemovals(oldEntry *Entry, uptime time.Duration) (remove
 			entry.removedAt[id] = at
 		}
 	}
-	for old, cur := range viewdiff.ChangedEndpoints(oldEntry.serving.Endpoints, entry.received.Endpoints) {
+	diff := change.Diff
+	if oldEntry.serving != oldEntry.received { // the change does not name the endpoints that were kept
+		diff = viewdiff.Between
+	}
+	d := diff(oldEntry.serving, entry.received)
+	for old, cur := range d.Endpoints() {
 		if old != nil && old.InRotation() && (cur == nil || !cur.InRotation()) && !exempt(old.ID) {
 			removed = append(removed, *old)
 			entry.removedAt[old.ID] = uptime
@@ -213,9 +221,9 @@ type ServiceSnapshot struct {
 func (entry *Entry) Snapshot() ServiceSnapshot {
 	s := ServiceSnapshot{Received: *entry.received, RemovedIDs: slices.Sorted(maps.Keys(entry.removedAt)), NackReason: entry.nackReason, HighestVersions: entry.highestVersions}
 	s.OrphanIDs = slices.Sorted(maps.Keys(entry.orphans))
-	for _, e := range entry.serving.Endpoints {
-		if t, received := entry.received.Endpoint(e.ID); !received || t != e {
-			s.KeptEndpoints = append(s.KeptEndpoints, e)
+	for _, kept := range viewdiff.ChangedEndpoints(entry.received.Endpoints, entry.serving.Endpoints) {
+		if kept != nil {
+			s.KeptEndpoints = append(s.KeptEndpoints, *kept)
 		}
 	}
 	return s

@@ -104,7 +104,7 @@ type Conn interface {
 // dial creates a gRPC connection. It calls extendTimeout between connecting and the TLS handshake, to
 // give a reachable but busy server more time to respond.
 func (c *Config) dial(address string, extendTimeout func()) (Conn, error) {
-	options := []grpc.DialOption{grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(reconnect.MaxMessageSize))}
+	options := reconnect.DialOptions()
 	if !proxied(address) { // a custom dialer would bypass grpc-go's proxy support
 		options = append(options, grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
 			conn, err := connect(ctx, address)
@@ -140,7 +140,8 @@ func (s *viewSession) sendLoop(ctx context.Context, conn Conn) {
 	if s.stream.Send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Hello{Hello: hello}}) != nil {
 		return
 	}
-	heartbeat := time.NewTicker(reconnect.HeartbeatInterval)
+	interval := reconnect.HeartbeatInterval
+	heartbeat := time.NewTicker(interval)
 	defer heartbeat.Stop()
 	select {
 	case <-s.ready:
@@ -167,8 +168,11 @@ func (s *viewSession) sendLoop(ctx context.Context, conn Conn) {
 		m, forwarderReady = f.Next(true), f.Ready()
 	}
 	for {
-		if m != nil && s.stream.Send(m) != nil {
-			return
+		if m != nil {
+			if s.stream.Send(m) != nil {
+				return
+			}
+			heartbeat.Reset(interval) // any message shows that the client is alive
 		}
 		select {
 		case <-s.client.subscriptionsChanged:
@@ -184,9 +188,11 @@ func (s *viewSession) sendLoop(ctx context.Context, conn Conn) {
 			m = s.client.cfg.Forwarder.Next(false)
 		case services := <-s.resync:
 			m = s.fullViewRequest(services)
-		case interval := <-s.interval:
-			heartbeat.Reset(interval)
-			m = nil
+		case next := <-s.interval:
+			if m = nil; next != interval {
+				interval = next
+				heartbeat.Reset(interval)
+			}
 		case <-heartbeat.C:
 			m = &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Heartbeat{Heartbeat: &pb.Heartbeat{}}}
 		case <-s.closing:

@@ -67,6 +67,9 @@ func (t *Tracker) Acknowledge(oldVersion, newVersion VersionKey, clientCount int
 func (t *Tracker) AcknowledgeTotals(oldCount, newCount func(VersionKey) int, departures int, reportTime time.Duration) {
 	for i := range t.publications {
 		p := &t.publications[i]
+		if p.acked == p.expected {
+			continue
+		}
 		if more := newCount(p.version) - oldCount(p.version); more > 0 {
 			p.acknowledge(more, reportTime, &t.Latency)
 		}
@@ -119,6 +122,9 @@ func (t *Tracker) reduceExpectedAcks(start, clientCount int, leftAt time.Duratio
 
 // indexAfter returns the index of the first publication after the given version.
 func (t *Tracker) indexAfter(version VersionKey) int {
+	if n := len(t.publications); n >= 2 && t.publications[n-2].version == version {
+		return n - 1 // the usual case for an acknowledgement
+	}
 	i, found := slices.BinarySearchFunc(t.publications, version, func(p publication, n VersionKey) int { return p.version.Compare(n) })
 	if found {
 		i++

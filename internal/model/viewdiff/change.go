@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sort"
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/view"
@@ -98,10 +99,48 @@ func Apply(oldView *view.Service, c Change) (*view.Service, error) {
 	if c.Attributes != nil {
 		out.Attributes = *c.Attributes
 	}
-	if StoreDigest(out, oldView); out.Sum != c.Digest {
+	d := c.Diff(oldView, out)
+	if d.StoreDigest(); out.Sum != c.Digest {
 		return fail(ErrDigest)
 	}
 	return out, nil
+}
+
+// Diff is a faster [Between] for a view that results from applying c to oldView. Unless c is a full
+// update, it compares only the endpoints that c names.
+func (c *Change) Diff(oldView, result *view.Service) Diff {
+	if c.Full() {
+		return Between(oldView, result)
+	}
+	ids := make([]string, 0, len(c.Put)+len(c.Removed))
+	for i := range c.Put {
+		ids = append(ids, c.Put[i].ID)
+	}
+	for _, r := range c.Removed {
+		ids = append(ids, r.ID)
+	}
+	slices.Sort(ids)
+	d := Diff{oldView: oldView, newView: result}
+	for _, id := range slices.Compact(ids) {
+		before, after := findEndpoint(oldView.Endpoints, id), findEndpoint(result.Endpoints, id)
+		if before != after && (before == nil || after == nil || *before != *after) {
+			d.changes = append(d.changes, endpointChange{before, after})
+		}
+	}
+	return d
+}
+
+// searchEndpoints returns the position of id in a sorted list, or where it would be inserted.
+func searchEndpoints(list []view.Endpoint, id string) (i int, found bool) {
+	i = sort.Search(len(list), func(i int) bool { return list[i].ID >= id })
+	return i, i < len(list) && list[i].ID == id
+}
+
+func findEndpoint(list []view.Endpoint, id string) *view.Endpoint {
+	if i, found := searchEndpoints(list, id); found {
+		return &list[i]
+	}
+	return nil
 }
 
 func (c *Change) isSortedByEndpointID() bool {
@@ -117,18 +156,20 @@ func (c *Change) isSortedByEndpointID() bool {
 // be sorted by endpoint ID.
 func MergeEndpoints(base, upserts []view.Endpoint, removals []view.Removal) []view.Endpoint {
 	out := make([]view.Endpoint, 0, len(base)+len(upserts))
-	for i := range base {
-		id := base[i].ID
-		for len(upserts) > 0 && upserts[0].ID < id {
+	skipTo := func(id string) { // copies the endpoints before id, and drops id itself
+		i, found := searchEndpoints(base, id)
+		if out, base = append(out, base[:i]...), base[i:]; found {
+			base = base[1:]
+		}
+	}
+	for len(upserts)+len(removals) > 0 {
+		if len(upserts) == 0 || len(removals) > 0 && removals[0].ID < upserts[0].ID {
+			skipTo(removals[0].ID)
+			removals = removals[1:]
+		} else {
+			skipTo(upserts[0].ID)
 			out, upserts = append(out, upserts[0]), upserts[1:]
 		}
-		for len(removals) > 0 && removals[0].ID < id {
-			removals = removals[1:]
-		}
-		if len(upserts) > 0 && upserts[0].ID == id || len(removals) > 0 && removals[0].ID == id {
-			continue
-		}
-		out = append(out, base[i])
 	}
-	return append(out, upserts...)
+	return append(out, base...)
 }

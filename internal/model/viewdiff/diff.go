@@ -80,6 +80,17 @@ func (d *Diff) Removed() (removed []view.Endpoint) {
 	return removed
 }
 
+// Endpoints yields the differences like [ChangedEndpoints].
+func (d *Diff) Endpoints() iter.Seq2[*view.Endpoint, *view.Endpoint] {
+	return func(yield func(before, after *view.Endpoint) bool) {
+		for _, p := range d.changes {
+			if !yield(p.oldValue, p.newValue) {
+				return
+			}
+		}
+	}
+}
+
 // ChangedEndpoints yields the old and new value of each endpoint that differs between two sorted lists. The
 // old value is nil for an added endpoint, and the new value is nil for a removed one.
 func ChangedEndpoints(oldList, newList []view.Endpoint) iter.Seq2[*view.Endpoint, *view.Endpoint] {

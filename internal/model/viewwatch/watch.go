@@ -5,7 +5,6 @@ package viewwatch
 
 import (
 	"log/slog"
-	"slices"
 	"sync"
 
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
@@ -170,24 +169,4 @@ func (w *Watch) EndTerm() {
 	for _, c := range w.consumers {
 		c.End()
 	}
-}
-
-// Limits on how many past views of a service a consumer retains, and on their total endpoints.
-const (
-	MaxHistoryViews     = 64
-	MaxHistoryEndpoints = 50_000
-)
-
-// TrimHistory drops the oldest entries until history fits MaxHistoryViews and MaxHistoryEndpoints,
-// but always keeps the newest (last) one. viewOf returns an entry's view.
-func TrimHistory[T any](history []T, viewOf func(T) *view.Service) []T {
-	kept, endpoints := 0, 0
-	for _, entry := range slices.Backward(history) {
-		endpoints += len(viewOf(entry).Endpoints)
-		if kept > 0 && (kept == MaxHistoryViews || endpoints > MaxHistoryEndpoints) {
-			break
-		}
-		kept++
-	}
-	return slices.Clone(history[len(history)-kept:])
 }

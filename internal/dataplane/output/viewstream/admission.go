@@ -1,6 +1,7 @@
 package viewstream
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"sync"
@@ -23,7 +24,8 @@ type AdmissionParams struct {
 	Relays []string
 	// Population is the estimated number of subscribers in the region.
 	Population int
-	// Share is the number of subscribers that each server admits per admission.Window.
+	// Share is the number of subscribers that a relay admits per admission.Window. On the leader, it is
+	// each server's share while none is rejecting subscribers.
 	Share int
 	// Floor is the lowest value that the region-wide rate limit can take.
 	Floor admission.MinLimit
@@ -41,13 +43,13 @@ func (p AdmissionParams) reconnectJitter() time.Duration {
 	return min(admission.Window, admission.TimeToAdmit(perServer, p.Floor.RegionLimit(p.Population)))
 }
 
-func (p AdmissionParams) proto(recipientRole string) *pb.AdmissionParams {
+func (p AdmissionParams) proto(recipient *subscriber) *pb.AdmissionParams {
 	out := &pb.AdmissionParams{Relays: p.Relays}
-	if !isPriorityRole(recipientRole) {
+	if !isPriorityRole(recipient.Role) {
 		out.Spread = durationpb.New(p.reconnectJitter())
 	}
-	if recipientRole == acks.RoleRelay {
-		out.Population, out.Share, out.Floor = uint32(p.Population), uint32(p.Share), uint32(p.Floor)
+	if recipient.IsRelay() {
+		out.Population, out.Share, out.Floor = uint32(p.Population), uint32(cmp.Or(recipient.share, p.Share)), uint32(p.Floor)
 	}
 	return out
 }
@@ -72,6 +74,21 @@ type streamLimiter struct {
 	sync.Mutex
 	limiter            *admission.Limiter // nil means unlimited
 	admitted, rejected [2]uint64          // stream counts, indexed by priority
+	busyUntil          time.Duration      // when all rejected subscribers should have retried
+}
+
+func (l *streamLimiter) setLimit(limit int) {
+	l.Lock()
+	defer l.Unlock()
+	if l.limiter != nil && limit > 0 {
+		l.limiter.SetLimit(limit)
+	}
+}
+
+func (l *streamLimiter) isBusy(uptime time.Duration) bool {
+	l.Lock()
+	defer l.Unlock()
+	return uptime < l.busyUntil
 }
 
 // SetParams applies the relay list and connection rate limits that a relay got from the leader.
@@ -79,6 +96,7 @@ func (a *Admission) SetParams(params AdmissionParams) {
 	a.index.mu.Lock()
 	defer a.index.mu.Unlock()
 	a.setParamsLocked(params)
+	a.rateLimit.setLimit(params.Share)
 }
 
 // Params returns the current relay list and connection rate limits.
@@ -108,11 +126,6 @@ func (a *Admission) StreamCounts() (admitted, rejected [2]uint64) {
 const minBroadcastJitter = 250 * time.Millisecond
 
 func (a *Admission) setParamsLocked(params AdmissionParams) {
-	a.rateLimit.Lock()
-	if a.rateLimit.limiter != nil && params.Share > 0 {
-		a.rateLimit.limiter.SetLimit(params.Share)
-	}
-	a.rateLimit.Unlock()
 	if params.Equal(a.index.params) {
 		return
 	}
@@ -153,6 +166,43 @@ func (a *Admission) recomputeLocked() {
 	}
 	params.Share = params.Floor.ServerLimit(params.Population, servers)
 	a.setParamsLocked(params)
+	a.divideLimitLocked()
+}
+
+// divideLimitLocked sets each server's share of the region's limit. Servers that are rejecting
+// subscribers get most of it, as when one relay takes over the subscribers of another.
+func (a *Admission) divideLimitLocked() {
+	now, params := a.acks.Now(), a.index.params
+	leaderBusy, busyServers := a.rateLimit.isBusy(now), 0
+	if leaderBusy {
+		busyServers++
+	}
+	for _, sub := range a.relays {
+		if now < sub.busyUntil {
+			busyServers++
+		}
+	}
+	idleShare, busyShare := params.Floor.Shares(params.Population, 1+len(a.relays), busyServers)
+	share := func(busy bool) int {
+		if busy {
+			return busyShare
+		}
+		return idleShare
+	}
+	a.rateLimit.setLimit(share(leaderBusy))
+	for _, sub := range a.relays {
+		if n := share(now < sub.busyUntil); n != cmp.Or(sub.share, params.Share) {
+			sub.share, sub.paramsChanged = n, true
+			sub.wakeSender()
+		}
+	}
+}
+
+// recordRejectionsLocked records that a relay expects rejected subscribers to retry within wait.
+func (a *Admission) recordRejectionsLocked(relay *subscriber, wait time.Duration) {
+	a.acks.RecordRateLimited(wait)
+	relay.busyUntil = a.acks.Now() + min(wait, routing.MaxGraceExtension)
+	a.recomputeLocked()
 }
 
 // countSubscribersLocked counts direct subscribers and those of relays, but not the relays themselves.
@@ -199,6 +249,17 @@ func isPriorityRole(role string) bool {
 // Admit applies the rate limit to a new stream, and returns ResourceExhausted with a retry delay if
 // it is exceeded. Call it before any expensive work.
 func (a *Admission) Admit(role string, cacheEmpty bool) error {
+	wasBusy := a.rateLimit.isBusy(a.acks.Now())
+	err := a.admit(role, cacheEmpty)
+	if err != nil && !wasBusy {
+		a.index.mu.Lock()
+		defer a.index.mu.Unlock()
+		a.recomputeLocked()
+	}
+	return err
+}
+
+func (a *Admission) admit(role string, cacheEmpty bool) error {
 	c := admission.LowPriority
 	if isPriorityRole(role) || cacheEmpty {
 		c = admission.HighPriority
@@ -214,6 +275,7 @@ func (a *Admission) Admit(role string, cacheEmpty bool) error {
 		return nil
 	}
 	a.rateLimit.rejected[c]++
+	a.rateLimit.busyUntil = max(a.rateLimit.busyUntil, a.acks.Now()+retry+admission.Window)
 	if role == acks.RoleRelay || c == admission.LowPriority { // it, or its subscribers, may be using cached views
 		// Clients add up to a tenth as jitter, and may then have to find another server.
 		a.acks.RecordRateLimited(retry + retry/10 + routing.AckGracePeriod + admission.Window)

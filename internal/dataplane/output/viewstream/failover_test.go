@@ -8,6 +8,8 @@ import (
 
 	"pgregory.net/rapid"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
@@ -198,7 +200,7 @@ func TestFailover_StaleRelaySendsNothing(t *testing.T) {
 	later := published("a", 10, 5)
 	stale.Views.Publish(later, viewdiff.Adds)
 	sub := addTestSubscriber(stale, "x", newest)
-	if f := stale.take(sub); f == nil || f.target != later {
+	if f := stale.take(sub); f == nil || f.target.Version != later.Version {
 		t.Error("the relay did not send the newer view after catching up")
 	}
 }
@@ -208,7 +210,7 @@ func TestSubscribe_RejectsFalseEmptyCacheClaim(t *testing.T) {
 	s.Views.BeginTerm(epoch)
 	one := published("a", 1, 3)
 	s.Views.Publish(one, viewdiff.Adds)
-	sub := &subscriber{server: s, Subscriber: acks.Subscriber{Role: "caller", Name: "liar"}, wake: make(chan struct{}, 1), subscriptions: map[string]*subscription{}, cancel: func() {}}
+	sub := &subscriber{server: s, Subscriber: acks.Subscriber{Role: "caller", Name: "liar"}, subscriptions: map[string]*subscription{}, cancel: func() {}}
 	s.addSubscriber(sub, &pb.SubscribeHello{Name: "liar", CacheEmpty: true})
 	names := func() error {
 		return s.handleRequest(sub, &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: &pb.SubscriptionEdit{
@@ -230,7 +232,7 @@ func TestSubscribe_RejectsFalseEmptyCacheClaim(t *testing.T) {
 func TestSubscribe_RedirectsToRelaysUnlessTheyFailed(t *testing.T) {
 	s := New(Config{})
 	s.Views.BeginTerm(epoch)
-	relay := &subscriber{server: s, Subscriber: acks.Subscriber{Role: acks.RoleRelay, Name: "r"}, wake: make(chan struct{}, 1), subscriptions: map[string]*subscription{}, cancel: func() {}}
+	relay := &subscriber{server: s, Subscriber: acks.Subscriber{Role: acks.RoleRelay, Name: "r"}, subscriptions: map[string]*subscription{}, cancel: func() {}}
 	s.addSubscriber(relay, &pb.SubscribeHello{Name: "r"})
 	if err := s.handleRequest(relay, &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Relay{Relay: &pb.RelayState{Address: "r:7710", Subscribers: 70_000}}}); err != nil {
 		t.Fatal(err)
@@ -274,4 +276,38 @@ func TestSubscribe_MissedDeletionIsSentAsChange(t *testing.T) {
 	if err != nil || !after.Deleted || len(after.Endpoints) != 0 {
 		t.Errorf("Apply = %+v, %v; want a deleted view", after, err)
 	}
+}
+
+func TestAdmission_BusyRelayGetsMostOfTheLimit(t *testing.T) {
+	now := time.Now()
+	s := New(Config{Clock: func() time.Time { return now }})
+	s.Views.BeginTerm(epoch)
+	send := func(sub *subscriber, m *pb.SubscribeRequest) {
+		if err := s.handleRequest(sub, m); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var relays []*subscriber
+	for _, name := range []string{"busy", "paused"} {
+		sub := &subscriber{server: s, Subscriber: acks.Subscriber{Role: acks.RoleRelay, Name: name}, cancel: func() {}}
+		s.addSubscriber(sub, &pb.SubscribeHello{Name: name})
+		send(sub, &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Relay{Relay: &pb.RelayState{Address: name + ":1", Subscribers: 3000}}})
+		relays = append(relays, sub)
+	}
+	expect := func(when, want string) {
+		t.Helper()
+		s.Admission.EstimateSubscribers()
+		params := s.Admission.Params()
+		if got := fmt.Sprint(s.Admission.rateLimit.limiter.Limit(), params.proto(relays[0]).GetShare(), params.proto(relays[1]).GetShare()); got != want {
+			t.Errorf("%s: the shares of the leader and the relays are %s, want %s", when, got, want)
+		}
+	}
+	expect("at first", "166 166 166")
+	send(relays[0], &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Tally{Tally: &pb.RelayTally{DeferredFor: durationpb.New(time.Minute)}}})
+	expect("a relay rejects subscribers", "41 418 41")
+	for s.Admission.Admit("gateway", false) == nil {
+	}
+	expect("the leader also rejects subscribers", "229 229 41")
+	now = now.Add(time.Minute)
+	expect("all have retried", "166 166 166")
 }

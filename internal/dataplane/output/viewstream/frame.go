@@ -4,8 +4,10 @@ import (
 	"sync"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
@@ -21,7 +23,7 @@ type frameKey struct {
 
 // frame is an update from one view of a service to another. It is encoded once for all streams.
 type frame struct {
-	base, target *view.Service // a nil base means that the full view is sent
+	base, target *view.Service // may be excerpts; a nil base means that the full view is sent
 	epoch        view.Epoch    // the epoch announced to subscribers
 	kind         viewdiff.ChangeKind
 	removed      []view.Removal // since base, oldest first
@@ -31,7 +33,7 @@ type frame struct {
 	msgErr  error
 
 	batchOnce  sync.Once
-	batchBytes []byte // an encoded ViewChanges with one element
+	batchBytes mem.Buffer // an encoded ViewChanges with one element
 	batchErr   error
 }
 
@@ -50,9 +52,10 @@ func (f *frame) standaloneMessage(stream pb.SubscriptionService_SubscribeServer)
 }
 
 // encodeForBatch returns the update as protobuf bytes that can be concatenated into a batch.
-func (f *frame) encodeForBatch() ([]byte, error) {
+func (f *frame) encodeForBatch() (mem.Buffer, error) {
 	f.batchOnce.Do(func() {
-		f.batchBytes, f.batchErr = proto.Marshal(&pb.ViewChanges{Changes: []*pb.ViewChange{f.proto()}})
+		b, err := proto.Marshal(&pb.ViewChanges{Changes: []*pb.ViewChange{f.proto()}})
+		f.batchBytes, f.batchErr = mem.SliceBuffer(b), err
 	})
 	return f.batchBytes, f.batchErr
 }
@@ -65,25 +68,39 @@ const (
 	changesFieldNumber = 11 // SubscribeResponse.changes
 )
 
-// batchMessage combines updates into one message without re-encoding them. This works because
+// newMessage returns the argument of SendMsg that sends frames on stream.
+func newMessage(frames []*frame, stream pb.SubscriptionService_SubscribeServer) (any, error) {
+	if len(frames) == 1 {
+		return frames[0].standaloneMessage(stream)
+	}
+	return newBatch(frames)
+}
+
+// batch is an encoded SubscribeResponse with several updates.
+type batch struct {
+	parts  mem.BufferSlice // the header, then the frames' shared bytes
+	header [8]byte
+}
+
+// newBatch combines updates into one message without re-encoding them. This works because
 // concatenating protobuf messages merges their repeated fields.
-func batchMessage(frames []*frame) (*pb.SubscribeResponse, error) {
-	size := 0
-	var parts [maxBatchChanges][]byte
-	for i, f := range frames {
+func newBatch(frames []*frame) (*batch, error) {
+	b, size := &batch{parts: make(mem.BufferSlice, 1, 1+len(frames))}, 0
+	for _, f := range frames {
 		part, err := f.encodeForBatch()
 		if err != nil {
 			return nil, err
 		}
-		parts[i] = part
-		size += len(part)
+		b.parts, size = append(b.parts, part), size+part.Len()
 	}
-	b := protowire.AppendTag(make([]byte, 0, size+16), changesFieldNumber, protowire.BytesType)
-	b = protowire.AppendVarint(b, uint64(size))
-	for _, part := range parts[:len(frames)] {
-		b = append(b, part...)
-	}
-	m := &pb.SubscribeResponse{}
-	m.ProtoReflect().SetUnknown(b)
-	return m, nil
+	tag := protowire.AppendTag(b.header[:0], changesFieldNumber, protowire.BytesType)
+	b.parts[0] = mem.SliceBuffer(protowire.AppendVarint(tag, uint64(size)))
+	return b, nil
+}
+
+// ProtoReflect lets a gRPC server without [ServerOptions] send the batch, at the cost of copying it.
+func (b *batch) ProtoReflect() protoreflect.Message {
+	m := new(pb.SubscribeResponse).ProtoReflect()
+	m.SetUnknown(b.parts.Materialize())
+	return m
 }

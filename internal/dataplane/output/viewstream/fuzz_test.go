@@ -27,14 +27,18 @@ func (s *scripted) SendHeader(metadata.MD) error     { return nil }
 func (s *scripted) Send(*pb.SubscribeResponse) error { return nil }
 func (s *scripted) SendMsg(any) error                { return nil }
 func (s *scripted) Recv() (*pb.SubscribeRequest, error) {
+	m := &pb.SubscribeRequest{}
+	return m, s.RecvMsg(m)
+}
+
+func (s *scripted) RecvMsg(m any) error {
 	if len(s.in) < 2 {
-		return nil, io.EOF
+		return io.EOF
 	}
 	n := min(int(binary.BigEndian.Uint16(s.in)), len(s.in)-2)
-	m := &pb.SubscribeRequest{}
-	err := proto.Unmarshal(s.in[2:2+n], m)
+	err := proto.Unmarshal(s.in[2:2+n], m.(proto.Message))
 	s.in = s.in[2+n:]
-	return m, err
+	return err
 }
 
 func script(f *testing.F, messages ...*pb.SubscribeRequest) []byte {

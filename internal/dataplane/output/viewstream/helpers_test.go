@@ -79,7 +79,7 @@ func listen(t testing.TB, cfg viewstream.Config) (s *viewstream.Server, address 
 	if err != nil {
 		t.Fatal(err)
 	}
-	g := grpc.NewServer()
+	g := grpc.NewServer(viewstream.ServerOptions()...)
 	s.Register(g)
 	done := make(chan error, 1)
 	go func() { done <- grpctest.Serve(g, l) }()

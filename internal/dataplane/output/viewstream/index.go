@@ -11,9 +11,9 @@ import (
 
 // index holds the server's topics (one per service), its client streams and their subscriptions.
 type index struct {
-	// mu is only read-locked to dequeue updates and record acknowledgements, so streams run in
-	// parallel. Under the read lock, a stream may write its own state, and a topic that it has locked.
-	// The lock order is viewwatch.Watch, index, topic, acks.Tracker.
+	// mu is only read-locked to publish views, dequeue updates and record acknowledgements, so these run
+	// in parallel. Under the read lock, a stream may write its own state, and state whose own lock
+	// it holds. The lock order is viewwatch.Watch, index, sender, topic, acks.Tracker.
 	mu sync.RWMutex
 
 	// Announced to each client when its stream opens.
@@ -26,6 +26,7 @@ type index struct {
 	closed      map[string][]string    // client identity to its closed streams' keys in subscribers
 	downstream  downstreamSet          // a relay's own xDS and DNS clients
 	prunedAt    time.Time              // when closed streams were last pruned
+	arrivals    uint32                 // number of streams ever opened
 	open        int                    // number of open streams
 	relaysOpen  int                    // number of open streams from relays
 }
@@ -41,7 +42,7 @@ func (ix *index) ensureTopicLocked(service string) *topic {
 
 // dropTopicIfUnusedLocked deletes a service's topic if it has no view and no subscribers.
 func (ix *index) dropTopicIfUnusedLocked(service string, t *topic) (dropped bool) {
-	if dropped = t.newest == nil && t.subscriptions.count == 0; dropped {
+	if dropped = t.newest == nil && t.subscriptions.len() == 0; dropped {
 		delete(ix.topics, service)
 	}
 	return dropped

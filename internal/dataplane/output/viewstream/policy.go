@@ -1,8 +1,6 @@
 package viewstream
 
 import (
-	"slices"
-
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 )
@@ -71,9 +69,7 @@ func (s *Server) rejectUnknownLocked(h *subscription) {
 
 // hasReceivedViewLocked reports whether the subscriber provably has a view of the service.
 func (s *subscription) hasReceivedViewLocked() bool {
-	return s.sent != nil || slices.ContainsFunc(s.topic.recent, func(r recentView) bool {
-		return r.view.Version == s.version && r.digest == s.digest
-	})
+	return s.sent != nil || s.topic.history.Has(s.version, s.digest)
 }
 
 // rejectLocked notifies the subscriber of a denial, unless it has already been notified.
@@ -113,8 +109,8 @@ func (s *Server) handleUnlisted(sub *subscriber, uses []*pb.ServiceUse) {
 			continue
 		}
 		list := authz.Report.Publish(nil) // a relay without the view leaves the decision to the leader
-		if t.newest != nil {
-			list = t.newest.Callers
+		if v := t.newestView(); v != nil {
+			list = v.Callers
 		} else if s.cfg.AllowedCallers != nil { // a new leader has not published the view yet
 			list, _ = s.cfg.AllowedCallers(t.name)
 		}
@@ -133,10 +129,7 @@ func (t *topic) deniedCountLocked(service string) (n int) {
 			n++
 		}
 	}
-	for h := range t.subscriptions.all() {
-		n += int(h.deniedAtRelay)
-	}
-	return n
+	return n + t.subscriptions.deniedAtRelays
 }
 
 // allowLocked resumes a previously denied subscription.

@@ -1,7 +1,6 @@
 package viewstream
 
 import (
-	"context"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -10,74 +9,161 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
-	"github.com/fairlead-platform/fairlead/internal/model/slo"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
-	"github.com/fairlead-platform/fairlead/internal/platform/notify"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
-// sender chooses the next message for each stream, and measures how long changes wait.
+// sender chooses the next message for each stream. Its scheduler decides when the message is sent.
 type sender struct {
 	index             *index
 	acks              *acks.Tracker
 	heartbeatInterval time.Duration
 	viewAge           func() time.Duration // time since a relay lost the control plane; nil on the leader
-	delays            delayHistogram
+	scheduler         scheduler
+
+	// queueMu guards every stream's queues. With a lock for each stream, a publication would wait for one
+	// cache miss after another.
+	queueMu    sync.Mutex
+	toSchedule []*subscriber // reused by queueViewLocked, whose calls do not overlap
 }
 
-// queueLocked schedules the service's newest view to be sent to this subscriber, and reports whether
-// the caller must wake the stream's sending goroutine.
-func (s *subscription) queueLocked(urgent bool, uptime time.Duration) bool {
+// output is the sending side of a stream.
+type output struct {
+	heartbeatDue atomic.Bool
+
+	mu      sync.Mutex // held while sending; guards the following fields
+	stopped bool
+	sentAt  time.Duration // of the last message, on the scheduler's clock
+
+	err            error         // why a send failed
+	heartbeat      *pb.Heartbeat // last sent since the welcome message, or nil
+	heartbeatTimer *time.Timer
+}
+
+// queueViewLocked queues a topic's newest view for its subscribers, and schedules their streams.
+func (s *sender) queueViewLocked(t *topic, urgent bool) {
+	subs := s.toSchedule
+	s.queueMu.Lock()
+	for _, h := range t.subscriptions.items {
+		if h.queueLocked(urgent) {
+			subs = append(subs, h.sub)
+		}
+	}
+	s.queueMu.Unlock()
+	if urgent {
+		s.scheduler.schedule(nextRound, subs...)
+	} else {
+		s.scheduler.schedule(deferred, subs...)
+	}
+	clear(subs)
+	s.toSchedule = subs[:0]
+}
+
+// queueLocked queues the service's newest view for this subscriber. It returns false if the view was
+// already queued with at least that urgency.
+func (s *subscription) queueLocked(urgent bool) bool {
 	if s.urgent || s.queued && !urgent {
 		return false
 	}
-	sub := s.sub
-	if sub.welcomed && sub.queuedAt == 0 && sub.sendStartedAt.Load() == 0 && !sub.hasQueuedViewsLocked() {
-		sub.queuedAt = uptime
-	}
 	if s.queued = true; urgent {
 		s.urgent = true
-		sub.urgentQueue = append(sub.urgentQueue, s) // any entry in deferredQueue is skipped
+		s.sub.urgentQueue.push(s) // any entry in deferredQueue is skipped
 	} else {
-		sub.deferredQueue = append(sub.deferredQueue, s)
+		s.sub.deferredQueue.push(s)
 	}
 	return true
 }
 
-func (sub *subscriber) wakeSender() { notify.Signal(sub.wake) }
+// wakeSender schedules the stream's queued messages to be sent at once.
+func (sub *subscriber) wakeSender() { sub.server.sender.scheduler.schedule(ready, sub) }
 
-// sendLoop sends the handshake reply, then queued messages and heartbeats until the stream closes.
-func (sub *subscriber) sendLoop() error {
-	if sub.ctx.Err() != nil { // rejected before the welcome message
-		return sub.sendRejection()
-	}
-	defer context.AfterFunc(sub.ctx, sub.wakeSender)()
-	var heartbeatDue atomic.Bool
-	heartbeat := time.AfterFunc(sub.server.cfg.HeartbeatInterval, func() {
-		heartbeatDue.Store(true)
-		sub.wakeSender()
+// startSending starts sending the handshake reply, then queued messages and heartbeats.
+func (sub *subscriber) startSending() {
+	s := sub.server.sender
+	var repeated atomic.Bool
+	sub.out.heartbeatTimer = time.AfterFunc(s.heartbeatInterval, func() {
+		if sub.out.heartbeatDue.Store(true); repeated.Swap(true) {
+			s.scheduler.schedule(deferred, sub)
+		} else { // the client's timeout is short until the first heartbeat announces the interval
+			sub.wakeSender()
+		}
 	})
-	defer heartbeat.Stop()
-	for {
-		hasMore, err := sub.sendNext()
-		if err != nil {
-			return err
+	s.scheduler.start(sub)
+}
+
+// stopSending waits for a send in progress, and then tells the subscriber why the server is ending its
+// stream, if it is still open. It returns the error of any failed send.
+func (sub *subscriber) stopSending() error {
+	sub.server.sender.scheduler.remove(sub)
+	sub.out.mu.Lock()
+	defer sub.out.mu.Unlock()
+	sub.out.stopped = true
+	sub.abortOnce.Do(func() {})
+	if sub.out.err != nil || sub.rejection == nil || sub.stream.Context().Err() != nil {
+		return sub.out.err
+	}
+	return sub.stream.Send(&pb.SubscribeResponse{Message: &pb.SubscribeResponse_Rejection{Rejection: sub.rejection}})
+}
+
+// sendNext sends the next queued message and any due heartbeat. It reports whether more may be queued.
+func (sub *subscriber) sendNext(w *worker) (hasMore bool) {
+	out := &sub.out
+	if !out.mu.TryLock() { // the stream is closing
+		return false
+	}
+	defer out.mu.Unlock()
+	if out.stopped {
+		return false
+	}
+	hasMore, err := sub.sendQueued(w)
+	if err == nil && out.heartbeatDue.Swap(false) {
+		err = sub.sendHeartbeat(w)
+	}
+	if err != nil {
+		out.stopped, out.err = true, err
+		sub.cancel()
+		return false
+	}
+	return hasMore
+}
+
+func (sub *subscriber) sendQueued(w *worker) (hasMore bool, err error) {
+	var buf [maxBatchChanges]*frame
+	frames, control, hasMore := sub.server.sender.nextMessage(sub, buf[:0])
+	if control == nil && len(frames) == 0 {
+		return false, nil
+	}
+	w.mayBlock()
+	sub.out.sentAt = w.now
+	if control != nil {
+		if control.GetWelcome() != nil { // it replaces some of the last heartbeat's values
+			sub.out.heartbeat = nil
 		}
-		if hasMore {
-			continue
-		}
-		<-sub.wake // a queued message, a due heartbeat or cancellation
-		if sub.ctx.Err() != nil {
-			return sub.sendRejection()
-		}
-		if heartbeatDue.Swap(false) {
-			m, next := sub.server.sender.nextHeartbeat()
-			if err := sub.stream.Send(&pb.SubscribeResponse{Message: &pb.SubscribeResponse_Heartbeat{Heartbeat: m}}); err != nil {
-				return err
-			}
-			heartbeat.Reset(next)
+		return hasMore, sub.stream.Send(control)
+	}
+	m, err := newMessage(frames, sub.stream)
+	if err != nil {
+		return false, err
+	}
+	sub.slot.expectAck(w.now)
+	return hasMore, sub.stream.SendMsg(m)
+}
+
+// sendHeartbeat sends a heartbeat, unless it has nothing new and a recent message has already shown
+// that the server is alive.
+func (sub *subscriber) sendHeartbeat(w *worker) error {
+	out := &sub.out
+	m, next := sub.server.sender.nextHeartbeat()
+	if last := out.heartbeat; last != nil && last.GetShedMs() == m.GetShedMs() && last.GetAge() == nil && m.GetAge() == nil {
+		announced := time.Duration(last.GetNextMs()) * time.Millisecond
+		if wait := out.sentAt + announced - w.now; wait > 0 && (next-announced).Abs() <= next/4 {
+			out.heartbeatTimer.Reset(wait)
+			return nil
 		}
 	}
+	w.mayBlock()
+	out.heartbeat, out.sentAt = m, w.now
+	out.heartbeatTimer.Reset(next)
+	return sub.stream.Send(&pb.SubscribeResponse{Message: &pb.SubscribeResponse_Heartbeat{Heartbeat: m}})
 }
 
 const (
@@ -112,11 +198,11 @@ func (s *sender) sessionUpdateLocked(sub *subscriber) *pb.SubscribeResponse {
 	case !sub.welcomed || sub.epoch != s.index.epoch:
 		sub.welcomed, sub.paramsChanged, sub.epoch = true, false, s.index.epoch
 		return &pb.SubscribeResponse{Message: &pb.SubscribeResponse_Welcome{Welcome: &pb.SubscribeWelcome{
-			Epoch: wire.EpochProto(s.index.epoch), Region: s.index.region, Age: s.disconnectedFor(), Admission: s.index.params.proto(sub.Role),
+			Epoch: wire.EpochProto(s.index.epoch), Region: s.index.region, Age: s.disconnectedFor(), Admission: s.index.params.proto(sub),
 		}}}
 	case sub.paramsChanged:
 		sub.paramsChanged = false
-		return &pb.SubscribeResponse{Message: &pb.SubscribeResponse_Admission{Admission: s.index.params.proto(sub.Role)}}
+		return &pb.SubscribeResponse{Message: &pb.SubscribeResponse_Admission{Admission: s.index.params.proto(sub)}}
 	}
 	return nil
 }
@@ -130,48 +216,6 @@ func (s *sender) disconnectedFor() *durationpb.Duration {
 		return durationpb.New(age)
 	}
 	return nil
-}
-
-// sendRejection tells the subscriber why the server is ending its stream, if it is still open.
-func (sub *subscriber) sendRejection() error {
-	sub.abortOnce.Do(func() {})
-	if sub.rejection == nil || sub.stream.Context().Err() != nil {
-		return sub.ctx.Err()
-	}
-	return sub.stream.Send(&pb.SubscribeResponse{Message: &pb.SubscribeResponse_Rejection{Rejection: sub.rejection}})
-}
-
-// sendNext sends at most one message and reports whether more may be queued.
-func (sub *subscriber) sendNext() (hasMore bool, err error) {
-	if sub.ctx.Err() != nil {
-		return false, nil
-	}
-	var buf [maxBatchChanges]*frame
-	frames, other, hasMore := sub.server.sender.nextMessage(sub, buf[:0])
-	switch {
-	case other != nil:
-		return hasMore, sub.stream.Send(other)
-	case len(frames) == 0:
-		return false, nil
-	}
-	err = sub.sendChanges(frames)
-	sub.sendStartedAt.Store(0)
-	return hasMore, err
-}
-
-func (sub *subscriber) sendChanges(frames []*frame) error {
-	if len(frames) == 1 {
-		m, err := frames[0].standaloneMessage(sub.stream)
-		if err != nil {
-			return err
-		}
-		return sub.stream.SendMsg(m)
-	}
-	m, err := batchMessage(frames)
-	if err != nil {
-		return err
-	}
-	return sub.stream.Send(m)
 }
 
 const maxRejectionsPerMessage = 2000
@@ -199,15 +243,20 @@ func (s *sender) tryTakeBatch(sub *subscriber, buf []*frame) (frames []*frame, h
 	if sub.open && (!sub.welcomed || sub.epoch != s.index.epoch || sub.paramsChanged) || len(sub.unsentRejections)+len(sub.rosterRequests) > 0 {
 		return nil, false, false
 	}
+	s.queueMu.Lock()
+	defer s.queueMu.Unlock()
 	return s.takeBatchLocked(sub, buf), sub.hasQueuedViewsLocked(), true
 }
 
 // takeBatchLocked dequeues as many of sub's view changes as fit one message, and appends them to buf.
 func (s *sender) takeBatchLocked(sub *subscriber, buf []*frame) []*frame {
 	for endpoints := 0; len(buf) < maxBatchChanges && endpoints < maxBatchEndpoints; {
-		f := s.takeUpdateLocked(sub)
+		h, f := s.takeUpdateLocked(sub)
 		if f == nil {
 			break
+		}
+		if len(buf) < len(sub.lastSent) {
+			sub.lastSent[len(buf)].Store(h)
 		}
 		if buf = append(buf, f); f.base == nil {
 			endpoints += len(f.target.Endpoints)
@@ -236,87 +285,37 @@ func (s *sender) nextControlMessageLocked(sub *subscriber) *pb.SubscribeResponse
 
 // takeUpdateLocked dequeues sub's next view update, urgent ones first, and records it as sent. It
 // returns nil if there is none.
-func (s *sender) takeUpdateLocked(sub *subscriber) *frame {
-	now := s.acks.Now()
-	if sub.queuedAt > 0 {
-		s.delays.Lock()
-		s.delays.Add(now-sub.queuedAt, 1)
-		s.delays.Unlock()
-		sub.queuedAt = 0
-	}
+func (s *sender) takeUpdateLocked(sub *subscriber) (*subscription, *frame) {
 	for sub.open && sub.epoch == s.index.epoch { // a new epoch needs a welcome message first
 		h, urgent := sub.popLocked()
 		if h == nil {
-			return nil
+			break
 		}
 		if h.unsubscribed || h.urgent && !urgent { // unsubscribed, or also queued as urgent
 			continue
 		}
-		t := h.topic
-		h.queued, h.urgent = false, false
-		if t.newest == nil || h.denied || h.version == t.newest.Version && h.digest == t.newestDigest {
+		if h.queued, h.urgent = false, false; h.denied {
 			continue
 		}
-		base := h.sent
-		if base == nil {
-			base = t.deltaBase(h.version, h.digest)
+		if f := h.topic.advance(h, s.index.epoch); f != nil {
+			sub.claimsEmptyCache = false
+			return h, f
 		}
-		if h.version.Compare(t.newest.Version) == view.Newer {
-			continue // the subscriber would reject an older view
-		}
-		f := t.updateFrom(base, h.digest, s.index.epoch)
-		sub.claimsEmptyCache = false
-		h.sent, h.version, h.digest = t.newest, t.newest.Version, t.newestDigest
-		sub.sendStartedAt.Store(int64(max(now, 1)))
-		return f
 	}
-	return nil
+	return nil, nil
 }
 
 func (sub *subscriber) hasQueuedViewsLocked() bool {
-	return len(sub.urgentQueue)+len(sub.deferredQueue) > 0
+	return sub.urgentQueue.len()+sub.deferredQueue.len() > 0
 }
 
 // popLocked dequeues a subscription that has an update to send, urgent ones first, or returns nil.
 func (sub *subscriber) popLocked() (h *subscription, urgent bool) {
 	switch {
-	case len(sub.urgentQueue) > 0:
-		h, sub.urgentQueue = sub.urgentQueue[0], sub.urgentQueue[1:]
-		return h, true
-	case len(sub.deferredQueue) > 0:
-		h, sub.deferredQueue = sub.deferredQueue[0], sub.deferredQueue[1:]
+	case sub.urgentQueue.len() > 0:
+		return sub.urgentQueue.pop(), true
+	case sub.deferredQueue.len() > 0:
+		return sub.deferredQueue.pop(), false
 	}
-	return h, false
-}
-
-// sampleLoad counts the open and stalled streams, and reports the send delay since the last call.
-func (s *sender) sampleLoad() slo.Load {
-	s.index.mu.RLock()
-	defer s.index.mu.RUnlock()
-	now := s.acks.Now()
-	out := slo.Load{Subscribers: s.index.open, SendDelay: s.delays.takeP90()}
-	for _, sub := range s.index.subscribers {
-		if since := time.Duration(sub.sendStartedAt.Load()); sub.open && since > 0 && now-since > time.Second {
-			out.Stuck++
-		}
-	}
-	return out
-}
-
-// delayHistogram records how long view updates wait before they are sent.
-type delayHistogram struct {
-	sync.Mutex
-	slo.Histogram
-}
-
-// takeP90 returns the 90th percentile delay and resets the histogram.
-func (d *delayHistogram) takeP90() time.Duration {
-	d.Lock()
-	defer d.Unlock()
-	within, over := d.Quantile(0.9)
-	d.Histogram = slo.Histogram{}
-	if over {
-		return 2 * within
-	}
-	return within
+	return nil, false
 }

@@ -2,7 +2,6 @@ package viewstream
 
 import (
 	"fmt"
-	"slices"
 	"testing"
 	"time"
 
@@ -11,7 +10,6 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
-	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -28,7 +26,7 @@ func published(service string, counter uint64, endpoints int) *view.Service {
 
 // addTestSubscriber registers a subscriber that has no stream.
 func addTestSubscriber(s *Server, name string, holds ...*view.Service) *subscriber {
-	sub := &subscriber{server: s, Subscriber: acks.Subscriber{Role: "gateway", Name: name}, wake: make(chan struct{}, 1), subscriptions: map[string]*subscription{}, cancel: func() {}}
+	sub := &subscriber{server: s, Subscriber: acks.Subscriber{Role: "gateway", Name: name}, subscriptions: map[string]*subscription{}, cancel: func() {}}
 	s.addSubscriber(sub, &pb.SubscribeHello{Name: name})
 	for _, v := range holds {
 		cached := &pb.Subscription{Service: v.Name, Cached: wire.SnapshotRefProto(v.Version, viewdiff.DigestOf(v).String())}
@@ -102,19 +100,19 @@ func TestBatch_OrdersByUrgencyAndEncodesOnce(t *testing.T) {
 	s.Views.Publish(published("c", 3, 3), viewdiff.Withdraws)
 	s.Views.Publish(published("b", 4, 4), viewdiff.Withdraws)
 	mine, others := s.takeAll(x), s.takeAll(y)
-	m, err := batchMessage(mine)
+	m, err := newBatch(mine)
 	if err != nil {
 		t.Fatal(err)
 	}
 	parts := map[*frame]*byte{}
 	for _, f := range mine {
-		parts[f] = &f.batchBytes[0]
+		parts[f] = &f.batchBytes.ReadOnlyData()[0]
 	}
-	if _, err := batchMessage(others); err != nil {
+	if _, err := newBatch(others); err != nil {
 		t.Fatal(err)
 	}
 	for _, f := range others {
-		if parts[f] != &f.batchBytes[0] {
+		if parts[f] != &f.batchBytes.ReadOnlyData()[0] {
 			t.Errorf("the change of %s was encoded more than once", f.target.Name)
 		}
 	}
@@ -173,22 +171,13 @@ func TestSubscribe_RejectionStatesRelayLimit(t *testing.T) {
 	}
 }
 
-func TestServer_ViewHistoryIsBounded(t *testing.T) {
+func TestServer_DropsUnusedTopics(t *testing.T) {
 	s := New(Config{})
 	s.Views.BeginTerm(epoch)
-	for n := range uint64(200) {
-		s.Views.Publish(published("small", n+1, 1), viewdiff.Adds)
-		if n < 5 {
-			s.Views.Publish(published("large", n+1, viewwatch.MaxHistoryEndpoints/3), viewdiff.Adds)
-		}
-	}
-	if small, large := len(s.index.topics["small"].recent), len(s.index.topics["large"].recent); small != viewwatch.MaxHistoryViews || large != 3 {
-		t.Errorf("history has %d small and %d large views, want MaxHistoryViews and 3", small, large)
-	}
+	s.Views.Publish(published("a", 1, 1), viewdiff.Adds)
 	x := addTestSubscriber(s, "x", &view.Service{Name: "unpublished"})
 	s.disconnect(x)
-	s.Views.Forget("small")
-	s.Views.Forget("large")
+	s.Views.Forget("a")
 	if len(s.index.topics) != 0 {
 		t.Errorf("%d topics remain, want 0", len(s.index.topics))
 	}
@@ -212,7 +201,7 @@ func TestServer_TracksOneSubscriberPerSession(t *testing.T) {
 	s.Views.BeginTerm(epoch)
 	enter := func(role, session string) (sub *subscriber, ended *bool) {
 		ended = new(bool)
-		sub = &subscriber{server: s, Subscriber: acks.Subscriber{Role: role, Name: "web"}, wake: make(chan struct{}, 1), subscriptions: map[string]*subscription{}, cancel: func() { *ended = true }}
+		sub = &subscriber{server: s, Subscriber: acks.Subscriber{Role: role, Name: "web"}, subscriptions: map[string]*subscription{}, cancel: func() { *ended = true }}
 		s.addSubscriber(sub, &pb.SubscribeHello{Name: "web", Session: session})
 		return sub, ended
 	}
@@ -252,34 +241,7 @@ func TestHeartbeat_IntervalGrowsWithSubscribers(t *testing.T) {
 	}
 }
 
-func TestPublish_WakesConnectedSubscribersInOrder(t *testing.T) {
-	s := New(Config{})
-	s.Views.BeginTerm(epoch)
-	s.Views.Publish(published("a", 1, 3), viewdiff.Adds)
-	var all []*subscriber
-	for i := range 6 {
-		all = append(all, addTestSubscriber(s, fmt.Sprint(i), &view.Service{Name: "a"}))
-	}
-	for _, sub := range all {
-		s.take(sub)
-	}
-	s.disconnect(all[0])
-	s.disconnect(all[3])
-	s.disconnect(all[5])
-	all = append(all, addTestSubscriber(s, "6", &view.Service{Name: "a"}))
-	s.take(all[6])
-	two := published("a", 2, 4)
-	want := []*subscriber{all[1], all[2], all[4], all[6]}
-	if got := s.queueView(two, viewdiff.DigestOf(two), viewdiff.Adds); !slices.Equal(got, want) {
-		t.Errorf("woke %d subscribers, want 4 in subscription order", len(got))
-	}
-	three := published("a", 3, 5)
-	if got := s.queueView(three, viewdiff.DigestOf(three), viewdiff.Adds); len(got) != 0 {
-		t.Errorf("woke %d subscribers that already had a pending change", len(got))
-	}
-}
-
-func TestServer_SendAndAckNeedOnlyReadLock(t *testing.T) {
+func TestServer_PublishSendAndAckNeedOnlyReadLock(t *testing.T) {
 	s := New(Config{})
 	s.Views.BeginTerm(epoch)
 	s.Views.Publish(published("a", 1, 3), viewdiff.Adds)
@@ -289,6 +251,7 @@ func TestServer_SendAndAckNeedOnlyReadLock(t *testing.T) {
 	defer s.index.mu.RUnlock()
 	done := make(chan error)
 	go func() {
+		s.Views.Publish(published("a", 2, 4), viewdiff.Adds)
 		if got := len(s.takeAll(x)); got != 1 {
 			done <- fmt.Errorf("got %d changes, want 1", got)
 		}
@@ -307,5 +270,6 @@ func TestServer_SendAndAckNeedOnlyReadLock(t *testing.T) {
 func (s *Server) take(sub *subscriber) *frame {
 	s.index.mu.Lock()
 	defer s.index.mu.Unlock()
-	return s.sender.takeUpdateLocked(sub)
+	_, f := s.sender.takeUpdateLocked(sub)
+	return f
 }

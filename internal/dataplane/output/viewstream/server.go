@@ -1,6 +1,6 @@
-// Package viewstream streams views to subscribers as deltas, and records their acknowledgements. Each
-// stream has its own sending goroutine, so a stalled subscriber does not delay others. A subscriber
-// that falls behind skips to the newest view.
+// Package viewstream streams views to subscribers as deltas, and records their acknowledgements. A
+// stalled subscriber does not delay others, and one that falls behind skips to the newest view. See
+// docs/adr/0085.
 package viewstream
 
 import (
@@ -67,7 +67,7 @@ type Config struct {
 	Log *slog.Logger
 }
 
-// Limits on the subscriptions of one client and of one relay.
+// Limits on the subscriptions of one client, and of one relay or gateway.
 const (
 	MaxServices      = 2000
 	maxRelayServices = 20_000
@@ -122,10 +122,11 @@ func New(cfg Config) *Server {
 		Inspector: &Inspector{index: ix, acks: cfg.Acks, clock: cfg.Clock, queries: map[uint64]*rosterQuery{}},
 		sender:    &sender{index: ix, acks: cfg.Acks, heartbeatInterval: cfg.HeartbeatInterval, viewAge: cfg.DisconnectedFor},
 	}
+	s.sender.scheduler.send = (*subscriber).sendNext
 	if !cfg.Unlimited {
 		s.Admission.rateLimit.limiter = admission.New(cfg.MinRateLimit.RegionLimit(0))
 	}
-	cfg.Acks.AddLoadSampler(s.sender.sampleLoad)
+	cfg.Acks.AddLoadSampler(s.sender.scheduler.sampleLoad)
 	// The server coalesces changes per stream and never waits for one, so it needs no queue.
 	cfg.Views.Attach(viewwatch.Consumer{Begin: s.startServing, Publish: s.broadcast, Forget: s.forgetService, End: s.stopServing})
 	return s
@@ -141,7 +142,7 @@ func (s *Server) Collector() prometheus.Collector {
 	})
 }
 
-// Register registers the gRPC service with r.
+// Register registers the gRPC service with r, which should have been created with [ServerOptions].
 func (s *Server) Register(r grpc.ServiceRegistrar) { pb.RegisterSubscriptionServiceServer(r, s) }
 
 // SetRegion sets the region name that is announced to subscribers and used in view versions.
@@ -164,31 +165,23 @@ func (s *Server) startServing(epoch view.Epoch) {
 	}
 }
 
-// broadcast queues v for its subscribers and wakes their streams.
+// broadcast queues v for its subscribers and schedules their streams.
 func (s *Server) broadcast(v *view.Service, kind viewdiff.ChangeKind) {
-	for _, sub := range s.queueView(v, viewdiff.DigestOf(v), kind) { // wake senders after unlocking, because they need the lock
-		sub.wakeSender()
+	s.index.mu.RLock()
+	if t := s.index.topics[v.Name]; t != nil && t.newest != nil && slices.Equal(t.newest.Callers, v.Callers) {
+		defer s.index.mu.RUnlock()
+		t.setNewestView(v, kind, s.Acks.Now())
+		s.sender.queueViewLocked(t, kind.Urgent())
+		return
 	}
-}
-
-// queueView queues v for its subscribers, and returns those whose sending goroutines must be woken.
-func (s *Server) queueView(v *view.Service, digest viewdiff.Digest, kind viewdiff.ChangeKind) (toWake []*subscriber) {
+	s.index.mu.RUnlock()
+	// No stream may dequeue the view before its list of allowed callers applies.
 	s.index.mu.Lock()
 	defer s.index.mu.Unlock()
 	t := s.index.ensureTopicLocked(v.Name)
-	policyChanged := t.newest == nil || !slices.Equal(t.newest.Callers, v.Callers)
-	now := s.Acks.Now()
-	t.setNewestView(v, digest, kind, now)
-	if policyChanged {
-		s.reauthorizeLocked(t)
-	}
-	toWake = make([]*subscriber, 0, t.subscriptions.count)
-	for h := range t.subscriptions.all() {
-		if h.queueLocked(kind.Urgent(), now) {
-			toWake = append(toWake, h.sub)
-		}
-	}
-	return toWake
+	t.setNewestView(v, kind, s.Acks.Now())
+	s.reauthorizeLocked(t)
+	s.sender.queueViewLocked(t, kind.Urgent())
 }
 
 // forgetService discards the server's views of a service. Subscribers keep their own copies.
@@ -196,7 +189,7 @@ func (s *Server) forgetService(service string) {
 	s.index.mu.Lock()
 	defer s.index.mu.Unlock()
 	t := s.index.ensureTopicLocked(service)
-	t.newest, t.recent = nil, nil
+	t.newest, t.history = nil, viewdiff.History{}
 	clear(t.updateCache)
 	for sub := range t.denied { // the list of allowed callers was part of the view
 		s.allowLocked(sub, t, sub.subscriptions[service])
@@ -217,6 +210,7 @@ func (s *Server) stopServing() {
 	}
 	clear(s.Admission.relays)
 	s.index.open, s.index.relaysOpen = 0, 0
+	s.sender.scheduler.setStreams(0)
 	for _, t := range s.index.topics {
 		for h := range t.subscriptions.all() {
 			s.Acks.Leave(&h.progress, false) // it may have joined after the tracker ended
@@ -299,7 +293,7 @@ func (s *Server) SubscribedServices() []string {
 	defer s.index.mu.Unlock()
 	var out []string
 	for name, t := range s.index.topics {
-		if t.subscriptions.count > 0 {
+		if t.subscriptions.len() > 0 {
 			out = append(out, name)
 		}
 	}
@@ -311,7 +305,7 @@ func (s *Server) HasSubscribers(service string) bool {
 	s.index.mu.RLock()
 	defer s.index.mu.RUnlock()
 	t := s.index.topics[service]
-	return t != nil && t.subscriptions.count > 0
+	return t != nil && t.subscriptions.len() > 0
 }
 
 // SubscriberCount returns the number of directly connected subscribers, excluding relays.

@@ -140,7 +140,7 @@ func TestSubscribe_RejectsServicesOverLimit(t *testing.T) {
 	for i := range 10_000 {
 		names = append(names, fmt.Sprintf("s%05d", i))
 	}
-	r := subscribe(t, dial(), "g", nil).welcome().add(names...)
+	r := subscribe(t, dial(), "service/g", nil).welcome().add(names...)
 	rejected := map[string]string{} // reasons, keyed by service
 	for len(rejected) < 8001 {
 		for _, x := range r.next().GetRejected().GetServices() {

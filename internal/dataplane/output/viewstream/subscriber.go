@@ -1,6 +1,7 @@
 package viewstream
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
@@ -16,6 +17,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
+	"github.com/fairlead-platform/fairlead/internal/model/slo"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
@@ -25,7 +27,7 @@ import (
 const (
 	// helloTimeout limits the wait for a stream's first message.
 	helloTimeout = 15 * time.Second
-	// senderExitTimeout limits how long a closing stream waits for its sending goroutine to exit. The gRPC
+	// senderExitTimeout limits how long a closing stream waits for its last message to be sent. The gRPC
 	// handler then returns, which unblocks a stalled Send.
 	senderExitTimeout = 200 * time.Millisecond
 	// maxQueued limits a stream's unsent views and rejections. A subscriber that exceeds it is
@@ -34,34 +36,42 @@ const (
 )
 
 // subscriber is the server's side of one client's stream. It is shared by the gRPC handler, a reading
-// goroutine and a sending goroutine. Once the sending goroutine starts, only it may send. The
-// server's index.mu guards the mutable fields.
+// goroutine and the scheduler's workers. The server's index.mu guards the mutable fields, except where
+// noted. The fields that every update touches come first, to share cache lines.
 type subscriber struct {
-	acks.Subscriber
-	server *Server
-	stream pb.SubscriptionService_SubscribeServer
-	ctx    context.Context // canceled when the stream closes or is aborted
-	cancel context.CancelFunc
-	wake   chan struct{} // wakes the sender
+	slot slot // guarded by the scheduler
 
-	hello            *pb.SubscribeHello
-	epoch            view.Epoch // last announced to the client
-	open             bool       // admitted and not yet disconnected
-	handlerReturned  bool
+	// Guarded by sender.queueMu, unless index.mu is write-locked.
+	urgentQueue   fifo[*subscription] // sent before deferredQueue
+	deferredQueue fifo[*subscription]
+
+	// lastSent has the first subscriptions of the last message, which the next acknowledgement usually names.
+	lastSent [4]atomic.Pointer[subscription]
+
+	open             bool // admitted and not yet disconnected
+	welcomed         bool // the handshake reply was sent
+	paramsChanged    bool // the relay list and rate limits must be resent
+	claimsEmptyCache bool // reported on connecting; cleared when a view is sent
+	unsentRejections []*pb.ServiceRejection
+	rosterRequests   []*pb.RosterRequest // unsent requests for a relay's subscriber list
+	epoch            view.Epoch          // last announced to the client
 	lastSeen         time.Time
 	subscriptions    map[string]*subscription // keyed by service
-	urgentQueue      []*subscription          // sent before deferredQueue
-	deferredQueue    []*subscription
-	unsentRejections []*pb.ServiceRejection
-	downstream       downstreamSet // an agent's xDS and DNS clients
 
-	welcomed         bool                // the handshake reply was sent
-	paramsChanged    bool                // the relay list and rate limits must be resent
-	claimsEmptyCache bool                // reported on connecting; cleared when a view is sent
-	relayState       *pb.RelayState      // nil until a relay reports it
-	rosterRequests   []*pb.RosterRequest // unsent requests for a relay's subscriber list
-	queuedAt         time.Duration       // uptime when work was queued for an idle sender, or 0
-	sendStartedAt    atomic.Int64        // uptime in nanoseconds when the current send began, or 0
+	server *Server
+	stream pb.SubscriptionService_SubscribeServer
+	out    output
+
+	acks.Subscriber
+	ctx    context.Context // canceled when the stream closes or is aborted
+	cancel context.CancelFunc
+
+	hello           *pb.SubscribeHello
+	handlerReturned bool
+	downstream      downstreamSet  // an agent's xDS and DNS clients
+	relayState      *pb.RelayState // nil until a relay reports it
+	share           int            // a relay's admission limit; zero means AdmissionParams.Share
+	busyUntil       time.Duration  // when the subscribers that a relay rejected should have retried
 
 	closing atomic.Bool // the client half-closed the stream and will not reconnect
 
@@ -74,25 +84,25 @@ type subscription struct {
 	sub   *subscriber
 	topic *topic
 
-	listed       bool // linked into topic.subscriptions
-	prev, next   *subscription
+	queued       bool // waiting in one of the subscriber's send queues
+	urgent       bool // in the urgent queue
+	denied       bool // the subscriber may not call the service, so gets no views
 	unsubscribed bool
+	listed       bool  // in topic.subscriptions
+	claimsCache  bool  // the subscriber named a cached view, which does not prove that it has one
+	position     int32 // in topic.subscriptions
 
 	deniedAtRelay int32 // a relay's clients that may not call the service
 
-	version view.Version // last sent, or else reported by the subscriber
-	digest  viewdiff.Digest
 	sent    *view.Service // nil until a view is sent
-	queued  bool          // waiting in one of the subscriber's send queues
-	urgent  bool          // in the urgent queue
-
-	denied      bool          // the subscriber may not call the service, so gets no views
-	deniedAt    time.Duration // uptime at which access was denied
-	rejection   string        // the reason for the denial, once it has been queued for sending
-	claimsCache bool          // the subscriber named a cached view, which does not prove that it has one
+	version view.Version  // last sent, or else reported by the subscriber
+	digest  viewdiff.Digest
 
 	progress   acks.Subscription
 	nackReason string
+
+	deniedAt  time.Duration // uptime at which access was denied
+	rejection string        // the reason for the denial, once it has been queued for sending
 }
 
 // Subscribe serves one subscriber until either side closes the stream.
@@ -104,7 +114,7 @@ func (s *Server) Subscribe(stream pb.SubscriptionService_SubscribeServer) error 
 	if err := stream.SendHeader(nil); err != nil { // shows the client that the server is reachable
 		return err
 	}
-	sub := &subscriber{server: s, Subscriber: acks.Subscriber{Role: role, Name: name}, stream: stream, wake: make(chan struct{}, 1), subscriptions: map[string]*subscription{}}
+	sub := &subscriber{server: s, Subscriber: acks.Subscriber{Role: role, Name: name}, stream: stream, subscriptions: map[string]*subscription{}}
 	sub.ctx, sub.cancel = context.WithCancel(stream.Context())
 	defer sub.cancel()
 	defer s.disconnect(sub)
@@ -120,20 +130,23 @@ func (s *Server) Subscribe(stream pb.SubscriptionService_SubscribeServer) error 
 	return sub.serve(read)
 }
 
-// serve runs the sending goroutine until the stream closes. readErr delivers the reader's result.
+// serve sends messages until the stream closes. readErr delivers the reader's result.
 func (sub *subscriber) serve(readErr <-chan error) error {
-	sent := make(chan error, 1)
-	go func() { sent <- sub.sendLoop() }()
+	if sub.ctx.Err() == nil { // otherwise the stream was rejected before the welcome message
+		sub.startSending()
+		defer sub.out.heartbeatTimer.Stop()
+	}
 	var err error
 	select {
 	case err = <-readErr:
-	case err = <-sent:
-		return sub.finalStatus(err)
 	case <-sub.ctx.Done():
 	}
 	sub.cancel()
+	stopped := make(chan error, 1)
+	go func() { stopped <- sub.stopSending() }()
 	select {
-	case <-sent:
+	case sendErr := <-stopped:
+		err = cmp.Or(err, sendErr)
 	case <-time.After(senderExitTimeout):
 	}
 	return sub.finalStatus(err)
@@ -159,13 +172,14 @@ func (sub *subscriber) receiveLoop(helloDone chan<- struct{}) error {
 		sub.server.addSubscriber(sub, hello)
 	}
 	close(helloDone)
-	for {
-		m, err := sub.stream.Recv()
-		if err != nil {
+	for m := new(request); ; m.reset() {
+		if err := sub.stream.RecvMsg(m); err != nil {
 			sub.closing.Store(errors.Is(err, io.EOF))
 			return err
 		}
-		if err := sub.server.handleRequest(sub, m); err != nil {
+		if len(m.acks) > 0 {
+			sub.server.handlePlainAcks(sub, m.acks)
+		} else if err := sub.server.handleRequest(sub, &m.SubscribeRequest); err != nil {
 			return err
 		}
 	}
@@ -216,6 +230,9 @@ func (s *Server) addSubscriber(sub *subscriber, hello *pb.SubscribeHello) {
 	sub.Session = sessionID(sub.processKey())
 	sub.open, sub.claimsEmptyCache = true, hello.GetCacheEmpty()
 	s.index.open++
+	s.index.arrivals++
+	s.sender.scheduler.add(sub, s.index.arrivals, isPriorityRole(sub.Role))
+	s.sender.scheduler.setStreams(s.index.open)
 	if sub.IsRelay() {
 		s.index.relaysOpen++
 	}
@@ -246,8 +263,8 @@ func (s *Server) disconnect(sub *subscriber) {
 
 // closeStreamLocked marks a stream as closed and detaches its subscriptions.
 func (s *Server) closeStreamLocked(sub *subscriber) {
-	sub.open, sub.urgentQueue, sub.deferredQueue, sub.unsentRejections, sub.rosterRequests = false, nil, nil, nil, nil
-	sub.queuedAt = 0
+	sub.open, sub.unsentRejections, sub.rosterRequests = false, nil, nil
+	sub.urgentQueue, sub.deferredQueue = fifo[*subscription]{}, fifo[*subscription]{}
 	if sub.IsRelay() {
 		s.Acks.ExpectReconnect(&sub.Subscriber, int(min(sub.relayState.GetSubscribers(), maxRelaySubscribers)))
 	} else if !sub.closing.Load() {
@@ -255,6 +272,7 @@ func (s *Server) closeStreamLocked(sub *subscriber) {
 	}
 	sub.downstream.removeAll(s.Acks, true) // they keep routing without the agent
 	s.index.open--
+	s.sender.scheduler.setStreams(s.index.open)
 	if sub.IsRelay() {
 		s.index.relaysOpen--
 	}
@@ -301,6 +319,9 @@ func (s *Server) handleRequest(sub *subscriber, m *pb.SubscribeRequest) error {
 	case *pb.SubscribeRequest_Edit:
 		return s.editSubscriptionsLocked(sub, m.Edit)
 	case *pb.SubscribeRequest_Tally:
+		if d := m.Tally.GetDeferredFor(); d != nil {
+			s.Admission.recordRejectionsLocked(sub, d.AsDuration())
+		}
 		sub.applyTallyLocked(s.Acks, m.Tally)
 	case *pb.SubscribeRequest_Relay:
 		s.Admission.setRelayStateLocked(sub, m.Relay)
@@ -321,8 +342,34 @@ func (s *Server) handleAcks(sub *subscriber, applied []*pb.AppliedView) {
 	}
 	sub.lastSeen = s.cfg.Clock()
 	for _, a := range applied {
-		s.recordAckLocked(sub, a)
+		s.recordAckLocked(sub.subscriptions[a.GetService()], slo.VersionKey{Epoch: a.GetEpoch(), Counter: a.GetCounter()}, a.GetNackReason())
+		sub.slot.recordAck()
 	}
+}
+
+// handlePlainAcks is like handleAcks for acknowledgements that the codec has decoded.
+func (s *Server) handlePlainAcks(sub *subscriber, applied []plainAck) {
+	s.index.mu.RLock()
+	defer s.index.mu.RUnlock()
+	if !sub.open {
+		return
+	}
+	sub.lastSeen = s.cfg.Clock()
+	for _, a := range applied {
+		s.recordAckLocked(sub.findSubscriptionLocked(a.service), a.version, "")
+	}
+	sub.slot.recordAck()
+}
+
+// findSubscriptionLocked returns the subscription to a service, or nil. It avoids the map if possible,
+// because with many subscribers a lookup misses the CPU's caches several times.
+func (sub *subscriber) findSubscriptionLocked(service []byte) *subscription {
+	for i := range sub.lastSent {
+		if h := sub.lastSent[i].Load(); h != nil && h.topic.name == string(service) && !h.unsubscribed {
+			return h
+		}
+	}
+	return sub.subscriptions[string(service)]
 }
 
 func (s *Server) editSubscriptionsLocked(sub *subscriber, e *pb.SubscriptionEdit) error {
@@ -343,7 +390,7 @@ func (s *Server) editSubscriptionsLocked(sub *subscriber, e *pb.SubscriptionEdit
 		}
 		s.addSubscriptionLocked(sub, a)
 	}
-	if len(sub.unsentRejections)+len(sub.deferredQueue) > maxQueued {
+	if len(sub.unsentRejections)+sub.deferredQueue.len() > maxQueued {
 		return status.Errorf(codes.ResourceExhausted, "the subscriber is not reading: more than %d responses are queued", maxQueued)
 	}
 	if len(sub.unsentRejections) > 0 {
@@ -368,7 +415,9 @@ func (s *Server) checkSubscriptionLocked(sub *subscriber, service string) *pb.Se
 		return &pb.ServiceRejection{Reason: "the service name is too long or not printable"}
 	case sub.subscriptions[service] == nil && sub.IsRelay() && len(sub.subscriptions) >= maxRelayServices:
 		return full("the limit of 20,000 services per relay is reached")
-	case sub.subscriptions[service] == nil && !sub.IsRelay() && len(sub.subscriptions) >= MaxServices:
+	case sub.subscriptions[service] == nil && sub.Role == acks.RoleGateway && len(sub.subscriptions) >= maxRelayServices:
+		return full("the limit of 20,000 services per gateway is reached")
+	case sub.subscriptions[service] == nil && !sub.IsRelay() && sub.Role != acks.RoleGateway && len(sub.subscriptions) >= MaxServices:
 		return full("the limit of 2,000 services per subscriber is reached")
 	}
 	if s.cfg.Reserve != nil {
@@ -398,27 +447,25 @@ func (s *Server) addSubscriptionLocked(sub *subscriber, a *pb.Subscription) {
 	}
 	s.Acks.Join(&h.progress, &sub.Subscriber, t.name, h.version)
 	t.subscriptions.add(h)
-	if h.queueLocked(false, s.Acks.Now()) {
-		sub.wakeSender()
-	}
+	h.queueLocked(false)
+	sub.wakeSender()
 }
 
-// recordAckLocked records a subscriber's acknowledgement of a view, ignoring unpublished versions.
-func (s *Server) recordAckLocked(sub *subscriber, a *pb.AppliedView) {
-	h := sub.subscriptions[a.GetService()]
-	if h == nil || h.topic.newest == nil {
+// recordAckLocked records an acknowledgement of a view, ignoring unpublished versions. h may be nil.
+func (s *Server) recordAckLocked(h *subscription, n slo.VersionKey, nackReason string) {
+	if h == nil {
 		return
 	}
 	t := h.topic
-	v := view.Version{Region: s.index.region, Incarnation: sub.epoch.Incarnation, Epoch: a.GetEpoch(), Counter: a.GetCounter()}
-	if v.Compare(t.newest.Version) == view.Newer || h.denied && v.Compare(h.version) == view.Newer {
+	v := view.Version{Region: s.index.region, Incarnation: h.sub.epoch.Incarnation, Epoch: n.Epoch, Counter: n.Counter}
+	if newest := t.newestView(); newest == nil || v.Compare(newest.Version) == view.Newer || h.denied && v.Compare(h.version) == view.Newer {
 		return
 	}
 	if h.denied { // outside the tracker, and read by topic.deniedCountLocked
 		t.mu.Lock()
 		defer t.mu.Unlock()
 	}
-	h.nackReason = a.GetNackReason()
+	h.nackReason = nackReason
 	s.Acks.Ack(&h.progress, v)
 }
 

@@ -14,13 +14,10 @@ const (
 
 // applyTallyLocked passes a relay's subscriber counts and acknowledged versions to tracker.
 func (sub *subscriber) applyTallyLocked(tracker *acks.Tracker, m *pb.RelayTally) {
-	if d := m.GetDeferredFor(); d != nil {
-		tracker.RecordRateLimited(d.AsDuration())
-	}
 	reports := map[*acks.Subscription]acks.RelayReport{}
 	for _, x := range m.GetServices() {
 		if h := sub.subscriptions[x.GetService()]; h != nil { // relays are never denied
-			h.deniedAtRelay = int32(min(x.GetDenied(), maxRelaySubscribers))
+			h.topic.subscriptions.setDeniedAtRelay(h, int32(min(x.GetDenied(), maxRelaySubscribers)))
 			reports[&h.progress] = acks.RelayReport{SubscriberCounts: subscriberCountsFromProto(x), Subscribed: x.GetJoined(), Unsubscribed: x.GetClosed(), ConnectionLost: x.GetLost()}
 		}
 	}
