@@ -55,6 +55,7 @@ type fixture struct {
 	views        output           // for the next leader; may be nil
 	now          func() time.Time // for the next leader; nil means time.Now
 	stopping     []string         // stopping slots for the next leader
+	loadDelay    time.Duration    // added to the time in which the next leader loads its state
 
 	orchestrators *orchestrator.Manager // optional
 	retired       bool                  // whether the next leader treats the host as retired
@@ -97,7 +98,9 @@ func (r *fixture) startLeader() *runningEngine {
 	r.promRegistry = prometheus.NewRegistry()
 	leases := lease.New(lease.Config{CheckPort: r.checkPort, Logger: r.logger, Metrics: r.promRegistry})
 	hosts := host.Source{Hosts: r.source()}
+	loadDelay := r.loadDelay
 	sources := func(l Leader) []source.Source {
+		time.Sleep(loadDelay)
 		all := []source.Source{hosts, leases, static.Source{Store: r.store, Sequence: l.LastChange}}
 		if r.orchestrators != nil {
 			all = append(all, r.orchestrators.Source(l))

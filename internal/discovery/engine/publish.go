@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
@@ -178,8 +179,8 @@ func (e *Engine) StaleCallers(service string, instances []string) routing.StaleC
 	return e.cfg.Acks.StaleCallers(service, instances)
 }
 
-// confirmTimeout is how long a new leader waits for sources to confirm the instances in the store.
-// After that the stored instances are published, since an unreachable host may still run them.
+// confirmTimeout is how long a new leader waits, after loading its state, for sources to confirm the
+// instances in the store. After that they are published, since an unreachable host may still run them.
 const confirmTimeout = 5 * time.Second
 
 // deferFirstView reports whether a new leader must wait before it first publishes a service's
@@ -197,7 +198,21 @@ func (ls *leaderState) deferFirstView(name string) bool {
 	if ls.leader.HasInstancesOnExcludedHosts(name) && ls.reg.CountInService(name) == 0 {
 		return true // a host may yet report replacements that the store lacks
 	}
-	return ls.inventory.AwaitsReports(name) || ls.failover.awaitsEvidence(name)
+	return ls.inventory.AwaitsReports(name) || ls.awaitsFirstVerdict(name) || ls.failover.awaitsEvidence(name)
+}
+
+// awaitsFirstVerdict reports whether a service has a listening instance that has not been evaluated yet.
+// The previous leader may have put it in rotation without being able to store that.
+func (ls *leaderState) awaitsFirstVerdict(name string) bool {
+	for x := range ls.reg.InService(name) {
+		if !x.Listening || x.Gone || x.Terminating {
+			continue
+		}
+		if s := ls.eval.State(x.NumericID); s != nil && !s.Ready && s.Verdict == eligibility.Unknown {
+			return true
+		}
+	}
+	return false
 }
 
 // isSettling reports whether this leader is so new that sources may not have reported yet.

@@ -82,7 +82,6 @@ type leaderState struct {
 // startTerm rebuilds a new leader's state from stored verdicts and archived evidence. It retries
 // store failures, and returns nil if ctx is done first.
 func (e *Engine) startTerm(ctx context.Context, l Leader) *leaderState {
-	start := time.Now()
 	t := &leaderState{
 		engine: e, leader: l, done: ctx.Done(), log: e.log, services: serviceMap{},
 		archiveDue: make(chan struct{}, 1), urgent: make(chan struct{}, 1), hostsChanged: make(chan struct{}, 1),
@@ -96,7 +95,7 @@ func (e *Engine) startTerm(ctx context.Context, l Leader) *leaderState {
 		stored, ok := t.load(ctx)
 		if ok && t.rebuild(ctx, stored) {
 			t.publisher = &viewPublisher{
-				mu: &t.mu, views: e.cfg.Publisher, eval: t.eval, services: t.services, log: t.log, startedAt: start,
+				mu: &t.mu, views: e.cfg.Publisher, eval: t.eval, services: t.services, log: t.log, startedAt: time.Now(),
 				announceDelay: e.cfg.Acks.SetShedding, deferFirstView: t.deferFirstView,
 				retry: t.requestFlush, held: map[string]int{}, overdue: map[string]bool{},
 				onPublish: func(name string, v evaluate.PublishResult) {

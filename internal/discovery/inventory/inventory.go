@@ -65,6 +65,9 @@ type Inventory struct {
 	changedServices     map[string]bool           // services whose instances changed since TakeExternalRevisions
 	unchecked           []*scope                  // those whose lists changed since NewlyExited
 	deferredRemovals    uint64                    // times that a missing instance was kept for a second check
+
+	// incomplete has, until the first Tick, the services with listening instances that the store lacked.
+	incomplete map[string]bool
 }
 
 // instanceState is what the inventory knows about an instance beyond its registry entry.
@@ -133,10 +136,13 @@ func (inv *Inventory) Start(ctx context.Context, group *sync.WaitGroup) {
 	inv.Refresh(false)
 	inv.cfg.Lock.Lock()
 	defer inv.cfg.Lock.Unlock()
+	inv.incomplete = map[string]bool{}
 	for _, sc := range inv.unsyncedScopes() {
 		for _, i := range sc.instances() {
-			if x, _ := inv.reg.Get(i.ID); sc.contains(x) {
+			if x, stored := inv.reg.Get(i.ID); sc.contains(x) {
 				inv.ensureState(i.ID).awaitingReport = false
+			} else if !stored && i.Listening {
+				inv.incomplete[i.Service] = true
 			}
 		}
 	}
@@ -181,6 +187,7 @@ func (inv *Inventory) Tick() {
 		inv.cfg.Lock.Unlock()
 		inv.cfg.Lock.Lock()
 	}
+	inv.incomplete = nil
 	for id, since := range inv.plannedStops {
 		if x, known := inv.reg.Get(id); !known || now-since > PlannedStopTicks {
 			inv.Invalidate(x)
@@ -332,8 +339,11 @@ func (inv *Inventory) markTerminating(x registry.Instance) bool {
 }
 
 // AwaitsReports reports whether any of a service's instances was loaded from the store and has not
-// yet been reported to this leader.
+// yet been reported to this leader, or was reported at Start and will be registered by the first Tick.
 func (inv *Inventory) AwaitsReports(service string) bool {
+	if inv.incomplete[service] {
+		return true
+	}
 	for x := range inv.reg.InService(service) {
 		if !x.Gone && inv.ensureState(x.ID).awaitingReport {
 			return true

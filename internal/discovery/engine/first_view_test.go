@@ -1,0 +1,48 @@
+package engine
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// A leader that cannot reach the store still publishes verdict changes, so clients can have instances
+// in rotation that the next leader does not find in the store.
+func TestFailover_FirstViewKeepsInstancesThatWereNotStored(t *testing.T) {
+	for name, tc := range map[string]struct{ loadDelay, hostDelay time.Duration }{
+		"host is connected":         {},
+		"host reconnects":           {hostDelay: 2 * time.Second},
+		"loading the state is slow": {loadDelay: 2 * confirmTimeout, hostDelay: 2*confirmTimeout + time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withFixture(t, func(r *fixture) {
+				r.hosts.run(2)
+				first := r.startLeader()
+				time.Sleep(10 * time.Second)
+				first.fake.blockCommits()
+				r.hosts.run(3)
+				time.Sleep(4 * time.Second)
+				synctest.Wait()
+				if v := first.View("s"); v.InRotation() != 3 {
+					t.Fatalf("the first leader's view = %+v, want 3 in rotation", v)
+				}
+				first.stop()
+
+				r.hosts.edit(func() { r.hosts.neverSeen = tc.hostDelay > 0 })
+				time.AfterFunc(tc.hostDelay, func() { r.hosts.edit(func() { r.hosts.neverSeen = false }) })
+				r.loadDelay = tc.loadDelay
+				second := r.startLeader()
+				defer second.stop()
+				for deadline := time.Now().Add(tc.hostDelay + 2500*time.Millisecond); second.View("s") == nil; {
+					if time.Now().After(deadline) {
+						t.Fatal("the second leader has published no view")
+					}
+					time.Sleep(10 * time.Millisecond)
+				}
+				if v := second.View("s"); v.InRotation() != 3 {
+					t.Errorf("the second leader's first view has %d instances in rotation, want 3", v.InRotation())
+				}
+			})
+		})
+	}
+}
