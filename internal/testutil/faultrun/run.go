@@ -53,6 +53,8 @@ type run struct {
 	cluster   *clustertest.Cluster
 	region    *regionsim.Region
 	recorders []*recorder
+
+	rolledBack []string
 }
 
 // Run starts a region, applies the schedule and checks the results. It returns an error only if the
@@ -92,7 +94,9 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
-	return found.report(cfg.Dir), nil
+	report := found.report(cfg.Dir)
+	report.RolledBack = r.rolledBack
+	return report, nil
 }
 
 // observe applies the faults under load, and then waits for the region to converge.
@@ -168,21 +172,34 @@ func (r *run) awaitConverged(ctx context.Context) error {
 		}
 	}
 	for err := r.checkRollouts(ctx); err != nil; err = r.checkRollouts(ctx) {
-		if !retry.Sleep(ctx, time.Second) {
+		r.Logf("waiting: %v", err)
+		if !retry.Sleep(ctx, 3*time.Second) {
 			return err
 		}
 	}
 	return r.region.AwaitConverged(ctx)
 }
 
-// checkRollouts returns an error unless every service has completed its latest generation.
+// checkRollouts returns an error unless every service has completed its latest generation or has
+// rolled it back, which it records in r.rolledBack.
 func (r *run) checkRollouts(ctx context.Context) error {
 	list, err := r.region.Services.ListServices(ctx, connect.NewRequest(&pb.ListServicesRequest{}))
 	if err != nil {
 		return fmt.Errorf("cannot list the services: %w", err)
 	}
+	r.rolledBack = nil
 	for _, s := range list.Msg.GetServices() {
-		if s.GetRollout() != "complete" || s.GetObservedGeneration() != s.GetGeneration() {
+		settled := s.GetRollout() == "complete"
+		if s.GetRollout() == "failed" {
+			resp, err := r.region.Services.GetRollout(ctx, connect.NewRequest(&pb.GetRolloutRequest{Service: s.GetService()}))
+			if err != nil {
+				return fmt.Errorf("cannot get the rollout of %s: %w", s.GetService(), err)
+			}
+			if rollout := resp.Msg.GetRollout(); rollout.GetPhase() == "RolledBack" {
+				settled, r.rolledBack = true, append(r.rolledBack, rollout.GetRevision()+" ("+rollout.GetReasonCode()+")")
+			}
+		}
+		if !settled || s.GetObservedGeneration() != s.GetGeneration() {
 			return fmt.Errorf("%s has applied generation %d of %d, and its rollout is %s", s.GetService(), s.GetObservedGeneration(), s.GetGeneration(), s.GetRollout())
 		}
 	}
