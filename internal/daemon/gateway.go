@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/acme"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/crossregion"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/listener"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/reconnect"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/regionsignal"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/routeclient"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
@@ -228,10 +229,10 @@ const failoverConnectTimeout = 1500 * time.Millisecond
 
 // dialOptions returns the mutual TLS and keepalive options for a server with one of serverRoles.
 func dialOptions(keys *identity.Keystore, serverRoles ...identity.Role) []grpc.DialOption {
-	return []grpc.DialOption{
+	return append(reconnect.DialOptions(),
 		grpc.WithTransportCredentials(identity.ClientCredentials(keys, serverRoles...)),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second, PermitWithoutStream: true}),
-	}
+	)
 }
 
 // serve starts proxying from cached state and subscribes to updates.

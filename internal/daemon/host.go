@@ -46,7 +46,7 @@ func openHost(p *process, cfg hostConfig) (*hostRole, error) {
 		return nil, err
 	}
 	h.host, err = host.New(host.Config{
-		Name: cfg.Name, Zone: cfg.zone, Dir: dir, Control: cfg.Servers, DialControl: controlDialOptions(h.keys, cfg.Servers),
+		Name: cfg.Name, Zone: cfg.zone, Dir: dir, Control: cfg.Servers, DialControl: dialOptions(h.keys, identity.Control),
 		Identities: certs.RemoteIssuer(h.keys, cfg.Servers), ViewServers: cfg.Servers,
 		Images:   host.ImageConfig{Registry: image.Client{Insecure: cfg.insecureRegistries}, CacheBytes: cfg.ImageCacheBytes},
 		UIDFirst: cfg.UIDs.First, UIDLast: cfg.UIDs.Last, MemoryBytes: cfg.MemoryBytes, InstanceDir: cfg.InstanceDir,

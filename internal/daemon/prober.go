@@ -10,11 +10,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity/enroll"
+	"github.com/fairlead-platform/fairlead/internal/platform/redial"
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
 )
 
 // proberRole runs a prober and renews its certificate.
 type proberRole struct {
+	conns     redial.Cache
 	lock      *os.File
 	keys      *identity.Keystore
 	prober    *prober.Role
@@ -34,8 +36,9 @@ func openProber(p *process, cfg enroll.Config, zone string) (*proberRole, error)
 	if r.lock, err = lockRoleDir(dir); err != nil {
 		return nil, err
 	}
+	r.conns.Options = dialOptions(r.keys, identity.Control)
 	r.prober = prober.NewRole(prober.RoleConfig{
-		Name: cfg.Name, Zone: zone, Servers: cfg.Servers, Connect: prober.GRPCConnector(controlDialOptions(r.keys, cfg.Servers)),
+		Name: cfg.Name, Zone: zone, Servers: cfg.Servers, Connect: prober.GRPCConnector(&r.conns),
 		Library: "fairlead prober " + p.Version, Logger: p.log, Metrics: p.ops.Registry(), Credential: r.keys,
 	})
 	r.enroller = enroll.New(cfg, r.keys, r.prober.Connected, p.log, p.ops)
@@ -48,6 +51,7 @@ func (r *proberRole) serve(ctx context.Context) {
 }
 
 func (r *proberRole) stop() error {
+	defer r.conns.Close()
 	return errors.Join(r.runTask.stop(), r.renewTask.stop(), r.lock.Close())
 }
 

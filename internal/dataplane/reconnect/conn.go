@@ -23,7 +23,7 @@ const (
 // windowSize is the HTTP/2 flow-control window of each stream and connection, in bytes.
 const windowSize = 1 << 20
 
-// DialOptions returns the options for a connection that receives views. Its flow-control windows are
+// DialOptions returns the options for a connection with long-lived streams. Its flow-control windows are
 // fixed: to size them dynamically, gRPC would answer nearly every update with a ping.
 func DialOptions() []grpc.DialOption {
 	return []grpc.DialOption{

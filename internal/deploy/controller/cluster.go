@@ -60,6 +60,7 @@ func (c *cluster) stateAndTable() (*service.ClusterState, *hostTable) {
 		Reports:       c.hosts.index.stableReports(),
 		LatestReport:  c.hosts.index.host,
 		Expired:       table.expired,
+		MassOutage:    table.massOutage,
 		GatewayByHost: table.gatewayByHost,
 		AssignedSlots: sync.OnceValue(c.cache.usage.assignedSlots),
 		Gateways:      c.knownGateways(),

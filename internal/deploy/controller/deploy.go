@@ -117,6 +117,9 @@ func (ds *deploySaga) placeAndPrepare(ctx context.Context, r *saga.Run, rev serv
 			return err == nil, 0, ignoreError(err, service.ErrNoHost)
 		})
 		if errors.Is(err, errWaitTimeout) {
+			if ds.op.clusterState().MassOutage {
+				return placed, service.ErrMassOutage
+			}
 			return placed, service.ErrNoHost
 		}
 		if err != nil {

@@ -17,6 +17,11 @@ const (
 	// lossWindow is how long the loss of a host is postponed while others are about to be lost too. The
 	// instances of a whole zone are then replaced in one operation, which no further loss interrupts.
 	lossWindow = 2 * time.Second
+	// A fleet of at least largeFleet hosts is in a mass outage while less than a quarter is reachable.
+	// For up to maxMassOutage, nothing is placed and no host is lost, or the few hosts that remain would
+	// receive all instances.
+	largeFleet    = 20
+	maxMassOutage = 5 * time.Minute
 )
 
 // hostTable holds the fields of [service.ClusterState] that describe all hosts. It is never modified,
@@ -26,6 +31,8 @@ type hostTable struct {
 	gatewayByHost              map[string]string
 	expired, revoked, draining map[string]bool
 	retired                    map[string]bool
+
+	massOutage bool
 
 	builtAt       time.Time
 	recordVersion uint64 // see storeCache.hostRecordVersion
@@ -53,6 +60,7 @@ type hostTracker struct {
 	arrived     map[string]bool // hosts that have reported to this leader
 	lastArrival time.Time
 	resumedAt   time.Time // when the leader last recovered from a stall
+	outageSince time.Time // when most hosts became unreachable; zero if they are not
 }
 
 func newHostTracker(hosts Hosts, c *cluster) *hostTracker {
@@ -65,7 +73,7 @@ func (tr *hostTracker) current() *hostTable {
 	defer tr.mu.Unlock()
 	if version := tr.cache.hostRecordVersion(); tr.index.refresh() || version != tr.table.recordVersion {
 		next := tr.buildLocked(version)
-		if version != tr.table.recordVersion || !maps.Equal(next.expired, tr.table.expired) {
+		if version != tr.table.recordVersion || next.massOutage != tr.table.massOutage || !maps.Equal(next.expired, tr.table.expired) {
 			tr.index.markAllChanged()
 		}
 		tr.table = next
@@ -109,6 +117,7 @@ func (tr *hostTracker) buildLocked(recordVersion uint64) *hostTable {
 		noteSilence(name, min(h.SinceLastSeen, termAge))
 	}
 	t.reported = len(tr.arrived)
+	expected, reachable := 0, 0
 	for name, h := range tr.cache.hostRecords() {
 		if _, seen := t.hosts[name]; !seen {
 			noteSilence(name, termAge)
@@ -120,16 +129,28 @@ func (tr *hostTracker) buildLocked(recordVersion uint64) *hostTable {
 		if t.stored++; h.Value.Draining {
 			t.draining[name] = true
 		}
+		if state := t.hosts[name]; state.Reachable() {
+			expected, reachable = expected+1, reachable+1
+		} else if !state.Left && !tr.table.expired[name] {
+			expected++
+		}
 	}
-	t.expired = tr.expiredLocked(silent)
+	if expected < largeFleet || 4*reachable >= expected {
+		tr.outageSince = time.Time{}
+	} else if tr.outageSince.IsZero() {
+		tr.outageSince = t.builtAt
+	}
+	t.massOutage = !tr.outageSince.IsZero() && t.builtAt.Sub(tr.outageSince) < maxMassOutage
+	t.expired = tr.expiredLocked(silent, t.massOutage)
 	(&service.ClusterState{Hosts: t.hosts, Expired: t.expired, Revoked: t.revoked}).ExpireRevokedHosts()
 	return t
 }
 
 // expiredLocked returns those of the silent hosts that count as lost. It adds none while the silence
-// may be the leader's fault, because it has just stalled or is still admitting other hosts.
-func (tr *hostTracker) expiredLocked(silent map[string]time.Duration) map[string]bool {
-	leaderBehind := tr.arrivalTimeLeftLocked() > 0 || time.Since(tr.resumedAt) < reportTimeout
+// may be the leader's fault, because it has just stalled or is still admitting other hosts, or during
+// a mass outage.
+func (tr *hostTracker) expiredLocked(silent map[string]time.Duration, massOutage bool) map[string]bool {
+	leaderBehind := massOutage || tr.arrivalTimeLeftLocked() > 0 || time.Since(tr.resumedAt) < reportTimeout
 	moreToCome, overdue := false, false
 	for name, d := range silent {
 		moreToCome = moreToCome || d < hostLeaseTTL

@@ -86,3 +86,19 @@ func TestZoneLoss_ReplacesInstancesInOneAttempt(t *testing.T) {
 		}
 	})
 }
+
+func TestMassOutage_RemainingHostsDoNotReceiveAllInstances(t *testing.T) {
+	withManyHosts(t, 24, func(r *fixture, _ *replica, hosts []fleet.Host) {
+		r.write("hello", func(d *service.Desired) { d.Instances = len(hosts) })
+		r.awaitServing(time.Minute, "hello", "hello-00001")
+		for _, h := range hosts[2:] {
+			r.hosts.Disconnect(h.Name)
+		}
+		r.write("other", func(d *service.Desired) { d.Instances = len(hosts) })
+		time.Sleep(2 * time.Minute)
+		if n := len(r.hosts.States()[0].Instances); n != 1 {
+			r.t.Errorf("a remaining host has %d instances, want 1", n)
+		}
+		r.awaitServing(10*time.Minute, "other", "other-00001") // the hold is limited
+	})
+}

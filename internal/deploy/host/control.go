@@ -21,6 +21,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
+	"github.com/fairlead-platform/fairlead/internal/platform/redial"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
@@ -76,9 +77,11 @@ func (c *controlClient) applyGateways(list *pb.GatewayList) error {
 func (c *controlClient) run() {
 	defer close(c.shutdown.detached)
 	outage := logthrottle.Throttle{Grace: logthrottle.ReconnectGrace}
+	conns := &redial.Cache{Options: c.cfg.DialControl}
+	defer conns.Close()
 	for attempt := 0; c.ctx.Err() == nil && !isClosed(c.shutdown.stopped) && len(c.cfg.Control) > 0; attempt++ {
 		addr := c.cfg.Control[attempt%len(c.cfg.Control)]
-		err := c.runSession(addr, &outage)
+		err := conns.Use(c.ctx, addr, func(conn *grpc.ClientConn) error { return c.runSession(conn, &outage) })
 		if c.ctx.Err() != nil || isClosed(c.shutdown.stopped) {
 			return
 		}
@@ -99,13 +102,8 @@ func (c *controlClient) run() {
 	}
 }
 
-// runSession connects to addr and serves the session until it closes.
-func (c *controlClient) runSession(addr string, outage *logthrottle.Throttle) error {
-	conn, err := grpc.NewClient(addr, c.cfg.DialControl...)
-	if err != nil {
-		return fmt.Errorf("cannot connect to the control plane: %w", err)
-	}
-	defer conn.Close()
+// runSession opens a session on conn and serves it until it closes.
+func (c *controlClient) runSession(conn *grpc.ClientConn, outage *logthrottle.Throttle) error {
 	ctx, cancel := context.WithCancel(c.ctx)
 	defer cancel()
 	stream, err := pb.NewHostControlServiceClient(conn).Attach(ctx)
@@ -117,12 +115,13 @@ func (c *controlClient) runSession(addr string, outage *logthrottle.Throttle) er
 	if err := c.handshake(stream); err != nil {
 		return err
 	}
+	defer conn.Close() // also ends other calls to this leader
 	c.leaderConn.Store(conn)
 	defer c.leaderConn.CompareAndSwap(conn, nil)
 	s := &session{client: c, conn: conn, ctx: ctx, cancel: cancel, stream: stream, queues: map[string][]*pb.HostCommand{}}
 	defer s.work.Wait()
 	defer cancel()
-	c.log.Info("connected to the control plane", "address", addr, "disconnected_for", outage.RecordSuccess(time.Now()).Round(time.Millisecond))
+	c.log.Info("connected to the control plane", "address", conn.Target(), "disconnected_for", outage.RecordSuccess(time.Now()).Round(time.Millisecond))
 	s.work.Go(s.sendLoop)
 	return s.receive(idleTimer)
 }

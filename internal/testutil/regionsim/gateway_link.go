@@ -32,7 +32,7 @@ func (h *host) addGateway(name string) *gatewayLink {
 
 func (g *gatewayLink) run(ctx context.Context, address string) {
 	h := g.host
-	d := dialer{identity.NamedClientCredentials(h.keys, identity.Gateway, g.name), h.ip, &h.region.disconnects.gateway}
+	d := dialer{creds: identity.NamedClientCredentials(h.keys, identity.Gateway, g.name), source: h.ip, errors: &h.region.disconnects.gateway}
 	d.reconnect(ctx, loopOver(address), g.exchange)
 	h.mu.Lock()
 	defer h.mu.Unlock()

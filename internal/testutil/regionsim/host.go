@@ -65,7 +65,7 @@ type instance struct {
 func (h *host) run(ctx context.Context) {
 	var links sync.WaitGroup
 	defer links.Wait()
-	d := dialer{identity.ClientCredentials(h.keys, identity.Control), h.ip, &h.region.disconnects.hosts}
+	d := dialer{creds: identity.ClientCredentials(h.keys, identity.Control), source: h.ip, errors: &h.region.disconnects.hosts}
 	d.reconnect(ctx, loopOver(h.region.controls...), func(session context.Context, conn *grpc.ClientConn, idle *time.Timer) error {
 		return h.attach(session, conn, idle, func(g *pb.GatewayAddress) {
 			if link := h.addGateway(g.GetName()); link != nil {

@@ -131,7 +131,7 @@ func (r *Region) Deploy(ctx context.Context, name string, instances int) error {
 		case result != nil && result.GetRetryAt() == nil:
 			return fmt.Errorf("the deploy of %s ended as %s in step %s: %s", name, result.GetOutcome(), result.GetStep(), result.GetReason())
 		case result != nil:
-			r.cfg.Logf("the deploy of %s will be retried: %s", name, result.GetReason())
+			r.cfg.Logf("the deploy of %s will be retried: %.120q", name, result.GetReason())
 			retry.Sleep(ctx, time.Until(result.GetRetryAt().AsTime()))
 		}
 		if !retry.Sleep(ctx, time.Second) { // the leader may be changing

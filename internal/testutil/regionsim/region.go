@@ -24,6 +24,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/testutil/clustertest"
+	"golang.org/x/sync/semaphore"
 )
 
 const (
@@ -32,6 +33,8 @@ const (
 	DefaultRowsPerReport = 20
 	// setupConcurrency limits the joins and deploys that Start has in progress.
 	setupConcurrency = 32
+	// maxStarting limits the instances in those deploys.
+	maxStarting = 6000
 )
 
 // Config configures a Region.
@@ -233,8 +236,14 @@ func (r *Region) issueCallers(ctx context.Context, cluster *clustertest.Cluster)
 
 func (r *Region) createServices(ctx context.Context, _ *clustertest.Cluster) error {
 	var done atomic.Int64
+	starting := semaphore.NewWeighted(maxStarting)
 	return forEach(ctx, len(r.serviceList), func(ctx context.Context, i int) error {
 		s := r.serviceList[i]
+		weight := int64(min(s.size, maxStarting))
+		if err := starting.Acquire(ctx, weight); err != nil {
+			return err
+		}
+		defer starting.Release(weight)
 		if err := r.Deploy(ctx, s.name, s.size); err != nil {
 			return err
 		}

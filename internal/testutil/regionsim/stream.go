@@ -12,16 +12,18 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/reconnect"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
+	"github.com/fairlead-platform/fairlead/internal/platform/redial"
 )
 
-// dialer opens one connection for each stream of a simulated client.
+// dialer connects a simulated client.
 type dialer struct {
 	creds  credentials.TransportCredentials
 	source net.IP // nil lets the kernel choose
 	errors *errorLog
+	fresh  bool // each attempt makes a new connection, as in the resolver
 }
 
-// reconnect calls session with a new connection to each of addresses in turn, until ctx is done. The
+// reconnect calls session with a connection to each of addresses in turn, until ctx is done. The
 // session's context ends if idle fires, so the session must reset it whenever it receives a message.
 func (d dialer) reconnect(ctx context.Context, loop reconnect.Loop, session func(context.Context, *grpc.ClientConn, *time.Timer) error) {
 	loop.Jitter = rand.Float64
@@ -30,19 +32,27 @@ func (d dialer) reconnect(ctx context.Context, loop reconnect.Loop, session func
 			d.errors.add(err)
 		}
 	}
+	// Small buffers reduce the simulator's memory, and do not change what the servers receive.
+	options := append(reconnect.DialOptions(), grpc.WithTransportCredentials(d.creds), grpc.WithContextDialer(d.dial), grpc.WithReadBufferSize(0), grpc.WithWriteBufferSize(4<<10))
+	conns := &redial.Cache{Options: options}
+	defer conns.Close()
 	loop.RunStream = func(ctx context.Context, address string) (bool, error) {
-		conn, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(d.creds), grpc.WithContextDialer(d.dial),
-			grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(reconnect.MaxMessageSize)),
-			grpc.WithReadBufferSize(0), grpc.WithWriteBufferSize(4<<10), grpc.WithStaticStreamWindowSize(1<<20), grpc.WithStaticConnWindowSize(1<<20))
+		run := func(conn *grpc.ClientConn) error {
+			ctx, cancel := context.WithCancel(ctx)
+			defer cancel()
+			idle := time.AfterFunc(reconnect.AdmissionTimeout, cancel)
+			defer idle.Stop()
+			return session(ctx, conn, idle)
+		}
+		if !d.fresh {
+			return false, conns.Use(ctx, reconnect.DialTarget(address), run)
+		}
+		conn, err := grpc.NewClient(reconnect.DialTarget(address), options...)
 		if err != nil {
 			return false, err
 		}
 		defer conn.Close()
-		ctx, cancel := context.WithCancel(ctx)
-		defer cancel()
-		idle := time.AfterFunc(reconnect.AdmissionTimeout, cancel)
-		defer idle.Stop()
-		return false, session(ctx, conn, idle)
+		return false, run(conn)
 	}
 	loop.Run(ctx)
 }

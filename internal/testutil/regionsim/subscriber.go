@@ -45,7 +45,7 @@ type subscription struct {
 func (s *subscriber) run(ctx context.Context) {
 	loop := loopOver(s.relays...)
 	loop.JitterWindow = func() time.Duration { return s.spread }
-	dialer{creds: s.creds, errors: &s.region.disconnects.subscribers}.reconnect(ctx, loop, s.session)
+	dialer{creds: s.creds, errors: &s.region.disconnects.subscribers, fresh: true}.reconnect(ctx, loop, s.session)
 }
 
 // subscriberStream is one connection of a subscriber.

@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
+	"github.com/fairlead-platform/fairlead/internal/platform/redial"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
@@ -39,8 +40,10 @@ func (b *Broker) startLink(name, addr string) *gatewayLink {
 // runLink keeps a stream open to the link's gateway, reconnecting until ctx is done.
 func (b *Broker) runLink(ctx context.Context, l *gatewayLink) {
 	defer l.cancel()
+	conns := &redial.Cache{Options: b.cfg.DialOptions(l.name)}
+	defer conns.Close()
 	for ctx.Err() == nil {
-		err := b.runStream(ctx, l)
+		err := conns.Use(ctx, l.addr, func(conn *grpc.ClientConn) error { return b.runStream(ctx, l, conn) })
 		if ctx.Err() != nil {
 			return
 		}
@@ -51,13 +54,8 @@ func (b *Broker) runLink(ctx context.Context, l *gatewayLink) {
 	}
 }
 
-// runStream connects to a gateway and serves the stream until it closes.
-func (b *Broker) runStream(ctx context.Context, l *gatewayLink) error {
-	conn, err := grpc.NewClient(l.addr, b.cfg.DialOptions(l.name)...)
-	if err != nil {
-		return fmt.Errorf("cannot dial gateway %q: %w", l.name, err)
-	}
-	defer conn.Close()
+// runStream opens a stream to a gateway and serves it until it closes.
+func (b *Broker) runStream(ctx context.Context, l *gatewayLink, conn *grpc.ClientConn) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := pb.NewCreditServiceClient(conn).Exchange(ctx)

@@ -38,6 +38,9 @@ const maxListedHosts = 10
 // transient, or [ErrNoCapacity] with the hosts' reasons.
 func (f hostFilter) placementError(slotsByHost map[string]int) error {
 	cs := f.cluster
+	if cs.MassOutage {
+		return ErrMassOutage
+	}
 	var reason []string
 	for _, name := range slices.Sorted(maps.Keys(cs.Hosts)) {
 		if h := cs.Hosts[name]; h.Reachable() && !h.Leaving {
@@ -56,7 +59,7 @@ func (f hostFilter) placementError(slotsByHost map[string]int) error {
 // CheckCapacity returns an error if no host accepts new instances.
 func (cs *ClusterState) CheckCapacity() error {
 	for name, h := range cs.Hosts {
-		if h.Reachable() && cs.UnschedulableReason(name) == "" {
+		if h.Reachable() && !cs.MassOutage && cs.UnschedulableReason(name) == "" {
 			return nil
 		}
 	}

@@ -13,6 +13,17 @@ import (
 // ErrNoHost indicates that placement failed because no host is connected.
 var ErrNoHost = errors.New("no host is connected")
 
+// ErrMassOutage is the ErrNoHost of a [ClusterState.MassOutage].
+var ErrMassOutage error = massOutageError{}
+
+type massOutageError struct{}
+
+func (massOutageError) Unwrap() error { return ErrNoHost }
+
+func (massOutageError) Error() string {
+	return "less than a quarter of the hosts are connected; waiting up to five minutes for the others (see `fairlead hosts`)"
+}
+
 // ZoneLimits maps each evacuated zone to the percentage of its usual traffic that it admits.
 type ZoneLimits map[string]int
 

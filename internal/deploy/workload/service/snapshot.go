@@ -65,6 +65,8 @@ type ClusterState struct {
 	// Expired is the set of hosts that count as lost because they are revoked or have long been
 	// unreachable. A host that a gateway can still reach does not time out.
 	Expired map[string]bool
+	// MassOutage is set while so few hosts are reachable that none may receive new instances.
+	MassOutage bool
 	// GatewayByHost maps a host to a reachable gateway that it is connected to.
 	GatewayByHost map[string]string
 	// Retired reports whether an operator retired the host. It may be nil.

@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
+	"github.com/fairlead-platform/fairlead/internal/platform/redial"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -39,8 +40,8 @@ type Stream = grpc.BidiStreamingClient[pb.ProbeRequest, pb.ProbeResponse]
 type RoleConfig struct {
 	Name, Zone string
 	Servers    []string // control-plane addresses, tried in order
-	// Connect opens a stream that lasts until ctx is done. See [GRPCConnector].
-	Connect func(ctx context.Context, address string) (Stream, error)
+	// Connect calls serve with a stream that lasts until ctx is done. See [GRPCConnector].
+	Connect func(ctx context.Context, address string, serve func(Stream) error) error
 	Library string               // program name and version, for display
 	Dial    netprobe.Dial        // connects to targets; the default is a net.Dialer
 	Logger  *slog.Logger         // optional
@@ -110,19 +111,16 @@ func (r *Role) Run(ctx context.Context) error {
 	return nil
 }
 
-// GRPCConnector returns a RoleConfig.Connect function that dials a new connection for each stream.
-func GRPCConnector(dial []grpc.DialOption) func(context.Context, string) (Stream, error) {
-	return func(ctx context.Context, address string) (Stream, error) {
-		conn, err := grpc.NewClient(address, dial...)
-		if err != nil {
-			return nil, fmt.Errorf("cannot dial the control plane: %w", err)
-		}
-		context.AfterFunc(ctx, func() { _ = conn.Close() }) // fails only if already closed
-		s, err := pb.NewProbeServiceClient(conn).Probe(ctx)
-		if err != nil {
-			return nil, fmt.Errorf("cannot open a probe stream to the control plane: %w", err)
-		}
-		return s, nil
+// GRPCConnector returns a RoleConfig.Connect function that uses the connections in conns.
+func GRPCConnector(conns *redial.Cache) func(context.Context, string, func(Stream) error) error {
+	return func(ctx context.Context, address string, serve func(Stream) error) error {
+		return conns.Use(ctx, address, func(conn *grpc.ClientConn) error {
+			s, err := pb.NewProbeServiceClient(conn).Probe(ctx)
+			if err != nil {
+				return fmt.Errorf("cannot open a probe stream to the control plane: %w", err)
+			}
+			return serve(s)
+		})
 	}
 }
 
@@ -130,10 +128,11 @@ func GRPCConnector(dial []grpc.DialOption) func(context.Context, string) (Stream
 func (r *Role) runStream(ctx context.Context, address string, outage *logthrottle.Throttle) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	s, err := r.cfg.Connect(ctx, address)
-	if err != nil {
-		return err
-	}
+	return r.cfg.Connect(ctx, address, func(s Stream) error { return r.serve(ctx, cancel, s, address, outage) })
+}
+
+// serve handles the messages of s, which cancel closes.
+func (r *Role) serve(ctx context.Context, cancel context.CancelFunc, s Stream, address string, outage *logthrottle.Throttle) error {
 	timeout := time.AfterFunc(receiveTimeout, cancel)
 	defer timeout.Stop()
 	r.mu.Lock()

@@ -40,7 +40,15 @@ type fakeStream struct {
 	requests  []*pb.ProbeRequest
 }
 
-func (c *fakeServers) connect(ctx context.Context, address string) (Stream, error) {
+func (c *fakeServers) connect(ctx context.Context, address string, serve func(Stream) error) error {
+	s, err := c.open(ctx, address)
+	if err != nil {
+		return err
+	}
+	return serve(s)
+}
+
+func (c *fakeServers) open(ctx context.Context, address string) (Stream, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.refuse[address] {
