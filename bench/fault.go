@@ -81,8 +81,6 @@ func faultSection(cfg faultrun.Config, report *faultrun.Report) *section {
 			change(m.Early.Resident/(1<<20), m.Late.Resident/(1<<20)), change(m.Early.Goroutines, m.Late.Goroutines))
 	}
 	return &section{tables: []table{checks, faults, memory}, notes: []string{fmt.Sprintf(
-		"Seed %d, for %s, with %s. There were %d instance changes and %d finished deploys; %d more deploys returned an error. "+
-			"At the end, %d services had rolled back their latest release: %v.",
-		cfg.Seed, cfg.Duration.Round(time.Second), regionsim.SizeFor(cfg.Instances), report.Load.Changes, report.Load.Deploys, report.Load.FailedDeploys,
-		len(report.RolledBack), report.RolledBack)}}
+		"Seed %d, for %s, with %s. There were %d instance changes and %d finished deploys; %d more deploys returned an error.",
+		cfg.Seed, cfg.Duration.Round(time.Second), regionsim.SizeFor(cfg.Instances), report.Load.Changes, report.Load.Deploys, report.Load.FailedDeploys)}}
 }

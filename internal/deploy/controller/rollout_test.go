@@ -646,3 +646,16 @@ func TestCanary_RefusedWhereRevisionsCannotShareTraffic(t *testing.T) {
 		})
 	}
 }
+
+func TestCanary_IsNotBlamedForItsLostHost(t *testing.T) {
+	withRollout(t, 4, nil, func(r *rolloutFixture) {
+		r.release("two", service.Strategy{Canary: []int{10}, StepDuration: time.Minute})
+		r.awaitShare(10*time.Second, rev2, 10)
+		r.hosts.PowerOff(r.revision(rev2).Slots[0].Host)
+		time.Sleep(2 * fleet.UnreachableAfter)
+		r.set(rolloutHealth{bad: rev2})
+		time.Sleep(10 * time.Second)
+		r.set(rolloutHealth{})
+		r.awaitShare(5*time.Minute, rev2, 100)
+	})
+}

@@ -162,7 +162,10 @@ func (c *comparison) tick(firstSlow int) {
 	}
 	c.ticks++
 	fresh := false
-	for _, g := range c.groups {
+	_, works := c.quorum(func(g *groupComparison) bool { return g.total.revision.requests > g.total.revision.errors })
+	for name, g := range c.groups {
+		// Among many callers, a few will have called only an instance or zone that has just failed.
+		g.silence.worked = g.silence.worked || works && name != Gateways
 		g.tick(firstSlow)
 		fresh = fresh || g.fresh
 	}

@@ -354,3 +354,14 @@ func BenchmarkMonitor_Add(b *testing.B) {
 		m.Add("new", Gateways, c)
 	}
 }
+
+func TestCompare_FewUnluckyCallersDoNotRejectAWorkingRevision(t *testing.T) {
+	var m Monitor
+	traffic{"a": {good, good}, "b": {good, good}, "c": {broken, good}, "d": {broken, good}}.compare(&m, 1)
+	if r := (traffic{"a": {good, good}, "b": {good, good}, "c": {good, good}, "d": {good, good}}).compare(&m, 10); r.Regression != "" {
+		t.Errorf("got %s after one bad second, want no regression", r.Regression)
+	}
+	if r := (traffic{"a": {good, good}, "b": {good, good}, "c": {broken, good}, "d": {broken, good}}).compare(&m, 30); r.Regression != ErrorRate {
+		t.Errorf("got %q after lasting failures, want %s", r.Regression, ErrorRate)
+	}
+}

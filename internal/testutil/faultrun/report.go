@@ -20,9 +20,6 @@ type Report struct {
 	Memory []Memory
 	// Load counts the simulator's activity.
 	Load regionsim.Counters
-	// RolledBack lists the latest revisions that were rolled back automatically, with the reasons. All
-	// simulated releases are good, but the errors of a lost zone can be taken for a regression.
-	RolledBack []string
 }
 
 // Check is the result of checking one rule.

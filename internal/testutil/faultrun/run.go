@@ -53,8 +53,6 @@ type run struct {
 	cluster   *clustertest.Cluster
 	region    *regionsim.Region
 	recorders []*recorder
-
-	rolledBack []string
 }
 
 // Run starts a region, applies the schedule and checks the results. It returns an error only if the
@@ -95,7 +93,6 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 		return nil, ctx.Err()
 	}
 	report := found.report(cfg.Dir)
-	report.RolledBack = r.rolledBack
 	return report, nil
 }
 
@@ -180,26 +177,15 @@ func (r *run) awaitConverged(ctx context.Context) error {
 	return r.region.AwaitConverged(ctx)
 }
 
-// checkRollouts returns an error unless every service has completed its latest generation or has
-// rolled it back, which it records in r.rolledBack.
+// checkRollouts returns an error unless every service has completed its latest generation. All simulated
+// releases are good, so none may have been rolled back.
 func (r *run) checkRollouts(ctx context.Context) error {
 	list, err := r.region.Services.ListServices(ctx, connect.NewRequest(&pb.ListServicesRequest{}))
 	if err != nil {
 		return fmt.Errorf("cannot list the services: %w", err)
 	}
-	r.rolledBack = nil
 	for _, s := range list.Msg.GetServices() {
-		settled := s.GetRollout() == "complete"
-		if s.GetRollout() == "failed" {
-			resp, err := r.region.Services.GetRollout(ctx, connect.NewRequest(&pb.GetRolloutRequest{Service: s.GetService()}))
-			if err != nil {
-				return fmt.Errorf("cannot get the rollout of %s: %w", s.GetService(), err)
-			}
-			if rollout := resp.Msg.GetRollout(); rollout.GetPhase() == "RolledBack" {
-				settled, r.rolledBack = true, append(r.rolledBack, rollout.GetRevision()+" ("+rollout.GetReasonCode()+")")
-			}
-		}
-		if !settled || s.GetObservedGeneration() != s.GetGeneration() {
+		if s.GetRollout() != "complete" || s.GetObservedGeneration() != s.GetGeneration() {
 			return fmt.Errorf("%s has applied generation %d of %d, and its rollout is %s", s.GetService(), s.GetObservedGeneration(), s.GetGeneration(), s.GetRollout())
 		}
 	}

@@ -162,12 +162,19 @@ func (v rolloutView) watching(cs *ClusterState) Rollout {
 		v.Revision, v.Baseline, cs.Rollouts.WatchPeriod())
 }
 
-// compare updates Analysis with the comparison that round identifies.
+// compare updates Analysis with the comparison that round identifies. While a tenth of the revision's
+// instances are on hosts that nobody can reach, its failures are not its own: the result is undecided,
+// and the comparison starts again afterwards.
 func (j *rolloutJudge) compare(round any) {
+	rev := j.s.Revision(j.Revision).Value
+	cutOff := filter(rev.Slots, func(s Slot) bool { return !j.cs.Hosts[s.Host].Reachable() && j.cs.ReachableOnlyVia(s.Host) == "" })
+	outage := len(cutOff) > 0 && 10*len(cutOff) >= len(rev.Slots)
 	j.Analysis = j.cs.Rollouts.Compare(canary.Key{
-		Service: j.s.Service, Revision: j.Revision, Baseline: j.Baseline,
-		Round: fmt.Sprint(j.s.Revision(j.Revision).Value.UID, " ", round),
+		Service: j.s.Service, Revision: j.Revision, Baseline: j.Baseline, Round: fmt.Sprint(rev.UID, " ", round, " ", outage),
 	})
+	if outage {
+		j.Analysis = canary.Result{Revision: j.Analysis.Revision, Baseline: j.Analysis.Baseline, Undecided: true}
+	}
 }
 
 // stageProgress returns the time and the growth of requests since the phase, step or share last changed,
