@@ -14,6 +14,7 @@ const clockTick = 10 * time.Millisecond
 type processTable struct {
 	at         time.Time
 	machineCPU time.Duration // since boot
+	stolenCPU  time.Duration // the part of machineCPU that a hypervisor gave to other machines
 	byPID      map[int]processUsage
 	children   map[int][]int // by parent
 }
@@ -47,6 +48,7 @@ func readProcessTable() (*processTable, error) {
 	c := stat.CPUTotal
 	busy := c.User + c.Nice + c.System + c.IRQ + c.SoftIRQ + c.Steal
 	t.machineCPU = time.Duration(busy * float64(time.Second))
+	t.stolenCPU = time.Duration(c.Steal * float64(time.Second))
 	return t, err
 }
 

@@ -14,7 +14,6 @@ import (
 	"os"
 	"os/signal"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -74,8 +73,8 @@ type bench struct {
 
 	profileDir string // empty to save no profiles
 
-	protocols, proxies []string // of the gateway benchmark
-	regionSizes        []int    // of the region benchmark, in ascending order
+	protocols, proxies []string     // of the gateway benchmark
+	regionSizes        []regionSize // of the region benchmark
 	fault              faultSettings
 }
 
@@ -134,24 +133,6 @@ func subsetFlag(selected *[]string, name string, choices ...string) {
 	})
 }
 
-// sizesFlag defines the flag that lists the region benchmark's instance counts.
-func sizesFlag(sizes *[]int) {
-	*sizes = []int{600, 6000, referenceInstances}
-	flag.Func("sizes", "region: comma-separated `list` of instance counts (default 600,6000,60000)", func(list string) error {
-		*sizes = nil
-		for text := range strings.SplitSeq(list, ",") {
-			n, err := strconv.Atoi(text)
-			if err != nil || n < 600 {
-				return fmt.Errorf("%q is not a number of at least 600", text)
-			}
-			*sizes = append(*sizes, n)
-		}
-		slices.Sort(*sizes)
-		*sizes = slices.Compact(*sizes)
-		return nil
-	})
-}
-
 func (b *bench) setDefaults() {
 	if b.runs <= 0 {
 		b.runs = 5
@@ -181,7 +162,7 @@ func (b *bench) runAll(ctx context.Context, chosen []benchmark, saveResults bool
 			failed = append(failed, one.name)
 			continue
 		}
-		s.name, s.description, s.command = one.name, one.description, b.commandToReproduce(one.name)
+		s.name, s.description, s.command = one.name, one.description, b.commandToReproduce(strings.TrimSpace(s.flags+" "+one.name))
 		fmt.Print(s.markdown())
 		if saveResults {
 			if err := writeSection("RESULTS.md", s, m, at); err != nil {

@@ -1,12 +1,16 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
 	"runtime/debug"
+	"strconv"
+	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -24,8 +28,39 @@ const (
 	deployInterval     = 30 * time.Second
 )
 
+// regionSize selects a region's size. A divisor above 1 reduces its subscribers, and so its outcome rows
+// and view deliveries, for a machine that cannot simulate all of them.
+type regionSize struct{ instances, divisor int }
+
+func (s regionSize) String() string {
+	if s.divisor == 1 {
+		return strconv.Itoa(s.instances)
+	}
+	return fmt.Sprintf("%d/%d", s.instances, s.divisor)
+}
+
+func sizesFlag(sizes *[]regionSize) {
+	*sizes = []regionSize{{600, 1}, {6000, 1}, {referenceInstances, 1}}
+	help := "region: comma-separated `list` of instance counts (default 600,6000,60000). N/10 has a tenth of the subscribers. The last is compared with the targets"
+	flag.Func("sizes", help, func(list string) error {
+		*sizes = nil
+		for text := range strings.SplitSeq(list, ",") {
+			count, divisor, _ := strings.Cut(text, "/")
+			var s regionSize
+			s.instances, _ = strconv.Atoi(count)
+			s.divisor, _ = strconv.Atoi(cmp.Or(divisor, "1"))
+			if s.instances < 600 || s.divisor < 1 || s.divisor > 20 {
+				return fmt.Errorf("%q must be a number of at least 600, optionally followed by /2 to /20", text)
+			}
+			*sizes = append(*sizes, s)
+		}
+		return nil
+	})
+}
+
 // regionResult holds the measurements of one region. A phase that failed leaves its fields unset.
 type regionResult struct {
+	spec           regionSize
 	size           regionsim.Size
 	setup          time.Duration
 	steady, burst  regionPhase
@@ -33,6 +68,7 @@ type regionResult struct {
 	rowRates       []regionWindow
 	failover       time.Duration
 	failoverPeak   int64 // resident KiB of the new leader
+	failure        error // of the phase that ended the run early
 	violations     map[regionsim.ViolationKind]regionsim.Violation
 }
 
@@ -54,19 +90,21 @@ type regionRun struct {
 func benchRegion(ctx context.Context, b *bench) (*section, error) {
 	defer debug.SetGCPercent(debug.SetGCPercent(400)) // the simulator shares the CPUs
 	var results []*regionResult
-	for _, instances := range append([]int{0}, b.regionSizes...) {
-		result, err := b.runRegion(ctx, instances, instances == b.regionSizes[len(b.regionSizes)-1])
+	for i, spec := range append([]regionSize{{0, 1}}, b.regionSizes...) {
+		result, err := b.runRegion(ctx, spec, i == len(b.regionSizes))
 		if err != nil {
-			return nil, fmt.Errorf("%d instances: %w", instances, err)
+			return nil, fmt.Errorf("%s instances: %w", spec, err)
 		}
 		results = append(results, result)
 		debug.FreeOSMemory()
 	}
-	return reportRegions(results[0], results[1:]), nil
+	s := reportRegions(results[0], results[1:])
+	s.flags = "-sizes " + strings.ReplaceAll(strings.Trim(fmt.Sprint(b.regionSizes), "[]"), " ", ",")
+	return s, nil
 }
 
 // runRegion measures a region of one size. Only the largest is also overloaded and loses its leader.
-func (b *bench) runRegion(ctx context.Context, instances int, largest bool) (*regionResult, error) {
+func (b *bench) runRegion(ctx context.Context, spec regionSize, largest bool) (*regionResult, error) {
 	program, err := b.buildFairlead(ctx)
 	if err != nil {
 		return nil, err
@@ -76,7 +114,8 @@ func (b *bench) runRegion(ctx context.Context, instances int, largest bool) (*re
 		return nil, err
 	}
 	defer os.RemoveAll(dir)
-	r := &regionRun{bench: b, result: regionResult{size: regionsim.SizeFor(instances)}, started: time.Now()}
+	r := &regionRun{bench: b, result: regionResult{spec: spec, size: regionsim.SizeFor(spec.instances)}, started: time.Now()}
+	r.result.size.Subscribers /= spec.divisor
 	r.logf("starting a region of %s", r.result.size)
 	// The default floor would spread the subscribers' first connections over two minutes.
 	if r.cluster, err = clustertest.Start(ctx, clustertest.Config{Binary: program, Dir: dir, ControlFlags: []string{"--reconnect-floor=6000"}}); err != nil {
@@ -92,18 +131,23 @@ func (b *bench) runRegion(ctx context.Context, instances int, largest bool) (*re
 	defer r.sim.Close()
 	r.result.setup = time.Since(r.started)
 	phases := []func(context.Context) error{r.measureSmallService}
-	if instances > 0 {
+	if spec.instances > 0 {
 		phases = []func(context.Context) error{r.measureSteadyState}
 	}
-	if largest && instances > 0 {
-		phases = append(phases, r.measureSmallService, r.measureBurst, r.measureFailover, r.measureRowRates)
+	if largest {
+		phases = append(phases, r.measureFailover, r.measureSmallService, r.measureBurst, r.measureRowRates)
 	}
-	for _, phase := range phases {
-		limited, cancel := context.WithTimeout(ctx, 10*time.Minute)
+	for i, phase := range phases {
+		limited, cancel := context.WithTimeout(ctx, 6*time.Minute)
 		err := phase(limited)
 		cancel()
-		if err != nil {
+		if err != nil && (i == 0 || ctx.Err() != nil) {
 			return nil, fmt.Errorf("%w; streams: %v", err, r.sim.LastErrors())
+		}
+		if err != nil { // report the earlier phases
+			r.result.failure = err
+			r.logf("%v", err)
+			break
 		}
 	}
 	r.result.violations = r.sim.Violations()
@@ -205,6 +249,11 @@ func (r *regionRun) measureFailover(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	successor := r.cluster.Controls[0]
+	if successor == leader {
+		successor = r.cluster.Controls[1]
+	}
+	finishProfile := r.profile(ctx, "election", map[string]*clustertest.Process{"leader": successor}, 40*time.Second)
 	start := time.Now()
 	leader.Kill()
 	if r.sim.CrashOneOfEachService() == 0 {
@@ -215,6 +264,7 @@ func (r *regionRun) measureFailover(ctx context.Context) error {
 	}
 	r.result.failover = time.Since(start)
 	r.logf("leader killed: fresh views after %s", r.result.failover.Round(100*time.Millisecond))
+	finishProfile()
 	if err := leader.Start(ctx); err != nil {
 		return err
 	}
@@ -227,7 +277,7 @@ func (r *regionRun) measureFailover(ctx context.Context) error {
 // measureRowRates raises the rate of outcome rows until the region cannot sustain it.
 func (r *regionRun) measureRowRates(ctx context.Context) error {
 	r.setLoad(steadyChanges)
-	for _, rows := range []int{30, 45, 70, 100, 150} {
+	for _, rows := range []int{30, 45, 70, 100, 140, 200, 300} {
 		r.sim.SetRowsPerReport(rows)
 		if err := sleep(ctx, 3*time.Second); err != nil {
 			return err
@@ -257,7 +307,7 @@ func (r *regionRun) saveFile(name string, content []byte) {
 	if r.profileDir == "" {
 		return
 	}
-	if err := os.WriteFile(filepath.Join(r.profileDir, fmt.Sprintf("%d-%s", r.result.size.Instances, name)), content, 0o644); err != nil {
+	if err := os.WriteFile(filepath.Join(r.profileDir, fmt.Sprintf("%d-%d-%s", r.result.size.Instances, r.result.size.Subscribers, name)), content, 0o644); err != nil {
 		r.logf("%v", err)
 	}
 }

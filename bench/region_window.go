@@ -23,6 +23,7 @@ var regionProcesses = []string{"leader", "standby", "relay 1", "relay 2", "gatew
 type regionWindow struct {
 	processes   map[string]processCost
 	machineBusy float64 // cores
+	stolen      float64 // the part of machineBusy that a hypervisor took
 	tickP99     time.Duration
 
 	offeredRows, sentRows, acceptedRows, mergedRows float64
@@ -117,7 +118,7 @@ func (r *regionRun) measureWindow(ctx context.Context, name string, d time.Durat
 		w.processes[role] = cost
 		fmt.Fprintf(&text, "%s %.2f cores, %d MiB; ", role, cost.cores, cost.residentKiB>>10)
 	}
-	r.logf("%s: %smachine %.2f cores", name, text.String(), w.machineBusy)
+	r.logf("%s: %smachine %.2f cores, %.2f stolen", name, text.String(), w.machineBusy, w.stolen)
 	r.logf("%s: tick p99 %s; per second: %.0f rows sent, %.0f accepted, %.0f merged, %.0f probes, %.0f changes, %.0f deliveries; lost %.0f rows, %.0f ticks, %.0f streams",
 		name, w.tickP99, w.sentRows, w.acceptedRows, w.mergedRows, w.probes, w.changes, w.deliveries, w.lostRows, w.lostTicks, w.disconnects)
 	return w, nil
@@ -139,6 +140,7 @@ func compareSamples(before, after regionSample) regionWindow {
 	return regionWindow{
 		processes:     map[string]processCost{},
 		machineBusy:   (after.cpu.machineCPU - before.cpu.machineCPU).Seconds() / elapsed,
+		stolen:        (after.cpu.stolenCPU - before.cpu.stolenCPU).Seconds() / elapsed,
 		tickP99:       histogramQuantile(before.metrics["leader"], after.metrics["leader"], "fairlead_discovery_tick_seconds", 0.99),
 		sentRows:      float64(a.Rows-b.Rows) / elapsed,
 		acceptedRows:  increase("relay", "fairlead_relay_outcome_rows_total") / elapsed,
@@ -179,6 +181,9 @@ func (r *regionRun) profile(ctx context.Context, phase string, roles map[string]
 	_ = pprof.StartCPUProfile(&own) // no other profile is in progress
 	var fetching sync.WaitGroup
 	for _, role := range []string{"leader", "relay 1", "gateway"} {
+		if roles[role] == nil {
+			continue
+		}
 		fetching.Go(func() {
 			for _, file := range [][2]string{
 				{"cpu.pprof", fmt.Sprintf("/debug/pprof/profile?seconds=%.0f", d.Seconds())}, {"heap.pprof", "/debug/pprof/heap"}, {"metrics.txt", "/metrics"},

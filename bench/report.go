@@ -13,6 +13,7 @@ import (
 // section is the report of one benchmark.
 type section struct {
 	name, description, command string
+	flags                      string // further flags that the command needs
 	tables                     []table
 	notes                      []string
 	files                      map[string][]byte // plots that the notes refer to, by file name

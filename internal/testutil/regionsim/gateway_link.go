@@ -53,7 +53,7 @@ func (g *gatewayLink) exchange(ctx context.Context, conn *grpc.ClientConn, idle 
 	idle.Stop()
 	out := g.open(m.GetWelcome())
 	defer g.close()
-	go out.run(ctx, stream.Send, &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Heartbeat{Heartbeat: &pb.CreditHeartbeat{}}})
+	go out.run(ctx, stream.Send, nil)
 	for err == nil {
 		err = stream.RecvMsg(m)
 	}

@@ -164,7 +164,7 @@ func (r *Region) await(ctx context.Context, obstacle func() string) error {
 		}
 		if time.Since(logged) > 10*time.Second {
 			logged = time.Now()
-			r.cfg.Logf("waiting: %s; streams: %v", text, r.LastErrors())
+			r.cfg.Logf("waiting: %s; %d streams have ended", text, r.Counters().Disconnects)
 		}
 		if !retry.Sleep(ctx, 250*time.Millisecond) {
 			return fmt.Errorf("%s: %w", text, ctx.Err())

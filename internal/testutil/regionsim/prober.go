@@ -11,6 +11,8 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
 )
 
 // prober simulates a prober. It follows the assigned intervals, and looks up each target's state
@@ -109,35 +111,50 @@ func (s *probeSchedule) run(ctx context.Context, out *outbox[pb.ProbeRequest]) {
 		case <-s.wake:
 		case <-timer.C:
 		}
-		samples, wait := s.probeDue()
+		samples, n, wait := s.probeDue()
 		timer.Reset(wait)
-		if len(samples) > 0 {
-			out.add(&pb.ProbeRequest{Message: &pb.ProbeRequest_Batch{Batch: &pb.ProbeBatch{Sequence: sequence, Samples: samples}}})
-			s.region.counters.probes.Add(uint64(len(samples)))
+		if n > 0 {
+			batch := &pb.ProbeBatch{Sequence: sequence}
+			batch.ProtoReflect().SetUnknown(samples) // sent as they are
+			out.add(&pb.ProbeRequest{Message: &pb.ProbeRequest_Batch{Batch: batch}})
+			s.region.counters.probes.Add(uint64(n))
 			sequence++
 		}
 	}
 }
 
-// probeDue returns the results of the probes that are due, and the time until the next one.
-func (s *probeSchedule) probeDue() (samples []*pb.ProbeSample, wait time.Duration) {
+// encodedResults holds a ProbeSample without its instance for each result.
+var encodedResults = func() (all [pb.ProbeResult_PROBE_RESULT_REFUSED + 1][]byte) {
+	for i := range all {
+		all[i], _ = proto.Marshal(&pb.ProbeSample{Result: pb.ProbeResult(i), DurationMs: 1, Bytes: 364})
+	}
+	return all
+}()
+
+// probeDue encodes the results of the n probes that are due as the samples field of a batch. It also
+// returns the time until the next probe.
+func (s *probeSchedule) probeDue() (samples []byte, n int, wait time.Duration) {
+	const samplesField, instanceField = 2, 1
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now, wait := time.Since(s.region.started), time.Second
 	for i := range s.targets {
 		t := &s.targets[i]
 		if t.next <= now {
-			sample := &pb.ProbeSample{Instance: t.number, Result: pb.ProbeResult_PROBE_RESULT_GOOD, DurationMs: 1, Bytes: 364}
+			result := pb.ProbeResult_PROBE_RESULT_GOOD
 			switch {
 			case t.instance == nil || !t.instance.listening.Load():
-				sample.Result = pb.ProbeResult_PROBE_RESULT_REFUSED
-			case s.region.zoneIsLost(t.instance.host.zone):
-				sample.Result = pb.ProbeResult_PROBE_RESULT_TIMED_OUT
+				result = pb.ProbeResult_PROBE_RESULT_REFUSED
+			case s.region.anyZoneLost.Load() && !t.instance.serves():
+				result = pb.ProbeResult_PROBE_RESULT_TIMED_OUT
 			}
-			samples = append(samples, sample)
+			size := protowire.SizeTag(instanceField) + protowire.SizeVarint(uint64(t.number)) + len(encodedResults[result])
+			samples = protowire.AppendVarint(protowire.AppendTag(samples, samplesField, protowire.BytesType), uint64(size))
+			samples = protowire.AppendVarint(protowire.AppendTag(samples, instanceField, protowire.VarintType), uint64(t.number))
+			samples, n = append(samples, encodedResults[result]...), n+1
 			t.next = (now + t.interval).Truncate(t.interval / 10)
 		}
 		wait = min(wait, t.next-now)
 	}
-	return samples, wait
+	return samples, n, wait
 }

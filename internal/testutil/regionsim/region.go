@@ -64,7 +64,9 @@ type Region struct {
 	services    map[string]*service
 	subscribers []*subscriber
 	zones       map[string]*zone
-	instances   sync.Map // *instance by ID
+	instances   sync.Map    // *instance by ID
+	anyZoneLost atomic.Bool // at some time; lets most runs skip the lookup
+	codec       sharingCodec
 
 	rowsPerReport  atomic.Int64
 	churnPerMinute atomic.Int64

@@ -33,7 +33,7 @@ func (d dialer) reconnect(ctx context.Context, loop reconnect.Loop, session func
 		}
 	}
 	// Small buffers reduce the simulator's memory, and do not change what the servers receive.
-	options := append(reconnect.DialOptions(), grpc.WithTransportCredentials(d.creds), grpc.WithContextDialer(d.dial), grpc.WithReadBufferSize(0), grpc.WithWriteBufferSize(4<<10))
+	options := append(reconnect.DialOptions(), grpc.WithTransportCredentials(turnEndingCreds{d.creds}), grpc.WithContextDialer(d.dial), grpc.WithReadBufferSize(1<<10), grpc.WithWriteBufferSize(4<<10))
 	conns := &redial.Cache{Options: options}
 	defer conns.Close()
 	loop.RunStream = func(ctx context.Context, address string) (bool, error) {
@@ -57,8 +57,43 @@ func (d dialer) reconnect(ctx context.Context, loop reconnect.Loop, session func
 	loop.Run(ctx)
 }
 
+// handshakes limits the connections that are being established. Real clients each have their own CPU.
+// Here, thousands of simultaneous handshakes would all be so slow that the servers gave up on them.
+var handshakes = make(chan struct{}, 32)
+
+// maxHandshakeTurn is when a handshake stops counting, so that a frozen server does not block others.
+const maxHandshakeTurn = 500 * time.Millisecond
+
 func (d dialer) dial(ctx context.Context, address string) (net.Conn, error) {
-	return (&net.Dialer{LocalAddr: &net.TCPAddr{IP: d.source}}).DialContext(ctx, "tcp", address)
+	select {
+	case handshakes <- struct{}{}:
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	release := sync.OnceFunc(func() { <-handshakes })
+	conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: d.source}}).DialContext(ctx, "tcp", address)
+	if err != nil {
+		release()
+		return nil, err
+	}
+	time.AfterFunc(maxHandshakeTurn, release)
+	return &dialedConn{conn, release}, nil
+}
+
+type dialedConn struct {
+	net.Conn
+	endTurn func()
+}
+
+// turnEndingCreds ends a connection's turn after its handshake.
+type turnEndingCreds struct {
+	credentials.TransportCredentials
+}
+
+func (c turnEndingCreds) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	dialed := raw.(*dialedConn)
+	defer dialed.endTurn()
+	return c.TransportCredentials.ClientHandshake(ctx, authority, dialed.Conn)
 }
 
 // loopOver returns a connection loop for a fixed list of servers.
@@ -87,10 +122,13 @@ func (o *outbox[T]) add(m *T) {
 	notify.Signal(o.ready)
 }
 
-// run sends the queued messages, and a heartbeat every second, until ctx is done or a send fails.
+// run sends the queued messages, and any heartbeat every second, until ctx is done or a send fails.
 func (o *outbox[T]) run(ctx context.Context, send func(*T) error, heartbeat *T) {
 	ticker := time.NewTicker(reconnect.HeartbeatInterval)
 	defer ticker.Stop()
+	if heartbeat == nil {
+		ticker.Stop()
+	}
 	for {
 		batch := []*T{heartbeat}
 		select {

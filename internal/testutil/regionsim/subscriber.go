@@ -18,6 +18,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/view"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
 )
 
 // resultsPerRow is the number of requests that a subscriber makes to each instance that it reports.
@@ -59,7 +61,7 @@ type subscriberStream struct {
 }
 
 func (s *subscriber) session(ctx context.Context, conn *grpc.ClientConn, idle *time.Timer) error {
-	stream, err := pb.NewSubscriptionServiceClient(conn).Subscribe(ctx)
+	stream, err := pb.NewSubscriptionServiceClient(conn).Subscribe(ctx, grpc.ForceCodecV2(&s.region.codec))
 	if err != nil {
 		return err
 	}
@@ -83,10 +85,8 @@ func (s *subscriber) session(ctx context.Context, conn *grpc.ClientConn, idle *t
 			s.spread = m.Admission.GetSpread().AsDuration()
 		case *pb.SubscribeResponse_Heartbeat:
 			st.heartbeat.Store(int64(max(reconnect.HeartbeatInterval, time.Duration(m.Heartbeat.GetNextMs())*time.Millisecond)))
-		case *pb.SubscribeResponse_Change:
-			err = st.apply(m.Change)
 		case *pb.SubscribeResponse_Changes:
-			err = st.apply(m.Changes.GetChanges()...)
+			err = st.apply(m.Changes.GetChanges())
 		case *pb.SubscribeResponse_Rejected:
 			err = fmt.Errorf("subscriptions were rejected: %v", m.Rejected)
 		case *pb.SubscribeResponse_Rejection:
@@ -134,7 +134,7 @@ func (st *subscriberStream) welcome(ctx context.Context, conn *grpc.ClientConn, 
 }
 
 // apply updates the cached views and acknowledges them.
-func (st *subscriberStream) apply(changes ...*pb.ViewChange) error {
+func (st *subscriberStream) apply(changes []*pb.ViewChange) error {
 	acks := &pb.ViewsApplied{}
 	for _, c := range changes {
 		sub := st.subscriptionTo(c.GetService())
@@ -178,10 +178,11 @@ func (st *subscriberStream) report(ctx context.Context, conn *grpc.ClientConn) {
 		if outcomes == nil {
 			outcomes, _ = pb.NewEvidenceServiceClient(conn).ReportOutcomes(ctx) // retried in a second
 		}
-		if st.fillBatch(batch); outcomes != nil && len(batch.GetRows()) > 0 {
+		if encoded, rows := st.appendRows(batch.ProtoReflect().GetUnknown()[:0]); outcomes != nil && rows > 0 {
 			batch.Sequence++
+			batch.ProtoReflect().SetUnknown(encoded) // sent as they are
 			if outcomes.Send(batch) == nil {
-				st.region.counters.rows.Add(uint64(len(batch.GetRows())))
+				st.region.counters.rows.Add(uint64(rows))
 			} else {
 				outcomes = nil
 			}
@@ -194,12 +195,16 @@ func (st *subscriberStream) report(ctx context.Context, conn *grpc.ClientConn) {
 	}
 }
 
-// latencies is the histogram of every successful row: most requests take 8 ms, and some 11 or 23 ms.
-var latencies = []uint64{7*32 + 8, 2*32 + 9, 1*32 + 11}
+// Encoded rows without their instance. Most successful requests take 8 ms, and some 11 or 23 ms.
+var (
+	succeededRow, _ = proto.Marshal(&pb.InstanceOutcomes{Ok: resultsPerRow, Bytes: 20_000, BusyMicros: 100_000, Latency: []uint64{7*32 + 8, 2*32 + 9, 1*32 + 11}})
+	failedRow, _    = proto.Marshal(&pb.InstanceOutcomes{Failed: resultsPerRow, BusyMicros: 100_000})
+)
 
-// fillBatch replaces the rows of batch with requests to distinct endpoints, chosen evenly from all the
-// subscriber's views. Requests to a lost zone fail.
-func (s *subscriber) fillBatch(batch *pb.ReportOutcomesRequest) {
+// appendRows encodes the rows field of a report, and returns their number. The rows describe requests to
+// distinct endpoints, chosen evenly from all the subscriber's views. Requests to a lost zone fail.
+func (s *subscriber) appendRows(b []byte) (_ []byte, rows int) {
+	const rowsField, instanceField = 2, 1
 	var views [servicesPerSubscriber][]view.Endpoint
 	total := 0
 	for i, sub := range s.subscriptions {
@@ -208,9 +213,7 @@ func (s *subscriber) fillBatch(batch *pb.ReportOutcomesRequest) {
 			total += len(v.Endpoints)
 		}
 	}
-	want := min(total, int(s.region.rowsPerReport.Load()))
-	rows := batch.GetRows()[:cap(batch.GetRows())]
-	n, current, skipped := 0, 0, 0
+	want, current, skipped := min(total, int(s.region.rowsPerReport.Load())), 0, 0
 	for i := range want {
 		// Take one endpoint from each of want equal ranges.
 		from, to := i*total/want, (i+1)*total/want
@@ -218,22 +221,18 @@ func (s *subscriber) fillBatch(batch *pb.ReportOutcomesRequest) {
 		for position-skipped >= len(views[current]) {
 			skipped, current = skipped+len(views[current]), current+1
 		}
-		e := &views[current][position-skipped]
+		e, row := &views[current][position-skipped], succeededRow
 		if e.Weight == 0 {
 			continue
 		}
-		if n == len(rows) {
-			rows = append(rows, nil)
-		}
-		if rows[n] == nil {
-			rows[n] = &pb.InstanceOutcomes{}
-		}
-		row := rows[n]
-		row.Instance, row.Ok, row.Failed, row.Latency, row.Bytes, row.BusyMicros = e.ID, resultsPerRow, 0, latencies, 20_000, 100_000
 		if s.region.zoneIsLost(e.Zone) {
-			row.Ok, row.Failed, row.Latency = 0, resultsPerRow, nil
+			row = failedRow
 		}
-		n++
+		b = protowire.AppendTag(b, rowsField, protowire.BytesType)
+		b = protowire.AppendVarint(b, uint64(protowire.SizeTag(instanceField)+protowire.SizeBytes(len(e.ID))+len(row)))
+		b = protowire.AppendString(protowire.AppendTag(b, instanceField, protowire.BytesType), e.ID)
+		b = append(b, row...)
+		rows++
 	}
-	batch.Rows = rows[:n]
+	return b, rows
 }

@@ -67,13 +67,17 @@ func (z *zone) reconnect() {
 
 // LoseZone partitions one of [Zones] from the rest of the region. Its hosts, probers and subscribers
 // disconnect, and other zones' probes and requests to its instances fail.
-func (r *Region) LoseZone(name string) { r.zones[name].disconnect() }
+func (r *Region) LoseZone(name string) {
+	r.anyZoneLost.Store(true)
+	r.zones[name].disconnect()
+}
 
 // RestoreZone ends a partition. The zone's hosts still have their instances, and its subscribers their
 // views.
-func (r *Region) RestoreZone(name string) { r.zones[name].reconnect() }
+func (r *Region) RestoreZone(name string) {
+	r.zones[name].reconnect()
+}
 
 func (r *Region) zoneIsLost(name string) bool {
-	z := r.zones[name]
-	return z != nil && z.lost.Load()
+	return r.anyZoneLost.Load() && r.zones[name] != nil && r.zones[name].lost.Load()
 }
