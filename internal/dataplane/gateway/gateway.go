@@ -139,7 +139,7 @@ func (g *Gateway) newCreditGRPCServer() *grpc.Server {
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second, PermitWithoutStream: true}),
 		// With dynamic windows, gRPC answers each host's heartbeat with a ping to measure the bandwidth.
-		grpc.StaticStreamWindowSize(creditStreamWindow), grpc.StaticConnWindowSize(creditStreamWindow),
+		grpc.StaticStreamWindowSize(creditStreamWindow), grpc.StaticConnWindowSize(creditStreamWindow), grpc.ReadBufferSize(2 << 10),
 	}
 	if g.cfg.ServerCreds != nil {
 		opts = append(opts, grpc.Creds(g.cfg.ServerCreds))

@@ -130,7 +130,7 @@ func (c *Client) decodeLocked(service string, x *serviceState) {
 const (
 	pausePerFile     = 10 * time.Millisecond
 	pausePerEndpoint = 100 * time.Microsecond
-	maxPersistPause  = 5 * time.Second
+	maxPersistPause  = 15 * time.Second
 )
 
 // persistLoop writes changes to disk until ctx is done, and then once more.

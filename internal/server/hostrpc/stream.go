@@ -22,7 +22,8 @@ import (
 )
 
 const (
-	heartbeatInterval = time.Second
+	// heartbeatInterval is well below the 5 s after which a host gives up on a silent leader.
+	heartbeatInterval = 2 * time.Second
 	sendQueueSize     = 64
 )
 

@@ -21,6 +21,8 @@ func ServerOptions() []grpc.ServerOption {
 		grpc.ForceServerCodecV2(codec{encoding.GetCodecV2(grpcproto.Name)}),
 		// To size the windows dynamically, gRPC would answer nearly every acknowledgement with a ping.
 		grpc.StaticStreamWindowSize(windowSize), grpc.StaticConnWindowSize(windowSize),
+		// Every connection keeps this buffer, and TLS has one of its own.
+		grpc.ReadBufferSize(2 << 10),
 	}
 }
 

@@ -97,10 +97,9 @@ func (b *Broker) runStream(ctx context.Context, l *gatewayLink, conn *grpc.Clien
 	return err
 }
 
-// sendLoop sends the outbox's messages and a heartbeat every second. It is the stream's only sender.
+// sendLoop sends the outbox's messages. It is the stream's only sender. It sends no heartbeats, because
+// both sides detect a dead connection by gRPC keepalives.
 func sendLoop(ctx context.Context, out *outbox, stream creditStream) error {
-	heartbeat := time.NewTicker(time.Second)
-	defer heartbeat.Stop()
 	for {
 		batch := out.pop()
 		for _, m := range batch {
@@ -113,10 +112,6 @@ func sendLoop(ctx context.Context, out *outbox, stream creditStream) error {
 		}
 		select {
 		case <-out.ready:
-		case <-heartbeat.C:
-			if err := stream.Send(&pb.ExchangeRequest{Message: &pb.ExchangeRequest_Heartbeat{Heartbeat: &pb.CreditHeartbeat{}}}); err != nil {
-				return err
-			}
 		case <-ctx.Done():
 			return ctx.Err()
 		}
