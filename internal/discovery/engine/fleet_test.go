@@ -76,18 +76,18 @@ func (f *simFleet) startProber(name, zone string) {
 	e := &runningProber{cancel: end, done: make(chan struct{})}
 	e.Role = prober.NewRole(prober.RoleConfig{
 		Name: name, Zone: zone, Servers: []string{"control"}, Dial: f.net.dialer(name),
-		Connect: func(ctx context.Context, _ string) (prober.Stream, error) {
+		Connect: func(ctx context.Context, _ string, serve func(prober.Stream) error) error {
 			f.net.mu.Lock()
 			current, cut := f.leader, f.net.partitioned[name]
 			f.net.mu.Unlock()
 			if cut {
-				return nil, errors.New("control plane unreachable")
+				return errors.New("control plane unreachable")
 			}
 			s, err := current.ConnectProber(name, zone)
 			if err != nil {
-				return nil, err
+				return err
 			}
-			return &pipe{ctx: ctx, s: s, f: f, name: name}, nil
+			return serve(&pipe{ctx: ctx, s: s, f: f, name: name})
 		},
 	})
 	f.probers[name] = e

@@ -162,10 +162,11 @@ func (c *comparison) tick(firstSlow int) {
 	}
 	c.ticks++
 	fresh := false
-	_, works := c.quorum(func(g *groupComparison) bool { return g.total.revision.requests > g.total.revision.errors })
+	_, works := c.quorum(func(g *groupComparison) bool { return g.total.revision.requests > 2*g.total.revision.errors })
 	for name, g := range c.groups {
 		// Among many callers, a few will have called only an instance or zone that has just failed.
-		g.silence.worked = g.silence.worked || works && name != Gateways
+		g.worksForOthers = works && name != Gateways
+		g.silence.worked = g.silence.worked || g.worksForOthers
 		g.tick(firstSlow)
 		fresh = fresh || g.fresh
 	}

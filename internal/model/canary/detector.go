@@ -117,6 +117,7 @@ type detector struct {
 	errorScores      [maxBets]score
 	latencyScores    [buckets][maxBets]score // by the first bucket that counts as slow
 	errors, latency  finding
+	worksForOthers   bool // the revision serves other groups, so it is not failing totally
 }
 
 // observe scores a window in which both revisions have requests. Buckets from firstSlow on may count as
@@ -128,7 +129,7 @@ func (d *detector) observe(m *method, w *pair, firstSlow int) {
 
 	t := table{float64(r.errors), float64(r.size()), float64(b.errors), float64(b.size())}
 	allowance := min(m.errors.perWindow, m.errors.perRequest*t.total)
-	if m == &concurrent && d.failed >= minTotalFailure && 10*d.failed >= 9*d.requests {
+	if m == &concurrent && !d.worksForOthers && d.failed >= minTotalFailure && 10*d.failed >= 9*d.requests {
 		allowance = math.Inf(1) // the revision has never worked
 	}
 	d.conclude(&d.errors, &m.errors, w, d.update(m, &m.errors, &d.errorScores, t, allowance))
