@@ -124,6 +124,7 @@ func (d *RelayDecoder) Decode(report []byte) error {
 		return err
 	}
 	d.reportBytes, d.trafficBytes = m.GetBytes(), min(m.GetTrafficBytes(), maxInstanceBytes*uint64(n))
+	clear(d.batch.Instances) // or the tail of a longer message would stay reachable
 	d.batch = outcome.MergedBatch{
 		Sequence: m.GetSequence(), Reports: int(m.GetReporters()), Labels: m.GetCallers(),
 		ServiceSubtotals: convertAll(m.GetGroups(), serviceSubtotalFromProto), Instances: slices.Grow(d.batch.Instances[:0], n),
@@ -186,7 +187,15 @@ func (d *RelayDecoder) readRow(message []byte, x *outcome.MergedOutcomes) {
 	x.Stats.Latency, x.Samples = tail(d.latencies, firstLatency), tail(d.samples, firstSample)
 }
 
+// maxNestedElements limits a row's lists of subtotals and clients, which are far larger in memory than
+// on the wire. Valid rows have about a tenth as many.
+const maxNestedElements = 100
+
 func (d *RelayDecoder) appendSubtotal(list []outcome.Subtotal, message []byte) []outcome.Subtotal {
+	if len(list) == maxNestedElements {
+		d.err = errMalformed
+		return list
+	}
 	var s outcome.Subtotal
 	s.LabelIndex = d.readSubtotal(message, &s.Outcomes)
 	return append(list, s)
@@ -213,6 +222,10 @@ func (d *RelayDecoder) readSubtotal(message []byte, x *outcome.Outcomes) (labelI
 		case 8<<3 | varint:
 			x.ExpectedMilliFailures = r.number
 		case 9<<3 | delimited:
+			if len(x.TopFailingClients) == maxNestedElements {
+				d.err = errMalformed
+				return labelIndex
+			}
 			x.TopFailingClients = append(x.TopFailingClients, d.readClientFailures(r.bytes))
 		case 10<<3 | varint:
 			x.Unanswered = uint32(r.number)

@@ -51,8 +51,10 @@ type RowDecoder struct {
 // Decode converts a client's per-instance request outcomes, and sums their traffic in bytes. The result
 // is valid until the next call.
 func (d *RowDecoder) Decode(messages []*pb.InstanceOutcomes) (out []outcome.Observation, trafficBytes uint64) {
-	d.rows, d.timings = slices.Grow(d.rows[:0], len(messages)), slices.Grow(d.timings[:0], len(messages))
-	out, timings := d.rows[:len(messages)], d.timings[:len(messages)]
+	clear(d.rows) // or the tail of a longer report would stay reachable
+	clear(d.timings)
+	out, timings := slices.Grow(d.rows[:0], len(messages))[:len(messages)], slices.Grow(d.timings[:0], len(messages))[:len(messages)]
+	d.rows, d.timings = out, timings
 	for i, r := range messages {
 		trafficBytes += min(r.GetBytes(), maxInstanceBytes)
 		timings[i] = outcome.Timing{BusyMicros: r.GetBusyMicros(), Latency: r.GetLatency(), Overdue: r.GetOverdue()}

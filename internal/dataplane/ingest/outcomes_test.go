@@ -3,6 +3,7 @@ package ingest
 import (
 	"fmt"
 	"reflect"
+	"slices"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -165,5 +166,26 @@ func TestEncodeRelayBatch_SplitsLargeBatches(t *testing.T) {
 	}
 	if rows != 5000 || loads != 1 || len(d.batch.Labels) != 1 {
 		t.Errorf("%d rows, %d loads, and labels %v in the last message", rows, loads, d.batch.Labels)
+	}
+}
+
+func TestRowDecoder_RetainsOnlyTheLastReport(t *testing.T) {
+	var d RowDecoder
+	d.Decode([]*pb.InstanceOutcomes{{}, {Instance: "old", Latency: []uint64{1}}})
+	d.Decode([]*pb.InstanceOutcomes{{}})
+	if row, timing := d.rows[:2][1], d.timings[:2][1]; row.Instance != "" || timing.Latency != nil {
+		t.Errorf("the buffers still hold %+v and %+v", row, timing)
+	}
+}
+
+func TestRelayDecoder_RejectsLongNestedLists(t *testing.T) {
+	for name, row := range map[string]*pb.MergedOutcomes{
+		"zones":   {Zones: slices.Repeat([]*pb.Subtotal{{}}, maxNestedElements+1)},
+		"clients": {Total: &pb.Subtotal{Sources: slices.Repeat([]*pb.ClientFailures{{Identity: "a"}}, maxNestedElements+1)}},
+	} {
+		encoded, err := proto.Marshal(&pb.ReportMergedRequest{Rows: []*pb.MergedOutcomes{row}})
+		if err != nil || new(RelayDecoder).Decode(encoded) == nil {
+			t.Errorf("%s: the message was accepted (encoding error: %v)", name, err)
+		}
 	}
 }

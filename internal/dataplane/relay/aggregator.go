@@ -134,6 +134,7 @@ func (a *aggregator) newReportHandler(reporterID string, caller authz.Caller) fu
 		size := proto.Size(m)
 		a.mu.Lock()
 		defer a.mu.Unlock()
+		clear(a.allowed) // or the tail of a longer report would stay reachable
 		a.allowed = a.allowed[:0]
 		last, denied := "", false
 		for _, o := range m.GetRows() {

@@ -190,6 +190,7 @@ func (r *RelayReceiver) Submit(m outcome.MergedBatch) bool {
 	if t == nil {
 		return false
 	}
+	clear(r.rows) // or the tail of a longer message would stay reachable
 	rows := slices.Grow(r.rows[:0], len(m.Instances))[:len(m.Instances)]
 	r.rows = rows
 	refused := false

@@ -73,9 +73,14 @@ func (t *topic) newFrameLocked(key frameKey, sent *view.Service, epoch view.Epoc
 	} else if key = (frameKey{}); t.updateCache[key] != nil {
 		return t.updateCache[key]
 	}
-	t.updateCache[key] = f
+	if len(t.updateCache) < maxCachedUpdates || key == (frameKey{}) {
+		t.updateCache[key] = f
+	}
 	return f
 }
+
+// maxCachedUpdates limits a topic's cache, because subscribers can claim to have any version.
+const maxCachedUpdates = 256
 
 // subscriptionList holds a service's subscriptions in no particular order.
 type subscriptionList struct {
