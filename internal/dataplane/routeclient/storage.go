@@ -52,6 +52,9 @@ func (s *tableStorage) load() (routetable.Snapshot, cachefile.LoadResult) {
 		if _, err := viewdiff.ParseDigest(record.Base); err == nil {
 			base = baseFile.Load(s.basePath(record.Base), &routes)
 		}
+		if _, err := os.Stat(s.basePath(record.Base)); !base.Found && len(base.Warnings) > 0 && !errors.Is(err, os.ErrNotExist) {
+			return routetable.Snapshot{}, cachefile.LoadResult{Warnings: base.Warnings} // it may be readable at the next start
+		}
 		if !base.Found {
 			moved := cachefile.MoveCorrupt(s.path, errors.New("cannot read the route table: its base file is missing or corrupt"))
 			return routetable.Snapshot{}, cachefile.LoadResult{Warnings: append(base.Warnings, moved)}

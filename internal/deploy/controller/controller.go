@@ -180,7 +180,7 @@ func (c *Controller) AssessHosts(w *service.ClusterState) bool {
 	own := t.cluster.clusterState()
 	w.Now, w.Hosts, w.Reports, w.LatestReport = own.Now, own.Hosts, own.Reports, own.LatestReport
 	w.Expired, w.Retired, w.Revoked, w.Draining = own.Expired, own.Retired, own.Revoked, own.Draining
-	w.AssignedSlots, w.UnhealthyReason = own.AssignedSlots, own.UnhealthyReason
+	w.AssignedSlots, w.UnhealthyReason, w.MassOutage = own.AssignedSlots, own.UnhealthyReason, own.MassOutage
 	w.Reservations, w.Shortage, w.ZoneLimits = own.Reservations, own.Shortage, own.ZoneLimits
 	w.Demand, w.IdleFor, w.ActivatorProblem = own.Demand, own.IdleFor, own.ActivatorProblem
 	return true

@@ -2,6 +2,7 @@ package controller
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -106,7 +107,7 @@ func (m *hostMonitor) mayExit(h fleet.HostState) (service.ExitPermission, bool) 
 	if slots == 0 && running == 0 {
 		return service.ExitPermission{Empty: true}, true
 	}
-	if err := m.cluster.clusterState().CheckCapacity(); err != nil && slots > 0 {
+	if err := m.cluster.clusterState().CheckCapacity(); err != nil && slots > 0 && !errors.Is(err, service.ErrMassOutage) {
 		return service.ExitPermission{Reason: err.Error()}, true
 	}
 	return service.ExitPermission{}, false

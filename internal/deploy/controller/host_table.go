@@ -129,9 +129,10 @@ func (tr *hostTracker) buildLocked(recordVersion uint64) *hostTable {
 		if t.stored++; h.Value.Draining {
 			t.draining[name] = true
 		}
-		if state := t.hosts[name]; state.Reachable() {
+		// An idle host that this leader has never seen may have left long ago.
+		if state, seen := t.hosts[name]; state.Reachable() {
 			expected, reachable = expected+1, reachable+1
-		} else if !state.Left && !tr.table.expired[name] {
+		} else if !state.Left && !tr.table.expired[name] && (seen || tr.cache.usage.storedSlotsOn(name) > 0) {
 			expected++
 		}
 	}

@@ -102,3 +102,31 @@ func TestMassOutage_RemainingHostsDoNotReceiveAllInstances(t *testing.T) {
 		r.awaitServing(10*time.Minute, "other", "other-00001") // the hold is limited
 	})
 }
+
+func TestMassOutage_IgnoresHostsThatLeftUnderAnEarlierLeader(t *testing.T) {
+	withManyHosts(t, 24, func(r *fixture, c *replica, hosts []fleet.Host) {
+		c.stop()
+		for _, h := range hosts[2:] {
+			r.hosts.Disconnect(h.Name)
+			r.hosts.Forget(h.Name)
+		}
+		r.start(options{})
+		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
+		r.awaitServing(time.Minute, "hello", "hello-00001")
+	})
+}
+
+func TestMassOutage_LeavingHostWaitsForTheOthers(t *testing.T) {
+	withManyHosts(t, 24, func(r *fixture, _ *replica, hosts []fleet.Host) {
+		r.write("hello", func(d *service.Desired) { d.Instances = len(hosts) })
+		r.awaitServing(time.Minute, "hello", "hello-00001")
+		for _, h := range hosts[2:] {
+			r.hosts.Disconnect(h.Name)
+		}
+		r.hosts.StartShutdown(hosts[0].Name)
+		time.Sleep(10 * time.Second)
+		if h := r.hosts.States()[0]; h.Left || len(h.Instances) != 1 {
+			r.t.Errorf("the host has left = %v with %d instances, want it to keep its instance", h.Left, len(h.Instances))
+		}
+	})
+}
