@@ -100,7 +100,7 @@ bench: ## compare with peers and print ratios (not part of CI; see bench/RESULTS
 	cd bench && go run . $(BENCH)
 
 .PHONY: bench-region
-bench-region: ## measure a whole region at 600, 6,000 and 60,000 instances (25 minutes and 8 GiB; BENCH='-quick -sizes 6000' is shorter)
+bench-region: ## measure a whole region at 600, 6,000 and 60,000 instances (30 minutes, 6 cores and 12 GiB; BENCH='-quick -sizes 6000' is shorter)
 	@scripts/deps.sh integration
 	cd bench && go run . $(BENCH) region
 
