@@ -75,7 +75,7 @@ func jobScenarios() []jobScenario {
 			c.awaitOneRestart(run, 0) // the attempt is refunded
 		}},
 		{"schedule", job.Spec{HistoryLimit: 1, Schedule: job.Schedule{Cron: "*/3 * * * *", Overlap: job.OverlapWait, CatchUp: job.CatchUpAll}}, func(c *jobCluster) {
-			time.Sleep(11 * time.Minute)
+			time.Sleep(9*time.Minute + 2*crashpoints.InjectedDelay + 30*time.Second) // the fourth run is not due yet
 			c.locked(func() {
 				for _, minute := range []int{3, 6, 9} {
 					if run := fmt.Sprintf("j-20000101t00%02d00", minute); len(c.started[run]) != 1 || len(c.started) != 3 {
