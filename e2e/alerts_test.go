@@ -202,8 +202,12 @@ func TestAlerts_PrometheusRules(t *testing.T) {
 
 	w, dir := newFixture(t), t.TempDir()
 	cert, key := tlstest.Files(t, time.Hour, "example.test")
-	w.up("--https", porttest.Free(t), "--tls-cert", cert, "--tls-key", key)
+	w.up("--region", "eu", "--https", porttest.Free(t), "--tls-cert", cert, "--tls-key", key)
 	w.must("alerts", "receiver", "add", "alertmanager", "main", "--url", "http://"+porttest.Free(t))
+	signalKey := filepath.Join(dir, "signal.key")
+	w.must("signal", "keygen", signalKey, "--regions", "eu,us", "--location", filepath.Join(dir, "signal"))
+	w.must("signal", "publish", signalKey)
+	w.must("signal", "configure", signalKey+".pub")
 	w.must("identity", "caller", "monitoring", "--out", filepath.Join(dir, "identity"))
 	agentOps, relayOps := porttest.Free(t), porttest.Free(t)
 	w.start("agent", "--data", filepath.Join(w.data, "agent"), "--control", w.api, "--identity", filepath.Join(dir, "identity"),

@@ -19,6 +19,7 @@ func TestEvacuation_ZoneUnderLoad(t *testing.T) {
 	c := newXDSCluster(t, "--zones", "a,b,c")
 	w := c.fixture
 	w.must("deploy", "web", "--instances", "3", "--", testapp)
+	w.must("deploy", "api", "--instances", "3", "--", testapp)
 	c.setPolicy("web", "ramp: {seconds: 0}")
 	identity := filepath.Join(w.data, "caller")
 	w.must("identity", "caller", "batch", "--out", identity)
@@ -86,10 +87,13 @@ func TestEvacuation_ZoneUnderLoad(t *testing.T) {
 	refuse("failover start --zone x --reason test")
 	refuse("failover confirm --zone a")
 
-	// Rollouts finish, although an instance gets no traffic.
-	w.must("deploy", "web", "--force")
-	w.must("restart", "web")
-	checkShares(0)
+	// A rollout finishes and moves its service out of the zone.
+	w.must("deploy", "api", "--force")
+	for _, x := range query[pb.ListInstancesResponse](w, "instances", "api").GetInstances() {
+		if x.GetZone() == "a" && strings.HasPrefix(x.GetId(), "api-00002") {
+			t.Errorf("%s was placed in the evacuated zone", x.GetId())
+		}
+	}
 
 	for _, percent := range []int{10, 25, 50} {
 		t.Log(w.must("failover", "restore", "--zone", "a", "--steps", strconv.Itoa(percent), "--step-interval", "1s", "--wait").stdout)
