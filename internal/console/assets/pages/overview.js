@@ -45,8 +45,8 @@ function Totals({ services, alerts }) {
 }
 
 export function Overview() {
-  const list = useQuery("ServiceAPIService/ListServices", { allowStale: true }, { maxInterval: 5 });
-  const alertList = useQuery("AlertAPIService/ListAlerts", {}, { maxInterval: 5 });
+  const list = useQuery("ServiceAPIService/ListServices", { allowStale: true });
+  const alertList = useQuery("AlertAPIService/ListAlerts", {}, { maxInterval: 10 });
   const [search] = useParam("q");
   const alerts = alertList.data && (alertList.data.alerts ?? []);
   const services = list.data?.services ?? [];
