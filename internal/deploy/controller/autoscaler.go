@@ -142,7 +142,7 @@ func (a *autoscaler) act(ctx context.Context, s *service.Snapshot, doc service.D
 }
 
 // awaitsReplacement reports whether rev is leaving a lost host, and has no live instance elsewhere yet.
-// The host may only have been silent, and run the last instances.
+// That host may still be running the revision's last instances, so they must not be stopped.
 func awaitsReplacement(rev service.Revision, cs *service.ClusterState) bool {
 	isLive := func(s service.Slot) bool {
 		_, live := findLive(rev.Processes(s.ID, cs), s.Host, 0)
