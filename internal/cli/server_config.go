@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"reflect"
 	"slices"
@@ -12,6 +13,8 @@ import (
 
 	"github.com/alecthomas/kong"
 	"go.yaml.in/yaml/v3"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/spelling"
 )
 
 type configFlag struct {
@@ -76,7 +79,11 @@ func parseServerConfig(content []byte, flags map[string]*kong.Flag) (map[string]
 	for pair := range slices.Chunk(root.Content, 2) {
 		name, line := pair[0].Value, pair[0].Line
 		if flags[name] == nil {
-			return nil, fmt.Errorf("line %d: unknown setting %q; use the name of a flag, without the leading dashes", line, name)
+			hint := "use the name of a flag, without the leading dashes"
+			if near := spelling.Closest(name, slices.Sorted(maps.Keys(flags))); near != "" {
+				hint = "did you mean " + near + "?"
+			}
+			return nil, fmt.Errorf("line %d: unknown setting %q; %s", line, name, hint)
 		}
 		if values[name] != nil {
 			return nil, fmt.Errorf("line %d: %s is set twice", line, name)

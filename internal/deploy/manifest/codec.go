@@ -13,6 +13,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/spelling"
 	"go.yaml.in/yaml/v3"
 )
 
@@ -123,7 +124,7 @@ func (r *report) checkForeignField(parent, name string, value *yaml.Node, f fore
 	switch {
 	case !slices.Contains(known, name):
 		hint := "the supported fields here are " + cmp.Or(strings.Join(implemented, ", "), "none")
-		if suggestion := closest(name, known); suggestion != "" {
+		if suggestion := spelling.Closest(name, known); suggestion != "" {
 			hint = "did you mean " + suggestion + "?"
 		} else if home := usualParent(name); home != "" {
 			hint = "it belongs under " + home

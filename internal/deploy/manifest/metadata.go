@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/platform/spelling"
 )
 
 const (
@@ -98,7 +99,7 @@ func findRule(key string) (rule keyRule, similar string) {
 			known = append(known, r.prefix+name)
 		}
 	}
-	return nil, closest(key, known)
+	return nil, spelling.Closest(key, known)
 }
 
 // IsSetting reports whether a manifest would interpret a label or refuse it, and not just store it.

@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
+	"github.com/fairlead-platform/fairlead/internal/platform/spelling"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
@@ -124,44 +125,12 @@ func (rd *Reader) NotFound(ctx context.Context, name string) error {
 		names = append(names, d.Name)
 	}
 	hint := "run `fairlead deploy` to create it"
-	if near := closestName(name, names); near != "" {
+	if near := spelling.Closest(name, names); near != "" {
 		hint = "did you mean " + near + "?"
 	} else if len(names) > 0 {
 		hint = "run `fairlead get` to list services"
 	}
 	return errcode.New(errcode.NotFound, hint, "service %q not found", name)
-}
-
-// closestName returns the most similar of names, or "" if none is close enough to suggest a typo.
-func closestName(name string, names []string) string {
-	best, bestDistance := "", 1+max(1, min(3, len(name)/3))
-	for _, n := range names {
-		if d := editDistance(name, n); d < bestDistance {
-			best, bestDistance = n, d
-		}
-	}
-	return best
-}
-
-// editDistance returns the Levenshtein distance between a and b.
-func editDistance(a, b string) int {
-	row := make([]int, len(b)+1)
-	for j := range row {
-		row[j] = j
-	}
-	for i := range len(a) {
-		diagonal := row[0]
-		row[0] = i + 1
-		for j := range len(b) {
-			change := diagonal
-			if a[i] != b[j] {
-				change++
-			}
-			diagonal = row[j+1]
-			row[j+1] = min(change, row[j+1]+1, row[j]+1)
-		}
-	}
-	return row[len(b)]
 }
 
 // PrepareLogQuery checks that the revision in q, if any, exists. It then adds to q the revisions for
