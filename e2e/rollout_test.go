@@ -53,5 +53,8 @@ func TestRollout_CanaryAndAutomaticRollback(t *testing.T) {
 
 	expect("deploy web --verify --env FAIL_EVERY=1", 1, "RolledBack", "ErrorRateRegression", "web-00004", 100)
 	expect("rollout status web", 1, "RolledBack", "ErrorRateRegression", "web-00004", 100)
+	if r := w.run("rollback", "web"); r.code != 2 {
+		t.Errorf("a rollback after the automatic one exited with %d, want 2: %s", r.code, r.all())
+	}
 	expect("deploy web --env V=6", 0, "Watching", "Watching", "web-00006", 100)
 }

@@ -99,7 +99,13 @@ func (w *Writer) Rollback(ctx context.Context, r Request, o RollbackOptions) (ge
 		return 0, choice, err
 	}
 	generation, err = w.updateRollout(ctx, r, "rollback", func(c *change, s rolloutState) (next service.Desired, err error) {
-		if choice, err = service.ChooseRollback(*c.oldState, s.catalog, s.revisions, o.To); err != nil {
+		choice, err = service.ChooseRollback(*c.oldState, s.catalog, s.revisions, o.To)
+		// An operator who reacts to the same failure must not go back one revision too far.
+		if rollout := s.catalog.Rollout; o.To == "" && choice.Revision != rollout.Baseline && s.rolledBackAutomatically(*c.oldState) {
+			return next, errcode.New(errcode.Invalid, "to go back further, choose a revision with --to",
+				"revision %s was already rolled back automatically to %s; nothing was changed", rollout.Revision, rollout.Baseline)
+		}
+		if err != nil {
 			return next, err
 		}
 		if o.ExpectedRevision != "" && choice.Revision != o.ExpectedRevision {
@@ -159,6 +165,18 @@ type rolloutState struct {
 	catalog   service.Catalog
 	revisions []service.Revision
 	sagas     []saga.Record
+}
+
+// rolledBackAutomatically reports whether the latest release is being rolled back or was, and no
+// operator has replaced or aborted it.
+func (s rolloutState) rolledBackAutomatically(d service.Desired) bool {
+	switch r := s.catalog.Rollout; r.Phase {
+	case service.PhaseRollingBack:
+		return r.Generation > d.AbortedGeneration
+	case service.PhaseRolledBack:
+		return slices.ContainsFunc(s.sagas, func(x saga.Record) bool { return x.Subject == r.Revision && d.BlockedBy(x) })
+	}
+	return false
 }
 
 // updateRollout stores the desired state that modify computes from the service's rollout state, and
