@@ -3,8 +3,10 @@ package cli
 import (
 	"context"
 	"fmt"
+	"net"
 
 	"github.com/fairlead-platform/fairlead/internal/cli/doctor"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 type doctorCmd struct {
@@ -12,6 +14,11 @@ type doctorCmd struct {
 }
 
 func (cmd *doctorCmd) Run(c *invocation) error {
+	for _, address := range cmd.Control {
+		if _, _, err := net.SplitHostPort(address); err != nil {
+			return errcode.New(errcode.Invalid, "use HOST:PORT, such as control.example.com:7700", "invalid --control address %q", address)
+		}
+	}
 	closeClient := func() {}
 	defer func() { closeClient() }()
 	dirs := []string{c.opts.Data}

@@ -4,15 +4,19 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/cgroup"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/container"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/container/userns"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
 const (
@@ -31,9 +35,12 @@ func checkDisk(r *report, dir string) {
 	}
 	checkSpace(r, dir, disk)
 	before := len(*r)
-	checkPermissions(r, dir, false)
-	for _, role := range dataformat.RoleDirs(dir) {
-		checkPermissions(r, filepath.Join(dir, role), true)
+	checkPermissions(r, dir, stateDirs)
+	for _, role := range append(dataformat.RoleDirs(dir), "ca") {
+		checkPermissions(r, filepath.Join(dir, role), nil)
+	}
+	if _, err := credential.ReadPrivate(filepath.Join(dir, "ca", "ca.key")); fsutil.IgnoreNotExist(err) != nil && !errors.Is(err, fs.ErrPermission) {
+		r.fail("disk", "DataDirectoryExposed", fmt.Sprintf("Cannot use the CA's key: %v.", err), "The control plane does not start until this is corrected.")
 	}
 	if len(*r) == before {
 		r.ok("disk", "PermissionsCorrect", "Only the owner can change "+dir+".")
@@ -61,9 +68,12 @@ func checkSpace(r *report, dir string, disk unix.Statfs_t) {
 	}
 }
 
-// checkPermissions checks that dir's owner, and nobody else, can write to it. In a role's directory,
-// it also looks for files that a run as another user has left behind.
-func checkPermissions(r *report, dir string, isRole bool) {
+// stateDirs lists the entries of a data directory that belong to its owner. It may have others.
+var stateDirs = []string{"agent", "ca", "control", "gateway", "host", "prober", "relay"}
+
+// checkPermissions checks that dir's owner, and nobody else, can write to it. It also looks for entries
+// that a run as another user has left behind. If only is not nil, it ignores entries with other names.
+func checkPermissions(r *report, dir string, only []string) {
 	var st unix.Stat_t
 	if unix.Stat(dir, &st) != nil {
 		return // reported with the role's certificate
@@ -74,15 +84,18 @@ func checkPermissions(r *report, dir string, isRole bool) {
 	case st.Uid != 0 && mode&0o700 != 0o700:
 		r.fail("disk", "DataDirectoryUnwritable", fmt.Sprintf("The owner of %s cannot write to it (mode %04o).", dir, mode), "Run `chmod u+rwx "+dir+"`.")
 	}
-	if !isRole || st.Uid == 0 {
+	if st.Uid == 0 {
 		return
 	}
 	entries, _ := os.ReadDir(dir) // an error is reported with the role's certificate
 	for _, e := range entries {
+		if only != nil && !slices.Contains(only, e.Name()) {
+			continue
+		}
 		var entry unix.Stat_t
 		if path := filepath.Join(dir, e.Name()); unix.Lstat(path, &entry) == nil && entry.Uid != st.Uid {
 			r.fail("disk", "WrongOwner", fmt.Sprintf("The owner of %s is user %d, but that of its directory is user %d.", path, entry.Uid, st.Uid),
-				fmt.Sprintf("Stop the process, and run `chown %d %s/*`.", st.Uid, dir))
+				fmt.Sprintf("Stop the process, and run `chown -R %d %s`.", st.Uid, path))
 			return
 		}
 	}

@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -45,6 +46,17 @@ func TestCheckDataDir(t *testing.T) {
 		checkDataDir(&r, data)
 		wantProblems(t, slices.DeleteFunc(r, func(f Finding) bool { return f.Reason == "DiskLow" }), want)
 	}
+}
+
+func TestCheckDataDir_ReportsReadableCAKey(t *testing.T) {
+	data, _ := hostDataDir(t)
+	key := filepath.Join(data, "ca", "ca.key")
+	if err := errors.Join(os.Mkdir(filepath.Dir(key), 0o700), os.WriteFile(key, nil, 0o600), os.Chmod(key, 0o644)); err != nil {
+		t.Fatal(err)
+	}
+	var r report
+	checkDataDir(&r, data)
+	wantProblems(t, slices.DeleteFunc(r, func(f Finding) bool { return f.Reason == "DiskLow" }), "failed DataDirectoryExposed")
 }
 
 func TestCheckSystem_ReportsMissingProgramsOnlyForHosts(t *testing.T) {
