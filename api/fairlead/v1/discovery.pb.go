@@ -403,8 +403,8 @@ type ListInstancesRequest struct {
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	// If positive, at most this many instances are returned, the least healthy first.
 	Limit int32 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
-	// If set, only instances whose ID, name, revision, host, zone, address, verdict or rule contains this
-	// text are returned.
+	// If set, only the instances in the zone of this name are returned. If there is no such zone, they are
+	// those whose ID, name, revision, host, zone, address, verdict or rule contains this text.
 	Search        string `protobuf:"bytes,3,opt,name=search,proto3" json:"search,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -14,8 +14,12 @@ import (
 // selectInstances applies the search and limit of a ListInstances request. It keeps the order of
 // instances that are equally healthy.
 func selectInstances(all []engine.InstanceStatus, search string, limit int) (selected []*engine.InstanceStatus, omitted int) {
+	isZone := search != "" && slices.ContainsFunc(all, func(s engine.InstanceStatus) bool { return s.Zone == search })
 	for i := range all {
 		s := &all[i]
+		if isZone && s.Zone != search {
+			continue
+		}
 		fields := [...]string{s.ID, s.Name, s.Revision, s.Host, s.Zone, s.Address, string(s.Verdict), s.Rule.String()}
 		if slices.ContainsFunc(fields[:], func(field string) bool { return strings.Contains(field, search) }) {
 			selected = append(selected, s)

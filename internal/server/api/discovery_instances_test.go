@@ -20,7 +20,7 @@ func TestSelectInstances_LeastHealthyFirst(t *testing.T) {
 		newInstanceStatus("weak", view.Degraded, eligibility.Slow, 400),
 		newInstanceStatus("bad", view.Ineligible, eligibility.FailingProbes, 0),
 	}
-	all[0].Gone = true
+	all[0].Gone, all[0].Zone = true, "b"
 	for _, tc := range []struct {
 		search string
 		limit  int
@@ -31,6 +31,7 @@ func TestSelectInstances_LeastHealthyFirst(t *testing.T) {
 		{"", 2, "[bad weak] 3"},
 		{"ineligible", 1, "[bad] 1"},
 		{"slow", 0, "[weak] 0"},
+		{"b", 0, "[gone] 0"}, // a zone, although other fields contain the letter
 	} {
 		selected, omitted := selectInstances(all, tc.search, tc.limit)
 		if got := fmt.Sprint(convertAll(selected, func(s *engine.InstanceStatus) string { return s.ID }), omitted); got != tc.want {
