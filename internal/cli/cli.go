@@ -301,6 +301,7 @@ func parseErrorText(err error) string {
 	}
 	outOfRange := regexp.MustCompile(`expected a valid \d+ bit u?int but got "(-?[1-9]\d*)"`)
 	text := outOfRange.ReplaceAllString(err.Error(), "$1 is out of range")
+	text = strings.Replace(text, ` but got "EOL" (<EOL>)`, " after the flag", 1)
 	return regexp.MustCompile(`a valid \d+ bit u?int`).ReplaceAllString(text, "a whole number")
 }
 

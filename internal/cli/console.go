@@ -55,6 +55,10 @@ func isLoopback(host string) bool {
 }
 
 func (cmd *consoleCmd) open(c *invocation, link string) error {
+	// The console adds the context to the commands that it shows, so that they reach the same cluster.
+	if name, saved, _ := selectContext(c); saved != nil || c.opts.Context != "" {
+		link += "&context=" + url.QueryEscape(name)
+	}
 	if !cmd.PrintURL {
 		fmt.Fprintln(c.env.Stderr, "Opening the console in your browser. If it does not open, use this link, which works once:")
 		openBrowser(c.env, link)

@@ -173,6 +173,11 @@ async function otherActions(page) {
   await act(page, "Scale", "Scale", (dialog) => dialog.getByLabel("Instances").fill("3"));
   await page.getByText("3 of 3 instances healthy").waitFor();
 
+  await assert.rejects(fairlead("deploy", "shop", "--ready-timeout", "5s", "--", "sh", "-c", "exit 3"));
+  await visit(page, "services/shop", "failed-release", "deploy a fix");
+  assert.equal(await act(page, "Discard release", "Discard"), "fairlead abort shop");
+  await page.getByText("deploy a fix").waitFor({ state: "detached" });
+
   await fairlead("failover", "start", "--zone", "a", "--reason", markup);
   await fairlead("failover", "restore", "--zone", "a", "--steps", "50", "--step-interval", "1s", "--force");
   await visit(page, "regions", "regions", "Confirm shift-back", markup);

@@ -86,7 +86,8 @@ export async function rollback({ service, kind }) {
 
 export const promote = ({ service, rollout }) => ({
   title: `Promote ${rollout.revision}`, verb: "Promote",
-  text: `The step at ${rollout.percent ?? 0}% ends now, without waiting for the comparison with ${rollout.baseline}.`,
+  text: `The step at ${rollout.percent ?? 0}% ends now` +
+    (rollout.reasonCode === "AwaitingPromotion" ? "." : `, without waiting for the comparison with ${rollout.baseline}.`),
   fields: [{ name: "full", label: "Skip all remaining steps", type: "checkbox", initial: false }],
   command: ({ full }) => command("promote", service, full && "--full"),
   async run({ full }) {
@@ -97,12 +98,18 @@ export const promote = ({ service, rollout }) => ({
   },
 });
 
-export const abort = ({ service, generation }) => ({
-  title: `Abort the release of ${service}`, verb: "Abort",
-  text: "The rollout is canceled and undone, or the failed release is discarded. The previous revision serves all traffic.",
-  command: () => command("abort", service),
-  run: () => call("ServiceAPIService/AbortService", { service, expectedGeneration: generation }).then(() => `Aborted the release of ${service}.`),
-});
+export function abort({ service, generation, rollout, deployment, failedRelease }) {
+  const progressing = rollout?.phase === "Progressing";
+  const revision = (progressing ? rollout : (failedRelease ?? deployment)).revision ?? service;
+  const [verb, text] = progressing ? ["Abort", `All traffic returns to ${rollout.baseline}.`]
+    : failedRelease ? ["Discard", "The failed release is no longer reported or retried. Traffic does not change."]
+    : ["Abort", "The deploy stops, and its instances are removed."];
+  return {
+    title: `${verb} ${revision}`, verb, text,
+    command: () => command("abort", service),
+    run: () => call("ServiceAPIService/AbortService", { service, expectedGeneration: generation }).then(() => `The release of ${revision} has ended.`),
+  };
+}
 
 export async function scale({ service, kind }) {
   const { generation, autoscaling, instances: current } = (await call("ServiceAPIService/GetService", { service })).service;

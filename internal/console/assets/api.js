@@ -1,6 +1,6 @@
 // The client of the API. It speaks the JSON form of the Connect protocol.
 import { useEffect, useState } from "./lib/hooks.js";
-import { shared, stored } from "./state.js";
+import { cliContext, shared, stored } from "./state.js";
 
 export const session = stored("fairlead.session");
 // signOutReason says why the page has no session.
@@ -15,7 +15,7 @@ class APIError extends Error {
   }
 }
 
-const unreachable = () => new APIError({ code: "unavailable", message: "the control plane did not respond" });
+const unreachable = () => new APIError({ code: "unavailable", message: "the request got no response" });
 
 async function post(path, token, type, body, signal) {
   const headers = { Authorization: "Bearer " + token, "Content-Type": type };
@@ -62,10 +62,11 @@ export async function* stream(procedure, request, signal) {
 }
 
 // signIn exchanges the code of a sign-in link for a session. It replaces any earlier session.
-export async function signIn(code) {
+export async function signIn(code, context) {
   try {
     const { token } = await (await post("session", code, "application/json", "{}")).json();
     signOut();
+    cliContext.set(context);
     session.set(token);
   } catch (error) {
     signOutReason.set(error.message);

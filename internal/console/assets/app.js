@@ -2,7 +2,7 @@
 import { render } from "./lib/preact.js";
 import { useEffect, useErrorBoundary, useRef, useState } from "./lib/hooks.js";
 import { failures, refreshAll, session, signIn, signOut, signOutReason, useQuery } from "./api.js";
-import { href, now, route, setParam, useTheme } from "./state.js";
+import { cliContext, href, now, route, setParam, useTheme } from "./state.js";
 import { ActionDialog, pendingAction, toast, user } from "./actions.js";
 import { Empty, Failure, Notice, Page, Prose, Tabs, html } from "./ui.js";
 import * as fmt from "./format.js";
@@ -73,7 +73,7 @@ function Outage() {
   return html`
     <div class="outage" hidden=${failed.length === 0}>
       <span role="alert">${failed.length > 0 && html`<b>The control plane is unavailable.</b> <${Prose} text=${fmt.sentence(failed[0].error.message)} />`}</span>
-      ${age >= 0 && html` <b>This page's data is ${fmt.duration(Math.max(age, 1))} old.</b>`} Gateways and clients keep routing from their caches. Retrying.
+      ${age >= 0 && html` <b>This page's data is ${fmt.duration(Math.max(age, 1))} old.</b>`} Gateways and clients that are still running route from their caches. Retrying.
     </div>`;
 }
 
@@ -106,6 +106,7 @@ function Console() {
     addEventListener("keydown", onKeyDown);
     return () => removeEventListener("keydown", onKeyDown);
   }, []);
+  const cluster = [...new Set([cliContext.get(), info?.region])].filter(Boolean).join(" · ");
   const firstPath = useRef(path);
   useEffect(() => {
     pendingAction.set(null);
@@ -117,7 +118,7 @@ function Console() {
   return html`
     <header class="top">
       <button class="skip" onClick=${() => main.current.focus()}>Skip to the content</button>
-      <a class="brand" href=${href()}><img src="icon.svg" alt="" width="24" height="24" />Fairlead${info?.region && html`<span class="muted">${info.region}</span>`}</a>
+      <a class="brand" href=${href()}><img src="icon.svg" alt="" width="24" height="24" />Fairlead${cluster && html`<span class="muted">${cluster}</span>`}</a>
       <${Tabs} label="Sections" links=${sections} current=${(parts[0] ?? "services") === "services" ? href() : href(parts[0])} />
       <div class="row">
         <button onClick=${() => setSearching(true)}>Search <kbd class="wide">/</kbd></button>
@@ -156,8 +157,10 @@ function App() {
   useEffect(() => {
     if (!code) return;
     setSigningIn(true);
+    const context = route.get().params.get("context");
     setParam("code", "");
-    signIn(code).catch((error) => token && toast.set(fmt.sentence(error.message) + " You are still signed in as before.")).finally(() => setSigningIn(false));
+    setParam("context", "");
+    signIn(code, context).catch((error) => token && toast.set(fmt.sentence(error.message) + " You are still signed in as before.")).finally(() => setSigningIn(false));
   }, [code]);
   if (code || signingIn) return null;
   return token ? html`<${Console} key=${token} />` : html`<${SignIn} />`;

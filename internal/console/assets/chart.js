@@ -4,6 +4,10 @@ import { html } from "./ui.js";
 import { useTheme } from "./state.js";
 import * as fmt from "./format.js";
 
+// isolatedPoints returns the indexes of the values between two gaps, which a line cannot show.
+const isolatedPoints = ({ data }, series) =>
+  data[series].flatMap((value, i, all) => (value != null && all[i - 1] == null && all[i + 1] == null ? [i] : []));
+
 // Chart draws series of the form {label, values, color, dashed, stepped} at the given Unix times. color names
 // a CSS variable. format turns a value into text. The optional range is [from, to], marks are times at which
 // to draw vertical lines, and levels are the only values of a categorical axis.
@@ -43,7 +47,7 @@ export function Chart({ label, times, series, format, range, minTop = 0, marks =
         { label: "Time", value: atCursor((t) => fmt.clock(1000 * t)) },
         ...series.map((s) => ({
           label: s.label, stroke: color(s.color), width: s.dashed ? 1 : 2, dash: s.dashed && [5, 4], value: atCursor(format),
-          points: { show: () => !s.dashed && plot.current?.data[0].length < 4 }, ...(s.stepped && { paths: uPlot.paths.stepped({ align: 1 }) }),
+          points: { show: false, size: 6, fill: color(s.color), filter: isolatedPoints }, ...(s.stepped && { paths: uPlot.paths.stepped({ align: 1 }) }),
         })),
       ],
       hooks: { draw: [drawMarks] },

@@ -1,4 +1,5 @@
 // Formatting of the API's values. Durations arrive as "1.5s", and 64-bit integers as strings.
+import { cliContext } from "./state.js";
 
 export const none = "–";
 
@@ -46,5 +47,6 @@ export const matches = (query, ...fields) => fields.join(" ").toLowerCase().incl
 // command returns a fairlead command line for a POSIX shell. Arguments that are false are left out.
 export function command(...args) {
   const quote = (arg) => (/^[\w@%+=:,./-]+$/.test(arg) ? arg : `'${arg.replaceAll("'", `'\\''`)}'`);
+  if (cliContext.get()) args.unshift("--context", cliContext.get());
   return ["fairlead", ...args.filter((arg) => arg !== false).map((arg) => quote(String(arg)))].join(" ");
 }

@@ -37,6 +37,9 @@ export function stored(key) {
   };
 }
 
+// cliContext is the name of the CLI context that created the session's link, if it had one.
+export const cliContext = stored("fairlead.context");
+
 // now is the time in milliseconds. It advances once a second.
 export const now = shared(Date.now());
 setInterval(() => document.hidden || now.set(Date.now()), 1000);

@@ -39,7 +39,7 @@ const tones = Object.entries({
 
 export const toneOf = (state) => tones.find(([, states]) => states.split(" ").includes(state?.toLowerCase()))?.[0];
 
-export const Badge = ({ state, tone = toneOf(state) }) => html`<span class="badge ${tone}">${state}</span>`;
+export const Badge = ({ state, tone = toneOf(state) }) => html`<span class="badge ${tone}">${state?.replace(/(?<=[a-z])(?=[A-Z])/g, " ").toLowerCase()}</span>`;
 
 // Prose shows a message from the API, in which backquotes mark commands.
 export const Prose = ({ text = "" }) => text.split(/`([^`]*)`/).map((part, i) => (i % 2 ? html`<code>${part}</code>` : part));

@@ -62,7 +62,7 @@ export function Contract({ service }) {
       const step = ["s", "count"].includes(unit) ? 1 : 0.1;
       return html`
         <label class="setting ${isChanged(field) && "changed"}">
-          <span>${label}</span>
+          <span title=${path}>${label}</span>
           ${unit
             ? html`<input name=${path} type="number" required min="0" step=${step} value=${value} onInput=${(e) => set(e.target.value)} />`
             : html`<input name=${path} type="checkbox" checked=${value} onInput=${(e) => set(e.target.checked)} />`}
@@ -95,7 +95,10 @@ function Result({ service, removals = [], avoidedRemovals = [], trips = [], hasR
     ...trips.map((t) => ({ ...t, effect: effect(t), explanation: `Fraction guard in ${t.zone ?? "the small zones"}: ${t.inRotation ?? 0} of ${t.counted} instances healthy` })),
   ].sort((a, b) => Date.parse(b.at) - Date.parse(a.at));
   const total = (name) => rows.filter((r) => r.effect === name).length;
-  const [tone, conclusion] = hasRegressions ? ["bad", "Regressions found."] : inconclusive ? ["warn", "Inconclusive: " + inconclusive + "."] : ["good", "No regressions."];
+  const [tone, conclusion] = hasRegressions ? ["bad", "Regressions found."]
+    : inconclusive ? ["warn", "Inconclusive: " + inconclusive + "."]
+    : total("avoided") ? ["warn", "Check that the instances that stay in rotation were healthy."]
+    : ["good", "No regressions."];
   return html`
     ${unsafeReason && html`<${Notice} tone="bad"><b>This contract would be rejected as unsafe:</b> ${unsafeReason}<//>`}
     <${Notice} tone=${tone}><b>${conclusion}</b> Ejections compared with the current contract: ${total("additional")} additional, ${total("avoided")} avoided, ${total("same")} the same.<//>

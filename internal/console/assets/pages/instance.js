@@ -20,11 +20,11 @@ export function Instance({ service, instance: name }) {
   const transitions = changes.data?.transitions ?? [];
   const actions = current && html`
     ${current.slot && html`<a class="button" href="${href("services", service, "logs")}?instance=${encodeURIComponent(instance)}">Logs</a>`}
-    <${Action} role="operator" action=${() => addOverride(service, instance)}>Take out of rotation<//>`;
+    ${current.rule !== "operator-ejected" && html`<${Action} role="operator" action=${() => addOverride(service, instance)}>Take out of rotation<//>`}`;
   return html`
     <${Page} title=${current?.name ?? name} parents=${[["Services", href()], [service, href("services", service)], ["Instances", href("services", service, "instances")]]}
       badge=${current && html`<${Badge} state=${current.verdict} />`} actions=${actions}
-      subtitle=${current && [current.address, current.host ?? current.source, current.zone && "zone " + current.zone, current.revision].filter(Boolean).join(" · ")}>
+      subtitle=${current && [current.slot, current.address, current.host ?? current.source, current.zone && "zone " + current.zone, current.revision].filter(Boolean).join(" · ")}>
       ${explained.error?.code === "not_found" && transitions.length > 0
         ? html`<${Notice}>This instance no longer exists. Its recorded history follows.<//>`
         : loaded(explained, (data) => html`<${Verdict} ...${data} />`)}
@@ -49,7 +49,7 @@ const Verdict = ({ instance, explanation, next, evidence = [], requestStats: sta
     <dl>
       <dt>Deciding rule</dt><dd><code>${instance.rule}</code>${instance.since && html`, since <${Ago} time=${instance.since} />`}</dd>
       <dt>Evidence</dt><dd>${evidence.map((line) => html`<p>${line}</p>`)}</dd>
-      ${isStandby(instance) && html`<dt>Routing</dt><dd>It gets no requests, because ${instance.revision ?? "its revision"} has no share of the traffic.</dd>`}
+      ${isStandby(instance) && html`<dt>Routing</dt><dd>It is not published to clients. That is normal if ${instance.revision ?? "its revision"} has no share of the traffic.</dd>`}
       ${next && html`<dt>What changes it</dt><dd><${Prose} text=${next} /></dd>`}
       ${instance.verdict === "ineligible" && instance.weight > 0 && guards.length > 0 && html`<dt>Fraction guard</dt><dd>It still gets traffic, because too few other instances are healthy.</dd>`}
     </dl>

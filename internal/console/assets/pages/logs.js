@@ -9,6 +9,9 @@ const maxLines = 1000;
 // A larger service would send more than a browser can show, so one of its instances must be selected.
 const maxInstances = 50;
 
+// plainText removes terminal escape sequences, and characters that reverse the direction of text.
+const plainText = (text = "") => text.replace(/\x1b\[[0-9;?]*[ -/]*[@-~]|[\u202a-\u202e\u2066-\u2069]/g, "");
+
 // useLog follows a log stream, and starts again if it fails. sourceOf names the process that wrote an entry.
 function useLog(procedure, request, sourceOf) {
   const [log, setLog] = useState({});
@@ -25,7 +28,7 @@ function useLog(procedure, request, sourceOf) {
       try {
         for await (const { entries = [], skippedHosts = [] } of stream(procedure, { ...request, follow: true }, stop.signal)) {
           skippedHosts.forEach((host) => skipped.add(host));
-          const added = entries.slice(-maxLines).map((e) => ({ time: Date.parse(e.time), source: sourceOf(e), text: e.text ?? "" }));
+          const added = entries.slice(-maxLines).map((e) => ({ time: Date.parse(e.time), source: sourceOf(e), text: plainText(e.text) }));
           lines = lines.concat(added).sort((a, b) => a.time - b.time).slice(-maxLines);
           pending = { lines, skipped: [...skipped] };
         }

@@ -12,6 +12,7 @@ import { Overrides, isStandby } from "./instance.js";
 import { ServiceLogs } from "./logs.js";
 
 const verdicts = ["eligible", "degraded", "unknown", "ineligible"];
+const operations = { traffic: "traffic change", scale: "scaling", delete: "deletion", collect: "cleanup" };
 // A revision has the same color in every chart and bar.
 const colorOf = (revision = "") => "series" + (Number(revision.match(/\d*$/)[0]) % 5);
 
@@ -51,7 +52,7 @@ function Actions({ status }) {
   const deploying = status.deployment?.kind === "deploy" && ["running", "waiting"].includes(status.deployment.state);
   return html`
     ${progressing && html`<${Action} primary action=${() => promote(status)}>Promote<//>`}
-    ${(progressing || deploying || status.failedRelease) && html`<${Action} action=${() => abort(status)}>Abort<//>`}
+    ${(progressing || deploying || status.failedRelease) && html`<${Action} action=${() => abort(status)}>${status.failedRelease && !progressing ? "Discard release" : "Abort"}<//>`}
     <${Action} action=${() => rollback(status)}>Roll back<//>
     <${Action} action=${() => scale(status)}>Scale<//>`;
 }
@@ -60,6 +61,7 @@ function Summary({ service, status, instances }) {
   const alerts = useQuery("AlertAPIService/ListAlerts", { service }).data?.alerts;
   const isPool = status?.kind === "pool";
   const deployment = status?.failedRelease ?? status?.deployment;
+  const failed = deployment?.state === "failed";
   const troubled = instances.data?.instances?.filter((i) => i.verdict !== "eligible" && !i.terminating && !isStandby(i) && i.rule !== "exited") ?? [];
   const otherAlerts = status?.alerts?.filter((c) => !alerts?.some((a) => a.reason === c.reason));
   return html`
@@ -68,8 +70,9 @@ function Summary({ service, status, instances }) {
     ${status?.pinned && html`<${Notice} tone="info">Traffic is pinned, so new revisions get none. To end that, run <code>${unpinCommand(service)}</code>.<//>`}
     ${["running", "waiting", "failed"].includes(deployment?.state) && html`
       <${Notice} tone=${toneOf(deployment.state)}>
-        <b>${fmt.sentence(`${deployment.kind} ${deployment.revision ? "of " + deployment.revision : ""} ${deployment.state === "failed" ? "failed" : "is"} at step ${deployment.step}`)}</b>${" "}
-        <${Prose} text=${deployment.error ?? deployment.held} />
+        <b>${fmt.sentence(`${operations[deployment.kind] ?? deployment.kind} of ${deployment.revision ?? service} ${failed ? "failed" : `is in progress (step: ${deployment.step})`}`)}</b>${" "}
+        ${deployment.error !== status.rollout?.message && html`<${Prose} text=${deployment.error} />`} <${Prose} text=${deployment.held} />
+        ${status.failedRelease && html`<p>Read its <a href="${href("services", service, "logs")}?revision=${deployment.revision}">logs</a>, then deploy a fix or discard the release.</p>`}
       <//>`}
     ${troubled.length > 0 && html`
       <${Card} title="Instances that need attention" tools=${html`<a href=${href("services", service, "instances")}>All instances</a>`}>
@@ -91,7 +94,7 @@ function Rollout({ rollout }) {
   const rows = [["New", rollout.revision, rollout.revisionSample], ["Baseline", rollout.baseline, rollout.baselineSample]]
     .map(([role, name, sample]) => ({ role, name, ...sample }));
   return html`
-    <${Card} title="Rollout of ${rollout.revision}" note=${html`<${Prose} text=${rollout.message} />`} tools=${html`<${Badge} state=${rollout.phase} />`}>
+    <${Card} title="Rollout of ${rollout.revision}" note=${html`<${Prose} text=${rollout.message} />`} tools=${html`<${Badge} state=${rollout.waiting ? "waiting" : rollout.phase} />`}>
       ${canary.length > 0 && html`
         <ol class="steps" aria-label="Steps">
           ${[...canary, 100].map((share, i) => html`<li class=${stepState(i)} aria-current=${i === (rollout.step ?? 0) ? "step" : undefined}>${share}%</li>`)}
