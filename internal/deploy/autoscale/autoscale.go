@@ -14,7 +14,7 @@ const (
 	MeanWindow = 6 * time.Second
 	// ScaleDownDelay is the default for Spec.ScaleDownDelay.
 	ScaleDownDelay = time.Minute
-	// burstFactor is how many times the capacity a single sample must be to count without averaging.
+	// A sample of at least burstFactor times the capacity is used without averaging.
 	burstFactor = 2
 )
 
@@ -23,7 +23,7 @@ type Spec struct {
 	Min, Max int
 	// Target is the demand that one instance should handle. It must be positive.
 	Target float64
-	// ScaleDownDelay is how long an instance must be surplus before it is removed.
+	// ScaleDownDelay is the time for which demand must stay low before an instance is removed.
 	ScaleDownDelay time.Duration
 	// IdleTimeout replaces ScaleDownDelay for the last instance.
 	IdleTimeout time.Duration
@@ -55,7 +55,7 @@ type Reason string
 
 // The reasons for a [Decision].
 const (
-	OnTarget         Reason = "OnTarget"         // the count is what the mean demand needs
+	OnTarget         Reason = "OnTarget"         // the count matches the mean demand
 	Burst            Reason = "Burst"            // demand has jumped, so it was not averaged
 	AtMinimum        Reason = "AtMinimum"        // demand needs fewer than Spec.Min
 	AtMaximum        Reason = "AtMaximum"        // demand needs more than Spec.Max
@@ -81,7 +81,7 @@ type Scaler struct {
 	// peaks lists when each count was last needed. Counts descend while times ascend.
 	peaks []peak
 	count int // the current count as of the previous call
-	// burstEnd is when the mean will have caught up with the last burst.
+	// burstEnd is the time at which the averaging window fully reflects the last burst.
 	burstEnd time.Duration
 }
 
@@ -149,7 +149,7 @@ func (s *Scaler) highestPeak(spec Spec, now time.Duration) (count int, expiresIn
 		if left := p.at + spec.ScaleDownDelay - now; left > 0 && p.count > 1 {
 			return p.count, left
 		}
-		if len(s.peaks) == 1 { // the newest peak is when an instance was last needed
+		if len(s.peaks) == 1 { // the newest peak marks the start of the idle period
 			if left := p.at + spec.IdleTimeout - now; left > 0 {
 				return 1, left
 			}
