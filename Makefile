@@ -70,7 +70,7 @@ test-all: ## run every test, including slow ones and those that need root
 	$(MAKE) test-integration RACE_EXEMPT=/dev/null
 	@scripts/deps.sh all
 	$(GOTEST) -tags $(ALL_TAGS) $$(go list ./... | grep -vE '/(crashpoints|e2e)$$')
-	$(GOTEST) -tags $(ALL_TAGS) ./e2e
+	$(GOTEST) -tags $(ALL_TAGS) -timeout 2h ./e2e
 	$(GOTEST) -tags $(ALL_TAGS) $(CRASHPOINTS) -sample=50
 	$(RACE_ENV) $(GOTEST) -tags $(ALL_TAGS) $(RACE) -run '^TestCrashpoints$$/^(deploy|delete)$$' $(CRASHPOINTS)
 
