@@ -38,7 +38,7 @@ func OpenLocked(path string, lock func(*os.File) error) (*os.File, error) {
 }
 
 // LockPIDFile opens or creates path, locks it until the returned file is closed, and writes this
-// process's pid to it. If a running process holds the lock, it fails immediately with an error
+// process's pid to it. If another process holds the lock, it fails immediately with an error
 // that wraps ErrLocked and names the holder's pid.
 func LockPIDFile(path string) (*os.File, error) {
 	f, err := OpenLocked(path, TryLockPID)
@@ -64,8 +64,8 @@ func TryLockPID(f *os.File) error {
 		if err != nil {
 			return ErrLocked
 		}
-		// Keep trying if the holder has exited, because its lock will soon be released.
-		if !processExited(pid) || time.Now().After(deadline) {
+		// Keep trying if only a child may hold the lock: its parent has exited, or is this process.
+		if pid != os.Getpid() && !processExited(pid) || time.Now().After(deadline) {
 			return fmt.Errorf("%w, with pid %d", ErrLocked, pid)
 		}
 	}

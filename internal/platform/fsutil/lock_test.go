@@ -43,7 +43,7 @@ func lockInChild(t *testing.T, path string, pid int, d time.Duration) {
 	})
 }
 
-func TestTryLockPID_WaitsOnlyIfOwnerHasExited(t *testing.T) {
+func TestTryLockPID_WaitsOnlyForAnInheritedLock(t *testing.T) {
 	dead := exec.Command("true")
 	if err := dead.Run(); err != nil {
 		t.Fatal(err)
@@ -54,7 +54,12 @@ func TestTryLockPID_WaitsOnlyIfOwnerHasExited(t *testing.T) {
 		t.Errorf("lock inherited from an exited owner: %v", err)
 	}
 	path = filepath.Join(t.TempDir(), "lock")
-	lockInChild(t, path, os.Getpid(), time.Minute)
+	lockInChild(t, path, os.Getpid(), 500*time.Millisecond)
+	if err := TryLockPID(open(t, path)); err != nil {
+		t.Errorf("lock inherited from this process: %v", err)
+	}
+	path = filepath.Join(t.TempDir(), "lock")
+	lockInChild(t, path, os.Getppid(), time.Minute)
 	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
 		if err := TryLockPID(open(t, path)); !errors.Is(err, ErrLocked) {
@@ -73,7 +78,7 @@ func TestLockPIDFile_NamesHolderUntilClosed(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, err = LockPIDFile(path)
+		synctest.Test(t, func(*testing.T) { _, err = LockPIDFile(path) })
 		if !errors.Is(err, ErrLocked) || !strings.Contains(err.Error(), fmt.Sprint(os.Getpid())) {
 			t.Errorf("second lock: %v, want ErrLocked with this pid", err)
 		}
