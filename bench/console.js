@@ -13,7 +13,7 @@ async function main(link, runs) {
   const first = await context.newPage();
   const assets = [];
   first.on("response", (r) => r.request().method() === "GET" && assets.push(r.body()));
-  const listed = first.waitForResponse(/ListServices$/);
+  const listed = first.waitForResponse((r) => r.url().endsWith("/ListServices") && r.ok());
   await first.goto(link);
   const services = (await (await listed).json()).services.sort((a, b) => b.health.desired - a.health.desired);
   const assetBytes = (await Promise.all(assets)).reduce((sum, body) => sum + gzipSync(body).length, 0);
