@@ -6,7 +6,8 @@ TOOL := go tool -modfile=tools/go.mod
 BENCH_PKGS := . ./backend ./grpcbackend ./queueworker
 # scripts/deps.sh installs programs in these directories.
 export PATH := $(PATH):/usr/sbin:/sbin:$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/fairlead-dev/bin
-export GOFLAGS := -buildvcs=false
+# -trimpath lets several checkouts share the build cache.
+export GOFLAGS := -buildvcs=false -trimpath
 VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo unknown)
 
 # CONTRIBUTING.md describes the test tiers. Tests mostly wait, so run two for each CPU.
