@@ -30,12 +30,16 @@ const (
 	ReasonAccessDenied  = "RegistryAccessDenied"
 	ReasonUnreachable   = "RegistryUnreachable"
 	ReasonWrongPlatform = "ImagePlatformMismatch"
+	ReasonCorrupt       = "ImageCorrupt"
+	ReasonTooLarge      = "ImageTooLarge"
 )
 
 const (
 	// resolveTimeout is short enough for the error to reach the client before its request times out.
-	resolveTimeout = 8 * time.Second
-	maxConfigBytes = 4 << 20
+	resolveTimeout   = 8 * time.Second
+	maxConfigBytes   = 4 << 20
+	maxManifestBytes = 4 << 20
+	maxIndexDepth    = 4
 )
 
 // Client accesses registries. The zero value is ready to use.
@@ -57,33 +61,60 @@ func (c Client) Resolve(ctx context.Context, reference string, creds Credentials
 }
 
 // Open returns the variant of an image that can run on this machine. Its layers are downloaded when
-// they are read, until ctx is done.
+// they are read, until ctx is done, and the caller must verify them.
 func (c Client) Open(ctx context.Context, reference string, creds Credentials) (v1.Image, error) {
-	desc, err := c.get(ctx, reference, creds)
+	desc, err := c.getForHost(ctx, reference, creds)
 	if err != nil {
 		return nil, err
-	}
-	if desc.MediaType.IsIndex() {
-		index, err := v1.ParseIndexManifest(bytes.NewReader(desc.Manifest))
-		if err != nil || !slices.ContainsFunc(index.Manifests, func(d v1.Descriptor) bool { return runsHere(d.Platform) }) {
-			return nil, wrongPlatform("other platforms")
-		}
 	}
 	img, err := desc.Image()
 	if err != nil {
 		return nil, classify(err)
 	}
-	if m, err := img.Manifest(); err != nil || m.Config.Size < 0 || m.Config.Size > maxConfigBytes {
+	manifest, err := img.Manifest()
+	if err != nil || manifest.Config.Size < 0 || manifest.Config.Size > maxConfigBytes {
 		return nil, errcode.New(errcode.Invalid, "", "its manifest is invalid")
+	}
+	raw, err := img.RawConfigFile()
+	if err != nil {
+		return nil, classify(err)
+	}
+	if actual, size, _ := v1.SHA256(bytes.NewReader(raw)); actual != manifest.Config.Digest || size != manifest.Config.Size {
+		return nil, Corrupt(errcode.Unavailable, "the registry sent a configuration of %d bytes with the digest %s", size, actual)
 	}
 	config, err := img.ConfigFile()
 	if err != nil {
-		return nil, classify(err)
+		return nil, Corrupt(errcode.Invalid, "its configuration is invalid: %w", err)
 	}
 	if !runsHere(config.Platform()) {
 		return nil, wrongPlatform(config.Platform().String())
 	}
 	return img, nil
+}
+
+// getForHost follows indexes to the manifest for this machine. It fetches each one with get, which
+// verifies it.
+func (c Client) getForHost(ctx context.Context, reference string, creds Credentials) (*remote.Descriptor, error) {
+	for range maxIndexDepth {
+		desc, err := c.get(ctx, reference, creds)
+		if err != nil || !desc.MediaType.IsIndex() {
+			return desc, err
+		}
+		index, err := v1.ParseIndexManifest(bytes.NewReader(desc.Manifest))
+		if err != nil {
+			return nil, Corrupt(errcode.Invalid, "its index is invalid: %w", err)
+		}
+		i := slices.IndexFunc(index.Manifests, func(d v1.Descriptor) bool { return d.Platform != nil && runsHere(d.Platform) })
+		if i < 0 {
+			i = slices.IndexFunc(index.Manifests, func(d v1.Descriptor) bool { return d.Platform == nil })
+		}
+		if i < 0 {
+			return nil, wrongPlatform("other platforms")
+		}
+		repository, _, _ := strings.Cut(reference, "@")
+		reference = repository + "@" + index.Manifests[i].Digest.String()
+	}
+	return nil, Corrupt(errcode.Invalid, "its indexes are nested too deeply")
 }
 
 var localPlatform = v1.Platform{OS: "linux", Architecture: runtime.GOARCH}
@@ -109,11 +140,24 @@ func (c Client) get(ctx context.Context, reference string, creds Credentials) (*
 		return nil, err
 	}
 	desc, err := remote.Get(ref, remote.WithContext(ctx), remote.WithAuth(auth), remote.WithPlatform(localPlatform),
-		remote.WithTransport(requireTLS{c}), remote.WithUserAgent("fairlead"))
+		remote.WithTransport(limitManifests{requireTLS{c}}), remote.WithUserAgent("fairlead"))
 	if err != nil {
 		return nil, classify(err)
 	}
+	// For one media type, the library believes the digest in a response header.
+	if _, pinned := ref.(name.Digest); pinned {
+		if actual, _, _ := v1.SHA256(bytes.NewReader(desc.Manifest)); actual.String() != ref.Identifier() {
+			return nil, Corrupt(errcode.Unavailable, "the registry sent a manifest with the digest %s", actual)
+		}
+	}
 	return desc, nil
+}
+
+// Corrupt returns an error with [ReasonCorrupt], for content that is not what its image declares.
+func Corrupt(code errcode.Code, format string, args ...any) error {
+	err := errcode.New(code, "if this persists, push the image again, and check the registry and any proxy", format, args...)
+	err.Reason = ReasonCorrupt
+	return err
 }
 
 func (c Client) allowsHTTP(hostPort string) bool {
@@ -135,8 +179,25 @@ func (t requireTLS) RoundTrip(req *http.Request) (*http.Response, error) {
 	return remote.DefaultTransport.RoundTrip(req)
 }
 
+// limitManifests enforces maxManifestBytes. The library's own limit lets one response use gigabytes of
+// memory once it is decoded.
+type limitManifests struct{ http.RoundTripper }
+
+func (t limitManifests) RoundTrip(req *http.Request) (*http.Response, error) {
+	res, err := t.RoundTripper.RoundTrip(req)
+	if err == nil && strings.Contains(req.Header.Get("Accept"), "manifest") { // a redirect keeps the header
+		res.Body = http.MaxBytesReader(nil, res.Body, maxManifestBytes)
+	}
+	return res, err
+}
+
 // classify adds a code, reason and hint to the error of a registry request.
 func classify(err error) error {
+	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
+		return &errcode.Error{
+			Code: errcode.Invalid, Reason: ReasonTooLarge, Message: fmt.Sprintf("its manifest is larger than %d MiB", maxManifestBytes>>20),
+		}
+	}
 	status := 0
 	if response, ok := errors.AsType[*transport.Error](err); ok {
 		status = response.StatusCode

@@ -4,7 +4,7 @@
 //
 //	images/DIGEST       an image's configuration and layer digests; modified at each use
 //	layers/DIGEST/fs    a layer's files
-//	layers/DIGEST/info  its size
+//	layers/DIGEST/info  its size and diff ID
 //	tmp/                layers that are being unpacked or deleted
 package imagecache
 
@@ -45,9 +45,11 @@ const (
 type Config struct {
 	// Dir is created at the first download.
 	Dir string
-	// MaxBytes is the size above which unused images are deleted. Zero means [DefaultMaxBytes].
+	// MaxBytes is the size above which unused images are deleted. Zero means [DefaultMaxBytes]. An
+	// image that is larger than both is refused.
 	MaxBytes int64
-	// MinFreeBytes is the free disk space below which unused images are deleted.
+	// MinFreeBytes is the free disk space below which unused images are deleted. A pull fails
+	// rather than leave less than half of it.
 	MinFreeBytes int64
 	Registry     image.Client
 	IDs          userns.Mapping
@@ -161,7 +163,11 @@ func (c *Cache) layerInfo(digest string) (layerInfo, error) {
 	if _, err := os.Lstat(c.path(dirLayers, digest, layerFS)); err != nil {
 		return layerInfo{}, err
 	}
-	return readJSON[layerInfo](c.path(dirLayers, digest, layerMeta))
+	info, err := readJSON[layerInfo](c.path(dirLayers, digest, layerMeta))
+	if err == nil && info.DiffID == "" {
+		err = fmt.Errorf("layer %s has not been verified", digest)
+	}
+	return info, err
 }
 
 func (c *Cache) path(elem ...string) string { return filepath.Join(c.cfg.Dir, filepath.Join(elem...)) }

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -35,8 +36,8 @@ func TestGet_FullDisk(t *testing.T) {
 
 	f.inUse[first.Digest] = true
 	_, err := f.Get(t.Context(), second, anonymous)
-	if !errors.Is(err, errcode.Exhausted) || !errcode.HasReason(err, ReasonImageTooLarge) || !strings.Contains(err.Error(), second.Image) {
-		t.Errorf("Get = %v, want %s and the image's name", err, ReasonImageTooLarge)
+	if !errors.Is(err, errcode.Exhausted) || !errcode.HasReason(err, image.ReasonTooLarge) || !strings.Contains(err.Error(), second.Image) {
+		t.Errorf("Get = %v, want %s and the image's name", err, image.ReasonTooLarge)
 	}
 	f.wantEntries(f.path(dirTemp), 0)
 	f.wantEntries(f.path(dirLayers), 1)

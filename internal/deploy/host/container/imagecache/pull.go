@@ -9,14 +9,15 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"time"
 
-	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
@@ -48,9 +49,6 @@ func (c *Cache) pull(ref service.Container, credentials CredentialsFunc) error {
 	return err
 }
 
-// ReasonImageTooLarge is the reason of the error for an image that does not fit on the disk.
-const ReasonImageTooLarge = "ImageTooLarge"
-
 // tooLargeError describes a pull that filled the disk, after its files have been deleted.
 func (c *Cache) tooLargeError(cause error) error {
 	space := "the free disk space"
@@ -59,7 +57,7 @@ func (c *Cache) tooLargeError(cause error) error {
 	}
 	err := errcode.New(errcode.Exhausted, "free up disk space for "+c.cfg.Dir,
 		"the unpacked image does not fit in %s: %s", space, cause.Error())
-	err.Reason = ReasonImageTooLarge
+	err.Reason = image.ReasonTooLarge
 	return err
 }
 
@@ -84,11 +82,15 @@ func (c *Cache) download(ref service.Container, credentials CredentialsFunc) err
 	// Share downloads only within one registry and account, so that a failing one affects no other.
 	registry, _, _ := strings.Cut(ref.Image, "/")
 	source := registry + " " + ref.PullSecret + " "
+	var unpacked atomic.Int64 // bytes in the layers that are complete
 	var group errgroup.Group
 	group.SetLimit(parallelLayers)
 	for i, digest := range rec.Layers {
 		group.Go(func() error {
-			_, err, _ := c.layerPulls.Do(source+digest, func() (any, error) { return nil, c.addLayer(digest, layers[i], abort) })
+			info, err, _ := c.layerPulls.Do(fmt.Sprint(source, layers[i].layerSpec), func() (any, error) {
+				return c.addLayer(digest, layers[i], max(c.cfg.MaxBytes, DefaultMaxBytes)-unpacked.Load(), abort)
+			})
+			unpacked.Add(info.(layerInfo).Bytes)
 			if err != nil {
 				return fmt.Errorf("layer %.19s: %w", digest, cmp.Or(context.Cause(ctx), err))
 			}
@@ -101,8 +103,14 @@ func (c *Cache) download(ref service.Container, credentials CredentialsFunc) err
 	return writeJSON(c.path(dirImages, ref.Digest), rec)
 }
 
+// remoteLayer is a layer in a registry.
+type remoteLayer struct {
+	layerSpec
+	open func() (io.ReadCloser, error) // returns the blob
+}
+
 // fetchManifest returns an image's record, and its layers in the same order.
-func (c *Cache) fetchManifest(ctx context.Context, ref service.Container, credentials CredentialsFunc) (*record, []v1.Layer, error) {
+func (c *Cache) fetchManifest(ctx context.Context, ref service.Container, credentials CredentialsFunc) (*record, []remoteLayer, error) {
 	creds, err := credentials(ctx)
 	if err != nil {
 		return nil, nil, err
@@ -112,42 +120,48 @@ func (c *Cache) fetchManifest(ctx context.Context, ref service.Container, creden
 		return nil, nil, err
 	}
 	config, configErr := img.ConfigFile()
-	layers, err := img.Layers()
+	manifest, err := img.Manifest()
 	if err := cmp.Or(configErr, err); err != nil {
 		return nil, nil, err
 	}
-	if len(layers) == 0 || len(layers) > maxLayers {
-		return nil, nil, errcode.New(errcode.Invalid, "", "it has %d layers, but must have 1 to %d", len(layers), maxLayers)
+	switch n := len(manifest.Layers); {
+	case n == 0 || n > maxLayers:
+		return nil, nil, errcode.New(errcode.Invalid, "", "it has %d layers, but must have 1 to %d", n, maxLayers)
+	case n != len(config.RootFS.DiffIDs):
+		return nil, nil, image.Corrupt(errcode.Invalid, "it has %d layers, but %d diff IDs", n, len(config.RootFS.DiffIDs))
 	}
 	rec := &record{Config: config.Config}
-	for _, layer := range layers {
-		digest, err := layer.Digest()
+	var layers []remoteLayer
+	for i, desc := range manifest.Layers {
+		layer, err := img.LayerByDigest(desc.Digest)
 		if err != nil {
 			return nil, nil, err
 		}
-		rec.Layers = append(rec.Layers, digest.String())
+		layers = append(layers, remoteLayer{layerSpec{desc.Digest, desc.Size, config.RootFS.DiffIDs[i]}, layer.Compressed})
+		rec.Layers = append(rec.Layers, desc.Digest.String())
 	}
 	return rec, layers, nil
 }
 
-// addLayer downloads and unpacks a layer unless it is cached. It calls abort if the download stalls.
-func (c *Cache) addLayer(digest string, layer v1.Layer, abort func()) error {
-	if _, err := c.layerInfo(digest); err == nil {
-		return nil
+// addLayer downloads, unpacks and verifies a layer of at most limit bytes, unless it is cached. It calls
+// abort if the download stalls.
+func (c *Cache) addLayer(digest string, layer remoteLayer, limit int64, abort func()) (layerInfo, error) {
+	if info, err := c.layerInfo(digest); err == nil {
+		return info, layer.checkDiffID(info.DiffID)
 	}
 	tmp, err := os.MkdirTemp(c.path(dirTemp), "")
 	if err != nil {
-		return err
+		return layerInfo{}, err
 	}
 	defer c.discard(tmp)
-	info, err := c.extract(layer, filepath.Join(tmp, layerFS), abort)
+	info, err := c.extract(layer, filepath.Join(tmp, layerFS), limit, abort)
 	if err != nil {
-		return err
+		return layerInfo{}, err
 	}
 	if err := cmp.Or(writeJSON(filepath.Join(tmp, layerMeta), info), c.syncFS(tmp)); err != nil {
-		return err
+		return layerInfo{}, err
 	}
-	return c.installLayer(digest, tmp)
+	return info, c.installLayer(digest, tmp)
 }
 
 // installLayer moves a complete layer into place, unless another download has done so.
@@ -161,31 +175,37 @@ func (c *Cache) installLayer(digest, tmp string) error {
 	return cmp.Or(os.Rename(tmp, c.path(dirLayers, digest)), fsutil.SyncDir(c.path(dirLayers)))
 }
 
-func (c *Cache) extract(layer v1.Layer, dir string, abort func()) (layerInfo, error) {
+func (c *Cache) extract(layer remoteLayer, dir string, limit int64, abort func()) (info layerInfo, _ error) {
+	if layer.Size < 0 || layer.Size > limit { // the library takes -1 for any size
+		return info, errAboveLimit
+	}
 	timer := time.AfterFunc(stallTimeout, abort)
 	defer timer.Stop()
-	body, err := layer.Uncompressed()
+	blob, err := layer.open()
 	if err != nil {
-		return layerInfo{}, errcode.Wrap(errcode.Unavailable, "", err)
+		return info, errcode.Wrap(errcode.Unavailable, "", err)
 	}
-	defer body.Close()
-	req := unpackRequest{Dir: dir, IDs: c.cfg.IDs, UserXattr: c.cfg.IDs.UserXattr()}
-	return unpack.Call(c.ctx, c.cfg.IDs, req, userns.Stdio{In: layerReader{body, timer}})
+	defer blob.Close()
+	req := unpackRequest{
+		Dir: dir, IDs: c.cfg.IDs, UserXattr: c.cfg.IDs.UserXattr(), MaxBytes: limit, MinFreeBytes: c.cfg.MinFreeBytes / 2,
+	}
+	err = layer.read(stallReader{blob, timer}, limit, func(archive io.Reader) (err error) {
+		info, err = unpack.Call(c.ctx, c.cfg.IDs, req, userns.Stdio{In: archive})
+		return err
+	})
+	info.DiffID = layer.DiffID.String()
+	return info, err
 }
 
-// layerReader resets a stall timer at each read, and marks read errors as retryable.
-type layerReader struct {
+// stallReader resets a timer at each read.
+type stallReader struct {
 	body  io.Reader
 	stall *time.Timer
 }
 
-func (r layerReader) Read(p []byte) (int, error) {
+func (r stallReader) Read(p []byte) (int, error) {
 	r.stall.Reset(stallTimeout)
-	n, err := r.body.Read(p)
-	if !errors.Is(err, io.EOF) {
-		err = errcode.Wrap(errcode.Unavailable, "", err)
-	}
-	return n, err
+	return r.body.Read(p)
 }
 
 // syncFS flushes the file system that contains dir, which is much faster than syncing each file.

@@ -28,11 +28,15 @@ type unpackRequest struct {
 	Dir       string
 	IDs       userns.Mapping // files with other owners go to root
 	UserXattr bool           // see [userns.Mapping.UserXattr]
+	// MaxBytes limits the layer's size, and MinFreeBytes is the disk space that it must leave.
+	MaxBytes, MinFreeBytes int64
 }
 
 // layerInfo describes an unpacked layer.
 type layerInfo struct {
 	Bytes int64 `json:"bytes"`
+	// DiffID is the digest of the uncompressed archive.
+	DiffID string `json:"diff_id"`
 	// Opaque is true if the layer hides all layers below it, which overlayfs cannot represent.
 	Opaque bool `json:"opaque,omitempty"`
 	// ImplicitDirs is described at [Image.ImplicitDirs].
@@ -61,8 +65,7 @@ func unpackLayer(req unpackRequest, archive io.Reader) (info layerInfo, err erro
 		switch {
 		case errors.Is(err, io.EOF):
 			info.ImplicitDirs = dirs.implicit()
-			_, err = io.Copy(io.Discard, archive) // the sender verifies the digest at the end of the stream
-			return info, err
+			return info, nil
 		case err != nil:
 			return info, errcode.New(errcode.Invalid, "", "invalid archive: %w", err)
 		case escapes(hdr.Name) || hdr.Typeflag == tar.TypeLink && escapes(hdr.Linkname):
@@ -72,13 +75,29 @@ func unpackLayer(req unpackRequest, archive io.Reader) (info layerInfo, err erro
 		case !req.IDs.Contains(hdr.Uid, hdr.Gid):
 			hdr.Uid, hdr.Gid = 0, 0
 		}
-		info.Bytes += (hdr.Size/blockSize + 1) * blockSize
+		if err := req.checkRoom(info.Bytes, hdr.Size); err != nil {
+			return info, err
+		}
+		info.Bytes += (max(hdr.Size, 0)/blockSize + 1) * blockSize
 		info.Opaque = info.Opaque || path.Join("/", hdr.Name) == "/"+opaqueWhiteout
 		if err := extractor.UnpackEntry(root, hdr, entries); err != nil {
 			return info, extractError(hdr, err)
 		}
-		dirs.add(hdr)
+		info.Bytes += dirs.add(hdr) * blockSize
 	}
+}
+
+// checkRoom returns an error unless a file of the given size may follow the used bytes. It relies on the
+// entry's header, because a sparse file takes no space in the archive.
+func (req unpackRequest) checkRoom(used, size int64) error {
+	if size > req.MaxBytes-used {
+		return errAboveLimit
+	}
+	var disk syscall.Statfs_t
+	if syscall.Statfs("/", &disk) == nil && disk.Blocks > 0 && int64(disk.Bavail)*disk.Bsize-size < req.MinFreeBytes {
+		return syscall.ENOSPC
+	}
+	return nil
 }
 
 func extractError(hdr *tar.Header, err error) error {
@@ -92,17 +111,20 @@ func extractError(hdr *tar.Header, err error) error {
 // dirSet records, for each directory in an archive, whether it has an entry of its own.
 type dirSet map[string]bool
 
-func (s dirSet) add(hdr *tar.Header) {
+// add records an entry, and returns the number of new directories that it implies.
+func (s dirSet) add(hdr *tar.Header) (implied int64) {
 	name := path.Join("/", hdr.Name)
 	if hdr.Typeflag == tar.TypeDir {
 		s[name] = true
 	}
 	for dir := path.Dir(name); dir != "/"; dir = path.Dir(dir) {
 		if _, seen := s[dir]; seen {
-			return
+			break
 		}
 		s[dir] = false
+		implied++
 	}
+	return implied
 }
 
 func (s dirSet) implicit() []string {

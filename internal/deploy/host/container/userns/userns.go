@@ -37,8 +37,7 @@ type Stdio struct {
 
 type response[Result any] struct {
 	Result Result
-	Error  string
-	Code   errcode.Code
+	Error  *errcode.Error
 }
 
 // Serve runs the function and exits if this process was started by [Func.Call], and otherwise returns.
@@ -57,17 +56,19 @@ func (f Func[Arg, Result]) Serve() {
 		res.Result, err = f.Body(arg, bufio.NewReader(io.MultiReader(in.Buffered(), os.Stdin)))
 	}
 	if err != nil {
-		res.Error, res.Code = err.Error(), errcode.CodeOf(err)
+		res.Error = &errcode.Error{
+			Code: errcode.CodeOf(err), Message: err.Error(), Hint: errcode.HintOf(err), Reason: errcode.ReasonOf(err),
+		}
 	}
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
-		res.Code = errcode.Exhausted
+		res.Error.Code = errcode.Exhausted
 	}
 	_ = json.NewEncoder(os.NewFile(resultFD, "result")).Encode(res) // fails only if the parent is gone
 	syscall.Exit(0)                                                 // os.Exit sleeps under the race detector
 }
 
-// Call runs the function in a new process and returns its result. An error keeps its [errcode.Code],
-// and a full disk is [errcode.Exhausted].
+// Call runs the function in a new process and returns its result. An error keeps its code, hint and
+// reason, and a full disk is [errcode.Exhausted].
 func (f Func[Arg, Result]) Call(ctx context.Context, ids Mapping, arg Arg, stdio Stdio) (Result, error) {
 	var res response[Result]
 	request, err := json.Marshal(arg)
@@ -98,8 +99,8 @@ func (f Func[Arg, Result]) Call(ctx context.Context, ids Mapping, arg Arg, stdio
 		return res.Result, inputErr
 	case resultErr != nil:
 		return res.Result, fmt.Errorf("%s failed: %w", f.Name, cmp.Or(waitErr, resultErr))
-	case res.Error != "":
-		return res.Result, errcode.New(res.Code, "", "%s", res.Error)
+	case res.Error != nil:
+		return res.Result, res.Error
 	}
 	return res.Result, nil
 }
