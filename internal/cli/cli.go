@@ -157,7 +157,7 @@ type sourceCmd struct {
 	List     sourceListCmd     `cmd:"" default:"1" help:"List Kubernetes and AWS sources with their lag and problems."`
 	Remove   sourceRemoveCmd   `cmd:"" help:"Remove a source and deregister its instances."`
 	Share    sourceShareCmd    `cmd:"" help:"Declare the sources that together provide one service."`
-	Unshare  sourceUnshareCmd  `cmd:"" help:"Delete the declaration of a service's sources."`
+	Unshare  sourceUnshareCmd  `cmd:"" help:"Delete the declaration of a service's sources, or free a name that has no instances."`
 	Register sourceRegisterCmd `cmd:"" help:"Register an external instance for as long as this command runs."`
 	Static   staticCmd         `cmd:"" help:"Manage services with a fixed list of endpoints."`
 	Diff     sourceDiffCmd     `cmd:"" help:"Check that discovery matches the instances that all sources report; exit 1 if not."`

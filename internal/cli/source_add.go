@@ -148,7 +148,7 @@ func (*sourceListCmd) Run(c *invocation, cl *client) error {
 		}
 		if len(rows) > 0 {
 			c.out.line("")
-			c.out.printTable("SERVICE DECLARED-SOURCES", rows)
+			c.out.printTable("SERVICE BOUND-TO", rows)
 		}
 	})
 }
@@ -201,7 +201,7 @@ func (cmd *sourceRemoveCmd) Run(c *invocation, cl *client) error {
 
 type sourceShareCmd struct {
 	Name    string   `arg:"" noun:"service" help:"Name of the service."`
-	Sources []string `arg:"" help:"All sources that may provide its instances."`
+	Sources []string `arg:"" help:"All sources that may provide its instances, as SOURCE or SOURCE/NAMESPACE."`
 }
 
 func (cmd *sourceShareCmd) Run(c *invocation, cl *client) error {
@@ -217,6 +217,6 @@ type sourceUnshareCmd struct {
 
 func (cmd *sourceUnshareCmd) Run(c *invocation, cl *client) error {
 	return callAndPrint(c, cl.SetServiceSources, &fairleadv1.SetServiceSourcesRequest{Service: cmd.Name}, func(*fairleadv1.SetServiceSourcesResponse) {
-		c.out.line("%s has no declared sources. Its name belongs to the source that reports it first.", cmd.Name)
+		c.out.line("%s has no declared sources. Its name stays with the source of its instances, or is free if it has none.", cmd.Name)
 	})
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/remote"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
@@ -44,7 +45,7 @@ func (c *fakeCluster) Run(ctx context.Context, r orchestrator.Reporter) {
 		} else if c.listings++; c.pods == nil {
 			r.Replace(nil)
 		} else {
-			r.Replace(map[string]orchestrator.Service{"web": {Instances: c.pods}})
+			r.Replace(map[string]orchestrator.Service{"web": serviceOf(c.pods)})
 		}
 		c.mu.Unlock()
 		select {
@@ -66,15 +67,37 @@ func (c *fakeCluster) set(down bool, pods []orchestrator.Instance) {
 func (c *fakeCluster) event(pods []orchestrator.Instance, stopped ...string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.reporter.Update("web", orchestrator.Service{Instances: pods, Stopped: stopped})
+	c.reporter.Update("web", serviceOf(pods, stopped...))
 }
 
-// pods returns ready pods. The suffix "!" makes one unready, and "-" terminating.
+// declare changes the cluster's state with an event. No pods means that the service is deleted.
+func (c *fakeCluster) declare(podNames string) {
+	c.set(false, pods(podNames))
+	if podNames == "" {
+		c.reporter.Delete("web")
+	} else {
+		c.event(pods(podNames))
+	}
+}
+
+func serviceOf(pods []orchestrator.Instance, stopped ...string) orchestrator.Service {
+	s := orchestrator.Service{Instances: pods, Stopped: stopped}
+	for _, p := range pods {
+		if p.Namespace != "" && !slices.Contains(s.Namespaces, p.Namespace) {
+			s.Namespaces = append(s.Namespaces, p.Namespace)
+		}
+	}
+	return s
+}
+
+// pods returns ready pods. The suffix "!" makes one unready, and "-" terminating. The pod
+// NAME.NAMESPACE is in a namespace.
 func pods(names string) (out []orchestrator.Instance) {
 	for _, word := range strings.Fields(names) {
 		name := strings.TrimRight(word, "!-")
+		_, namespace, _ := strings.Cut(name, ".")
 		out = append(out, orchestrator.Instance{
-			Key: name, Workload: name, Name: name, Address: name + ":80",
+			Key: name, Workload: name, Namespace: namespace, Name: name, Address: name + ":80",
 			Ready: name == word, Terminating: strings.HasSuffix(word, "-"),
 		})
 	}
@@ -93,6 +116,9 @@ func (f *clusterFixture) add(name, podNames string) {
 	f.t.Helper()
 	f.clusters[name].set(false, pods(podNames))
 	spec := &pb.SourceSpec{Type: &pb.SourceSpec_Ecs{Ecs: &pb.ECSSource{Cluster: name}}}
+	if name == "k" {
+		spec.Type = &pb.SourceSpec_Kubernetes{Kubernetes: &pb.KubernetesSource{Context: name}}
+	}
 	if _, err := f.manager.SetSource(f.t.Context(), name, spec, orchestrator.WriteOptions{}); err != nil {
 		f.t.Fatal(err)
 	}
@@ -101,6 +127,13 @@ func (f *clusterFixture) add(name, podNames string) {
 func (f *clusterFixture) share(sources ...string) error {
 	_, err := f.manager.SetServiceSources(f.t.Context(), "web", sources, orchestrator.WriteOptions{})
 	return err
+}
+
+func (f *clusterFixture) mustShare(sources ...string) {
+	f.t.Helper()
+	if err := f.share(sources...); err != nil {
+		f.t.Fatal(err)
+	}
 }
 
 // expect waits, and then checks which pods are in rotation.
@@ -210,7 +243,7 @@ func TestOrchestrator(t *testing.T) {
 			f.expect(settle, "b1")
 			f.expectProblems("a:NameCollision")
 		},
-		"NameIsReservedWhileItHasInstances": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+		"NameIsReservedUntilAnOperatorFreesIt": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
 			declare := func() error {
 				_, err := static.Declare(t.Context(), f.store, "web", []static.Endpoint{{Address: "s1:80"}})
 				return err
@@ -226,11 +259,87 @@ func TestOrchestrator(t *testing.T) {
 				t.Error("the view does not tell clients to drop their endpoints")
 			}
 			f.expect(10*time.Second, "")
+			if err := declare(); !errors.Is(err, ownership.ErrTaken) {
+				t.Fatalf("taking the name of a removed source: %v", err)
+			}
+			f.mustShare()
 			if err := declare(); err != nil {
 				t.Fatal(err)
 			}
 			f.add("a", all)
 			f.expect(settle, "s1")
+			f.expectProblems("a:NameCollision")
+
+			if _, err := static.Declare(t.Context(), f.store, "web", nil); err != nil {
+				t.Fatal(err)
+			}
+			f.restart()
+			f.expect(time.Minute, "")
+			f.expectProblems("a:NameCollision")
+			f.mustShare("a")
+			f.expect(settle, all)
+		},
+		"NameStaysWithASourceThatStopsReportingIt": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			f.add("0b", "b1")
+			a.declare("")
+			f.expect(time.Hour, "")
+			f.restart()
+			f.expect(time.Minute, "")
+			f.expectProblems("0b:NameCollision")
+			a.declare("a5")
+			f.expect(settle, "a5")
+			f.mustShare() // frees nothing while there are instances
+			a.declare("")
+			f.expect(time.Minute, "")
+			f.mustShare()
+			f.expect(settle, "b1")
+		},
+		"NameStaysWithItsNamespace": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			a.declare("")
+			f.expect(time.Minute, "")
+			f.mustShare()
+			k := f.clusters["k"]
+			f.add("k", "p1.prod s1.staging")
+			f.expect(settle, "p1.prod")
+			k.declare("s1.staging")
+			f.expect(time.Hour, "")
+			f.restart()
+			f.expect(settle, "")
+			f.mustShare("k", "a")
+			f.expect(time.Minute, "")
+			k.declare("s1.staging p2.prod")
+			f.expect(settle, "p2.prod")
+			f.expectProblems("k:NameCollision")
+			for _, origins := range [][]string{{"k/staging"}, {"k", "a/prod"}, {"k", "k/"}} {
+				if err := f.share(origins...); !errors.Is(err, errcode.Invalid) {
+					t.Errorf("declaring %v: %v", origins, err)
+				}
+			}
+			f.mustShare("k/prod", "k/staging")
+			f.expect(settle, "p2.prod s1.staging")
+			f.expectProblems("")
+			f.mustShare("k/staging")
+			f.expect(settle, "s1.staging")
+			f.mustShare()
+			k.declare("p2.prod")
+			f.expect(time.Minute, "")
+			f.mustShare("k/prod")
+			f.expect(settle, "p2.prod")
+		},
+		"SourceDoesNotInheritARegisteredName": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			a.declare("")
+			f.expect(time.Minute, "")
+			f.mustShare()
+			registered, err := ownership.Claim(t.Context(), f.store, "web", ownership.Lease)
+			for _, w := range []store.Write{registered, ownership.Release("web")} {
+				var tx records.Tx
+				if tx.Add(w); err != nil || tx.Commit(t.Context(), f.store) != nil {
+					t.Fatal("cannot change the owner", err)
+				}
+				f.expect(settle, "")
+			}
+			a.declare(all)
+			f.expect(time.Minute, "")
 			f.expectProblems("a:NameCollision")
 		},
 		"UpdateMustListTheCurrentInstances": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
@@ -317,11 +426,11 @@ func TestOrchestrator(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withFixture(t, func(r *fixture) {
-				f := &clusterFixture{fixture: r, clusters: map[string]*fakeCluster{"a": {}, "0b": {}}}
+				f := &clusterFixture{fixture: r, clusters: map[string]*fakeCluster{"a": {}, "0b": {}, "k": {}}}
 				f.manager = orchestrator.New(orchestrator.Config{
 					Records: orchestrator.Records{Store: r.store},
 					NewProvider: func(spec *pb.SourceSpec, _ *slog.Logger) (orchestrator.Provider, error) {
-						return f.clusters[spec.GetEcs().GetCluster()], nil
+						return f.clusters[spec.GetEcs().GetCluster()+spec.GetKubernetes().GetContext()], nil
 					},
 					StaleCallers: func(service string, ids []string) routing.StaleCallers {
 						if e, _ := f.leader.View(service).Endpoint(ids[0]); e.InRotation() {

@@ -1,6 +1,7 @@
 // Package ownership ensures that a service gets its instances from only one source: deployment on
 // hosts, registration, a static list or orchestrators. A source claims the name in the commit that writes
-// its first record of the service, and releases the name when it deletes the last.
+// its first record of the service, and releases the name when it deletes the last. Orchestrators keep a
+// name until an operator releases it.
 package ownership
 
 import (
@@ -62,6 +63,11 @@ func Claim(ctx context.Context, st store.Store, service, source string) (store.W
 	}
 	if found && r.Source == Host && source == Job {
 		return store.Write{}, errcode.New(errcode.Invalid, "choose another name", "%s %w as a service or worker pool", service, ErrTaken)
+	}
+	if found && r.Source == Orchestrator && source != Orchestrator {
+		return store.Write{}, errcode.New(errcode.Invalid,
+			"choose another name; or, once it has no instances, free the name with: fairlead source unshare "+service,
+			"%s %w as a discovered service", service, ErrTaken)
 	}
 	if found && r.Source != source {
 		return store.Write{}, errcode.New(errcode.Invalid, "choose another name; to list the names in use, run: fairlead get",

@@ -213,10 +213,9 @@ func testNamespaces(t *testing.T, c *kubetest.Cluster) {
 	kubeconfig := c.KubeconfigFor("default", "limited")
 	startProvider(t, &pb.KubernetesSource{KubeconfigPath: kubeconfig}).awaitProblem(t, "", remote.PermissionDenied)
 	r := startProvider(t, &pb.KubernetesSource{KubeconfigPath: kubeconfig, Namespaces: []string{"second", "first"}})
-	r.awaitProblem(t, "Service second/shared", remote.NameCollision)
-	r.awaitCount(t, "shared", 1)
-	if got := r.Registered(); len(got) != 1 || got["shared"][0].Name != "first/shared" {
-		t.Errorf("got %v, want only first/shared", got)
+	r.awaitCount(t, "shared", 2)
+	if got := r.Registered(); len(got) != 1 || got["shared"][0].Namespace == got["shared"][1].Namespace {
+		t.Errorf("got %v, want first/shared and second/shared", got)
 	}
 }
 

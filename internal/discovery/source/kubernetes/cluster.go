@@ -11,7 +11,6 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
-	"github.com/fairlead-platform/fairlead/internal/platform/remote"
 )
 
 // cluster turns a cluster's objects into reports. It is not safe for concurrent use.
@@ -31,12 +30,11 @@ type cluster struct {
 
 // group holds the Services that are annotated with the same name.
 type group struct {
-	name      string
-	services  []*service // oldest first
-	namespace string     // the one whose Services provide the instances
-	pods      []types.UID
-	stopped   []string               // pods deleted since the last report
-	members   map[types.UID][]member // as last reported, by Service
+	name     string
+	services []*service // oldest first
+	pods     []types.UID
+	stopped  []string               // pods deleted since the last report
+	members  map[types.UID][]member // as last reported, by Service
 }
 
 // member is an endpoint with its selected port.
@@ -79,8 +77,8 @@ func (c *cluster) replace(listing []change) {
 	c.reporter.Replace(all)
 }
 
-// resume recovers an earlier leader's decisions from the instances that it registered: the namespace
-// that has each name, and the last valid annotations of Services whose annotations are invalid.
+// resume recovers an earlier leader's decisions from the instances that it registered: the last valid
+// annotations of Services whose annotations are invalid.
 func (c *cluster) resume(registered map[string][]orchestrator.Instance) {
 	type location struct{ namespace, address string }
 	names := map[location][]string{}
@@ -113,11 +111,6 @@ func (c *cluster) resume(registered map[string][]orchestrator.Instance) {
 			resumed.name, resumed.port = name, port
 			c.setService(key, nil)
 			c.setService(key, &resumed)
-		}
-	}
-	for name, instances := range registered {
-		if g := c.groups[name]; g != nil && len(instances) > 0 {
-			g.namespace = namespaceOf(instances[0])
 		}
 	}
 }
@@ -230,18 +223,14 @@ func (c *cluster) build(g *group) (result orchestrator.Service, exists bool) {
 		delete(c.groups, g.name)
 		return result, false
 	}
-	// A namespace keeps the name even if an older Service is annotated later.
-	owner := g.services[max(0, slices.IndexFunc(g.services, func(s *service) bool { return s.key.Namespace == g.namespace }))]
 	previous := g.members
 	result.Stopped = g.stopped
-	g.namespace, g.members, g.pods, g.stopped = owner.key.Namespace, map[types.UID][]member{}, g.pods[:0], nil
+	g.members, g.pods, g.stopped = map[types.UID][]member{}, g.pods[:0], nil
 
 	instances := map[string]orchestrator.Instance{}
 	for _, s := range g.services {
-		if s.key.Namespace != g.namespace {
-			c.reporter.SetProblem(subject(s.key), remote.Errorf(remote.NameCollision, annotateCommand(s.key, serviceAnnotation+"=OTHER-NAME"),
-				"the name %s belongs to Service %s", g.name, owner.key))
-			continue
+		if !slices.Contains(result.Namespaces, s.key.Namespace) {
+			result.Namespaces = append(result.Namespaces, s.key.Namespace)
 		}
 		c.reporter.SetProblem(subject(s.key), s.problem)
 		g.members[s.uid] = c.members(s, previous[s.uid])
@@ -297,7 +286,8 @@ func (c *cluster) members(s *service, previous []member) []member {
 // instance returns false if the member's pod is gone or has not been received yet.
 func (c *cluster) instance(s *service, m member) (orchestrator.Instance, bool) {
 	in := orchestrator.Instance{
-		Address: netip.AddrPortFrom(m.ip, m.port).String(), Zone: m.zone.Value(), Ready: m.ready, Terminating: m.terminating,
+		Namespace: s.key.Namespace, Address: netip.AddrPortFrom(m.ip, m.port).String(),
+		Zone: m.zone.Value(), Ready: m.ready, Terminating: m.terminating,
 	}
 	if m.pod == "" {
 		in.Key, in.Name = string(s.uid)+"/"+in.Address, s.key.Namespace+"/"+m.ip.String()

@@ -130,20 +130,17 @@ func TestCluster_Scripts(t *testing.T) {
 			service shop/canary name=web app=canary
 			slice shop/canary-1 endpoints=b,c
 			=> web[a/0/8080 b/0/8080 c/0/8080]`,
-		"another namespace cannot take a name": `
+		"namespaces are reported oldest first": `
 			pod other/x
 			slice other/web-1 endpoints=x
 			service other/web name=web age=9
-			=> web[a/0/8080 b/0/8080] other/web:NameCollision
+			namespaces other shop
+			=> web[a/0/8080 b/0/8080 x/0/8080]
+			service other/web name=web age=1
 			failover
-			=> web[a/0/8080 b/0/8080] other/web:NameCollision
+			namespaces shop other
 			service shop/web deleted
-			=> web[x/0/8080]`,
-		"the older Service gets a new name": `
-			unwatched service shop/web name=store age=2
-			unwatched service other/web name=store age=1
-			list
-			=> store[a/0/8080 b/0/8080] other/web:NameCollision`,
+			namespaces other`,
 		"a listing confirms no exit": `
 			unwatched pod shop/a deleted
 			list
@@ -171,6 +168,10 @@ func runScript(t *testing.T, script string) (*cluster, *recorder) {
 		case "addresses":
 			if all := r.services["web"].Instances; all[0].Address+" "+all[1].Address != rest {
 				t.Fatalf("got %v, want %s", all, rest)
+			}
+		case "namespaces":
+			if got := strings.Join(r.services["web"].Namespaces, " "); got != rest {
+				t.Fatalf("got namespaces %s, want %s", got, rest)
 			}
 		case "failover":
 			c = newCluster(r)
@@ -284,7 +285,7 @@ func TestCluster_EventsAffectOnlyTheirService(t *testing.T) {
 	if r.updates != 0 {
 		t.Errorf("got %d updates for irrelevant events", r.updates)
 	}
-	want := orchestrator.Instance{Key: "a/0/8080", Workload: "a", Name: "shop/a", Address: "10.0.0.97:8080", Zone: "zone-a", Revision: "v1", Ready: true}
+	want := orchestrator.Instance{Key: "a/0/8080", Workload: "a", Namespace: "shop", Name: "shop/a", Address: "10.0.0.97:8080", Zone: "zone-a", Revision: "v1", Ready: true}
 	if got := r.services["web"].Instances[0]; got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}

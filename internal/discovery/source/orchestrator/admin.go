@@ -84,7 +84,7 @@ func (m *Manager) SetSource(ctx context.Context, name string, spec *pb.SourceSpe
 }
 
 // DeleteSource deletes a source, which deregisters its instances. Without force, it refuses to remove
-// a service's last instances.
+// a service's last instances. Its names stay bound to it.
 func (m *Manager) DeleteSource(ctx context.Context, name string, force bool) error {
 	t, err := m.leading()
 	if err != nil {
@@ -99,7 +99,7 @@ func (m *Manager) DeleteSource(ctx context.Context, name string, force bool) err
 	}
 	var emptied []string
 	for service, providers := range t.providers() {
-		if slices.Equal(providers, []string{name}) {
+		if !slices.ContainsFunc(providers, func(origin string) bool { return sourceOfOrigin(origin) != name }) {
 			emptied = append(emptied, service)
 		}
 	}
@@ -112,8 +112,9 @@ func (m *Manager) DeleteSource(ctx context.Context, name string, force bool) err
 	return m.commit(ctx, &tx)
 }
 
-// SetServiceSources declares which sources may provide a service. The instances of other sources are
-// deregistered. An empty list deletes the declaration.
+// SetServiceSources binds a service's name to sources, each written SOURCE or SOURCE/NAMESPACE. The
+// instances of others are deregistered. An empty list deletes the declaration: the name stays bound to
+// the origin of its instances or, if it has none, becomes free.
 func (m *Manager) SetServiceSources(ctx context.Context, service string, sources []string, opts WriteOptions) (Result, error) {
 	if err := naming.CheckServiceName(service); err != nil {
 		return "", err
@@ -130,16 +131,14 @@ func (m *Manager) SetServiceSources(ctx context.Context, service string, sources
 	if err != nil {
 		return "", err
 	}
+	for _, origin := range sources {
+		if err := m.checkOrigin(ctx, origin, opts.DryRun || old.hasSource(sourceOfOrigin(origin))); err != nil {
+			return "", err
+		}
+	}
 	next, result, err := redeclare(old, service, sources, t.providers()[service])
 	if err != nil || result == Unchanged || opts.DryRun {
 		return result, err
-	}
-	for _, name := range sources {
-		if _, _, found, err := records.Get[sourceRecord](ctx, m.cfg.Store, kindSource, name); err != nil {
-			return "", err
-		} else if !found && !slices.Contains(old.Sources, name) {
-			return "", errcode.Wrap(errcode.Invalid, "add it first with: fairlead source add", errNoSource(name))
-		}
 	}
 	var tx records.Tx
 	tx.Put(kindClaim, service, version, next)
@@ -147,26 +146,23 @@ func (m *Manager) SetServiceSources(ctx context.Context, service string, sources
 	return result, m.commit(ctx, &tx)
 }
 
-// redeclare returns the claim that replaces old. providers are the sources that have instances now.
-func redeclare(old claim, service string, sources, providers []string) (claim, Result, error) {
-	next := claim{Service: service, Sources: slices.Compact(slices.Sorted(slices.Values(sources))), Declared: len(sources) > 0}
-	listed := func(name string) bool { return slices.Contains(sources, name) }
-	switch {
-	case !next.Declared && !old.Declared, old.Declared && slices.Equal(old.Sources, next.Sources):
-		return old, Unchanged, nil
-	case !next.Declared && len(providers) > 1:
-		return old, "", errcode.New(errcode.Invalid, "first keep only one, with: fairlead source share "+service+" SOURCE",
-			"%s has instances from several sources: %s", service, strings.Join(providers, ", "))
-	case !next.Declared:
-		next.Sources = providers
-		return next, Deleted, nil
-	case len(providers) > 0 && !slices.ContainsFunc(providers, listed):
-		return old, "", errcode.New(errcode.Invalid, "list both the old and the new sources until the new instances are healthy",
-			"cannot remove all instances of %s, which come from %s", service, strings.Join(providers, ", "))
-	case old.Declared:
-		return next, Updated, nil
+// checkOrigin validates an origin of a declaration. Its source must exist unless mayBeMissing is set.
+func (m *Manager) checkOrigin(ctx context.Context, origin string, mayBeMissing bool) error {
+	name, namespace, hasNamespace := strings.Cut(origin, "/")
+	if !naming.IsDNSLabel(name) || hasNamespace && !naming.IsDNSLabel(namespace) {
+		return errcode.New(errcode.Invalid, "use SOURCE or SOURCE/NAMESPACE", "invalid source %q", origin)
 	}
-	return next, Created, nil
+	rec, _, found, err := records.Get[sourceRecord](ctx, m.cfg.Store, kindSource, name)
+	if err != nil || !found && mayBeMissing {
+		return err
+	}
+	if !found {
+		return errcode.Wrap(errcode.Invalid, "add it first with: fairlead source add", errNoSource(name))
+	}
+	if spec, _ := rec.publicSpec(); hasNamespace && spec.GetKubernetes() == nil {
+		return errcode.New(errcode.Invalid, "list it as "+name, "source %s has no namespaces", name)
+	}
+	return nil
 }
 
 // commit stores tx, and applies it before it returns so that the next read reflects it.
@@ -175,7 +171,9 @@ func (m *Manager) commit(ctx context.Context, tx *records.Tx) error {
 		return err
 	}
 	if t := m.term.Load(); t != nil {
-		t.reload(ctx, true)
+		if t.reload(ctx, true); t.updateClaims() {
+			t.reload(ctx, true)
+		}
 	}
 	return nil
 }

@@ -45,6 +45,9 @@ type Reporter interface {
 // Service holds the instances that one provider has for a service. It may be empty.
 type Service struct {
 	Instances []Instance
+	// Namespaces lists those that declare the service, oldest declaration first. It is empty if the
+	// orchestrator has no namespaces. Only the instances of those that are bound to the name are used.
+	Namespaces []string
 	// Stopped lists workloads that the orchestrator has confirmed to be stopped or deleted, for example
 	// by an event. Their omission from Instances needs no confirmation. So does that of an instance
 	// that was Terminating, or whose workload has a new instance.
@@ -59,6 +62,8 @@ type Instance struct {
 	// Workload is what the instance's credentials attest to: a pod's UID, an ECS task's ID or an EC2
 	// instance's ID.
 	Workload string
+	// Namespace is one of Service.Namespaces, or empty if there are none.
+	Namespace string
 	// Name is shown to operators, such as "NAMESPACE/POD".
 	Name     string
 	Address  string // IP:PORT

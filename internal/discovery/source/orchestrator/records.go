@@ -29,16 +29,6 @@ type sourceRecord struct {
 	UpdatedBy  string          `json:"updatedBy,omitempty"`
 }
 
-// claim lists the sources that may provide a service. It exists together with the ownership record
-// that reserves the service's name.
-type claim struct {
-	Service string   `json:"service"`
-	Sources []string `json:"sources"` // sorted
-	// Declared is true if an operator set Sources. Otherwise the only source was the first to report the
-	// name, and keeps it for as long as it reports it.
-	Declared bool `json:"declared,omitempty"`
-}
-
 // Records reads stored sources. It works on any replica.
 type Records struct {
 	Store   store.Store

@@ -19,10 +19,12 @@ const exitRetention = time.Minute
 
 // scope holds one source's instances of one service. The term's lock guards it.
 type scope struct {
-	service   string
-	declared  bool // the orchestrator declares the service
-	instances []Instance
-	restored  int // instances that earlier leaders registered; zero after the first listing
+	service    string
+	declared   bool       // the orchestrator declares the service
+	report     Service    // the latest, for all namespaces
+	namespaces []string   // those that are bound to the name
+	instances  []Instance // those of report that are in a bound namespace
+	restored   int        // instances that earlier leaders registered; zero after the first listing
 
 	selfReports map[string]selfReport // by instance key
 	withdrawn   map[string]time.Time  // by instance key
@@ -74,6 +76,10 @@ func (sc *scope) instancesOf(workload string) (out []Instance) {
 
 // set replaces the instances, and notes the exits that need no confirmation.
 func (sc *scope) set(next Service, declared bool) {
+	sc.report = Service{Instances: next.Instances, Namespaces: next.Namespaces}
+	if slices.ContainsFunc(next.Instances, sc.isUnbound) {
+		next.Instances = slices.DeleteFunc(slices.Clone(next.Instances), sc.isUnbound)
+	}
 	if sc.declared = declared; slices.Equal(sc.instances, next.Instances) && len(next.Stopped) == 0 {
 		return
 	}
@@ -93,6 +99,24 @@ func (sc *scope) set(next Service, declared bool) {
 		sc.urgent = sc.urgent || now == nil || now.Terminating && !old.Terminating
 	}
 	sc.instances, sc.dirty = next.Instances, true
+}
+
+func (sc *scope) isUnbound(i Instance) bool {
+	return i.Namespace != "" && !slices.Contains(sc.namespaces, i.Namespace)
+}
+
+// bind selects the namespaces whose instances are used. The removal of others needs no confirmation.
+func (sc *scope) bind(namespaces []string) {
+	if slices.Equal(sc.namespaces, namespaces) {
+		return
+	}
+	sc.namespaces = namespaces
+	for _, i := range sc.instances {
+		if sc.isUnbound(i) {
+			sc.exited[sc.id(i)] = time.Now()
+		}
+	}
+	sc.set(sc.report, sc.declared)
 }
 
 func (sc *scope) setSelfReport(sink source.Sink, i Instance, r fleet.SelfReport) {

@@ -48,7 +48,8 @@ type Problem struct {
 	Since           time.Time // zero if unknown
 }
 
-// List returns the sources, sorted by name, and the declared sources of services.
+// List returns the sources, sorted by name, and the origins of the services that are declared or that
+// no bound origin reports.
 func (m *Manager) List(ctx context.Context) (sources []Status, declarations map[string][]string, _ error) {
 	t, err := m.leading()
 	if err != nil {
@@ -62,8 +63,8 @@ func (m *Manager) List(ctx context.Context) (sources []Status, declarations map[
 	}
 	declarations = map[string][]string{}
 	for service, c := range t.claims {
-		if c.value.Declared {
-			declarations[service] = c.value.Sources
+		if len(c.value.Sources) > 0 && (c.value.Declared || !t.isReported(service)) {
+			declarations[service] = c.value.origins()
 		}
 	}
 	return t.statuses(), declarations, nil
@@ -93,10 +94,11 @@ func (t *term) statuses() (out []Status) {
 			s.Problems = append(s.Problems, Problem{Reason: reason, Remedy: remedy, Message: fmt.Sprintf("no response for %s", s.Lag.Round(time.Second))})
 		}
 		for service, sc := range w.scopes {
-			if _, owned := t.owners[service]; t.allows(name, service) {
+			if t.allows(name, service) {
 				s.Services, s.Instances = append(s.Services, service), s.Instances+sc.count()
-			} else if owned && sc.declared {
-				s.Problems = append(s.Problems, t.collision(name, service))
+			}
+			if _, ignored := t.splitOrigins(name, sc); len(ignored) > 0 && !t.needsClaim(name, sc) && !t.claims[service].value.isReleased() {
+				s.Problems = append(s.Problems, t.collision(service, ignored))
 			}
 		}
 		slices.Sort(s.Services)
@@ -106,18 +108,56 @@ func (t *term) statuses() (out []Status) {
 	return out
 }
 
-// collision describes why a source may not provide a service whose name is taken.
-func (t *term) collision(name, service string) Problem {
-	p := Problem{Reason: remote.NameCollision, Subject: service, Remedy: "change the fairlead.dev/service annotation or tag"}
-	if others := t.claims[service].value.Sources; len(others) > 0 {
-		p.Message = fmt.Sprintf("its instances are ignored because the name belongs to source %s", strings.Join(others, ", "))
-		p.Remedy = fmt.Sprintf("if it is the same service, run `fairlead source share %s %s %s`; otherwise %s",
-			service, strings.Join(others, " "), name, p.Remedy)
-	} else {
-		p.Message = fmt.Sprintf("its instances are ignored because the name belongs to a %s workload",
-			ownership.DescribeSource(t.owners[service].value.Source))
+// splitOrigins returns the origins in a source that declare a service, by whether they are bound to its name.
+func (t *term) splitOrigins(name string, sc *scope) (bound, ignored []string) {
+	if !sc.declared {
+		return nil, nil
 	}
-	return p
+	allowed := t.claims[sc.service].value.origins()
+	for _, origin := range originsOf(name, sc.report.Namespaces) {
+		if slices.Contains(allowed, origin) {
+			bound = append(bound, origin)
+		} else {
+			ignored = append(ignored, origin)
+		}
+	}
+	return bound, ignored
+}
+
+// isReported reports whether an origin that is bound to a name declares it.
+func (t *term) isReported(service string) bool {
+	for name, w := range t.watchers {
+		if sc := w.scopes[service]; sc != nil {
+			if bound, _ := t.splitOrigins(name, sc); len(bound) > 0 || sc.restored > 0 {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// collision describes why some origins may not provide a service. It cannot know which one is meant to
+// have the name, so its remedy leads with the way to rebind it.
+func (t *term) collision(service string, ignored []string) Problem {
+	c, share := t.claims[service].value, "fairlead source share "+service+" "
+	bound, move := strings.Join(c.origins(), " "), "`"+share+ignored[0]+"`"
+	cause, remedy := "belongs to "+strings.Join(c.origins(), ", "), "run "+move
+	switch owner, owned := t.owners[service]; {
+	case !owned:
+		cause = "was used by a " + ownership.DescribeSource(c.FormerOwner) + " workload"
+	case owner.value.Source != ownership.Orchestrator:
+		cause, remedy = "belongs to a "+ownership.DescribeSource(owner.value.Source)+" workload", "remove that workload and run "+move
+	case t.isReported(service):
+		remedy = "run `" + share + bound + " " + ignored[0] + "` to use both, and then " + move + " to use only it"
+	default:
+		cause += ", which does not report it now"
+	}
+	return Problem{
+		Reason: remote.NameCollision, Subject: service,
+		Message: fmt.Sprintf("the instances in %s are ignored because the name %s", strings.Join(ignored, ", "), cause),
+		Remedy: fmt.Sprintf("if %s should serve %s, %s; if it should not, remove its fairlead.dev/service annotation or tag",
+			ignored[0], service, remedy),
+	}
 }
 
 // Alerts returns the alerts about all sources.

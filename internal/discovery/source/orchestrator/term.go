@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -15,11 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
-
-// maxClaimsPerCommit limits how many service names one transaction claims or releases.
-const maxClaimsPerCommit = 50
 
 // term runs the providers during one leadership term, and passes their instances to discovery.
 type term struct {
@@ -137,54 +132,11 @@ func (t *term) logFailure(message string, err error) bool {
 	return err != nil
 }
 
-// updateClaims claims the free names that sources report, and releases those that are no longer used.
-// It reports whether it committed anything.
-func (t *term) updateClaims() bool {
-	t.storeMu.Lock()
-	defer t.storeMu.Unlock()
-	tx := t.planClaims()
-	return len(tx.Writes) > 0 && !t.logFailure("cannot claim service names", t.leader.Commit(t.ctx, tx.Writes))
-}
-
-func (t *term) planClaims() (tx records.Tx) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if !t.loaded {
-		return tx
-	}
-	hasRoom := func() bool { return len(tx.Writes) < 2*maxClaimsPerCommit }
-	used, planned := map[string]bool{}, map[string]bool{}
-	for _, name := range slices.Sorted(maps.Keys(t.watchers)) {
-		for service, sc := range t.watchers[name].scopes {
-			used[service] = used[service] || sc.listed || sc.restored > 0
-			if _, owned := t.owners[service]; !owned && sc.declared && !planned[service] && hasRoom() {
-				planned[service] = true
-				tx.Put(kindClaim, service, t.claims[service].version, claim{Service: service, Sources: []string{name}})
-				tx.Put(ownership.Kind, service, 0, ownership.Record{Service: service, Source: ownership.Orchestrator})
-				tx.Add(ownership.DeleteExport(service)) // a registered service may have left one
-			}
-		}
-	}
-	for service, c := range t.claims {
-		// A source that has not been listed may still declare the service, with no instances.
-		unknown := func(name string) bool { w := t.watchers[name]; return w != nil && !w.synced }
-		if !c.value.Declared && !used[service] && !planned[service] && !slices.ContainsFunc(c.value.Sources, unknown) && hasRoom() {
-			tx.Delete(kindClaim, service, c.version)
-			tx.Add(ownership.Release(service), ownership.DeleteExport(service))
-		}
-	}
-	return tx
-}
-
-// allows reports whether a source may provide a service's instances.
-func (t *term) allows(name, service string) bool {
-	return slices.Contains(t.claims[service].value.Sources, name)
-}
-
 // publish passes one source's instances of a service to discovery. The caller must hold mu.
 func (t *term) publish(w *watcher, sc *scope) {
 	allowed := !w.deleted && t.allows(w.name, sc.service)
-	if _, owned := t.owners[sc.service]; !owned && sc.declared {
+	sc.bind(t.claims[sc.service].value.Namespaces[w.name])
+	if t.needsClaim(w.name, sc) {
 		notify.Signal(t.wake)
 	}
 	switch {
@@ -230,16 +182,20 @@ func (t *term) refresh(isTick bool) {
 	}
 }
 
-// providers returns, by service, the sorted names of the sources that provide instances.
+// providers returns, by service, the sorted origins that provide instances.
 func (t *term) providers() map[string][]string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	out := map[string][]string{}
-	for _, name := range slices.Sorted(maps.Keys(t.watchers)) {
-		for service, sc := range t.watchers[name].scopes {
-			if sc.count() > 0 {
-				out[service] = append(out[service], name)
+	for name, w := range t.watchers {
+		for service, sc := range w.scopes {
+			if sc.count() == 0 {
+				continue
 			}
+			namespaces := slices.DeleteFunc(slices.Clone(sc.namespaces), func(namespace string) bool {
+				return sc.restored == 0 && !slices.ContainsFunc(sc.instances, func(i Instance) bool { return i.Namespace == namespace })
+			})
+			out[service] = sortedSet(append(out[service], originsOf(name, namespaces)...))
 		}
 	}
 	return out

@@ -1,0 +1,185 @@
+package orchestrator
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+// maxClaimsPerCommit limits how many service names one transaction claims or releases.
+const maxClaimsPerCommit = 50
+
+// claim binds a service's name to the origins that may provide its instances. An origin is written
+// SOURCE or SOURCE/NAMESPACE. Only an operator changes a binding: an object that is missing may be
+// about to be recreated.
+//
+// A claim with Sources exists together with the ownership record that reserves the name. One with
+// neither Sources nor FormerOwner was released by an operator, and is deleted with the last instance.
+type claim struct {
+	Service string   `json:"service"`
+	Sources []string `json:"sources"` // origins, sorted
+	// Namespaces holds the bound namespaces, by source. A source that is listed without a namespace keeps
+	// those that it has, or gets the first one that declares the service.
+	Namespaces map[string][]string `json:"namespaces,omitempty"`
+	// Declared is true if an operator set Sources. Otherwise the only source was the first to report the name.
+	Declared bool `json:"declared,omitempty"`
+	// FormerOwner is the kind of workload, such as ownership.Lease, that has or had the name. No source
+	// inherits the name when that workload is gone.
+	FormerOwner string `json:"formerOwner,omitempty"`
+}
+
+func (c claim) isReleased() bool {
+	return c.Service != "" && len(c.Sources) == 0 && c.FormerOwner == ""
+}
+
+// hasSource reports whether the name is bound to the source, in any namespace.
+func (c claim) hasSource(name string) bool {
+	return slices.ContainsFunc(c.Sources, func(origin string) bool { return sourceOfOrigin(origin) == name })
+}
+
+// origins returns the sorted origins to which the name is bound, with their namespaces.
+func (c claim) origins() (out []string) {
+	for _, origin := range c.Sources {
+		name := sourceOfOrigin(origin)
+		out = append(out, originsOf(name, c.Namespaces[name])...)
+	}
+	return sortedSet(out)
+}
+
+// withNamespaces returns a copy of c that binds the given namespaces of a source.
+func (c claim) withNamespaces(name string, namespaces []string) claim {
+	all := map[string][]string{}
+	maps.Copy(all, c.Namespaces)
+	all[name], c.Namespaces = namespaces, all
+	return c
+}
+
+func sourceOfOrigin(origin string) string {
+	name, _, _ := strings.Cut(origin, "/")
+	return name
+}
+
+func originsOf(name string, namespaces []string) (out []string) {
+	if len(namespaces) == 0 {
+		return []string{name}
+	}
+	for _, namespace := range namespaces {
+		out = append(out, name+"/"+namespace)
+	}
+	return out
+}
+
+func sortedSet(s []string) []string { return slices.Compact(slices.Sorted(slices.Values(s))) }
+
+// redeclare returns the claim that replaces old. providers are the origins that have instances now.
+func redeclare(old claim, service string, origins, providers []string) (claim, Result, error) {
+	next := claim{Service: service, Sources: sortedSet(origins), Namespaces: old.Namespaces, Declared: len(origins) > 0}
+	if !next.Declared {
+		next.Sources = providers
+	}
+	named := map[string][]string{}
+	for _, origin := range next.Sources {
+		if name, namespace, ok := strings.Cut(origin, "/"); ok {
+			named[name] = append(named[name], namespace)
+		}
+	}
+	for name, namespaces := range named {
+		if slices.Contains(next.Sources, name) {
+			namespaces = append(namespaces, old.Namespaces[name]...)
+		}
+		next = next.withNamespaces(name, sortedSet(namespaces))
+	}
+	bound := next.origins()
+	remains := func(origin string) bool { return slices.Contains(bound, origin) }
+	switch {
+	case next.Declared && old.Declared && slices.Equal(old.Sources, next.Sources):
+		return old, Unchanged, nil
+	case !next.Declared && !old.Declared && (len(providers) > 0 || old.Service == "" || old.isReleased()):
+		return old, Unchanged, nil
+	case !next.Declared && len(providers) > 1:
+		return old, "", errcode.New(errcode.Invalid, "first keep only one, with: fairlead source share "+service+" SOURCE",
+			"%s has instances from several sources: %s", service, strings.Join(providers, ", "))
+	case !next.Declared:
+		return next, Deleted, nil
+	case len(providers) > 0 && !slices.ContainsFunc(providers, remains):
+		return old, "", errcode.New(errcode.Invalid, "list both the old and the new sources until the new instances are healthy",
+			"cannot remove all instances of %s, which come from %s", service, strings.Join(providers, ", "))
+	case old.Declared:
+		return next, Updated, nil
+	}
+	return next, Created, nil
+}
+
+// updateClaims binds the free names that sources report, and deletes the claims that operators have
+// released. It reports whether it committed anything.
+func (t *term) updateClaims() bool {
+	t.storeMu.Lock()
+	defer t.storeMu.Unlock()
+	tx := t.planClaims()
+	return len(tx.Writes) > 0 && !t.logFailure("cannot claim service names", t.leader.Commit(t.ctx, tx.Writes))
+}
+
+func (t *term) planClaims() (tx records.Tx) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if !t.loaded {
+		return tx
+	}
+	used, planned := map[string]bool{}, map[string]bool{}
+	mayPlan := func(service string) bool { return !planned[service] && len(planned) < maxClaimsPerCommit }
+	put := func(c claim) {
+		planned[c.Service] = true
+		tx.Put(kindClaim, c.Service, t.claims[c.Service].version, c)
+	}
+	for _, name := range slices.Sorted(maps.Keys(t.watchers)) {
+		for service, sc := range t.watchers[name].scopes {
+			used[service] = used[service] || sc.listed || sc.restored > 0
+			if !mayPlan(service) || !t.needsClaim(name, sc) {
+				continue
+			}
+			c := t.claims[service].value
+			if owner, owned := t.owners[service]; !owned {
+				c = claim{Service: service, Sources: []string{name}}
+				tx.Put(ownership.Kind, service, 0, ownership.Record{Service: service, Source: ownership.Orchestrator})
+				tx.Add(ownership.DeleteExport(service)) // a registered service may have left one
+			} else if !c.hasSource(name) {
+				put(claim{Service: service, FormerOwner: owner.value.Source})
+				continue
+			}
+			if namespaces := sc.report.Namespaces; len(namespaces) > 0 {
+				c = c.withNamespaces(name, namespaces[:1])
+			}
+			put(c)
+		}
+	}
+	for service, owner := range t.owners {
+		// Nobody deletes a registered service. Its ownership record only lapses while it has no instances.
+		if _, claimed := t.claims[service]; !claimed && owner.value.Source == ownership.Lease && mayPlan(service) {
+			put(claim{Service: service, FormerOwner: ownership.Lease})
+		}
+	}
+	for service, c := range t.claims {
+		if c.value.isReleased() && !used[service] && mayPlan(service) {
+			planned[service] = true
+			tx.Delete(kindClaim, service, c.version)
+			tx.Add(ownership.Release(service), ownership.DeleteExport(service))
+		}
+	}
+	return tx
+}
+
+// needsClaim reports whether a source declares a name that has no claim, or one that lacks a namespace.
+func (t *term) needsClaim(name string, sc *scope) bool {
+	c, claimed := t.claims[sc.service]
+	if !claimed {
+		return sc.declared
+	}
+	return c.value.hasSource(name) && len(sc.report.Namespaces) > 0 && len(c.value.Namespaces[name]) == 0
+}
+
+// allows reports whether a source may provide a service's instances.
+func (t *term) allows(name, service string) bool { return t.claims[service].value.hasSource(name) }
