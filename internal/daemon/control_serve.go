@@ -19,6 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/routestream"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
@@ -139,8 +140,13 @@ func (c *controlRole) syncRevocations(ctx context.Context) error {
 func (c *controlRole) runMaintenance(ctx context.Context, apiAddr string) error {
 	tick := time.NewTicker(5 * time.Minute)
 	defer tick.Stop()
+	recheck := time.NewTicker(credential.ClockCheckInterval) // the clock may have been corrected
+	defer recheck.Stop()
 	caVersion := c.ca.Roots().Version
 	for {
+		if own, err := c.keys.Current(); err == nil && !own.ValidAt(time.Now()) {
+			c.leaderProxy.Close() // its connections use the certificate that is about to be replaced
+		}
 		_, revoked := c.revoked.List()
 		rotated := c.ca.Changed()
 		if err := c.refreshCredentials(apiAddr); err != nil {
@@ -157,6 +163,8 @@ func (c *controlRole) runMaintenance(ctx context.Context, apiAddr string) error 
 		case <-revoked:
 			continue // the operator credential may need replacing
 		case <-rotated:
+			continue
+		case <-recheck.C:
 			continue
 		case <-tick.C:
 		}

@@ -43,6 +43,20 @@ func (c *Credential) RenewAt() time.Time {
 	return c.Leaf.NotBefore.Add(c.Leaf.NotAfter.Sub(c.Leaf.NotBefore) / 3)
 }
 
+// ValidAt reports whether now is within the certificate's validity period.
+func (c *Credential) ValidAt(now time.Time) bool {
+	return !now.Before(c.Leaf.NotBefore) && !now.After(c.Leaf.NotAfter)
+}
+
+// UntilRenewal returns the time from now until renewal is due, or zero if it is. A certificate that is
+// not yet valid is due, because the clock of its issuer may have been ahead.
+func (c *Credential) UntilRenewal(now time.Time) time.Duration {
+	if !c.ValidAt(now) {
+		return 0
+	}
+	return max(c.RenewAt().Sub(now), 0)
+}
+
 // Verifier returns a verifier for peers in the credential's trust domain.
 func (c *Credential) Verifier(now time.Time) Verifier {
 	return Verifier{TrustDomain: c.Leaf.URIs[0].Host, Roots: c.Bundle, Now: now}

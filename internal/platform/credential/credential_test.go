@@ -160,14 +160,14 @@ func TestDir_RenewsAtOneThirdAndAfterExpiry(t *testing.T) {
 		if n := failures.Load(); n != 0 {
 			t.Errorf("%d renewal attempts before a third of the lifetime", n)
 		}
-		time.Sleep(40*24*time.Hour - time.Since(start)) // the certificate expires during the outage
+		time.Sleep(31*24*time.Hour - time.Since(start)) // the certificate expires during the outage
 		synctest.Wait()
 		if failures.Load() == 0 || time.Now().Before(f.NotAfter()) {
 			t.Errorf("%d failures, NotAfter = %s; want failures and an expired certificate", failures.Load(), f.NotAfter())
 		}
 		available.Store(true)
-		if at := <-renewed; at.Sub(start) > 40*24*time.Hour+10*time.Minute {
-			t.Errorf("renewed after %s, want within 10m of recovery", at.Sub(start))
+		if at := <-renewed; at.Sub(start) > 31*24*time.Hour+time.Minute {
+			t.Errorf("renewed after %s, want within 1m of recovery", at.Sub(start))
 		}
 		synctest.Wait()
 		if !f.NotAfter().After(time.Now().Add(29 * 24 * time.Hour)) {

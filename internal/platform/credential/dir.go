@@ -145,7 +145,7 @@ func (d *Dir) Due() bool {
 	c, err := d.Current()
 	highest, _ := d.get()
 	d.forget(highest)
-	return err != nil || !time.Now().Before(c.RenewAt()) || highest > CAVersion(c.Leaf)
+	return err != nil || c.UntilRenewal(time.Now()) == 0 || highest > CAVersion(c.Leaf)
 }
 
 // Managed reports whether another process, such as a host, renews the credential.

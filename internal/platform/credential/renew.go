@@ -14,9 +14,13 @@ import (
 
 const (
 	renewTimeout = 30 * time.Second
-	// recheckInterval is the longest sleep between checks of whether renewal is due. One long timer
-	// would miss a machine suspension, a clock change, or another process replacing the credential.
-	recheckInterval = time.Hour
+	// ClockCheckInterval is the longest sleep between looks at the clock. One long timer would miss a
+	// suspension of the machine, or a correction of its clock.
+	ClockCheckInterval = 10 * time.Second
+	// reloadInterval limits how long it goes unnoticed that another process replaced the credential.
+	reloadInterval = time.Hour
+	// The longest delays between attempts to renew a certificate that still works, and one that does not.
+	maxRetryDelay, maxUrgentRetryDelay = 10 * time.Minute, time.Minute
 )
 
 // Source provides a credential.
@@ -101,27 +105,20 @@ func (r Renewer) Run(ctx context.Context, s Store, sign SignFunc) error {
 	if r.Jitter == nil {
 		r.Jitter = retry.EqualJitter
 	}
-	backoff := retry.Backoff{Initial: 5 * time.Second, Max: 10 * time.Minute, Jitter: r.Jitter}
+	backoff := retry.Backoff{Initial: 5 * time.Second, Jitter: r.Jitter}
 	servers := serverVersionsOf(s)
 	for ctx.Err() == nil {
 		c, err := s.Current()
 		if err != nil {
 			return err
 		}
-		wait := min(time.Until(c.RenewAt()), recheckInterval)
 		serverVersion, raised := servers.get()
-		if serverVersion > CAVersion(c.Leaf) {
-			wait = 0
-		}
 		if r.Paused != nil && r.Paused() {
-			wait = recheckInterval
+			retry.Sleep(ctx, reloadInterval)
+			continue
 		}
-		if wait > 0 {
-			select {
-			case <-time.After(wait):
-			case <-raised:
-			case <-ctx.Done():
-			}
+		if serverVersion <= CAVersion(c.Leaf) && c.UntilRenewal(time.Now()) > 0 {
+			sleepUntilDue(ctx, c, raised)
 			continue
 		}
 		if err = r.renewOnce(ctx, s, sign); err == nil {
@@ -132,9 +129,29 @@ func (r Renewer) Run(ctx context.Context, s Store, sign SignFunc) error {
 		if ctx.Err() == nil && r.OnError != nil {
 			r.OnError(err)
 		}
+		if backoff.Max = maxRetryDelay; !c.ValidAt(time.Now()) {
+			backoff.Max = maxUrgentRetryDelay
+		}
 		backoff.Sleep(ctx)
 	}
 	return ctx.Err()
+}
+
+// sleepUntilDue returns when c is due for renewal or wake is signaled, and after reloadInterval at most.
+func sleepUntilDue(ctx context.Context, c *Credential, wake <-chan struct{}) {
+	for range reloadInterval / ClockCheckInterval {
+		wait := c.UntilRenewal(time.Now())
+		if wait == 0 {
+			return
+		}
+		select {
+		case <-time.After(min(wait, ClockCheckInterval)):
+		case <-wake:
+			return
+		case <-ctx.Done():
+			return
+		}
+	}
 }
 
 func (r Renewer) renewOnce(ctx context.Context, s Store, sign SignFunc) error {
@@ -144,8 +161,8 @@ func (r Renewer) renewOnce(ctx context.Context, s Store, sign SignFunc) error {
 		return err
 	}
 	c, err := s.Current()
-	if err == nil && !c.RenewAt().After(time.Now()) {
-		return errors.New("the new certificate is already due for renewal: check the clocks of this machine and the control plane")
+	if err == nil && c.UntilRenewal(time.Now()) == 0 {
+		return errors.New("the new certificate is not yet valid, or already due for renewal: check the clocks of this machine and the control plane")
 	}
 	if err == nil && r.OnRenew != nil {
 		r.OnRenew(c)

@@ -10,6 +10,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -22,13 +23,20 @@ import (
 const (
 	// DefaultLifetime is the default validity period of an issued certificate.
 	DefaultLifetime = 30 * 24 * time.Hour
-	// caLifetime is the validity period of the CA's own certificate.
+	// caLifetime is how long the CA's own certificate is valid after its creation.
 	caLifetime = 10 * 365 * 24 * time.Hour
 
 	fileCAKey    = "ca.key"
 	fileCACert   = "ca.crt"
 	fileLock     = "lock"
 	fileInitLock = "init.lock" // serializes CA creation in a shared directory
+)
+
+// A root outlives a wrong clock at its creation: it is valid from rootNotBefore, and its lifetime does
+// not count from before earliestCreation. A machine without a battery may start in any earlier year.
+var (
+	rootNotBefore    = time.Unix(0, 0)
+	earliestCreation = time.Date(2026, time.January, 1, 0, 0, 0, 0, time.UTC)
 )
 
 // CAOptions configures [OpenCA]. All fields are optional.
@@ -203,12 +211,12 @@ func (ca *CA) selfSign(key credential.Key, name string) (*x509.Certificate, erro
 	if err := id.validate(); err != nil {
 		return nil, err
 	}
-	now := ca.opt.Now()
+	created := slices.MaxFunc([]time.Time{ca.opt.Now(), earliestCreation}, time.Time.Compare)
 	template := &x509.Certificate{
 		Subject:               pkix.Name{CommonName: name + " for " + ca.opt.TrustDomain},
 		URIs:                  []*url.URL{{Scheme: "spiffe", Host: ca.opt.TrustDomain}},
-		NotBefore:             now.Add(-credential.Backdate),
-		NotAfter:              now.Add(caLifetime),
+		NotBefore:             rootNotBefore,
+		NotAfter:              created.Add(caLifetime),
 		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 		BasicConstraintsValid: true,
 		IsCA:                  true,

@@ -246,15 +246,3 @@ func TestIssue_CertificateDoesNotOutliveCA(t *testing.T) {
 		t.Errorf("Issue by an expired CA = %v, want ClockError", err)
 	}
 }
-
-func TestIssue_ToleratesSmallClockRollback(t *testing.T) {
-	c := newClock()
-	a := newCA(t, c.now)
-	c.add(-2 * time.Minute)
-	newRole(t, a, Host, "h", c.now)
-	c.add(-time.Hour)
-	var clock *credential.ClockError
-	if err := a.Issue(newKeystore(t, c.now), ID{DefaultTrustDomain, Host, "h"}); !errors.As(err, &clock) {
-		t.Errorf("Issue before the CA is valid = %v, want ClockError", err)
-	}
-}

@@ -14,7 +14,7 @@ import (
 // Peer is the authenticated remote side of a connection. The zero value is an anonymous peer.
 type Peer struct {
 	ID        ID
-	Expired   bool // the certificate has expired, so the peer may only renew it
+	Expired   bool // the certificate has expired or is not yet valid, so the peer may only renew it
 	NotAfter  time.Time
 	Serial    string // certificate serial number, in hex
 	CAVersion uint64 // of the certificate; see credential.CAVersion
@@ -96,7 +96,7 @@ func peerOfCert(leaf *x509.Certificate, now time.Time) (Peer, error) {
 	return Peer{
 		ID:        id,
 		Host:      host,
-		Expired:   now.After(leaf.NotAfter),
+		Expired:   now.After(leaf.NotAfter) || now.Before(leaf.NotBefore),
 		NotAfter:  leaf.NotAfter,
 		CAVersion: credential.CAVersion(leaf),
 		Serial:    leaf.SerialNumber.Text(16),

@@ -39,9 +39,9 @@ func signHost(a *CA, csr []byte) ([]byte, []byte, error) {
 
 func TestRenewer_RenewsAtOneThird(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		calls, k := runRenewer(t, 101*24*time.Hour, func(a *CA, _ int, csr []byte) ([]byte, []byte, error) { return signHost(a, csr) })
-		if len(calls) != 10 {
-			t.Errorf("%d renewals in 101 days: %v", len(calls), calls)
+		calls, k := runRenewer(t, 31*24*time.Hour, func(a *CA, _ int, csr []byte) ([]byte, []byte, error) { return signHost(a, csr) })
+		if len(calls) != 3 {
+			t.Errorf("%d renewals in 31 days: %v", len(calls), calls)
 		}
 		if left := time.Until(k.current.Leaf.NotAfter); left < 20*24*time.Hour-time.Hour {
 			t.Errorf("remaining lifetime = %v, want at least 20 days", left)
@@ -51,9 +51,9 @@ func TestRenewer_RenewsAtOneThird(t *testing.T) {
 
 func TestRenewer_BacksOffAndRetriesAfterExpiry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		down := true
-		calls, k := runRenewer(t, 45*24*time.Hour, func(a *CA, n int, csr []byte) ([]byte, []byte, error) {
-			if down = n < 4500; down { // 10 minutes each: past day 40
+		down, start := true, time.Now()
+		calls, k := runRenewer(t, 32*24*time.Hour, func(a *CA, _ int, csr []byte) ([]byte, []byte, error) {
+			if down = time.Since(start) < 31*24*time.Hour; down {
 				return nil, nil, errors.New("control plane unavailable")
 			}
 			return signHost(a, csr)
@@ -68,7 +68,10 @@ func TestRenewer_BacksOffAndRetriesAfterExpiry(t *testing.T) {
 			t.Errorf("maximum delay = %v, want 10m", got)
 		}
 		last := calls[len(calls)-1]
-		if down || last < 40*24*time.Hour || time.Now().After(k.current.Leaf.NotAfter) {
+		if got := last - calls[len(calls)-2]; got != time.Minute {
+			t.Errorf("delay after expiry = %v, want 1m", got)
+		}
+		if down || last < 31*24*time.Hour || time.Now().After(k.current.Leaf.NotAfter) {
 			t.Errorf("not renewed after the outage: last call at %v, until %v", last, k.current.Leaf.NotAfter)
 		}
 	})
@@ -77,7 +80,6 @@ func TestRenewer_BacksOffAndRetriesAfterExpiry(t *testing.T) {
 func TestRenewer_DoesNotSpinIfAlwaysDue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := newCA(t, time.Now)
-		time.Sleep(40 * 24 * time.Hour) // the CA must predate the backdated certificates
 		a.opt.Now = func() time.Time { return time.Now().Add(-12 * 24 * time.Hour) }
 		k := newRole(t, a, Host, "h", time.Now)
 		ctx, cancel := context.WithTimeout(t.Context(), 24*time.Hour)

@@ -158,5 +158,5 @@ func (ca *CA) Issued(c *credential.Credential) bool {
 
 // isFresh reports whether this version of the CA issued c, and c is not yet due for renewal.
 func (ca *CA) isFresh(c *credential.Credential) bool {
-	return ca.Issued(c) && credential.CAVersion(c.Leaf) == ca.Roots().Version && ca.opt.Now().Before(c.RenewAt())
+	return ca.Issued(c) && credential.CAVersion(c.Leaf) == ca.Roots().Version && c.UntilRenewal(ca.opt.Now()) > 0
 }

@@ -33,18 +33,10 @@ func (k *Keystore) ClientTLS(expect ...Role) *tls.Config {
 	}
 	cfg := credential.ClientTLS(k, k.now, roles...)
 	cfg.ClientSessionCache = &k.sessions
-	cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-		c, err := k.Current()
-		if err != nil {
-			return nil, err
-		}
-		// Fail here, because the server could not report why it rejects the certificate.
-		return &c.TLS, checkLeaf(c.Leaf, k.now())
-	}
 	return withLeafCheck(cfg)
 }
 
-// withLeafCheck makes cfg also reject peer certificates that have a bad ID or are not yet valid.
+// withLeafCheck makes a client also reject certificates that have a bad ID or are not yet valid.
 func withLeafCheck(cfg *tls.Config) *tls.Config {
 	verify := cfg.VerifyConnection
 	cfg.VerifyConnection = func(cs tls.ConnectionState) error {
@@ -66,14 +58,14 @@ func checkLeaf(leaf *x509.Certificate, now time.Time) error {
 }
 
 // ServerTLS returns a configuration that accepts clients with a trusted certificate, even if it has
-// expired, and clients with none. Package rpcauth authorizes their calls. A renewed server
-// certificate takes effect at the next handshake.
+// expired or is not yet valid, and clients with none. Package rpcauth authorizes their calls. A renewed
+// server certificate takes effect at the next handshake.
 func (k *Keystore) ServerTLS(opt ServerOptions) *tls.Config {
 	protos := opt.NextProtos
 	if len(protos) == 0 {
 		protos = []string{"h2", "http/1.1"}
 	}
-	return withLeafCheck(k.withVersionedTickets(&tls.Config{
+	return k.withVersionedTickets(&tls.Config{
 		MinVersion: tls.VersionTLS13,
 		Time:       k.now,
 		NextProtos: protos,
@@ -94,9 +86,13 @@ func (k *Keystore) ServerTLS(opt ServerOptions) *tls.Config {
 			if err != nil {
 				return err
 			}
-			return c.Verifier(k.now()).VerifyChain(cs.PeerCertificates)
+			if err := c.Verifier(k.now()).VerifyChain(cs.PeerCertificates); err != nil {
+				return err
+			}
+			_, err = peerOfCert(cs.PeerCertificates[0], k.now())
+			return err
 		},
-	}))
+	})
 }
 
 // withVersionedTickets makes a server resume only sessions in which both certificates had its current

@@ -133,16 +133,6 @@ func TestTLS_ClientReportsClockSkew(t *testing.T) {
 	}
 }
 
-func TestTLS_ServerLogsClockSkew(t *testing.T) {
-	p := startServer(t)
-	p.serverNow.add(-10 * 24 * time.Hour)
-	host := newRole(t, p.ca, Host, "h", time.Now)
-	if err := handshake(p.addr, host.ClientTLS(Control)); err == nil {
-		t.Error("the server accepted a certificate that is not yet valid")
-	}
-	p.logs.await(t, "clock is 10 days behind the certificate's issue time")
-}
-
 func TestTLS_NewConnectionUsesRenewedCertificate(t *testing.T) {
 	a := newCA(t, time.Now)
 	server := newRole(t, a, Control, "a", time.Now)

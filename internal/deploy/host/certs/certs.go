@@ -74,6 +74,7 @@ type Manager struct {
 	// Refresh uses these to skip unchanged certificates, since verifying one is expensive.
 	verifiedUntil map[string]time.Time // by service
 	verifiedWith  []byte               // the trusted CA bundle
+	refreshedAt   time.Time
 }
 
 func (m *Manager) serviceDir(service string) string { return filepath.Join(m.Dir, service) }
@@ -109,10 +110,12 @@ func (m *Manager) copyToInstance(inst Instance) error {
 // the instances by service name. The certificates of all other services are deleted. Calls must not
 // overlap.
 func (m *Manager) Refresh(ctx context.Context, services map[string][]Instance) {
-	trusted, now := m.trustedBundle(), time.Now()
-	if m.verifiedUntil == nil || !bytes.Equal(trusted, m.verifiedWith) {
+	// Certificates follow the wall clock, which can be set back, and which counts a suspension.
+	trusted, now := m.trustedBundle(), time.Now().Round(0)
+	if m.verifiedUntil == nil || !bytes.Equal(trusted, m.verifiedWith) || now.Before(m.refreshedAt) {
 		m.verifiedUntil, m.verifiedWith = map[string]time.Time{}, trusted
 	}
+	m.refreshedAt = now
 	for service, instances := range services {
 		if !now.Before(m.verifiedUntil[service]) {
 			m.verifiedUntil[service] = now.Add(min(m.untilRenewal(service, trusted), verifyInterval))
@@ -160,19 +163,23 @@ func (m *Manager) AdvanceRotation(ctx context.Context, services map[string][]Ins
 	}
 }
 
-// missedRenewal reports whether the instance's copy is older than the cached certificate, as when
+// missedRenewal reports whether the instance's copy differs from the cached certificate, as when
 // that was issued while the instance was starting, or just before the host crashed.
 func (m *Manager) missedRenewal(inst Instance) bool {
-	cached, err := os.Stat(filepath.Join(m.serviceDir(inst.Service), credential.FileCert))
+	cached, err := os.ReadFile(filepath.Join(m.serviceDir(inst.Service), credential.FileCert))
 	if err != nil || inst.Dir == "" {
 		return false
 	}
-	own, err := os.Stat(filepath.Join(inst.CertDir(), credential.FileCert))
-	return err != nil || own.ModTime().Before(cached.ModTime())
+	path := filepath.Join(inst.CertDir(), credential.FileCert)
+	if info, err := os.Lstat(path); err != nil || info.Size() != int64(len(cached)) { // the instance may own the file
+		return true
+	}
+	own, err := os.ReadFile(path)
+	return err != nil || !bytes.Equal(own, cached)
 }
 
 // untilRenewal returns the time until the service's certificate is past a third of its lifetime. It
-// returns zero if the certificate is missing or was issued under a CA bundle other than trusted.
+// returns zero if the certificate is missing, not yet valid, or from a CA bundle other than trusted.
 func (m *Manager) untilRenewal(service string, trusted []byte) time.Duration {
 	cert, err := credential.Open(m.serviceDir(service))
 	if err != nil {
@@ -182,7 +189,11 @@ func (m *Manager) untilRenewal(service string, trusted []byte) time.Duration {
 	if err == nil && trusted != nil && !issuedWith(files, trusted) {
 		return 0
 	}
-	return time.Until(cert.RenewAt())
+	c, err := cert.Current()
+	if err != nil {
+		return 0
+	}
+	return c.UntilRenewal(time.Now())
 }
 
 // issuedWith reports whether files has the given bundle, and a certificate from its signing root.

@@ -117,7 +117,7 @@ func (e *ForbiddenError) Hint() string {
 	case Anonymous:
 		return "a token or client certificate is required: run `fairlead login`, set FAIRLEAD_TOKEN, or join with a join token"
 	case Expired:
-		return "the identity has expired: renew it, or join again with a new token"
+		return "the identity has expired or is not yet valid: check the clocks, then renew it or join again with a new token"
 	default:
 		return ""
 	}

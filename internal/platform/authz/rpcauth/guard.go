@@ -137,7 +137,7 @@ func (g Guard) OnBehalfOf(p identity.Peer, header http.Header, next http.Handler
 			return
 		}
 		current := p
-		current.Address, current.Expired = r.RemoteAddr, !p.Local && g.now().After(p.NotAfter)
+		current.Address, current.Expired = r.RemoteAddr, p.Expired || !p.Local && g.now().After(p.NotAfter)
 		g.authorizeAndServe(w, r, current, next)
 	})
 }
