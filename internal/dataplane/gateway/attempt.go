@@ -13,7 +13,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/headers"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/upstream"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/outlier"
-	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -37,28 +36,6 @@ type attempt struct {
 	responded    bool      // the final response header arrived
 	refused      bool      // the instance refused the connection, or the region the request
 	released     bool      // the credit has been released
-}
-
-// failureCounts counts a request's failed attempts.
-type failureCounts struct {
-	unsent     int  // certainly not processed
-	delivered  int  // possibly processed
-	handshakes int  // those of unsent in which mutual TLS failed
-	paused     bool // the pause before the last retry is over
-}
-
-func (f failureCounts) total() int { return f.unsent + f.delivered }
-
-// failedAttempts counts the request's failed attempts in all regions.
-func (x *exchange) failedAttempts() int {
-	if x.crossing != nil {
-		return x.failures.total() + x.crossing.failedForwards
-	}
-	return x.failures.total()
-}
-
-func (f failureCounts) allowRetry() bool {
-	return f.unsent <= maxUnsentAttempts && f.delivered <= maxRetries && f.handshakes < maxFailedHandshakes
 }
 
 // runAttempt sends the request to its assigned instance and reports whether to retry it.
@@ -87,15 +64,6 @@ func (x *exchange) runAttempt() (retry bool) {
 		x.crossing.observe(a)
 	}
 	return err != nil && a.handleError(err)
-}
-
-// pauseBeforeLastRetry delays a request's last retry. A dying instance, or its port forwarder, accepts
-// connections for a moment after it drops its requests, and would use up an immediate retry.
-func (x *exchange) pauseBeforeLastRetry() {
-	if f := &x.failures; f.delivered == maxRetries && !f.paused {
-		f.paused = true
-		retry.Sleep(x.ctx, min(lastRetryDelay, time.Until(x.deadline)/2))
-	}
 }
 
 // close ends the request at the instance, and only then frees the credit.
@@ -218,7 +186,7 @@ func (a *attempt) prepareRetry() bool {
 	if nothingSent {
 		x.failures.unsent++
 	} else {
-		x.failures.delivered++
+		x.failures.recordDrop(a)
 	}
 	safe := nothingSent || x.idempotent()
 	responded := x.result.status != 0 || x.interim.hasForwarded()

@@ -115,11 +115,9 @@ func (x *exchange) serve() {
 		return
 	}
 	for retry := false; x.acquireInstance(retry); retry = true {
-		if !x.runAttempt() {
+		if !x.runAttempt() || !x.awaitRetry() {
 			return
 		}
-		x.pauseBeforeLastRetry()
-		x.g.metrics.retries.Inc()
 	}
 }
 

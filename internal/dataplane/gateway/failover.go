@@ -101,11 +101,8 @@ func (c *crossing) serveLocally(gq *groupQueue) (again bool) {
 	case t.decision == dispatch.Reject:
 		x.failRejected(t.reason)
 		return false
-	case !x.runAttempt():
-		return false
 	default:
-		x.pauseBeforeLastRetry()
-		x.g.metrics.retries.Inc()
+		return x.runAttempt() && x.awaitRetry()
 	}
 	return true
 }

@@ -457,3 +457,75 @@ func TestInstanceExit_AllRequestsFinish(t *testing.T) {
 		t.Errorf("%d requests were retried and %d got 502, want 25 each", ok.Load(), failed.Load())
 	}
 }
+
+// crasher serves until it receives a request for /crash. It then drops the request and exits.
+func crasher(t *testing.T, crashes *atomic.Int32) string {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := &http.Server{}
+	s.Handler = http.HandlerFunc(func(_ http.ResponseWriter, q *http.Request) {
+		if q.URL.Path == "/crash" {
+			crashes.Add(1)
+			s.Close()
+		}
+	})
+	go s.Serve(l)
+	t.Cleanup(func() { s.Close() })
+	return l.Addr().String()
+}
+
+func TestRetry_SparesTheLastInstance(t *testing.T) {
+	for _, c := range []struct{ instances, crashes int32 }{{3, 2}, {4, 3}, {8, 3}} {
+		t.Run(fmt.Sprint(c.instances, " instances"), func(t *testing.T) {
+			r := newFixture(t)
+			var crashes atomic.Int32
+			h := r.host("h1")
+			for i := range c.instances {
+				h.offer(instance{ID: fmt.Sprint("i", i), Service: "hello", Revision: "hello-00001", Address: crasher(t, &crashes)}, 1)
+			}
+			r.tables.publish(1, route("hello", 1))
+			h.synced()
+			resp, body := r.get("hello.localhost", "/crash")
+			wantResponse(t, resp, body, 502, "instance-failed")
+			if n := crashes.Load(); n != c.crashes {
+				t.Errorf("%d instances crashed, want %d", n, c.crashes)
+			}
+			if resp, body := r.get("hello.localhost", "/"); resp.StatusCode != 200 {
+				t.Errorf("next response = %d %q", resp.StatusCode, body)
+			}
+		})
+	}
+}
+
+func TestRetry_WaitsForAReplacementBeforeUsingTheLastInstance(t *testing.T) {
+	r := newFixture(t)
+	var crashes atomic.Int32
+	h := r.host("h1")
+	offer := func(id string) {
+		h.offer(instance{ID: id, Service: "hello", Revision: "hello-00001", Address: crasher(t, &crashes)}, 1)
+	}
+	offer("a")
+	offer("b")
+	r.tables.publish(1, route("hello", 1))
+	h.synced()
+	start, done := time.Now(), make(chan struct{})
+	go func() {
+		defer close(done)
+		r.get("hello.localhost", "/crash")
+	}()
+	until(t, "the first crash", func() bool { return crashes.Load() > 0 })
+	r.awaitPermits(0)
+	if resp, body := r.get("hello.localhost", "/"); resp.StatusCode != 200 {
+		t.Errorf("response during the wait = %d %q", resp.StatusCode, body)
+	}
+	if crashes.Load() > 1 && time.Since(start) < 5*time.Second {
+		t.Error("the retry did not wait")
+	}
+	offer("c")
+	<-done
+	if n := crashes.Load(); n != 2 {
+		t.Errorf("%d instances crashed, want 2", n)
+	}
+}

@@ -17,18 +17,36 @@ type interimWriter struct {
 	x *exchange
 
 	mu        sync.Mutex
-	received  int
+	bytes  int // received so far
+	pending []interimResponse
 	forwarded bool
 	closed    bool
-	written   chan struct{} // closed when the latest response has been written; nil if there is none
+	written   chan struct{} // closed when pending has been written; nil if there was no response
+}
+
+type interimResponse struct {
+	status int
+	header http.Header
+}
+
+// headerSize estimates the memory that a response header uses, in bytes.
+func headerSize(header textproto.MIMEHeader) int {
+	const overhead = 64 // for the status line and for each field
+	n := overhead
+	for name, values := range header {
+		for _, value := range values {
+			n += len(name) + len(value) + overhead
+		}
+	}
+	return n
 }
 
 // forward handles a 1xx response from an instance, such as 103 Early Hints.
 func (iw *interimWriter) forward(status int, header textproto.MIMEHeader) error {
 	iw.mu.Lock()
 	defer iw.mu.Unlock()
-	if iw.received++; iw.received > max1xxResponses {
-		return fmt.Errorf("%w: more than %d informational responses", upstream.ErrMalformed, max1xxResponses)
+	if iw.bytes += headerSize(header); iw.bytes > max1xxBytes {
+		return fmt.Errorf("%w: more than %d KiB of informational responses", upstream.ErrMalformed, max1xxBytes>>10)
 	}
 	if status > http.StatusSwitchingProtocols {
 		iw.forwarded = true
@@ -52,17 +70,27 @@ func (iw *interimWriter) enqueueLocked(status int, header http.Header) {
 	if iw.closed || !iw.x.r.ProtoAtLeast(1, 1) { // an HTTP/1.0 client would treat it as final
 		return
 	}
-	w, previous, written := iw.x.w, iw.written, make(chan struct{})
-	iw.written = written
-	go func() {
-		defer close(written)
-		if previous != nil {
-			<-previous
-		}
-		headers.CopyResponse(w.Header(), header)
-		w.WriteHeader(status)
+	if iw.pending = append(iw.pending, interimResponse{status, header}); len(iw.pending) == 1 {
+		iw.written = make(chan struct{})
+		go iw.writePending(iw.written)
+	}
+}
+
+// writePending writes responses until none is left. Each stays in pending while it is written, so that
+// there is only one writer.
+func (iw *interimWriter) writePending(written chan<- struct{}) {
+	defer close(written)
+	w := iw.x.w
+	iw.mu.Lock()
+	defer iw.mu.Unlock()
+	for ; len(iw.pending) > 0; iw.pending = iw.pending[1:] {
+		next := iw.pending[0]
+		iw.mu.Unlock()
+		headers.CopyResponse(w.Header(), next.header)
+		w.WriteHeader(next.status)
 		clear(w.Header())
-	}()
+		iw.mu.Lock()
+	}
 }
 
 // hasForwarded reports whether the client has been sent anything from an instance.

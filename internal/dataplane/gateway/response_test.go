@@ -63,7 +63,7 @@ func TestResponse_TruncatedHeadersReturn502(t *testing.T) {
 	}
 }
 
-func TestResponse_TooMany1xxReturn502(t *testing.T) {
+func TestResponse_Endless1xxReturn502(t *testing.T) {
 	for _, line := range []string{"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n", "HTTP/1.1 100 Continue\r\n\r\n"} {
 		r := newFixture(t)
 		r.serveRaw(5, func(c net.Conn) {
@@ -83,17 +83,17 @@ func TestResponse_TooMany1xxReturn502(t *testing.T) {
 		}})
 		r.client = &http.Client{Transport: &http.Transport{MaxResponseHeaderBytes: 1 << 20}}
 		resp, body := r.do(r.request("GET", "hello.localhost", "/", nil).WithContext(trace))
-		wantResponse(t, resp, body, 502, "bad-response", "more than 32 informational responses")
-		if received > 33 {
+		wantResponse(t, resp, body, 502, "bad-response")
+		if received > 20_000 {
 			t.Errorf("the client received %d informational responses", received)
 		}
 		r.awaitPermits(0)
 	}
 }
 
-func TestResponse_Allows1xxUpToLimit(t *testing.T) {
+func TestResponse_AllowsMany1xx(t *testing.T) {
 	r := newFixture(t)
-	r.serveText(strings.Repeat("HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n", 32)+"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", false)
+	r.serveText(strings.Repeat("HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n", 1000)+"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", false)
 	if resp, body := r.get("hello.localhost", "/"); resp.StatusCode != 200 || body != "ok" {
 		t.Errorf("response = %d %q", resp.StatusCode, body)
 	}

@@ -69,13 +69,43 @@ func (a *attempt) switchProtocols(resp *http.Response) error {
 	}
 	defer closeBoth()
 	defer context.AfterFunc(x.g.aborted, closeBoth)() // http.Server ignores hijacked connections
-	done := make(chan struct{}, 2)
-	go pipe(instance, io.MultiReader(io.LimitReader(buffered, int64(buffered.Reader.Buffered())), client), done)
-	go pipe(client, instance, done)
-	<-done
-	defer time.AfterFunc(halfCloseTimeout, closeBoth).Stop()
-	<-done
+	fromClient := io.MultiReader(io.LimitReader(buffered, int64(buffered.Reader.Buffered())), client)
+	tunnel(client, fromClient, instance, x.svc.firstByteTimeout(), closeBoth)
 	return nil
+}
+
+// tunnel copies data in both directions until both have ended. Once one has ended, it calls abort if the
+// other is idle for idleLimit, because the receiver may have closed its connection entirely.
+func tunnel(client io.Writer, fromClient io.Reader, instance io.ReadWriter, idleLimit time.Duration, abort func()) {
+	done, progress := make(chan struct{}, 2), make(chan struct{}, 1)
+	go pipe(instance, progressReader{fromClient, progress}, done)
+	go pipe(client, progressReader{instance, progress}, done)
+	<-done
+	idle := time.AfterFunc(idleLimit, abort)
+	defer idle.Stop()
+	for {
+		select {
+		case <-progress:
+			idle.Reset(idleLimit)
+		case <-done:
+			return
+		}
+	}
+}
+
+// progressReader signals each read without blocking.
+type progressReader struct {
+	r        io.Reader
+	progress chan<- struct{}
+}
+
+func (p progressReader) Read(b []byte) (int, error) {
+	n, err := p.r.Read(b)
+	select {
+	case p.progress <- struct{}{}:
+	default:
+	}
+	return n, err
 }
 
 // pipe copies one direction of a tunnel and passes on its end. An error is treated like EOF.

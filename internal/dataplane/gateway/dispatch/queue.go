@@ -43,6 +43,17 @@ func (q *Queue) Waiting() int { return q.waiting.n }
 // FreeCredits returns how many more requests can be dispatched without waiting.
 func (q *Queue) FreeCredits() int { return q.freeCredits }
 
+// SelectableExcept returns how many instances may receive requests, apart from those with the given IDs.
+func (q *Queue) SelectableExcept(ids []string) int {
+	n := len(q.selectable)
+	for _, id := range ids {
+		if inst := q.instances[id]; inst != nil && inst.selectable {
+			n--
+		}
+	}
+	return n
+}
+
 // ReportedDemand returns the queue length last reported to hosts.
 func (q *Queue) ReportedDemand() int { return q.reportedDemand }
 

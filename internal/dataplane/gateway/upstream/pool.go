@@ -71,6 +71,15 @@ func (p *Pool) Reads() uint64 { return p.reads.Load() }
 // FlushBytes returns the number of bytes sent and received since its last call.
 func (p *Pool) FlushBytes() uint64 { return p.bytes.Swap(0) }
 
+// Reachable reports whether the instance accepts a new connection before ctx is done.
+func (p *Pool) Reachable(ctx context.Context, http2 bool) bool {
+	c, err := p.dial(ctx, http2)
+	if err == nil {
+		c.Close()
+	}
+	return err == nil
+}
+
 // acquireHTTP1 returns an idle or new connection. See [Call.VerifyIdle] for verify.
 func (p *Pool) acquireHTTP1(ctx context.Context, timeout time.Duration, verify bool) (*conn, error) {
 	for c := p.popIdle(); c != nil; c = p.popIdle() {
