@@ -58,7 +58,8 @@ var procedures = strings.Fields(`
 	PeeringAPIService/ListPeers
 	ServiceAPIService/AbortService ServiceAPIService/GetService ServiceAPIService/GetStatus
 	ServiceAPIService/ListEvents ServiceAPIService/ListServices
-	ServiceAPIService/PromoteService ServiceAPIService/RollbackService ServiceAPIService/ScaleService ServiceAPIService/StreamLogs
+	ServiceAPIService/PromoteService ServiceAPIService/RetryService ServiceAPIService/RollbackService
+	ServiceAPIService/ScaleService ServiceAPIService/StreamLogs
 	SinkAPIService/ListSinks SourceAPIService/ListSources UserAPIService/WhoAmI`)
 
 // contentSecurityPolicy stops pages from loading anything from other sites, and from being framed.

@@ -100,9 +100,9 @@ async function healthyCluster(page) {
   await fairlead("job", "run", "report");
   await page.getByText(/^\d\d+\/s$/).waitFor();
   await visit(page, "", "services", "mailer", "billing");
-  await visit(page, "services/shop", "service", "Requests per second", "eligible");
+  await visit(page, "services/shop", "service", "Requests per second", "eligible", "Memory limit");
   await visit(page, "services/shop/instances", "instances", "serving");
-  await visit(page, "services/shop/logs", "logs", markup);
+  await visit(page, "services/shop/logs", "logs", markup, "shop-00002/");
   await visit(page, "services/shop/events", "events", "shop-00002");
   await visit(page, "services/shop/clients", "clients", "gateway/gw", "withdrawal");
   await visit(page, "services/mailer/instances", "pool", "live");
@@ -175,6 +175,9 @@ async function otherActions(page) {
 
   await assert.rejects(fairlead("deploy", "shop", "--ready-timeout", "5s", "--", "sh", "-c", "exit 3"));
   await visit(page, "services/shop", "failed-release", "deploy a fix");
+  assert.equal(await act(page, "Retry", "Retry"), "fairlead retry shop");
+  await page.getByText("is in progress").waitFor();
+  await page.getByText("deploy a fix").waitFor();
   assert.equal(await act(page, "Discard release", "Discard"), "fairlead abort shop");
   await page.getByText("deploy a fix").waitFor({ state: "detached" });
 

@@ -111,6 +111,13 @@ export function abort({ service, generation, rollout, deployment, failedRelease 
   };
 }
 
+export const retry = ({ service, generation, failedRelease }) => ({
+  title: `Retry ${failedRelease.revision ?? service}`, verb: "Retry",
+  text: "The failed release starts again with the same settings.",
+  command: () => command("retry", service),
+  run: () => call("ServiceAPIService/RetryService", { service, expectedGeneration: generation }).then(() => `Retrying the release of ${service}.`),
+});
+
 export async function scale({ service, kind }) {
   const { generation, autoscaling, instances: current } = (await call("ServiceAPIService/GetService", { service })).service;
   const number = (name, label, initial, min) => ({ name, label, initial: initial ?? 0, type: "number", min, required: true });

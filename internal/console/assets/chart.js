@@ -8,16 +8,23 @@ import * as fmt from "./format.js";
 const isolatedPoints = ({ data }, series) =>
   data[series].flatMap((value, i, all) => (value != null && all[i - 1] == null && all[i + 1] == null ? [i] : []));
 
+// withGaps returns uPlot's columns, with an empty sample between any two that are over maxGap seconds apart.
+function withGaps(times, columns, maxGap) {
+  const pad = (values, filler) => values.flatMap((value, i) => (times[i + 1] - times[i] > maxGap ? [value, filler(i)] : [value]));
+  return [pad(times, (i) => (times[i] + times[i + 1]) / 2), ...columns.map((values) => pad(values, () => null))];
+}
+
 // Chart draws series of the form {label, values, color, dashed, stepped} at the given Unix times. color names
 // a CSS variable. format turns a value into text. The optional range is [from, to], marks are times at which
-// to draw vertical lines, and levels are the only values of a categorical axis.
-export function Chart({ label, times, series, format, range, minTop = 0, marks = [], levels, height = 150 }) {
+// to draw vertical lines, and levels are the only values of a categorical axis. No line joins samples that are
+// over maxGap seconds apart.
+export function Chart({ label, times, series, format, range, minTop = 0, marks = [], levels, maxGap = Infinity, height = 150 }) {
   const [theme] = useTheme();
   const element = useRef();
   const plot = useRef();
   const latest = useRef();
   latest.current = { range, marks };
-  const data = [times, ...series.map((s) => s.values)];
+  const data = withGaps(times, series.map((s) => s.values), maxGap);
 
   useEffect(() => {
     const color = (name) => getComputedStyle(element.current).getPropertyValue("--" + name);

@@ -69,7 +69,8 @@ function Timeline({ service, instance, transitions, current }) {
     if (!samples) return html`<${Empty} text="No evidence was recorded in this period." />`;
     const times = samples.map((s) => fmt.unixTime(s.at));
     const marks = transitions.map((t) => fmt.unixTime(t.at));
-    const shared = { times, marks, range: [Math.min(times[0], times.at(-1) - 60), times.at(-1)] };
+    const steps = times.slice(1).map((t, i) => t - times[i]).sort((a, b) => a - b); // they depend on the period
+    const shared = { times, marks, maxGap: Math.max(5 * steps[steps.length >> 1], 30), range: [Math.min(times[0], times.at(-1) - 60), times.at(-1)] };
     // Evidence that is stale does not count, so it is not drawn.
     const fresh = (age, get) => samples.map(({ evidence: e }) => (e[age] && fmt.seconds(e[age]) <= contract.staleAfter ? get(e) ?? 0 : null));
     const threshold = (label, value, color) => ({ label, color, dashed: true, values: times.map(() => value) });

@@ -4,6 +4,7 @@ import { href, useParam } from "../state.js";
 import { Ago, Badge, Bar, Card, Conditions, Empty, Filter, Page, Stat, Table, html, loaded } from "../ui.js";
 import * as fmt from "../format.js";
 import { RunLogs } from "./logs.js";
+import { Settings } from "./settings.js";
 
 const RunState = ({ run }) => html`<${Badge} state=${fmt.enumName(run.state)} />`;
 const runTime = (run) => fmt.duration(run.startedAt ? (new Date(run.finishedAt ?? Date.now()) - new Date(run.startedAt)) / 1000 : null);
@@ -52,6 +53,7 @@ export function Job({ job: name }) {
             ["Created", (r) => html`<${Ago} time=${r.createdAt} />`, "number wide"],
           ]} />`)}
       <//>
+      ${job && html`<${Settings} template=${job.spec.template} />`}
     <//>`;
 }
 

@@ -12,6 +12,9 @@ const maxInstances = 50;
 // plainText removes terminal escape sequences, and characters that reverse the direction of text.
 const plainText = (text = "") => text.replace(/\x1b\[[0-9;?]*[ -/]*[@-~]|[\u202a-\u202e\u2066-\u2069]/g, "");
 
+// instanceLabel names an instance by its revision and the random end of its ID.
+const instanceLabel = ({ revision, instance }) => `${revision}/${instance.slice(-4)}`;
+
 // useLog follows a log stream, and starts again if it fails. sourceOf names the process that wrote an entry.
 function useLog(procedure, request, sourceOf) {
   const [log, setLog] = useState({});
@@ -28,7 +31,7 @@ function useLog(procedure, request, sourceOf) {
       try {
         for await (const { entries = [], skippedHosts = [] } of stream(procedure, { ...request, follow: true }, stop.signal)) {
           skippedHosts.forEach((host) => skipped.add(host));
-          const added = entries.slice(-maxLines).map((e) => ({ time: Date.parse(e.time), source: sourceOf(e), text: plainText(e.text) }));
+          const added = entries.slice(-maxLines).map((e) => ({ time: Date.parse(e.time), source: sourceOf(e), instance: e.instance, text: plainText(e.text) }));
           lines = lines.concat(added).sort((a, b) => a.time - b.time).slice(-maxLines);
           pending = { lines, skipped: [...skipped] };
         }
@@ -54,14 +57,14 @@ function Log({ log: { lines = [], skipped = [], error }, tools, empty }) {
   const atEnd = useRef(true);
   useLayoutEffect(() => void (atEnd.current && element.current?.scrollTo(0, element.current.scrollHeight)));
   const onScroll = ({ target: e }) => (atEnd.current = e.scrollTop + e.clientHeight >= e.scrollHeight - 8);
-  const shown = lines.filter((line) => fmt.matches(search, line.source, line.text));
+  const shown = lines.filter((line) => fmt.matches(search, line.source, line.instance, line.text));
   return html`
     <${Card} title="Logs" tools=${html`${tools}<${Filter} label="Filter lines" />`}>
       ${error && html`<${Failure} error=${error} />`}
       ${skipped.length > 0 && html`<${Notice} tone="warn">Lines from these hosts may be missing: ${skipped.join(", ")}<//>`}
       ${shown.length === 0 ? html`<${Empty} text=${lines.length ? "No line matches the filter." : empty} />` : html`
         <div class="log" ref=${element} role="group" aria-label="Log lines" tabindex="0" onScroll=${onScroll}>
-          ${shown.map((line) => html`<div key=${line}><span class="muted">${fmt.clock(line.time)}<span class="wide"> ${line.source}</span></span> ${line.text}</div>`)}
+          ${shown.map((line) => html`<div key=${line}><span class="muted">${fmt.clock(line.time)}<span class="wide" title=${line.instance}> ${line.source}</span></span> ${line.text}</div>`)}
         </div>`}
     <//>`;
 }
@@ -70,7 +73,7 @@ export function ServiceLogs({ service, status }) {
   const [instance, setInstance] = useParam("instance");
   const [revision, setRevision] = useParam("revision");
   const tooLarge = !instance && status.health?.desired > maxInstances;
-  const log = useLog("ServiceAPIService/StreamLogs", tooLarge ? null : { service, instance, revision }, (e) => e.instance);
+  const log = useLog("ServiceAPIService/StreamLogs", tooLarge ? null : { service, instance, revision }, instanceLabel);
   const revisions = [["", "Current revisions"], ...(status.revisions ?? []).toReversed().map((r) => [r.name, r.name])];
   const tools = instance
     ? html`<button onClick=${() => setInstance("")}>Only ${instance} ×</button>`

@@ -69,7 +69,8 @@ export function Overview() {
             ["Health", (s) => html`<${HealthBadge} health=${s.health} />`],
             ["Instances", ({ health: { healthy = 0, desired = 0, pending = 0 } = {} }) => html`
               <div class="meter"><${Bar} parts=${[[healthy, "good"], [desired - healthy - pending, "bad"], [pending, "info"]]} />${healthy} / ${desired}</div>`, "wide"],
-            ["Revision", (s) => html`${s.revision ?? fmt.none} ${release(s) && html`<${Badge} state=${release(s)} />`}`, "wide"],
+            ["Serving revision", (s) => s.revision, "wide"],
+            ["Latest release", (s) => (release(s) ? html`<${Badge} state=${release(s)} />` : fmt.none), "wide"],
             ["Req/s", (s) => fmt.rate(s.requests?.requestsPerSecond), "number"],
             ["Errors", (s) => html`<span class=${errorTone(fmt.errorRatio(s.requests))}>${fmt.percent(fmt.errorRatio(s.requests))}</span>`, "number"],
             ["p50", (s) => fmt.duration(s.requests?.p50), "number wide"],

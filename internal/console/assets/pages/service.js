@@ -1,7 +1,7 @@
 // What is this service doing?
 import { useQuery } from "../api.js";
 import { href, useParam } from "../state.js";
-import { Action, abort, promote, rollback, scale, unpinCommand } from "../actions.js";
+import { Action, abort, promote, retry, rollback, scale, unpinCommand } from "../actions.js";
 import { Chart } from "../chart.js";
 import { Ago, Badge, Bar, Card, Conditions, Empty, Failure, Filter, Notice, Page, Prose, Table, Tabs, html, loaded, observed, toneOf } from "../ui.js";
 import * as fmt from "../format.js";
@@ -10,6 +10,7 @@ import { Clients } from "./clients.js";
 import { Contract } from "./contract.js";
 import { Overrides, isStandby } from "./instance.js";
 import { ServiceLogs } from "./logs.js";
+import { Settings } from "./settings.js";
 
 const verdicts = ["eligible", "degraded", "unknown", "ineligible"];
 const operations = { traffic: "traffic change", scale: "scaling", delete: "deletion", collect: "cleanup" };
@@ -53,6 +54,7 @@ function Actions({ status }) {
   return html`
     ${progressing && html`<${Action} primary action=${() => promote(status)}>Promote<//>`}
     ${(progressing || deploying || status.failedRelease) && html`<${Action} action=${() => abort(status)}>${status.failedRelease && !progressing ? "Discard release" : "Abort"}<//>`}
+    ${status.failedRelease && html`<${Action} action=${() => retry(status)}>Retry<//>`}
     <${Action} action=${() => rollback(status)}>Roll back<//>
     <${Action} action=${() => scale(status)}>Scale<//>`;
 }
@@ -72,7 +74,7 @@ function Summary({ service, status, instances }) {
       <${Notice} tone=${toneOf(deployment.state)}>
         <b>${fmt.sentence(`${operations[deployment.kind] ?? deployment.kind} of ${deployment.revision ?? service} ${failed ? "failed" : `is in progress (step: ${deployment.step})`}`)}</b>${" "}
         ${deployment.error !== status.rollout?.message && html`<${Prose} text=${deployment.error} />`} <${Prose} text=${deployment.held} />
-        ${status.failedRelease && html`<p>Read its <a href="${href("services", service, "logs")}?revision=${deployment.revision}">logs</a>, then deploy a fix or discard the release.</p>`}
+        ${status.failedRelease && html`<p>Read its <a href="${href("services", service, "logs")}?revision=${deployment.revision}">logs</a>, then deploy a fix, retry or discard the release.</p>`}
       <//>`}
     ${troubled.length > 0 && html`
       <${Card} title="Instances that need attention" tools=${html`<a href=${href("services", service, "instances")}>All instances</a>`}>
@@ -84,7 +86,14 @@ function Summary({ service, status, instances }) {
       ${status && html`<${Revisions} status=${status} />`}
       ${!isPool && html`<${Zones} service=${service} instances=${instances} />`}
     </div>
+    ${status && html`<${ServiceSettings} service=${service} />`}
     <${Conditions} list=${[...(status?.scaling ?? []), ...(status?.regions ?? []), ...(status?.notes ?? [])]} />`;
+}
+
+function ServiceSettings({ service }) {
+  const data = useQuery("ServiceAPIService/GetService", { service }, { interval: 10 }).data;
+  const template = (data?.lastSuccessful ?? data?.service)?.template;
+  return template && html`<${Settings} template=${template} note=${data.lastSuccessful && "Of the last successful release."} />`;
 }
 
 function Rollout({ rollout }) {
@@ -116,9 +125,6 @@ function Traffic({ service, url }) {
   const charts = ({ samples }) => {
     if (!samples) return html`<${Empty} text="No requests were reported in the last 30 minutes, or since the leader started." command=${url && "curl " + url} />`;
     const times = [...new Set(samples.map((s) => fmt.unixTime(s.at)))];
-    // A sample is due every ten seconds. Add a point without requests to each longer gap.
-    const ends = [...times.slice(1), history.at / 1000];
-    times.push(...times.filter((t, i) => ends[i] - t > 25).map((t) => t + 10));
     times.sort((a, b) => a - b);
     const requests = ([, own]) => own.reduce((sum, s) => sum + s.requests.requestsPerSecond, 0);
     const byRevision = [...Map.groupBy(samples, (s) => s.revision ?? service)]
@@ -128,7 +134,7 @@ function Traffic({ service, url }) {
       return { label, color: colorOf(label), values: times.map((t) => get(byTime.get(t))) };
     });
     const end = Math.max(history.at / 1000, times.at(-1));
-    const shared = { times, range: [Math.min(times[0], end - 120), end] };
+    const shared = { times, maxGap: 25, range: [Math.min(times[0], end - 120), end] }; // a sample is due every 10 s
     return html`
       <div class="charts">
         <${Chart} ...${shared} label="Requests per second" series=${series((r) => r?.requestsPerSecond ?? 0)} format=${fmt.rate} minTop=${1} />
