@@ -119,8 +119,12 @@ echo $FAIRLEAD_TASK_INDEX/$FAIRLEAD_TASK_COUNT/$FAIRLEAD_TASK_ATTEMPT $FAIRLEAD_
 	if out := w.must("explain", "resize").stdout; !strings.Contains(out, second) {
 		t.Errorf("explain does not show the latest run:\n%s", out)
 	}
-	if r := w.run("logs", "resize"); r.code != 2 || !strings.Contains(r.stderr, "fairlead job logs resize") {
-		t.Errorf("logs does not name the job's command: %+v", r)
+	for _, command := range []string{"status", "events", "logs"} {
+		for _, name := range []string{"resize", second} {
+			if out := w.must(command, name).stdout; !strings.Contains(out, second) {
+				t.Errorf("%s %s does not show the latest run:\n%s", command, name, out)
+			}
+		}
 	}
 	w.must("job", "delete", "resize")
 	if r := w.run("job", "status", second); r.code != 2 {

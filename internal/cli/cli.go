@@ -246,7 +246,7 @@ func (inv *invocation) run(kctx *kong.Context) error {
 		cl.close()
 	}
 	if err != nil {
-		err = inv.redirectToJob(kctx.Selected(), err)
+		err = inv.redirect(kctx.Selected(), err)
 	}
 	return cmp.Or(dialErr, err) // kong prefixes a provider's error with its Go type
 }

@@ -42,3 +42,24 @@ func (p *positiveDuration) UnmarshalText(text []byte) error {
 	*p = positiveDuration(d)
 	return err
 }
+
+// waitFlag is a switch that may be followed by a time limit: --wait, --wait 2m or --wait=2m.
+type waitFlag struct {
+	set   bool
+	limit time.Duration // zero if none was given
+}
+
+// IsBool tells the parser that the flag needs no value.
+func (*waitFlag) IsBool() bool { return true }
+
+// Decode consumes the next argument if it is a duration.
+func (w *waitFlag) Decode(ctx *kong.DecodeContext) error {
+	w.set = true
+	next := ctx.Scan.Peek()
+	text := fmt.Sprint(next.Value)
+	if _, err := time.ParseDuration(text); err != nil && next.Type != kong.FlagValueToken {
+		return nil
+	}
+	ctx.Scan.Pop()
+	return (*positiveDuration)(&w.limit).UnmarshalText([]byte(text))
+}

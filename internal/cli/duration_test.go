@@ -31,3 +31,24 @@ func TestFlags_AreConsistent(t *testing.T) {
 		}
 	}
 }
+
+func TestWaitFlag_TakesAnOptionalDuration(t *testing.T) {
+	for args, want := range map[string]waitFlag{
+		"report":                {},
+		"report --wait":         {set: true},
+		"--wait report":         {set: true},
+		"report --wait 2m":      {true, 2 * time.Minute},
+		"--wait=2m report":      {true, 2 * time.Minute},
+		"report --wait -- 2m":   {set: true},
+		"report --wait 2m -- x": {true, 2 * time.Minute},
+	} {
+		var cmd struct {
+			Name    string   `arg:""`
+			Command []string `arg:"" optional:""`
+			Wait    waitFlag
+		}
+		if _, err := kong.Must(&cmd).Parse(strings.Fields(args)); err != nil || cmd.Wait != want || cmd.Name != "report" {
+			t.Errorf("%s: got %+v, %v; want %+v", args, cmd, err, want)
+		}
+	}
+}

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -29,24 +30,22 @@ type failoverTargetFlags struct {
 
 func (f failoverTargetFlags) target() shiftback.Target { return shiftback.Target(f) }
 
-type failoverWaitTimeoutFlag struct {
-	WaitTimeout time.Duration `name:"timeout" placeholder:"30m" default:"30m" help:"How long --wait waits. Default: ${default}."`
-}
+// defaultFailoverWait limits --wait if it has no value.
+const defaultFailoverWait = 30 * time.Minute
 
 type failoverStartCmd struct {
 	failoverTargetFlags
-	Reason string `name:"reason" required:"" placeholder:"TEXT" help:"Why the evacuation is needed. It is recorded in the audit log."`
-	DryRun bool   `name:"dry-run" help:"Check the request and list the services that would not move, without changing anything."`
-	Force  bool   `name:"force" help:"Evacuate a region even if the peers that last admitted traffic are disconnected."`
-	Wait   bool   `name:"wait" help:"Wait until clients have acknowledged the change, or their time to do so has run out."`
-	failoverWaitTimeoutFlag
+	Reason string   `name:"reason" required:"" placeholder:"TEXT" help:"Why the evacuation is needed. It is recorded in the audit log."`
+	DryRun bool     `name:"dry-run" help:"Check the request and list the services that would not move, without changing anything."`
+	Force  bool     `name:"force" help:"Evacuate a region even if the peers that last admitted traffic are disconnected."`
+	Wait   waitFlag `name:"wait" help:"Wait until clients have acknowledged the change, or their time to do so has run out. A duration after the flag limits the wait. Default: 30m."`
 	signalKeyFlag
 	Automatic bool `name:"automatic" help:"With --signal-key: a program made this decision, so the shift-back needs no confirmation."`
 }
 
 func (cmd *failoverStartCmd) Run(c *invocation) error {
 	switch {
-	case cmd.SignalKey != "" && (cmd.DryRun || cmd.Force || cmd.Wait):
+	case cmd.SignalKey != "" && (cmd.DryRun || cmd.Force || cmd.Wait.set):
 		return errcode.New(errcode.Invalid, "to check the locations, run `fairlead signal show KEY`", "--dry-run, --force and --wait do not apply to --signal-key")
 	case cmd.SignalKey != "":
 		return cmd.writeSignal(c, cmd.target(), federation.RegionSignal{Off: true, Automatic: cmd.Automatic, Reason: cmd.Reason})
@@ -64,8 +63,8 @@ func (cmd *failoverStartCmd) Run(c *invocation) error {
 	if err != nil {
 		return apiError(err)
 	}
-	if cmd.Wait && !cmd.DryRun {
-		resp.Msg.Evacuation, err = waitForEvacuation(c, cl, resp.Msg.GetEvacuation(), cmd.WaitTimeout, func(e *fairleadv1.EvacuationStatus) (bool, error) {
+	if cmd.Wait.set && !cmd.DryRun {
+		resp.Msg.Evacuation, err = waitForEvacuation(c, cl, resp.Msg.GetEvacuation(), cmd.Wait.limit, func(e *fairleadv1.EvacuationStatus) (bool, error) {
 			if e.GetPhase() != string(shiftback.Evacuated) {
 				return false, errcode.New(errcode.Superseded, "run `fairlead failover status`", "a shift-back to %s has begun", cmd.target())
 			}
@@ -79,7 +78,7 @@ func (cmd *failoverStartCmd) Run(c *invocation) error {
 		switch {
 		case cmd.DryRun:
 			c.out.line("Would evacuate %s. Nothing was changed.", cmd.target())
-		case cmd.Wait:
+		case cmd.Wait.set:
 			c.out.line("Evacuated %s.", cmd.target())
 		default:
 			c.out.line("Evacuating %s.", cmd.target())
@@ -101,14 +100,13 @@ type failoverRestoreCmd struct {
 	Steps        []int32        `name:"steps" placeholder:"10,25,50" help:"Percentages of the usual traffic to admit before 100. Default: the control plane's --shift-back-steps."`
 	StepInterval *time.Duration `name:"step-interval" placeholder:"60s" help:"How long each step must be healthy. Default: the control plane's --shift-back-interval."`
 	Force        bool           `name:"force" help:"Do not pause for errors, unhealthy instances or a disconnected peer."`
-	Wait         bool           `name:"wait" help:"Wait until the shift-back is complete or needs confirmation."`
-	failoverWaitTimeoutFlag
+	Wait         waitFlag       `name:"wait" help:"Wait until the shift-back is complete or needs confirmation. A duration after the flag limits the wait. Default: 30m."`
 	signalKeyFlag
 }
 
 func (cmd *failoverRestoreCmd) Run(c *invocation) error {
 	switch {
-	case cmd.SignalKey != "" && (cmd.Steps != nil || cmd.StepInterval != nil || cmd.Force || cmd.Wait):
+	case cmd.SignalKey != "" && (cmd.Steps != nil || cmd.StepInterval != nil || cmd.Force || cmd.Wait.set):
 		return errcode.New(errcode.Invalid, "omit them; the region's control plane sets the pace", "--steps, --step-interval, --force and --wait do not apply to --signal-key")
 	case cmd.SignalKey != "":
 		return cmd.writeSignal(c, cmd.target(), federation.RegionSignal{})
@@ -129,8 +127,8 @@ func (cmd *failoverRestoreCmd) Run(c *invocation) error {
 	if err != nil {
 		return apiError(err)
 	}
-	if cmd.Wait {
-		if resp.Msg.Evacuation, err = waitForShiftBack(c, cl, resp.Msg.GetEvacuation(), cmd.WaitTimeout); err != nil {
+	if cmd.Wait.set {
+		if resp.Msg.Evacuation, err = waitForShiftBack(c, cl, resp.Msg.GetEvacuation(), cmd.Wait.limit); err != nil {
 			return err
 		}
 	}
@@ -141,7 +139,7 @@ func (cmd *failoverRestoreCmd) Run(c *invocation) error {
 			return
 		}
 		c.out.line("%s", evacuationProgress(e))
-		if !cmd.Wait {
+		if !cmd.Wait.set {
 			c.out.line("Steps: %s, at least %s each. To follow them: fairlead failover status", stepsText(e), shortDuration(e.GetStepInterval().AsDuration()))
 		}
 	})
@@ -171,7 +169,7 @@ func waitForShiftBack(c *invocation, cl *client, e *fairleadv1.EvacuationStatus,
 func waitForEvacuation(c *invocation, cl *client, e *fairleadv1.EvacuationStatus, timeout time.Duration,
 	done func(*fairleadv1.EvacuationStatus) (bool, error),
 ) (*fairleadv1.EvacuationStatus, error) {
-	target, deadline := evacuationTarget(e), time.Now().Add(timeout)
+	target, deadline := evacuationTarget(e), time.Now().Add(cmp.Or(timeout, defaultFailoverWait))
 	for {
 		if finished, err := done(e); finished || err != nil {
 			return e, err

@@ -3,12 +3,10 @@ package cli
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"strings"
 	"time"
 
 	"connectrpc.com/connect"
-	"github.com/alecthomas/kong"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -64,7 +62,7 @@ func (cmd *jobCancelCmd) Run(c *invocation, cl *client) error {
 			lines = append(lines, name+" is being cancelled")
 			continue
 		}
-		run, err := c.awaitRun(cl, name, func(*fairleadv1.Run) {})
+		run, err := c.awaitRun(cl, name, 0, func(*fairleadv1.Run) {})
 		if err != nil {
 			return err
 		}
@@ -108,37 +106,6 @@ func (inv *invocation) findJob(cl *client, name string) (*fairleadv1.Job, error)
 		return nil, err
 	}
 	return resp.Msg.GetJob(), nil
-}
-
-// redirectToJob handles a service command that failed with err because its argument names a job. It
-// runs the equivalent job command, or names it. In any other case it returns err.
-func (inv *invocation) redirectToJob(command *kong.Node, err error) error {
-	if exitCode(err) != ExitInvalid || len(command.Positional) == 0 {
-		return err
-	}
-	noun := command.Positional[0].Tag.Get("noun")
-	if noun != "service" && noun != "pool" {
-		return err
-	}
-	cl, dialErr := inv.dial()
-	if dialErr != nil {
-		return err
-	}
-	defer cl.close()
-	name := command.Positional[0].Target.String()
-	job, _ := inv.findJob(cl, name) // err is the better explanation if this fails too
-	hint := "see `fairlead job --help`"
-	switch path := command.Path(); {
-	case job == nil:
-		return err
-	case path == "get":
-		return inv.printJobSpec(job, inv.opts.Get.ShowEnv)
-	case path == "status" || path == "explain":
-		return inv.showJob(cl, job)
-	case path == "logs" || path == "delete" || path == "deploy":
-		hint = fmt.Sprintf("use `fairlead job %s %s`", path, name)
-	}
-	return errcode.New(errcode.Invalid, hint, "%s is a job, not a %s", name, noun)
 }
 
 // nextRunText returns the job's next scheduled time, or why it has none.

@@ -38,7 +38,7 @@ type jobDeployCmd struct {
 	HistoryLimit *int32   `name:"history-limit" group:"Job" placeholder:"N" help:"Number of finished runs to keep. Default: 20."`
 	Label        []string `name:"label" group:"Job" sep:"none" placeholder:"K=V" help:"Set a label of the job; K- removes it. May be repeated."`
 	Start        bool     `name:"run" group:"Job" help:"Also start a run."`
-	Wait         bool     `name:"wait" group:"Job" help:"Also start a run and wait for it; exit 1 unless it succeeds."`
+	Wait         waitFlag `name:"wait" group:"Job" help:"Also start a run and wait for it; exit 1 unless it succeeds. A duration after the flag limits the wait."`
 }
 
 // Run uploads the program and stores the job. The change is rejected if someone else has changed the
@@ -68,7 +68,7 @@ func (cmd *jobDeployCmd) Run(c *invocation) error {
 	if err != nil {
 		return apiError(err)
 	}
-	if !cmd.Start && !cmd.Wait {
+	if !cmd.Start && !cmd.Wait.set {
 		return c.printDeployedJob(resp.Msg)
 	}
 	if c.out.isTable() { // otherwise the run is the only document on standard output

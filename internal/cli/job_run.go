@@ -25,7 +25,7 @@ const (
 
 type jobRunCmd struct {
 	jobName
-	Wait        bool           `name:"wait" help:"Show the run's progress until it finishes; exit 1 unless it succeeds."`
+	Wait        waitFlag       `name:"wait" help:"Show the run's progress until it finishes; exit 1 unless it succeeds. A duration after the flag limits the wait."`
 	Tasks       *int32         `name:"tasks" placeholder:"N" help:"Number of tasks, for this run only."`
 	Parallelism int32          `name:"parallelism" placeholder:"N" help:"Maximum number of tasks that run at once, for this run only."`
 	TaskTimeout *time.Duration `name:"task-timeout" placeholder:"DURATION" help:"Time limit of each attempt, for this run only."`
@@ -68,7 +68,7 @@ func (cmd *jobRunCmd) Run(c *invocation, cl *client) error {
 		return err
 	}
 	name := run.GetName()
-	if !cmd.Wait {
+	if !cmd.Wait.set {
 		redactSpec(run.GetSpec())
 		return printMessage(c.out, run, func(*fairleadv1.Run) {
 			c.out.line("run %s created; to see its progress: fairlead job status %s", name, name)
@@ -76,7 +76,7 @@ func (cmd *jobRunCmd) Run(c *invocation, cl *client) error {
 	}
 	progress := &runProgress{progressPrinter: c.newProgressPrinter()}
 	progress.out.line("run %s created", name)
-	run, err = c.awaitRun(cl, name, progress.update)
+	run, err = c.awaitRun(cl, name, cmd.Wait.limit, progress.update)
 	if progress.clearLine(); err != nil {
 		return err
 	}
@@ -99,18 +99,28 @@ func (inv *invocation) reportRun(run *fairleadv1.Run) error {
 	return exitError{ExitFailed}
 }
 
-// awaitRun waits until a run is finished, and passes each earlier state to observe.
-func (inv *invocation) awaitRun(cl *client, name string, observe func(*fairleadv1.Run)) (run *fairleadv1.Run, _ error) {
+// awaitRun waits until a run is finished, and passes each earlier state to observe. A positive limit ends
+// the wait with [errcode.Timeout].
+func (inv *invocation) awaitRun(
+	cl *client, name string, limit time.Duration, observe func(*fairleadv1.Run),
+) (run *fairleadv1.Run, _ error) {
+	start := time.Now()
 	err := inv.pollJobAPI("the run", name, func() (bool, error) {
 		resp, err := cl.jobs.GetRun(inv.ctx, connect.NewRequest(&fairleadv1.GetRunRequest{Run: name}))
-		if err != nil {
-			return false, err
+		if err == nil {
+			if run = resp.Msg.GetRun(); !isFinished(run) {
+				observe(run)
+			}
 		}
-		if run = resp.Msg.GetRun(); !isFinished(run) {
-			observe(run)
+		if limit > 0 && time.Since(start) > limit {
+			return true, nil
 		}
-		return isFinished(run), nil
+		return isFinished(run), err
 	})
+	if err == nil && !isFinished(run) {
+		return nil, errcode.New(errcode.Timeout, "it continues in the background; run `fairlead job status "+name+"`",
+			"run %s did not finish within %s", name, shortDuration(limit))
+	}
 	if errors.Is(err, errcode.NotFound) { // ExitInvalid would wrongly imply that nothing changed
 		return nil, fmt.Errorf("the result of run %s is unknown: its job was deleted, or it has left the history", name)
 	}

@@ -113,7 +113,7 @@ func TestJobRun_Wait(t *testing.T) {
 			defer interrupt()
 			var out strings.Builder
 			inv := &invocation{ctx: ctx, env: Env{Stderr: &out}, out: &printer{Writer: &out, format: "table", terminal: c.terminal}}
-			code := reportError(inv.env, (&jobRunCmd{Wait: true}).Run(inv, &client{jobs: &c.jobs}))
+			code := reportError(inv.env, (&jobRunCmd{Wait: waitFlag{set: true}}).Run(inv, &client{jobs: &c.jobs}))
 			if code != c.code || !strings.Contains(out.String(), c.want) || strings.Contains(out.String(), "\x1b[2J") {
 				t.Errorf("%s: exit code %d, want %d and %q:\n%q", name, code, c.code, c.want, &out)
 			}

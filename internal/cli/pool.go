@@ -133,9 +133,6 @@ func (*poolListCmd) Run(c *invocation, cl *client) error {
 type poolStatusCmd struct{ poolName }
 
 func (cmd *poolStatusCmd) Run(c *invocation, cl *client) error {
-	if err := c.requireKind(cl, cmd.Name, service.PoolWorkload, "status"); err != nil {
-		return err
-	}
 	return (&statusCmd{Name: cmd.Name}).Run(c, cl)
 }
 
@@ -186,19 +183,13 @@ type poolLogsCmd struct {
 	logQueryFlags
 }
 
-func (cmd *poolLogsCmd) Run(c *invocation, cl *client) error {
-	if err := c.requireKind(cl, cmd.Name, service.PoolWorkload, "logs"); err != nil {
-		return err
-	}
+func (cmd *poolLogsCmd) Run(c *invocation) error {
 	return (&logsCmd{Name: cmd.Name, logQueryFlags: cmd.logQueryFlags}).Run(c)
 }
 
 type poolExplainCmd struct{ poolName }
 
 func (cmd *poolExplainCmd) Run(c *invocation, cl *client) error {
-	if err := c.requireKind(cl, cmd.Name, service.PoolWorkload, "explain"); err != nil {
-		return err
-	}
 	return (&explainCmd{Name: cmd.Name}).Run(c, cl)
 }
 

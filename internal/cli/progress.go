@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
+	neturl "net/url"
 	"strings"
 	"time"
 
@@ -324,14 +326,24 @@ func (inv *invocation) printURL(cl *client, op operation, s serviceAccess) {
 		tagged := op.tag + naming.TagSeparator + host
 		host, url = tagged, strings.Replace(url, host, tagged, 1)
 	}
-	if !secure { // the service's certificate may not cover the tag
+	gateway := ""
+	// The deploy has succeeded, so a failed lookup is not an error.
+	if info, err := cl.admin.GetInfo(inv.ctx, connect.NewRequest(&fairleadv1.GetInfoRequest{})); err == nil {
+		gateway = info.Msg.GetGatewayUrl()
+	}
+	// The service's certificate may not cover the tag, and NAME.localhost reaches only a local gateway.
+	if !secure && !isRemoteURL(gateway) {
 		inv.out.line("%s", url)
 	}
-	info, err := cl.admin.GetInfo(inv.ctx, connect.NewRequest(&fairleadv1.GetInfoRequest{}))
-	// The deploy has succeeded, so a failed lookup is not an error.
-	if err == nil && info.Msg.GetGatewayUrl() != "" {
-		inv.out.line("curl -H 'Host: %s' %s", host, info.Msg.GetGatewayUrl())
+	if gateway != "" {
+		inv.out.line("curl -H 'Host: %s' %s", host, gateway)
 	}
+}
+
+// isRemoteURL reports whether text is a URL whose host is not a loopback address.
+func isRemoteURL(text string) bool {
+	u, err := neturl.Parse(text)
+	return err == nil && u.Host != "" && !naming.IsLocalHost(u.Hostname()) && !net.ParseIP(u.Hostname()).IsLoopback()
 }
 
 // printFailure explains a failed operation on standard error.

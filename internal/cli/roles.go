@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
@@ -164,17 +165,21 @@ type controlCmd struct {
 	regionFlag
 	consoleURLFlag
 	tracingFlag
-	CADir     string `name:"ca-dir" placeholder:"DIR" help:"Directory of the certificate authority (CA). All replicas need the same CA, shared or copied. Default: ca/ in the data directory."`
-	Advertise string `name:"advertise" placeholder:"ADDR" help:"API address to advertise to other replicas and gateways, as HOST:PORT or IP. Default: the listen address."`
-	ReplaceCA bool   `name:"new-ca" help:"Replace the CA recorded in the store with this replica's CA. Hosts, gateways and all other roles must rejoin with new tokens."`
-	Ops       string `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7701" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
+	CADir      string `name:"ca-dir" placeholder:"DIR" help:"Directory of the certificate authority (CA). All replicas need the same CA, shared or copied. Default: ca/ in the data directory."`
+	Advertise  string `name:"advertise" placeholder:"ADDR" help:"API address to advertise to other replicas and gateways, as HOST:PORT or IP. Default: the listen address."`
+	GatewayURL string `name:"gateway-url" placeholder:"URL" help:"Address of the load balancer in front of the gateways, for the commands that deploy and expose print. Default: the address of one gateway."`
+	ReplaceCA  bool   `name:"new-ca" help:"Replace the CA recorded in the store with this replica's CA. Hosts, gateways and all other roles must rejoin with new tokens."`
+	Ops        string `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7701" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
 	logFlags
 }
 
 func (cmd *controlCmd) Run(c *invocation) error {
+	if u := cmd.GatewayURL; u != "" && !strings.HasPrefix(u, "http://") && !strings.HasPrefix(u, "https://") {
+		return errcode.New(errcode.Invalid, "use a URL such as http://gateway.example.com/", "invalid --gateway-url %q", u)
+	}
 	return wrapUnavailable(c.env.Roles.Control(c.ctx, options.Control{
 		Process: cmd.withTracing(c.processOptions(cmd.logFlags)), API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops,
-		ControlPlane: options.ControlPlane{ConsoleURL: cmd.ConsoleURL, Store: cmd.Store, Bucket: cmd.Bucket, ReplaceBucket: cmd.ReplaceBucket, HistoryLock: cmd.HistoryLock, Retention: cmd.retention(), Region: string(cmd.Region), CADir: cmd.CADir, Advertise: cmd.Advertise, ReplaceCA: cmd.ReplaceCA, MinReady: cmd.MinReady, RollbackWindow: cmd.RollbackWindow, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SecretKey: cmd.secretKey(), ShiftBack: cmd.shiftBack(), ReconnectFloor: int(cmd.ReconnectFloor)},
+		ControlPlane: options.ControlPlane{ConsoleURL: cmd.ConsoleURL, Store: cmd.Store, Bucket: cmd.Bucket, ReplaceBucket: cmd.ReplaceBucket, HistoryLock: cmd.HistoryLock, Retention: cmd.retention(), Region: string(cmd.Region), GatewayURL: cmd.GatewayURL, CADir: cmd.CADir, Advertise: cmd.Advertise, ReplaceCA: cmd.ReplaceCA, MinReady: cmd.MinReady, RollbackWindow: cmd.RollbackWindow, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SecretKey: cmd.secretKey(), ShiftBack: cmd.shiftBack(), ReconnectFloor: int(cmd.ReconnectFloor)},
 	}))
 }
 

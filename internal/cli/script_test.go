@@ -53,6 +53,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/server/alerting"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 	"github.com/fairlead-platform/fairlead/view"
@@ -193,9 +194,10 @@ func newFakeServer(work string) (*fakeServer, error) {
 	elector := leader.New(leader.Config{Store: memory.Open(memory.Options{}), ExclusiveStore: true})
 	p.config.Jobs = jobcontroller.New(elector, jobcontroller.Config{HostStates: fakeHosts{p}.States}) // it has no jobs
 	p.config.SourceSpec = orchestrator.Records{Store: p.config.Store}.Get
+	p.config.Alerts = alerting.New(alerting.Config{Store: p.store, Observe: func() ([]alerting.Alert, bool) { return nil, true }})
 	p.api.Store(api.New(p.config).Handler())
 	ctx, cancel := context.WithCancel(context.Background())
-	go elector.Run(ctx, p.config.Jobs.Task())
+	go elector.Run(ctx, p.config.Jobs.Task(), leader.Task{Run: func(ctx context.Context, t *leader.Term) { p.config.Alerts.Run(ctx, t) }})
 	p.cancel = cancel
 	go func() { p.watchErr <- p.watchDesired(ctx) }()
 	return p, p.start()

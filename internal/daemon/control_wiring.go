@@ -199,7 +199,7 @@ func (c *controlRole) wireComponents() {
 		Leader:    leaderStatus,
 		Recompute: c.recompute, RebuildDrills: c.rebuilds,
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
-		CachedServices: c.deploy.Services, ConsoleLink: c.consoleLink,
+		CachedServices: c.deploy.Services, ConsoleLink: c.consoleLink, GatewayURL: c.opts.GatewayURL,
 		Alerts:  c.alerts,
 		Sources: c.sources,
 		Sinks:   c.sinks,

@@ -59,6 +59,8 @@ type Retention struct {
 type ControlPlane struct {
 	// ConsoleURL is the https:// address of a reverse proxy in front of the web console. It may be empty.
 	ConsoleURL string
+	// GatewayURL is the address of a load balancer in front of the gateways. It may be empty.
+	GatewayURL string
 
 	Store  string // PostgreSQL URL; empty selects SQLite
 	CADir  string // empty selects a subdirectory of the data directory

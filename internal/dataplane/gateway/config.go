@@ -163,18 +163,18 @@ const (
 const (
 	maxHeaderBytes      = 64 << 10
 	copyBufferSize      = 32 << 10 // bytes
-	max1xxBytes = 1 << 20 // of all informational responses together
-	maxRetries          = 2  // excluding attempts that sent nothing
-	maxUnsentAttempts   = 64 // high, because many instances can exit at once
-	maxFailedHandshakes = 16 // lower, because each costs CPU time on both sides
+	max1xxBytes         = 1 << 20  // of all informational responses together
+	maxRetries          = 2        // excluding attempts that sent nothing
+	maxUnsentAttempts   = 64       // high, because many instances can exit at once
+	maxFailedHandshakes = 16       // lower, because each costs CPU time on both sides
 )
 
 const (
-	exitDelay = 250 * time.Millisecond // from a dying instance's first dropped request to its exit
-	replacementWait = 5 * time.Second // for a second instance, before a retry goes to the last one
+	exitDelay            = 250 * time.Millisecond // from a dying instance's first dropped request to its exit
+	replacementWait      = 5 * time.Second        // for a second instance, before a retry goes to the last one
 	headerTimeout        = 10 * time.Second
 	clientIdleTimeout    = 2 * time.Minute
-	lingerTimeout        = 5 * time.Second  // for discarding a client's input before closing
-	disconnectInterval   = time.Second      // between checks of a client's socket
+	lingerTimeout        = 5 * time.Second // for discarding a client's input before closing
+	disconnectInterval   = time.Second     // between checks of a client's socket
 	metricsPruneInterval = 15 * time.Second
 )

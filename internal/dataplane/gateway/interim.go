@@ -17,8 +17,8 @@ type interimWriter struct {
 	x *exchange
 
 	mu        sync.Mutex
-	bytes  int // received so far
-	pending []interimResponse
+	bytes     int // received so far
+	pending   []interimResponse
 	forwarded bool
 	closed    bool
 	written   chan struct{} // closed when pending has been written; nil if there was no response

@@ -11,9 +11,9 @@ import (
 
 // failureCounts counts a request's failed attempts.
 type failureCounts struct {
-	unsent     int  // certainly not processed
-	delivered  int  // possibly processed
-	handshakes int  // those of unsent in which mutual TLS failed
+	unsent     int // certainly not processed
+	delivered  int // possibly processed
+	handshakes int // those of unsent in which mutual TLS failed
 	// droppedBy holds the IDs of the instances that received the request and did not answer it.
 	droppedBy []string
 	dropped   *attempt // the latest attempt, if it was dropped and has not been retried yet

@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -113,8 +114,10 @@ func (rd *Reader) NotFound(ctx context.Context, name string) error {
 		} else if owner == ownership.Orchestrator {
 			remove = "remove its fairlead.dev/service annotation or tag, and run `fairlead source unshare " + name + "`"
 		}
-		return errcode.New(errcode.NotFound, fmt.Sprintf("to inspect it, run `fairlead instances %s`; to remove it, %s", name, remove),
+		err := errcode.New(errcode.NotFound, fmt.Sprintf("to inspect it, run `fairlead instances %s`; to remove it, %s", name, remove),
 			"%s is a %s service, not deployed by Fairlead", name, ownership.DescribeSource(owner))
+		err.Reason = naming.ReasonDiscovered
+		return err
 	}
 	docs, _, err := rd.Store.List(ctx, store.Query{Kind: service.KindDesired})
 	if err != nil {

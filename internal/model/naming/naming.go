@@ -122,6 +122,10 @@ func labelBefore(host, domain string) string {
 	return prefix[strings.LastIndexByte(prefix, '.')+1:]
 }
 
+// ReasonDiscovered is the reason of a NotFound error for a name that belongs to a service that Fairlead does
+// not deploy.
+const ReasonDiscovered = "DiscoveredService"
+
 // InternalHost returns a service's name in DNS, NAME.fairlead.internal.
 func InternalHost(service string) string { return service + "." + InternalDomain }
 

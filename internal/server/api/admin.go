@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"net"
 	"slices"
@@ -34,6 +35,8 @@ type adminAPI struct {
 	enrollment *enrollment.Service
 	version    string
 	region     string
+
+	loadBalancerURL string // may be empty
 }
 
 func (a *adminAPI) CreateToken(ctx context.Context, req *connect.Request[fairleadv1.CreateTokenRequest]) (*connect.Response[fairleadv1.CreateTokenResponse], error) {
@@ -119,7 +122,7 @@ func (a *adminAPI) GetInfo(ctx context.Context, _ *connect.Request[fairleadv1.Ge
 	}
 	return connect.NewResponse(&fairleadv1.GetInfoResponse{
 		Version: a.version, Region: a.region, Incarnation: a.store.Incarnation(), Epoch: epoch, Leading: a.leader.Leading(),
-		Store: g.Engine, Guarantee: g.Description, Alerts: conditionsProto(a.probeStore(ctx), a.leader.Alerts(), a.enrollment.Alerts()), GatewayUrl: a.gatewayURL(),
+		Store: g.Engine, Guarantee: g.Description, Alerts: conditionsProto(a.probeStore(ctx), a.leader.Alerts(), a.enrollment.Alerts()), GatewayUrl: cmp.Or(a.loadBalancerURL, a.gatewayURL()),
 	}), nil
 }
 
@@ -138,20 +141,22 @@ func (a *adminAPI) probeStore(ctx context.Context) (out alert.List) {
 func (a *adminAPI) gatewayURL() string {
 	for _, g := range a.gateways.States() {
 		if g.PublicAddress != "" {
-			return "http://" + DialableAddress(g.PublicAddress) + "/"
+			return "http://" + replaceWildcard(g.PublicAddress, cmp.Or(g.PeerIP, "127.0.0.1")) + "/"
 		}
 	}
 	return ""
 }
 
 // DialableAddress replaces the wildcard host of a listen address with 127.0.0.1.
-func DialableAddress(address string) string {
+func DialableAddress(address string) string { return replaceWildcard(address, "127.0.0.1") }
+
+func replaceWildcard(address, replacement string) string {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
 		return address
 	}
 	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
-		host = "127.0.0.1"
+		host = replacement
 	}
 	return net.JoinHostPort(host, port)
 }

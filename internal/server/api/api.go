@@ -149,6 +149,8 @@ type Config struct {
 	IsControlPlaneHost func(host string) bool
 	// Version is the program's version and Region is the cluster's region. GetInfo reports both.
 	Version, Region string
+	// GatewayURL is where clients reach the gateways. If it is empty, GetInfo reports one gateway's address.
+	GatewayURL string
 	// Address is the HOST:PORT that this replica advertises, which users are told to log in to.
 	Address string
 	// MinReady is the lower bound for the ready timeout of a deploy. It is optional.
@@ -334,7 +336,7 @@ func New(c Config) *API {
 	a.queues = &queueAPI{queues: c.Queues, writer: writer, log: a.log}
 	a.admin = &adminAPI{
 		store: c.Store, state: reader, gateways: c.Gateways, leader: c.Leader,
-		views: c.Views, enrollment: a.Enrollment, version: c.Version, region: c.Region,
+		views: c.Views, enrollment: a.Enrollment, version: c.Version, region: c.Region, loadBalancerURL: c.GatewayURL,
 	}
 	a.discovery = &discoveryAPI{
 		store: c.Store, state: reader, gateways: c.Gateways, leader: c.Leader,

@@ -29,6 +29,9 @@ spec:
         - {{ printf "--bucket=%s" .Values.bucket.url | quote }}
         - --ca-dir=/etc/fairlead/keys
         - --secret-key-file=/etc/fairlead/keys/secret.key
+        {{- if .Values.gateway.enabled }}
+        - --gateway-url=http://{{ include "fairlead.name" . }}-gateway.{{ .Release.Namespace }}/
+        {{- end }}
         {{- with .Values.region }}
         - --region={{ . }}
         {{- end }}
