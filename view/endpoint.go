@@ -23,8 +23,9 @@ type Endpoint struct {
 	HealthUnknown bool `json:"healthUnknown,omitempty"`
 	// MTLS is set if clients must use mutual TLS, and accept only the service's identity.
 	MTLS bool `json:"mtls,omitempty"`
-	// Capped is set while traffic shifts back to the endpoint's zone. Weight is then an upper limit,
-	// however idle the endpoint is. Clients that cannot follow weights should use other endpoints.
+	// Capped is set while traffic shifts back to the endpoint's zone, or if several signals agree that
+	// it fails. Weight is then an upper limit, however idle the endpoint is. Clients that cannot follow
+	// weights should use other endpoints.
 	Capped bool `json:"capped,omitempty"`
 
 	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
@@ -40,6 +41,11 @@ func (e Endpoint) InRotation() bool { return e.Weight > 0 }
 // Clients may use it if no other endpoint works.
 func (e Endpoint) IsLastResort() bool {
 	return e.RemovalReason == RemovedByEvacuation && e.Verdict.InRotation()
+}
+
+// IsForbidden reports whether clients must not use the endpoint even if no other works.
+func (e Endpoint) IsForbidden() bool {
+	return e.RemovalReason == RemovedByOverride || e.RemovalReason == RemovedAsStandby
 }
 
 // ActivatorPrefix starts the ID of an activator.
@@ -74,14 +80,15 @@ const (
 	RemovedByPlan                                // it is stopping, or its revision is not routed
 	RemovedByOverride                            // an operator took it out of rotation
 	RemovedByEvacuation                          // its zone is evacuated
+	RemovedAsStandby                             // it is not ready, and the service follows readiness
 )
 
 // String returns the reason's name, or "" if it is unspecified or unrecognized.
 func (r RemovalReason) String() string {
-	if r < RemovedByHealth || r > RemovedByEvacuation {
+	if r < RemovedByHealth || r > RemovedAsStandby {
 		return ""
 	}
-	return [...]string{"health", "source", "planned", "override", "evacuation"}[r-1]
+	return [...]string{"health", "source", "planned", "override", "evacuation", "standby"}[r-1]
 }
 
 // Removal records why the endpoint with this ID was dropped from a service's endpoint list. Reason is

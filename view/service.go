@@ -94,7 +94,7 @@ type Share struct {
 type ZoneStatus struct {
 	Group string `json:"group"`
 	Zone  string `json:"zone,omitempty"` // empty for the combined entry of zones with few instances
-	// DegradedConfidence is set if health is ignored because too few endpoints are healthy.
+	// DegradedConfidence is set if unhealthy endpoints get traffic because too few are healthy.
 	DegradedConfidence bool      `json:"degradedConfidence,omitempty"`
 	Counted            int       `json:"counted"`                // instances that the fraction guard considered
 	InRotation         int       `json:"inRotation"`             // how many of Counted are fit to serve

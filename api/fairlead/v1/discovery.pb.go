@@ -5886,8 +5886,11 @@ type ServicePolicy struct {
 	Labels           map[string]string `protobuf:"bytes,7,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	DisruptionBudget *DisruptionBudget `protobuf:"bytes,110,opt,name=disruption_budget,json=disruptionBudget,proto3" json:"disruption_budget,omitempty"`
 	// The instances serve mutual TLS with the service's certificate.
-	Mtls          bool            `protobuf:"varint,130,opt,name=mtls,proto3" json:"mtls,omitempty"`
-	Failover      *FailoverPolicy `protobuf:"bytes,160,opt,name=failover,proto3" json:"failover,omitempty"`
+	Mtls     bool            `protobuf:"varint,130,opt,name=mtls,proto3" json:"mtls,omitempty"`
+	Failover *FailoverPolicy `protobuf:"bytes,160,opt,name=failover,proto3" json:"failover,omitempty"`
+	// Either evidence (the default: readiness is one health signal among others) or follow (an
+	// instance gets traffic only while its source calls it ready, and is otherwise a standby).
+	Readiness     string `protobuf:"bytes,170,opt,name=readiness,proto3" json:"readiness,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5990,6 +5993,13 @@ func (x *ServicePolicy) GetFailover() *FailoverPolicy {
 		return x.Failover
 	}
 	return nil
+}
+
+func (x *ServicePolicy) GetReadiness() string {
+	if x != nil {
+		return x.Readiness
+	}
+	return ""
 }
 
 // FailoverPolicy lists the other regions that serve a service's requests when this region cannot.
@@ -7250,7 +7260,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x05force\x18\x03 \x01(\bR\x05force\"z\n" +
 	"\x11SetPolicyResponse\x122\n" +
 	"\x06policy\x18\x01 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\x121\n" +
-	"\aregions\x18\xa0\x01 \x03(\v2\x16.fairlead.v1.ConditionR\aregions\"\xfe\x03\n" +
+	"\aregions\x18\xa0\x01 \x03(\v2\x16.fairlead.v1.ConditionR\aregions\"\x9d\x04\n" +
 	"\rServicePolicy\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x1f\n" +
 	"\vzone_policy\x18\x02 \x01(\tR\n" +
@@ -7262,7 +7272,8 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x06labels\x18\a \x03(\v2&.fairlead.v1.ServicePolicy.LabelsEntryR\x06labels\x12J\n" +
 	"\x11disruption_budget\x18n \x01(\v2\x1d.fairlead.v1.DisruptionBudgetR\x10disruptionBudget\x12\x13\n" +
 	"\x04mtls\x18\x82\x01 \x01(\bR\x04mtls\x128\n" +
-	"\bfailover\x18\xa0\x01 \x01(\v2\x1b.fairlead.v1.FailoverPolicyR\bfailover\x1a9\n" +
+	"\bfailover\x18\xa0\x01 \x01(\v2\x1b.fairlead.v1.FailoverPolicyR\bfailover\x12\x1d\n" +
+	"\treadiness\x18\xaa\x01 \x01(\tR\treadiness\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"q\n" +

@@ -1377,7 +1377,9 @@ type ProbeSample struct {
 	// The approximate number of bytes transferred.
 	Bytes uint32 `protobuf:"varint,5,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// Describes a failure, for display only.
-	Detail        string `protobuf:"bytes,6,opt,name=detail,proto3" json:"detail,omitempty"`
+	Detail string `protobuf:"bytes,6,opt,name=detail,proto3" json:"detail,omitempty"`
+	// The instance responded with a failing status, so the prober did reach it.
+	Answered      bool `protobuf:"varint,7,opt,name=answered,proto3" json:"answered,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1452,6 +1454,13 @@ func (x *ProbeSample) GetDetail() string {
 		return x.Detail
 	}
 	return ""
+}
+
+func (x *ProbeSample) GetAnswered() bool {
+	if x != nil {
+		return x.Answered
+	}
+	return false
 }
 
 type ProberHeartbeat struct {
@@ -1989,7 +1998,7 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\n" +
 	"ProbeBatch\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x122\n" +
-	"\asamples\x18\x02 \x03(\v2\x18.fairlead.v1.ProbeSampleR\asamples\"\xc1\x01\n" +
+	"\asamples\x18\x02 \x03(\v2\x18.fairlead.v1.ProbeSampleR\asamples\"\xdd\x01\n" +
 	"\vProbeSample\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\rR\binstance\x120\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x18.fairlead.v1.ProbeResultR\x06result\x12\x15\n" +
@@ -1997,7 +2006,8 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\vduration_ms\x18\x04 \x01(\rR\n" +
 	"durationMs\x12\x14\n" +
 	"\x05bytes\x18\x05 \x01(\rR\x05bytes\x12\x16\n" +
-	"\x06detail\x18\x06 \x01(\tR\x06detail\"\x11\n" +
+	"\x06detail\x18\x06 \x01(\tR\x06detail\x12\x1a\n" +
+	"\banswered\x18\a \x01(\bR\banswered\"\x11\n" +
 	"\x0fProberHeartbeat\"\xc3\x01\n" +
 	"\rProbeResponse\x12>\n" +
 	"\n" +

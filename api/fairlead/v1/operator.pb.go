@@ -1066,11 +1066,11 @@ type ServiceHealth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	State HealthState            `protobuf:"varint,1,opt,name=state,proto3,enum=fairlead.v1.HealthState" json:"state,omitempty"`
 	// Why the service is not ready: HostUnreachable, InstancesUnhealthy, InstancesNotRunning,
-	// InstancesOverridden, CrashLoop, HostRevoked, IdentityRevoked, NoInstances, NoRevision,
-	// Restoring or NotObserved.
+	// InstancesNotReady, InstancesOverridden, CrashLoop, HostRevoked, IdentityRevoked, NoInstances,
+	// NoRevision, NoEvidence, Restoring or NotObserved.
 	// A service that is ready has the reason ScaledToZero while it sleeps.
 	ReasonCode string `protobuf:"bytes,2,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
-	// The instances of all revisions that have traffic: the sum of the other counts.
+	// The instances of all revisions that have traffic: the sum of the other counts, except standby.
 	Desired int32 `protobuf:"varint,3,opt,name=desired,proto3" json:"desired,omitempty"`
 	Healthy int32 `protobuf:"varint,4,opt,name=healthy,proto3" json:"healthy,omitempty"`
 	// Crash-looping or ineligible, even if the fraction guard keeps them in rotation.
@@ -1081,7 +1081,11 @@ type ServiceHealth struct {
 	Pending          int32    `protobuf:"varint,7,opt,name=pending,proto3" json:"pending,omitempty"`
 	UnreachableHosts []string `protobuf:"bytes,8,rep,name=unreachable_hosts,json=unreachableHosts,proto3" json:"unreachable_hosts,omitempty"`
 	// Taken out of rotation by an operator.
-	Overridden    int32 `protobuf:"varint,110,opt,name=overridden,proto3" json:"overridden,omitempty"`
+	Overridden int32 `protobuf:"varint,110,opt,name=overridden,proto3" json:"overridden,omitempty"`
+	// In rotation, but no recent evidence shows that they can serve.
+	Unknown int32 `protobuf:"varint,111,opt,name=unknown,proto3" json:"unknown,omitempty"`
+	// Not ready, in a service whose policy follows readiness.
+	Standby       int32 `protobuf:"varint,112,opt,name=standby,proto3" json:"standby,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1175,6 +1179,20 @@ func (x *ServiceHealth) GetUnreachableHosts() []string {
 func (x *ServiceHealth) GetOverridden() int32 {
 	if x != nil {
 		return x.Overridden
+	}
+	return 0
+}
+
+func (x *ServiceHealth) GetUnknown() int32 {
+	if x != nil {
+		return x.Unknown
+	}
+	return 0
+}
+
+func (x *ServiceHealth) GetStandby() int32 {
+	if x != nil {
+		return x.Standby
 	}
 	return 0
 }
@@ -6037,7 +6055,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"allowStale\"|\n" +
 	"\x14ListServicesResponse\x127\n" +
 	"\bservices\x18\x01 \x03(\v2\x1b.fairlead.v1.ServiceSummaryR\bservices\x12+\n" +
-	"\x03age\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03age\"\xbb\x02\n" +
+	"\x03age\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03age\"\xef\x02\n" +
 	"\rServiceHealth\x12.\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x18.fairlead.v1.HealthStateR\x05state\x12\x1f\n" +
 	"\vreason_code\x18\x02 \x01(\tR\n" +
@@ -6050,7 +6068,9 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x11unreachable_hosts\x18\b \x03(\tR\x10unreachableHosts\x12\x1e\n" +
 	"\n" +
 	"overridden\x18n \x01(\x05R\n" +
-	"overridden\"\xc1\x04\n" +
+	"overridden\x12\x18\n" +
+	"\aunknown\x18o \x01(\x05R\aunknown\x12\x18\n" +
+	"\astandby\x18p \x01(\x05R\astandby\"\xc1\x04\n" +
 	"\x0eServiceSummary\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +

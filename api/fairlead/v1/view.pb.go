@@ -32,6 +32,8 @@ const (
 	RemovalReason_REMOVAL_REASON_PLANNED     RemovalReason = 3
 	RemovalReason_REMOVAL_REASON_OVERRIDE    RemovalReason = 4
 	RemovalReason_REMOVAL_REASON_EVACUATION  RemovalReason = 5
+	// It is not ready, and the service follows readiness. Clients must not use it at all.
+	RemovalReason_REMOVAL_REASON_STANDBY RemovalReason = 6
 )
 
 // Enum value maps for RemovalReason.
@@ -43,6 +45,7 @@ var (
 		3: "REMOVAL_REASON_PLANNED",
 		4: "REMOVAL_REASON_OVERRIDE",
 		5: "REMOVAL_REASON_EVACUATION",
+		6: "REMOVAL_REASON_STANDBY",
 	}
 	RemovalReason_value = map[string]int32{
 		"REMOVAL_REASON_UNSPECIFIED": 0,
@@ -51,6 +54,7 @@ var (
 		"REMOVAL_REASON_PLANNED":     3,
 		"REMOVAL_REASON_OVERRIDE":    4,
 		"REMOVAL_REASON_EVACUATION":  5,
+		"REMOVAL_REASON_STANDBY":     6,
 	}
 )
 
@@ -3957,7 +3961,8 @@ type Endpoint struct {
 	RemovalReason RemovalReason `protobuf:"varint,9,opt,name=removal_reason,json=removalReason,proto3,enum=fairlead.v1.RemovalReason" json:"removal_reason,omitempty"`
 	// Clients must use mutual TLS, and accept only the identity of the service.
 	Mtls bool `protobuf:"varint,10,opt,name=mtls,proto3" json:"mtls,omitempty"`
-	// The weight is an upper limit, because traffic is shifting back to the endpoint's zone.
+	// The weight is an upper limit, because traffic is shifting back to the endpoint's zone, or because
+	// several signals agree that it fails.
 	Capped        bool `protobuf:"varint,11,opt,name=capped,proto3" json:"capped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4471,14 +4476,15 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x13degraded_confidence\x18\x03 \x01(\bR\x12degradedConfidence\x12\x18\n" +
 	"\acounted\x18\x04 \x01(\rR\acounted\x12\x1f\n" +
 	"\vin_rotation\x18\x05 \x01(\rR\n" +
-	"inRotation*\xbd\x01\n" +
+	"inRotation*\xd9\x01\n" +
 	"\rRemovalReason\x12\x1e\n" +
 	"\x1aREMOVAL_REASON_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15REMOVAL_REASON_HEALTH\x10\x01\x12\x19\n" +
 	"\x15REMOVAL_REASON_SOURCE\x10\x02\x12\x1a\n" +
 	"\x16REMOVAL_REASON_PLANNED\x10\x03\x12\x1b\n" +
 	"\x17REMOVAL_REASON_OVERRIDE\x10\x04\x12\x1d\n" +
-	"\x19REMOVAL_REASON_EVACUATION\x10\x05*{\n" +
+	"\x19REMOVAL_REASON_EVACUATION\x10\x05\x12\x1a\n" +
+	"\x16REMOVAL_REASON_STANDBY\x10\x06*{\n" +
 	"\aVerdict\x12\x17\n" +
 	"\x13VERDICT_UNSPECIFIED\x10\x00\x12\x14\n" +
 	"\x10VERDICT_ELIGIBLE\x10\x01\x12\x14\n" +
