@@ -20,6 +20,10 @@ type Instance struct {
 	Terminating     bool // the instance is shutting down
 	Removed         bool // the instance's source no longer lists it
 	Overridden      bool // an operator has taken the instance out of rotation
+	// Unproven is set if the instance's source called it ready, but it has never passed a probe.
+	Unproven bool
+	// AwaitsProbe is set if its source calls it ready, and it has no verdict yet.
+	AwaitsProbe bool
 }
 
 func (inst *Instance) endpointWithWeight(weight int) view.Endpoint {
@@ -36,7 +40,12 @@ func (inst *Instance) endpointWithWeight(weight int) view.Endpoint {
 // countsForGuard reports whether the fraction guard includes the instance in its total. An
 // overridden instance is not counted, so it neither trips the guard nor is restored by it.
 func (inst *Instance) countsForGuard() bool {
-	return inst.EverReady && !inst.Terminating && !inst.Removed && !inst.Overridden
+	return (inst.EverReady || inst.Unproven) && inst.available()
+}
+
+// available reports whether anything but its health lets the instance receive traffic.
+func (inst *Instance) available() bool {
+	return !inst.Terminating && !inst.Removed && !inst.Overridden
 }
 
 // Result is a service's newly built view, with the health problems found while building it.
@@ -74,7 +83,7 @@ func (a *Assembler) Assemble(r routetable.Route, instances []Instance) Result {
 		weights[i] = notInView
 	}
 	states := map[guardKey]guardState{}
-	counted, healthy := 0, 0
+	counted, healthy, usesUnprobed := 0, 0, false
 	cache := newViewCache(len(instances))
 	groups := requestGroups(r)
 	limits := a.zoneLimits.forInstances(groups, instances)
@@ -101,6 +110,7 @@ func (a *Assembler) Assemble(r routetable.Route, instances []Instance) Result {
 			out.View.Zones = append(out.View.Zones, status)
 			cache.addZone(&set, status, instances, states[set.guardKey].active)
 		}
+		usesUnprobed = serveUnprobed(indexes, instances, weights) || usesUnprobed
 	}
 	a.guards = states
 	out.NoneHealthy = counted > 0 && healthy == 0
@@ -111,12 +121,28 @@ func (a *Assembler) Assemble(r routetable.Route, instances []Instance) Result {
 	})
 	v := out.View
 	cache.setView(&v)
-	a.cache = cache
+	if a.cache = cache; usesUnprobed {
+		a.cache = nil
+	}
 	if out.Evacuating = limits != nil; out.Evacuating {
 		limits.apply(groups, instances, weights, out.View.Endpoints, cache.endpointIndex)
 		a.cache = nil // a change to one instance can change every weight
 	}
 	return out
+}
+
+// serveUnprobed gives weights to a request group's instances that await their first probe, if the fraction
+// guard has no others. It reports whether it did.
+func serveUnprobed(indexes []int32, instances []Instance, weights []int) (served bool) {
+	if slices.ContainsFunc(indexes, func(i int32) bool { return instances[i].countsForGuard() }) {
+		return false
+	}
+	for _, i := range indexes {
+		if inst := &instances[i]; inst.AwaitsProbe && inst.available() {
+			weights[i], served = view.FullWeight, true
+		}
+	}
+	return served
 }
 
 // notInView stands in for the weight or index of an instance that the view omits.

@@ -75,7 +75,10 @@ func (a *Assembler) applyGuard(set *zoneInstances, instances []Instance, result 
 		if prev.keptIDs == nil { // the previous rotation is unknown, so retain all
 			prev.keptIDs = instanceIDs(instances, counted)
 		}
-		set.serving = slices.DeleteFunc(counted, func(i int32) bool { return !prev.keptIDs[instances[i].ID] && !instances[i].Verdict.InRotation() })
+		set.serving = slices.DeleteFunc(counted, func(i int32) bool {
+			inst := &instances[i] // an unproven instance may have replaced one that was kept
+			return !prev.keptIDs[inst.ID] && !inst.Verdict.InRotation() && !inst.Unproven
+		})
 	default:
 		set.serving = counted
 	}

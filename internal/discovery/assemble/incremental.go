@@ -130,7 +130,7 @@ func (a *Assembler) updateCounts(c *viewCache, instances []Instance, changedInde
 		}
 		inst, prev, set := &instances[i], c.flags[i], &c.zones[c.zoneIndex[i]]
 		cur := inst.rotationFlags()
-		if prev&isCounted != cur&isCounted || cur&isCounted == 0 && (c.endpointIndex[i] != notInView) != inst.ejected() {
+		if inst.AwaitsProbe || prev&isCounted != cur&isCounted || cur&isCounted == 0 && (c.endpointIndex[i] != notInView) != inst.ejected() {
 			return false
 		}
 		set.InRotation += int(cur&isInRotation)/int(isInRotation) - int(prev&isInRotation)/int(isInRotation)

@@ -139,17 +139,14 @@ func (s *State) decide(c *Params, f ForcedEjection, a *assessment, nowTick int64
 	}
 	rule, eject := s.ejectionRule(c, a, nowTick)
 	switch {
-	case eject && s.Rule == Starting:
-		s.HealthySince = 0
-		return Unknown, Starting, 0 // never in rotation, so there is nothing to eject
+	case s.Rule.IsStarting():
+		return s.decideStarting(c, f, a, eject, nowTick)
 	case eject && !s.quarantined(nowTick):
 		s.HealthySince = 0
 		return Ineligible, rule, 0
 	case eject:
 		s.HealthySince = 0
 		return Ineligible, Quarantined, 0
-	case s.Rule == Starting:
-		return s.decideStarting(c, a, nowTick)
 	case s.Verdict == Ineligible:
 		return s.decideRecovery(c, a, nowTick)
 	}
@@ -183,26 +180,45 @@ func (s *State) ejectionRule(c *Params, a *assessment, nowTick int64) (Rule, boo
 	return 0, false
 }
 
-// firstProbeWait is how many seconds an orchestrator's ready instance waits for its first probe result.
-// The instance that it replaces is already terminating.
+// firstProbeWait is how many seconds an instance that its source calls ready waits for a probe to pass.
+// It is short, because the instance that it replaces may be gone already.
 const firstProbeWait = 3
 
-// decideStarting returns the verdict, rule and weight of an instance that has never been ready.
-func (s *State) decideStarting(c *Params, a *assessment, nowTick int64) (Verdict, Rule, Permille) {
-	waited := nowTick-s.RegisteredAt > int64(c.StaleAfter)
-	if c.Orchestrated && !a.selfStale {
-		s.HealthySince = cmp.Or(s.HealthySince, nowTick)
-		waited = nowTick-s.HealthySince >= firstProbeWait
+// decideStarting returns the verdict, rule and weight of an instance that has never been ready. failing
+// is true if its evidence would eject an instance in rotation.
+func (s *State) decideStarting(c *Params, f ForcedEjection, a *assessment, failing bool, nowTick int64) (Verdict, Rule, Permille) {
+	sourceReady := f.Listening
+	if c.Profile.Self {
+		sourceReady = !a.selfStale && !s.Self.unready()
+	}
+	if s.HealthySince = cmp.Or(s.HealthySince, nowTick); !sourceReady {
+		s.HealthySince = 0
+	}
+	overdue := s.probeOverdue(nowTick)
+	waited := overdue && c.Orchestrated || !c.Orchestrated && nowTick-s.RegisteredAt > int64(c.StaleAfter)
+	var passed bool
+	switch {
+	case failing:
+	case !c.Profile.Probe: // if outcomes are the only signal, they need traffic
+		passed = !c.Profile.Self || !a.selfStale
+	case !a.probesStale:
+		passed = a.lastProbesPassed(s)
+	default: // rely on the self-report if no reliable prober has ever had a result
+		passed = s.Probes.At == 0 && waited && !a.selfStale
 	}
 	switch {
-	case c.Profile.Probe && !a.probesStale && a.lastProbesPassed(s):
-	case c.Profile.Probe && a.probesStale && s.Probes.At == 0 && waited && !a.selfStale: // never probed: rely on the self-report
-	case !c.Profile.Probe && c.Profile.Self && !a.selfStale:
-	case !c.Profile.Probe && !c.Profile.Self: // outcomes are the only signal, and they need traffic
-	default:
-		return Unknown, Starting, 0
+	case passed:
+		return s.decideInRotation(c, a, nowTick)
+	case s.Rule == NoProbePassed, c.Profile.Probe && overdue && (waited || s.Probes.At != 0):
+		// The check may be what is wrong, so the fraction guard must know about the instance.
+		return Ineligible, NoProbePassed, 0
 	}
-	return s.decideInRotation(c, a, nowTick)
+	return Unknown, Starting, 0
+}
+
+// probeOverdue reports whether a starting instance has been ready for firstProbeWait, according to its source.
+func (s *State) probeOverdue(nowTick int64) bool {
+	return s.HealthySince != 0 && nowTick-s.HealthySince >= firstProbeWait
 }
 
 // decideRecovery returns the verdict, rule and weight of an ejected instance that has stopped
@@ -270,7 +286,7 @@ func (s *State) decideInRotation(c *Params, a *assessment, nowTick int64) (Verdi
 		dependencyWeight = max(1000-s.Self.Worst, minWeight)
 	}
 	switch {
-	case a.allStale && s.Rule != Starting:
+	case a.allStale && !s.Rule.IsStarting():
 		return Unknown, NoRecentEvidence, 1000
 	case a.shouldLowerWeight(c, s):
 		return Degraded, ElevatedErrors, min(max(roundWeight(1000-a.errorRate), c.MinWeightOnErrors), dependencyWeight)

@@ -140,7 +140,7 @@ func TestAdvance_MissingEvidenceNeverEjects(t *testing.T) {
 		for i, m := range inputs {
 			old := s
 			m.apply(&s, c, int64(i)+1)
-			if hasInput := !m.empty || m.f != (ForcedEjection{}); !hasInput && old.Verdict != Ineligible && s.Verdict == Ineligible {
+			if hasInput := !m.empty || m.f != (ForcedEjection{}); !hasInput && old.InRotation() && s.Verdict == Ineligible {
 				t.Fatalf("tick %d: %s (%s) became %s (%s) without evidence", i+1, old.Verdict, old.Rule, s.Verdict, s.Rule)
 			}
 		}

@@ -61,6 +61,9 @@ type ForcedEjection struct {
 	Exited          bool // the source reports that the process exited
 	LeaseExpired    bool // the lease expired and no source lists the instance
 	OperatorEjected bool // an operator removed the instance from rotation
+	// Listening ejects nothing. It is the source's report that the instance serves, which stands in for
+	// a self-report if the health contract disables those.
+	Listening bool
 }
 
 // applies reports whether any condition for ejection is set.

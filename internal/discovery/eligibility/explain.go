@@ -238,7 +238,7 @@ func (s *State) describeNextChange(c *Params, out *Explanation, nowTick int64) s
 			"; is deregistered if its port refuses connections"
 	case s.Rule == OperatorEjected:
 		return "returns when the operator's override expires or is removed" + s.Saved.describeReturnCondition()
-	case s.Rule == Starting:
+	case s.Rule.IsStarting():
 		return "enters rotation after its first successful health check; enabled signals: " + strings.Join(c.Profile.SignalNames(), ", ")
 	case s.Rule == PersistentlySlow:
 		return fmt.Sprintf("receives limited traffic in %d s, to test whether it is still slow", max(cmp.Or(s.HealthySince, nowTick)+s.recoveryPeriod(c)-nowTick, 0))
@@ -271,7 +271,7 @@ func (s *State) describeNextChange(c *Params, out *Explanation, nowTick int64) s
 // clause such as " and it passes its first health check". It returns "" for a healthy instance.
 func (d Decision) describeReturnCondition() string {
 	switch {
-	case d.Rule == Starting:
+	case d.Rule.IsStarting():
 		return " and it passes its first health check"
 	case d.Verdict == Ineligible:
 		return fmt.Sprintf(" and it recovers from its earlier ejection (%s: %s)", d.Rule, d.Rule.Description())

@@ -69,6 +69,9 @@ type SelfReportState struct {
 	At              int64    // tick of the report, or 0 if there is none
 }
 
+// unready reports whether the report says that the instance cannot serve.
+func (s *SelfReportState) unready() bool { return !s.Ready || s.Draining || s.Down }
+
 // OutcomeState aggregates an instance's request outcomes. Peers are the service's other instances.
 type OutcomeState struct {
 	Results, Failed decayedCount // numbers of requests; older ones weigh less

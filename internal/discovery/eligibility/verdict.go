@@ -65,6 +65,7 @@ const (
 	FailingWithoutProbes // requests fail, and probes are missing or unreliable
 	FailWhenStale        // ejected for lack of evidence, as the health contract demands
 	Quarantined
+	NoProbePassed // its source calls it ready, but it has never passed a probe
 )
 
 // rules gives the name and description of each reason for a verdict.
@@ -96,6 +97,7 @@ var rules = [...]struct {
 	FailingWithoutProbes:    {"failing-without-probes", "requests are failing, and probe results are missing or unreliable", true},
 	FailWhenStale:           {"fail-when-stale", "no recent probes, self-reports or request results, and the health contract sets failWhenStale", true},
 	Quarantined:             {"quarantined", "the instance is flapping in and out of rotation", true},
+	NoProbePassed:           {"no-probe-passed", "the instance is running and its source calls it ready, but it has not passed a probe yet", false},
 }
 
 func (r Rule) String() string { return rules[min(int(r), len(rules)-1)].name }
@@ -116,6 +118,9 @@ func (r *Rule) UnmarshalText(text []byte) error {
 
 // Description returns a one-line explanation of the rule for users.
 func (r Rule) Description() string { return rules[min(int(r), len(rules)-1)].description }
+
+// IsStarting reports whether the instance has yet to pass its first health check.
+func (r Rule) IsStarting() bool { return r == Starting || r == NoProbePassed }
 
 func (r Rule) isSelfReported() bool {
 	return r == SelfReportedDraining || r == SelfReportedUnready || r == DependencyDown

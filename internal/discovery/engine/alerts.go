@@ -23,6 +23,7 @@ import (
 // Reasons of alerts about a service.
 const (
 	ReasonNoHealthyInstances alert.Reason = "NoHealthyInstances"
+	ReasonNoInstances        alert.Reason = "NoInstances"  // a service that Fairlead does not deploy has none
 	ReasonGuardTripped       alert.Reason = "GuardTripped" // the fraction guard is active: too few healthy instances
 	ReasonHealthUnknown      alert.Reason = "HealthUnknown"
 	ReasonHighErrorRate      alert.Reason = "HighErrorRate"
@@ -54,13 +55,16 @@ const (
 func (ls *leaderState) updateHealthAlerts(service string, v evaluate.PublishResult) {
 	s, guards := ls.alerts, ls.guards.refresh(service)
 	unknown, total := ls.eval.StaleCounts(service)
+	state := ls.services.get(service)
+	if isServing(v.View) {
+		state.emptyTicks = 0
+	}
 	if o, found := ls.outageOverride(service, v); found {
 		s.raise(service, alert.New(ReasonNoHealthyInstances,
 			"No healthy instances: {requested_by} took {target} out of rotation with an override ({cause}). "+
 				"To end it, run `fairlead override remove {service}/{target}`.", o.RequestedBy, o.Target, o.Reason, service))
-	} else if v.NoneHealthy {
-		s.raise(service, alert.New(ReasonNoHealthyInstances,
-			"No healthy instances. Run `fairlead instances {service}`.", service))
+	} else if v.NoneHealthy || state.emptyTicks >= emptyViewTicks {
+		s.raise(service, ls.noHealthyInstancesAlert(service))
 	} else {
 		s.resolve(service, ReasonNoHealthyInstances)
 	}
@@ -123,14 +127,15 @@ func fractionGuardAlert(service string, guards []FractionGuardStatus) alert.Aler
 	return a
 }
 
-// checkAlerts updates the alerts for missing instances and for clients that fail on every instance.
+// checkAlerts updates the alerts for empty views, missing instances and clients that fail on every instance.
 func (ls *leaderState) checkAlerts() {
 	unconfirmed, clients := ls.inventory.PendingRemovals(), map[string][]string{}
 	for _, c := range ls.ingest.FaultyCallers() {
 		group := eligibility.CallerFault{Revision: c.IsRevision, Caller: c.Caller}
 		clients[c.Service] = append(clients[c.Service], group.Name())
 	}
-	for name := range ls.services {
+	for name, s := range ls.services {
+		ls.checkEmptyView(name, s)
 		if h, ok := unconfirmed[name]; ok {
 			ls.alerts.raise(name, alert.New(ReasonRemovalUnconfirmed,
 				"{missing} of {total} instances are no longer reported by {scopes}. They stay registered "+

@@ -293,6 +293,8 @@ type InstanceStatus struct {
 	SelfReports []string
 	// SignalWarnings describes health signals that are enabled but not received, or vice versa.
 	SignalWarnings []string
+	// FailingCheck names the check and its result if a prober's latest probe failed.
+	FailingCheck string
 	// EnabledSignals comes from the service's health contract.
 	EnabledSignals eligibility.SignalSet
 	// PublishedWeight is the routing weight sent to clients, in thousandths; 0 if it is not listed.
@@ -331,7 +333,7 @@ func (e *Engine) instanceStatuses(name string, explain bool) ([]InstanceStatus, 
 		for i := range out {
 			s := &out[i]
 			s.Explanation.Signals = t.appendProberInfo(s.ID, name, s.Explanation.Signals)
-			s.Explanation.Reason = t.overrides.explain(s.Instance, s.Rule, s.Explanation.Reason)
+			s.Explanation.Reason, s.FailingCheck = t.describeVerdict(s.InstanceStatus), t.probes.FailingCheck(s.ID)
 			s.SelfReports, s.SignalWarnings = selfReports[s.ID], findings
 		}
 	}
@@ -351,6 +353,19 @@ func (e *Engine) instanceStatuses(name string, explain bool) ([]InstanceStatus, 
 	explainSkippedSlowStart(out, published)
 	explainEvacuation(out, published, zoneLimits)
 	return out, true
+}
+
+// describeVerdict returns the reason for an instance's verdict, and names the check if it fails one.
+func (ls *leaderState) describeVerdict(s evaluate.InstanceStatus) string {
+	reason := ls.overrides.explain(s.Instance, s.Rule, s.Explanation.Reason)
+	check := ls.probes.FailingCheck(s.ID)
+	switch {
+	case check == "":
+		return reason
+	case s.Rule == eligibility.Serving && s.Explanation.Blocker == eligibility.NotBlocked:
+		reason = "too few reliable probes have failed to eject it"
+	}
+	return reason + "; it fails the check " + check
 }
 
 // explainSkippedSlowStart adds a note to each instance that gets more traffic than slow start would
@@ -445,7 +460,7 @@ func (e *Engine) Readiness(service, instance string) Readiness {
 		return Readiness{Ready: true, EverReady: everReady, HealthUnknown: s.Verdict == eligibility.Unknown}
 	}
 	status, _ := t.eval.Status(row.NumericID) // last, because the explanation is expensive
-	return Readiness{EverReady: everReady, Reason: string(status.Verdict) + ": " + status.Explanation.Reason}
+	return Readiness{EverReady: everReady, Reason: string(status.Verdict) + ": " + t.describeVerdict(status)}
 }
 
 // Changed returns a channel that is closed at the next verdict change, published route change or

@@ -104,6 +104,9 @@ func (ls *leaderState) serviceAlerts(name string) (out []alert.Alert) {
 			out = append(out, a)
 		}
 	}
+	if a, ok := ls.noInstancesAlert(name); ok && len(out) == 0 {
+		out = append(out, a)
+	}
 	out = append(out, ls.alerts.forService(name)...)
 	limit := len(out) + maxQuarantineAlerts
 	for _, q := range ls.historyAlerts.quarantines[name] {
@@ -119,7 +122,8 @@ func (ls *leaderState) serviceAlerts(name string) (out []alert.Alert) {
 func (e *Engine) AllServiceAlerts() (out map[string][]alert.Alert, ok bool) {
 	out = map[string][]alert.Alert{}
 	ok = e.withLeaderState(func(t *leaderState) {
-		for _, name := range slices.AppendSeq(slices.Collect(maps.Keys(t.services)), maps.Keys(t.historyAlerts.removals)) {
+		names := slices.AppendSeq(t.inventory.EmptyServices(), maps.Keys(t.services))
+		for _, name := range slices.AppendSeq(names, maps.Keys(t.historyAlerts.removals)) {
 			if alerts := t.serviceAlerts(name); len(alerts) > 0 {
 				out[name] = alerts
 			}

@@ -8,13 +8,16 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
@@ -166,6 +169,49 @@ func (f *clusterFixture) expectProblems(want string) {
 	if strings.Join(got, " ") != want || err != nil || len(f.manager.ServiceAlerts("web")) != len(got) {
 		f.t.Fatalf("problems = %v, %v with alerts %v; want %s", got, err, f.manager.ServiceAlerts("web"), want)
 	}
+}
+
+func (f *clusterFixture) expectAlerts(want string) {
+	f.t.Helper()
+	var got []string
+	all, _ := f.leader.AllServiceAlerts()
+	for _, a := range all["web"] {
+		got = append(got, string(a.Reason))
+	}
+	if strings.Join(got, " ") != want {
+		f.t.Fatalf("alerts = %v, want %q", all["web"], want)
+	}
+}
+
+// probe connects a prober that reports a result for each of its pods every second, until the term ends.
+func (f *clusterFixture) probe(result func(pod string) eligibility.ProbeResult) {
+	f.t.Helper()
+	stream, err := f.leader.ConnectProber("p", "")
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	go func() {
+		targets := map[uint32]string{}
+		for sequence := uint64(1); ; sequence++ {
+			update := stream.NextUpdate()
+			for _, x := range update.Targets {
+				targets[x.NumericID] = strings.TrimSuffix(x.Address, ":80")
+			}
+			for _, id := range update.RemovedTargets {
+				delete(targets, id)
+			}
+			var results []scheduler.ProbeResult
+			for id, pod := range targets {
+				results = append(results, scheduler.ProbeResult{Instance: id, Result: result(pod), Detail: "injected"})
+			}
+			stream.Submit(sequence, results)
+			select {
+			case <-stream.Done():
+				return
+			case <-time.After(time.Second):
+			}
+		}
+	}()
 }
 
 func (f *clusterFixture) restart() {
@@ -385,6 +431,62 @@ func TestOrchestrator(t *testing.T) {
 			a.event(pods(all + " b1"))
 			f.expect(2*time.Second, all)
 			f.expect(settle, all+" b1")
+		},
+		"ReadyPodsServeDespiteAWrongCheck": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			a.event(pods("a1 a2"), "a3", "a4")
+			f.probe(func(string) eligibility.ProbeResult { return eligibility.Failed })
+			f.expect(time.Minute, "a1 a2")
+			a.event(pods("a1- a2- b1 b2"))
+			f.expect(time.Minute, "a1 a2")
+			a.event(pods("b1 b2"))
+			f.expect(instant, "b1 b2")
+			f.expectAlerts("NoHealthyInstances GuardTripped")
+			if cause := f.leader.ServiceAlerts("web")[0].Details["cause"]; !strings.Contains(cause, "tcp (injected)") {
+				t.Errorf("the alert does not name the check: %s", cause)
+			}
+			a.event(pods("b1 b2- c1 c2!"))
+			f.expect(2*settle, "b1 c1")
+			a.set(false, pods("b1 c1 c2!"))
+			f.restart()
+			f.expect(2*settle, "b1 c1")
+		},
+		"ReadyPodServesAtOnceIfItIsTheOnlyOne": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			f.probe(func(string) eligibility.ProbeResult { return eligibility.TimedOut })
+			a.event(pods("b1"), strings.Fields(all)...)
+			for range 30 {
+				f.expect(time.Second, "b1")
+			}
+		},
+		"FailingPodsWaitWhileEnoughOthersServe": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			var fixed atomic.Bool
+			f.probe(func(pod string) eligibility.ProbeResult {
+				if pod == "b1" && !fixed.Load() {
+					return eligibility.Failed
+				}
+				return eligibility.Good
+			})
+			a.event(pods(all + " b1"))
+			f.expect(time.Minute, all)
+			f.expectAlerts("")
+			fixed.Store(true)
+			f.expect(3*settle, all+" b1")
+		},
+		"EmptyViewAlerts": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			a.event(pods("a1- a2- a3- a4-"))
+			f.expect(time.Minute, "")
+			f.expectAlerts("")
+			a.event(pods("b1!"))
+			f.expect(2*settle, "")
+			f.expectAlerts("NoHealthyInstances")
+			a.event(nil, "b1")
+			f.expect(5*time.Minute, "")
+			f.expectAlerts("NoInstances")
+			a.event(pods("c1!")) // it has no view at all
+			f.expect(2*settle, "")
+			f.expectAlerts("NoHealthyInstances")
+			a.event(pods("c1"))
+			f.expect(settle, "c1")
+			f.expectAlerts("")
 		},
 		"PolicySurvivesScaleToZero": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
 			var tx records.Tx

@@ -222,6 +222,33 @@ func TestProbes_RefusalsWithoutTrafficTripGuard(t *testing.T) {
 	})
 }
 
+func TestProbes_LiveInstancesServeIfNonePasses(t *testing.T) {
+	for name, profile := range map[string]eligibility.SignalSet{
+		"all signals": eligibility.DefaultContract().Profile, "probes only": {Probe: true},
+	} {
+		for _, fault := range []string{"refuses", "hangs", "partitioned"} {
+			t.Run(name+"/"+fault, func(t *testing.T) {
+				withFleet(t, []string{"a"}, 2, 1, func(f *simFleet) {
+					f.setProfile(profile)
+					f.advance(30 * time.Second)
+					f.net.setFault("p-a1", fault)
+					f.net.partition("p-a1", fault == "partitioned")
+					f.zones.edit(func(hosts []fleet.HostState) {
+						hosts[0].Instances, hosts[0].RecentlyExited = []fleet.Instance{instanceOf("a", 2)}, []string{"a1", "a2"}
+					})
+					f.advance(5 * time.Second)
+					for range 60 {
+						f.advance(time.Second)
+						if e, _ := f.leader.View("s").Endpoint("a3"); !e.InRotation() {
+							f.t.Fatalf("the only instance is not in rotation: %+v", f.status("a3"))
+						}
+					}
+				})
+			})
+		}
+	}
+}
+
 func TestProbes_UnassignedResultsAreDiscarded(t *testing.T) {
 	withFleet(t, threeZones, 2, 1, func(f *simFleet) {
 		f.advance(10 * time.Second)
@@ -864,8 +891,8 @@ func TestProbes_StartupIntervalExpires(t *testing.T) {
 		if n := f.resetDials("p-a1"); n != 10 {
 			t.Errorf("%d probes in 50s, want 10", n)
 		}
-		if s := f.status("a1"); s.Verdict != view.Unknown || s.Rule != eligibility.Starting {
-			t.Errorf("a1 is %v (%v), want unknown (starting)", s.Verdict, s.Rule)
+		if s := f.status("a1"); s.Verdict != view.Ineligible || s.Rule != eligibility.NoProbePassed {
+			t.Errorf("a1 is %v (%v), want ineligible (no-probe-passed)", s.Verdict, s.Rule)
 		}
 	})
 }

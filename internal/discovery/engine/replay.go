@@ -251,7 +251,7 @@ func instanceHistory(transitions []history.Record, input evaluate.History) (m ev
 
 // stateBefore approximates an instance's health state at a tick that precedes the recorded change.
 func stateBefore(change history.Record, tick int64) *eligibility.State {
-	s := &eligibility.State{RegisteredAt: change.State.RegisteredAt, EvaluatedAt: tick, Verdict: change.From, Rule: change.FromRule, Since: tick, Weight: 1000, Ready: change.FromRule != eligibility.Starting}
+	s := &eligibility.State{RegisteredAt: change.State.RegisteredAt, EvaluatedAt: tick, Verdict: change.From, Rule: change.FromRule, Since: tick, Weight: 1000, Ready: !change.FromRule.IsStarting()}
 	if change.From == eligibility.Ineligible {
 		s.Weight = 0
 	}

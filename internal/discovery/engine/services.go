@@ -18,6 +18,7 @@ type serviceState struct {
 	routePending bool            // the view does not reflect the latest route or planned stop yet
 	revisions    []string        // revision labels of the instances; set only if Fairlead does not deploy them
 	source       registry.Source // of the latest instance
+	emptyTicks   int             // consecutive ticks in which it should have had an endpoint in rotation, but had none
 	errors       errorRate
 	traffic      serviceTraffic
 	// trafficHistory is sorted by time.

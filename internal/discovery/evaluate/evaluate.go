@@ -55,8 +55,9 @@ type instance struct {
 	stale      bool         // its element of service.viewInputs is out of date
 	counted    healthCounts // its part of service.counts
 	state      eligibility.State
-	dueTick    int64 // when to evaluate it next, or 0
-	queuedTick int64 // when Evaluator.queue next visits it; may precede dueTick
+	standing   eligibility.Standing // of state, as of the last call to service.invalidate
+	dueTick    int64                // when to evaluate it next, or 0
+	queuedTick int64                // when Evaluator.queue next visits it; may precede dueTick
 }
 
 // New returns an empty Evaluator whose first tick is lastTick+1. Its views carry the given version
@@ -241,7 +242,7 @@ func (e *Evaluator) ProbeHints(numericID uint32) (starting, enoughTraffic bool) 
 	if x == nil {
 		return false, false
 	}
-	return x.state.Rule == eligibility.Starting, x.state.HasEnoughTraffic(x.service.params, e.now)
+	return x.state.Rule.IsStarting(), x.state.HasEnoughTraffic(x.service.params, e.now)
 }
 
 // RecentConnections reports whether an instance recently accepted or refused any connections.
@@ -358,7 +359,7 @@ func (e *Evaluator) evaluate(numericID uint32, x *instance, ev eligibility.Evide
 	if due <= e.now+scheduleHorizon {
 		e.schedule(numericID, x, max(due, e.now+1))
 	}
-	if !changed {
+	if !changed && x.state.Standing(s.params) == x.standing {
 		return out
 	}
 	ready := !wasReady && x.state.Ready
@@ -376,7 +377,10 @@ func (e *Evaluator) evaluate(numericID uint32, x *instance, ev eligibility.Evide
 
 // forcedEjection returns the conditions, such as an exit, that eject the instance despite its health.
 func (inst *instance) forcedEjection() eligibility.ForcedEjection {
-	return eligibility.ForcedEjection{Exited: inst.record.Gone, LeaseExpired: inst.record.Expired, OperatorEjected: inst.overridden}
+	return eligibility.ForcedEjection{
+		Exited: inst.record.Gone, LeaseExpired: inst.record.Expired, OperatorEjected: inst.overridden,
+		Listening: inst.record.Listening,
+	}
 }
 
 // TakeIfDirty is like TakeDirty for one service. It reports whether the view may have changed.

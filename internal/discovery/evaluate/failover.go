@@ -66,7 +66,7 @@ func (e *Evaluator) HealthyPercent(name string) int {
 func (e *Evaluator) countInstances(s *service, split routetable.Split) (healthy, expected int) {
 	draining := 0
 	for _, x := range s.instances {
-		if r := &x.record; !r.EverReady || r.Terminating || r.Gone || !slices.Contains(split.Allowed, r.Revision) {
+		if r := &x.record; !r.EverReady && !x.standing.Unproven || r.Terminating || r.Gone || !slices.Contains(split.Allowed, r.Revision) {
 			continue
 		}
 		expected++

@@ -9,20 +9,25 @@ import (
 )
 
 // keepLastEndpoints keeps the published endpoints of terminating instances in r while their
-// replacements are not in rotation and nothing else is. An orchestrator paces a rollout by its own
+// replacements have not passed a probe and nothing else serves. An orchestrator paces a rollout by its own
 // readiness check, which can pass before ours. Its stop hooks wait while the view lists an instance.
 func (s *service) keepLastEndpoints(r *assemble.Result) {
 	s.keepsLastEndpoints = false
 	isReplacement := func(x *instance) bool {
 		return x.record.Source == registry.Orchestrator && !x.record.Terminating && !x.record.Gone && !x.record.EverReady && !x.overridden
 	}
-	if s.published == nil || r.View.InRotation() > 0 || !slices.ContainsFunc(s.instances, isReplacement) {
+	if s.published == nil || !slices.ContainsFunc(s.instances, isReplacement) {
 		return
 	}
+	hasAlternative := r.View.InRotation() > 0
 	var kept []view.Endpoint
 	for _, x := range s.instances {
-		if e, _ := s.published.Endpoint(x.record.ID); e.InRotation() && x.record.Terminating && !x.record.Gone && !x.overridden {
-			kept = append(kept, e)
+		before, _ := s.published.Endpoint(x.record.ID)
+		if next, _ := r.View.Endpoint(x.record.ID); next.InRotation() && (x.record.EverReady || before.InRotation()) {
+			return
+		}
+		if before.InRotation() && x.record.Terminating && !x.record.Gone && !x.overridden && !(hasAlternative && x.standing.RequestsFail) {
+			kept = append(kept, before)
 		}
 	}
 	if len(kept) > 0 {

@@ -274,6 +274,7 @@ func (inst *instance) healthCounts() (c healthCounts) {
 // invalidate must be called after an instance has changed, so that the next view recomputes its endpoint.
 func (s *service) invalidate(x *instance) {
 	s.setCounted(x, x.healthCounts())
+	x.standing = x.state.Standing(s.params)
 	if !x.stale && !s.needsRebuild {
 		x.stale, s.stale = true, append(s.stale, x)
 	}
@@ -348,6 +349,7 @@ func (s *service) viewInput(x *instance) assemble.Instance {
 		},
 		SlowStartFactor: int(x.state.SlowStartWeight(s.params)), SlowStartDone: x.state.SlowStartDone(s.params),
 		EverReady: x.record.EverReady, Terminating: x.record.Terminating, Removed: x.record.Gone,
+		Unproven: x.standing.Unproven, AwaitsProbe: x.standing.AwaitsProbe,
 	}
 	// The verdict lags an override by one tick. It must not look like a health failure when one ends.
 	if x.overridden || x.state.Rule == eligibility.OperatorEjected {
@@ -412,6 +414,21 @@ func (e *Evaluator) status(x *instance, explain bool) InstanceStatus {
 		st.QuarantinedUntil = x.state.Quarantine.Until
 	}
 	return st
+}
+
+// FirstUnhealthy returns the status of an instance that should be serving but is not in rotation. It
+// prefers one that has a verdict. ok is false if there is none.
+func (e *Evaluator) FirstUnhealthy(name string) (_ InstanceStatus, ok bool) {
+	var first *instance
+	for _, x := range e.instancesOf(name) {
+		if !x.record.Gone && !x.record.Terminating && !x.state.InRotation() && (first == nil || first.state.Rule == eligibility.Starting) {
+			first = x
+		}
+	}
+	if first == nil {
+		return InstanceStatus{}, false
+	}
+	return e.status(first, true), true
 }
 
 // ActiveGuards returns the fraction guard's state for each of a service's request groups and zones

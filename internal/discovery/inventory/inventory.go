@@ -7,6 +7,7 @@ import (
 	"context"
 	"log/slog"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -369,6 +370,21 @@ func (inv *Inventory) Orchestrated(service string) bool {
 	return slices.ContainsFunc(inv.sinks, func(s *sourceSink) bool {
 		return s.traits.Orchestrated() && inv.reg.AnyFromSource(service, s.name)
 	})
+}
+
+// EmptyServices returns the services that some orchestrator lists without instances, in no particular order.
+func (inv *Inventory) EmptyServices() (names []string) {
+	for _, s := range inv.sinks {
+		if !s.traits.Orchestrated() {
+			continue
+		}
+		for name, sc := range s.scopes {
+			if _, service, ok := strings.Cut(name, "/"); ok && len(sc.instances()) == 0 {
+				names = append(names, service)
+			}
+		}
+	}
+	return names
 }
 
 // TakeExternalRevisions returns the sorted revisions of the services that Fairlead does not deploy. It

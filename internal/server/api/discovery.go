@@ -88,7 +88,7 @@ func instanceHealthProto(s engine.InstanceStatus, cluster *service.ClusterState)
 // confidenceProto describes how complete and recent an instance's evidence is. It returns nil if the
 // instance's verdict does not depend on evidence.
 func confidenceProto(s engine.InstanceStatus) *fairleadv1.Confidence {
-	if !s.Rule.IsEvidenceBased() && s.Rule != eligibility.Starting {
+	if !s.Rule.IsEvidenceBased() && !s.Rule.IsStarting() {
 		return nil
 	}
 	c := &fairleadv1.Confidence{FreshClasses: s.Freshness.Fresh.SignalNames(), Declared: int32(len(s.EnabledSignals.SignalNames()))}

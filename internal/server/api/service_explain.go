@@ -136,7 +136,7 @@ func (a *serviceAPI) outlierFindings(service string, processes []fleet.Instance)
 		if slices.ContainsFunc(processes, func(p fleet.Instance) bool { return p.ID == x.ID && !p.State.HasProcess() }) {
 			continue // its verdict may predate the exit
 		}
-		if x.Rule == eligibility.FailingRequests || x.Explanation.Blocker != eligibility.NotBlocked {
+		if x.Rule == eligibility.FailingRequests || x.Explanation.Blocker != eligibility.NotBlocked || x.FailingCheck != "" {
 			lines.Add("InstanceFailing", "Instance {instance}: {cause}. Verdict: {verdict} (rule {rule}).", x.ID, x.Explanation.Reason, x.Verdict, x.Rule)
 		}
 	}

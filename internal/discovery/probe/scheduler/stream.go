@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -277,11 +278,30 @@ func (sc *Scheduler) Describe(id string) string {
 		}
 	}
 	slices.Sort(probers)
-	check := strings.TrimSpace(string(x.Check.Type) + " " + x.Check.Path + x.Check.GRPCService)
-	if x.Check.TLS {
+	return fmt.Sprintf("probed by %s; every %s using %s", strings.Join(probers, ", "), x.Interval, x.describeCheck())
+}
+
+func (t *Target) describeCheck() string {
+	check := strings.TrimSpace(string(t.Check.Type) + " " + t.Check.Path + t.Check.GRPCService)
+	if t.Check.TLS {
 		check += " over TLS"
 	}
-	return fmt.Sprintf("probed by %s; every %s using %s", strings.Join(probers, ", "), x.Interval, check)
+	return check
+}
+
+// FailingCheck names an instance's check and how it failed, such as "tcp (timed out)". It returns ""
+// unless the latest probe of one of its probers failed.
+func (sc *Scheduler) FailingCheck(id string) string {
+	x := sc.targets[id]
+	if x == nil || x.stopped {
+		return ""
+	}
+	for _, r := range x.Results {
+		if r.Result != eligibility.Good && slices.Contains(x.Probers, r.Prober) {
+			return fmt.Sprintf("%s (%s)", x.describeCheck(), cmp.Or(r.Detail, r.Result.String()))
+		}
+	}
+	return ""
 }
 
 // describeProber returns parenthesized notes on one of a target's probers, or "".
