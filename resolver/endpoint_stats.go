@@ -55,6 +55,7 @@ func (s *endpointStats) flush() *pb.InstanceOutcomes {
 	r := &pb.InstanceOutcomes{Instance: s.id, Refused: s.refused.Swap(0), Ok: s.ok.Swap(0), Failed: s.failed.Swap(0)}
 	r.Refused, r.Bytes, r.Overdue = min(r.Refused, r.Failed), s.bytes.Swap(0), overdue
 	r.BusyMicros, r.Latency = s.timing.Flush()
+	r.ClientErrors = s.timing.FlushClientErrors()
 	s.recent = s.recent.Plus(outlier.Counts{OK: float64(r.GetOk()), Failed: float64(r.GetFailed())})
 	return r
 }

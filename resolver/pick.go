@@ -110,6 +110,9 @@ type Measurement struct {
 	Latency time.Duration
 	// Busy is the duration of the whole attempt, including the response body.
 	Busy time.Duration
+	// ClientError marks a Good response that rejects the request: one with a 4xx status, or a gRPC status
+	// other than OK. It is counted separately, and its latency is not reported.
+	ClientError bool
 }
 
 // DoneWith is like Done, and also reports the attempt's size and timing.
@@ -130,7 +133,10 @@ func (p *Pick) DoneWith(o Outcome, measured Measurement) {
 	}
 	p.balancer.recordResult(m.endpointStats, o, measured.Latency, wait) // first, because a penalty prevents ejection
 	p.balancer.recordOutcome(m.endpointStats, o)
-	if o != Good || wait != nil && wait.Reported() {
+	if o == Good && measured.ClientError {
+		m.timing.RecordClientErrors(1)
+	}
+	if o != Good || measured.ClientError || wait != nil && wait.Reported() {
 		measured.Latency = 0
 	}
 	if measured.Latency > 0 || measured.Busy > 0 {

@@ -157,7 +157,7 @@ func newPickResult(c *connection, pick resolver.Pick, attempts *rpcAttempts, una
 		if attempts != nil && d.Err != nil && d.BytesSent {
 			attempts.recordFailure(&pick)
 		}
-		pick.DoneWith(classifyRPC(d, id, pick.FailureCodes()), resolver.Measurement{Busy: time.Since(start)})
+		pick.DoneWith(classifyRPC(d, id, pick.FailureCodes()), resolver.Measurement{Busy: time.Since(start), ClientError: d.Err != nil})
 	}}
 }
 

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/view"
@@ -38,7 +39,8 @@ type attempt struct {
 
 // reportOutcome gives the resolver the attempt's outcome, timing and size.
 func (a *attempt) reportOutcome(o resolver.Outcome, bodyBytes uint64) {
-	a.pick.DoneWith(o, resolver.Measurement{Bytes: bodyBytes, Busy: time.Since(a.start)})
+	rejected := a.resp != nil && outcome.IsClientError(a.resp.StatusCode, 0)
+	a.pick.DoneWith(o, resolver.Measurement{Bytes: bodyBytes, Busy: time.Since(a.start), ClientError: rejected})
 }
 
 // send performs the round trip, subject to the attempt timeout.

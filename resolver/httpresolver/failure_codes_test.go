@@ -14,7 +14,7 @@ import (
 )
 
 func TestFailureCodes_ClassifyButDoNotRetry(t *testing.T) {
-	for want, codes := range map[string][]uint32{"1 ok, 3 failed": nil, "3 ok, 1 failed": {404}} {
+	for want, codes := range map[string][]uint32{"1 ok, 1 rejected, 3 failed": nil, "3 ok, 3 rejected, 1 failed": {404}} {
 		t.Run(want, func(t *testing.T) {
 			t.Parallel()
 			w := newFixture(t)
@@ -41,7 +41,9 @@ func TestFailureCodes_ClassifyButDoNotRetry(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 			defer cancel()
 			err := w.server.AwaitOutcomes(ctx, func(got map[string]resolvertest.Outcomes) bool {
-				return fmt.Sprintf("%d ok, %d failed", got["a"].OK+got["b"].OK, got["a"].Failed+got["b"].Failed) == want
+				a, b := got["a"], got["b"]
+				return a.MaxLatency+b.MaxLatency == 0 &&
+					fmt.Sprintf("%d ok, %d rejected, %d failed", a.OK+b.OK, a.ClientErrors+b.ClientErrors, a.Failed+b.Failed) == want
 			})
 			if err != nil || requests.Load() != 4 {
 				t.Errorf("the server received %d requests, want 4: %v", requests.Load(), err)

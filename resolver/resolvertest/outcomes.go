@@ -39,6 +39,7 @@ func (srv *Server) recordOutcomes(m *pb.ReportOutcomesRequest) {
 	for _, r := range m.GetRows() {
 		o := srv.outcomes[r.GetInstance()]
 		o.OK, o.Failed, o.Refused = o.OK+uint64(r.GetOk()), o.Failed+uint64(r.GetFailed()), o.Refused+uint64(r.GetRefused())
+		o.ClientErrors += uint64(r.GetClientErrors())
 		o.Busy += time.Duration(r.GetBusyMicros()) * time.Microsecond
 		o.MaxLatency = max(o.MaxLatency, outcome.Histogram(r.GetLatency()).Quantile(1))
 		o.Zone, o.Revision = m.GetZone(), m.GetRevision()

@@ -49,6 +49,7 @@ type Server struct {
 // Outcomes sums the results and durations that clients reported for requests to one instance.
 type Outcomes struct {
 	OK, Failed, Refused uint64
+	ClientErrors        uint64 // the part of OK that had a 4xx status, or its gRPC equivalent
 	Busy                time.Duration
 	MaxLatency          time.Duration // rounded up to a histogram bucket
 	Zone, Revision      string        // from the client that reported last

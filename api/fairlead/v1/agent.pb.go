@@ -268,7 +268,8 @@ type PickOutcome struct {
 	// Duration of the whole attempt, including the response body. Optional.
 	Busy *durationpb.Duration `protobuf:"bytes,5,opt,name=busy,proto3" json:"busy,omitempty"`
 	// The status code of the response. The service's health contract then determines whether the
-	// outcome is good or failed. Set at most one of outcome, http_status and grpc_status.
+	// outcome is good or failed. Prefer it to outcome, because 4xx responses are then counted separately.
+	// Set at most one of outcome, http_status and grpc_status.
 	HttpStatus    uint32  `protobuf:"varint,250,opt,name=http_status,json=httpStatus,proto3" json:"http_status,omitempty"`
 	GrpcStatus    *uint32 `protobuf:"varint,251,opt,name=grpc_status,json=grpcStatus,proto3,oneof" json:"grpc_status,omitempty"`
 	unknownFields protoimpl.UnknownFields

@@ -640,8 +640,10 @@ type RevisionTraffic struct {
 	// proxyless gRPC clients.
 	UnattributedRequestsPerSecond float64 `protobuf:"fixed64,5,opt,name=unattributed_requests_per_second,json=unattributedRequestsPerSecond,proto3" json:"unattributed_requests_per_second,omitempty"`
 	UnattributedErrorsPerSecond   float64 `protobuf:"fixed64,6,opt,name=unattributed_errors_per_second,json=unattributedErrorsPerSecond,proto3" json:"unattributed_errors_per_second,omitempty"`
-	unknownFields                 protoimpl.UnknownFields
-	sizeCache                     protoimpl.SizeCache
+	// Responses with a 4xx status, or its gRPC equivalent. They are part of the requests, not of the errors.
+	ClientErrorsPerSecond float64 `protobuf:"fixed64,7,opt,name=client_errors_per_second,json=clientErrorsPerSecond,proto3" json:"client_errors_per_second,omitempty"`
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
 }
 
 func (x *RevisionTraffic) Reset() {
@@ -712,6 +714,13 @@ func (x *RevisionTraffic) GetUnattributedRequestsPerSecond() float64 {
 func (x *RevisionTraffic) GetUnattributedErrorsPerSecond() float64 {
 	if x != nil {
 		return x.UnattributedErrorsPerSecond
+	}
+	return 0
+}
+
+func (x *RevisionTraffic) GetClientErrorsPerSecond() float64 {
+	if x != nil {
+		return x.ClientErrorsPerSecond
 	}
 	return 0
 }
@@ -1268,11 +1277,13 @@ type RequestStats struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Requests uint32                 `protobuf:"varint,1,opt,name=requests,proto3" json:"requests,omitempty"`
 	Errors   uint32                 `protobuf:"varint,2,opt,name=errors,proto3" json:"errors,omitempty"`
-	// Estimated time to first byte of successful attempts; absent if no client measured it.
+	// Estimated time to first byte of 2xx and 3xx responses; absent if no client measured it.
 	P50 *durationpb.Duration `protobuf:"bytes,3,opt,name=p50,proto3" json:"p50,omitempty"`
 	P99 *durationpb.Duration `protobuf:"bytes,4,opt,name=p99,proto3" json:"p99,omitempty"`
 	// Total duration of the attempts.
-	Busy          *durationpb.Duration `protobuf:"bytes,5,opt,name=busy,proto3" json:"busy,omitempty"`
+	Busy *durationpb.Duration `protobuf:"bytes,5,opt,name=busy,proto3" json:"busy,omitempty"`
+	// Responses with a 4xx status, or its gRPC equivalent. They are part of the requests, not of the errors.
+	ClientErrors  uint32 `protobuf:"varint,6,opt,name=client_errors,json=clientErrors,proto3" json:"client_errors,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1340,6 +1351,13 @@ func (x *RequestStats) GetBusy() *durationpb.Duration {
 		return x.Busy
 	}
 	return nil
+}
+
+func (x *RequestStats) GetClientErrors() uint32 {
+	if x != nil {
+		return x.ClientErrors
+	}
+	return 0
 }
 
 type ListTransitionsRequest struct {
@@ -6805,14 +6823,15 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x06health\x18\x05 \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\x126\n" +
 	"\atraffic\x18\x06 \x03(\v2\x1c.fairlead.v1.RevisionTrafficR\atraffic\x12\x18\n" +
 	"\aomitted\x18\a \x01(\x05R\aomitted\x120\n" +
-	"\x05zones\x18\b \x03(\v2\x1a.fairlead.v1.ZoneInstancesR\x05zones\"\xb4\x02\n" +
+	"\x05zones\x18\b \x03(\v2\x1a.fairlead.v1.ZoneInstancesR\x05zones\"\xed\x02\n" +
 	"\x0fRevisionTraffic\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12.\n" +
 	"\x13requests_per_second\x18\x02 \x01(\x01R\x11requestsPerSecond\x12*\n" +
 	"\x11errors_per_second\x18\x03 \x01(\x01R\x0ferrorsPerSecond\x12\x1b\n" +
 	"\tin_flight\x18\x04 \x01(\x01R\binFlight\x12G\n" +
 	" unattributed_requests_per_second\x18\x05 \x01(\x01R\x1dunattributedRequestsPerSecond\x12C\n" +
-	"\x1eunattributed_errors_per_second\x18\x06 \x01(\x01R\x1bunattributedErrorsPerSecond\"\x93\x02\n" +
+	"\x1eunattributed_errors_per_second\x18\x06 \x01(\x01R\x1bunattributedErrorsPerSecond\x127\n" +
+	"\x18client_errors_per_second\x18\a \x01(\x01R\x15clientErrorsPerSecond\"\x93\x02\n" +
 	"\x13FractionGuardStatus\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x12\n" +
@@ -6868,13 +6887,14 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\rrequest_stats\x18\t \x01(\v2\x19.fairlead.v1.RequestStatsR\frequestStats\x12G\n" +
 	"\x10evidence_summary\x18\n" +
 	" \x01(\v2\x1c.fairlead.v1.EvidenceSummaryR\x0fevidenceSummary\x12)\n" +
-	"\x10ejection_blocker\x18\v \x01(\tR\x0fejectionBlocker\"\xcb\x01\n" +
+	"\x10ejection_blocker\x18\v \x01(\tR\x0fejectionBlocker\"\xf0\x01\n" +
 	"\fRequestStats\x12\x1a\n" +
 	"\brequests\x18\x01 \x01(\rR\brequests\x12\x16\n" +
 	"\x06errors\x18\x02 \x01(\rR\x06errors\x12+\n" +
 	"\x03p50\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03p50\x12+\n" +
 	"\x03p99\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03p99\x12-\n" +
-	"\x04busy\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04busy\"d\n" +
+	"\x04busy\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04busy\x12#\n" +
+	"\rclient_errors\x18\x06 \x01(\rR\fclientErrors\"d\n" +
 	"\x16ListTransitionsRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\binstance\x18\x02 \x01(\tR\binstance\x12\x14\n" +

@@ -272,12 +272,14 @@ type InstanceOutcomes struct {
 	Unanswered uint32 `protobuf:"varint,6,opt,name=unanswered,proto3" json:"unanswered,omitempty"`
 	// Total duration of the attempts that ended, whatever their result.
 	BusyMicros uint64 `protobuf:"varint,7,opt,name=busy_micros,json=busyMicros,proto3" json:"busy_micros,omitempty"`
-	// Histogram of the time to first byte of successful attempts. Each entry is count * 32 + bucket.
+	// Histogram of the time to first byte of 2xx and 3xx responses. Each entry is count * 32 + bucket.
 	// Bucket i ends at 0.5 ms * 2^(i/2); bucket 31 has no upper bound.
 	Latency []uint64 `protobuf:"varint,8,rep,packed,name=latency,proto3" json:"latency,omitempty"`
 	// The entries of latency that are for attempts still waiting for a response. A client adds an
 	// overdue attempt once, at its current age, and not again when it ends.
-	Overdue       uint32 `protobuf:"varint,9,opt,name=overdue,proto3" json:"overdue,omitempty"`
+	Overdue uint32 `protobuf:"varint,9,opt,name=overdue,proto3" json:"overdue,omitempty"`
+	// The part of ok that had a 4xx status, or another error status that is not a failure of the instance.
+	ClientErrors  uint32 `protobuf:"varint,10,opt,name=client_errors,json=clientErrors,proto3" json:"client_errors,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -371,6 +373,13 @@ func (x *InstanceOutcomes) GetLatency() []uint64 {
 func (x *InstanceOutcomes) GetOverdue() uint32 {
 	if x != nil {
 		return x.Overdue
+	}
+	return 0
+}
+
+func (x *InstanceOutcomes) GetClientErrors() uint32 {
+	if x != nil {
+		return x.ClientErrors
 	}
 	return 0
 }
@@ -538,6 +547,7 @@ type ReporterSample struct {
 	Errors   uint64 `protobuf:"varint,5,opt,name=errors,proto3" json:"errors,omitempty"`
 	// As in InstanceOutcomes.
 	Latency       []uint64 `protobuf:"varint,6,rep,packed,name=latency,proto3" json:"latency,omitempty"`
+	ClientErrors  uint64   `protobuf:"varint,7,opt,name=client_errors,json=clientErrors,proto3" json:"client_errors,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -614,6 +624,13 @@ func (x *ReporterSample) GetLatency() []uint64 {
 	return nil
 }
 
+func (x *ReporterSample) GetClientErrors() uint64 {
+	if x != nil {
+		return x.ClientErrors
+	}
+	return 0
+}
+
 // MergedOutcomes aggregates one second of a relay's reports about one instance. Each reporter's
 // contribution is capped, and reporters are represented by bits in 64-bit sets.
 type MergedOutcomes struct {
@@ -629,9 +646,10 @@ type MergedOutcomes struct {
 	Requests uint32 `protobuf:"varint,6,opt,name=requests,proto3" json:"requests,omitempty"`
 	Errors   uint32 `protobuf:"varint,7,opt,name=errors,proto3" json:"errors,omitempty"`
 	// As in InstanceOutcomes.
-	BusyMicros uint64   `protobuf:"varint,8,opt,name=busy_micros,json=busyMicros,proto3" json:"busy_micros,omitempty"`
-	Latency    []uint64 `protobuf:"varint,9,rep,packed,name=latency,proto3" json:"latency,omitempty"`
-	Overdue    uint32   `protobuf:"varint,230,opt,name=overdue,proto3" json:"overdue,omitempty"`
+	BusyMicros   uint64   `protobuf:"varint,8,opt,name=busy_micros,json=busyMicros,proto3" json:"busy_micros,omitempty"`
+	Latency      []uint64 `protobuf:"varint,9,rep,packed,name=latency,proto3" json:"latency,omitempty"`
+	Overdue      uint32   `protobuf:"varint,230,opt,name=overdue,proto3" json:"overdue,omitempty"`
+	ClientErrors uint32   `protobuf:"varint,10,opt,name=client_errors,json=clientErrors,proto3" json:"client_errors,omitempty"`
 	// The latencies that count as health evidence, capped per reporter.
 	LatencySamples []*LatencySamples `protobuf:"bytes,231,rep,name=latency_samples,json=latencySamples,proto3" json:"latency_samples,omitempty"`
 	unknownFields  protoimpl.UnknownFields
@@ -734,6 +752,13 @@ func (x *MergedOutcomes) GetLatency() []uint64 {
 func (x *MergedOutcomes) GetOverdue() uint32 {
 	if x != nil {
 		return x.Overdue
+	}
+	return 0
+}
+
+func (x *MergedOutcomes) GetClientErrors() uint32 {
+	if x != nil {
+		return x.ClientErrors
 	}
 	return 0
 }
@@ -1907,7 +1932,7 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\x02ok\x18\x03 \x01(\rR\x02ok\x12\x16\n" +
 	"\x06failed\x18\x04 \x01(\rR\x06failed\x12\x1b\n" +
 	"\tin_flight\x18\x05 \x01(\rR\binFlight\x12+\n" +
-	"\x11milli_concurrency\x187 \x01(\rR\x10milliConcurrency\"\xfb\x01\n" +
+	"\x11milli_concurrency\x187 \x01(\rR\x10milliConcurrency\"\xa0\x02\n" +
 	"\x10InstanceOutcomes\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x0e\n" +
 	"\x02ok\x18\x02 \x01(\rR\x02ok\x12\x16\n" +
@@ -1920,7 +1945,9 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\vbusy_micros\x18\a \x01(\x04R\n" +
 	"busyMicros\x12\x18\n" +
 	"\alatency\x18\b \x03(\x04R\alatency\x12\x18\n" +
-	"\aoverdue\x18\t \x01(\rR\aoverdue\"\x18\n" +
+	"\aoverdue\x18\t \x01(\rR\aoverdue\x12#\n" +
+	"\rclient_errors\x18\n" +
+	" \x01(\rR\fclientErrors\"\x18\n" +
 	"\x16ReportOutcomesResponse\"\xf4\x02\n" +
 	"\x13ReportMergedRequest\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12/\n" +
@@ -1931,14 +1958,15 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\acallers\x18\x06 \x03(\tR\acallers\x124\n" +
 	"\x06groups\x18\a \x03(\v2\x1c.fairlead.v1.ServiceSubtotalR\x06groups\x12/\n" +
 	"\x05loads\x18\b \x03(\v2\x19.fairlead.v1.RevisionLoadR\x05loads\x126\n" +
-	"\asamples\x18\xdc\x01 \x03(\v2\x1b.fairlead.v1.ReporterSampleR\asamples\"\xaa\x01\n" +
+	"\asamples\x18\xdc\x01 \x03(\v2\x1b.fairlead.v1.ReporterSampleR\asamples\"\xcf\x01\n" +
 	"\x0eReporterSample\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x14\n" +
 	"\x05group\x18\x03 \x01(\tR\x05group\x12\x1a\n" +
 	"\brequests\x18\x04 \x01(\x04R\brequests\x12\x16\n" +
 	"\x06errors\x18\x05 \x01(\x04R\x06errors\x12\x18\n" +
-	"\alatency\x18\x06 \x03(\x04R\alatency\"\xcc\x03\n" +
+	"\alatency\x18\x06 \x03(\x04R\alatency\x12#\n" +
+	"\rclient_errors\x18\a \x01(\x04R\fclientErrors\"\xf1\x03\n" +
 	"\x0eMergedOutcomes\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12+\n" +
 	"\x05total\x18\x02 \x01(\v2\x15.fairlead.v1.SubtotalR\x05total\x12+\n" +
@@ -1950,7 +1978,9 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\vbusy_micros\x18\b \x01(\x04R\n" +
 	"busyMicros\x12\x18\n" +
 	"\alatency\x18\t \x03(\x04R\alatency\x12\x19\n" +
-	"\aoverdue\x18\xe6\x01 \x01(\rR\aoverdue\x12E\n" +
+	"\aoverdue\x18\xe6\x01 \x01(\rR\aoverdue\x12#\n" +
+	"\rclient_errors\x18\n" +
+	" \x01(\rR\fclientErrors\x12E\n" +
 	"\x0flatency_samples\x18\xe7\x01 \x03(\v2\x1b.fairlead.v1.LatencySamplesR\x0elatencySamples\"k\n" +
 	"\x0eLatencySamples\x12\x16\n" +
 	"\x06bucket\x18\x01 \x01(\rR\x06bucket\x12#\n" +

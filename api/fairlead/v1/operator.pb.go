@@ -1355,11 +1355,13 @@ type RequestRates struct {
 	state             protoimpl.MessageState `protogen:"open.v1"`
 	RequestsPerSecond float32                `protobuf:"fixed32,1,opt,name=requests_per_second,json=requestsPerSecond,proto3" json:"requests_per_second,omitempty"`
 	ErrorsPerSecond   float32                `protobuf:"fixed32,2,opt,name=errors_per_second,json=errorsPerSecond,proto3" json:"errors_per_second,omitempty"`
-	// Estimated time to first byte of successful requests. Unset if no client measured it.
-	P50           *durationpb.Duration `protobuf:"bytes,3,opt,name=p50,proto3" json:"p50,omitempty"`
-	P99           *durationpb.Duration `protobuf:"bytes,4,opt,name=p99,proto3" json:"p99,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// Estimated time to first byte of 2xx and 3xx responses. Unset if no client measured it.
+	P50 *durationpb.Duration `protobuf:"bytes,3,opt,name=p50,proto3" json:"p50,omitempty"`
+	P99 *durationpb.Duration `protobuf:"bytes,4,opt,name=p99,proto3" json:"p99,omitempty"`
+	// Responses with a 4xx status, or its gRPC equivalent. They are part of the requests, not of the errors.
+	ClientErrorsPerSecond float32 `protobuf:"fixed32,5,opt,name=client_errors_per_second,json=clientErrorsPerSecond,proto3" json:"client_errors_per_second,omitempty"`
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
 }
 
 func (x *RequestRates) Reset() {
@@ -1418,6 +1420,13 @@ func (x *RequestRates) GetP99() *durationpb.Duration {
 		return x.P99
 	}
 	return nil
+}
+
+func (x *RequestRates) GetClientErrorsPerSecond() float32 {
+	if x != nil {
+		return x.ClientErrorsPerSecond
+	}
+	return 0
 }
 
 // Service is the desired state of a service.
@@ -6091,12 +6100,13 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\rrollout_phase\x18\x0f \x01(\tR\frolloutPhase\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc4\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xfd\x01\n" +
 	"\fRequestRates\x12.\n" +
 	"\x13requests_per_second\x18\x01 \x01(\x02R\x11requestsPerSecond\x12*\n" +
 	"\x11errors_per_second\x18\x02 \x01(\x02R\x0ferrorsPerSecond\x12+\n" +
 	"\x03p50\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03p50\x12+\n" +
-	"\x03p99\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03p99\"\xc2\x06\n" +
+	"\x03p99\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03p99\x127\n" +
+	"\x18client_errors_per_second\x18\x05 \x01(\x02R\x15clientErrorsPerSecond\"\xc2\x06\n" +
 	"\aService\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +

@@ -24,7 +24,7 @@ const (
 )
 
 // RolloutStrategy specifies how a new revision takes over the traffic. If it is empty, the revision gets
-// all traffic as soon as it is ready, and is rolled back if it crashes or regresses.
+// all traffic as soon as it is ready, and is rolled back if it crashes or fails requests.
 type RolloutStrategy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The percentages of the traffic at which the revision is compared with the previous one, in
@@ -45,11 +45,15 @@ type RolloutStrategy struct {
 	SlowStart bool `protobuf:"varint,7,opt,name=slow_start,json=slowStart,proto3" json:"slow_start,omitempty"`
 	// Limits the extra instances during the rollout: a count such as "2" or a percentage such as "25%".
 	MaxSurge string `protobuf:"bytes,8,opt,name=max_surge,json=maxSurge,proto3" json:"max_surge,omitempty"`
-	// Whether a revision is rolled back if it crashes or regresses outside a canary step. Unset means true,
-	// except for an exclusive handover.
+	// Whether a revision is rolled back if it crashes or fails requests outside a canary step. Unset means
+	// true, except for an exclusive handover.
 	AutoRollback *bool `protobuf:"varint,9,opt,name=auto_rollback,json=autoRollback,proto3,oneof" json:"auto_rollback,omitempty"`
 	// In an override only: ignores the service's canary and slow_start settings.
-	Immediate     bool `protobuf:"varint,10,opt,name=immediate,proto3" json:"immediate,omitempty"`
+	Immediate bool `protobuf:"varint,10,opt,name=immediate,proto3" json:"immediate,omitempty"`
+	// Also rolls back a revision that is slower outside a canary step. Otherwise that only raises an alert.
+	RollbackOnLatency *bool `protobuf:"varint,11,opt,name=rollback_on_latency,json=rollbackOnLatency,proto3,oneof" json:"rollback_on_latency,omitempty"`
+	// How long latency is not judged after the revision gets more traffic or new instances. Unset means 30s.
+	WarmUp        *durationpb.Duration `protobuf:"bytes,12,opt,name=warm_up,json=warmUp,proto3" json:"warm_up,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -154,8 +158,22 @@ func (x *RolloutStrategy) GetImmediate() bool {
 	return false
 }
 
-// Rollout is the progress of a service's latest revision, from the end of its deploy until it is verified
-// or rolled back.
+func (x *RolloutStrategy) GetRollbackOnLatency() bool {
+	if x != nil && x.RollbackOnLatency != nil {
+		return *x.RollbackOnLatency
+	}
+	return false
+}
+
+func (x *RolloutStrategy) GetWarmUp() *durationpb.Duration {
+	if x != nil {
+		return x.WarmUp
+	}
+	return nil
+}
+
+// Rollout is the progress of a revision, from the end of its deploy until it is verified or rolled back.
+// That is the latest revision, unless an earlier one that still has traffic shows signs of a regression.
 type Rollout struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Revision string                 `protobuf:"bytes,1,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -166,9 +184,10 @@ type Rollout struct {
 	// and the final phases RolledBack, Complete and Canceled.
 	Phase string `protobuf:"bytes,3,opt,name=phase,proto3" json:"phase,omitempty"`
 	// A stable code. While progressing: Analyzing, Shifting, AwaitingPromotion, Paused, Inconclusive or
-	// BothRevisionsFailing. For a rollback: ErrorRateRegression, LatencyRegression, CrashLoop, NotReady,
-	// CannotStart, Inconclusive or Aborted. While watching: Watching, NoTraffic or BothRevisionsFailing. When
-	// complete: Verified, Inconclusive (too few requests), BothRevisionsFailing or NotVerified (not watched).
+	// BothRevisionsFailing. For a rollback: ErrorRateRegression, LatencyRegression, Unresponsive, CrashLoop,
+	// NotReady, CannotStart, Inconclusive or Aborted. While watching: Watching, NoTraffic, Slower,
+	// RegressionSuspected or BothRevisionsFailing. When complete: Verified, Inconclusive (too few requests so
+	// far), RegressionSuspected, BothRevisionsFailing or NotVerified (not watched).
 	ReasonCode string `protobuf:"bytes,4,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
 	// For display only.
 	Message string `protobuf:"bytes,5,opt,name=message,proto3" json:"message,omitempty"`
@@ -188,7 +207,9 @@ type Rollout struct {
 	// Set if the rollout waits for an operator to promote or abort it.
 	Waiting bool `protobuf:"varint,13,opt,name=waiting,proto3" json:"waiting,omitempty"`
 	// When the rollback window ends, for display only. Set while the revision is watched.
-	WatchUntil    *timestamppb.Timestamp `protobuf:"bytes,260,opt,name=watch_until,json=watchUntil,proto3" json:"watch_until,omitempty"`
+	WatchUntil *timestamppb.Timestamp `protobuf:"bytes,260,opt,name=watch_until,json=watchUntil,proto3" json:"watch_until,omitempty"`
+	// The service's last verified revision, which is the fallback for later ones. It may be empty.
+	LastVerified  string `protobuf:"bytes,14,opt,name=last_verified,json=lastVerified,proto3" json:"last_verified,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -321,6 +342,13 @@ func (x *Rollout) GetWatchUntil() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *Rollout) GetLastVerified() string {
+	if x != nil {
+		return x.LastVerified
+	}
+	return ""
+}
+
 // RevisionSample summarizes the requests that one revision served during a comparison.
 type RevisionSample struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -330,7 +358,9 @@ type RevisionSample struct {
 	P50 *durationpb.Duration `protobuf:"bytes,3,opt,name=p50,proto3" json:"p50,omitempty"`
 	P95 *durationpb.Duration `protobuf:"bytes,4,opt,name=p95,proto3" json:"p95,omitempty"`
 	// Unexpected exits of the revision's instances.
-	Crashes       int32 `protobuf:"varint,5,opt,name=crashes,proto3" json:"crashes,omitempty"`
+	Crashes int32 `protobuf:"varint,5,opt,name=crashes,proto3" json:"crashes,omitempty"`
+	// Responses with a 4xx status, or its gRPC equivalent.
+	ClientErrors  uint64 `protobuf:"varint,6,opt,name=client_errors,json=clientErrors,proto3" json:"client_errors,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -396,6 +426,13 @@ func (x *RevisionSample) GetP95() *durationpb.Duration {
 func (x *RevisionSample) GetCrashes() int32 {
 	if x != nil {
 		return x.Crashes
+	}
+	return 0
+}
+
+func (x *RevisionSample) GetClientErrors() uint64 {
+	if x != nil {
+		return x.ClientErrors
 	}
 	return 0
 }
@@ -607,7 +644,7 @@ var File_fairlead_v1_rollout_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_rollout_proto_rawDesc = "" +
 	"\n" +
-	"\x19fairlead/v1/rollout.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa4\x03\n" +
+	"\x19fairlead/v1/rollout.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa5\x04\n" +
 	"\x0fRolloutStrategy\x12\x16\n" +
 	"\x06canary\x18\x01 \x03(\x05R\x06canary\x12\x19\n" +
 	"\bpause_at\x18\x02 \x03(\x05R\apauseAt\x12>\n" +
@@ -620,8 +657,11 @@ const file_fairlead_v1_rollout_proto_rawDesc = "" +
 	"\tmax_surge\x18\b \x01(\tR\bmaxSurge\x12(\n" +
 	"\rauto_rollback\x18\t \x01(\bH\x00R\fautoRollback\x88\x01\x01\x12\x1c\n" +
 	"\timmediate\x18\n" +
-	" \x01(\bR\timmediateB\x10\n" +
-	"\x0e_auto_rollback\"\xb0\x04\n" +
+	" \x01(\bR\timmediate\x123\n" +
+	"\x13rollback_on_latency\x18\v \x01(\bH\x01R\x11rollbackOnLatency\x88\x01\x01\x122\n" +
+	"\awarm_up\x18\f \x01(\v2\x19.google.protobuf.DurationR\x06warmUpB\x10\n" +
+	"\x0e_auto_rollbackB\x16\n" +
+	"\x14_rollback_on_latency\"\xd5\x04\n" +
 	"\aRollout\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12\x1a\n" +
 	"\bbaseline\x18\x02 \x01(\tR\bbaseline\x12\x14\n" +
@@ -641,13 +681,15 @@ const file_fairlead_v1_rollout_proto_rawDesc = "" +
 	"generation\x12\x18\n" +
 	"\awaiting\x18\r \x01(\bR\awaiting\x12<\n" +
 	"\vwatch_until\x18\x84\x02 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"watchUntil\"\xb8\x01\n" +
+	"watchUntil\x12#\n" +
+	"\rlast_verified\x18\x0e \x01(\tR\flastVerified\"\xdd\x01\n" +
 	"\x0eRevisionSample\x12\x1a\n" +
 	"\brequests\x18\x01 \x01(\x04R\brequests\x12\x16\n" +
 	"\x06errors\x18\x02 \x01(\x04R\x06errors\x12+\n" +
 	"\x03p50\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03p50\x12+\n" +
 	"\x03p95\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03p95\x12\x18\n" +
-	"\acrashes\x18\x05 \x01(\x05R\acrashes\"-\n" +
+	"\acrashes\x18\x05 \x01(\x05R\acrashes\x12#\n" +
+	"\rclient_errors\x18\x06 \x01(\x04R\fclientErrors\"-\n" +
 	"\x11GetRolloutRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\"D\n" +
 	"\x12GetRolloutResponse\x12.\n" +
@@ -689,19 +731,20 @@ var file_fairlead_v1_rollout_proto_goTypes = []any{
 var file_fairlead_v1_rollout_proto_depIdxs = []int32{
 	7,  // 0: fairlead.v1.RolloutStrategy.step_duration:type_name -> google.protobuf.Duration
 	7,  // 1: fairlead.v1.RolloutStrategy.step_timeout:type_name -> google.protobuf.Duration
-	0,  // 2: fairlead.v1.Rollout.strategy:type_name -> fairlead.v1.RolloutStrategy
-	2,  // 3: fairlead.v1.Rollout.revision_sample:type_name -> fairlead.v1.RevisionSample
-	2,  // 4: fairlead.v1.Rollout.baseline_sample:type_name -> fairlead.v1.RevisionSample
-	8,  // 5: fairlead.v1.Rollout.since:type_name -> google.protobuf.Timestamp
-	8,  // 6: fairlead.v1.Rollout.watch_until:type_name -> google.protobuf.Timestamp
-	7,  // 7: fairlead.v1.RevisionSample.p50:type_name -> google.protobuf.Duration
-	7,  // 8: fairlead.v1.RevisionSample.p95:type_name -> google.protobuf.Duration
-	1,  // 9: fairlead.v1.GetRolloutResponse.rollout:type_name -> fairlead.v1.Rollout
-	10, // [10:10] is the sub-list for method output_type
-	10, // [10:10] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	7,  // 2: fairlead.v1.RolloutStrategy.warm_up:type_name -> google.protobuf.Duration
+	0,  // 3: fairlead.v1.Rollout.strategy:type_name -> fairlead.v1.RolloutStrategy
+	2,  // 4: fairlead.v1.Rollout.revision_sample:type_name -> fairlead.v1.RevisionSample
+	2,  // 5: fairlead.v1.Rollout.baseline_sample:type_name -> fairlead.v1.RevisionSample
+	8,  // 6: fairlead.v1.Rollout.since:type_name -> google.protobuf.Timestamp
+	8,  // 7: fairlead.v1.Rollout.watch_until:type_name -> google.protobuf.Timestamp
+	7,  // 8: fairlead.v1.RevisionSample.p50:type_name -> google.protobuf.Duration
+	7,  // 9: fairlead.v1.RevisionSample.p95:type_name -> google.protobuf.Duration
+	1,  // 10: fairlead.v1.GetRolloutResponse.rollout:type_name -> fairlead.v1.Rollout
+	11, // [11:11] is the sub-list for method output_type
+	11, // [11:11] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_rollout_proto_init() }

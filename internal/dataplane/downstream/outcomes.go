@@ -24,6 +24,8 @@ type Load struct {
 	// set, it is the age of a request that has had no response.
 	Latency time.Duration
 	Overdue bool
+	// ClientError marks one request to Instance that counts as OK, but was rejected with a 4xx status.
+	ClientError bool
 }
 
 // View returns a service's view, or nil if there is none or the client may not call the service.
@@ -77,9 +79,12 @@ type instanceOutcomes struct {
 
 func (o *instanceOutcomes) add(l *Load) {
 	o.ok, o.failed = addCount(o.ok, l.OK), addCount(o.failed, l.Failed)
-	if l.Overdue {
+	switch {
+	case l.ClientError:
+		o.timing.RecordClientErrors(1)
+	case l.Overdue:
 		o.timing.RecordOverdue(l.Latency)
-	} else {
+	default:
 		o.timing.Record(l.Latency, 0)
 	}
 }
@@ -87,6 +92,7 @@ func (o *instanceOutcomes) add(l *Load) {
 func (o *instanceOutcomes) row(instance string) *pb.InstanceOutcomes {
 	row := &pb.InstanceOutcomes{Instance: instance, Ok: o.ok, Failed: o.failed, Overdue: o.timing.FlushOverdue()}
 	_, row.Latency = o.timing.Flush()
+	row.ClientErrors = o.timing.FlushClientErrors()
 	return row
 }
 

@@ -32,7 +32,9 @@ func (a *attempt) recordResponse() {
 		b.countFailure()
 	case r.grpcCode != codes.Canceled:
 		b.outcomes.ok.Add(1)
-		if !a.wait.Reported() {
+		if outcome.IsClientError(r.status, uint32(r.grpcCode)) {
+			b.outcomes.timing.RecordClientErrors(1)
+		} else if !a.wait.Reported() {
 			b.outcomes.timing.Record(a.latency, 0)
 		}
 		if !a.wait.Sampled() && b.queue.detector.RecordSuccess(&b.inst.History, a.latency) {
@@ -94,6 +96,7 @@ func (b *backend) flushOutcomes() *pb.InstanceOutcomes {
 	}
 	r.Refused, r.Unanswered, r.Bytes = min(r.Refused, r.Failed), min(r.Unanswered, r.Failed), b.pool.FlushBytes()
 	r.BusyMicros, r.Latency = c.timing.Flush()
+	r.ClientErrors = c.timing.FlushClientErrors()
 	return r
 }
 

@@ -47,7 +47,7 @@ func (w *fakeIngest) ReportOutcomes(s pb.EvidenceService_ReportOutcomesServer) e
 			x := w.sums[r.GetInstance()]
 			x.Ok, x.Failed, x.Refused = x.Ok+r.GetOk(), x.Failed+r.GetFailed(), x.Refused+r.GetRefused()
 			x.BusyMicros, x.Latency = x.BusyMicros+r.GetBusyMicros(), append(x.Latency, r.GetLatency()...)
-			x.Overdue += r.GetOverdue()
+			x.Overdue, x.ClientErrors = x.Overdue+r.GetOverdue(), x.ClientErrors+r.GetClientErrors()
 			x.Bytes, x.Unanswered = x.Bytes+r.GetBytes(), x.Unanswered+r.GetUnanswered()
 		}
 		w.mu.Unlock()
@@ -135,8 +135,11 @@ func TestOutcomes_ReportedPerInstance(t *testing.T) {
 	for _, entry := range w.sums["hello-a"].GetLatency() {
 		timed += entry / 32
 	}
-	if busy := w.sums["hello-a"].GetBusyMicros(); timed == 0 || timed > 7 || busy == 0 {
-		t.Errorf("got %d latency samples for 7 successes, and busy time %d", timed, busy)
+	if busy := w.sums["hello-a"].GetBusyMicros(); timed == 0 || timed > 5 || busy == 0 {
+		t.Errorf("got %d latency samples for 5 responses with status 200, and busy time %d", timed, busy)
+	}
+	if got := w.sums["hello-a"].GetClientErrors(); got != 2 {
+		t.Errorf("got %d client errors, want 2", got)
 	}
 	if !maps.Equal(w.zones, map[string]bool{"north": true}) {
 		t.Errorf("reported zones = %v, want north", w.zones)

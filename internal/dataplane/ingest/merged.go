@@ -69,6 +69,7 @@ func appendRow(b []byte, x *outcome.MergedOutcomes) []byte {
 		}
 		b = endField(b, start)
 	}
+	b = appendVarint(b, 10, x.Stats.ClientErrors)
 	b = appendVarint(b, 230, x.Stats.Overdue)
 	for _, s := range x.Samples {
 		b, start = beginField(b, 231)
@@ -177,6 +178,8 @@ func (d *RelayDecoder) readRow(message []byte, x *outcome.MergedOutcomes) {
 			x.Stats.BusyMicros = r.number
 		case 9<<3 | delimited, 9<<3 | varint:
 			d.latencies = r.appendRepeated(d.latencies)
+		case 10<<3 | varint:
+			x.Stats.ClientErrors = uint32(r.number)
 		case 230<<3 | varint:
 			x.Stats.Overdue = uint32(r.number)
 		case 231<<3 | delimited:

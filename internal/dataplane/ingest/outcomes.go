@@ -57,7 +57,9 @@ func (d *RowDecoder) Decode(messages []*pb.InstanceOutcomes) (out []outcome.Obse
 	d.rows, d.timings = out, timings
 	for i, r := range messages {
 		trafficBytes += min(r.GetBytes(), maxInstanceBytes)
-		timings[i] = outcome.Timing{BusyMicros: r.GetBusyMicros(), Latency: r.GetLatency(), Overdue: r.GetOverdue()}
+		timings[i] = outcome.Timing{
+			BusyMicros: r.GetBusyMicros(), Latency: r.GetLatency(), Overdue: r.GetOverdue(), ClientErrors: r.GetClientErrors(),
+		}
 		out[i] = outcome.Observation{
 			Instance: r.GetInstance(), OK: r.GetOk(), Failed: r.GetFailed(),
 			Refused: r.GetRefused(), Unanswered: r.GetUnanswered(), Timing: &timings[i],
@@ -84,13 +86,16 @@ func loadToProto(l outcome.Load) *pb.RevisionLoad {
 }
 
 func revisionSampleToProto(s outcome.RevisionSample) *pb.ReporterSample {
-	return &pb.ReporterSample{Service: s.Service, Revision: s.Revision, Group: s.Group, Requests: s.Requests, Errors: s.Errors, Latency: s.Latency}
+	return &pb.ReporterSample{
+		Service: s.Service, Revision: s.Revision, Group: s.Group,
+		Requests: s.Requests, Errors: s.Errors, ClientErrors: s.ClientErrors, Latency: s.Latency,
+	}
 }
 
 func revisionSampleFromProto(m *pb.ReporterSample) outcome.RevisionSample {
 	return outcome.RevisionSample{
 		Service: m.GetService(), Revision: m.GetRevision(), Group: m.GetGroup(),
-		Requests: m.GetRequests(), Errors: m.GetErrors(), Latency: m.GetLatency(),
+		Requests: m.GetRequests(), Errors: m.GetErrors(), ClientErrors: m.GetClientErrors(), Latency: m.GetLatency(),
 	}
 }
 

@@ -19,7 +19,7 @@ func TestMergedBatch_RoundTrips(t *testing.T) {
 	some := outcome.Outcomes{OK: 5, Failed: 3, Unanswered: 2, Compared: 8, ExpectedMilliFailures: 3000, Reporters: 3, Failing: 3, Refused: 1}
 	some.TopFailingClients = outcome.FailuresByClient{{Identity: "service/web", Sample: some.Sample()}}
 	groups := []outcome.ServiceSubtotal{{Service: "s", IsRevision: true, LabelIndex: 3, Results: 9, Failed: 2, Reporters: 7, Failing: 1}, {Service: "s"}}
-	stats := outcome.Stats{Requests: 900, Errors: 3, Timing: outcome.Timing{BusyMicros: 7, Latency: outcome.Histogram{99}, Overdue: 1}}
+	stats := outcome.Stats{Requests: 900, Errors: 3, Timing: outcome.Timing{BusyMicros: 7, Latency: outcome.Histogram{99}, Overdue: 1, ClientErrors: 5}}
 	samples := outcome.SampleSet{{Bucket: 3, FromGateways: 20, FromOthers: 2, Reporters: 5}}
 	for name, partition := range map[string]outcome.Partition{
 		"no partition": {},

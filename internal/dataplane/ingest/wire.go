@@ -187,6 +187,8 @@ func decodeClientReport(report []byte) (*pb.ReportOutcomesRequest, error) {
 				latencies = r.appendRepeated(latencies)
 			case 9<<3 | varint:
 				x.Overdue = uint32(r.number)
+			case 10<<3 | varint:
+				x.ClientErrors = uint32(r.number)
 			}
 		}
 		if r.malformed {

@@ -76,6 +76,7 @@ func newCollector(e *Engine) prometheus.Collector {
 	lostDesc := c.Desc("lost_transitions_total", "Instance health changes dropped because the store was unavailable.")
 	requestsDesc := c.Desc("revision_requests_per_second", "Requests that clients reported for a revision, averaged over 30 seconds.", "service", "revision")
 	errorsDesc := c.Desc("revision_errors_per_second", "Failed requests that clients reported for a revision, averaged over 30 seconds.", "service", "revision")
+	clientErrorsDesc := c.Desc("revision_client_errors_per_second", "Responses with a 4xx status that clients reported for a revision, averaged over 30 seconds.", "service", "revision")
 	inFlightDesc := c.Desc("revision_requests_in_flight", "Concurrent requests that clients reported for a revision, averaged over 30 seconds.", "service", "revision")
 	regionShareDesc := c.Desc("region_share", "Fraction of a service's requests that is planned for each region, if its policy lists other regions.", "service", "target_region")
 	c.Scrape = scrapeIfLeader(e, func(t *leaderState, out telemetry.Samples) {
@@ -92,6 +93,7 @@ func newCollector(e *Engine) prometheus.Collector {
 			for _, r := range s.traffic.means(t.tickCount) {
 				out.Gauge(requestsDesc, r.Requests, name, r.Revision)
 				out.Gauge(errorsDesc, r.Errors, name, r.Revision)
+				out.Gauge(clientErrorsDesc, r.ClientErrors, name, r.Revision)
 				out.Gauge(inFlightDesc, r.InFlight, name, r.Revision)
 			}
 			counts := t.eval.VerdictCounts(name)

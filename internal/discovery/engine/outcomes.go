@@ -209,7 +209,7 @@ func (r *RelayReceiver) Submit(m outcome.MergedBatch) bool {
 			service.lastRequest = time.Now()
 		}
 		if fresh {
-			service.recordRequests(x.revision, canary.Relayed, canary.Counts{Requests: uint64(o.Stats.Requests), Errors: uint64(o.Stats.Errors), Latency: o.Stats.Latency})
+			service.recordRequests(x.revision, canary.Relayed, canary.CountsOfStats(&o.Stats))
 		}
 		if isFailing(o.OK, o.Failed) {
 			t.latency.recordFailure(numericID, time.Now())

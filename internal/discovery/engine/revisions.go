@@ -55,7 +55,9 @@ func (ls *leaderState) recordSamples(samples []outcome.RevisionSample) {
 	}
 	for _, x := range samples {
 		if s := ls.services.get(x.Service); s.routed && s.hasRevision(x.Revision) {
-			s.monitor.AddBreakdown(x.Revision, canary.Group(x.Group), canary.Counts{Requests: x.Requests, Errors: x.Errors, Latency: x.Latency})
+			s.monitor.AddBreakdown(x.Revision, canary.Group(x.Group), canary.Counts{
+				Requests: x.Requests, Errors: x.Errors, ClientErrors: x.ClientErrors, Latency: x.Latency,
+			})
 		}
 	}
 }

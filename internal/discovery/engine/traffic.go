@@ -25,8 +25,8 @@ const (
 // The figures are not capped per reporter, and verdicts do not use them.
 type RevisionTraffic struct {
 	Revision string // empty for a service without revisions
-	// Requests and Errors are per second.
-	Requests, Errors float64
+	// Requests, Errors and ClientErrors (4xx responses) are per second.
+	Requests, Errors, ClientErrors float64
 	// InFlight is the number of concurrent requests. It is measured both by the durations of ended
 	// requests and by [Engine.Concurrency], which includes queued and unfinished ones. The larger counts.
 	InFlight float64
@@ -53,11 +53,15 @@ func (e *Engine) Traffic(service string) []RevisionTraffic {
 }
 
 // trafficCounts sums a revision's requests over one or more ticks.
-type trafficCounts struct{ requests, errors, busySeconds, concurrency, unattributedRequests, unattributedErrors float64 }
+type trafficCounts struct {
+	requests, errors, clientErrors, busySeconds, concurrency float64
+	unattributedRequests, unattributedErrors                 float64
+}
 
 func (c *trafficCounts) add(o trafficCounts) {
 	c.requests += o.requests
 	c.errors += o.errors
+	c.clientErrors += o.clientErrors
 	c.busySeconds += o.busySeconds
 	c.concurrency += o.concurrency
 	c.unattributedRequests += o.unattributedRequests
@@ -112,7 +116,8 @@ func (s serviceTraffic) means(ticks uint64) (out []RevisionTraffic) {
 	for _, revision := range slices.Sorted(maps.Keys(s)) {
 		if sum := s[revision].sum(ticks, trafficWindowTicks); sum != (trafficCounts{}) {
 			out = append(out, RevisionTraffic{
-				Revision: revision, Requests: sum.requests / n, Errors: sum.errors / n, InFlight: max(sum.busySeconds, sum.concurrency) / n,
+				Revision: revision, Requests: sum.requests / n, Errors: sum.errors / n, ClientErrors: sum.clientErrors / n,
+				InFlight:             max(sum.busySeconds, sum.concurrency) / n,
 				UnattributedRequests: sum.unattributedRequests / n, UnattributedErrors: sum.unattributedErrors / n,
 			})
 		}
@@ -129,7 +134,8 @@ func (ls *leaderState) recordTraffic(tick evidence.Tick) {
 		}
 		if x, known := ls.reg.ByNumericID(row.Instance); known {
 			ls.services.get(x.Service).traffic.add(x.Revision, trafficCounts{
-				requests: float64(row.Stats.Requests), errors: float64(row.Stats.Errors), busySeconds: float64(row.Stats.BusyMicros) / 1e6,
+				requests: float64(row.Stats.Requests), errors: float64(row.Stats.Errors),
+				clientErrors: float64(row.Stats.ClientErrors), busySeconds: float64(row.Stats.BusyMicros) / 1e6,
 			}).latency[0].Add(row.Stats)
 		}
 	}

@@ -17,8 +17,8 @@ const (
 
 // RequestRates summarizes the requests that all clients reported during a period.
 type RequestRates struct {
-	Requests, Errors float32 // per second
-	// P50 and P99 estimate the time to first byte of successful requests. They are zero if no client
+	Requests, Errors, ClientErrors float32 // per second
+	// P50 and P99 estimate the time to first byte of 2xx and 3xx responses. They are zero if no client
 	// measured it.
 	P50, P99 time.Duration
 }
@@ -59,7 +59,8 @@ func (e *Engine) RequestRates() (out map[string]RequestRates) {
 
 func requestRates(c trafficCounts, latency *outcome.Accumulator, seconds uint64) RequestRates {
 	h := latency.Stats().Latency
-	return RequestRates{float32(c.requests) / float32(seconds), float32(c.errors) / float32(seconds), h.Quantile(0.5), h.Quantile(0.99)}
+	n := float32(seconds)
+	return RequestRates{float32(c.requests) / n, float32(c.errors) / n, float32(c.clientErrors) / n, h.Quantile(0.5), h.Quantile(0.99)}
 }
 
 // sampleTraffic adds the last trafficSampleTicks of the given number of ticks to the history.

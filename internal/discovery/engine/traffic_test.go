@@ -24,11 +24,11 @@ func TestTraffic_LoadsAreCountedButEjectNothing(t *testing.T) {
 				direct.Submit(n+1, nil, load)
 				relay.Submit(outcome.MergedBatch{Sequence: n + 1, Reports: 1, Loads: []outcome.Load{load}})
 			}
-			gateway.Submit(n+1, []outcome.Observation{{Instance: "i1", OK: 10, Timing: &outcome.Timing{BusyMicros: 500_000}}})
+			gateway.Submit(n+1, []outcome.Observation{{Instance: "i1", OK: 10, Timing: &outcome.Timing{BusyMicros: 500_000, ClientErrors: 4}}})
 			time.Sleep(time.Second)
 		}
 		synctest.Wait()
-		want := []RevisionTraffic{{Revision: "s-00001", Requests: 210, Errors: 200, InFlight: 6.5, UnattributedRequests: 200, UnattributedErrors: 200}}
+		want := []RevisionTraffic{{Revision: "s-00001", Requests: 210, Errors: 200, ClientErrors: 4, InFlight: 6.5, UnattributedRequests: 200, UnattributedErrors: 200}}
 		if d := cmp.Diff(want, l.Traffic("s")); d != "" {
 			t.Errorf("traffic (-want +got): %s", d)
 		}

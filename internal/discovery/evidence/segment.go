@@ -39,7 +39,7 @@ type segmentHeader struct {
 }
 
 const (
-	fileFormat     = "fairlead evidence 7"
+	fileFormat     = "fairlead evidence 8"
 	maxFileBytes   = 256 << 20 // limits an archive file's size, before and after decompression
 	maxHeaderBytes = 4 << 10
 )
@@ -221,7 +221,7 @@ func appendTick(b []byte, t Tick) []byte {
 		b = appendCallerFault(b, r.CallerFault)
 		b = append(b, boolByte(r.Stats != nil))
 		if s := r.Stats; s != nil {
-			b = appendUvarints(b, uint64(s.Requests), uint64(s.Errors), s.BusyMicros, uint64(s.Overdue), uint64(len(s.Latency)))
+			b = appendUvarints(b, uint64(s.Requests), uint64(s.Errors), s.BusyMicros, uint64(s.Overdue), uint64(s.ClientErrors), uint64(len(s.Latency)))
 			b = appendUvarints(b, s.Latency...)
 		}
 	}
@@ -378,6 +378,7 @@ func (d *decoder) readInstanceEvidence() InstanceEvidence {
 	if d.readBytes(1)[0] == 1 {
 		r.Stats = &outcome.Stats{Requests: uint32(d.readUvarint()), Errors: uint32(d.readUvarint())}
 		r.Stats.BusyMicros, r.Stats.Overdue = d.readUvarint(), uint32(d.readUvarint())
+		r.Stats.ClientErrors = uint32(d.readUvarint())
 		for range readList(d, &r.Stats.Latency) {
 			r.Stats.Latency = append(r.Stats.Latency, d.readUvarint())
 		}

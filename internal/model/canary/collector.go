@@ -40,7 +40,8 @@ func (c *Collector) Flush() (out []outcome.RevisionSample) {
 		for g, revisions := range all {
 			for revision, s := range revisions {
 				out = append(out, outcome.RevisionSample{
-					Service: service, Revision: revision, Group: string(g), Requests: s.requests, Errors: s.errors, Latency: s.histogram(),
+					Service: service, Revision: revision, Group: string(g),
+					Requests: s.requests, Errors: s.errors, ClientErrors: s.clientErrors, Latency: s.histogram(),
 				})
 			}
 		}

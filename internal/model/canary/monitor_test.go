@@ -20,7 +20,7 @@ func served(requests, errors uint64, latency time.Duration) Counts {
 		r.Record(latency, 0)
 	}
 	_, h := r.Flush()
-	return Counts{requests, errors, h}
+	return Counts{Requests: requests, Errors: errors, Latency: h}
 }
 
 var good, broken = served(20, 0, 50*time.Millisecond), served(20, 20, 0)
@@ -156,7 +156,7 @@ func TestMonitor_StateIsBounded(t *testing.T) {
 	var m Monitor
 	tr := traffic{}
 	for i := range 1000 {
-		tr[Group(fmt.Sprint("w", i))] = [2]Counts{good, {math.MaxUint64, 1 << 29, outcome.Histogram{math.MaxUint64}}}
+		tr[Group(fmt.Sprint("w", i))] = [2]Counts{good, {math.MaxUint64, 1 << 29, outcome.Histogram{math.MaxUint64}, math.MaxUint64}}
 	}
 	m.Suspect("new", "old")
 	tr.compare(&m, 2)

@@ -24,6 +24,8 @@ const (
 type Summary struct {
 	Requests uint64 `json:"requests,omitempty"`
 	Errors   uint64 `json:"errors,omitempty"`
+	// ClientErrors counts 4xx responses.
+	ClientErrors uint64 `json:"clientErrors,omitempty"`
 	// P50 and P95 are quantiles of the time to first byte. They are zero if it was not measured.
 	P50 time.Duration `json:"p50,omitempty"`
 	P95 time.Duration `json:"p95,omitempty"`

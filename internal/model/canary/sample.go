@@ -58,8 +58,10 @@ func (m groups[T]) findOrAdd(g Group) *T {
 // Counts is what one report contains about an instance or a revision.
 type Counts struct {
 	Requests, Errors uint64 // requests that ended
-	// Latency covers successful and overdue requests. It may be empty.
+	// Latency covers 2xx and 3xx responses, and overdue requests. It may be empty.
 	Latency outcome.Histogram
+	// ClientErrors counts 4xx responses. They are part of Requests, but not of Errors.
+	ClientErrors uint64
 }
 
 func (c Counts) empty() bool { return c.Requests == 0 && len(c.Latency) == 0 }
@@ -71,9 +73,14 @@ func CountsOf(o *outcome.Observation) Counts {
 	}
 	c := Counts{Requests: uint64(o.OK + o.Failed), Errors: uint64(o.Failed)}
 	if o.Timing != nil {
-		c.Latency = o.Timing.Latency
+		c.Latency, c.ClientErrors = o.Timing.Latency, uint64(o.Timing.ClientErrors)
 	}
 	return c
+}
+
+// CountsOfStats converts a relay's sums for one instance.
+func CountsOfStats(s *outcome.Stats) Counts {
+	return Counts{Requests: uint64(s.Requests), Errors: uint64(s.Errors), ClientErrors: uint64(s.ClientErrors), Latency: s.Latency}
 }
 
 // CountsOfLoad converts the counts of a client that does not report which instances served it.
@@ -90,6 +97,7 @@ const (
 // sample is a sum of [Counts]. The zero value is empty.
 type sample struct {
 	requests, errors uint64
+	clientErrors     uint64
 	timed            uint64 // the sum of latency
 	latency          [buckets]uint64
 }
@@ -98,7 +106,9 @@ type sample struct {
 func (s *sample) add(c Counts) {
 	requests := min(c.Requests, maxCount)
 	s.requests += requests
-	s.errors += min(c.Errors, requests)
+	errors := min(c.Errors, requests)
+	s.errors += errors
+	s.clientErrors += min(c.ClientErrors, requests-errors)
 	for _, entry := range c.Latency[:min(len(c.Latency), buckets)] {
 		n := min(entry/buckets, maxCount)
 		s.latency[entry%buckets] += n
@@ -117,6 +127,7 @@ func (s *sample) histogram() (h outcome.Histogram) {
 
 func (s *sample) merge(o *sample) {
 	s.requests, s.errors, s.timed = s.requests+o.requests, s.errors+o.errors, s.timed+o.timed
+	s.clientErrors += o.clientErrors
 	for i, n := range &o.latency {
 		s.latency[i] += n
 	}
@@ -124,6 +135,7 @@ func (s *sample) merge(o *sample) {
 
 func (s *sample) halve() {
 	s.requests, s.errors, s.timed = s.requests/2, s.errors/2, 0
+	s.clientErrors /= 2
 	for i := range s.latency {
 		s.latency[i] /= 2
 		s.timed += s.latency[i]
@@ -131,11 +143,11 @@ func (s *sample) halve() {
 }
 
 // size returns the number of requests, including those that are overdue and have not ended.
-func (s *sample) size() uint64 { return max(s.requests, s.errors+s.timed) }
+func (s *sample) size() uint64 { return max(s.requests, s.errors+s.clientErrors+s.timed) }
 
 func (s *sample) summary() Summary {
 	h := s.histogram()
-	return Summary{Requests: s.size(), Errors: s.errors, P50: h.Quantile(0.5), P95: h.Quantile(0.95)}
+	return Summary{Requests: s.size(), Errors: s.errors, ClientErrors: s.clientErrors, P50: h.Quantile(0.5), P95: h.Quantile(0.95)}
 }
 
 // lowerBounds holds the least latency of each bucket.

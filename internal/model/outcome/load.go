@@ -31,5 +31,6 @@ func (l *Load) Add(o Load) {
 type RevisionSample struct {
 	Service, Revision, Group string
 	Requests, Errors         uint64
+	ClientErrors             uint64
 	Latency                  Histogram
 }

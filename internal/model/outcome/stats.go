@@ -14,12 +14,20 @@ type Stats struct {
 	Timing
 }
 
-// Timing holds the durations of a set of request attempts.
+// Timing holds the durations of a set of request attempts, and counts the responses that have no latency.
 type Timing struct {
 	BusyMicros uint64    // total duration, whatever the result
-	Latency    Histogram // time to first byte of successful attempts, and the age of overdue ones
+	Latency    Histogram // time to first byte of 2xx and 3xx responses, and the age of overdue ones
 	Overdue    uint32    // entries of Latency for attempts that were still waiting for a response
+	// ClientErrors counts the attempts for which [IsClientError] holds. They count as successes for the
+	// instance's health, but are not in Latency, because rejecting a request is faster than serving it.
+	ClientErrors uint32
 }
+
+// IsClientError reports whether a response that is not a failure of the instance rejects the request. That
+// is so for a 4xx status, and for any other error that the health contract tolerates. Pass zero for a
+// status that does not apply.
+func IsClientError(httpStatus int, grpcCode uint32) bool { return httpStatus >= 400 || grpcCode != 0 }
 
 // Histogram lists the non-empty latency buckets in ascending order, each as count*32 + index.
 type Histogram []uint64
@@ -62,6 +70,7 @@ type Accumulator struct {
 	busyMicros       uint64
 	requests, errors uint32
 	overdue          uint32
+	clientErrors     uint32
 	latency          [latencyBuckets]uint32
 }
 
@@ -83,6 +92,7 @@ func (a *Accumulator) add(requests, errors uint32, t *Timing) {
 	saturatingAdd(&a.busyMicros, min(t.BusyMicros, uint64(requests)*uint64(maxBusy/time.Microsecond)))
 	overdue := min(t.Overdue, MaxCount)
 	saturatingAdd(&a.overdue, overdue)
+	saturatingAdd(&a.clientErrors, min(t.ClientErrors, requests-errors))
 	remaining := min(uint64(requests-errors)+uint64(overdue), math.MaxUint32)
 	for _, entry := range t.Latency[:min(len(t.Latency), latencyBuckets)] {
 		n := min(entry/latencyBuckets, remaining)
@@ -99,14 +109,14 @@ func (a *Accumulator) Empty() bool { return a.requests == 0 && a.overdue == 0 }
 // Stats returns the sums.
 func (a *Accumulator) Stats() Stats {
 	entries := a.appendHistogram(make(Histogram, 0, latencyBuckets))
-	return Stats{a.requests, a.errors, Timing{a.busyMicros, append(Histogram(nil), entries...), a.overdue}}
+	return Stats{a.requests, a.errors, Timing{a.busyMicros, append(Histogram(nil), entries...), a.overdue, a.clientErrors}}
 }
 
 // AppendStats is like Stats, but stores the histogram at the end of *buf.
 func (a *Accumulator) AppendStats(buf *Histogram) Stats {
 	start := len(*buf)
 	*buf = a.appendHistogram(*buf)
-	return Stats{a.requests, a.errors, Timing{a.busyMicros, slices.Clip((*buf)[start:]), a.overdue}}
+	return Stats{a.requests, a.errors, Timing{a.busyMicros, slices.Clip((*buf)[start:]), a.overdue, a.clientErrors}}
 }
 
 func (a *Accumulator) appendHistogram(h Histogram) Histogram {
@@ -120,14 +130,15 @@ func (a *Accumulator) appendHistogram(h Histogram) Histogram {
 
 // Recorder collects a client's timings for one instance. It is lock-free and safe for concurrent use.
 type Recorder struct {
-	busyMicros atomic.Uint64
-	overdue    atomic.Uint32
+	busyMicros   atomic.Uint64
+	overdue      atomic.Uint32
+	clientErrors atomic.Uint32
 	// Allocated on first use, because a client may know many instances that it never calls.
 	latency atomic.Pointer[[latencyBuckets]atomic.Uint32]
 }
 
 // Record adds a request attempt's time to first byte and total duration. It ignores values that are
-// not positive. For a failed attempt, timeToFirstByte must be zero.
+// not positive. For a failed attempt or a client error, timeToFirstByte must be zero.
 func (r *Recorder) Record(timeToFirstByte, duration time.Duration) {
 	if duration > 0 {
 		r.busyMicros.Add(uint64(min(duration, maxBusy).Microseconds()))
@@ -150,6 +161,12 @@ func (r *Recorder) RecordOverdue(age time.Duration) {
 		r.overdue.Add(1)
 	}
 }
+
+// RecordClientErrors adds n responses for which [IsClientError] holds.
+func (r *Recorder) RecordClientErrors(n uint32) { r.clientErrors.Add(n) }
+
+// FlushClientErrors returns and resets the number of client errors.
+func (r *Recorder) FlushClientErrors() uint32 { return r.clientErrors.Swap(0) }
 
 // FlushOverdue returns and resets the number of overdue attempts. Call it before [Recorder.Flush].
 func (r *Recorder) FlushOverdue() uint32 { return r.overdue.Swap(0) }

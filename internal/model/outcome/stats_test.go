@@ -24,17 +24,17 @@ func TestRecorder_QuantileIsWithinOneBucket(t *testing.T) {
 }
 
 func TestAccumulator_ClampsHostileValues(t *testing.T) {
-	hostile := Timing{math.MaxUint64, Histogram{math.MaxUint64, math.MaxUint64 - 1}, 0}
+	hostile := Timing{math.MaxUint64, Histogram{math.MaxUint64, math.MaxUint64 - 1}, 0, 0}
 	var a Accumulator
 	a.AddCounts(&InstanceCounts{OK: 2, Failed: 1, Timing: &hostile})
 	a.Add(&Stats{1, 9, hostile})
-	if got, want := a.Stats(), (Stats{4, 2, Timing{4 * 3600e6, Histogram{2*latencyBuckets + 31}, 0}}); !reflect.DeepEqual(got, want) {
+	if got, want := a.Stats(), (Stats{4, 2, Timing{4 * 3600e6, Histogram{2*latencyBuckets + 31}, 0, 0}}); !reflect.DeepEqual(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 	for range 5 {
 		a.Add(&Stats{math.MaxUint32, 1 << 31, hostile})
 	}
-	want := Stats{math.MaxUint32, math.MaxUint32, Timing{math.MaxUint64, Histogram{math.MaxUint32*latencyBuckets + 31}, 0}}
+	want := Stats{math.MaxUint32, math.MaxUint32, Timing{math.MaxUint64, Histogram{math.MaxUint32*latencyBuckets + 31}, 0, 0}}
 	if got := a.Stats(); !reflect.DeepEqual(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
@@ -43,7 +43,7 @@ func TestAccumulator_ClampsHostileValues(t *testing.T) {
 func TestRecordAndAdd_DoNotAllocate(t *testing.T) {
 	var r Recorder
 	var a Accumulator
-	row := InstanceCounts{OK: 1, Timing: &Timing{1, Histogram{latencyBuckets}, 0}}
+	row := InstanceCounts{OK: 1, Timing: &Timing{1, Histogram{latencyBuckets}, 0, 0}}
 	if n := testing.AllocsPerRun(10, func() { r.Record(1, 1); a.AddCounts(&row) }); n != 0 {
 		t.Errorf("got %v allocations", n)
 	}

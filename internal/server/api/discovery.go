@@ -70,7 +70,8 @@ func (a *discoveryAPI) ListInstances(ctx context.Context, req *connect.Request[f
 
 func revisionTrafficProto(t engine.RevisionTraffic) *fairleadv1.RevisionTraffic {
 	return &fairleadv1.RevisionTraffic{
-		Revision: t.Revision, RequestsPerSecond: t.Requests, ErrorsPerSecond: t.Errors, InFlight: t.InFlight,
+		Revision: t.Revision, RequestsPerSecond: t.Requests, ErrorsPerSecond: t.Errors,
+		ClientErrorsPerSecond: t.ClientErrors, InFlight: t.InFlight,
 		UnattributedRequestsPerSecond: t.UnattributedRequests, UnattributedErrorsPerSecond: t.UnattributedErrors,
 	}
 }
@@ -173,7 +174,7 @@ func requestStatsProto(s outcome.Stats) *fairleadv1.RequestStats {
 		return nil
 	}
 	busy := time.Duration(min(s.BusyMicros, math.MaxInt64/1000)) * time.Microsecond
-	m := &fairleadv1.RequestStats{Requests: s.Requests, Errors: s.Errors, Busy: durationpb.New(busy)}
+	m := &fairleadv1.RequestStats{Requests: s.Requests, Errors: s.Errors, ClientErrors: s.ClientErrors, Busy: durationpb.New(busy)}
 	if len(s.Latency) > 0 {
 		m.P50, m.P99 = durationpb.New(s.Latency.Quantile(0.5)), durationpb.New(s.Latency.Quantile(0.99))
 	}

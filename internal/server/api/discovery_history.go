@@ -43,5 +43,8 @@ func requestRatesProto(r engine.RequestRates) *fairleadv1.RequestRates {
 	if r == (engine.RequestRates{}) {
 		return nil
 	}
-	return &fairleadv1.RequestRates{RequestsPerSecond: r.Requests, ErrorsPerSecond: r.Errors, P50: wire.DurationProto(r.P50), P99: wire.DurationProto(r.P99)}
+	return &fairleadv1.RequestRates{
+		RequestsPerSecond: r.Requests, ErrorsPerSecond: r.Errors, ClientErrorsPerSecond: r.ClientErrors,
+		P50: wire.DurationProto(r.P50), P99: wire.DurationProto(r.P99),
+	}
 }

@@ -66,7 +66,7 @@ func rolloutProto(leader Leader, name string, c service.Catalog) *fairleadv1.Rol
 
 func sampleProto(s canary.Summary, crashes int) *fairleadv1.RevisionSample {
 	return &fairleadv1.RevisionSample{
-		Requests: s.Requests, Errors: s.Errors, Crashes: int32(crashes),
+		Requests: s.Requests, Errors: s.Errors, ClientErrors: s.ClientErrors, Crashes: int32(crashes),
 		P50: wire.DurationProto(s.P50), P95: wire.DurationProto(s.P95),
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/resolver"
@@ -132,6 +133,7 @@ func (a *Agent) Report(ctx context.Context, req *connect.Request[fairleadv1.Repo
 		}
 		p.pick.DoneWith(classify(o, &failures), resolver.Measurement{
 			Bytes: o.GetBytes(), Latency: o.GetLatency().AsDuration(), Busy: o.GetBusy().AsDuration(),
+			ClientError: outcome.IsClientError(int(o.GetHttpStatus()), o.GetGrpcStatus()),
 		})
 		resp.Accepted++
 	}

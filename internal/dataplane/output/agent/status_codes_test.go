@@ -3,6 +3,7 @@ package agent_test
 import (
 	"fmt"
 	"net/http"
+	"strings"
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/agent"
@@ -13,8 +14,8 @@ import (
 func TestReport_ClassifiesStatusCodesByContract(t *testing.T) {
 	p := resolvertest.New(t)
 	valid := map[string]string{ // by service, whose one instance has the same name
-		"listed-http": `"httpStatus":404`, "unlisted-http": `"httpStatus":500,"latency":"0.008s"`,
-		"listed-grpc": `"grpcStatus":5`, "grpc-ok": `"grpcStatus":0`,
+		"listed-http": `"httpStatus":404`, "unlisted-http": `"httpStatus":400,"latency":"0.008s"`,
+		"listed-grpc": `"grpcStatus":5`, "grpc-ok": `"grpcStatus":0,"latency":"0.008s"`, "unlisted-grpc": `"grpcStatus":12`,
 	}
 	for name := range valid {
 		p.Publish(view.Service{Name: name, Endpoints: []view.Endpoint{resolvertest.Endpoint(name, "127.0.0.1:9")}, Attributes: view.Attributes{
@@ -39,8 +40,13 @@ func TestReport_ClassifiesStatusCodesByContract(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := p.Outcomes(); got["listed-http"].Failed != 1 || got["listed-grpc"].Failed != 1 || got["unlisted-http"].OK != 1 || got["grpc-ok"].OK != 1 ||
-		got["unlisted-http"].MaxLatency == 0 {
+		got["grpc-ok"].MaxLatency == 0 {
 		t.Errorf("outcomes = %v, want failures only for the listed codes, and one latency", got)
+	}
+	for name, got := range p.Outcomes() {
+		if want := strings.HasPrefix(name, "unlisted"); (got.ClientErrors == 1) != want || want && got.MaxLatency > 0 {
+			t.Errorf("%s: got %+v, want a client error without latency = %v", name, got, want)
+		}
 	}
 	r := a.get("/v1/resolve/grpc-ok")
 	if r.text("failureCodes") != "map[grpc:[5] http:[404]]" || r.body["slow"].(map[string]any)["floorMillis"] != 50.0 {

@@ -22,6 +22,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/downstream"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/xds/bootstrap"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -237,7 +238,10 @@ func outcomeOf(entry *logdatav3.HTTPAccessLogEntry, service *view.Attributes) (l
 		if latency >= service.Slow.Floor() {
 			load.Latency, load.Overdue = latency, true
 		}
-	case !isGRPC || codes.Code(code) != codes.Canceled:
+	case codes.Code(code) == codes.Canceled:
+	case outcome.IsClientError(status, code):
+		load.OK, load.ClientError = 1, true
+	default:
 		load.OK, load.Latency = 1, latency
 	}
 	return load

@@ -86,6 +86,7 @@ func TestAccessLog_ClassifiesAttempts(t *testing.T) {
 	)
 	custom := view.FailureCodes{HTTP: []uint32{404}, GRPC: []uint32{5}}
 	failure := &pb.InstanceOutcomes{Failed: 1}
+	rejected := &pb.InstanceOutcomes{Ok: 1, ClientErrors: 1}
 	success := func(latency time.Duration) *pb.InstanceOutcomes {
 		return &pb.InstanceOutcomes{Ok: 1, Latency: histogramOf(latency)}
 	}
@@ -105,9 +106,10 @@ func TestAccessLog_ClassifiesAttempts(t *testing.T) {
 			{name: "long upload", common: `"timeToLastUpstreamTxByte":"30s","timeToFirstUpstreamRxByte":"30.1s"`, response: ok, want: success(100 * time.Millisecond)},
 			{name: "two-way stream", common: `"timeToLastUpstreamTxByte":"30s","timeToFirstUpstreamRxByte":"2s"`, response: ok, want: success(0)},
 			{name: "429", common: answered, response: `"responseCode":429`, want: failure},
-			{name: "404", common: answered, response: `"responseCode":404`, want: success(100 * time.Millisecond)},
+			{name: "404", common: answered, response: `"responseCode":404`, want: rejected},
+			{name: "gRPC unimplemented", common: answered, response: ok + `,"responseHeaders":{"grpc-status":"12"}`, want: rejected},
 			{name: "listed 404", common: answered, response: `"responseCode":404`, codes: custom, want: failure},
-			{name: "unlisted 500", common: answered, response: `"responseCode":500`, codes: custom, want: success(100 * time.Millisecond)},
+			{name: "unlisted 500", common: answered, response: `"responseCode":500`, codes: custom, want: rejected},
 			{name: "gRPC trailer", common: answered, response: ok + `,"responseTrailers":{"grpc-status":"8"}`, want: failure},
 			{name: "listed gRPC header", common: answered, response: ok + `,"responseHeaders":{"grpc-status":"5"}`, codes: custom, want: failure},
 			{name: "gRPC canceled", common: answered, response: ok + `,"responseTrailers":{"grpc-status":"1"}`},
