@@ -402,6 +402,7 @@ type instance struct {
 	ID, Slot, Revision, State string
 	Pid, Restarts             int
 	Host, Zone, Eligibility   string
+	Address                   string
 }
 
 func (w *fixture) status(service string) status {

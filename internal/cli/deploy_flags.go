@@ -44,7 +44,7 @@ type programFlags struct {
 	PullSecret *string  `name:"pull-secret" placeholder:"SECRET" help:"Secret with registry credentials, in the format of Docker's config.json."`
 	Dir        *string  `name:"dir" placeholder:"DIR" help:"Working directory in the source directory, in the container or on the host. Default: the source directory, the image's directory, or an empty one."`
 	User       *string  `name:"user" placeholder:"USER" help:"User that the instances run as."`
-	Volume     []string `name:"volume" sep:"none" placeholder:"NAME:PATH[:ro]" help:"Mount a host volume in the container, and run only on hosts that have it; PATH- removes it. May be repeated."`
+	Volume     []string `name:"volume" sep:"none" placeholder:"NAME:PATH[:ro|:shared]" help:"Mount a host volume in the container, and run only on hosts that have it; PATH- removes it. Unless it is read-only or shared, it allows one writer: one instance, with an exclusive handover. May be repeated."`
 
 	port *int // a flag that only services have
 }
@@ -78,7 +78,7 @@ func (f programFlags) apply(t *service.Template, words []string, source string) 
 }
 
 // volumeFlagSyntax allows colons in the name, which is SERVER:PATH for an NFS export.
-var volumeFlagSyntax = regexp.MustCompile(`^(?:([^/].*):(/[^:]*)(:ro|:rw)?|(/.*)-)$`)
+var volumeFlagSyntax = regexp.MustCompile(`^(?:([^/].*):(/[^:]*)(:ro|:rw|:shared)?|(/.*)-)$`)
 
 // editVolumes applies the --volume flags. A replaced mount keeps its position.
 func editVolumes(c *service.Container, flags []string) error {
@@ -86,10 +86,10 @@ func editVolumes(c *service.Container, flags []string) error {
 	for _, flag := range flags {
 		m := volumeFlagSyntax.FindStringSubmatch(flag)
 		if m == nil {
-			return naming.Invalidf("use NAME:/PATH[:ro] for a volume that hosts declare with --volume NAME=DIR, "+
+			return naming.Invalidf("use NAME:/PATH[:ro|:shared] for a volume that hosts declare with --volume NAME=DIR, "+
 				"or /PATH- to remove it", "invalid --volume value %q", flag)
 		}
-		mount := service.VolumeMount{Name: m[1], Path: cmp.Or(m[2], m[4]), ReadOnly: m[3] == ":ro"}
+		mount := service.VolumeMount{Name: m[1], Path: cmp.Or(m[2], m[4]), ReadOnly: m[3] == ":ro", Shared: m[3] == ":shared"}
 		samePath := func(v service.VolumeMount) bool { return path.Clean(v.Path) == path.Clean(mount.Path) }
 		switch i := slices.IndexFunc(c.Volumes, samePath); {
 		case mount.Name == "":
@@ -264,7 +264,7 @@ type replacementFlags struct {
 	ReadyTimeout *time.Duration `name:"ready-timeout" placeholder:"DURATION" help:"Maximum time for the new revision to become ready. Default: 60s, or longer if the startup probe allows it."`
 	Drain        *time.Duration `name:"drain" placeholder:"DURATION" help:"Time allowed for in-flight requests to finish when an instance is stopped. After a deploy, that happens when the old revision leaves standby. Default: 30s."`
 	GracePeriod  *time.Duration `name:"grace-period" placeholder:"DURATION" help:"Time from SIGTERM to SIGKILL when an instance stops. Default: 10s."`
-	Handover     *string        `name:"handover" placeholder:"MODE" help:"Set to 'exclusive' to stop the old revision before starting the new one, queuing requests in between. Default (empty): the revisions overlap."`
+	Handover     *string        `name:"handover" placeholder:"MODE" help:"Set to 'exclusive' to stop the old revision before starting the new one, queuing requests in between. Default (empty): the revisions overlap, unless a volume allows one writer."`
 }
 
 func (f replacementFlags) apply(t *service.Template) {

@@ -50,6 +50,8 @@ func TestDeployFlags_ChangeOnlyWhatIsGiven(t *testing.T) {
 			changes{"startup probe": "tcp", "liveness probe": "http /up, period 2s"},
 		},
 		{image, "--volume a:/a --volume b:/b --volume nas:/x:/a:ro --volume /b-", changes{"volume /a": "nas:/x, read-only"}},
+		{image, "--volume a:/a", changes{"volume /a": "a", "handover": "exclusive"}},
+		{image, "--volume a:/a:shared", changes{"volume /a": "a, shared"}},
 		{image, "--volume /srv:/a", nil},
 		{executable, "--volume a:/a", nil},
 		{executable, "--source .", nil},

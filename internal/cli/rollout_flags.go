@@ -89,7 +89,7 @@ func (f followFlags) operation(name, verb string, generation int32) operation {
 
 // checkVerifiable returns an error if --verify would have no result to wait for.
 func (f followFlags) checkVerifiable(s service.Strategy, t service.Template) error {
-	watched := t.Handover != service.HandoverExclusive
+	watched := !t.Exclusive()
 	setIfGiven(&watched, s.AutoRollback)
 	if f.Verify && !watched {
 		return naming.Invalidf("turn it on with --auto-rollback or fairlead.rollout.autoRollback, or omit --verify",

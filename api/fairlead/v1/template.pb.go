@@ -448,11 +448,13 @@ func (x *Container) GetVolumes() []*VolumeMount {
 
 // VolumeMount gives a container a directory that its host declares as a volume.
 type VolumeMount struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`                      // The absolute path in the container.
-	SubPath       string                 `protobuf:"bytes,3,opt,name=sub_path,json=subPath,proto3" json:"sub_path,omitempty"` // A relative path in the volume, to mount instead of its root.
-	ReadOnly      bool                   `protobuf:"varint,4,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Name     string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Path     string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`                      // The absolute path in the container.
+	SubPath  string                 `protobuf:"bytes,3,opt,name=sub_path,json=subPath,proto3" json:"sub_path,omitempty"` // A relative path in the volume, to mount instead of its root.
+	ReadOnly bool                   `protobuf:"varint,4,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	// Allows several instances and workloads to write at once. Otherwise a writable mount has one writer.
+	Shared        bool `protobuf:"varint,5,opt,name=shared,proto3" json:"shared,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -511,6 +513,13 @@ func (x *VolumeMount) GetSubPath() string {
 func (x *VolumeMount) GetReadOnly() bool {
 	if x != nil {
 		return x.ReadOnly
+	}
+	return false
+}
+
+func (x *VolumeMount) GetShared() bool {
+	if x != nil {
+		return x.Shared
 	}
 	return false
 }
@@ -863,12 +872,13 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\x11drop_capabilities\x18\t \x03(\tR\x10dropCapabilities\x12$\n" +
 	"\x0eread_only_dirs\x18\n" +
 	" \x03(\tR\freadOnlyDirs\x122\n" +
-	"\avolumes\x18\v \x03(\v2\x18.fairlead.v1.VolumeMountR\avolumes\"m\n" +
+	"\avolumes\x18\v \x03(\v2\x18.fairlead.v1.VolumeMountR\avolumes\"\x85\x01\n" +
 	"\vVolumeMount\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x19\n" +
 	"\bsub_path\x18\x03 \x01(\tR\asubPath\x12\x1b\n" +
-	"\tread_only\x18\x04 \x01(\bR\breadOnly\"\xa2\x01\n" +
+	"\tread_only\x18\x04 \x01(\bR\breadOnly\x12\x16\n" +
+	"\x06shared\x18\x05 \x01(\bR\x06shared\"\xa2\x01\n" +
 	"\tResources\x12!\n" +
 	"\fmemory_bytes\x18\x01 \x01(\x03R\vmemoryBytes\x120\n" +
 	"\x14memory_request_bytes\x18\x02 \x01(\x03R\x12memoryRequestBytes\x12\x1b\n" +

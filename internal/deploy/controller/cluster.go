@@ -70,6 +70,7 @@ func (c *cluster) stateAndTable() (*service.ClusterState, *hostTable) {
 			return c.timers.retryDue(r, c.cache.snapshot(saga.OwnerOf(r.ID)).Desired.Value.Generation)
 		},
 		Reservations:       sync.OnceValue(c.cache.usage.copyReservations),
+		VolumeHost:         func(name string) string { return c.cache.volume(name).Value.Host },
 		Rollouts:           c.rollouts,
 		Demand:             c.demand.measure,
 		RecentlyScaled:     c.timers.recentlyScaled,

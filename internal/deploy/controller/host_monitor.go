@@ -110,7 +110,18 @@ func (m *hostMonitor) mayExit(h fleet.HostState) (service.ExitPermission, bool) 
 	if err := m.cluster.clusterState().CheckCapacity(); err != nil && slots > 0 && !errors.Is(err, service.ErrMassOutage) {
 		return service.ExitPermission{Reason: err.Error()}, true
 	}
+	if slots > 0 && slots == running && m.allTiedToHost(h) {
+		return service.ExitPermission{Reason: "the data of their volumes is on this host"}, true
+	}
 	return service.ExitPermission{}, false
+}
+
+// allTiedToHost reports whether none of the host's running instances can move, because of their volumes.
+func (m *hostMonitor) allTiedToHost(h fleet.HostState) bool {
+	return !slices.ContainsFunc(h.Instances, func(i fleet.Instance) bool {
+		mounts := m.cache.snapshot(i.Service).Revision(i.Revision).Value.Template.Container.Volumes
+		return !hasExited(i) && !slices.ContainsFunc(mounts, func(v service.VolumeMount) bool { return m.cache.volume(v.Name).Value.Host == h.Name })
+	})
 }
 
 // watchUnauthorized raises alerts for, and stops, instances that hosts cannot prove were assigned to

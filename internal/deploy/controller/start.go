@@ -173,6 +173,9 @@ func (st *starter) sendAssignmentsAt(ctx context.Context, r *saga.Run, rev servi
 		hostNames = st.op.snapshot().ProbeHostNames()
 	}
 	return sendEach(ctx, st.op, r, slots, func(ctx context.Context, s service.Slot) error {
+		if err := st.op.writer.bindVolumes(ctx, rev.Template, s.Host); err != nil {
+			return err
+		}
 		a := rev.Assignment(s.ID, minReady)
 		a.ProbeHostNames, a.Sleep = hostNames, sleep
 		err := st.send(ctx, r, s.Host, commandTimeout, func(ctx context.Context) error {

@@ -214,7 +214,8 @@ func (st *stopper) stopWhenUnrouted(ctx context.Context, r *saga.Run, revision, 
 		return err
 	}
 	rev.Value = left
-	if r != nil && r.Record.Kind == service.WorkDelete { // a handover needs the stop confirmed
+	// A handover needs the stop confirmed, and so does the next writer of a network volume.
+	if r != nil && r.Record.Kind == service.WorkDelete && !left.Template.WritesNetworkVolume() {
 		rev.Value = st.forgetStopsOnLostHosts(left)
 	}
 	if _, err := st.op.commit(ctx, putRevision(rev)); err != nil {

@@ -30,6 +30,7 @@ type storeCache struct {
 	revokedSlots   map[string][]routetable.SlotRange       // slots barred from traffic, by service
 	gateways       map[string]service.Doc[service.Gateway] // by name
 	hosts          map[string]service.Doc[fleet.Host]      // by name
+	volumes        map[string]service.Doc[service.Volume]  // by name
 	claims         map[string]string                       // owning service by DNS name
 	access         *exposure.Index
 	jobRuns        map[string]service.Revision // placements of the runs that have workers, by record name
@@ -54,6 +55,7 @@ func newStoreCache(digestKey string) *storeCache {
 		services:     map[string]*service.Snapshot{},
 		gateways:     map[string]service.Doc[service.Gateway]{},
 		hosts:        map[string]service.Doc[fleet.Host]{},
+		volumes:      map[string]service.Doc[service.Volume]{},
 		claims:       map[string]string{},
 		access:       exposure.NewIndex(),
 		jobRuns:      map[string]service.Revision{},
@@ -78,6 +80,7 @@ func (sc *storeCache) load(documents []store.Document, sequence uint64) {
 	sc.gateways, sc.hosts = map[string]service.Doc[service.Gateway]{}, map[string]service.Doc[fleet.Host]{}
 	sc.claims, sc.corrupt = map[string]string{}, map[store.Key]string{}
 	sc.access = exposure.NewIndex()
+	clear(sc.volumes)
 	staleRuns := maps.Clone(sc.jobRuns)
 	u := &cacheUpdate{cache: sc, original: before, edited: map[string]*service.Snapshot{}}
 	for _, d := range documents {

@@ -112,6 +112,10 @@ func (u *cacheUpdate) addDocument(d store.Document) {
 		} else {
 			u.setRun(d.Name, service.Revision{})
 		}
+	case service.KindVolume:
+		if v, ok := decodeRecord[service.Volume](u, d); ok {
+			u.cache.volumes[d.Name] = v
+		}
 	case service.KindRevoked:
 		if host, ok := revokedHost(d.Key); ok {
 			u.cache.revokedHosts[host] = true
@@ -139,6 +143,9 @@ func (u *cacheUpdate) removeDocument(k store.Key) {
 		return
 	case job.KindRun:
 		u.setRun(k.Name, service.Revision{})
+		return
+	case service.KindVolume:
+		delete(u.cache.volumes, k.Name)
 		return
 	case service.KindHost:
 		delete(u.cache.hosts, k.Name)

@@ -176,6 +176,9 @@ func deployNotes(d service.Desired, catalog service.Catalog) []string {
 	if pinned := d.PinnedTrafficText(); pinned != "" && !d.IsPool() {
 		notes = append(notes, "traffic is pinned ("+pinned+"), so the new revision gets 0%")
 	}
+	if d.Template.SingleWriter() && d.Template.Handover == "" && catalog.Latest != "" {
+		notes = append(notes, "a writable volume allows one writer, so the old instance stops before the new one starts")
+	}
 	if usesHostDir(d.Template) {
 		notes = append(notes, "files in "+d.Template.Dir+" are used in place and are not part of the revision; to upload them for other hosts and rollbacks, use --source instead of --dir")
 	}

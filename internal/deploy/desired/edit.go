@@ -19,7 +19,20 @@ import (
 // generation.
 func (w *Writer) Scale(ctx context.Context, r Request, instances int, a service.Autoscaling) (int32, error) {
 	return w.update(ctx, r, "scale", func(c *change) (service.Desired, error) {
+		// The count also applies to revisions with other templates, if they serve or are about to.
+		catalog, _, _, err := records.Get[service.Catalog](ctx, w.Store, service.KindCatalog, r.Service)
+		if err != nil {
+			return service.Desired{}, err
+		}
+		revisions, err := w.State.Revisions(ctx, r.Service)
+		for _, rev := range revisions {
+			if catalog.Serves(rev.Name) || c.oldState.TargetsRevision(rev.Name) {
+				err = cmp.Or(err, service.Desired{Instances: instances, Autoscaling: a}.CheckInstanceCount(rev.Template))
+			}
+		}
 		switch {
+		case err != nil:
+			return service.Desired{}, err
 		case !a.Enabled():
 			return c.oldState.Scale(instances, r.Author)
 		case instances != 0:

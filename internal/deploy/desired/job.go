@@ -49,6 +49,9 @@ func (w *Writer) tryDeployJob(ctx context.Context, r Request, spec job.Spec) (ve
 	if err := cmp.Or(w.Secrets.Claim(ctx, &tx, spec.Template), w.Artifacts.CheckUploaded(ctx, spec.Template)); err != nil {
 		return 0, false, err
 	}
+	if err := w.claimVolumes(ctx, &tx, r.Service, old.Spec.Template, spec.Template); err != nil {
+		return 0, false, err
+	}
 	if !found {
 		claim, err := ownership.Claim(ctx, w.Store, r.Service, ownership.Job)
 		if err != nil {

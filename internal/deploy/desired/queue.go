@@ -5,14 +5,23 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-// commitWithQueue is like commit, but first creates the queue that a pool begins to use.
+// commitWithQueue is like commit, but first claims the volumes and creates the queue that the workload
+// begins to use.
 func (w *Writer) commitWithQueue(ctx context.Context, c *change) error {
+	var before service.Template
+	if c.oldState != nil && !c.oldState.Deleted {
+		before = c.oldState.Template
+	}
+	if err := w.claimVolumes(ctx, &c.Tx, c.newState.Service, before, c.newState.Template); err != nil {
+		return err
+	}
 	queue := c.newState.Template.Queue
-	if queue == "" || c.oldState != nil && !c.oldState.Deleted && c.oldState.Template.Queue == queue {
+	if queue == "" || before.Queue == queue {
 		return w.commit(ctx, c)
 	}
 	w.queueUse.RLock()

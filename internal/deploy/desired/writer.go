@@ -99,7 +99,7 @@ func (w *Writer) commit(ctx context.Context, c *change) error {
 		Service: name, At: c.newState.At, Generation: c.newState.Generation,
 	}.WithAlert(alert.New(reason, "{change} requested by {by}", c.action, cmp.Or(c.newState.By, "unknown"))))
 	err := c.Commit(ctx, w.Store)
-	if conflict := store.AsConflict(err); conflict != nil && conflict.Key == c.Writes[0].Key {
+	if conflict := store.AsConflict(err); conflict != nil && conflict.Key == (store.Key{Kind: service.KindDesired, Name: name}) {
 		return conflictError(name, conflict.Current)
 	}
 	return err

@@ -206,8 +206,11 @@ func (e *explainer) describeRevisions() (out alert.List) {
 		if r := doc.Value; r.Template.IsContainer() && len(r.Slots) > 0 {
 			out.Add("RevisionImage", "{revision} runs the image {image}.", r.Name, r.Template.Container.PinnedImage())
 			for _, v := range r.Template.Container.Volumes {
-				out.Add("RevisionVolume", "{revision} runs only on hosts with the volume that it mounts at {path}: {volume}.",
-					r.Name, v.Path, v.Source())
+				home := e.cluster.HostOfVolume(v.Name)
+				out = append(out, alert.New("RevisionVolume", "{revision} runs only on hosts with the volume that it mounts at {path}: {volume}.",
+					r.Name, v.Path, v.Source()).
+					AppendIf(v.SingleWriter(), " It allows one writer, so the handover is exclusive.").
+					AppendIf(home != "", " Its data is on host {host}.", home))
 			}
 		}
 	}

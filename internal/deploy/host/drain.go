@@ -100,7 +100,7 @@ func (sv *supervisor) mayAwaitConnections(inst *instance, reason string) bool {
 	case reason != reasonSleep:
 		return reason == service.StopScaledDown
 	}
-	exclusive := inst.rec.Assignment.Template.Handover == service.HandoverExclusive
+	exclusive := inst.rec.Assignment.Template.Exclusive()
 	return s.rec.Stop == nil && (s.asleep() || !exclusive && s.countStoppingLocked() == 1)
 }
 

@@ -6,7 +6,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
@@ -101,7 +100,7 @@ func (sv *supervisor) drainsForSleep(inst *instance) bool {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	s, a := sv.slots[inst.slotID()], inst.rec.Assignment
-	if s == nil || s.rec.Stop != nil || sv.closing || inst.failedCheck != "" || a.Template.Handover == service.HandoverExclusive {
+	if s == nil || s.rec.Stop != nil || sv.closing || inst.failedCheck != "" || a.Template.Exclusive() {
 		return false
 	}
 	now := s.rec.Assignment

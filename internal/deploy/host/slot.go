@@ -10,7 +10,6 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
@@ -94,7 +93,7 @@ func (s *slot) nextActionLocked(hostStopping bool, now time.Time) slotAction {
 	}
 	var current, old *instance
 	running, portBusy := 0, false // a process that failed a probe must free its port for the next
-	exclusive := s.rec.Assignment.Template.Handover == service.HandoverExclusive
+	exclusive := s.rec.Assignment.Template.Exclusive()
 	for i, inst := range s.instances {
 		if !inst.running() {
 			if inst.rec.Pid == 0 && inst.state == fleet.InstanceExited && i < len(s.instances)-1 { // keep only the latest failed launch

@@ -36,8 +36,7 @@ func (sv *supervisor) startInstance(s *slot) {
 	}
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	sv.instances[r.ID] = inst
-	s.instances = append(s.instances, inst)
+	sv.listLocked(s, inst)
 	sv.renewTokenLocked(inst, s.rec.Assignment)
 	sv.pending.markChangedLocked(inst)
 	if err != nil {
@@ -89,6 +88,9 @@ func (sv *supervisor) launch(s *slot, r instanceRecord) (*instance, error) {
 	t := r.Assignment.Template
 	failed := func(err error) (*instance, error) { return sv.launcher.newInstance(r), err }
 	if err := sv.launcher.checkTemplate(t); err != nil {
+		return failed(err)
+	}
+	if err := sv.claimVolumes(r); err != nil {
 		return failed(err)
 	}
 	err := sv.launcher.sandbox.confine(&r)

@@ -44,7 +44,8 @@ type supervisor struct {
 	running, closing bool
 	slots            map[string]*slot
 	instances        map[string]*instance
-	drainSeq         uint64 // number of instances that have begun draining so far
+	claims           []instanceRecord // instances with volumes that are being launched
+	drainSeq         uint64           // number of instances that have begun draining so far
 	pending          pendingReport
 }
 

@@ -151,7 +151,7 @@ func (w *taskWorker) launchTask(attempt service.TaskAttempt) {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.instances[inst.rec.ID], s.instances = inst, append(s.instances, inst)
+	w.listLocked(s, inst)
 	w.renewTokenLocked(inst, s.rec.Assignment)
 	w.pending.markChangedLocked(inst)
 	if err == nil {

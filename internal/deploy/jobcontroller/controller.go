@@ -66,6 +66,8 @@ type Placer interface {
 	// Place calls place with the current state of the cluster. No other workload can reserve memory
 	// until place returns.
 	Place(ctx context.Context, place func(*service.ClusterState) error) error
+	// BindVolumes records that host has the data of t's local volumes. It fails if another host has.
+	BindVolumes(ctx context.Context, t service.Template, host string) error
 }
 
 // Config configures a Controller. Logger and Metrics are optional.

@@ -73,7 +73,9 @@ func (m *workerManager) maintain(ctx context.Context, r runDoc, unfinished int) 
 	}
 	var lost []service.Slot
 	err := m.Placer.Place(ctx, func(cs *service.ClusterState) error {
-		lost = slices.DeleteFunc(slices.Clone(r.Value.Workers.Leaving), func(s service.Slot) bool { return !cs.Lost(s.Host) })
+		lost = slices.DeleteFunc(slices.Clone(r.Value.Workers.Leaving), func(s service.Slot) bool {
+			return !cs.Lost(s.Host) || r.Value.Spec.Template.WritesNetworkVolume() && !cs.IsRetired(s.Host)
+		})
 		before := r.Value.Workers
 		if len(lost) > 0 || r.Value.Phase != job.Running {
 			return nil
@@ -186,6 +188,9 @@ func (m *workerManager) prepare(r job.Run, host string, c *hostCommands) {
 	ctx, cancel := context.WithTimeout(m.ctx, prepareTimeout)
 	defer cancel()
 	err := m.Hosts.Prepare(ctx, m.leadership.Epoch(), host, r.Name, r.Spec.Template)
+	if err == nil && r.Spec.Template.SingleWriter() {
+		err = m.Placer.BindVolumes(ctx, r.Spec.Template, host)
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	c.preparing, c.prepared, c.prepareErr = false, err == nil, err

@@ -128,7 +128,7 @@ func Fields(s *fairleadv1.Service) [][2]string {
 		{"traffic", emptyIf(trafficText(s.GetTraffic()), !t.HasPort())},
 		{"queue", t.Queue},
 		{"request group", t.Group},
-		{"handover", t.Handover},
+		{"handover", emptyIf(service.HandoverExclusive, !t.Exclusive())},
 		{"idempotent", emptyIf("every method", !t.Idempotent)},
 		{"startup probe", probeText(t.Probes.Startup)},
 		{"readiness probe", probeText(t.Probes.Readiness)},

@@ -38,6 +38,7 @@ func Export(w io.Writer, s *fairleadv1.Service) error {
 		Metadata: objectMeta{Name: t.Metadata.Name, Labels: t.Metadata.Labels, Annotations: t.Metadata.Annotations},
 		Spec:     exportRevision(t),
 	}
+	doc.Fairlead.SharedVolumes = doc.Spec.Template.Spec.sharedVolumes(t)
 	if a := servicepb.AutoscalingFromProto(s.GetAutoscaling()); a.Enabled() {
 		doc.Fairlead.Instances = 0
 		doc.Spec.Template.Metadata.Annotations = withScalingAnnotations(t.Metadata.Annotations, a)
@@ -99,6 +100,17 @@ func exportRevision(t service.Template) revisionSpec {
 			volumeMount{MountPath: v.Path, SubPath: v.SubPath, ReadOnly: v.ReadOnly})
 	}
 	return pod
+}
+
+// sharedVolumes returns the names under which pod, the export of t, lists t's shared volumes.
+func (pod revisionSpec) sharedVolumes(t service.Template) (names []string) {
+	last := pod.Volumes[len(pod.Volumes)-len(t.Container.Volumes):]
+	for i, v := range t.Container.Volumes {
+		if v.Shared {
+			names = append(names, last[i].Name)
+		}
+	}
+	return names
 }
 
 func exportContainer(t service.Template) container {

@@ -64,7 +64,7 @@ func drawTemplate(t *rapid.T) service.Template {
 			Port: oneOf(t, 0, 80), EmptyDirs: []string{"/b", "/a"}, ReadOnlyRoot: flag(), RunAsNonRoot: flag(),
 			DropCapabilities: oneOf(t, nil, []string{"ALL"}),
 			ReadOnlyDirs:     []string{"/keys"},
-			Volumes:          []service.VolumeMount{{Name: "nas:/a", Path: "/v", SubPath: oneOf(t, "", "x/y"), ReadOnly: flag()}},
+			Volumes:          []service.VolumeMount{{Name: "nas:/a", Path: "/v", SubPath: oneOf(t, "", "x/y"), ReadOnly: flag()}, {Name: "b", Path: "/w", Shared: true}},
 		}})
 	out.Metadata = oneOf(t, service.Metadata{}, service.Metadata{
 		Name: "web-blue", Labels: map[string]string{"a": "1"}, Annotations: map[string]string{autoscaling + "window": "7s"},
@@ -106,7 +106,11 @@ func TestExport_RoundTrip(t *testing.T) {
 		}
 		deployed.Autoscaling = servicepb.AutoscalingProto(oneOf(t,
 			service.Autoscaling{}, service.Autoscaling{Max: 5}, service.Autoscaling{Min: 3, Max: 9, TargetConcurrency: 7, IdleTimeout: time.Hour}))
-		if tmpl := deployed.GetTemplate(); tmpl.GetHandover() == "" && tmpl.GetGroup() == "" {
+		tmpl := servicepb.TemplateFromProto(deployed.GetTemplate())
+		if tmpl.SingleWriter() {
+			deployed.Instances, deployed.Autoscaling = 1, nil
+		}
+		if !tmpl.Exclusive() && tmpl.Group == "" {
 			deployed.Strategy = servicepb.StrategyProto(oneOf(t, service.Strategy{},
 				service.Strategy{SlowStart: true, MaxSurge: oneOf[service.Surge](t, "2", "25%"), AutoRollback: new(false)},
 				service.Strategy{

@@ -354,20 +354,21 @@ type capabilities struct {
 func (capabilities) foreign() foreignFields { return foreignFields{ignored: "add"} }
 
 type fairleadSpec struct {
-	Source       string        `yaml:"source" doc:"A directory to upload, relative to the manifest, or the digest of an uploaded one."`
-	Artifact     string        `yaml:"artifact" doc:"The digest of an uploaded executable. A command with a slash replaces it."`
-	Instances    int           `yaml:"instances" doc:"A fixed count, which overrides the autoscaling annotations. With neither, the current settings are kept."`
-	HostNames    []string      `yaml:"hostNames" doc:"Host names in addition to NAME.localhost."`
-	Protocol     string        `yaml:"protocol" enum:"http http2 grpc tcp"`
-	MTLS         bool          `yaml:"mtls" doc:"The instances serve mutual TLS with the service's certificate."`
-	User         string        `yaml:"user" doc:"The user that runs the instances."`
-	MaxProcesses int           `yaml:"maxProcesses" doc:"The limit on processes and threads per instance."`
-	Drain        time.Duration `yaml:"drain" doc:"Time for requests to finish on the old revision. Default: 30s."`
-	ReadyTimeout time.Duration `yaml:"readyTimeout" doc:"Time for a new revision to become ready. Default: 60s."`
-	RequestGroup string        `yaml:"requestGroup" doc:"A queue that revisions share. One serves it at a time."`
-	Handover     string        `yaml:"handover" enum:"exclusive" doc:"Stops the old revision before the new one starts."`
-	Idempotent   bool          `yaml:"idempotent" doc:"Lets the gateway retry requests of any method."`
-	Rollout      rolloutSpec   `yaml:"rollout" doc:"How a new revision takes over the traffic. Changing it creates no revision."`
+	Source        string        `yaml:"source" doc:"A directory to upload, relative to the manifest, or the digest of an uploaded one."`
+	Artifact      string        `yaml:"artifact" doc:"The digest of an uploaded executable. A command with a slash replaces it."`
+	Instances     int           `yaml:"instances" doc:"A fixed count, which overrides the autoscaling annotations. With neither, the current settings are kept."`
+	HostNames     []string      `yaml:"hostNames" doc:"Host names in addition to NAME.localhost."`
+	Protocol      string        `yaml:"protocol" enum:"http http2 grpc tcp"`
+	MTLS          bool          `yaml:"mtls" doc:"The instances serve mutual TLS with the service's certificate."`
+	User          string        `yaml:"user" doc:"The user that runs the instances."`
+	MaxProcesses  int           `yaml:"maxProcesses" doc:"The limit on processes and threads per instance."`
+	Drain         time.Duration `yaml:"drain" doc:"Time for requests to finish on the old revision. Default: 30s."`
+	ReadyTimeout  time.Duration `yaml:"readyTimeout" doc:"Time for a new revision to become ready. Default: 60s."`
+	RequestGroup  string        `yaml:"requestGroup" doc:"A queue that revisions share. One serves it at a time."`
+	Handover      string        `yaml:"handover" enum:"exclusive" doc:"Stops the old revision before the new one starts."`
+	SharedVolumes []string      `yaml:"sharedVolumes" doc:"Names of volumes that several instances and workloads may write at once. Any other writable volume allows one writer."`
+	Idempotent    bool          `yaml:"idempotent" doc:"Lets the gateway retry requests of any method."`
+	Rollout       rolloutSpec   `yaml:"rollout" doc:"How a new revision takes over the traffic. Changing it creates no revision."`
 }
 
 // dataDocument is a Kubernetes Secret or ConfigMap.

@@ -67,6 +67,10 @@ func (f *File) addJob(r *report, n *yaml.Node) {
 	dropServiceSettings(r, &doc)
 	job := Job{convertTask(r, doc), spec}
 	job.template.Kind = service.JobWorkload
+	if s := jobpb.SpecFromProto(spec); !r.failed() {
+		s.Template.Container = service.Container{Image: "image", Volumes: job.template.Container.Volumes}
+		r.check(executionPath, s.Validate())
+	}
 	f.Jobs = append(f.Jobs, job)
 }
 
@@ -155,7 +159,9 @@ func convertTask(r *report, doc jobDocument) Service {
 			GracePeriod: task.GracePeriod, Containers: task.Containers, Volumes: task.Volumes,
 			ImagePullSecrets: task.ImagePullSecrets, SecurityContext: task.SecurityContext, ServiceAccount: task.ServiceAccount,
 		}}},
-		Fairlead: fairleadSpec{Source: ext.Source, Artifact: ext.Artifact, User: ext.User, MaxProcesses: ext.MaxProcesses},
+		Fairlead: fairleadSpec{
+			Source: ext.Source, Artifact: ext.Artifact, User: ext.User, MaxProcesses: ext.MaxProcesses, SharedVolumes: ext.SharedVolumes,
+		},
 	})
 	for _, p := range inner.problems {
 		p.Path = strings.Replace(p.Path, podPath, taskPath, 1)
@@ -216,7 +222,7 @@ func ExportJob(w io.Writer, job *fairleadv1.Job) error {
 			Metadata: objectMeta{Labels: t.Metadata.Labels, Annotations: t.Metadata.Annotations},
 			Spec:     executionSpec{int(spec.GetTasks()), int(spec.GetParallelism()), taskTemplate{task}},
 		}},
-		Fairlead: taskExtensions{t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses)},
+		Fairlead: taskExtensions{t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), pod.sharedVolumes(t)},
 	})
 }
 

@@ -53,10 +53,11 @@ type taskSpec struct {
 func (taskSpec) foreign() foreignFields { return revisionSpec{}.foreign() }
 
 type taskExtensions struct {
-	Source       string `yaml:"source" doc:"A directory to upload, relative to the manifest, or the digest of an uploaded one."`
-	Artifact     string `yaml:"artifact" doc:"The digest of an uploaded executable. A command with a slash replaces it."`
-	User         string `yaml:"user" doc:"The user that runs the tasks."`
-	MaxProcesses int    `yaml:"maxProcesses" doc:"The limit on processes and threads per task."`
+	Source        string   `yaml:"source" doc:"A directory to upload, relative to the manifest, or the digest of an uploaded one."`
+	Artifact      string   `yaml:"artifact" doc:"The digest of an uploaded executable. A command with a slash replaces it."`
+	User          string   `yaml:"user" doc:"The user that runs the tasks."`
+	MaxProcesses  int      `yaml:"maxProcesses" doc:"The limit on processes and threads per task."`
+	SharedVolumes []string `yaml:"sharedVolumes" doc:"Names of volumes that several instances and workloads may write at once. Any other writable volume allows one writer."`
 }
 
 func (taskExtensions) foreign() foreignFields { return foreignFields{unsupported: "rollout"} }

@@ -39,12 +39,13 @@ type instanceSplit struct {
 }
 
 type poolExtensions struct {
-	Source       string        `yaml:"source" doc:"A directory to upload, relative to the manifest, or the digest of an uploaded one."`
-	Artifact     string        `yaml:"artifact" doc:"The digest of an uploaded executable. A command with a slash replaces it."`
-	User         string        `yaml:"user" doc:"The user that runs the instances."`
-	MaxProcesses int           `yaml:"maxProcesses" doc:"The limit on processes and threads per instance."`
-	ReadyTimeout time.Duration `yaml:"readyTimeout" doc:"Time for a new revision to become ready. Default: 60s."`
-	Handover     string        `yaml:"handover" enum:"exclusive" doc:"Stops the old revision before the new one starts."`
+	Source        string        `yaml:"source" doc:"A directory to upload, relative to the manifest, or the digest of an uploaded one."`
+	Artifact      string        `yaml:"artifact" doc:"The digest of an uploaded executable. A command with a slash replaces it."`
+	User          string        `yaml:"user" doc:"The user that runs the instances."`
+	MaxProcesses  int           `yaml:"maxProcesses" doc:"The limit on processes and threads per instance."`
+	ReadyTimeout  time.Duration `yaml:"readyTimeout" doc:"Time for a new revision to become ready. Default: 60s."`
+	Handover      string        `yaml:"handover" enum:"exclusive" doc:"Stops the old revision before the new one starts."`
+	SharedVolumes []string      `yaml:"sharedVolumes" doc:"Names of volumes that several instances and workloads may write at once. Any other writable volume allows one writer."`
 }
 
 func (poolExtensions) foreign() foreignFields { return foreignFields{unsupported: "rollout"} }
@@ -85,7 +86,7 @@ func (f *File) addPool(r *report, n *yaml.Node) {
 		APIVersion: nativeAPIVersion, Metadata: doc.Metadata, Spec: serviceSpec{Template: doc.Spec.Template},
 		Fairlead: fairleadSpec{
 			Source: ext.Source, Artifact: ext.Artifact, User: ext.User, MaxProcesses: ext.MaxProcesses,
-			ReadyTimeout: ext.ReadyTimeout, Handover: ext.Handover,
+			ReadyTimeout: ext.ReadyTimeout, Handover: ext.Handover, SharedVolumes: ext.SharedVolumes,
 		},
 	})
 	s.template.Kind, s.template.Queue, s.template.Container.Port = service.PoolWorkload, queue, 0
@@ -212,6 +213,6 @@ func exportPool(w io.Writer, s *fairleadv1.Service, t service.Template) error {
 			Metadata: objectMeta{Name: t.Metadata.Name, Labels: t.Metadata.Labels, Annotations: t.Metadata.Annotations},
 			Spec:     exportRevision(t),
 		}},
-		Fairlead: poolExtensions{t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), t.ReadyTimeout, t.Handover},
+		Fairlead: poolExtensions{t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), t.ReadyTimeout, t.Handover, exportRevision(t).sharedVolumes(t)},
 	})
 }

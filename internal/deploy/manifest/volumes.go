@@ -26,6 +26,11 @@ func (c converter) volumes() {
 			c.add(NoEffect, at, "has no effect, because it is not mounted")
 		}
 	}
+	for i, name := range c.doc.Fairlead.SharedVolumes {
+		if !byName[name].isOnHost() {
+			c.add(Invalid, elementPath("fairlead.sharedVolumes", i), "there is no persistentVolumeClaim, nfs or csi volume %q", name)
+		}
+	}
 	mounted := map[[2]string]bool{} // by volume and subPath
 	for i, m := range c.container.VolumeMounts {
 		at, dir := elementPath(containerPath+".volumeMounts", i), [2]string{m.Name, m.SubPath}
@@ -97,6 +102,7 @@ func (c converter) mountHostVolume(at string, m volumeMount, v volume) {
 		c.add(Unsupported, at+".subPath", "cannot be combined with only-dir; put the whole path in one of them")
 	}
 	out.Path, out.SubPath, out.ReadOnly = m.MountPath, cmp.Or(m.SubPath, out.SubPath), out.ReadOnly || m.ReadOnly
+	out.Shared = !out.ReadOnly && slices.Contains(c.doc.Fairlead.SharedVolumes, m.Name)
 	c.checkPart(at, service.Template{Container: service.Container{Volumes: []service.VolumeMount{out}}})
 	c.add(NeedsVolume, at, "needs a host volume: mount the storage on a host, and start it with --volume %s=DIR", out.Name)
 	c.t.Container.Volumes = append(c.t.Container.Volumes, out)

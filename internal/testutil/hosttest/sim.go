@@ -95,6 +95,7 @@ type simHost struct {
 	left                bool                // graceful shutdown has finished
 	unschedulableReason string
 	memoryBytes         int64
+	volumes             []string
 }
 
 // NewSim returns a fleet of connected hosts with no instances.
@@ -162,7 +163,7 @@ func (s *Sim) ChangesSince(uint64) fleet.HostChanges {
 
 func (h *simHost) state() fleet.HostState {
 	st := fleet.HostState{Host: h.Host, Connected: h.connected, Reported: h.reported, Leaving: h.leaving, Left: h.left, UnschedulableReason: h.unschedulableReason}
-	st.MemoryBytes = h.memoryBytes
+	st.MemoryBytes, st.Volumes = h.memoryBytes, h.volumes
 	if !h.connected || h.stalled {
 		st.SinceLastSeen = time.Since(h.lastSeen)
 		st.Instances = slices.Clone(h.lastReport)

@@ -75,6 +75,11 @@ func (s *Sim) SetMemory(hostName string, bytes int64) {
 	s.updateHost(hostName, func(h *simHost) { h.memoryBytes = bytes })
 }
 
+// SetVolumes sets the names of the volumes that a host declares.
+func (s *Sim) SetVolumes(hostName string, names ...string) {
+	s.updateHost(hostName, func(h *simHost) { h.volumes = names })
+}
+
 // KilledOnRelease returns the IDs of instances that died because the controller wrongly considered
 // their host empty and let it shut down.
 func (s *Sim) KilledOnRelease() []string {

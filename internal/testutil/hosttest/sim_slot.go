@@ -90,7 +90,7 @@ func (s *Sim) reconcileLocked(h *simHost, slot *simSlot) {
 	}
 	var current, old *simProc
 	alive := 0
-	exclusive := slot.assignment.Template.Handover == service.HandoverExclusive
+	exclusive := slot.assignment.Template.Exclusive()
 	for _, p := range slices.Clone(slot.procs) {
 		other := p.inst.RevisionUID != slot.assignment.RevisionUID
 		switch {

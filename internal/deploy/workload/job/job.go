@@ -5,6 +5,7 @@ package job
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"time"
 
@@ -94,6 +95,9 @@ type Spec struct {
 // WithDefaults fills in the unset fields, and limits Parallelism to the number of tasks.
 func (s Spec) WithDefaults() Spec {
 	s.Tasks = cmp.Or(s.Tasks, 1)
+	if s.Template.SingleWriter() {
+		s.Parallelism = cmp.Or(s.Parallelism, 1)
+	}
 	s.Parallelism = min(cmp.Or(s.Parallelism, defaultParallelism), s.Tasks)
 	s.TaskTimeout = cmp.Or(s.TaskTimeout, defaultTaskTimeout)
 	s.QueueMode = cmp.Or(s.QueueMode, SharedQueue)
@@ -138,7 +142,15 @@ func (s Spec) Validate() error {
 			"overlapping runs cannot share a queue")
 	}
 	return cmp.Or(s.Schedule.validate(), naming.CheckLabels(s.Labels), naming.CheckAnnotations(s.Annotations),
-		s.Template.Validate())
+		s.Template.Validate(), s.checkWriters())
+}
+
+// checkWriters rejects the settings under which two tasks would write to a volume that allows one writer.
+func (s Spec) checkWriters() error {
+	if s.Schedule.Overlap == OverlapAllow {
+		return s.Template.CheckWriters(2, "overlapping runs", "choose another overlap policy")
+	}
+	return s.Template.CheckWriters(s.Parallelism, fmt.Sprintf("%d tasks at once", s.Parallelism), "set the parallelism to 1")
 }
 
 // WithSpec returns the job's next generation.

@@ -170,6 +170,7 @@ func (r Run) Open() bool { return r.Phase == Pending || r.Phase == Running }
 // WaitsFor reports whether r must not start yet because of another run of its job.
 func (r Run) WaitsFor(other Run) bool {
 	takesTurns := r.Spec.QueueMode == SharedQueue || !r.ScheduledFor.IsZero() && r.Spec.Schedule.Overlap != OverlapAllow
+	takesTurns = takesTurns || r.Spec.Template.SingleWriter() || other.Spec.Template.SingleWriter()
 	return takesTurns && other.Number < r.Number && other.Phase != Finished
 }
 

@@ -47,6 +47,7 @@ func (d Desired) Validate() error {
 	return cmp.Or(
 		d.checkHostNames(), naming.CheckLabels(d.Labels), naming.CheckAnnotations(d.Annotations),
 		d.checkTrafficPercentsAndTags(), d.Template.Metadata.validate(d.Service), d.Template.Validate(),
+		d.CheckInstanceCount(d.Template),
 	)
 }
 

@@ -194,6 +194,15 @@ func normalizeTargets(list []Target) []Target {
 // It also rejects revisions that share a request group, since queued requests do not name a revision.
 func (d Desired) checkRevisionConflicts(revs []Revision) error {
 	revisionByGroup := map[string]string{}
+	alone := d.Template // a template that must run alone, if there is one
+	for _, t := range d.Traffic {
+		if r, ok := findRevision(revs, t.Revision); ok && r.Exclusive() {
+			alone = r.Template
+			if err := d.CheckInstanceCount(alone); err != nil {
+				return err
+			}
+		}
+	}
 	for _, t := range d.Traffic {
 		name, group := cmp.Or(t.Revision, LatestRevision), d.Template.Group
 		if r, ok := findRevision(revs, t.Revision); ok {
@@ -202,15 +211,16 @@ func (d Desired) checkRevisionConflicts(revs []Revision) error {
 		if t.Revision == newestRevisionInState(revs, RevisionServing).Name && t.Revision != "" && group == d.Template.Group {
 			name = LatestRevision
 		}
-		if d.Template.Handover == HandoverExclusive {
+		if alone.Exclusive() {
 			group = "(" + HandoverExclusive + ")" // exclusive revisions conflict regardless of group
 		}
 		if group == "" || t.Percent == 0 && t.Tag == "" {
 			continue
 		}
 		if other, taken := revisionByGroup[group]; taken && other != name {
-			if d.Template.Handover == HandoverExclusive {
-				return naming.Invalidf("send all traffic to one revision", "revisions %s and %s cannot run at the same time because the handover mode is %s", other, cmp.Or(t.Revision, LatestRevision), HandoverExclusive)
+			if alone.Exclusive() {
+				return naming.Invalidf("send all traffic to one revision", "revisions %s and %s cannot run at the same time because the handover mode is %s%s",
+					other, cmp.Or(t.Revision, LatestRevision), HandoverExclusive, alone.exclusiveCause())
 			}
 			return naming.Invalidf("to split traffic, use a separate request group for each revision",
 				"cannot split traffic between revisions %s and %s: they share request group %q", other, cmp.Or(t.Revision, LatestRevision), group)

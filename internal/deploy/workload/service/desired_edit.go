@@ -102,8 +102,9 @@ func NormalizeHostNames(service string, names []string) ([]string, error) {
 
 // applyTrafficFlags applies e.NoTraffic and e.Tag to the traffic targets.
 func (d *Desired) applyTrafficFlags(e DeployEdit, catalog Catalog) error {
-	if e.NoTraffic && e.Template.Handover == HandoverExclusive {
-		return naming.Invalidf("deploy without --no-traffic", "cannot deploy without traffic: an %s handover stops the serving revision", HandoverExclusive)
+	if e.NoTraffic && e.Template.Exclusive() {
+		return naming.Invalidf("deploy without --no-traffic", "cannot deploy without traffic: an %s handover stops the serving revision%s",
+			HandoverExclusive, e.Template.exclusiveCause())
 	}
 	if e.NoTraffic {
 		pinned := pinnedTargets(catalog)

@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -61,7 +62,7 @@ func (r Revision) ReplaceSlots(old []Slot) Revision {
 // This happens with [HandoverExclusive], which stops old revisions before it starts the new one.
 func (d Desired) CheckExclusive(c Catalog, revs []Revision) error {
 	primary, _ := findRevision(revs, Primary(c.Traffic))
-	if !d.rolloutPending(c, revs) || d.Template.Handover != HandoverExclusive && !primary.Exclusive() {
+	if !d.rolloutPending(c, revs) || !d.Template.Exclusive() && !primary.Exclusive() {
 		return nil
 	}
 	for _, t := range d.Traffic {
@@ -69,8 +70,8 @@ func (d Desired) CheckExclusive(c Catalog, revs []Revision) error {
 		rollback := d.pinsAllTrafficTo(r.Name) && r.Force == d.Force && r.Template.Equal(d.Template)
 		if pinned && !rollback && (t.Percent > 0 || t.Tag != "") {
 			return naming.Invalidf("run `"+d.UnpinCommand()+"`, then deploy again without pinning traffic",
-				"traffic is pinned to %s, which must stop before the new revision starts (handover: exclusive); nothing was changed",
-				r.Name)
+				"traffic is pinned to %s, which must stop before the new revision starts%s; nothing was changed",
+				r.Name, cmp.Or(d.Template.exclusiveCause(), primary.Template.exclusiveCause(), " (handover: exclusive)"))
 		}
 	}
 	return nil
@@ -99,6 +100,11 @@ func (p planner) planLostExclusive() Work {
 			return Work{NeedsOperator: fmt.Sprintf(
 				"the exclusive instance %s may still run, so it is not replaced: %s",
 				slot.ID, RevokedHostAdvice(slot.Host))}
+		}
+		if local := r.Template.LocalVolumes(); len(local) > 0 && p.cluster.Expired[slot.Host] && !p.cluster.IsRetired(slot.Host) {
+			return Work{NeedsOperator: fmt.Sprintf(
+				"host %s is unreachable and has the data of volume %s, so instance %s is not replaced. Restore the host",
+				slot.Host, local[0], slot.ID)}
 		}
 		if p.cluster.Expired[slot.Host] && !p.cluster.IsRetired(slot.Host) {
 			return Work{NeedsOperator: fmt.Sprintf(

@@ -43,6 +43,9 @@ func (r Revision) Grow(n int, cs *ClusterState) (Revision, error) {
 	if len(r.Slots) >= n {
 		return r, nil
 	}
+	if n > 1 && r.Template.SingleWriter() {
+		return r, fmt.Errorf("cannot place %d instances of %s%s: %w", n, r.Name, r.Template.exclusiveCause(), ErrNoCapacity)
+	}
 	hosts := newPlacer(r, cs)
 	for len(r.Slots) < n {
 		h, err := hosts.next()

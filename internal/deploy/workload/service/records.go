@@ -24,6 +24,7 @@ const (
 	KindHostName        = "hostname"   // DNS name claimed by a service
 	KindGateway         = "gateway"    // gateway name
 	KindHost            = "host"       // host name
+	KindVolume          = "volume"     // volume name
 	KindDrill           = "drill"      // ULID of the drill
 	KindToken           = "token"      // join token ID
 	KindIdentity        = "identity"   // ROLE.NAME of an identity that joined or was issued

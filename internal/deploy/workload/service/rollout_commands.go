@@ -13,8 +13,8 @@ const cannotShift = "cannot use a canary, slow start or surge limit"
 
 // ValidateFor is like [Strategy.Validate], and also checks that a revision with template t can use s.
 func (s Strategy) ValidateFor(t Template) error {
-	if s.gradual() && t.Handover == HandoverExclusive {
-		return naming.Invalidf("remove these flags, or the rollout settings in the service's manifest", "%s: an exclusive handover stops the old revision before the new one starts", cannotShift)
+	if s.gradual() && t.Exclusive() {
+		return naming.Invalidf("remove these flags, or the rollout settings in the service's manifest", "%s: an exclusive handover stops the old revision before the new one starts%s", cannotShift, t.exclusiveCause())
 	}
 	return s.Validate()
 }

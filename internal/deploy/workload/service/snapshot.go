@@ -81,6 +81,8 @@ type ClusterState struct {
 	AssignedSlots func() map[string]int
 	// Reservations returns the memory reserved on hosts. It may be nil.
 	Reservations func() *Reservations
+	// VolumeHost returns the [Volume.Host] of the named volume. It may be nil.
+	VolumeHost func(name string) string
 	// Shortage returns the [Snapshot.Shortage] of the named service. It may be nil.
 	Shortage func(service string) error
 	// Demand returns the service's current demand. It may be nil.

@@ -51,7 +51,7 @@ type Template struct {
 	ReadyTimeout   time.Duration `json:"readyTimeout,omitempty"`   // zero means 60 s
 	// Group names a request group to share with other revisions. If empty, the revision has its own.
 	Group string `json:"group,omitempty"`
-	// Handover is [HandoverExclusive], or empty if revisions may overlap.
+	// Handover is [HandoverExclusive], or empty for the default; see [Template.Exclusive].
 	Handover   string `json:"handover,omitempty"`
 	Idempotent bool   `json:"idempotent,omitempty"` // every HTTP method is safe to retry
 }
@@ -128,6 +128,10 @@ type Probes struct {
 // IsContainer reports whether instances run from a container image.
 func (t Template) IsContainer() bool { return t.Container.Image != "" }
 
+// Exclusive reports whether old instances must exit before new ones start: either on request, or
+// because they are a volume's only writer.
+func (t Template) Exclusive() bool { return t.Handover == HandoverExclusive || t.SingleWriter() }
+
 // Digest hashes the template to "sha256:" and 64 hex digits. The hash is keyed, so that it cannot
 // confirm a guess at secret environment values.
 func (t Template) Digest(key string) string {
@@ -167,7 +171,7 @@ func (c Container) encode() canonical.Message {
 		Int(5, int64(c.Port)).List(6, c.EmptyDirs).Bool(7, c.ReadOnlyRoot).Bool(8, c.RunAsNonRoot).
 		List(9, c.DropCapabilities).List(10, c.ReadOnlyDirs)
 	for _, v := range c.Volumes {
-		m = m.Nested(11, empty.Text(1, v.Name).Text(2, v.Path).Text(3, v.SubPath).Bool(4, v.ReadOnly))
+		m = m.Nested(11, empty.Text(1, v.Name).Text(2, v.Path).Text(3, v.SubPath).Bool(4, v.ReadOnly).Bool(5, v.Shared))
 	}
 	return m
 }

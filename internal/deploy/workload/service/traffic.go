@@ -119,7 +119,7 @@ func Primary(shares []TrafficShare) string {
 
 // Exclusive reports whether the revision must not run at the same time as another revision of its
 // service.
-func (r Revision) Exclusive() bool { return r.Template.Handover == HandoverExclusive }
+func (r Revision) Exclusive() bool { return r.Template.Exclusive() }
 
 // addShare appends p to shares, or merges it into the same revision's share unless tags conflict.
 func addShare(shares []TrafficShare, p TrafficShare) []TrafficShare {

@@ -21,6 +21,79 @@ type VolumeMount struct {
 	// SubPath is an optional relative path in the volume, to mount instead of its root.
 	SubPath  string `json:"subPath,omitempty"`
 	ReadOnly bool   `json:"readOnly,omitempty"`
+	// Shared allows several writers at once. Without it, a writable mount has only one.
+	Shared bool `json:"shared,omitempty"`
+}
+
+// Volume is the record of a volume that a workload has asked to write. It outlives its workloads.
+type Volume struct {
+	// Host has the volume's data. It is set before the first single writer starts, except on network
+	// storage. All instances that mount the volume are then placed there.
+	Host string `json:"host,omitempty"`
+}
+
+// SingleWriter reports whether nothing else may write to what v mounts.
+func (v VolumeMount) SingleWriter() bool { return !v.ReadOnly && !v.Shared }
+
+// OnNetwork reports whether every host that declares the volume sees the same data. The name of such
+// a volume has the form SERVER:PATH.
+func (v VolumeMount) OnNetwork() bool { return strings.Contains(v.Name, ":") }
+
+// ConflictsWith reports whether two instances cannot have these mounts at the same time.
+func (v VolumeMount) ConflictsWith(o VolumeMount) bool {
+	dir := func(m VolumeMount) string { return strings.TrimSuffix(path.Clean("/"+m.SubPath), "/") + "/" }
+	overlap := v.Name == o.Name && (strings.HasPrefix(dir(v), dir(o)) || strings.HasPrefix(dir(o), dir(v)))
+	return overlap && !v.ReadOnly && !o.ReadOnly && (!v.Shared || !o.Shared)
+}
+
+// SingleWriter reports whether t's instance must be the only writer of one of its volumes.
+func (t Template) SingleWriter() bool {
+	return slices.ContainsFunc(t.Container.Volumes, VolumeMount.SingleWriter)
+}
+
+// WritesNetworkVolume reports whether t's instance is the only writer of a volume that it could also
+// reach from another host. Its exit must then be confirmed, even if its host is lost.
+func (t Template) WritesNetworkVolume() bool {
+	return slices.ContainsFunc(t.Container.Volumes, func(v VolumeMount) bool { return v.SingleWriter() && v.OnNetwork() })
+}
+
+// LocalVolumes returns the names of the volumes that tie t's instance to one host.
+func (t Template) LocalVolumes() (names []string) {
+	for _, v := range t.Container.Volumes {
+		if v.SingleWriter() && !v.OnNetwork() && !slices.Contains(names, v.Name) {
+			names = append(names, v.Name)
+		}
+	}
+	return names
+}
+
+// SharingHint tells the user how to allow several writers.
+const SharingHint = "if several writers are safe, mount it with --volume NAME:PATH:shared, or list it in fairlead.sharedVolumes"
+
+// CheckWriters returns an error if t allows one writer, and a setting asks for n. setting describes it,
+// as in "3 instances", and fix is the change that makes it safe.
+func (t Template) CheckWriters(n int, setting, fix string) error {
+	i := slices.IndexFunc(t.Container.Volumes, VolumeMount.SingleWriter)
+	if n <= 1 || i < 0 {
+		return nil
+	}
+	return naming.Invalidf(fix+"; "+SharingHint, "cannot have %s: volume %s is writable, so it allows one writer", setting, t.Container.Volumes[i].Name)
+}
+
+// CheckInstanceCount returns an error if d's count or range is more than the volumes of t allow.
+func (d Desired) CheckInstanceCount(t Template) error {
+	if a := d.Autoscaling; a.Enabled() {
+		return t.CheckWriters(a.Max, fmt.Sprintf("up to %d instances", a.Max), "set the maximum to 1 instance")
+	}
+	return t.CheckWriters(d.Instances, fmt.Sprintf("%d instances", d.Instances), "use 1 instance")
+}
+
+// exclusiveCause returns a phrase that names the volume that makes t exclusive, or "" if none does.
+func (t Template) exclusiveCause() string {
+	if i := slices.IndexFunc(t.Container.Volumes, VolumeMount.SingleWriter); i >= 0 {
+		return " (volume " + t.Container.Volumes[i].Name + " allows one writer)"
+	}
+	return ""
 }
 
 // Source describes what is mounted, such as "media, path img, read-only".
@@ -31,6 +104,9 @@ func (v VolumeMount) Source() string {
 	}
 	if v.ReadOnly {
 		text += ", read-only"
+	}
+	if v.Shared {
+		text += ", shared"
 	}
 	return text
 }
@@ -49,6 +125,9 @@ func CheckVolumeName(name string) error {
 func (v VolumeMount) checkSource() error {
 	if p := v.SubPath; p != "" && (!filepath.IsLocal(p) || !isValidPath(p)) {
 		return naming.Invalidf("use a relative path inside the volume", "invalid path %q in volume %s", p, v.Name)
+	}
+	if v.ReadOnly && v.Shared {
+		return naming.Invalidf("choose one; any number of instances may read a volume", "volume %s is both read-only and shared", v.Name)
 	}
 	return CheckVolumeName(v.Name)
 }
@@ -83,9 +162,23 @@ func (c Container) checkMounts() error {
 // missingVolume describes the first of the revision's volumes that a host lacks, or returns "".
 func (f hostFilter) missingVolume(host string) string {
 	for _, v := range f.template.Container.Volumes {
+		if home := f.cluster.HostOfVolume(v.Name); home != "" && home != host {
+			if f.cluster.IsRetired(home) {
+				return fmt.Sprintf("volume %s was on the retired host %s: restore its data, and mount it under a new name", v.Name, home)
+			}
+			return fmt.Sprintf("the data of volume %s is on host %s", v.Name, home)
+		}
 		if !slices.Contains(f.cluster.Hosts[host].Volumes, v.Name) {
 			return fmt.Sprintf("missing volume: start the host with --volume %s=DIR", v.Name)
 		}
 	}
 	return ""
+}
+
+// HostOfVolume returns the host that has the volume's data, or "" if any that declares it will do.
+func (cs *ClusterState) HostOfVolume(name string) string {
+	if cs.VolumeHost == nil {
+		return ""
+	}
+	return cs.VolumeHost(name)
 }

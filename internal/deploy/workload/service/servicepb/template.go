@@ -89,7 +89,7 @@ func TemplateFromProto(p *pb.Template) service.Template {
 
 func volumesProto(volumes []service.VolumeMount) (out []*pb.VolumeMount) {
 	for _, v := range volumes {
-		out = append(out, &pb.VolumeMount{Name: v.Name, Path: v.Path, SubPath: v.SubPath, ReadOnly: v.ReadOnly})
+		out = append(out, &pb.VolumeMount{Name: v.Name, Path: v.Path, SubPath: v.SubPath, ReadOnly: v.ReadOnly, Shared: v.Shared})
 	}
 	return out
 }
@@ -97,7 +97,7 @@ func volumesProto(volumes []service.VolumeMount) (out []*pb.VolumeMount) {
 func volumesFromProto(volumes []*pb.VolumeMount) (out []service.VolumeMount) {
 	for _, v := range volumes {
 		out = append(out, service.VolumeMount{
-			Name: v.GetName(), Path: v.GetPath(), SubPath: v.GetSubPath(), ReadOnly: v.GetReadOnly(),
+			Name: v.GetName(), Path: v.GetPath(), SubPath: v.GetSubPath(), ReadOnly: v.GetReadOnly(), Shared: v.GetShared(),
 		})
 	}
 	return out

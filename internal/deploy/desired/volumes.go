@@ -1,0 +1,75 @@
+package desired
+
+import (
+	"context"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+// ReasonVolumeInUse is the reason of the error for a mount that would give a volume a second writer.
+const ReasonVolumeInUse = "VolumeInUse"
+
+// claimVolumes returns an error if the named workload, whose template changes from before to after,
+// would write to a volume that another workload writes. Otherwise it adds a write of each new volume's
+// record to tx, so that of two concurrent claims only one is committed.
+func (w *Writer) claimVolumes(ctx context.Context, tx *records.Tx, name string, before, after service.Template) error {
+	added := slices.DeleteFunc(slices.Clone(after.Container.Volumes), func(v service.VolumeMount) bool {
+		return v.ReadOnly || slices.Contains(before.Container.Volumes, v)
+	})
+	if len(added) == 0 {
+		return nil
+	}
+	for i, v := range added {
+		sameName := func(o service.VolumeMount) bool { return o.Name == v.Name }
+		if slices.ContainsFunc(added[:i], sameName) {
+			continue
+		}
+		volume, version, _, err := records.Get[service.Volume](ctx, w.Store, service.KindVolume, v.Name)
+		if err != nil {
+			return err
+		}
+		if volume.Host != "" && !slices.ContainsFunc(before.Container.Volumes, sameName) {
+			host, _, _, err := records.Get[fleet.Host](ctx, w.Store, service.KindHost, volume.Host)
+			if err != nil {
+				return err
+			}
+			if host.Retired { // its data is gone, so a new user of the name starts afresh
+				volume.Host = ""
+			}
+		}
+		tx.Put(service.KindVolume, v.Name, version, volume)
+	}
+	return w.checkOtherWriters(ctx, name, added)
+}
+
+// checkOtherWriters returns an error if a mount conflicts with one that another workload has or may
+// return to.
+func (w *Writer) checkOtherWriters(ctx context.Context, name string, mounts []service.VolumeMount) error {
+	others, revisions, err := workload.References(ctx, w.Store)
+	if err != nil {
+		return err
+	}
+	for _, r := range revisions {
+		if r.State == service.RevisionServing || r.State == service.RevisionPending || len(r.Slots)+len(r.Leaving) > 0 {
+			others = append(others, workload.Definition{Name: r.Service, Template: r.Template})
+		}
+	}
+	for _, other := range others {
+		for _, v := range mounts {
+			if other.Name == name || other.Deleted || !slices.ContainsFunc(other.Template.Container.Volumes, v.ConflictsWith) {
+				continue
+			}
+			err := errcode.New(errcode.Invalid, "mount it read-only, use another subPath, or remove it from "+other.Name+
+				" and wait for that to finish; "+service.SharingHint+", in both workloads",
+				"cannot write to volume %s: %s %s writes to it; nothing was changed", v.Name, other.Template.Kind.Noun(), other.Name)
+			err.Reason = ReasonVolumeInUse
+			return err
+		}
+	}
+	return nil
+}
