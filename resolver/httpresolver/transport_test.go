@@ -239,6 +239,23 @@ func TestRetry_LimitedByAttempts(t *testing.T) {
 	}
 }
 
+func TestRetry_SparesTheLastInstance(t *testing.T) {
+	for instances, want := range map[int]int32{3: 2, 4: 3} {
+		w := newFixture(t)
+		var dropped atomic.Int32
+		for i := range instances {
+			w.addInstance(fmt.Sprint("i", i), func(rw http.ResponseWriter, r *http.Request) {
+				dropped.Add(1)
+				broken(rw, r)
+			})
+		}
+		w.publish()
+		if _, _, err := w.do("GET", ""); err == nil || dropped.Load() != want {
+			t.Errorf("%d of %d instances received the request, want %d; error: %v", dropped.Load(), instances, want, err)
+		}
+	}
+}
+
 func TestRetry_LimitedByBudget(t *testing.T) {
 	w := newFixture(t)
 	var reached atomic.Int32
