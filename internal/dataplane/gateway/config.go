@@ -28,6 +28,8 @@ type Tables interface {
 	// OnChange calls f with each new table, serially and in order, until cancel is called. Once f
 	// returns, no request is dispatched under an older table, so the new one can be acknowledged.
 	OnChange(f func(*routetable.Table)) (cancel func())
+	// Connected reports whether a leader can send the next table.
+	Connected() bool
 }
 
 // Views supplies each routed service's view: its instances, with their health and weights.

@@ -11,6 +11,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -28,7 +29,10 @@ type fakeTables struct {
 	current *routetable.Table
 	fs      map[int]func(*routetable.Table)
 	n       int
+	lost    atomic.Bool // there is no leader
 }
+
+func (h *fakeTables) Connected() bool { return !h.lost.Load() }
 
 func (h *fakeTables) Table() *routetable.Table {
 	h.mu.Lock()

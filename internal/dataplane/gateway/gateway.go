@@ -236,6 +236,7 @@ func (g *Gateway) runMaintenance(ctx context.Context) {
 		case <-tick.C:
 			g.router.closeIdleConns()
 			g.router.maintainViewBackends()
+			g.router.updateHolds(g.cfg.Tables.Connected())
 			g.router.failOpen(time.Since(g.start))
 			g.router.updatePenalties(time.Now())
 		}

@@ -20,16 +20,17 @@ import (
 // and demand come last.
 type requestRouter struct {
 	mu            sync.Mutex
-	queues        map[string][]*groupQueue // keyed by service name
-	queueList     []*groupQueue            // immutable result of allQueues; nil after a change
-	backends      map[string]*backend      // keyed by instance ID
-	finalOutcomes []*pb.InstanceOutcomes   // from instances removed since the last flush
-	hosts         map[string]*host         // keyed by host name
-	views         map[string]*view.Service // keyed by service name
-	viewSource    Views                    // may be nil
-	zone          string                   // preferred zone, if any
-	handshaker    upstream.Handshaker      // may be nil
-	start         time.Time                // origin of the queues' monotonic clock
+	queues        map[string][]*groupQueue    // keyed by service name
+	queueList     []*groupQueue               // immutable result of allQueues; nil after a change
+	backends      map[string]*backend         // keyed by instance ID
+	finalOutcomes []*pb.InstanceOutcomes      // from instances removed since the last flush
+	hosts         map[string]*host            // keyed by host name
+	views         map[string]*view.Service    // keyed by service name
+	holds         map[string]routetable.Route // what the queues follow, for each service with a held route
+	viewSource    Views                       // may be nil
+	zone          string                      // preferred zone, if any
+	handshaker    upstream.Handshaker         // may be nil
+	start         time.Time                   // origin of the queues' monotonic clock
 	setFailover   func(service string, f view.Failover)
 
 	table    atomic.Pointer[appliedTable] // nil until there is one
@@ -111,6 +112,7 @@ func newRequestRouter(views Views, zone string) *requestRouter {
 		index: newRouteIndex(), demand: demandReports{wake: make(chan struct{}, 1)},
 		queues: map[string][]*groupQueue{}, backends: map[string]*backend{},
 		hosts: map[string]*host{}, views: map[string]*view.Service{}, viewSource: views, zone: zone,
+		holds: map[string]routetable.Route{},
 	}
 	rt.outboxes.Store(new([]*outbox))
 	return rt
@@ -152,12 +154,16 @@ func (rt *requestRouter) applyTableLocked(t *routetable.Table) {
 		case wasLive && r.Deleted:
 			removed = append(removed, r.Service)
 		}
+		if delete(rt.holds, r.Service); r.Held() {
+			rt.holds[r.Service] = r
+		}
 		services = append(services, rt.applyRouteLocked(next, r))
 	}
 	for _, name := range dropped {
 		if rt.index.liveService(name) != nil {
 			removed = append(removed, name)
 		}
+		delete(rt.holds, name)
 		rt.applyRouteLocked(next, routetable.Route{Service: name, Deleted: true})
 	}
 	rt.index.update(services, dropped)

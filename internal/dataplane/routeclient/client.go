@@ -148,6 +148,13 @@ func (c *Config) setDefaults() {
 // Table returns the active table, or nil if there is none. It does not block.
 func (c *Client) Table() *routetable.Table { return c.table.Load() }
 
+// Connected reports whether a leader has accepted the client's stream.
+func (c *Client) Connected() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.serverAddr != ""
+}
+
 // Changed returns a channel that is closed when the table or status next changes. The growth of
 // Status.Age does not count.
 func (c *Client) Changed() <-chan struct{} { return c.statusChanged.Wait() }

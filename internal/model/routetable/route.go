@@ -72,6 +72,31 @@ type Route struct {
 // FromView reports whether gateways dispatch the route's requests from the service's view alone.
 func (r Route) FromView() bool { return r.ViewConcurrency > 0 }
 
+// Held reports whether the route makes gateways queue requests instead of forwarding them.
+func (r Route) Held() bool {
+	return slices.ContainsFunc(r.Splits, func(s Split) bool { return s.Hold })
+}
+
+// Released returns the route that a gateway follows in place of r while it has no leader, because only a
+// leader ends a hold. Each held split goes to the first of its allowed revisions that is running.
+// groupOf returns the request group of a revision's live instances, or "" if it has none.
+func (r Route) Released(groupOf func(revision string, s Split) string) Route {
+	r.Splits = slices.Clone(r.Splits)
+	for i, s := range r.Splits {
+		if !s.Hold {
+			continue
+		}
+		r.Splits[i].Hold = false
+		for _, revision := range s.Allowed {
+			if group := groupOf(revision, s); group != "" {
+				r.Splits[i].Group = group
+				break
+			}
+		}
+	}
+	return r
+}
+
 // Visibility selects the gateway listeners that serve a route. Greater values are more restrictive.
 type Visibility uint32
 
@@ -101,7 +126,7 @@ type Split struct {
 	// Tag, if set, gives the split its own host name, of the form TAG---HOST.
 	Tag string `json:"tag,omitempty"`
 	// Hold keeps all requests queued. It is set during a handover between revisions that cannot run
-	// concurrently.
+	// concurrently, and Allowed then also lists the outgoing ones. See [Route.Released].
 	Hold         bool           `json:"hold,omitempty"`
 	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
 }

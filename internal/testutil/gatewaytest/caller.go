@@ -75,7 +75,7 @@ func (c *Caller) syncQueues(g *Gateway) *gatewayQueues {
 			}
 		}
 	}
-	r.apply(g.cache.Serving())
+	r.apply(g.cache.Serving(), g.hasLeaderLocked())
 	return r
 }
 

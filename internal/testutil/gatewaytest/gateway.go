@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"slices"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
@@ -199,6 +200,14 @@ func (g *Gateway) Deregister(ctx context.Context) error {
 	}
 	g.Stop()
 	return nil
+}
+
+// hasLeaderLocked reports whether a running controller is connected to the gateway.
+func (g *Gateway) hasLeaderLocked() bool {
+	return !g.partitioned && slices.ContainsFunc(g.sim.publishers, func(p *SimPublisher) bool {
+		s := p.gatewayStateLocked(g.name)
+		return s != nil && s.Connected
+	})
 }
 
 func (g *Gateway) validateLocked(r routetable.Route) error {

@@ -46,13 +46,29 @@ func (r *gatewayQueues) queueForGroup(requestGroup string) *dispatch.Queue {
 	return q
 }
 
-// apply switches to route table t, if it is new, and requeues waiting requests that t reroutes.
-func (r *gatewayQueues) apply(t *routetable.Table) {
-	if t == nil || t == r.table {
+// liveGroup returns the request group with a live instance of the revision that s allows, or "".
+func (r *gatewayQueues) liveGroup(revision string, s routetable.Split) string {
+	for group, q := range r.queues {
+		if q.HasLive(revision, s) {
+			return group
+		}
+	}
+	return ""
+}
+
+// apply follows the service's route in table t, and requeues the waiting requests that it reroutes.
+func (r *gatewayQueues) apply(t *routetable.Table, hasLeader bool) {
+	if t == nil {
 		return
 	}
-	r.table = t
-	r.route, _ = t.Route(r.caller.cfg.Service)
+	route, _ := t.Route(r.caller.cfg.Service)
+	if route.Held() && !hasLeader {
+		route = route.Released(r.liveGroup)
+	}
+	if t == r.table && routetable.SameRouting(route, r.route) {
+		return
+	}
+	r.table, r.route = t, route
 	r.chooser = dispatch.NewSplitChooser(r.route.Splits)
 	rules := dispatch.RulesByGroup(t.Version, r.route)
 	for g := range rules {

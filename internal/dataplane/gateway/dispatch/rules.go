@@ -130,3 +130,10 @@ func (c *SplitChooser) Choose(tag string, randomValue uint32) int {
 	}
 	return -1
 }
+
+// HasLive reports whether the queue has a live instance of the named revision that s allows.
+func (q *Queue) HasLive(revision string, s routetable.Split) bool {
+	return slices.ContainsFunc(q.ordered, func(inst *Instance) bool {
+		return inst.state == Live && inst.Revision == revision && s.Allows(revision, inst.RevisionUID)
+	})
+}

@@ -1,0 +1,45 @@
+package gateway_test
+
+import (
+	"io"
+	"net/http"
+	"testing"
+)
+
+func TestHold_WithoutLeaderUsesTheRunningRevision(t *testing.T) {
+	r := newFixture(t)
+	host := r.host("h1")
+	offer := func(n int) {
+		rev := revision("hello", n)
+		address := r.backend(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, rev) }))
+		host.offer(instance{ID: rev + "-a", Service: "hello", Revision: rev, Address: address}, 1)
+	}
+	wantServedBy := func(n int, whileQueued func()) {
+		t.Helper()
+		q, answer := r.request("GET", "hello.localhost", "/", nil), make(chan string, 1)
+		go func() {
+			var body []byte
+			if resp, err := r.client.Do(q); err == nil {
+				body, _ = io.ReadAll(resp.Body)
+				resp.Body.Close()
+			}
+			answer <- string(body)
+		}()
+		r.awaitQueued(1)
+		whileQueued()
+		if got := <-answer; got != revision("hello", n) {
+			t.Fatalf("response = %q, want one from revision %d", got, n)
+		}
+	}
+	held := route("hello", 3)
+	held.Splits[0].Hold, held.Splits[0].Allowed = true, []string{revision("hello", 3), revision("hello", 2)}
+	r.tables.publish(1, held)
+	offer(1) // is not part of the handover
+	offer(2)
+	host.synced()
+	wantServedBy(2, func() { r.tables.lost.Store(true) })
+
+	host.terminating(revision("hello", 2) + "-a")
+	host.barrier()
+	wantServedBy(3, func() { offer(3) })
+}
