@@ -3,6 +3,8 @@
 package e2e
 
 import (
+	"fmt"
+	"math/rand/v2"
 	"os/exec"
 	"strings"
 	"testing"
@@ -51,5 +53,42 @@ func TestFullDisk_KeepsServingAndAllowsDelete(t *testing.T) {
 	})
 
 	c.waitMore(50)
+	c.finish()
+}
+
+func TestFullDisk_AllowsRecoveryCommands(t *testing.T) {
+	t.Parallel()
+	p := newCluster(t, clusterOptions{disk: "150m"})
+	p.deploy("hello")
+	p.deploy("hello", "--env", "A=b")
+	p.deploy("canary")
+	p.must(p.deployArgs("canary", "--env", "A=b", "--canary", "50", "--no-wait")...)
+	eventually(t, "the canary has traffic", func() bool { return p.servedBy("gw1", "canary") == rev2("canary") })
+	c := p.call("hello", 4, rev1("hello"), rev2("hello"))
+	p.shell("dd if=/dev/zero of=" + p.data + "/filler bs=64k 2>/dev/null || true; sync")
+	eventually(t, "the store finds its disk full", func() bool {
+		p.run("source", "static", "set", "filler", "--endpoint", fmt.Sprintf("127.0.0.1:%d", 1024+rand.N(60000)))
+		return strings.Contains(p.run("alerts", "-o", "json").stdout, "StoreFull")
+	})
+	p.mustFail("full", p.deployArgs("another")...)
+
+	wantOnly := func(service, revision string) {
+		t.Helper()
+		for _, g := range p.gatewayAddrs() {
+			for range 10 {
+				if got := p.servedBy(g.gateway, service); got != revision {
+					t.Fatalf("%s answered %q, want %s", g.gateway, got, revision)
+				}
+			}
+		}
+	}
+	p.must("abort", "canary")
+	wantOnly("canary", rev1("canary"))
+	p.must("rollback", "hello")
+	wantOnly("hello", rev1("hello"))
+	p.control.kill()
+	p.control.start()
+	p.must("traffic", "hello", rev2("hello")+"=100")
+	wantOnly("hello", rev2("hello"))
 	c.finish()
 }

@@ -41,9 +41,6 @@ func (j *journal) Save(ctx context.Context, r saga.Record, expectedVersion uint6
 			return ok && w.Kind == event.KindEvent && !w.Delete
 		})
 	}
-	if r.State != saga.Running && r.State != saga.Done {
-		staged = append(staged, useReservedSpace{}) // failures must be recorded even when disk space is low
-	}
 	release, err := j.op.cluster.reserveMemory(ctx, j.op.snapshot(), staged)
 	if err != nil {
 		return 0, err

@@ -127,7 +127,7 @@ func (p *publisher) revert(ctx context.Context, reason string) error {
 	} else if routetable.SameRouting(published, want) {
 		return p.awaitReachableAcks(ctx)
 	}
-	staged := []any{useReservedSpace{}, p.routesWrite(s, want, "", reason)}
+	staged := []any{p.routesWrite(s, want, "", reason)}
 	if s.Catalog.Exists() {
 		staged = append(staged, requireUnchanged(service.KindCatalog, p.op.service, s.Catalog))
 	}

@@ -68,7 +68,7 @@ func (r *recovery) withholdBatch(ctx context.Context, batch []*service.Snapshot,
 	if len(writes) == 0 {
 		return nil
 	}
-	_, err := r.writer.commit(ctx, append(writes, useReservedSpace{})...)
+	_, err := r.writer.commit(ctx, writes...)
 	return err
 }
 
@@ -127,7 +127,7 @@ func (r *recovery) recordHosts(ctx context.Context, names []string) {
 			continue
 		}
 		host := fleet.Host{Name: name, Joined: time.Now()}
-		_, err := r.writer.commit(ctx, put(key(service.KindHost, name), 0, host), useReservedSpace{})
+		_, err := r.writer.commit(ctx, put(key(service.KindHost, name), 0, host))
 		if err != nil && !errors.Is(err, saga.ErrStale) && ctx.Err() == nil {
 			r.log.Warn("cannot record a host that joined after the backup", "host", name, "error", err)
 		}

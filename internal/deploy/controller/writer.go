@@ -31,7 +31,9 @@ type writer struct {
 // store.Write, []store.Write, store.Check or useReservedSpace. On a conflict, commit waits for the
 // cache to catch up and returns saga.ErrStale.
 func (w *writer) commit(ctx context.Context, items ...any) (uint64, error) {
-	var tx store.Transaction
+	// Recovery may need any operation, so all may use the space that the store reserves for a full disk.
+	// They need little, because each service's history is trimmed.
+	tx := store.Transaction{Essential: true}
 	for _, x := range items {
 		switch x := x.(type) {
 		case store.Write:

@@ -66,7 +66,7 @@ type change struct {
 // host names so that no other service can take them.
 func (w *Writer) commit(ctx context.Context, c *change) error {
 	name := c.newState.Service
-	c.Essential = c.newState.Deleted
+	c.Essential = c.newState.Deleted || c.oldState != nil && !c.oldState.Deleted // any change may be a recovery
 	c.Put(service.KindDesired, name, c.version, c.newState)
 	if c.oldState == nil {
 		claim, err := ownership.Claim(ctx, w.Store, name, ownership.Host)

@@ -161,7 +161,7 @@ func (t *Term) writeHeartbeat(ctx context.Context, release bool) error {
 		return err
 	}
 	writes := []store.Write{{Key: heartbeatKey, Unconditional: true, Body: body}}
-	_, err = t.cfg.Store.Apply(ctx, store.Transaction{ID: newID(), Checks: []store.Check{fence}, Writes: writes})
+	_, err = t.cfg.Store.Apply(ctx, store.Transaction{ID: newID(), Checks: []store.Check{fence}, Writes: writes, Essential: true})
 	if conflict := store.AsConflict(err); conflict != nil {
 		return cmp.Or(t.resolveEpochConflict(conflict), err)
 	}

@@ -64,9 +64,9 @@ func (t *Term) epochCheck() store.Check {
 }
 
 // Commit stores writes atomically, or returns ErrDeposed if this replica is no longer the leader.
-// Pass no writes to check leadership only.
+// Pass no writes to check leadership only. It also works on a full disk; see store.Transaction.Essential.
 func (t *Term) Commit(ctx context.Context, writes []store.Write) error {
-	_, err := t.Apply(ctx, store.Transaction{Writes: writes})
+	_, err := t.Apply(ctx, store.Transaction{Writes: writes, Essential: true})
 	return err
 }
 
@@ -147,7 +147,7 @@ func (t *Term) writeEpoch(ctx context.Context, epochFloor uint64, checks ...stor
 		return err
 	}
 	writes := []store.Write{{Key: epochKey, Expect: version, Body: body}}
-	sequence, err := t.applyWithRetry(ctx, store.Transaction{Checks: checks, Writes: writes})
+	sequence, err := t.applyWithRetry(ctx, store.Transaction{Checks: checks, Writes: writes, Essential: true})
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if err == nil && sequence > t.epochVersion {

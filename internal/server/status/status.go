@@ -69,7 +69,7 @@ func (r Reader) Alerts() []alert.Alert {
 		out = append(out, alert.Alert{Reason: "NotLeader", Message: standby.DescribeLeader(info), Details: map[string]string{"leader": info.Holder}})
 	}
 	if disk, ok := r.Store.(interface{ DiskFull() bool }); ok && disk.DiskFull() {
-		out.Add("StoreFull", "The store's disk is full. Only deletions and route rollbacks are accepted until you free space.")
+		out.Add("StoreFull", "The store's disk is full. Existing services can still be changed, rolled back and deleted, using a small reserve. Most other changes are refused until you free space.")
 	}
 	if st, ok := r.Store.(interface{ Health() error }); ok {
 		if err := st.Health(); err != nil {
