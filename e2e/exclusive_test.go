@@ -3,11 +3,14 @@
 package e2e
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
 )
 
 // executedBy returns the revisions in execution order, without consecutive repeats.
@@ -73,4 +76,80 @@ func TestExclusiveHandover_RevisionsNeverOverlap(t *testing.T) {
 	if turns := strings.Join(p.executedBy("solo"), " "); turns != "solo-00001 solo-00002" {
 		t.Errorf("execution order = %s, want solo-00001 solo-00002", turns)
 	}
+}
+
+func TestExclusiveHandover_ServesWhileControlIsDown(t *testing.T) {
+	t.Parallel()
+	p, f := newFaultyCluster(t, "--min-ready", "500ms")
+	lock := filepath.Join(p.data, "app.lock")
+	release := func(n int) []string {
+		return append(p.deployArgs("solo", "--handover", "exclusive", "--env", fmt.Sprint("RELEASE=", n)), "-lock-file", lock, "-slow-start", "1s")
+	}
+	p.must(release(1)...)
+	c := p.call("solo", 4)
+	for i, step := range []struct {
+		fault    crashpoints.Fault
+		call     []string
+		replaced bool // the new revision serves during the outage
+	}{
+		{crashpoints.CrashBefore, []string{"assign solo-"}, false},
+		{crashpoints.CrashAfter, []string{"assign solo-"}, true},
+		{crashpoints.CrashAfter, []string{"event solo.", "StepDone deploy instances"}, true},
+		{crashpoints.CrashAfter, []string{"event solo.", "StepDone deploy ready"}, true},
+	} {
+		want, next := fmt.Sprintf("solo-%05d", i+1), fmt.Sprintf("solo-%05d", i+2)
+		if c.expect(want, next); step.replaced {
+			want = next
+		}
+		f.injectOnce(t, step.fault, step.call...)
+		p.deployWhile(release(i+2), func() {
+			p.waitCrash(p.control)
+			for _, g := range p.gatewayAddrs() {
+				if got := p.servedBy(g.gateway, "solo"); got != want {
+					t.Errorf("%s %s: %s answered %q, want %s", step.fault, step.call, g.gateway, got, want)
+				}
+			}
+			c.waitMore(50)
+			p.control.start()
+		})
+		p.waitServing("solo", next)
+	}
+	c.finish()
+	if conflict, err := os.ReadFile(lock + ".conflict"); err == nil {
+		t.Errorf("%s", conflict)
+	}
+}
+
+func TestRestart_FollowsAnUnfinishedRestart(t *testing.T) {
+	t.Parallel()
+	p := newCluster(t, clusterOptions{})
+	p.must(append(p.deployArgs("hello"), "-slow-start", "3s")...)
+	c := p.call("hello", 4, rev1("hello"))
+	beginRestart := func() (old string) {
+		old = p.status("hello").Instances[0].ID
+		p.must("restart", "hello", "--no-wait")
+		eventually(t, "the replacement starts", func() bool { return len(p.status("hello").Instances) == 2 })
+		return old
+	}
+	onlyInstance := func() (id string) {
+		eventually(t, "one process is left", func() bool {
+			all := p.status("hello").Instances
+			id = all[0].ID
+			return len(all) == 1
+		})
+		return id
+	}
+	old := beginRestart()
+	p.must("restart", "hello")
+	if onlyInstance() == old {
+		t.Error("the second restart did not replace the process")
+	}
+	beginRestart()
+	p.must("abort", "hello")
+	old = onlyInstance()
+	p.must("restart", "hello")
+	if onlyInstance() == old {
+		t.Error("a restart after an abort did not replace the process")
+	}
+	c.finish()
 }

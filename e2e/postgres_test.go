@@ -94,6 +94,31 @@ func TestFailover_ResumedLeaderIsFenced(t *testing.T) {
 	c.finish()
 }
 
+func TestPostgres_OutageDuringExclusiveDeploy(t *testing.T) {
+	t.Parallel()
+	r := newHACluster(t)
+	r.deploy("hello", "--handover", "exclusive")
+	c := r.call("hello", 4, rev1("hello"), rev2("hello"))
+	d := r.start(append(r.deployArgs("hello", "--env", "A=b"), "-slow-start", "3s")...)
+	d.waitFor("instances")
+	if err := r.server.Stop(); err != nil {
+		t.Fatal(err)
+	}
+	for _, g := range r.gatewayAddrs() {
+		if got := r.servedBy(g.gateway, "hello"); got != rev2("hello") {
+			t.Errorf("%s answered %q, want the new revision", g.gateway, got)
+		}
+	}
+	c.waitMore(50)
+	if err := r.server.Start(); err != nil {
+		t.Fatal(err)
+	}
+	if err := d.wait(); err != nil {
+		t.Errorf("deploy failed: %v\n%s", err, d.out)
+	}
+	c.finish()
+}
+
 func TestPostgres_RestartDuringDeploy(t *testing.T) {
 	t.Parallel()
 	r := newHACluster(t)

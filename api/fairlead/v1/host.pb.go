@@ -1588,8 +1588,12 @@ type AssignCommand struct {
 	// The host keeps the highest value that it has seen. While that is odd, the slot runs no process,
 	// and the host increments it when a gateway has a request for the slot.
 	SleepGeneration uint64 `protobuf:"varint,60,opt,name=sleep_generation,json=sleepGeneration,proto3" json:"sleep_generation,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Slots of this host to stop. The assigned slot starts once their processes have exited.
+	Replaces []*StopCommand `protobuf:"bytes,61,rep,name=replaces,proto3" json:"replaces,omitempty"`
+	// Ends a restart early: the host keeps this process of the slot, and stops the others.
+	KeepInstance  string `protobuf:"bytes,62,opt,name=keep_instance,json=keepInstance,proto3" json:"keep_instance,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AssignCommand) Reset() {
@@ -1704,6 +1708,20 @@ func (x *AssignCommand) GetSleepGeneration() uint64 {
 		return x.SleepGeneration
 	}
 	return 0
+}
+
+func (x *AssignCommand) GetReplaces() []*StopCommand {
+	if x != nil {
+		return x.Replaces
+	}
+	return nil
+}
+
+func (x *AssignCommand) GetKeepInstance() string {
+	if x != nil {
+		return x.KeepInstance
+	}
+	return ""
 }
 
 // TaskSource describes the tasks that a job's worker runs.
@@ -2770,7 +2788,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\acommand\"_\n" +
 	"\x0ePrepareCommand\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x121\n" +
-	"\btemplate\x18\x02 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\"\xdb\x03\n" +
+	"\btemplate\x18\x02 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\"\xb6\x04\n" +
 	"\rAssignCommand\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\tR\x04slot\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1a\n" +
@@ -2783,7 +2801,9 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x10probe_host_names\x18\v \x03(\tR\x0eprobeHostNames\x12)\n" +
 	"\x10assignment_token\x18\f \x01(\tR\x0fassignmentToken\x12-\n" +
 	"\x05tasks\x18- \x01(\v2\x17.fairlead.v1.TaskSourceR\x05tasks\x12)\n" +
-	"\x10sleep_generation\x18< \x01(\x04R\x0fsleepGeneration\"\xaf\x01\n" +
+	"\x10sleep_generation\x18< \x01(\x04R\x0fsleepGeneration\x124\n" +
+	"\breplaces\x18= \x03(\v2\x18.fairlead.v1.StopCommandR\breplaces\x12#\n" +
+	"\rkeep_instance\x18> \x01(\tR\fkeepInstance\"\xaf\x01\n" +
 	"\n" +
 	"TaskSource\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x19\n" +
@@ -2948,29 +2968,30 @@ var file_fairlead_v1_host_proto_depIdxs = []int32{
 	37, // 28: fairlead.v1.AssignCommand.template:type_name -> fairlead.v1.Template
 	36, // 29: fairlead.v1.AssignCommand.min_ready:type_name -> google.protobuf.Duration
 	19, // 30: fairlead.v1.AssignCommand.tasks:type_name -> fairlead.v1.TaskSource
-	36, // 31: fairlead.v1.TaskSource.timeout:type_name -> google.protobuf.Duration
-	36, // 32: fairlead.v1.StopCommand.drain:type_name -> google.protobuf.Duration
-	38, // 33: fairlead.v1.LogRequest.since:type_name -> google.protobuf.Timestamp
-	28, // 34: fairlead.v1.SendLogRequest.lines:type_name -> fairlead.v1.LogLine
-	38, // 35: fairlead.v1.LogLine.time:type_name -> google.protobuf.Timestamp
-	34, // 36: fairlead.v1.FetchSecretResponse.values:type_name -> fairlead.v1.FetchSecretResponse.ValuesEntry
-	0,  // 37: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
-	32, // 38: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
-	30, // 39: fairlead.v1.HostControlService.FetchSecret:input_type -> fairlead.v1.FetchSecretRequest
-	27, // 40: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
-	20, // 41: fairlead.v1.HostControlService.LeaseJobTask:input_type -> fairlead.v1.LeaseJobTaskRequest
-	22, // 42: fairlead.v1.HostControlService.FinishJobTask:input_type -> fairlead.v1.FinishJobTaskRequest
-	11, // 43: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
-	33, // 44: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
-	31, // 45: fairlead.v1.HostControlService.FetchSecret:output_type -> fairlead.v1.FetchSecretResponse
-	29, // 46: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
-	21, // 47: fairlead.v1.HostControlService.LeaseJobTask:output_type -> fairlead.v1.LeaseJobTaskResponse
-	23, // 48: fairlead.v1.HostControlService.FinishJobTask:output_type -> fairlead.v1.FinishJobTaskResponse
-	43, // [43:49] is the sub-list for method output_type
-	37, // [37:43] is the sub-list for method input_type
-	37, // [37:37] is the sub-list for extension type_name
-	37, // [37:37] is the sub-list for extension extendee
-	0,  // [0:37] is the sub-list for field type_name
+	24, // 31: fairlead.v1.AssignCommand.replaces:type_name -> fairlead.v1.StopCommand
+	36, // 32: fairlead.v1.TaskSource.timeout:type_name -> google.protobuf.Duration
+	36, // 33: fairlead.v1.StopCommand.drain:type_name -> google.protobuf.Duration
+	38, // 34: fairlead.v1.LogRequest.since:type_name -> google.protobuf.Timestamp
+	28, // 35: fairlead.v1.SendLogRequest.lines:type_name -> fairlead.v1.LogLine
+	38, // 36: fairlead.v1.LogLine.time:type_name -> google.protobuf.Timestamp
+	34, // 37: fairlead.v1.FetchSecretResponse.values:type_name -> fairlead.v1.FetchSecretResponse.ValuesEntry
+	0,  // 38: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
+	32, // 39: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
+	30, // 40: fairlead.v1.HostControlService.FetchSecret:input_type -> fairlead.v1.FetchSecretRequest
+	27, // 41: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
+	20, // 42: fairlead.v1.HostControlService.LeaseJobTask:input_type -> fairlead.v1.LeaseJobTaskRequest
+	22, // 43: fairlead.v1.HostControlService.FinishJobTask:input_type -> fairlead.v1.FinishJobTaskRequest
+	11, // 44: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
+	33, // 45: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
+	31, // 46: fairlead.v1.HostControlService.FetchSecret:output_type -> fairlead.v1.FetchSecretResponse
+	29, // 47: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
+	21, // 48: fairlead.v1.HostControlService.LeaseJobTask:output_type -> fairlead.v1.LeaseJobTaskResponse
+	23, // 49: fairlead.v1.HostControlService.FinishJobTask:output_type -> fairlead.v1.FinishJobTaskResponse
+	44, // [44:50] is the sub-list for method output_type
+	38, // [38:44] is the sub-list for method input_type
+	38, // [38:38] is the sub-list for extension type_name
+	38, // [38:38] is the sub-list for extension extendee
+	0,  // [0:38] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_host_proto_init() }

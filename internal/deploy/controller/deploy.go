@@ -112,7 +112,7 @@ func (ds *deploySaga) placeAndPrepare(ctx context.Context, r *saga.Run, rev serv
 			w := ds.starter.excludeFullHosts(ds.op.clusterState())
 			n := ds.deployCount(rev, w)
 			var err error
-			placed, err = evictDisconnected(rev, w).WithCount(ds.op.snapshot().Desired.Value, n).ShrinkUnhealthyFirst(n, w).Grow(n, w)
+			placed, err = ds.op.place(rev.WithCount(ds.op.snapshot().Desired.Value, n), n, w)
 			usage.plan(rev.Service, slotsAdded(rev, placed))
 			return err == nil, 0, ignoreError(err, service.ErrNoHost)
 		})
@@ -193,12 +193,12 @@ func (ds *deploySaga) startInstances(ctx context.Context, r *saga.Run) error {
 		if err != nil {
 			return err
 		}
-		if err := ds.handover.stopOldRevisions(ctx, r, rev.Name, route); err != nil {
+		if err := ds.handover.evictOldRevisions(ctx, r, rev.Name, route); err != nil {
 			return err
 		}
 	}
 	r.SetText("started %s", placementText(rev.Slots))
-	return ds.starter.assign(ctx, r, rev, rev.Slots)
+	return ds.starter.assignAll(ctx, r, rev)
 }
 
 // verifyInstances reports whether the connected hosts still have all their instances of the new

@@ -6,19 +6,21 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/override"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 // handover replaces the instances of an exclusive service, whose old and new instances must never run
 // together. Every gateway first confirms that it queues requests, then the old instances stop, and
-// then the new ones start.
+// then the new ones start. A gateway that loses the leader meanwhile uses whichever are running.
 type handover struct {
 	op        *operation
 	readiness *readiness
@@ -45,9 +47,9 @@ func (h *handover) checkConflicts(name string, shares []service.TrafficShare) er
 	return nil
 }
 
-// stopOldRevisions stops all revisions except newRevision. It first makes gateways queue the requests
-// for route, so that they can wait while nothing is running.
-func (h *handover) stopOldRevisions(ctx context.Context, r *saga.Run, newRevision string, route routetable.Route) error {
+// evictOldRevisions marks all revisions except newRevision to stop when that is assigned. It first makes
+// gateways queue the requests for route, so that they can wait while nothing is running.
+func (h *handover) evictOldRevisions(ctx context.Context, r *saga.Run, newRevision string, route routetable.Route) error {
 	if len(h.stopper.otherRevisions(newRevision)) == 0 {
 		return nil
 	}
@@ -55,7 +57,7 @@ func (h *handover) stopOldRevisions(ctx context.Context, r *saga.Run, newRevisio
 	if err := h.queueRequests(ctx, r, newRevision, route); err != nil {
 		return err
 	}
-	return h.stopper.stopOtherRevisions(ctx, r, newRevision)
+	return h.stopper.evictOtherRevisions(ctx, r, newRevision)
 }
 
 // queueRequests makes every gateway queue the requests for route instead of forwarding them. It first
@@ -70,7 +72,7 @@ func (h *handover) queueRequests(ctx context.Context, r *saga.Run, keepRevision 
 	if err := h.stopper.checkStoppable(keepRevision); err != nil {
 		return err
 	}
-	if err := h.publisher.publish(ctx, r, service.WithQueueing(route)); err != nil {
+	if err := h.publisher.publish(ctx, r, h.op.snapshot().HandoverRoute(route)); err != nil {
 		return err
 	}
 	acks, err := h.publisher.awaitAcks(ctx, r)
@@ -102,8 +104,8 @@ func (h *handover) revert(ctx context.Context, r *saga.Run, reason string) error
 		if err != nil {
 			return err
 		}
-		err = h.readiness.awaitReady(ctx, nil, placed.Slots, h.readiness.newRevertTracker(placed), placed.Template.EffectiveReadyTimeout()+revertHealthTimeout)
-		if s := h.op.snapshot(); err != nil && ctx.Err() == nil && s.AbortReason(r.Record) == "" && s.SupersededReason(r.Record) != "" {
+		err = h.awaitRestartedPrimary(ctx, r.Record, placed)
+		if err != nil && ctx.Err() == nil && h.hasSuccessor(r.Record) {
 			h.op.log.Warn("previous revision did not become ready; requests stay queued for the next rollout", "revision", primary, "error", err)
 			return nil
 		}
@@ -121,33 +123,55 @@ func (h *handover) revert(ctx context.Context, r *saga.Run, reason string) error
 	return h.publisher.revert(ctx, reason)
 }
 
+// hasSuccessor reports whether a newer deploy, rollback or deletion is waiting for the saga to end.
+func (h *handover) hasSuccessor(r saga.Record) bool {
+	s := h.op.snapshot()
+	return s.AbortReason(r) == "" && s.SupersededReason(r) != ""
+}
+
+// awaitRestartedPrimary waits until the previous revision, which saga r has restarted, is ready. If r has a
+// successor, which may be the fix, it gives up after revertHealthTimeout.
+func (h *handover) awaitRestartedPrimary(ctx context.Context, r saga.Record, rev service.Revision) error {
+	ctx, cancel := context.WithCancel(ctx)
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
+	defer cancel()
+	watcher.Go(func() {
+		defer cancel()
+		if retry.Sleep(ctx, revertHealthTimeout) {
+			_ = h.op.await(ctx, nil, forever, func() (bool, time.Duration, error) { return h.hasSuccessor(r), 0, nil })
+		}
+	})
+	return h.readiness.awaitReady(ctx, nil, rev.Slots, h.readiness.newRevertTracker(rev), rev.Template.EffectiveReadyTimeout()+revertHealthTimeout)
+}
+
 // restartPrimary makes gateways queue requests, stops all other revisions and starts primaryRevision
 // again. It returns that revision with its new placement.
 func (h *handover) restartPrimary(ctx context.Context, primaryRevision, reason string) (service.Revision, error) {
 	var none service.Revision
 	s := h.op.snapshot()
-	if queued := service.WithQueueing(s.AppliedRoute()); !s.Publishes(queued) {
-		if _, err := h.op.commit(ctx, useReservedSpace{}, h.publisher.routesWrite(s, queued, "", reason), requireUnchanged(service.KindCatalog, h.op.service, s.Catalog)); err != nil {
+	if queued := s.HandoverRoute(s.AppliedRoute()); !s.Publishes(queued) {
+		if _, err := h.op.commit(ctx, h.publisher.routesWrite(s, queued, "", reason), requireUnchanged(service.KindCatalog, h.op.service, s.Catalog)); err != nil {
 			return none, fmt.Errorf("cannot make gateways queue requests: %w", err)
 		}
 	}
 	if err := h.publisher.awaitReachableAcks(ctx); err != nil {
 		return none, err
 	}
-	if err := h.stopper.stopOtherRevisions(ctx, nil, primaryRevision); err != nil {
+	if err := h.stopper.evictOtherRevisions(ctx, nil, primaryRevision); err != nil {
 		return none, err
 	}
 	s = h.op.snapshot()
 	rev := s.Revision(primaryRevision)
-	n := s.InstanceCount(rev.Value)
-	placed, err := evictDisconnected(rev.Value, h.op.clusterState()).ShrinkUnhealthyFirst(n, h.op.clusterState()).Grow(n, h.op.clusterState())
+	n, w := s.InstanceCount(rev.Value), h.op.clusterState()
+	placed, err := s.GrowBesidePredecessor(evictDisconnected(rev.Value, w).ShrinkUnhealthyFirst(n, w), n, w)
 	if err != nil {
 		return none, err
 	}
-	if _, err := h.op.commit(ctx, useReservedSpace{}, putRevision(service.Doc[service.Revision]{Value: placed, Version: rev.Version})); err != nil {
+	if _, err := h.op.commit(ctx, putRevision(service.Doc[service.Revision]{Value: placed, Version: rev.Version})); err != nil {
 		return none, err
 	}
-	return placed, h.starter.assign(ctx, nil, placed, placed.Slots)
+	return placed, h.starter.handOver(ctx, nil, placed, placed.Slots) // even if only the other revision is exclusive
 }
 
 // beginReplacement prepares to replace instances that must not overlap with their successors. rev

@@ -36,7 +36,6 @@ func (c *Controller) newExecutor(t *leaderTerm, serviceName string, work service
 		cache: t.cache, writer: t.writer, cluster: t.cluster, hosts: cfg.Hosts,
 		gateways: cfg.Gateways, callers: cfg.Callers, verdicts: cfg.Verdicts, log: cfg.Logger,
 		service: serviceName, started: time.Now(),
-		freesSpace: work.Kind == service.WorkDelete || work.Kind == service.WorkCollect,
 	}
 	journal := &journal{op: op, leadership: t.leadership, store: cfg.Store}
 	readiness := &readiness{op: op, verdicts: cfg.Verdicts, minReady: cfg.MinReady}
@@ -89,6 +88,8 @@ func (e *executor) execute(ctx context.Context, s *service.Snapshot, work servic
 		return e.repair.repairRoutes(ctx, work)
 	case service.WorkRepairSlots:
 		return e.repair.repairSlots(ctx, work)
+	case service.WorkEndRestart:
+		return e.restart.endInterrupted(ctx, work.Revision)
 	case service.WorkRollout:
 		return e.rollout.advance(ctx)
 	case service.WorkMarkApplied:

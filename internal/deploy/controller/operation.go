@@ -25,10 +25,9 @@ type operation struct {
 	verdicts Verdicts
 	log      *slog.Logger
 
-	service    string
-	started    time.Time
-	uid        string // unique part of a new saga's ID
-	freesSpace bool   // the work frees disk space, so it may write even when space is low
+	service string
+	started time.Time
+	uid     string // unique part of a new saga's ID
 }
 
 // clusterState returns the current state of all hosts, instances and gateways.
@@ -105,9 +104,6 @@ func (o *operation) snapshot() *service.Snapshot { return o.cache.snapshot(o.ser
 // commit applies store writes and precondition checks in one transaction, and returns its sequence
 // number. Each item is a store.Write, []store.Write or store.Check.
 func (o *operation) commit(ctx context.Context, items ...any) (uint64, error) {
-	if o.freesSpace {
-		items = append(items, useReservedSpace{})
-	}
 	return o.writer.commit(ctx, items...)
 }
 
@@ -132,6 +128,15 @@ func (o *operation) isExclusive(revision string) bool {
 	s := o.snapshot()
 	primary := service.Primary(s.Catalog.Value.Traffic)
 	return s.Revision(revision).Value.Exclusive() || s.Revision(primary).Value.Exclusive()
+}
+
+// place returns rev, which is about to start, with n slots on connected hosts.
+func (o *operation) place(rev service.Revision, n int, w *service.ClusterState) (service.Revision, error) {
+	rev = evictDisconnected(rev, w).ShrinkUnhealthyFirst(n, w)
+	if o.isExclusive(rev.Name) {
+		return o.snapshot().GrowBesidePredecessor(rev, n, w)
+	}
+	return rev.Grow(n, w)
 }
 
 // awaitReportsAfterElection gives the slots' hosts time to reconnect to a new leader and list their

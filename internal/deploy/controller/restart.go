@@ -160,9 +160,14 @@ func (rs *restartSaga) replaceSlot(ctx context.Context, r *saga.Run, rev service
 	if n, _ := w.countReady(one, rs.op.clusterState()); n == 1 && rs.atMostOneLive(rev, slot) {
 		return nil
 	}
+	if _, next, ok := rev.RestartingProcesses(slot, rs.op.clusterState()); ok && next.RestartGeneration < rev.RestartGeneration {
+		if err := rs.keepOneProcess(ctx, r, rev, slot); err != nil {
+			return err
+		}
+	}
 	// The host cannot know which callers still use the old process, so make it run both until the
 	// second assignment below.
-	if err := rs.starter.assignWithMinReady(ctx, r, rev, one, infiniteMinReady); err != nil {
+	if err := rs.starter.sendAssignments(ctx, r, rev, one, func(a *service.Assignment) { a.MinReady = infiniteMinReady }); err != nil {
 		return err
 	}
 	if err := rs.readiness.awaitReady(ctx, r, one, w, rev.Template.EffectiveReadyTimeout()); err != nil {
@@ -176,6 +181,41 @@ func (rs *restartSaga) replaceSlot(ctx context.Context, r *saga.Run, rev service
 	}
 	err := rs.op.await(ctx, r, rev.Template.EffectiveReadyTimeout(), func() (bool, time.Duration, error) { return rs.atMostOneLive(rev, slot), 0, nil })
 	return ignoreError(err, errWaitTimeout) // the host stops the old process once it has drained
+}
+
+// endInterrupted leaves one process in each of the revision's slots that a restart did not finish.
+func (rs *restartSaga) endInterrupted(ctx context.Context, revision string) (err error) {
+	rev := rs.op.snapshot().Revision(revision).Value
+	for _, slot := range rev.Slots {
+		err = errors.Join(err, rs.keepOneProcess(ctx, nil, rev, slot))
+	}
+	return err
+}
+
+// keepOneProcess ends an interrupted restart of the slot, if any. It keeps the replacement if that is
+// ready, or is running while the old process cannot serve. Otherwise it keeps the old process. r may be nil.
+func (rs *restartSaga) keepOneProcess(ctx context.Context, r *saga.Run, rev service.Revision, slot service.Slot) error {
+	one, w := []service.Slot{slot}, rs.op.clusterState()
+	keep, stop, ok := rev.RestartingProcesses(slot, w)
+	if !ok {
+		return nil
+	}
+	rev.RestartGeneration = stop.RestartGeneration // the host ignores a lower one
+	ready, _ := rs.readiness.newHealthTracker(rev, rev.RestartGeneration, true).countReady(one, w)
+	if ready == 1 || keep.State != fleet.InstanceLive && stop.State.HasProcess() {
+		keep, stop = stop, keep
+	}
+	if err := rs.stopper.withdraw(ctx, r, []fleet.Instance{stop}, "the restart was interrupted"); err != nil {
+		return err
+	}
+	if err := rs.starter.sendAssignments(ctx, r, rev, one, func(a *service.Assignment) { a.KeepInstance = keep.ID }); err != nil {
+		return err
+	}
+	err := rs.op.await(ctx, r, reportTimeout, func() (bool, time.Duration, error) {
+		_, _, restarting := rev.RestartingProcesses(slot, rs.op.clusterState())
+		return !restarting, 0, nil
+	})
+	return ignoreError(err, errWaitTimeout)
 }
 
 // atMostOneLive reports whether the slot's old and new processes no longer overlap.
@@ -198,7 +238,7 @@ func (rs *restartSaga) restartExclusive(ctx context.Context, r *saga.Run, rev se
 			return err
 		}
 		catalog := rs.op.snapshot().Catalog
-		rev.Value = rev.Value.ReplaceSlots(rev.Value.Slots)
+		rev.Value = rev.Value.ReplaceSlots(rev.Value.Slots).ServeUntilStopped(rev.Value.Slots)
 		rev.Value.RestartGeneration, catalog.Value.RestartGeneration = restartGen, restartGen
 		if err := rs.handover.beginReplacement(ctx, r, rev, putCatalog(catalog), noOverrides); err != nil {
 			return err

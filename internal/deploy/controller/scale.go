@@ -64,7 +64,7 @@ func (sc *scaleSaga) place(ctx context.Context, r *saga.Run) error {
 		next := service.Doc[service.Revision]{Value: placed, Version: rev.Version}
 		switch {
 		case rev.Value.Exclusive() && len(rev.Value.SlotsOnDrainingHosts(w)) > 0:
-			next.Value = placed.EvictDraining(count, w)
+			next.Value = placed.EvictDraining(count, w).ServeUntilStopped(rev.Value.SlotsOnDrainingHosts(w))
 			if err := sc.beginExclusiveDrain(ctx, r, next, w); err != nil {
 				return err
 			}

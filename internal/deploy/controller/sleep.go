@@ -97,7 +97,7 @@ func (sl *sleeper) send(ctx context.Context, s *service.Snapshot, cs *service.Cl
 		slots := slices.DeleteFunc(slices.Clone(rev.Value.Slots), func(slot service.Slot) bool {
 			return !slices.ContainsFunc(behind, func(i fleet.Instance) bool { return i.Slot == slot.ID })
 		})
-		return sl.starter.sendAssignmentsAt(ctx, nil, rev.Value, slots, sl.starter.minReady, to)
+		return sl.starter.sendAssignments(ctx, nil, rev.Value, slots, func(a *service.Assignment) { a.Sleep = to })
 	})
 }
 

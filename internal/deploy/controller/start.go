@@ -12,7 +12,6 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
@@ -137,8 +136,7 @@ func (st *starter) pullAndAssign(ctx context.Context, r *saga.Run, rev service.R
 		if err := cmp.Or(ctx.Err(), r.Interrupted()); err != nil || exclusive {
 			return err
 		}
-		onHost := slices.DeleteFunc(slices.Clone(slots), func(s service.Slot) bool { return s.Host != host })
-		return st.sendAssignments(ctx, r, rev, onHost, st.minReady) // without waiting for slower hosts
+		return st.sendAssignments(ctx, r, rev, slotsOn(host, slots), nil) // without waiting for slower hosts
 	})
 	if err != nil || !exclusive {
 		return err
@@ -146,28 +144,53 @@ func (st *starter) pullAndAssign(ctx context.Context, r *saga.Run, rev service.R
 	return st.assign(ctx, r, rev, slots) // first stops predecessors, which may have reappeared meanwhile
 }
 
-// assign tells each slot's host to keep an instance of rev running in that slot.
+// assign tells each slot's host to keep an instance of rev running in that slot. If the service forbids
+// overlap, the instances that rev replaces exit first.
 func (st *starter) assign(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot) error {
-	return st.assignWithMinReady(ctx, r, rev, slots, st.minReady)
+	if len(slots) > 0 && st.op.isExclusive(rev.Name) {
+		return st.handOver(ctx, r, rev, slots)
+	}
+	return st.sendAssignments(ctx, r, rev, slots, nil)
 }
 
-// assignWithMinReady tells each slot's host to run an instance of rev. minReady is how long a new
-// process must be live before the host shuts down the one that it replaces.
-func (st *starter) assignWithMinReady(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot, minReady time.Duration) error {
-	if len(slots) > 0 && st.op.isExclusive(rev.Name) {
-		if err := st.stopper.stopPredecessors(ctx, r, rev); err != nil {
+// assignAll is like assign for all of rev's slots. It ends the handover even if rev has none.
+func (st *starter) assignAll(ctx context.Context, r *saga.Run, rev service.Revision) error {
+	if st.op.isExclusive(rev.Name) {
+		return st.handOver(ctx, r, rev, rev.Slots)
+	}
+	return st.sendAssignments(ctx, r, rev, rev.Slots, nil)
+}
+
+// handOver assigns the slots once the instances that rev replaces have exited. If a slot shares a host with
+// some of those, they stop last, by the command that assigns this slot. So whenever the leader fails,
+// either an old instance is running or a new one will start.
+func (st *starter) handOver(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot) error {
+	if err := st.stopper.awaitAllReports(ctx, r); err != nil {
+		return err
+	}
+	first := rev.HandoverSlot(slots, st.op.clusterState())
+	last, err := st.stopper.stopPredecessors(ctx, r, rev, first.Host)
+	if err != nil {
+		return err
+	}
+	if len(last) > 0 {
+		if err := st.sendAssignments(ctx, r, rev, []service.Slot{first}, func(a *service.Assignment) { a.Replaces = last }); err != nil {
 			return err
 		}
+		if err := st.stopper.recordStopped(ctx, first.Host); err != nil {
+			return err
+		}
+		if err := st.stopper.awaitPredecessorExit(ctx, r, rev, nil); err != nil {
+			return err
+		}
+		slots = withoutSlot(slots, first)
 	}
-	return st.sendAssignments(ctx, r, rev, slots, minReady)
+	return st.sendAssignments(ctx, r, rev, slots, nil)
 }
 
-func (st *starter) sendAssignments(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot, minReady time.Duration) error {
-	return st.sendAssignmentsAt(ctx, r, rev, slots, minReady, st.op.snapshot().Catalog.Value.Sleep.Wake())
-}
-
-// sendAssignmentsAt is like sendAssignments, and also moves the slots to a sleep generation.
-func (st *starter) sendAssignmentsAt(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot, minReady time.Duration, sleep fleet.SleepGeneration) error {
+// sendAssignments assigns the slots, whatever else is running. edit, if not nil, changes each command.
+func (st *starter) sendAssignments(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot, edit func(*service.Assignment)) error {
+	sleep := st.op.snapshot().Catalog.Value.Sleep.Wake()
 	var hostNames []string
 	if rev.Template.HasPort() {
 		hostNames = st.op.snapshot().ProbeHostNames()
@@ -176,8 +199,11 @@ func (st *starter) sendAssignmentsAt(ctx context.Context, r *saga.Run, rev servi
 		if err := st.op.writer.bindVolumes(ctx, rev.Template, s.Host); err != nil {
 			return err
 		}
-		a := rev.Assignment(s.ID, minReady)
+		a := rev.Assignment(s.ID, st.minReady)
 		a.ProbeHostNames, a.Sleep = hostNames, sleep
+		if edit != nil {
+			edit(&a)
+		}
 		err := st.send(ctx, r, s.Host, commandTimeout, func(ctx context.Context) error {
 			return st.hosts.Assign(ctx, st.leadership.Epoch(), s.Host, a)
 		})
@@ -267,7 +293,7 @@ func (pr *provisioner) restartRevision(ctx context.Context, r *saga.Run, name st
 		return fmt.Errorf("revision %s does not exist", name)
 	}
 	n := pr.op.countForTraffic(rev.Value, percent)
-	placed, err := evictDisconnected(rev.Value, pr.op.clusterState()).WithCount(s.EffectiveDesired(), n).ShrinkUnhealthyFirst(n, pr.op.clusterState()).Grow(n, pr.op.clusterState())
+	placed, err := pr.op.place(rev.Value.WithCount(s.EffectiveDesired(), n), n, pr.op.clusterState())
 	if err != nil {
 		return err
 	}
@@ -287,7 +313,7 @@ func (pr *provisioner) restartRevision(ctx context.Context, r *saga.Run, name st
 		if err != nil {
 			return err
 		}
-		if err := pr.handover.stopOldRevisions(ctx, r, name, route); err != nil {
+		if err := pr.handover.evictOldRevisions(ctx, r, name, route); err != nil {
 			return err
 		}
 		rev = pr.op.snapshot().Revision(name)
@@ -298,7 +324,7 @@ func (pr *provisioner) restartRevision(ctx context.Context, r *saga.Run, name st
 	if err := r.Checkpoint(ctx); err != nil {
 		return err
 	}
-	if err := pr.starter.assign(ctx, r, placed, placed.Slots); err != nil {
+	if err := pr.starter.assignAll(ctx, r, placed); err != nil {
 		return err
 	}
 	return pr.readiness.awaitReady(ctx, r, placed.Slots, pr.readiness.newHealthTracker(placed, 0, true), placed.Template.EffectiveReadyTimeout())

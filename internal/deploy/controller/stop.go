@@ -43,15 +43,17 @@ const (
 // and returns rev without the stopped ones. It returns early if the calling saga, r, is aborted or
 // superseded. r may be nil.
 func (st *stopper) withdrawAndStop(ctx context.Context, r *saga.Run, rev service.Revision, reason string) (service.Revision, error) {
-	cs := st.op.clusterState()
-	var all []fleet.Instance
-	for _, s := range rev.Leaving {
-		all = append(all, slices.DeleteFunc(slices.Clone(rev.Processes(s.ID, cs)), func(i fleet.Instance) bool { return i.Host != s.Host })...)
-	}
-	if err := st.withdraw(ctx, r, all, reason); err != nil {
+	if err := st.withdraw(ctx, r, leavingProcesses(rev, st.op.clusterState()), reason); err != nil {
 		return rev, err
 	}
 	return st.stopLeaving(ctx, rev, reason)
+}
+
+func leavingProcesses(rev service.Revision, cs *service.ClusterState) (all []fleet.Instance) {
+	for _, s := range rev.Leaving {
+		all = append(all, slices.DeleteFunc(slices.Clone(rev.Processes(s.ID, cs)), func(i fleet.Instance) bool { return i.Host != s.Host })...)
+	}
+	return all
 }
 
 // withdraw removes instances from the service's view and waits until no client may still pick them. A
@@ -121,10 +123,6 @@ func (st *stopper) withdraw(ctx context.Context, r *saga.Run, instances []fleet.
 // Instances on disconnected hosts stay in rev for a later attempt, unless the host is retired.
 func (st *stopper) stopLeaving(ctx context.Context, rev service.Revision, reason string) (service.Revision, error) {
 	cs := st.op.clusterState()
-	drain := rev.Template.DrainTime()
-	if reason == service.StopScaledDown {
-		drain = rev.Template.ScaleDownDrainTime()
-	}
 	var mu sync.Mutex
 	var stopped []service.Slot
 	err := forEachParallel(st.op.cluster.commands, rev.Leaving, func(s service.Slot) error {
@@ -135,11 +133,7 @@ func (st *stopper) stopLeaving(ctx context.Context, rev service.Revision, reason
 		if connected {
 			ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 			defer cancel()
-			err := st.hosts.Stop(ctx, st.leadership.Epoch(), s.Host, service.Stop{
-				Slot: s.ID, RevisionUID: rev.UID, Drain: drain, Reason: reason,
-				KeepLogs: st.op.snapshot().RolloutIncomplete(rev),
-			})
-			if err != nil {
+			if err := st.hosts.Stop(ctx, st.leadership.Epoch(), s.Host, st.stopCommand(rev, s.ID, reason)); err != nil {
 				return fmt.Errorf("cannot stop instance %[2]s on host %[1]s: %[3]w", s.Host, s.ID, err)
 			}
 		}
@@ -149,6 +143,14 @@ func (st *stopper) stopLeaving(ctx context.Context, rev service.Revision, reason
 		return nil
 	})
 	return rev.RemoveLeaving(stopped), err
+}
+
+func (st *stopper) stopCommand(rev service.Revision, slot, reason string) service.Stop {
+	drain := rev.Template.DrainTime()
+	if reason == service.StopScaledDown {
+		drain = rev.Template.ScaleDownDrainTime()
+	}
+	return service.Stop{Slot: slot, RevisionUID: rev.UID, Drain: drain, Reason: reason, KeepLogs: st.op.snapshot().RolloutIncomplete(rev)}
 }
 
 // stopIfUnused removes a revision's instances from discovery and stops them. It does nothing if the
@@ -182,8 +184,8 @@ func (st *stopper) stopIfUnused(ctx context.Context, r *saga.Run, revision, reas
 	return err
 }
 
-// stopWhenUnrouted waits until no gateway may route to the revision, then stops it.
-func (st *stopper) stopWhenUnrouted(ctx context.Context, r *saga.Run, revision, reason string) error {
+// evictWhenUnrouted waits until no gateway may route to the revision, then marks its slots to stop.
+func (st *stopper) evictWhenUnrouted(ctx context.Context, r *saga.Run, revision string) error {
 	blocker := ""
 	err := st.op.await(ctx, r, publishTimeout, func() (bool, time.Duration, error) {
 		var reached bool
@@ -202,20 +204,26 @@ func (st *stopper) stopWhenUnrouted(ctx context.Context, r *saga.Run, revision, 
 	}
 	s := st.op.snapshot()
 	rev := s.Revision(revision)
-	if len(rev.Value.Slots) > 0 {
-		rev.Value = rev.Value.Shrink(0)
-		if _, err := st.op.commit(ctx, putRevision(rev), requireUnchanged(service.KindRoutes, st.op.service, s.Routes)); err != nil {
-			return err
-		}
+	if len(rev.Value.Slots) == 0 {
+		return nil
 	}
-	rev = st.op.snapshot().Revision(revision)
+	rev.Value = rev.Value.Shrink(0).ServeUntilStopped(rev.Value.Slots)
+	_, err = st.op.commit(ctx, putRevision(rev), requireUnchanged(service.KindRoutes, st.op.service, s.Routes))
+	return err
+}
+
+// stopWhenUnrouted waits until no gateway may route to a deleted service's revision, then stops it.
+func (st *stopper) stopWhenUnrouted(ctx context.Context, r *saga.Run, revision, reason string) error {
+	if err := st.evictWhenUnrouted(ctx, r, revision); err != nil {
+		return err
+	}
+	rev := st.op.snapshot().Revision(revision)
 	left, err := st.withdrawAndStop(ctx, r, rev.Value, reason)
 	if err != nil {
 		return err
 	}
 	rev.Value = left
-	// A handover needs the stop confirmed, and so does the next writer of a network volume.
-	if r != nil && r.Record.Kind == service.WorkDelete && !left.Template.WritesNetworkVolume() {
+	if !left.Template.WritesNetworkVolume() { // the volume's next writer needs the stop confirmed
 		rev.Value = st.forgetStopsOnLostHosts(left)
 	}
 	if _, err := st.op.commit(ctx, putRevision(rev)); err != nil {
@@ -321,39 +329,76 @@ func (st *stopper) awaitAllReports(ctx context.Context, r *saga.Run) error {
 	return nil
 }
 
-// stopPredecessors stops the instances that rev replaces and waits for them to exit. For a service
-// that forbids overlap, it must be called before starting any instance.
-func (st *stopper) stopPredecessors(ctx context.Context, r *saga.Run, rev service.Revision) error {
-	if err := st.awaitAllReports(ctx, r); err != nil {
-		return err
+// stopPredecessors stops the instances that rev replaces and waits for them to exit. It leaves out the
+// leaving and draining processes on lastHost, which may be "", and returns the commands that stop those.
+func (st *stopper) stopPredecessors(ctx context.Context, r *saga.Run, rev service.Revision, lastHost string) (last []service.Stop, err error) {
+	reason := "replaced by " + rev.Name
+	var leaving []fleet.Instance
+	for _, old := range st.op.snapshot().Revisions {
+		leaving = append(leaving, leavingProcesses(old.Value, st.op.clusterState())...)
+	}
+	if err := st.withdraw(ctx, r, leaving, reason); err != nil {
+		return nil, err
+	}
+	spared := service.SlotSet{}
+	for _, i := range rev.Predecessors(st.op.clusterState()) {
+		old := st.op.snapshot().Revision(i.Revision).Value
+		isLeaving := slices.ContainsFunc(old.Leaving, func(s service.Slot) bool { return s.ID == i.Slot && s.Host == i.Host })
+		if i.Host == lastHost && old.Owns(i) && (isLeaving || i.State == fleet.InstanceDraining) {
+			spared[i.Slot], last = i.Host, append(last, st.stopCommand(old, i.Slot, reason))
+		}
 	}
 	for _, old := range st.op.snapshot().Revisions {
-		if len(old.Value.Leaving) == 0 {
+		others := old.Value
+		others.Leaving = slices.DeleteFunc(slices.Clone(others.Leaving), func(s service.Slot) bool { return spared.Has(s.ID, s.Host) })
+		if len(others.Leaving) == 0 {
 			continue
 		}
-		var err error
-		if old.Value, err = st.withdrawAndStop(ctx, r, old.Value, "replaced"); err != nil {
-			return err
+		left, err := st.stopLeaving(ctx, others, reason)
+		if err != nil {
+			return nil, err
 		}
-		if left := old.Value.Leaving; len(left) > 0 {
-			return unconfirmedStopError(left[0].Host, left[0].ID)
+		if len(left.Leaving) > 0 {
+			return nil, unconfirmedStopError(left.Leaving[0].Host, left.Leaving[0].ID)
 		}
-		if _, err := st.op.commit(ctx, useReservedSpace{}, putRevision(old)); err != nil {
-			return err
+		old.Value = old.Value.RemoveLeaving(others.Leaving)
+		if _, err := st.op.commit(ctx, putRevision(old)); err != nil {
+			return nil, err
 		}
 	}
-	return st.awaitPredecessorExit(ctx, r, rev)
+	return last, st.awaitPredecessorExit(ctx, r, rev, spared)
 }
 
-// awaitPredecessorExit waits for the processes that rev replaces to exit. It stops any of them that
-// are not assigned to a slot.
-func (st *stopper) awaitPredecessorExit(ctx context.Context, r *saga.Run, rev service.Revision) error {
+func slotsOn(host string, slots []service.Slot) []service.Slot {
+	return slices.DeleteFunc(slices.Clone(slots), func(s service.Slot) bool { return s.Host != host })
+}
+
+// recordStopped records that the host has accepted the commands to stop all of its leaving slots.
+func (st *stopper) recordStopped(ctx context.Context, host string) error {
+	var writes []any
+	for _, old := range st.op.snapshot().Revisions {
+		if stopped := slotsOn(host, old.Value.Leaving); len(stopped) > 0 {
+			old.Value = old.Value.RemoveLeaving(stopped)
+			writes = append(writes, putRevision(old))
+		}
+	}
+	if len(writes) == 0 {
+		return nil
+	}
+	_, err := st.op.commit(ctx, writes...)
+	return err
+}
+
+// awaitPredecessorExit waits for the processes that rev replaces to exit, except those in the spared slots.
+// It stops any of them that are not assigned to a slot.
+func (st *stopper) awaitPredecessorExit(ctx context.Context, r *saga.Run, rev service.Revision, spared service.SlotSet) error {
+	isSpared := func(i fleet.Instance) bool { return spared.Has(i.Slot, i.Host) }
 	limit := st.stopTimeout("")
 	var left []fleet.Instance
 	var lastStop time.Time
 	err := st.op.await(ctx, r, limit, func() (bool, time.Duration, error) {
 		w := st.op.clusterState()
-		if left = rev.Predecessors(w); len(left) == 0 {
+		if left = slices.DeleteFunc(rev.Predecessors(w), isSpared); len(left) == 0 {
 			return true, 0, nil
 		}
 		for _, p := range left {
@@ -385,18 +430,17 @@ func (st *stopper) stopTimeout(keepRevision string) time.Duration {
 	return limit + service.StrayGracePeriod
 }
 
-// stopOtherRevisions stops all revisions except keepRevision once no gateway may route to them, and
-// waits for their processes to exit.
-func (st *stopper) stopOtherRevisions(ctx context.Context, r *saga.Run, keepRevision string) error {
+// evictOtherRevisions marks all revisions except keepRevision to stop, once no gateway may route to them.
+func (st *stopper) evictOtherRevisions(ctx context.Context, r *saga.Run, keepRevision string) error {
 	for _, other := range st.otherRevisions(keepRevision) {
 		if !st.op.snapshot().Revision(other).Exists() {
 			continue
 		}
-		if err := st.stopWhenUnrouted(ctx, r, other, "replaced by "+keepRevision); err != nil {
+		if err := st.evictWhenUnrouted(ctx, r, other); err != nil {
 			return err
 		}
 	}
-	return st.stopPredecessors(ctx, r, st.op.snapshot().Revision(keepRevision).Value)
+	return nil
 }
 
 // unconfirmedStopError returns the error for an instance that may still run on an unreachable host.

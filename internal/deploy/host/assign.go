@@ -21,6 +21,21 @@ func (sv *supervisor) assign(a service.Assignment) error {
 	if !statedir.SafeName.MatchString(a.Slot) || a.Service == "" || a.Revision == "" {
 		return errcode.New(errcode.Invalid, "", "cannot assign slot %q of revision %q: missing or invalid slot, service or revision name", a.Slot, a.Revision)
 	}
+	if len(a.Replaces) == 0 {
+		sv.handoverMu.RLock()
+		defer sv.handoverMu.RUnlock()
+	} else {
+		sv.handoverMu.Lock()
+		defer sv.handoverMu.Unlock()
+	}
+	if sv.isReplaced(a) {
+		return nil // its successor's command overtook this one
+	}
+	for _, st := range a.Replaces { // saved first, so that a reboot cannot start them beside their successor
+		if err := sv.stopSlot(st); err != nil {
+			return err
+		}
+	}
 	lock := sv.slotFileLock(a.Slot)
 	lock.Lock()
 	defer lock.Unlock()
@@ -56,6 +71,18 @@ func (sv *supervisor) assign(a service.Assignment) error {
 	return nil
 }
 
+// isReplaced reports whether another slot has taken over from the assignment's slot.
+func (sv *supervisor) isReplaced(a service.Assignment) bool {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	for _, s := range sv.slots {
+		if s.rec.Assignment.Supersedes(a) {
+			return true
+		}
+	}
+	return false
+}
+
 // slotRecordFor returns the record to save for an assignment. unchanged means that none is needed.
 func (sv *supervisor) slotRecordFor(a service.Assignment) (next slotRecord, unchanged bool, err error) {
 	sv.mu.Lock()
@@ -70,6 +97,9 @@ func (sv *supervisor) slotRecordFor(a service.Assignment) (next slotRecord, unch
 	}
 	old := s.rec.Assignment
 	a.Sleep = max(a.Sleep, old.Sleep)
+	if len(a.Replaces) == 0 {
+		a.Replaces = old.Replaces // they may still be running
+	}
 	next.Assignment = a
 	if a.RestartGeneration < old.RestartGeneration && (a.Token != old.Token || a.Sleep != old.Sleep) {
 		next = s.rec

@@ -164,11 +164,7 @@ func (c *controlClient) execute(ctx context.Context, cmd *pb.HostCommand) error 
 	case cmd.GetAssign() != nil:
 		return c.slots.assign(assignmentFromProto(cmd.GetAssign()))
 	case cmd.GetStop() != nil:
-		s := cmd.GetStop()
-		return c.slots.stopSlot(service.Stop{
-			Slot: s.GetSlot(), RevisionUID: s.GetRevisionUid(), Drain: s.GetDrain().AsDuration(), Reason: s.GetReason(),
-			KeepLogs: s.GetKeepLogs(),
-		})
+		return c.slots.stopSlot(stopFromProto(cmd.GetStop()))
 	case cmd.GetRelease() != nil:
 		c.permitExit(service.ExitPermission{Empty: cmd.GetRelease().GetEmpty(), Reason: cmd.GetRelease().GetReason()})
 		return nil
@@ -177,11 +173,23 @@ func (c *controlClient) execute(ctx context.Context, cmd *pb.HostCommand) error 
 	}
 }
 
+func stopFromProto(s *pb.StopCommand) service.Stop {
+	return service.Stop{
+		Slot: s.GetSlot(), RevisionUID: s.GetRevisionUid(), Drain: s.GetDrain().AsDuration(), Reason: s.GetReason(),
+		KeepLogs: s.GetKeepLogs(),
+	}
+}
+
 func assignmentFromProto(a *pb.AssignCommand) service.Assignment {
+	var replaces []service.Stop
+	for _, s := range a.GetReplaces() {
+		replaces = append(replaces, stopFromProto(s))
+	}
 	return service.Assignment{
 		Slot: a.GetSlot(), Service: a.GetService(), Revision: a.GetRevision(), RevisionUID: a.GetRevisionUid(), Group: a.GetGroup(),
 		Template: servicepb.TemplateFromProto(a.GetTemplate()), RestartGeneration: a.GetRestartGeneration(), MinReady: a.GetMinReady().AsDuration(),
 		Token: a.GetAssignmentToken(), ProbeHostNames: a.GetProbeHostNames(), Sleep: fleet.SleepGeneration(a.GetSleepGeneration()),
+		Replaces: replaces, KeepInstance: a.GetKeepInstance(),
 		Tasks: service.TaskSource{
 			Queue: a.GetTasks().GetQueue(), QueueID: a.GetTasks().GetQueueId(), Count: int(a.GetTasks().GetCount()),
 			Timeout: a.GetTasks().GetTimeout().AsDuration(), ScheduledTime: a.GetTasks().GetScheduledTime(),

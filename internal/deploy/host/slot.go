@@ -10,6 +10,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
@@ -50,7 +51,8 @@ func (s *slot) wakeSupervisor() { notify.Signal(s.wake) }
 // unexpectedly, it schedules a restart. liveFor is how long the instance had been live.
 func (s *slot) recordExitLocked(inst *instance, liveFor time.Duration, t Timing) {
 	defer s.wakeSupervisor()
-	if inst.stopping || inst.rec.Assignment.RestartGeneration < s.rec.Assignment.RestartGeneration || !sameRevisionUID(inst.rec.Assignment, s.rec.Assignment) {
+	outdated := inst.rec.Assignment.RestartGeneration < s.rec.Assignment.RestartGeneration && inst.rec.ID != s.rec.Assignment.KeepInstance
+	if inst.stopping || outdated || !sameRevisionUID(inst.rec.Assignment, s.rec.Assignment) {
 		return
 	}
 	s.recordFailureLocked(inst, liveFor, t)
@@ -92,6 +94,7 @@ func (s *slot) nextActionLocked(hostStopping bool, now time.Time) slotAction {
 		return s.sleepActionLocked()
 	}
 	var current, old *instance
+	kept := s.keptInstanceLocked()
 	running, portBusy := 0, false // a process that failed a probe must free its port for the next
 	exclusive := s.rec.Assignment.Template.Exclusive()
 	for i, inst := range s.instances {
@@ -108,8 +111,15 @@ func (s *slot) nextActionLocked(hostStopping bool, now time.Time) slotAction {
 			portBusy = portBusy || inst.failedProbe()
 		case other:
 			return slotAction{stop: inst, drain: drainTimeout(inst), reason: "the slot was reassigned to a different revision UID"}
-		case inst.rec.Assignment.RestartGeneration == s.rec.Assignment.RestartGeneration:
+		case kept != nil && inst != kept:
+			return slotAction{stop: inst, drain: drainTimeout(inst), reason: "the restart was interrupted"}
+		case inst == kept, inst.rec.Assignment.RestartGeneration == s.rec.Assignment.RestartGeneration:
 			current = inst
+		case old != nil: // two earlier processes leave no room for the next
+			if old.state != fleet.InstanceLive {
+				inst = old
+			}
+			return slotAction{stop: inst, drain: drainTimeout(inst), reason: "another restart was requested"}
 		default:
 			old = inst
 		}
@@ -135,6 +145,34 @@ func (s *slot) nextActionLocked(hostStopping bool, now time.Time) slotAction {
 		return slotAction{stop: old, drain: drainTimeout(old), reason: "replaced"}
 	}
 	return s.cleanupActionLocked(current)
+}
+
+// keptInstanceLocked returns the process that Assignment.KeepInstance names, or nil if it has exited or
+// is stopping.
+func (s *slot) keptInstanceLocked() *instance {
+	for _, inst := range s.instances {
+		if id := s.rec.Assignment.KeepInstance; id != "" && inst.rec.ID == id && inst.running() && !inst.stopping {
+			return inst
+		}
+	}
+	return nil
+}
+
+// awaitsPredecessorLocked reports whether a slot that s replaces still has a process.
+func (sv *supervisor) awaitsPredecessorLocked(s *slot) bool {
+	return slices.ContainsFunc(s.rec.Assignment.Replaces, func(st service.Stop) bool {
+		old := sv.slots[st.Slot]
+		return old != nil && old != s && old.rec.Stop != nil && slices.ContainsFunc(old.instances, (*instance).running)
+	})
+}
+
+// wakeSuccessorsLocked wakes the slots that may be waiting for the processes of a stopped slot to exit.
+func (sv *supervisor) wakeSuccessorsLocked() {
+	for _, s := range sv.slots {
+		if len(s.rec.Assignment.Replaces) > 0 {
+			s.wakeSupervisor()
+		}
+	}
 }
 
 // cleanupActionLocked picks an exited instance to remove. A crashed instance is kept while the slot's
@@ -191,6 +229,7 @@ func (sv *supervisor) supervise(s *slot) {
 		sv.mu.Lock()
 		sv.updateSleepLocked(s)
 		action := s.nextActionLocked(sv.closing, time.Now())
+		action.start = action.start && !sv.awaitsPredecessorLocked(s)
 		if action.stop != nil {
 			sv.withdrawLocked(action.stop, action.drain)
 			if action.stop.failedCheck != "" {
@@ -200,6 +239,7 @@ func (sv *supervisor) supervise(s *slot) {
 		}
 		if action.deleteSlot && !sv.closing {
 			delete(sv.slots, s.id())
+			sv.wakeSuccessorsLocked()
 		}
 		sv.mu.Unlock()
 		if action.start {

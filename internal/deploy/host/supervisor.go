@@ -37,6 +37,8 @@ type supervisor struct {
 	slotWorkers sync.WaitGroup  // one goroutine per slot
 	workers     sync.WaitGroup  // goroutines of instances
 
+	// handoverMu orders an assignment that replaces slots with all other assignments.
+	handoverMu    sync.RWMutex
 	slotFileLocks [64]sync.Mutex // order the writes of a slot's and its instances' records; taken before mu
 	seed          maphash.Seed   // hashes slot IDs to slotFileLocks
 

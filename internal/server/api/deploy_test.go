@@ -213,7 +213,7 @@ func TestScaleAndRestart_IncrementGeneration(t *testing.T) {
 			t.Errorf("got %v", err)
 		}
 		d, _, err := w.api.services.state.Desired(w.ctx, "hello")
-		if err != nil || d.RestartGeneration != 4 || d.Instances != 4 {
+		if err != nil || d.RestartGeneration != 5 || d.Instances != 4 {
 			t.Errorf("got %+v, %v", d, err)
 		}
 	})

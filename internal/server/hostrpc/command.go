@@ -31,25 +31,31 @@ func (s *Server) Assign(ctx context.Context, e view.Epoch, host string, a servic
 	if err != nil {
 		return err
 	}
+	var replaces []*pb.StopCommand
+	for _, st := range a.Replaces {
+		replaces = append(replaces, stopProto(st))
+	}
 	return s.sendCommand(ctx, host, &pb.HostCommand{
 		Epoch: wire.EpochProto(e),
 		Command: &pb.HostCommand_Assign{Assign: &pb.AssignCommand{
 			Slot: a.Slot, Service: a.Service, Revision: a.Revision, RevisionUid: a.RevisionUID, Group: a.Group,
 			Template: servicepb.TemplateProto(a.Template), RestartGeneration: a.RestartGeneration, MinReady: durationpb.New(a.MinReady),
 			AssignmentToken: token, ProbeHostNames: a.ProbeHostNames, SleepGeneration: uint64(a.Sleep), Tasks: taskSourceProto(a),
+			Replaces: replaces, KeepInstance: a.KeepInstance,
 		}},
 	})
 }
 
 // Stop asks a host to drain and stop the instance that it runs for an earlier Assign.
 func (s *Server) Stop(ctx context.Context, e view.Epoch, host string, st service.Stop) error {
-	return s.sendCommand(ctx, host, &pb.HostCommand{
-		Epoch: wire.EpochProto(e),
-		Command: &pb.HostCommand_Stop{Stop: &pb.StopCommand{
-			Slot: st.Slot, RevisionUid: st.RevisionUID, Drain: durationpb.New(st.Drain), Reason: st.Reason,
-			KeepLogs: st.KeepLogs,
-		}},
-	})
+	return s.sendCommand(ctx, host, &pb.HostCommand{Epoch: wire.EpochProto(e), Command: &pb.HostCommand_Stop{Stop: stopProto(st)}})
+}
+
+func stopProto(st service.Stop) *pb.StopCommand {
+	return &pb.StopCommand{
+		Slot: st.Slot, RevisionUid: st.RevisionUID, Drain: durationpb.New(st.Drain), Reason: st.Reason,
+		KeepLogs: st.KeepLogs,
+	}
 }
 
 // PermitExit tells a host that is waiting to shut down that it may now exit.

@@ -1,6 +1,7 @@
 package crashpoints_test
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -69,7 +70,10 @@ type cluster struct {
 	cached       snapshot
 	decoded      sync.Map // by documentVersion
 
-	hasBadRelease atomic.Bool // the second revision fails its requests
+	servesWithoutLeader bool        // requests must be answered by the end of restartDelay
+	mayStayHeld         bool        // a failed handover may have no previous revision to release the requests to
+	storeFull           atomic.Bool // only essential writes and deletions succeed
+	hasBadRelease       atomic.Bool // the second revision fails its requests
 }
 
 // syncBuffer is a text buffer that is safe for concurrent use.
@@ -225,6 +229,11 @@ func (w *cluster) restartIfCrashed() {
 	}
 	w.current.routes.Close()
 	time.Sleep(w.restartDelay)
+	if w.restartDelay > 0 && w.servesWithoutLeader {
+		if problem := cmp.Or(w.checkAnswers(), w.caller.DescribeOverdue()); problem != "" {
+			fmt.Fprintf(&w.violations, "%s after the controller crashed: %s\n", w.restartDelay, problem)
+		}
+	}
 	w.start()
 }
 

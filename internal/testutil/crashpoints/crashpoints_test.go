@@ -3,6 +3,7 @@ package crashpoints_test
 import (
 	"fmt"
 	"hash/fnv"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -99,7 +100,8 @@ func run(t *testing.T, p testCase, open func(t *testing.T) store.Store) (res res
 		points := crashpoints.New(faults)
 		w := newCluster(t, open(t), points, p.op)
 		defer w.close()
-		if hash(p.id())%4 == 0 {
+		w.servesWithoutLeader = p.op.exclusive && !p.op.pool && !p.op.want.failed && len(p.points) == 1
+		if p.op.longOutage || hash(p.id())%4 == 0 {
 			w.restartDelay = 45 * time.Second // longer than the collection grace period and the host lease
 		}
 		w.misreported = p.misreported()
@@ -150,6 +152,25 @@ func inMemory(*testing.T) store.Store { return memory.Open(memory.Options{}) }
 // handover must not start another while it runs.
 func TestExclusiveHandover_StopsStrayInstance(t *testing.T) {
 	run(t, parseCase(t, "exclusive deploy | 0:assign hello-00002.0#1 = late and out of order | 0:next revision hello-00002#2 = late"), inMemory)
+}
+
+// A handover stops the old instances before it starts the new ones, so no leader may be needed in between.
+func TestExclusiveHandover_ServesWhileTheLeaderIsDown(t *testing.T) {
+	for _, o := range operations() {
+		if !o.exclusive || o.pool || o.want.failed {
+			continue
+		}
+		o.longOutage = true
+		t.Run(o.name, func(t *testing.T) {
+			t.Parallel()
+			for _, at := range run(t, testCase{op: o}, inMemory).seen {
+				if slices.Contains(at.Faults, crashpoints.CrashAfter) {
+					c := testCase{o, []crashpoints.Point{at}, []crashpoints.Fault{crashpoints.CrashAfter}}
+					t.Run(at.Name(), func(t *testing.T) { run(t, c, inMemory) })
+				}
+			}
+		})
+	}
 }
 
 // The host is declared lost and its instances are abandoned. It then reports one as running before

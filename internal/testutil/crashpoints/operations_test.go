@@ -16,13 +16,14 @@ type operation struct {
 	request func(w *cluster)
 	want    expected
 	// followUp, if set, runs after convergence, for example to abort a failing release.
-	followUp  func(w *cluster)
-	wantFinal expected
-	pool      bool // the workload is a worker pool, which has no routes
-	unserved  bool // the service may become unavailable
-	exclusive bool // two revisions may never run at once
-	sleeps    bool // the service scales to zero, and gets requests only when the operation sends them
-	discovery bool // run the discovery engine and wait for its verdict on new instances
+	followUp   func(w *cluster)
+	wantFinal  expected
+	pool       bool // the workload is a worker pool, which has no routes
+	unserved   bool // the service may become unavailable
+	exclusive  bool // two revisions may never run at once
+	sleeps     bool // the service scales to zero, and gets requests only when the operation sends them
+	discovery  bool // run the discovery engine and wait for its verdict on new instances
+	longOutage bool // a crashed controller is always replaced late
 	// job, if set, is run against the job controller, and the other fields except name are unused.
 	job *jobScenario
 }
@@ -70,17 +71,26 @@ func breakReleaseTwo(w *cluster) {
 	})
 }
 
-func (w *cluster) applyCommand(f func(d service.Desired, c service.Catalog, revs []service.Revision, sagas []saga.Record) (service.Desired, error)) {
+// command computes the next desired state, as a call of the API does.
+type command func(d service.Desired, c service.Catalog, revs []service.Revision, sagas []saga.Record) (service.Desired, error)
+
+func (w *cluster) applyCommand(f command) {
+	if err := w.tryCommand(f); err != nil {
+		w.t.Fatal(err)
+	}
+}
+
+func (w *cluster) tryCommand(f command) error {
 	facts := w.snapshot()
 	var revs []service.Revision
 	for _, r := range facts.revisions {
 		revs = append(revs, r)
 	}
 	next, err := f(*facts.desired, facts.catalog, revs, facts.sagas)
-	if err != nil {
-		w.t.Fatal(err)
+	if err == nil {
+		w.editDesired(func(d *service.Desired) { *d = next })
 	}
-	w.editDesired(func(d *service.Desired) { *d = next })
+	return err
 }
 
 func rollback(w *cluster) {
@@ -91,6 +101,10 @@ func rollback(w *cluster) {
 }
 
 func abort(w *cluster) { w.applyCommand(service.Abort) }
+
+func restart(w *cluster) {
+	w.editDesired(func(d *service.Desired) { *d = d.Restart(service.Author{}) })
+}
 
 // deployFailing deploys a release that never becomes ready, and scales up in the same request.
 func deployFailing(w *cluster) {
@@ -121,6 +135,20 @@ func operations() []operation {
 		{name: "deploy", prepare: deployOne, request: release, want: allTrafficTo("two", 1, 2), discovery: true},
 		{name: "deploy on a shared group", prepare: deployWith(withSharedGroup), request: release, want: allTrafficTo("two", 1, 2)},
 		{name: "exclusive deploy", prepare: deployWith(withExclusiveHandover), request: release, want: allTrafficTo("two", 1, 2), exclusive: true, discovery: true},
+		{
+			name: "exclusive deploy on two hosts", request: release, want: allTrafficTo("two", 3, 2), exclusive: true,
+			prepare: deployWith(func(d *service.Desired) { withExclusiveHandover(d); d.Instances = 3 }),
+		},
+		{
+			name: "first exclusive deploy", prepare: deployOne, want: allTrafficTo("two", 1, 2), exclusive: true,
+			request: func(w *cluster) {
+				w.editDesired(func(d *service.Desired) { withExclusiveHandover(d); d.Template.Command = []string{"two"} })
+			},
+		},
+		{
+			name: "restart overtaken by another", prepare: deployOne, want: allTrafficTo("one", 1, 1), discovery: true,
+			request: func(w *cluster) { restart(w); time.Sleep(2 * time.Second); w.restartIfCrashed(); restart(w) },
+		},
 		{
 			name: "deploy that is never ready", prepare: func(w *cluster) { deployOne(w); breakReleaseTwo(w) }, request: deployFailing, want: failed,
 			followUp: abort, wantFinal: allTrafficTo("one", 1, 2),
@@ -188,10 +216,10 @@ func operations() []operation {
 			request: rollback, want: allTrafficTo("one", 1, 2), exclusive: true,
 		},
 		{name: "scale up", prepare: deployOne, request: scaleTo(3), want: allTrafficTo("one", 3, 1), followUp: scaleTo(1), wantFinal: allTrafficTo("one", 1, 1), discovery: true},
-		{name: "restart", prepare: deployOne, request: func(w *cluster) { w.editDesired(func(d *service.Desired) { d.RestartGeneration++ }) }, want: allTrafficTo("one", 1, 1), discovery: true},
+		{name: "restart", prepare: deployOne, request: restart, want: allTrafficTo("one", 1, 1), discovery: true},
 		{
 			name: "exclusive restart", prepare: deployWith(withExclusiveHandover), exclusive: true,
-			request: func(w *cluster) { w.editDesired(func(d *service.Desired) { d.RestartGeneration++ }) }, want: allTrafficTo("one", 1, 1),
+			request: restart, want: allTrafficTo("one", 1, 1),
 		},
 		{
 			name: "change of host names", prepare: deployOne,

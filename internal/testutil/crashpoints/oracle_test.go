@@ -139,6 +139,16 @@ func (w *cluster) checkPool(o operation, live map[string]bool) string {
 	return ""
 }
 
+// checkAnswers waits two seconds, and returns a problem unless gateways answer requests meanwhile.
+func (w *cluster) checkAnswers() string {
+	before := w.caller.ResponseCounts()
+	time.Sleep(2 * time.Second)
+	if maps.Equal(before, w.caller.ResponseCounts()) {
+		return "no request is answered"
+	}
+	return ""
+}
+
 // expected is the state that the cluster must converge to.
 type expected struct {
 	// traffic is the percentage for each release.
@@ -171,6 +181,9 @@ type checkedStore struct {
 }
 
 func (a *checkedStore) Apply(ctx context.Context, x store.Transaction) (store.Result, error) {
+	if a.w.storeFull.Load() && !x.Essential && !x.OnlyDeletes() {
+		return store.Result{}, store.ErrFull
+	}
 	res, err := a.Store.Apply(ctx, x)
 	if err != nil || res.Repeated {
 		return res, err
@@ -203,7 +216,7 @@ func (w *cluster) checkAgreement(ctx context.Context) string {
 		}
 	}
 	primary := service.Primary(c.Traffic)
-	if primary == "" || p.Current.Deleted {
+	if primary == "" || p.Current.Deleted || p.Queueing() && w.mayStayHeld {
 		return ""
 	}
 	plans := map[string]routetable.Route{"the store": p.Current}

@@ -126,6 +126,22 @@ func (s *Sim) Kill(instance string) {
 	}
 }
 
+// Hang makes a live instance fail its readiness probe, and use the whole drain timeout when it is stopped.
+func (s *Sim) Hang(instance string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, h := range s.hosts {
+		for _, slot := range h.slots {
+			for _, p := range slot.procs {
+				if p.inst.ID == instance && p.inst.State == fleet.InstanceLive {
+					p.inst.State, p.behaviour.DrainFor = fleet.InstanceUnhealthy, time.Hour
+					s.changed.Notify()
+				}
+			}
+		}
+	}
+}
+
 // Running returns all running instances, including those on disconnected hosts, sorted by ID.
 func (s *Sim) Running() []fleet.Instance {
 	s.mu.Lock()

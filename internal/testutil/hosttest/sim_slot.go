@@ -3,6 +3,7 @@ package hosttest
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -46,6 +47,14 @@ func (p *simProc) snapshot() fleet.Instance {
 func (p *simProc) running() bool { return p.inst.State.HasProcess() }
 
 func (s *Sim) assignLocked(h *simHost, a service.Assignment) {
+	for _, other := range h.slots {
+		if other.assignment.Supersedes(a) {
+			return
+		}
+	}
+	for _, st := range a.Replaces {
+		s.stopSlotLocked(h, st)
+	}
 	slot := h.slots[a.Slot]
 	if slot == nil {
 		slot = &simSlot{assignment: a}
@@ -57,6 +66,9 @@ func (s *Sim) assignLocked(h *simHost, a service.Assignment) {
 	}
 	if !reset {
 		a.Sleep = max(a.Sleep, slot.assignment.Sleep)
+		if len(a.Replaces) == 0 {
+			a.Replaces = slot.assignment.Replaces
+		}
 	}
 	if a.RestartGeneration >= slot.assignment.RestartGeneration || reset {
 		slot.assignment = a
@@ -89,7 +101,12 @@ func (s *Sim) reconcileLocked(h *simHost, slot *simSlot) {
 		return
 	}
 	var current, old *simProc
-	alive := 0
+	alive, keep := 0, slot.assignment.KeepInstance
+	if slices.ContainsFunc(slot.procs, func(p *simProc) bool { return p.inst.ID == keep && p.running() && !p.draining }) {
+		slot.procs = slices.DeleteFunc(slot.procs, func(p *simProc) bool { return !p.running() })
+	} else {
+		keep = ""
+	}
 	exclusive := slot.assignment.Template.Exclusive()
 	for _, p := range slices.Clone(slot.procs) {
 		other := p.inst.RevisionUID != slot.assignment.RevisionUID
@@ -97,16 +114,23 @@ func (s *Sim) reconcileLocked(h *simHost, slot *simSlot) {
 		case !p.running():
 			continue
 		case p.draining:
-		case other, exclusive && p.inst.RestartGeneration != slot.assignment.RestartGeneration:
+		case p.inst.ID == keep:
+			current = p
+		case other, keep != "", exclusive && p.inst.RestartGeneration != slot.assignment.RestartGeneration:
 			s.startDrainLocked(h, slot, p, drainTimeout(p.template))
 		case p.inst.RestartGeneration == slot.assignment.RestartGeneration:
 			current = p
+		case old != nil: // two earlier processes leave no room for the next
+			if old.inst.State != fleet.InstanceLive {
+				old, p = p, old
+			}
+			s.startDrainLocked(h, slot, p, drainTimeout(p.template))
 		default:
 			old = p
 		}
 		alive++
 	}
-	if exclusive && current == nil && alive > 0 {
+	if exclusive && current == nil && alive > 0 || h.awaitsPredecessor(slot) {
 		return
 	}
 	if current == nil && alive < 2 && slot.restartTimer == nil {
@@ -121,6 +145,13 @@ func (s *Sim) reconcileLocked(h *simHost, slot *simSlot) {
 		return
 	}
 	s.startDrainLocked(h, slot, old, drainTimeout(slot.assignment.Template))
+}
+
+// awaitsPredecessor reports whether a slot that slot replaces is still stopping.
+func (h *simHost) awaitsPredecessor(slot *simSlot) bool {
+	return slices.ContainsFunc(slot.assignment.Replaces, func(st service.Stop) bool {
+		return h.slots[st.Slot] != nil && h.slots[st.Slot].stopped
+	})
 }
 
 func drainTimeout(t service.Template) time.Duration {
@@ -143,6 +174,11 @@ func (s *Sim) drainSlotLocked(h *simHost, slot *simSlot) {
 	}
 	if !slices.ContainsFunc(slot.procs, (*simProc).running) {
 		delete(h.slots, slot.assignment.Slot)
+		for _, id := range slices.Sorted(maps.Keys(h.slots)) {
+			if next := h.slots[id]; next != nil && len(next.assignment.Replaces) > 0 && len(next.procs) == 0 {
+				s.reconcileLocked(h, next)
+			}
+		}
 	}
 }
 

@@ -80,3 +80,55 @@ func testStopIgnoresOtherUID(t *testing.T, f *fixture) {
 	}
 	f.awaitEmptySlot(t, a.Slot)
 }
+
+// beginRestart starts a slot, and then a replacement that runs p beside its process. It returns the second
+// assignment and the first process.
+func (f *fixture) beginRestart(t *testing.T, slot string, p Program) (service.Assignment, fleet.Instance) {
+	f.assign(t, f.assignment(Serves, slot))
+	first := f.awaitLive(t, slot)
+	a := f.assignment(p, slot)
+	a.RestartGeneration, a.MinReady = 1, time.Hour
+	f.assign(t, a)
+	f.await(t, slot, "a replacement", func(list []fleet.Instance) bool { return len(list) > 1 })
+	return a, first
+}
+
+func testRestartOvertakesUnfinishedRestart(t *testing.T, f *fixture) {
+	for i, p := range []Program{Serves, NeverListens} {
+		a, first := f.beginRestart(t, fleet.SlotID("hello-00001", i), p)
+		a.Template, a.RestartGeneration = f.Template(Serves), 2
+		f.assign(t, a)
+		f.await(t, a.Slot, "the first process beside the second replacement", func(list []fleet.Instance) bool {
+			return len(list) == 2 && !slices.ContainsFunc(list, func(i fleet.Instance) bool {
+				return i.State != fleet.InstanceLive || i.ID != first.ID && i.RestartGeneration != 2
+			})
+		})
+	}
+}
+
+func testRestartEndsWithKeptProcess(t *testing.T, f *fixture) {
+	for i, p := range []Program{Serves, NeverListens, Exits} {
+		a, first := f.beginRestart(t, fleet.SlotID("hello-00001", i), p)
+		a.KeepInstance = first.ID
+		f.assign(t, a)
+		if got := f.awaitLive(t, a.Slot); got.ID != first.ID {
+			t.Errorf("replacement %s: the slot runs %s, want %s", p, got.ID, first.ID)
+		}
+	}
+}
+
+func testSlotStartsAfterReplacedSlots(t *testing.T, f *fixture) {
+	old, next := f.assignment(Serves, "hello-00001.0"), f.assignment(Serves, "hello-00001.1")
+	f.assign(t, old)
+	f.awaitLive(t, old.Slot)
+	next.Replaces = []service.Stop{{Slot: old.Slot, Drain: time.Second}, {Slot: "hello-00001.7"}}
+	f.assign(t, next)
+	f.assign(t, old) // a late copy of the first command
+	f.await(t, next.Slot, "a live successor", func(list []fleet.Instance) bool {
+		if len(list) > 0 && slices.ContainsFunc(f.instances(old.Slot), func(i fleet.Instance) bool { return i.State.HasProcess() }) {
+			t.Fatalf("the successor %+v runs beside %+v", list, f.instances(old.Slot))
+		}
+		return len(list) == 1 && list[0].State == fleet.InstanceLive
+	})
+	f.awaitEmptySlot(t, old.Slot)
+}

@@ -175,7 +175,7 @@ func (d Desired) Scale(n int, author Author) (Desired, error) {
 // Restart returns the next generation of d, in which every instance is replaced.
 func (d Desired) Restart(author Author) Desired {
 	next := d.nextGenerationSameRollout(author)
-	next.RestartGeneration++
+	next.RestartGeneration = max(next.Generation, d.RestartGeneration+1) // never that of an aborted restart
 	return next
 }
 

@@ -206,7 +206,7 @@ func TestDesired_EditsReturnNextGeneration(t *testing.T) {
 			t.Errorf("scaled to %d", n)
 		}
 	}
-	if r := old.Restart(at); r.RestartGeneration != 1 || r.Generation != 8 {
+	if r := old.Restart(at); r.RestartGeneration != 8 || r.Generation != 8 {
 		t.Errorf("restarted as %+v", r)
 	}
 	if d := old.Delete(at); !d.Deleted || d.Generation != 8 {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
 // mustStayStopped reports whether r is forbidden to run alongside the revision that has the most
@@ -56,6 +57,77 @@ func (r Revision) ReplaceSlots(old []Slot) Revision {
 		}
 	}
 	return r
+}
+
+// ServeUntilStopped returns r with the given leaving slots still allowed to receive requests. They then
+// keep serving if the leader fails before it has stopped them.
+func (r Revision) ServeUntilStopped(leaving []Slot) Revision {
+	r.AwaitingReplacement = slices.Clone(r.AwaitingReplacement)
+	for _, s := range leaving {
+		r.AwaitingReplacement = append(r.AwaitingReplacement, s.ID)
+	}
+	return r
+}
+
+// HandoverRoute returns route with its requests queued. It also allows the revisions that have traffic
+// now, so that a gateway without a leader can use whichever side of the handover is running.
+func (s *Snapshot) HandoverRoute(route routetable.Route) routetable.Route {
+	route = WithQueueing(route)
+	for i := range route.Splits {
+		split := &route.Splits[i]
+		for _, r := range s.Revisions {
+			hasTraffic := func(p routetable.Split) bool { return p.Percent > 0 && p.Allows(r.Value.Name, r.Value.UID) }
+			if slices.ContainsFunc(s.Routes.Value.Current.Splits, hasTraffic) && !slices.Contains(split.Allowed, r.Value.Name) {
+				split.Allowed = append(slices.Clip(split.Allowed), r.Value.Name)
+				split.RevisionUIDs = append(slices.Clip(split.RevisionUIDs), r.Value.UID)
+			}
+		}
+	}
+	return route
+}
+
+// GrowBesidePredecessor is like [Revision.Grow] for a revision that takes over exclusively. It puts one
+// instance on a host of those that it replaces, unless other hosts are in better condition. That host can
+// then complete the handover without a leader.
+func (s *Snapshot) GrowBesidePredecessor(r Revision, n int, cs *ClusterState) (Revision, error) {
+	outgoing := slices.Clone(r.Leaving)
+	for _, other := range s.Revisions {
+		if other.Value.Name != r.Name {
+			outgoing = slices.Concat(outgoing, other.Value.Slots, other.Value.Leaving)
+		}
+	}
+	placed, err := r.Grow(n, cs)
+	_, hosts := countSlots(outgoing)
+	if err != nil || len(placed.Slots) == len(r.Slots) || slices.ContainsFunc(placed.Slots, func(s Slot) bool { return hosts[s.Host] > 0 }) {
+		return placed, err
+	}
+	f, last := newHostFilter(r, cs), &placed.Slots[len(placed.Slots)-1]
+	for _, old := range outgoing {
+		if h := cs.Hosts[old.Host]; h.Reachable() && f.rejection(old.Host, 0) == "" && f.penalty(old.Host) <= f.penalty(last.Host) {
+			last.Host, last.Zone = old.Host, h.Zone
+			break
+		}
+	}
+	return placed, nil
+}
+
+// HandoverSlot returns the one of r's slots whose host should run the last of r's predecessors, and replace
+// them by itself. It prefers a host on which one is live. It returns the zero Slot if no host has both.
+func (r Revision) HandoverSlot(slots []Slot, cs *ClusterState) (slot Slot) {
+	live := map[string]bool{} // by host with predecessors
+	for _, i := range r.Predecessors(cs) {
+		if cs.Hosts[i.Host].Reachable() {
+			live[i.Host] = live[i.Host] || i.State == fleet.InstanceLive
+		}
+	}
+	for _, next := range slots {
+		if isLive, found := live[next.Host]; isLive {
+			return next
+		} else if found {
+			slot = next
+		}
+	}
+	return slot
 }
 
 // CheckExclusive rejects a deploy that would stop a revision to which traffic or a tag is pinned.

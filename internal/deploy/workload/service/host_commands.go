@@ -1,6 +1,7 @@
 package service
 
 import (
+	"slices"
 	"strings"
 	"time"
 
@@ -42,6 +43,12 @@ type Assignment struct {
 	RestartGeneration int32 `json:"restartGeneration"`
 	// MinReady is how long a replacement must be live before the old process stops taking traffic.
 	MinReady time.Duration `json:"minReady"`
+	// KeepInstance ends a restart early: the host keeps the process with this ID, whatever its restart
+	// generation, and stops the slot's others. It has no effect once that process stops.
+	KeepInstance string `json:"keepInstance,omitempty"`
+	// Replaces lists slots of the same host that it must stop. It starts this slot once their processes
+	// have exited, without a further command.
+	Replaces []Stop `json:"replaces,omitempty"`
 	// Sleep makes the slot dormant while it is asleep. The host keeps the highest value.
 	Sleep fleet.SleepGeneration `json:"sleep,omitempty"`
 	// ProbeHostNames lists the host names that probes may send, in order of preference.
@@ -50,6 +57,11 @@ type Assignment struct {
 	Token string `json:"token,omitempty"`
 	// Tasks is set if the slot is a worker of a job's run, which Service and Revision then name.
 	Tasks TaskSource `json:"tasks,omitzero"`
+}
+
+// Supersedes reports whether a replaces the slot of other, which must then never start again.
+func (a Assignment) Supersedes(other Assignment) bool {
+	return slices.ContainsFunc(a.Replaces, func(s Stop) bool { return s.Slot == other.Slot && s.RevisionUID == other.RevisionUID })
 }
 
 // RunsTasks reports whether the slot runs the tasks of a job, rather than keeping one process running.

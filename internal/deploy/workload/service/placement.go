@@ -81,7 +81,9 @@ func (r Revision) evict(slots []Slot) Revision {
 
 // RemoveLeaving returns r with slots removed from Leaving, its list of instances awaiting a stop.
 func (r Revision) RemoveLeaving(slots []Slot) Revision {
-	r.Leaving = SlotsExcept(r.Leaving, slots)
+	if r.Leaving = SlotsExcept(r.Leaving, slots); len(r.Leaving) == 0 {
+		r.AwaitingReplacement = nil
+	}
 	return r
 }
 

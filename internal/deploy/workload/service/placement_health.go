@@ -32,8 +32,14 @@ func (r Revision) slotDown(s Slot, cs *ClusterState) bool {
 	return cs != nil && cs.Hosts[s.Host].Reachable() && !slices.ContainsFunc(r.Processes(s.ID, cs), isLive)
 }
 
+// isSilent reports whether the leader has lost contact with the host, and no gateway is connected to it.
+func (cs *ClusterState) isSilent(host string) bool {
+	h, known := cs.Hosts[host]
+	return known && !h.Reachable() && cs.ReachableOnlyVia(host) == ""
+}
+
 // ShrinkUnhealthyFirst marks instances to be stopped until n remain. It starts with those that are not
-// live or were taken out of rotation, newest first, and continues with those in evacuated zones. A
+// live, reachable or in rotation, newest first, and continues with those in evacuated zones. A
 // healthy instance in such a zone outlasts an unhealthy one elsewhere, because it can still serve.
 // [Revision.Shrink] chooses the rest.
 func (r Revision) ShrinkUnhealthyFirst(n int, cs *ClusterState) Revision {
@@ -41,7 +47,7 @@ func (r Revision) ShrinkUnhealthyFirst(n int, cs *ClusterState) Revision {
 		return r.Shrink(n)
 	}
 	limits := cs.ZoneLimits
-	unhealthy := filter(r.Slots, func(s Slot) bool { return r.slotDown(s, cs) || r.slotEjected(s, cs) })
+	unhealthy := filter(r.Slots, func(s Slot) bool { return r.slotDown(s, cs) || r.slotEjected(s, cs) || cs.isSilent(s.Host) })
 	slices.Reverse(unhealthy)
 	slices.SortStableFunc(unhealthy, func(a, b Slot) int { return limits.withheld(b.Zone) - limits.withheld(a.Zone) })
 	unhealthy = unhealthy[:min(len(unhealthy), len(r.Slots)-n)]

@@ -21,6 +21,7 @@ const (
 	WorkCollect          = "collect"        // stop unused instances and retire unused revisions
 	WorkRepairRoutes     = "repair-routes"  // republish the last successfully applied routes
 	WorkRepairSlots      = "repair-slots"   // reassign slots that are missing on their hosts
+	WorkEndRestart       = "end-restart"    // stop the extra processes of an interrupted restart
 	WorkReplaceLost      = "replace-lost"   // replace some of the instances on lost hosts
 	WorkMarkApplied      = "observe"        // mark the desired state as applied
 	WorkTrimHistory      = "trim"           // delete history beyond the retention limits
@@ -98,7 +99,7 @@ func (p planner) nextWork() Work {
 	needs := ""
 	for _, next := range []func() Work{
 		p.planLostExclusive, p.planRollout, p.planDeployAfterCleanup, p.planTrafficChange, p.planScaleIfPossible, p.planReplaceLost, p.planRestart, p.planMarkApplied,
-		p.planRepairRoutes, p.planRejectedRoute, p.planExpireWarm, p.planRepairSlots, p.planExitEvents, p.planMoveWarm, p.planRevisionCleanup, p.planStopStrays, p.planReleaseHostNames, p.planHistoryCleanup,
+		p.planRepairRoutes, p.planRejectedRoute, p.planExpireWarm, p.planRepairSlots, p.planEndRestart, p.planExitEvents, p.planMoveWarm, p.planRevisionCleanup, p.planStopStrays, p.planReleaseHostNames, p.planHistoryCleanup,
 	} {
 		work := next()
 		needs = cmp.Or(work.NeedsOperator, needs)

@@ -66,7 +66,7 @@ type Desired struct {
 	// gradual rollout an operator aborted.
 	Promotion      Promotion `json:"promotion,omitzero"`
 	AbortedRollout string    `json:"abortedRollout,omitempty"`
-	// RestartGeneration is a separate counter. Incrementing it restarts every instance.
+	// RestartGeneration identifies the last restart. Raising it restarts every instance.
 	RestartGeneration int32 `json:"restartGeneration,omitempty"`
 	// Force is changed to create a new revision from an unchanged template.
 	Force string `json:"force,omitempty"`
@@ -183,9 +183,7 @@ type Routes struct {
 }
 
 // Queueing reports whether the route makes gateways queue requests instead of forwarding them.
-func (r Routes) Queueing() bool {
-	return slices.ContainsFunc(r.Current.Splits, func(p routetable.Split) bool { return p.Hold })
-}
+func (r Routes) Queueing() bool { return r.Current.Held() }
 
 // PublishedRoute is a route and the sequence number of the store commit that published it.
 type PublishedRoute struct {

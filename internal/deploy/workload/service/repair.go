@@ -232,6 +232,39 @@ func (r Revision) MissingSlots(cs *ClusterState) []Slot {
 	})
 }
 
+// planEndRestart plans to stop the extra processes that an aborted or superseded restart left behind.
+func (p planner) planEndRestart() Work {
+	if slices.ContainsFunc(p.snapshot.Sagas, func(d Doc[saga.Record]) bool { return d.Value.Kind == WorkRestart && d.Value.Open() }) {
+		return Work{}
+	}
+	for _, r := range p.snapshot.Revisions {
+		for _, slot := range r.Value.Slots {
+			if _, _, ok := r.Value.RestartingProcesses(slot, p.cluster); ok {
+				return Work{Kind: WorkEndRestart, Revision: r.Value.Name, Reason: "the restart of " + slot.ID + " was interrupted"}
+			}
+		}
+	}
+	return Work{}
+}
+
+// RestartingProcesses returns a slot's running process and its replacement, which may have exited and be
+// waiting to start again. ok is false unless the slot has both, and its host is reachable.
+func (r Revision) RestartingProcesses(slot Slot, cs *ClusterState) (old, next fleet.Instance, ok bool) {
+	all := r.Processes(slot.ID, cs)
+	if len(all) < 2 || !cs.Hosts[slot.Host].Reachable() {
+		return old, next, false
+	}
+	all = filter(all, func(i fleet.Instance) bool { return i.Host == slot.Host && i.State != fleet.InstanceDraining })
+	for _, old := range all {
+		for _, next := range all {
+			if old.State.HasProcess() && old.RestartGeneration < next.RestartGeneration {
+				return old, next, true
+			}
+		}
+	}
+	return old, next, false
+}
+
 // planDeployAfterCleanup plans a deploy, but runs overdue cleanup first, so that frequent deploys
 // cannot accumulate unused revisions and history without bound.
 func (p planner) planDeployAfterCleanup() Work {
