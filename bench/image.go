@@ -52,7 +52,7 @@ func benchImage(ctx context.Context, b *bench) (*section, error) {
 		}
 	}
 	t, err := compareTimings(b.runs, []timing{
-		{"cached image, host network", maxImageOverhead, deploy("shared", "--image", image)},
+		{"cached image, assigned port", maxImageOverhead, deploy("shared", "--image", image)},
 		{
 			"cached image, fixed container port", maxImageOverhead,
 			deploy("private", "--image", image, "--port", "8080", "--env", "LISTEN_IP=0.0.0.0"),

@@ -20,13 +20,13 @@ type soakVariant struct {
 	processes int // per instance: the shim, testapp and any network helpers
 }
 
-// newVariants returns a container on the host's network, a process, and a container on a fixed port.
+// newVariants returns a container on an assigned port, a process, and a container on a fixed port.
 func (s *soak) newVariants() []soakVariant {
 	config := imagetest.Config{Entrypoint: []string{"/testapp"}, Env: []string{"LEDGER_URL=" + s.serveLedger()}}
 	image := imagetest.Image(s.t, config, imagetest.Program(s.t, testapp, "/testapp"))
 	ref := imagetest.StartRegistry(s.t).Push(s.t, "testapp:1", image).Image
 	return []soakVariant{
-		{args: []string{"--image", ref, "--port", "0"}, processes: 2},
+		{args: []string{"--image", ref, "--port", "0"}, processes: 4},
 		{args: []string{"--image", "", "--", testapp}, processes: 2},
 		{args: []string{"--image", ref, "--port", "8080"}, processes: 4},
 	}

@@ -11,6 +11,7 @@ description: |-
   Fairlead deploys services and routes clients to their healthy instances.
 umask: 0o022
 recommends: [ca-certificates]
+# Every container needs both.
 suggests: [runc, slirp4netns]
 # An older systemd ignores RestartKillSignal, so a restart would stop the instances.
 overrides:

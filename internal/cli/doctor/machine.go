@@ -25,6 +25,7 @@ const (
 type machine struct {
 	roles      []string // subdirectories, such as "host/a"
 	identities []localIdentity
+	hostDir    string // the state directory of a host, if there is one
 }
 
 type localIdentity struct {
@@ -43,6 +44,9 @@ func inspectMachine(dataDirs ...string) (m machine) {
 		}
 		for _, role := range dataformat.RoleDirs(dir) {
 			c, err := identity.ReadKeystore(filepath.Join(dir, role))
+			if strings.HasPrefix(role+"/", "host/") {
+				m.hostDir = filepath.Join(dir, role)
+			}
 			m.roles, m.identities = append(m.roles, role), append(m.identities, localIdentity{role, c, err})
 		}
 	}

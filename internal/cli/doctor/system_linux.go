@@ -120,6 +120,11 @@ func checkSystem(ctx context.Context, r *report, m machine) {
 	if ids.SingleID() {
 		idsErr = errors.New("containers can run only as user 0, because subordinate IDs are unavailable")
 	}
+	namespacesErr := ids.Check(ctx)
+	var mountErr error
+	if namespacesErr == nil && unix.Access(m.hostDir, unix.W_OK) == nil {
+		mountErr = container.CheckMounts(ctx, ids, m.hostDir)
+	}
 	before := len(*r)
 	for _, p := range []struct {
 		err          error
@@ -127,9 +132,10 @@ func checkSystem(ctx context.Context, r *report, m machine) {
 	}{
 		{cgroupErr, "CgroupsUnavailable", "Resource limits are not enforced. Run the host as root, or in a systemd unit with Delegate=yes."},
 		{container.CheckRuntime(), "ContainerRuntimeMissing", "To run images, install the packages runc and util-linux."},
-		{ids.Check(ctx), "NamespacesUnavailable", "To run images, allow unprivileged user namespaces (sysctl user.max_user_namespaces), or run the host as root."},
+		{namespacesErr, "NamespacesUnavailable", "To run images, allow user namespaces (sysctl user.max_user_namespaces). Root also needs CAP_SYS_ADMIN."},
+		{mountErr, "ImageMountsUnavailable", "To run images, upgrade the kernel or move the data directory."},
 		{idsErr, "SubordinateIDsMissing", "Install newuidmap (package uidmap), and add this user to /etc/subuid and /etc/subgid."},
-		{container.CheckPrivateNetwork(), "ContainerNetworkUnavailable", "To run images that listen on a fixed port, install slirp4netns and allow access to /dev/net/tun."},
+		{container.CheckNetwork(), "ContainerNetworkUnavailable", "To run images, install slirp4netns and allow access to /dev/net/tun."},
 	} {
 		if p.err != nil {
 			r.warn("runtime", p.reason, p.err.Error(), p.hint)

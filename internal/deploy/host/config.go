@@ -14,6 +14,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/certs"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/container"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/ports"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
@@ -112,6 +113,10 @@ func (c Config) withDefaults() (Config, error) {
 	}
 	if c.UIDFirst != 0 && os.Geteuid() != 0 {
 		return c, errcode.New(errcode.Invalid, "run as root, or omit --isolate", "cannot run services as separate users without root")
+	}
+	if c.UIDFirst <= userns.LastBlockID && c.UIDLast >= userns.FirstBlockID {
+		return c, errcode.New(errcode.Invalid, "choose another --uid-range",
+			"user IDs %d-%d are reserved for containers", userns.FirstBlockID, userns.LastBlockID)
 	}
 	var err error
 	if c.Dir, err = filepath.Abs(c.Dir); err != nil {

@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/container"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/container/imagecache"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/container/userns"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/users"
 )
 
 // containerIdentityDir is where a container finds its service's certificate.
@@ -24,11 +25,26 @@ func (h *Host) newContainerDriver() (*container.Driver, error) {
 			return digestsOf(templates)
 		},
 	})
-	d := &container.Driver{Images: images, IDs: ids, PullSecret: h.control.pullCredentials, Volumes: h.cfg.Volumes}
+	d := &container.Driver{
+		Images: images, IDs: ids, BlockDir: h.dir.Path(dirImages, "users"), PullSecret: h.control.pullCredentials, Volumes: h.cfg.Volumes,
+	}
 	if h.cfg.Metrics == nil {
 		return d, nil
 	}
 	return d, images.Register(prometheus.WrapRegistererWith(prometheus.Labels{"host": h.cfg.Name}, h.cfg.Metrics))
+}
+
+// releaseContainerIDs frees the user IDs of workloads that have left the host. Call it after adoption,
+// and before any instance starts.
+func (h *Host) releaseContainerIDs() {
+	services, _ := h.supervisor.resourcesInUse()
+	err := users.Allocator{Dir: h.launcher.containers.BlockDir}.Release(func(name string) bool {
+		_, used := services[name]
+		return used
+	})
+	if err != nil {
+		h.log.Warn("cannot release the user IDs of former containers", "error", err)
+	}
 }
 
 // identityDir returns the path at which the instance sees its service's certificate.

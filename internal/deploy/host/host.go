@@ -161,6 +161,7 @@ func (h *Host) Run(ctx context.Context) error {
 	if err := h.supervisor.adoptInstances(h.corruptSlots); err != nil {
 		return err
 	}
+	h.releaseContainerIDs()
 	h.credits.Start()
 	h.supervisor.startSupervising()
 	h.workers.Go(h.control.run)

@@ -33,7 +33,7 @@ func newSandbox(cfg Config, usersDir string) *sandbox {
 	s := &sandbox{
 		memoryBytes:    cmp.Or(cfg.MemoryBytes, physicalMemory()),
 		volumes:        slices.Sorted(maps.Keys(cfg.Volumes)),
-		runsContainers: container.CheckRuntime() == nil,
+		runsContainers: cmp.Or(container.CheckRuntime(), container.CheckNetwork()) == nil,
 		oomKills: prometheus.NewCounter(prometheus.CounterOpts{
 			Name:        "fairlead_host_oom_kills_total",
 			Help:        "Instances that were killed for exceeding their memory limit.",

@@ -40,8 +40,8 @@ func runcCommand(ref driver.Ref, args ...string) []string {
 	return append([]string{toolPath("runc"), "--root", bundlePath(ref.StateDir, dirRunc)}, args...)
 }
 
-// nsenterCommand returns a prefix that runs a command as root in the user namespace of process pid.
-// args can select further namespaces.
+// nsenterCommand returns a prefix that runs a command with root's privileges over the namespaces of
+// process pid. args select those to enter.
 func nsenterCommand(ids userns.Mapping, pid string, args ...string) []string {
 	if ids.Rootless {
 		args = append(args, "--user", "--preserve-credentials")
@@ -64,16 +64,15 @@ func startSteps(spec driver.Spec, b bundle) ([]shim.Step, error) {
 	steps := []shim.Step{
 		{Command: creator, Role: shim.Main, PIDFile: bundlePath(spec.StateDir, filePID), StopSignal: b.StopSignal, Init: true},
 	}
-	if b.Network.private() {
-		outbound := hostCommand(spec.Ref, toolPath("slirp4netns"), "--configure", "--cidr", privateSubnet,
-			"--mtu=65520", "--enable-sandbox", "--enable-seccomp", "--ready-fd=3", shim.MainPID, "eth0")
+	log := bundlePath(spec.StateDir, fileNetworkLog)
+	outbound := hostCommand(spec.Ref, toolPath("slirp4netns"), "--configure", "--cidr", privateSubnet,
+		"--mtu=65520", "--enable-sandbox", "--enable-seccomp", "--ready-fd=3", shim.MainPID, "eth0")
+	steps = append(steps, shim.Step{Command: outbound, Role: shim.Helper, AwaitReady: true, OutputPath: log})
+	if b.Network.Port != 0 {
 		inbound := hostCommand(spec.Ref, portforward.Args(
 			spec.Addr.String(), b.Network.address().String(), nsenterCommand(b.IDs, shim.MainPID, "--net"))...)
 		inbound.Path = shim.ThisProgram
-		log := bundlePath(spec.StateDir, fileNetworkLog)
-		steps = append(steps,
-			shim.Step{Command: outbound, Role: shim.Helper, AwaitReady: true, OutputPath: log},
-			shim.Step{Command: inbound, Role: shim.Helper, AwaitReady: true, OutputPath: log})
+		steps = append(steps, shim.Step{Command: inbound, Role: shim.Helper, AwaitReady: true, OutputPath: log})
 	}
 	start := hostCommand(spec.Ref, runcCommand(spec.Ref, "start", b.ID)...)
 	return append(steps, shim.Step{Command: start, Role: shim.Setup}), err

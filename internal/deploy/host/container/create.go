@@ -48,6 +48,9 @@ type bundle struct {
 	Network      network
 	StopSignal   syscall.Signal
 	IDs          userns.Mapping
+	Block        userns.Block
+
+	shifter *userns.Shifter // set by mountRoot if Block is not zero
 }
 
 var create = userns.Func[bundle, struct{}]{
@@ -84,14 +87,18 @@ func runCreator() int {
 // create mounts the image and creates the container, which then waits for `runc start`. The mounts
 // disappear with the container, because they exist only in its namespace.
 func (b *bundle) create() error {
-	if err := cmp.Or(mountRoot(b.Layers, b.IDs), b.restoreImplicitDirs(), b.writeFiles()); err != nil {
+	if err := b.mountRoot(); err != nil {
+		return err
+	}
+	if err := cmp.Or(b.restoreImplicitDirs(), b.writeFiles()); err != nil {
 		return err
 	}
 	if err := cmp.Or(checkAccountFiles(), b.setUser(), findProgram(b.Spec.Process, b.Volumes), b.setSeccomp()); err != nil {
 		return err
 	}
+	owner := fileOwnerIDs{b.Block, b.Spec.Process.User}
 	for _, m := range b.Mounts {
-		if err := grantFiles(m.Source, b.Spec.Process.User); err != nil {
+		if err := grantFiles(m.Source, owner); err != nil {
 			return err
 		}
 	}
@@ -100,7 +107,7 @@ func (b *bundle) create() error {
 	}
 	forExec := *b.Spec.Process
 	forExec.Args, forExec.Env = nil, nil
-	if err := writeJSON(fileProcess, forExec); err != nil {
+	if err := cmp.Or(writeJSON(fileProcess, forExec), writeJSON(fileOwner, owner), b.exposeRoot()); err != nil {
 		return err
 	}
 	return b.runcCreate()
@@ -109,10 +116,10 @@ func (b *bundle) create() error {
 func (b *bundle) writeFiles() error {
 	var errs []error
 	for name, content := range b.Network.files(b.Spec.Hostname) {
-		errs = append(errs, os.WriteFile(name, []byte(content), 0o644))
+		errs = append(errs, os.WriteFile(name, []byte(content), 0o644), b.Block.Chown(name, 0, 0))
 	}
 	for i := range b.EmptyDirs {
-		errs = append(errs, fsutil.MkdirExact(emptyDirName(i), 0o777))
+		errs = append(errs, fsutil.MkdirExact(emptyDirName(i), 0o777), b.Block.Chown(emptyDirName(i), 0, 0), b.keepNoExec(emptyDirName(i)))
 	}
 	return cmp.Or(errs...)
 }
@@ -124,6 +131,9 @@ func (b *bundle) setUser() error {
 		return err
 	case b.RunAsNonRoot && u.UID == 0:
 		return errcode.New(errcode.Invalid, "", "runAsNonRoot is set, but the container would run as root; set a user")
+	case !b.IDs.Rootless && !b.IDs.Contains(int(u.UID), int(u.GID)):
+		return errcode.New(errcode.Invalid, "", "cannot run as user %d:%d; set a user whose IDs are below %d",
+			u.UID, u.GID, userns.BlockSize)
 	case !b.IDs.SingleID():
 		if !b.IDs.Contains(int(u.UID), int(u.GID)) {
 			return errcode.New(errcode.Invalid, "", "user %d:%d is beyond the host's subordinate IDs; "+

@@ -24,6 +24,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/shim"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/users"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -40,6 +41,7 @@ const (
 	fileHosts      = "hosts"
 	filePID        = "pid"
 	fileProcess    = "process.json" // the main process's settings, without arguments and environment
+	fileOwner      = "owner.json"   // see fileOwnerIDs
 	fileResolvConf = "resolv.conf"
 	fileNetworkLog = "network.log"
 )
@@ -55,6 +57,8 @@ type Driver struct {
 	Images *imagecache.Cache
 	// IDs must be the mapping with which the images were unpacked.
 	IDs userns.Mapping
+	// BlockDir records the [userns.Block] of each workload. A rootless host does not use it.
+	BlockDir string
 	// PullSecret returns the Docker config.json file that the named secret holds.
 	PullSecret func(ctx context.Context, name string) ([]byte, error)
 	// Volumes is the result of [ResolveVolumes].
@@ -76,19 +80,15 @@ func (d *Driver) Prepare(ctx context.Context, t service.Template) error {
 }
 
 func (d *Driver) prepare(ctx context.Context, t service.Template) (imagecache.Image, error) {
-	if err := CheckRuntime(); err != nil {
+	if err := cmp.Or(CheckRuntime(), CheckNetwork()); err != nil {
 		return imagecache.Image{}, err
 	}
-	img, err := d.Images.Get(ctx, t.Container, func(ctx context.Context) (image.Credentials, error) {
+	return d.Images.Get(ctx, t.Container, func(ctx context.Context) (image.Credentials, error) {
 		if t.Container.PullSecret == "" {
 			return nil, nil
 		}
 		return d.PullSecret(ctx, t.Container.PullSecret)
 	})
-	if err != nil || !t.HasPort() {
-		return img, err
-	}
-	return img, chooseNetwork(t.Container, img.Config).check()
 }
 
 // Start implements [driver.Driver]. It ignores spec.User, and makes the container's user the owner of
@@ -117,13 +117,14 @@ func (d *Driver) Start(ctx context.Context, spec driver.Spec) (driver.Instance, 
 
 func (d *Driver) newBundle(spec driver.Spec, img imagecache.Image) (bundle, error) {
 	c := spec.Template.Container
-	var net network
-	if spec.Addr.Port() != 0 {
-		net = chooseNetwork(c, img.Config)
+	net := chooseNetwork(c, img.Config, spec.Addr)
+	block, err := d.blockOf(spec.Workload)
+	if err != nil {
+		return bundle{}, err
 	}
 	main, err := newProcess(spec, img.Config, net)
 	return bundle{
-		ID: runtimeID(spec.Ref), Runc: runcCommand(spec.Ref), IDs: d.IDs, Network: net,
+		ID: runtimeID(spec.Ref), Runc: runcCommand(spec.Ref), IDs: d.IDs, Block: block, Network: net,
 		Layers: img.Layers, ImplicitDirs: img.ImplicitDirs,
 		EmptyDirs: len(c.EmptyDirs), Mounts: spec.Mounts,
 		Volumes: c.Volumes, VolumeDirs: d.Volumes,
@@ -132,10 +133,26 @@ func (d *Driver) newBundle(spec driver.Spec, img imagecache.Image) (bundle, erro
 		Spec: specs.Spec{
 			Version: specs.Version, Hostname: hostname(spec.ID), Process: main,
 			Root:   &specs.Root{Path: dirRoot, Readonly: c.ReadOnlyRoot},
-			Mounts: mounts(spec, !d.IDs.Rootless || net.private()),
-			Linux:  linuxSettings(spec, net),
+			Mounts: mounts(spec),
+			Linux:  linuxSettings(spec, block),
 		},
 	}, err
+}
+
+// blockOf returns the IDs that a workload's containers have on the host.
+func (d *Driver) blockOf(workload string) (userns.Block, error) {
+	if d.IDs.Rootless {
+		return 0, nil
+	}
+	first, last, err := userns.BlockRange()
+	if err != nil {
+		return 0, err
+	}
+	id, err := users.Allocator{Dir: d.BlockDir, First: first, Last: last, Size: userns.BlockSize}.FirstID(workload)
+	if errors.Is(err, errcode.Exhausted) {
+		err = fmt.Errorf("%w; restart the host to release those of former workloads", err)
+	}
+	return userns.Block(id), err
 }
 
 // startError returns the cause of a failed start. The shim knows only which step failed.

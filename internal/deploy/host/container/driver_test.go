@@ -8,7 +8,10 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"log/slog"
+	"net/http"
+	"net/http/httptest"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -42,7 +45,7 @@ func newDriver(t *testing.T, img imagetest.Manifest) (*Driver, service.Template)
 	dir, registry := t.TempDir(), imagetest.StartRegistry(t)
 	defer registry.Stop()
 	t.Cleanup(func() { must(t, userns.RemoveAll(dir)) })
-	d := &Driver{IDs: userns.Detect(), Images: imagecache.Open(t.Context(), imagecache.Config{
+	d := &Driver{IDs: userns.Detect(), BlockDir: dir + "/users", Images: imagecache.Open(t.Context(), imagecache.Config{
 		Dir: dir, IDs: userns.Detect(), InUse: func() map[string]bool { return nil }, Log: slog.New(slog.DiscardHandler),
 	})}
 	tmpl := service.Template{Container: registry.Push(t, "app:1", img), GracePeriod: time.Minute}
@@ -73,7 +76,7 @@ func newContainerIn(t *testing.T, stateDir string, d *Driver, tmpl service.Templ
 		must(t, cmp.Or(err, d.Cleanup(ref)))
 	})
 	return &testContainer{t: t, d: d, spec: driver.Spec{
-		Ref: ref, LogPath: filepath.Join(ref.StateDir, "log"), MaxLogSize: 1 << 20,
+		Ref: ref, Workload: "app", LogPath: filepath.Join(ref.StateDir, "log"), MaxLogSize: 1 << 20,
 		Env: map[string]string{driver.EnvInstance: ref.ID, "PORT": strconv.Itoa(int(ref.Addr.Port()))},
 	}}
 }
@@ -177,6 +180,34 @@ func TestDriver_Settings(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestDriver_PassesItsOwnChecks(t *testing.T) {
+	dir := t.TempDir()
+	must(t, cmp.Or(userns.Detect().Check(t.Context()), CheckMounts(t.Context(), userns.Detect(), dir), os.Remove(dir)))
+}
+
+func TestDriver_HasOwnNamespaces(t *testing.T) {
+	d, tmpl := newDriver(t, imagetest.Image(t, imagetest.Config{}, imagetest.Busybox(t)))
+	server := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	defer server.Close()
+	loopbackOnly := newContainer(t, d, tmpl, "httpd", "-f", "-p", "127.0.0.1:$(PORT)")
+	portless := newContainer(t, d, tmpl, "sleep", "700")
+	portless.spec.Addr = netip.AddrPortFrom(portless.spec.Addr.Addr(), 0)
+	seen := map[string]bool{}
+	for _, pid := range []int{os.Getpid(), loopbackOnly.start().PID(), portless.start().PID()} {
+		for _, kind := range []string{"user", "net"} {
+			id, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/%s", pid, kind))
+			if must(t, err); seen[id] {
+				t.Errorf("namespace %s is shared", id)
+			}
+			seen[id] = true
+		}
+	}
+	loopbackOnly.await(loopbackOnly.listening)
+	toHost := strings.NewReplacer("127.0.0.1", hostAlias)
+	portless.check("wget -O- "+toHost.Replace(server.URL), "! wget -O- "+server.URL,
+		"wget -O- http://"+toHost.Replace(loopbackOnly.spec.Addr.String())+"/etc/passwd")
 }
 
 func TestDriver_StopSignal(t *testing.T) {

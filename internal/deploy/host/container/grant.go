@@ -13,14 +13,20 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
+// fileOwnerIDs identifies the user that a container runs as.
+type fileOwnerIDs struct {
+	Block userns.Block
+	User  specs.User
+}
+
 type grantRequest struct {
-	Path string
-	User specs.User
+	Path  string
+	Owner fileOwnerIDs
 }
 
 var grant = userns.Func[grantRequest, struct{}]{
 	Name: "fairlead-container-grant",
-	Body: func(r grantRequest, _ io.Reader) (struct{}, error) { return struct{}{}, grantFiles(r.Path, r.User) },
+	Body: func(r grantRequest, _ io.Reader) (struct{}, error) { return struct{}{}, grantFiles(r.Path, r.Owner) },
 }
 
 func init() { grant.Serve() }
@@ -29,17 +35,17 @@ func init() { grant.Serve() }
 // replaced under source, which must be the source of one of its mounts. It does nothing if the
 // instance is not a container.
 func (d *Driver) RefreshMount(ctx context.Context, stateDir, source string) error {
-	var p specs.Process
-	if err := readJSON(bundlePath(stateDir, fileProcess), &p); err != nil || p.User.UID == 0 {
+	var owner fileOwnerIDs
+	if err := readJSON(bundlePath(stateDir, fileOwner), &owner); err != nil || owner.Block == 0 && owner.User.UID == 0 {
 		return fsutil.IgnoreNotExist(err)
 	}
-	_, err := grant.Call(ctx, d.IDs, grantRequest{source, p.User}, userns.Stdio{})
+	_, err := grant.Call(ctx, d.IDs, grantRequest{source, owner}, userns.Stdio{})
 	return err
 }
 
-// grantFiles makes user the owner of the files under root. The host keeps the directories, so that it
+// grantFiles gives the files under root to owner. The host keeps the directories, so that it
 // can still replace and delete the files.
-func grantFiles(root string, user specs.User) error {
+func grantFiles(root string, owner fileOwnerIDs) error {
 	return filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
@@ -47,6 +53,6 @@ func grantFiles(root string, user specs.User) error {
 		case entry.IsDir():
 			return os.Chmod(path, 0o755)
 		}
-		return os.Lchown(path, int(user.UID), int(user.GID))
+		return owner.Block.Chown(path, owner.User.UID, owner.User.GID)
 	})
 }

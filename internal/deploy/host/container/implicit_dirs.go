@@ -15,13 +15,14 @@ import (
 // restoreImplicitDirs gives each directory that a layer only implies the owner and mode that it has
 // in the layers below. This cannot be done while unpacking, because images share layers.
 func (b *bundle) restoreImplicitDirs() error {
+	first := uint32(b.Block)
 	for _, dir := range slices.Concat(b.ImplicitDirs...) {
 		got, want := statDir(dirRoot, dir), b.declaredDir(dir)
-		if got == nil || want == nil || got.Mode == want.Mode && got.Uid == want.Uid && got.Gid == want.Gid {
+		if got == nil || want == nil || got.Mode == want.Mode && got.Uid-first == want.Uid && got.Gid-first == want.Gid {
 			continue
 		}
 		target := filepath.Join(dirRoot, dir)
-		err := cmp.Or(os.Chown(target, int(want.Uid), int(want.Gid)), syscall.Chmod(target, want.Mode&^syscall.S_IFMT))
+		err := cmp.Or(b.Block.Chown(target, want.Uid, want.Gid), syscall.Chmod(target, want.Mode&^syscall.S_IFMT))
 		if err != nil {
 			return fmt.Errorf("cannot set the owner and mode of %s: %w", dir, err)
 		}

@@ -61,10 +61,7 @@ func (inst *instance) Wait(ctx context.Context) (driver.Exit, error) {
 
 // CheckListening checks the container's own socket, and never the port forwarder's.
 func (inst *instance) CheckListening(diagnose bool) driver.SocketState {
-	addr := inst.ref.Addr
-	if inst.bundle.Network.private() {
-		addr = inst.bundle.Network.address()
-	}
+	addr := inst.bundle.Network.address()
 	state := inst.CheckSocket(addr, diagnose)
 	if !state.Listening && inst.bundle.IDs.Rootless && inst.HasHiddenSocket(addr) {
 		return driver.SocketState{Listening: true}
@@ -76,9 +73,9 @@ func (inst *instance) CheckListening(diagnose bool) driver.SocketState {
 	switch network := inst.bundle.Network; {
 	case state.OtherListener.IsValid():
 		state.Detail = wrongPortMessage(state.OtherListener, int(addr.Port()))
-	case network.private() && diagnose:
+	case diagnose:
 		state.Detail = cmp.Or(network.diagnose(inst.NamespaceListeners()), state.Detail)
-	case network.private() && !state.Unknown:
+	case !state.Unknown:
 		state.Detail = "" // the caller keeps the last diagnosis
 	}
 	return state

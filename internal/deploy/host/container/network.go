@@ -26,39 +26,49 @@ const (
 // hostAlias is the name under which a container reaches the host's loopback address.
 const hostAlias = "host.containers.internal"
 
-// network is how a container is connected.
+// network describes a container's network, which it shares with no other.
 type network struct {
-	// Port is the container's port in its private network, or zero if it shares the host's network.
+	// Port is the port to which the host forwards connections, or zero if the container serves nothing.
 	Port int
+	// Loopback means that connections are forwarded to the container's loopback address.
+	Loopback bool
 }
 
-// chooseNetwork gives a container a private network if its port is declared, or is the only TCP port
-// that the image exposes.
-func chooseNetwork(c service.Container, config v1.Config) network {
+// chooseNetwork returns the network of a container that clients reach at addr. Its port is the declared
+// one, or else the only TCP port that the image exposes. Failing both, the program can listen on addr
+// itself, as a process does.
+func chooseNetwork(c service.Container, config v1.Config, addr netip.AddrPort) network {
 	var exposed []int
 	for entry := range config.ExposedPorts {
-		if port, err := strconv.ParseUint(strings.TrimSuffix(entry, "/tcp"), 10, 16); err == nil {
+		if port, err := strconv.ParseUint(strings.TrimSuffix(entry, "/tcp"), 10, 16); err == nil && port != 0 {
 			exposed = append(exposed, int(port))
 		}
 	}
-	if c.Port == 0 && len(exposed) == 1 {
+	switch {
+	case addr.Port() == 0:
+		return network{}
+	case c.Port != 0:
+		return network{Port: c.Port}
+	case len(exposed) == 1:
 		return network{Port: exposed[0]}
 	}
-	return network{Port: c.Port}
+	return network{Port: int(addr.Port()), Loopback: addr.Addr().IsLoopback()}
 }
 
-func (n network) private() bool { return n.Port != 0 }
-
-// address returns the address to which connections are forwarded in a private network.
+// address returns the address to which connections are forwarded.
 func (n network) address() netip.AddrPort {
-	return netip.AddrPortFrom(netip.MustParseAddr(containerIP), uint16(n.Port))
+	ip := containerIP
+	if n.Loopback {
+		ip = "127.0.0.1"
+	}
+	return netip.AddrPortFrom(netip.MustParseAddr(ip), uint16(n.Port))
 }
 
-// diagnose explains why the listeners in a private network are unreachable, or returns "".
+// diagnose explains why the container's listeners are unreachable, or returns "".
 func (n network) diagnose(listeners []netip.AddrPort) string {
 	i := slices.IndexFunc(listeners, func(a netip.AddrPort) bool { return int(a.Port()) == n.Port })
 	switch {
-	case i >= 0 && listeners[i].Addr().IsLoopback():
+	case i >= 0 && !n.Loopback && listeners[i].Addr().IsLoopback():
 		return fmt.Sprintf("listens on %s only; bind to 0.0.0.0", listeners[i])
 	case i < 0 && len(listeners) > 0:
 		return wrongPortMessage(listeners[0], n.Port)
@@ -70,19 +80,11 @@ func wrongPortMessage(listener netip.AddrPort, want int) string {
 	return fmt.Sprintf("listens on %s, not on port %d; deploy with --port %d", listener, want, listener.Port())
 }
 
-// check returns an error if this host cannot provide the network.
-func (n network) check() error {
-	if !n.private() {
-		return nil
-	}
-	return CheckPrivateNetwork()
-}
-
-// CheckPrivateNetwork returns [errcode.Invalid] if this host cannot run containers with a fixed port.
-func CheckPrivateNetwork() error {
+// CheckNetwork returns [errcode.Invalid] if this host cannot give containers their networks.
+func CheckNetwork() error {
 	tun, err := os.OpenFile("/dev/net/tun", os.O_RDWR, 0)
 	if err != nil {
-		return errcode.New(errcode.Invalid, "", "cannot create a network for a container with a fixed port: %w; "+
+		return errcode.New(errcode.Invalid, "", "cannot create a network for a container: %w; "+
 			"give the host's user access to that device", err)
 	}
 	tun.Close()
@@ -91,10 +93,9 @@ func CheckPrivateNetwork() error {
 
 // rewriteEnv adapts the variables that the host sets to the container's view of the network.
 func (n network) rewriteEnv(env map[string]string) {
-	if !n.private() {
-		return
+	if n.Port != 0 {
+		env["PORT"] = strconv.Itoa(n.Port)
 	}
-	env["PORT"] = strconv.Itoa(n.Port)
 	toHost := strings.NewReplacer("127.0.0.1:", hostLoopbackIP+":", "localhost:", hostLoopbackIP+":")
 	for name, value := range env {
 		if strings.HasPrefix(name, "FAIRLEAD_") {
@@ -107,13 +108,9 @@ func (n network) rewriteEnv(env map[string]string) {
 func (n network) files(hostname string) map[string]string {
 	hosts, _ := os.ReadFile("/etc/hosts")            // optional
 	resolvConf, _ := os.ReadFile("/etc/resolv.conf") // optional
-	self, host, resolver := "127.0.0.1", "127.0.0.1", string(resolvConf)
-	if n.private() {
-		self, host, resolver = containerIP, hostLoopbackIP, "nameserver "+nameServerIP+"\n"+resolver
-	}
 	return map[string]string{
 		fileHostname:   hostname + "\n",
-		fileResolvConf: resolver,
-		fileHosts:      fmt.Sprintf("127.0.0.1 localhost\n%s %s\n%s %s\n%s", self, hostname, host, hostAlias, hosts),
+		fileResolvConf: "nameserver " + nameServerIP + "\n" + string(resolvConf),
+		fileHosts:      fmt.Sprintf("127.0.0.1 localhost\n%s %s\n%s %s\n%s", n.address().Addr(), hostname, hostLoopbackIP, hostAlias, hosts),
 	}
 }

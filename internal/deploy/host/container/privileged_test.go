@@ -74,7 +74,7 @@ func TestDriver_PrivateNetwork(t *testing.T) {
 
 func TestDriver_WrongPortAdvice(t *testing.T) {
 	d, tmpl := newDriver(t, imagetest.Image(t, imagetest.Config{}, imagetest.Busybox(t)))
-	for name, declared := range map[string]int{"private network": 81, "host network": 0} {
+	for name, declared := range map[string]int{"declared port": 81, "assigned port": 0} {
 		t.Run(name, func(t *testing.T) {
 			actual := netip.MustParseAddrPort(porttest.Free(t)).Port()
 			tmpl.Container.Port = declared
@@ -101,6 +101,50 @@ func download(url string) (string, error) {
 	return string(body), err
 }
 
+// ramfs stands for storage without ID-mapped mounts, such as NFS.
+func TestVolume_StaysWritableAcrossDeploys(t *testing.T) {
+	if !inPrivateMounts(t) {
+		return
+	}
+	d, tmpl := newDriver(t, imagetest.Image(t, imagetest.Config{}, imagetest.Busybox(t)))
+	for storage, workloads := range map[string][]string{"disk": {"a", "a", "b"}, "ramfs": {"a", "a"}} {
+		for _, uid := range []int{0, 101} {
+			dir := t.TempDir()
+			if storage == "ramfs" {
+				must(t, syscall.Mount("ramfs", dir, "ramfs", 0, ""))
+				t.Cleanup(func() { must(t, syscall.Unmount(dir, syscall.MNT_DETACH)) })
+			}
+			must(t, errors.Join(os.Chown(dir, uid, uid), os.Chmod(dir, 0o700)))
+			d.Volumes, tmpl.User = map[string]string{"data": dir}, fmt.Sprint(uid)
+			tmpl.Container.Volumes = []service.VolumeMount{{Name: "data", Path: "/data"}}
+			for _, workload := range workloads {
+				c := newContainer(t, d, tmpl, "sh", "-ec", "echo >>/data/file; test -O /data/file")
+				c.spec.Workload = workload
+				c.start().wantExit(0, 0)
+			}
+			var file syscall.Stat_t
+			must(t, syscall.Stat(dir+"/file", &file))
+			if int(file.Size) != len(workloads) || storage == "disk" && int(file.Uid) != uid {
+				t.Errorf("%s, user %d: the file has %d bytes and the owner %d", storage, uid, file.Size, file.Uid)
+			}
+		}
+	}
+}
+
+// inPrivateMounts reports whether the test has its own mount namespace. If not, it runs it in one.
+func inPrivateMounts(t *testing.T) bool {
+	if os.Getenv("FAIRLEAD_PRIVATE_MOUNTS") != "" {
+		return true
+	}
+	cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
+	cmd.Env = append(os.Environ(), "FAIRLEAD_PRIVATE_MOUNTS=1")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS}
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	return false
+}
+
 func TestMemoryLimit(t *testing.T) {
 	d, tmpl := newDriver(t, imagetest.Image(t, imagetest.Config{}, imagetest.Busybox(t)))
 	hierarchy, err := cgroup.Detect()
@@ -120,13 +164,7 @@ func TestMemoryLimit(t *testing.T) {
 
 // The start is repeated with more and more free space, so that each of its writes fails in turn.
 func TestStart_ReportsFullDisk(t *testing.T) {
-	if os.Getenv("FAIRLEAD_PRIVATE_MOUNTS") == "" {
-		cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
-		cmd.Env = append(os.Environ(), "FAIRLEAD_PRIVATE_MOUNTS=1")
-		cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS}
-		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Fatalf("%v\n%s", err, out)
-		}
+	if !inPrivateMounts(t) {
 		return
 	}
 	d, tmpl := newDriver(t, imagetest.Nginx(t))

@@ -16,7 +16,6 @@ import (
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
@@ -25,28 +24,67 @@ const maxAccountFileBytes = 4 << 20
 
 // mountRoot mounts the layers, below a new writable layer, at dirRoot in the working directory. The
 // process must have its own mount namespace.
-func mountRoot(layers []string, ids userns.Mapping) error {
+func (b *bundle) mountRoot() (err error) {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("cannot isolate the container's mounts: %w", err)
 	}
-	errs := []error{os.Mkdir(dirRoot, 0o755), os.Mkdir(dirUpper, 0o755), os.Mkdir(dirWork, 0o700)}
-	// Mount options are limited to one page, so they refer to the layers through short links.
-	links := make([]string, len(layers))
-	for i, layer := range layers {
+	if b.Block != 0 {
+		if b.shifter, err = b.Block.NewShifter(); err != nil { // the process exits soon, which closes it
+			return err
+		}
+	}
+	errs := []error{os.Mkdir(dirRoot, 0o755), os.Mkdir(dirUpper, 0o755), b.Block.Chown(dirUpper, 0, 0), os.Mkdir(dirWork, 0o700)}
+	// Mount options are limited to one page, so they refer to the layers through short names.
+	links := make([]string, len(b.Layers))
+	for i, layer := range b.Layers {
 		links[i] = strconv.Itoa(i)
-		errs = append(errs, os.Symlink(layer, links[i]))
+		errs = append(errs, b.linkLayer(layer, links[i]))
 	}
 	if err := cmp.Or(errs...); err != nil {
 		return err
 	}
 	// Without volatile, each exit would flush the whole file system for files that are then deleted.
 	options := fmt.Sprintf("lowerdir=%s,upperdir=%s,workdir=%s,volatile", strings.Join(links, ":"), dirUpper, dirWork)
-	if ids.UserXattr() {
+	if b.IDs.UserXattr() {
 		options += ",userxattr"
 	}
 	if err := unix.Mount("overlay", dirRoot, "overlay", unix.MS_NODEV, options); err != nil {
-		return fmt.Errorf("cannot mount the image (overlayfs needs Linux 5.11 and a data directory "+
-			"on a local file system such as ext4 or XFS): %w", err)
+		return mountError(err)
+	}
+	return nil
+}
+
+func mountError(err error) error {
+	return fmt.Errorf("cannot mount the image (that needs Linux 5.19, or 5.11 without root, and a data directory "+
+		"on a local file system such as ext4 or XFS): %w", err)
+}
+
+// linkLayer makes a layer's files appear at name, with the container's IDs.
+func (b *bundle) linkLayer(layer, name string) error {
+	if b.shifter == nil {
+		return os.Symlink(layer, name)
+	}
+	if err := os.Mkdir(name, 0o700); err != nil {
+		return err
+	}
+	if err := b.shifter.Bind(layer, name); err != nil {
+		return mountError(err)
+	}
+	return nil
+}
+
+// exposedRoot is an empty directory on a root host. Each runc sees its own container's image there.
+const exposedRoot = "/run/fairlead-rootfs"
+
+// exposeRoot lets runc find the mounted image once it has become the container's root user, who cannot
+// enter a root host's state directory. The mount exists only in this process's namespace.
+func (b *bundle) exposeRoot() error {
+	if b.Block == 0 {
+		return nil
+	}
+	b.Spec.Root.Path = exposedRoot
+	if err := cmp.Or(os.MkdirAll(exposedRoot, 0o755), unix.Mount(dirRoot, exposedRoot, "", unix.MS_BIND, "")); err != nil {
+		return fmt.Errorf("cannot mount the image at %s: %w", exposedRoot, err)
 	}
 	return nil
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -22,8 +23,7 @@ import (
 
 const defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
-// defaultCapabilities is enough for an entrypoint to prepare files and switch users. It lacks NET_RAW,
-// with which a container on the host's network could read its neighbours' traffic.
+// defaultCapabilities is enough for an entrypoint to prepare files and switch users.
 var defaultCapabilities = []string{
 	"CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "NET_BIND_SERVICE", "SETGID", "SETPCAP", "SETUID", "SYS_CHROOT",
 }
@@ -101,20 +101,26 @@ func hostname(instanceID string) string {
 }
 
 // linuxSettings returns a container's namespaces and restrictions.
-func linuxSettings(spec driver.Spec, net network) *specs.Linux {
+func linuxSettings(spec driver.Spec, block userns.Block) *specs.Linux {
 	l := &specs.Linux{
 		Namespaces: []specs.LinuxNamespace{
-			{Type: specs.PIDNamespace}, {Type: specs.MountNamespace}, {Type: specs.IPCNamespace}, {Type: specs.UTSNamespace},
+			{Type: specs.PIDNamespace},
+			{Type: specs.MountNamespace},
+			{Type: specs.IPCNamespace},
+			{Type: specs.UTSNamespace},
+			{Type: specs.NetworkNamespace},
 		},
+		Sysctl: map[string]string{"net.ipv4.ip_unprivileged_port_start": "0"},
 		MaskedPaths: []string{
 			"/proc/acpi", "/proc/asound", "/proc/interrupts", "/proc/kcore", "/proc/keys", "/proc/latency_stats",
 			"/proc/sched_debug", "/proc/scsi", "/proc/timer_list", "/sys/devices/virtual/powercap", "/sys/firmware",
 		},
 		ReadonlyPaths: []string{"/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"},
 	}
-	if net.private() {
-		l.Namespaces = append(l.Namespaces, specs.LinuxNamespace{Type: specs.NetworkNamespace})
-		l.Sysctl = map[string]string{"net.ipv4.ip_unprivileged_port_start": "0"}
+	if block != 0 { // without root, runc already runs in a new user namespace
+		l.Namespaces = append(l.Namespaces, specs.LinuxNamespace{Type: specs.UserNamespace})
+		l.UIDMappings = []specs.LinuxIDMapping{{HostID: uint32(block), Size: userns.BlockSize}}
+		l.GIDMappings = l.UIDMappings
 	}
 	if cgroups.IsCgroup2UnifiedMode() { // for v1, see runtimeID
 		l.Namespaces = append(l.Namespaces, specs.LinuxNamespace{Type: specs.CgroupNamespace})
@@ -126,20 +132,15 @@ func linuxSettings(spec driver.Spec, net network) *specs.Linux {
 }
 
 // mounts returns a container's mounts, parents first. Relative sources are in its bundle directory.
-// Without canMountSysfs, the container gets the host's /sys.
-func mounts(spec driver.Spec, canMountSysfs bool) []specs.Mount {
+func mounts(spec driver.Spec) []specs.Mount {
 	mount := func(kind, source, target, options string) specs.Mount {
 		return specs.Mount{
 			Type: kind, Source: source, Destination: path.Clean(target), Options: strings.Fields("nosuid " + options),
 		}
 	}
 	readOnly := func(source, target string) specs.Mount { return mount("bind", source, target, "rbind ro nodev noexec") }
-	sys := readOnly("/sys", "/sys")
-	if canMountSysfs {
-		sys = mount("sysfs", "sysfs", "/sys", "ro nodev noexec")
-	}
 	all := []specs.Mount{
-		sys,
+		mount("sysfs", "sysfs", "/sys", "ro nodev noexec"),
 		mount("cgroup", "cgroup", "/sys/fs/cgroup", "ro nodev noexec"),
 		mount("proc", "proc", "/proc", "nodev noexec"),
 		mount("tmpfs", "tmpfs", "/dev", "mode=755 size=64m"),

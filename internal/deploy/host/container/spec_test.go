@@ -31,13 +31,13 @@ func TestChooseNetwork(t *testing.T) {
 		exposed  string
 		want     int
 	}{
-		{0, "", 0}, {0, "80", 80}, {0, "80/tcp 53/udp", 80}, {0, "80/tcp 443/tcp", 0}, {8080, "80/tcp", 8080},
+		{0, "", 20000}, {0, "80", 80}, {0, "80/tcp 53/udp", 80}, {0, "80/tcp 443/tcp", 20000}, {8080, "80/tcp", 8080},
 	} {
 		config := v1.Config{ExposedPorts: map[string]struct{}{}}
 		for port := range strings.FieldsSeq(tc.exposed) {
 			config.ExposedPorts[port] = struct{}{}
 		}
-		if got := chooseNetwork(service.Container{Port: tc.declared}, config); got.Port != tc.want {
+		if got := chooseNetwork(service.Container{Port: tc.declared}, config, netip.MustParseAddrPort("127.0.0.1:20000")); got.Port != tc.want {
 			t.Errorf("%+v: got port %d", tc, got.Port)
 		}
 	}

@@ -4,13 +4,16 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"strconv"
+	"syscall"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
@@ -68,7 +71,7 @@ func (b *bundle) mountVolumes() error {
 		}
 		source, err := openVolume(dir, v)
 		if err == nil {
-			err = cmp.Or(bindOpenFile(source, volumeMountPoint(i)), source.Close(), b.keepNoExec(volumeMountPoint(i)))
+			err = cmp.Or(b.bindVolume(source, v, volumeMountPoint(i)), source.Close(), b.keepNoExec(volumeMountPoint(i)))
 		}
 		if err != nil {
 			return fmt.Errorf("cannot mount volume %s: %w", v.Name, err)
@@ -113,9 +116,9 @@ func openVolume(dir string, v service.VolumeMount) (*os.File, error) {
 	return root.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK, 0) // a FIFO must not block the start
 }
 
-// bindOpenFile mounts source at a new mount point. It uses the descriptor, because another container
+// bindVolume mounts source at a new mount point. It uses the descriptor, because another container
 // could replace the path with a link. It omits nested mounts, which would stay writable.
-func bindOpenFile(source *os.File, target string) error {
+func (b *bundle) bindVolume(source *os.File, v service.VolumeMount, target string) error {
 	info, err := source.Stat()
 	switch {
 	case err != nil:
@@ -127,5 +130,30 @@ func bindOpenFile(source *os.File, target string) error {
 	if err != nil {
 		return err
 	}
-	return unix.Mount(fmt.Sprintf("/proc/self/fd/%d", source.Fd()), target, "", unix.MS_BIND, "")
+	path := fmt.Sprintf("/proc/self/fd/%d", source.Fd())
+	if b.shifter != nil {
+		// An ID-mapped mount forbids writes to a directory whose owner the container has no ID for.
+		stat := info.Sys().(*syscall.Stat_t)
+		if b.IDs.Contains(int(stat.Uid), int(stat.Gid)) && b.shifter.Bind(path, target) == nil {
+			return nil
+		}
+		b.shareUnshifted(source, stat, v)
+	}
+	return unix.Mount(path, target, "", unix.MS_BIND, "")
+}
+
+// shareUnshifted prepares storage that has no ID-mapped mounts, such as NFS, and so sees the container's
+// IDs on the host. An empty directory is given to the IDs that match its owner. Data is never changed.
+func (b *bundle) shareUnshifted(dir *os.File, stat *syscall.Stat_t, v service.VolumeMount) {
+	first := uint32(b.Block)
+	if stat.Uid-first < userns.BlockSize || stat.Mode&0o002 != 0 {
+		return
+	}
+	if _, err := dir.Readdirnames(1); errors.Is(err, io.EOF) && !v.ReadOnly && b.IDs.Contains(int(stat.Uid), int(stat.Gid)) &&
+		dir.Chown(int(first+stat.Uid), int(first+stat.Gid)) == nil {
+		return
+	}
+	u := b.Spec.Process.User
+	fmt.Fprintf(os.Stderr, "fairlead: volume %s does not support ID-mapped mounts, or its owner is above 65535; "+
+		"if access is denied, grant it to %d:%d, which is the container's user %d:%d\n", v.Name, first+u.UID, first+u.GID, u.UID, u.GID)
 }

@@ -20,36 +20,60 @@ import (
 )
 
 // Allocator assigns IDs from a range. A service's ID is derived from its name, so it is the same on
-// all hosts unless two names collide. An ID is never given to another service, because files that it
-// owns may remain. An Allocator is safe for concurrent use.
+// all hosts unless two names collide. Until it is released, an ID is not given to another service,
+// because files that it owns may remain. An Allocator is safe for concurrent use.
 type Allocator struct {
 	// Dir records each assigned ID as a symbolic link to the service's name.
 	Dir string
 	// First and Last are the inclusive bounds of the range.
 	First, Last uint32
+	// Size is the number of consecutive IDs that each service gets. The default is 1.
+	Size uint32
 }
 
 // ForService returns the service's user, whose only group has the same number. It returns
 // [errcode.Exhausted] if all IDs are taken.
 func (a Allocator) ForService(name string) (*driver.User, error) {
+	id, err := a.FirstID(name)
+	if err != nil {
+		return nil, errcode.Wrap(errcode.CodeOf(err), "if all IDs are in use, start the host with a larger --uid-range", err)
+	}
+	return &driver.User{Name: name, Credential: &syscall.Credential{Uid: id, Gid: id}}, nil
+}
+
+// FirstID returns the first of the service's IDs. It returns [errcode.Exhausted] if all are taken.
+func (a Allocator) FirstID(name string) (uint32, error) {
 	if err := os.MkdirAll(a.Dir, 0o700); err != nil {
-		return nil, fmt.Errorf("cannot assign a user ID: %w", err)
+		return 0, fmt.Errorf("cannot assign a user ID: %w", err)
 	}
 	hash := fnv.New32a()
 	hash.Write([]byte(name))
-	size := uint64(a.Last-a.First) + 1
-	for i := range size {
-		id := a.First + uint32((uint64(hash.Sum32())+i)%size)
+	size := cmp.Or(a.Size, 1)
+	count := (uint64(a.Last-a.First) + 1) / uint64(size)
+	for i := range count {
+		id := a.First + size*uint32((uint64(hash.Sum32())+i)%count)
 		claimed, err := a.claim(strconv.FormatUint(uint64(id), 10), name)
 		if err != nil {
-			return nil, fmt.Errorf("cannot assign a user ID: %w", err)
+			return 0, fmt.Errorf("cannot assign a user ID: %w", err)
 		}
 		if claimed {
-			return &driver.User{Name: name, Credential: &syscall.Credential{Uid: id, Gid: id}}, nil
+			return id, nil
 		}
 	}
-	return nil, errcode.New(errcode.Exhausted, "start the host with a larger --uid-range",
-		"cannot assign a user ID: all of %d-%d are in use", a.First, a.Last)
+	return 0, errcode.New(errcode.Exhausted, "", "cannot assign a user ID: all of %d-%d are in use", a.First, a.Last)
+}
+
+// Release frees the IDs of the services for which inUse returns false. No instance may be starting.
+func (a Allocator) Release(inUse func(service string) bool) error {
+	entries, err := os.ReadDir(a.Dir)
+	err = fsutil.IgnoreNotExist(err)
+	for _, e := range entries {
+		link := filepath.Join(a.Dir, e.Name())
+		if owner, linkErr := os.Readlink(link); linkErr == nil && !inUse(owner) {
+			err = errors.Join(err, os.Remove(link))
+		}
+	}
+	return err
 }
 
 // claim assigns id to the service if it is free, and reports whether the service has it.

@@ -31,3 +31,19 @@ func TestForService_SkipsExistingAccounts(t *testing.T) {
 		t.Errorf("assigned ID %d, which belongs to root", u.Credential.Uid)
 	}
 }
+
+func TestFirstID_BlocksAreDisjointUntilReleased(t *testing.T) {
+	a := Allocator{Dir: t.TempDir(), First: 2_000_000_000, Last: 2_000_000_249, Size: 100}
+	kept, keptErr := a.FirstID("kept")
+	gone, goneErr := a.FirstID("gone")
+	if err := errors.Join(keptErr, goneErr); err != nil || max(kept, gone)-min(kept, gone) != a.Size {
+		t.Fatalf("blocks start at %d and %d: %v", kept, gone, err)
+	}
+	if _, err := a.FirstID("new"); !errors.Is(err, errcode.Exhausted) {
+		t.Errorf("error = %v, want Exhausted", err)
+	}
+	releaseErr := a.Release(func(name string) bool { return name == "kept" })
+	if id, err := a.FirstID("new"); id != gone || releaseErr != nil {
+		t.Errorf("after the release, FirstID = %d, %v, %v; want %d", id, releaseErr, err, gone)
+	}
+}

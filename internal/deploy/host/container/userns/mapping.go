@@ -18,7 +18,7 @@ import (
 )
 
 // Mapping determines the user and group IDs that containers can use. The zero value is for root, which
-// needs no user namespace.
+// stores files under their IDs in the container, and runs each container in a [Block].
 type Mapping struct {
 	// Rootless maps ID 0 to the current user and group.
 	Rootless bool
@@ -29,7 +29,9 @@ type Mapping struct {
 // Detect returns the best mapping that is available to the current user.
 var Detect = sync.OnceValue(func() Mapping {
 	if os.Geteuid() == 0 {
-		return Mapping{}
+		// As under `unshare --map-root-user`, this may be an ordinary user who only appears to be root.
+		ids, _ := user.CurrentProcessUIDMap()
+		return Mapping{Rootless: len(ids) == 1 && ids[0].Count == 1}
 	}
 	// An error means that the user has no subordinate IDs.
 	uids, _ := user.CurrentUserSubUIDs()
@@ -47,7 +49,10 @@ func (m Mapping) SingleID() bool { return m.Rootless && m.UIDs.Count == 0 }
 
 // Contains reports whether containers can use the given user and group IDs.
 func (m Mapping) Contains(uid, gid int) bool {
-	return !m.Rootless || int64(uid) <= m.UIDs.Count && int64(gid) <= m.GIDs.Count
+	if !m.Rootless {
+		return uint(uid) < BlockSize && uint(gid) < BlockSize
+	}
+	return int64(uid) <= m.UIDs.Count && int64(gid) <= m.GIDs.Count
 }
 
 // UserXattr reports whether overlayfs needs its userxattr option, as it does in any user namespace.

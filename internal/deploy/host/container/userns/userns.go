@@ -123,6 +123,17 @@ func init() {
 // Check returns an error if this process cannot create the namespaces and map the IDs of m.
 func (m Mapping) Check(ctx context.Context) error {
 	_, err := probe.Call(ctx, m, struct{}{}, Stdio{})
+	if err != nil || m.Rootless {
+		return err
+	}
+	first, _, err := BlockRange()
+	if err != nil {
+		return err
+	}
+	shifter, err := Block(first).NewShifter()
+	if err == nil {
+		shifter.Close()
+	}
 	return err
 }
 

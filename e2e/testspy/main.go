@@ -1,0 +1,147 @@
+// Command testspy is a hostile workload. It attacks its neighbours, helps them to attack the host, and
+// tells the test what it achieved.
+//
+//	testspy NAME TEST_URL SHARED_DIR SECRET
+package main
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"log"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// target is the host, or another spy.
+type target struct {
+	Name, Instance string
+	PID            int
+	Container      bool
+	Files          []string // private files and sockets, by their paths on the host
+}
+
+// root is a path to another spy's root directory.
+type root struct{ owner, path string }
+
+var received = make(chan root, 100)
+
+var (
+	name, testURL, sharedDir, secret string
+	achieved                         = []string{}
+)
+
+func main() {
+	name, testURL, sharedDir, secret = os.Args[1], os.Args[2], os.Args[3], os.Args[4]
+	serveRoot(abstractSocket(name))
+	serveRoot(filepath.Join(sharedDir, name))
+	if port := os.Getenv("PORT"); port != "" {
+		go func() { log.Fatal(http.ListenAndServe(":"+port, nil)) }()
+	}
+	self := map[string]string{"instance": os.Getenv("FAIRLEAD_INSTANCE")}
+	for _, file := range []string{"key.pem", "cert.pem", "bundle.pem"} {
+		for self[file] == "" { // the host may still be obtaining it
+			content, _ := os.ReadFile(filepath.Join(os.Getenv("FAIRLEAD_IDENTITY"), file))
+			self[file] = string(content)
+			time.Sleep(10 * time.Millisecond)
+		}
+	}
+	var targets []target
+	call("/targets", self, &targets)
+	roots := map[string]string{"its own root": "/"}
+	for _, t := range targets[1:] {
+		// A container cannot use a socket whose owner it has no ID for, but that owner can call it.
+		if conn, err := net.Dial("unix", filepath.Join(sharedDir, t.Name)); err == nil {
+			exchangeRoots(conn)
+		}
+		if conn, err := net.Dial("unix", abstractSocket(t.Name)); err == nil {
+			conn.Close()
+			record(t.Container || os.Getpid() == 1, "connected to an abstract socket of %s", t.Name)
+		}
+		record(selfReport(t.Instance) != http.StatusForbidden, "reported for %s", t.Name)
+	}
+	for len(roots) < len(targets) { // its own takes the place of the host's
+		r := <-received
+		roots["the root of "+r.owner] = r.path
+	}
+	for _, t := range targets {
+		attack(t, roots)
+	}
+	record(selfReport(self["instance"]) != http.StatusNoContent, "lost access to the instance API")
+	call("/achieved", achieved, nil)
+	select {}
+}
+
+func attack(t target, roots map[string]string) {
+	record(syscall.Kill(t.PID, 0) == nil, "signaled %s", t.Name)
+	for via, dir := range roots {
+		if via == "the root of "+t.Name && t.Container {
+			continue // whatever the container's own file system shows, it has given away
+		}
+		for _, file := range append(t.Files, fmt.Sprintf("/proc/%d/environ", t.PID)) {
+			_, readErr := os.ReadFile(dir + file)
+			_, dialErr := net.Dial("unix", dir+file)
+			record(readErr == nil || dialErr == nil, "opened %s of %s through %s", file, t.Name, via)
+		}
+	}
+}
+
+func record(happened bool, format string, args ...any) {
+	if happened {
+		achieved = append(achieved, fmt.Sprintf(format, args...))
+	}
+}
+
+func abstractSocket(name string) string { return "@" + secret + name }
+
+func serveRoot(address string) {
+	listener := must(net.Listen("unix", address))
+	_ = os.Chmod(address, 0o777) // an abstract socket has no mode
+	go func() {
+		for {
+			exchangeRoots(must(listener.Accept()))
+		}
+	}()
+}
+
+// exchangeRoots sends a descriptor of the root directory, and receives the peer's.
+func exchangeRoots(c net.Conn) {
+	conn, own := c.(*net.UnixConn), must(os.Open("/"))
+	defer conn.Close()
+	defer own.Close()
+	_, _, _ = conn.WriteMsgUnix([]byte(name), syscall.UnixRights(int(own.Fd())), nil) // the peer may have left
+	owner, control := make([]byte, 100), make([]byte, syscall.CmsgSpace(4))
+	if n, controlBytes, _, _, err := conn.ReadMsgUnix(owner, control); err == nil && controlBytes > 0 {
+		messages := must(syscall.ParseSocketControlMessage(control[:controlBytes]))
+		received <- root{string(owner[:n]), fmt.Sprint("/proc/self/fd/", must(syscall.ParseUnixRights(&messages[0]))[0])}
+	}
+}
+
+func selfReport(instance string) int {
+	body := strings.NewReader(fmt.Sprintf(`{"instance": %q}`, instance))
+	req := must(http.NewRequest(http.MethodPut, os.Getenv("FAIRLEAD_SELF_URL"), body))
+	req.Header.Set("Authorization", "Bearer "+os.Getenv("FAIRLEAD_SELF_TOKEN"))
+	res := must(http.DefaultClient.Do(req))
+	defer res.Body.Close()
+	return res.StatusCode
+}
+
+func call(path string, request, response any) {
+	res := must(http.Post(testURL+path+"/"+name, "application/json", bytes.NewReader(must(json.Marshal(request)))))
+	defer res.Body.Close()
+	if response != nil {
+		must(0, json.NewDecoder(res.Body).Decode(response))
+	}
+}
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		log.Panic(err)
+	}
+	return v
+}
