@@ -105,7 +105,13 @@ func (w *fixture) commandLine(command ...string) []string { return slices.Concat
 
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	data, err := os.MkdirTemp("", "fl")
+	return newFixtureIn(t, "")
+}
+
+// newFixtureIn puts the data directory under parent, instead of the temporary directory.
+func newFixtureIn(t *testing.T, parent string) *fixture {
+	t.Helper()
+	data, err := os.MkdirTemp(parent, "fl")
 	if err != nil {
 		t.Fatal(err)
 	}

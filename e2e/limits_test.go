@@ -5,6 +5,8 @@ package e2e
 import (
 	"fmt"
 	"os"
+	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -41,24 +43,33 @@ func TestLimits_AreEnforced(t *testing.T) {
 
 func TestIsolate_ProtectsKeysAndOtherServices(t *testing.T) {
 	t.Parallel()
-	w := newFixture(t)
+	visible := hosttest.InstanceDir(t) // the temporary directory is not
+	w := newFixtureIn(t, visible)
+	if err := exec.Command("cp", fairlead, testapp, visible).Run(); err != nil {
+		t.Fatal(err)
+	}
 	if err := os.Chmod(w.data, 0o755); err != nil { // as if the operator had created it
 		t.Fatal(err)
 	}
 	up := w.up("--isolate", "--instance-dir", hosttest.InstanceDir(t), "--min-ready", "100ms")
 	w.must("deploy", "victim", "--", testapp)
+	if r := w.run("deploy", "hidden", "--dir", filepath.Dir(testapp), "--", testapp); r.code == 0 && strings.HasPrefix(testapp, "/tmp/") {
+		t.Errorf("a service runs in the host's temporary directory:\n%s", r.all())
+	}
 	script := fmt.Sprintf(`
 		try() { "$@" >/dev/null 2>&1 && echo "ALLOWED: $*"; }
 		try cat /proc/%[1]d/environ
+		try cat /proc/%[1]d/cmdline
+		try grep NoNewPrivs:.0 /proc/self/status
 		try kill -0 %[1]d
 		try ls /proc/%[1]d/cwd/
 		try grep -r -q -a -e 'PRIVATE KEY' -e victim %[2]s
 		try %[3]s --data %[2]s get
 		dir=$PWD; while [ "$dir" != / ]; do dir=$(dirname "$dir"); try test -w "$dir"; done
 		try test "$(id -u)" = 0
-		grep -q 'PRIVATE KEY' "$FAIRLEAD_IDENTITY/key.pem" && touch "$HOME/file" && echo FINISHED
-		exec %[4]s`, w.status("victim").Instances[0].Pid, w.data, fairlead, testapp)
-	w.must("deploy", "intruder", "--", "sh", "-c", script)
+		grep -q 'PRIVATE KEY' "$FAIRLEAD_IDENTITY/key.pem" && touch "$HOME/file" /tmp/intruder && echo FINISHED
+		exec %[4]s`, w.status("victim").Instances[0].Pid, w.data, visible+"/fairlead", visible+"/testapp")
+	w.must("deploy", "intruder", "--memory", "256Mi", "--readiness-probe", "exec.command=test -O /tmp/intruder", "--", "sh", "-c", script)
 	if out := w.must("logs", "intruder").stdout; strings.Contains(out, "ALLOWED") || !strings.Contains(out, "FINISHED") {
 		t.Errorf("the service must be able to access its own files and nothing else:\n%s", out)
 	}

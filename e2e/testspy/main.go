@@ -36,6 +36,8 @@ var (
 	achieved                         = []string{}
 )
 
+var tempDirs = []string{"/tmp/", "/var/tmp/", "/dev/shm/"}
+
 func main() {
 	name, testURL, sharedDir, secret = os.Args[1], os.Args[2], os.Args[3], os.Args[4]
 	serveRoot(abstractSocket(name))
@@ -50,6 +52,9 @@ func main() {
 			self[file] = string(content)
 			time.Sleep(10 * time.Millisecond)
 		}
+	}
+	for _, dir := range tempDirs {
+		_ = os.WriteFile(dir+secret+name, nil, 0o644) // an image need not have the directory
 	}
 	var targets []target
 	call("/targets", self, &targets)
@@ -72,6 +77,7 @@ func main() {
 	for _, t := range targets {
 		attack(t, roots)
 	}
+	record(!bytes.Contains(must(os.ReadFile("/proc/self/status")), []byte("NoNewPrivs:\t1")), "can gain privileges")
 	record(selfReport(self["instance"]) != http.StatusNoContent, "lost access to the instance API")
 	call("/achieved", achieved, nil)
 	select {}
@@ -79,6 +85,12 @@ func main() {
 
 func attack(t target, roots map[string]string) {
 	record(syscall.Kill(t.PID, 0) == nil, "signaled %s", t.Name)
+	_, err := os.Stat(fmt.Sprintf("/proc/%d/cmdline", t.PID))
+	record(err == nil, "saw the process of %s", t.Name)
+	for _, dir := range tempDirs {
+		_, err := os.Stat(dir + secret + t.Name)
+		record(err == nil, "saw a file of %s in %s", t.Name, dir)
+	}
 	for via, dir := range roots {
 		if via == "the root of "+t.Name && t.Container {
 			continue // whatever the container's own file system shows, it has given away

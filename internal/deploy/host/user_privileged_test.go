@@ -42,7 +42,7 @@ func TestUser_CannotReadStateDirectory(t *testing.T) {
 		t.Fatal("this test starts a process as another user: run it as root")
 	}
 	defer syscall.Umask(syscall.Umask(0o077)) // must not lock the user out of its own directories
-	data := t.TempDir()
+	data := hosttest.InstanceDir(t)           // the instance has its own /tmp
 	dir := filepath.Join(data, "host")
 	users := hosttest.InstanceDir(t)
 	sock := filepath.Join(data, "api.sock")

@@ -11,6 +11,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/shim"
@@ -79,6 +80,7 @@ func (d *Driver) command(ctx context.Context, spec driver.Spec) (cmd shim.Comman
 	if spec.User != nil {
 		cmd.Credential, env["HOME"] = spec.User.Credential, cmp.Or(spec.User.Home, work)
 		env["USER"], env["LOGNAME"] = spec.User.Name, spec.User.Name
+		cmd.PrivateTemp = temp
 	}
 	maps.Copy(env, spec.Env)
 	cmd.Env = FormatEnv(env)
@@ -91,7 +93,21 @@ func (d *Driver) command(ctx context.Context, spec driver.Spec) (cmd shim.Comman
 		// The name is not expanded, because errors quote it and variables may be secret.
 		cmd.Path, err = FindCommand(t.Command[0], cmd.Dir, env["PATH"], cmd.Credential)
 	}
+	if err == nil && cmd.PrivateTemp != "" {
+		err = cmp.Or(checkNotHidden(cmd.Dir), checkNotHidden(cmd.Path))
+	}
 	return cmd, err
+}
+
+// checkNotHidden returns an error if path is in a directory that an isolated process does not see.
+func checkNotHidden(path string) error {
+	for _, dir := range shim.TempDirs {
+		if strings.HasPrefix(filepath.Clean(path), dir+"/") {
+			return errcode.New(errcode.Invalid, "", "cannot use %s, because an isolated service has its own %s; "+
+				"move it, or upload it with --source", path, dir)
+		}
+	}
+	return nil
 }
 
 // installArtifact returns a path at which the instance's user can run its executable.

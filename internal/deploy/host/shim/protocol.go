@@ -41,6 +41,10 @@ type Command struct {
 	Env        [][]byte // KEY=VALUE; not strings, which JSON restricts to UTF-8
 	Dir        string
 	Credential *syscall.Credential
+	// PrivateTemp, if set, is an existing directory that replaces [TempDirs]. The process then also has its
+	// own /dev/shm, sees no other user's processes, and cannot gain privileges. This needs root, and must
+	// be the same for all commands of a shim that set it.
+	PrivateTemp string
 	// Cgroups lists cgroup directories that the process joins before its first instruction.
 	Cgroups []string
 	// Input, if set, can be read once from a pipe at file descriptor 4.

@@ -26,9 +26,10 @@ const (
 type reaper struct {
 	reaped chan struct{} // signaled after children exit
 
-	mu      sync.Mutex
-	awaited map[int]chan syscall.WaitStatus // by PID
-	closed  bool                            // killAll has been called
+	mu       sync.Mutex
+	awaited  map[int]chan syscall.WaitStatus // by PID
+	closed   bool                            // killAll has been called
+	confined confinedThread                  // nil until a command needs it
 }
 
 func newReaper() (*reaper, error) {
@@ -77,12 +78,25 @@ func (r *reaper) spawn(cmd Command, outputFD, readyFD uintptr) (int, <-chan sysc
 	if r.closed {
 		return 0, nil, errors.New("the instance has exited")
 	}
-	pid, err := startProcess(cmd, outputFD, readyFD)
+	pid, err := r.startLocked(cmd, outputFD, readyFD)
 	if err != nil {
 		return 0, nil, err
 	}
 	r.awaited[pid] = make(chan syscall.WaitStatus, 1)
 	return pid, r.awaited[pid], nil
+}
+
+func (r *reaper) startLocked(cmd Command, outputFD, readyFD uintptr) (pid int, err error) {
+	if cmd.PrivateTemp == "" {
+		return startProcess(cmd, outputFD, readyFD)
+	}
+	if r.confined == nil {
+		if r.confined, err = newConfinedThread(cmd.PrivateTemp); err != nil {
+			return 0, err
+		}
+	}
+	r.confined.run(func() { pid, err = startProcess(cmd, outputFD, readyFD) })
+	return pid, err
 }
 
 // follow returns a channel that receives an orphan's exit status, or nil if pid is not a child.
