@@ -200,6 +200,7 @@ func Run(ctx context.Context, env Env) int {
 	if err != nil {
 		return reportError(env, err)
 	}
+	env.Stdout, env.Stderr = protectTerminal(env.Stdout), protectTerminal(env.Stderr) // help needs the terminal's width
 	if len(env.Args) == 0 {
 		env.Args = []string{"--help"}
 	}
@@ -362,6 +363,9 @@ func missingNameHint(parseErr *kong.ParseError) string {
 }
 
 func isTerminal(w io.Writer) bool {
+	if _, ok := w.(terminalWriter); ok {
+		return true
+	}
 	f, ok := w.(*os.File)
 	return ok && term.IsTerminal(int(f.Fd()))
 }

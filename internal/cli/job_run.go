@@ -149,7 +149,7 @@ func (inv *invocation) pollJobAPI(activity, name string, call func() (done bool,
 		case lostAt.IsZero():
 			lostAt = time.Now()
 			if isTerminal(inv.env.Stderr) {
-				fmt.Fprint(inv.env.Stderr, "\r\x1b[K") // erases a progress bar
+				writeControl(inv.env.Stderr, "\r\x1b[K") // erases a progress bar
 			}
 			fmt.Fprintln(inv.env.Stderr, "lost connection to the API; reconnecting")
 		case time.Since(lostAt) > maxJobOutage:
@@ -183,7 +183,9 @@ func (p *runProgress) update(run *fairleadv1.Run) {
 		filled := barWidth * int(counts.GetSucceeded()+counts.GetFailed()) / max(int(totalTasks(run)), 1)
 		p.clearLine()
 		// Wrapping is turned off, because a wrapped line could not be erased.
-		fmt.Fprintf(p.out, "\x1b[?7l[%-*s] %s\x1b[?7h", barWidth, strings.Repeat("=", filled), text)
+		writeControl(p.out.Writer, "\x1b[?7l")
+		fmt.Fprintf(p.out, "[%-*s] %s", barWidth, strings.Repeat("=", filled), text)
+		writeControl(p.out.Writer, "\x1b[?7h")
 		p.lineOpen = true
 	case text != p.last && time.Since(p.printedAt) >= lineInterval:
 		p.last, p.printedAt = text, time.Now()

@@ -225,7 +225,7 @@ func (p *progressPrinter) printStep(s *fairleadv1.StepProgress) {
 // clearLine erases the temporary line that shows the running step.
 func (p *progressPrinter) clearLine() {
 	if p.lineOpen {
-		fmt.Fprint(p.out, "\r\x1b[K")
+		writeControl(p.out.Writer, "\r\x1b[K")
 		p.lineOpen = false
 	}
 }

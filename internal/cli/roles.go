@@ -138,7 +138,7 @@ func (cmd *upCmd) Run(c *invocation) error {
 		Instances: cmd.instanceOptions(false),
 		Outputs:   options.Outputs(cmd.outputFlags),
 		Listeners: options.Listeners(cmd.listenerFlags),
-		Process:   cmd.withTracing(c.processOptions(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof, cmd.MetricsTokenFile})), ControlPlane: options.ControlPlane{ConsoleURL: cmd.ConsoleURL, Store: cmd.Store, Bucket: cmd.Bucket, ReplaceBucket: cmd.ReplaceBucket, HistoryLock: cmd.HistoryLock, Retention: cmd.retention(), Region: string(cmd.Region), MinReady: cmd.MinReady, RollbackWindow: cmd.RollbackWindow, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SecretKey: cmd.secretKey(), ShiftBack: cmd.shiftBack(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
+		Process:   cmd.withTracing(c.processOptions(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof, cmd.MetricsTokenFile})), ControlPlane: options.ControlPlane{ConsoleURL: cmd.ConsoleURL, Store: cmd.Store, Bucket: cmd.Bucket, ReplaceBucket: cmd.ReplaceBucket, HistoryLock: cmd.HistoryLock, Retention: cmd.retention(), Region: string(cmd.Region), MinReady: cmd.MinReady, RollbackWindow: cmd.RollbackWindow, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SharedLogins: cmd.SharedLogins, SecretKey: cmd.secretKey(), ShiftBack: cmd.shiftBack(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
 		Zones: cmd.Zones, KeepInstances: cmd.KeepInstances, Drain: cmd.Drain, Proxy: options.Proxy(cmd.proxyFlags),
 	}))
 }
@@ -179,7 +179,7 @@ func (cmd *controlCmd) Run(c *invocation) error {
 	}
 	return wrapUnavailable(c.env.Roles.Control(c.ctx, options.Control{
 		Process: cmd.withTracing(c.processOptions(cmd.logFlags)), API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops,
-		ControlPlane: options.ControlPlane{ConsoleURL: cmd.ConsoleURL, Store: cmd.Store, Bucket: cmd.Bucket, ReplaceBucket: cmd.ReplaceBucket, HistoryLock: cmd.HistoryLock, Retention: cmd.retention(), Region: string(cmd.Region), GatewayURL: cmd.GatewayURL, CADir: cmd.CADir, Advertise: cmd.Advertise, ReplaceCA: cmd.ReplaceCA, MinReady: cmd.MinReady, RollbackWindow: cmd.RollbackWindow, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SecretKey: cmd.secretKey(), ShiftBack: cmd.shiftBack(), ReconnectFloor: int(cmd.ReconnectFloor)},
+		ControlPlane: options.ControlPlane{ConsoleURL: cmd.ConsoleURL, Store: cmd.Store, Bucket: cmd.Bucket, ReplaceBucket: cmd.ReplaceBucket, HistoryLock: cmd.HistoryLock, Retention: cmd.retention(), Region: string(cmd.Region), GatewayURL: cmd.GatewayURL, CADir: cmd.CADir, Advertise: cmd.Advertise, ReplaceCA: cmd.ReplaceCA, MinReady: cmd.MinReady, RollbackWindow: cmd.RollbackWindow, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SharedLogins: cmd.SharedLogins, SecretKey: cmd.secretKey(), ShiftBack: cmd.shiftBack(), ReconnectFloor: int(cmd.ReconnectFloor)},
 	}))
 }
 
@@ -237,7 +237,7 @@ func (cmd *hostCmd) Run(c *invocation) error {
 	return c.env.Roles.Host(c.ctx, options.Host{
 		Instances: cmd.instanceOptions(os.Geteuid() == 0),
 		Process:   c.processOptions(cmd.logFlags), Join: join, Zone: cmd.Zone, Advertise: cmd.Advertise, Ops: cmd.Ops, KeepInstances: cmd.KeepInstances,
-		DrainTimeout: cmd.DrainTimeout, InsecureRegistries: cmd.InsecureRegistry,
+		DrainTimeout: cmd.DrainTimeout, InsecureRegistries: cmd.InsecureRegistry, SharedLogins: cmd.SharedLogins,
 	})
 }
 

@@ -2,9 +2,11 @@ package cli
 
 import (
 	"fmt"
+	"io"
 	"regexp"
 	"strings"
 	"unicode"
+	"unicode/utf8"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -13,7 +15,7 @@ import (
 // sanitize escapes control characters other than newline and tab, so that untrusted text cannot
 // manipulate the terminal.
 func sanitize(text string) string {
-	if strings.IndexFunc(text, needsEscape) < 0 {
+	if utf8.ValidString(text) && strings.IndexFunc(text, needsEscape) < 0 { // some terminals obey a lone byte
 		return text
 	}
 	var out strings.Builder
@@ -38,20 +40,50 @@ func needsEscape(r rune) bool {
 	return unicode.IsControl(r) || r >= 0x202a && r <= 0x202e || r >= 0x2066 && r <= 0x2069
 }
 
-// sanitizeKeepColor is like sanitize but preserves ANSI color sequences.
+var colorSequence = regexp.MustCompile("\x1b\\[[0-9;]*m")
+
+// sanitizeKeepColor is like sanitize but preserves ANSI color sequences, whose effect ends with text.
 func sanitizeKeepColor(text string) string {
-	colors := regexp.MustCompile("\x1b\\[[0-9;]*m")
-	at := colors.FindAllStringIndex(text, -1)
-	if len(at) == 0 {
-		return sanitize(text)
+	if colorSequence.MatchString(text) {
+		text += "\x1b[0m"
 	}
+	return sanitizeAroundColors(text)
+}
+
+func sanitizeAroundColors(text string) string {
 	var out strings.Builder
 	from := 0
-	for _, span := range at {
+	for _, span := range colorSequence.FindAllStringIndex(text, -1) {
 		out.WriteString(sanitize(text[from:span[0]]) + text[span[0]:span[1]])
 		from = span[1]
 	}
-	return out.String() + sanitize(text[from:]) + "\x1b[0m"
+	return out.String() + sanitize(text[from:])
+}
+
+// terminalWriter escapes everything but colors on its way to a terminal, so that no command can forget to.
+type terminalWriter struct{ raw io.Writer }
+
+// protectTerminal returns a terminalWriter if w is a terminal, and otherwise w.
+func protectTerminal(w io.Writer) io.Writer {
+	if isTerminal(w) {
+		return terminalWriter{w}
+	}
+	return w
+}
+
+func (t terminalWriter) Write(p []byte) (int, error) {
+	if _, err := io.WriteString(t.raw, sanitizeAroundColors(string(p))); err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}
+
+// writeControl writes a control sequence of the CLI's own.
+func writeControl(w io.Writer, sequence string) {
+	if t, ok := w.(terminalWriter); ok {
+		w = t.raw
+	}
+	fmt.Fprint(w, sequence)
 }
 
 // sanitizeFields escapes the control characters in the string fields of msg, in place.

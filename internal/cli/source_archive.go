@@ -129,7 +129,7 @@ func newUploadProgress(w io.Writer, files int, total int64) *uploadProgress {
 func (p *uploadProgress) update(sent int64) {
 	interval, format := 5*time.Second, "%s\n"
 	if p.terminal {
-		interval, format = 100*time.Millisecond, "\r%s"
+		interval, format = 100*time.Millisecond, "%s"
 	}
 	if sent < p.total && time.Since(p.printed) < interval {
 		return
@@ -138,6 +138,9 @@ func (p *uploadProgress) update(sent int64) {
 	noun := "files"
 	if p.files == 1 {
 		noun = "file"
+	}
+	if p.terminal {
+		writeControl(p.w, "\r")
 	}
 	fmt.Fprintf(p.w, format, fmt.Sprintf("Uploading %d %s (%s): %d%%", p.files, noun, formatBytes(p.total), 100*sent/p.total))
 }

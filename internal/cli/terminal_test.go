@@ -113,11 +113,30 @@ func TestLogs_EscapesOnlyOnTerminal(t *testing.T) {
 	}
 }
 
+func TestTerminal_EscapesAllOutput(t *testing.T) {
+	p := startFakeServer(t)
+	p.mustDo(t, "auto-deploy", "on")
+	const hostile = "\x1b]52;c;AAAA\x07\u009b2J\u202e"
+	if code, _, stderr := p.run("deploy", "hello", "--env", "A="+hostile, "--", "python3", hostile); code != ExitOK {
+		t.Fatal(stderr)
+	}
+	p.mustDo(t, "log", "01ABC", hostile)
+	for _, command := range []string{"logs", "get", "status", "explain", "events"} {
+		for _, format := range []string{"table", "json", "yaml"} {
+			_, got := p.runInTerminal(t, command, "hello", "-o", format)
+			if strings.ContainsFunc(colorSequence.ReplaceAllString(got, ""), needsEscape) {
+				t.Errorf("%s -o %s printed %q", command, format, got)
+			}
+		}
+	}
+}
+
 func TestSanitize_EscapesControlCharacters(t *testing.T) {
 	for text, want := range map[string]string{
 		"plain, with ümlauts\tand\nlines": "plain, with ümlauts\tand\nlines",
 		"\x1b[31mred\x00\x7f":             `\x1b[31mred\x00\x7f`,
 		"\u202egnp.exe":                   `\u202egnp.exe`,
+		"lone \x9b":                       "lone \ufffd",
 		"not \xff UTF-8 \x1b":             "not \ufffd UTF-8 " + `\x1b`,
 	} {
 		if got := sanitize(text); got != want {

@@ -208,7 +208,7 @@ func (c *controlRole) wireComponents() {
 		Address:  advertiseAddr(c.opts.Advertise, c.listenAddr),
 		Rotation: c.rotation,
 		Unlisted: &c.unlisted, AllowedCallers: c.discovery.AllowedCallers, DescribeFailover: c.discovery.DescribeFailover,
-		ImageRegistry: image.Client{Insecure: c.opts.InsecureRegistries},
+		ImageRegistry: image.Client{Insecure: c.opts.InsecureRegistries, SharedLogins: c.opts.SharedLogins},
 		CA:            c.ca, MaxArtifactsTotal: c.opts.MaxArtifactBytes, Version: c.p.Version, Region: c.opts.Region, Log: c.p.log.With("component", "api"),
 		OnDenied: func(error) { denials.WithLabelValues("query").Inc() }, Revocations: c.revoked,
 		AllowLoopback: netip.MustParseAddrPort(c.listenAddr).Addr().IsLoopback(), IsOwnAddress: c.p.listensOn,

@@ -34,6 +34,7 @@ type hostConfig struct {
 	options.Instances
 	zone               string
 	insecureRegistries []string
+	sharedLogins       []string
 	advertise          netip.Addr    // address at which gateways reach the instances
 	keepInstances      bool          // leave instances running on shutdown
 	drainTimeout       time.Duration // how long shutdown waits for instances to move
@@ -49,7 +50,7 @@ func openHost(p *process, cfg hostConfig) (*hostRole, error) {
 	h.host, err = host.New(host.Config{
 		Name: cfg.Name, Zone: cfg.zone, Dir: dir, Control: cfg.Servers, DialControl: dialOptions(h.keys, identity.Control),
 		Identities: certs.RemoteIssuer(h.keys, cfg.Servers), ViewServers: cfg.Servers,
-		Images:   host.ImageConfig{Registry: image.Client{Insecure: cfg.insecureRegistries}, CacheBytes: cfg.ImageCacheBytes},
+		Images:   host.ImageConfig{Registry: image.Client{Insecure: cfg.insecureRegistries, SharedLogins: cfg.sharedLogins}, CacheBytes: cfg.ImageCacheBytes},
 		UIDFirst: cfg.UIDs.First, UIDLast: cfg.UIDs.Last, MemoryBytes: cfg.MemoryBytes, InstanceDir: cfg.InstanceDir,
 		PortFirst: int(cfg.Ports.First), PortLast: int(cfg.Ports.Last), Volumes: cfg.Volumes,
 		DialGateway: func(name string) []grpc.DialOption {
@@ -103,7 +104,7 @@ func (Roles) Host(ctx context.Context, o options.Host) (err error) {
 		return err
 	}
 	h, err := openHost(p, hostConfig{
-		Config: joinConfig(identity.Host, o.Join), insecureRegistries: o.InsecureRegistries, Instances: o.Instances,
+		Config: joinConfig(identity.Host, o.Join), insecureRegistries: o.InsecureRegistries, sharedLogins: o.SharedLogins, Instances: o.Instances,
 		zone: o.Zone, advertise: advertise, keepInstances: o.KeepInstances, drainTimeout: o.DrainTimeout,
 	})
 	if err != nil {

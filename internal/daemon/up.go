@@ -158,9 +158,9 @@ func (lc *localCluster) open() error {
 	}
 	for _, zone := range lc.opts.Zones {
 		h, err := openHost(lc.p, hostConfig{
-			insecureRegistries: lc.opts.InsecureRegistries,
-			Instances:          lc.opts.Instances,
-			Config:             lc.member(identity.Host, hostNameForZone(zone)), zone: zone, keepInstances: lc.opts.KeepInstances,
+			insecureRegistries: lc.opts.InsecureRegistries, sharedLogins: lc.opts.SharedLogins,
+			Instances: lc.opts.Instances,
+			Config:    lc.member(identity.Host, hostNameForZone(zone)), zone: zone, keepInstances: lc.opts.KeepInstances,
 		})
 		if err != nil {
 			return err

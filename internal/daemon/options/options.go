@@ -84,6 +84,8 @@ type ControlPlane struct {
 	MaxArtifactBytes int64
 	// InsecureRegistries lists the image registries that may use plain HTTP.
 	InsecureRegistries []string
+	// SharedLogins lists the image registries for which every deployer may use this user's login.
+	SharedLogins []string
 	// Region names the region of a new cluster. Empty accepts the stored region.
 	Region string
 	// ShiftBack overrides parts of the default schedule by which traffic returns after a failover.
@@ -177,6 +179,8 @@ type Host struct {
 	DrainTimeout time.Duration
 	// InsecureRegistries lists the image registries that may use plain HTTP.
 	InsecureRegistries []string
+	// SharedLogins lists the image registries for which every deployer may use this user's login.
+	SharedLogins []string
 }
 
 // Prober configures `fairlead prober`.

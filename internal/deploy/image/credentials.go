@@ -15,13 +15,21 @@ import (
 
 const credentialsHint = "set the pull secret with `fairlead secret set-registry`"
 
-// Credentials is the content of a Docker config.json file. If it is nil, the Docker or Podman
-// configuration of the current user applies.
+// Credentials is the content of a Docker config.json file. If it is nil, access is anonymous
+// unless the registry is in [Client.SharedLogins].
 type Credentials []byte
 
 // dockerConfig omits credential helpers, so that a secret cannot make this process run a program.
 type dockerConfig struct {
 	Auths map[string]authn.AuthConfig `json:"auths"`
+}
+
+// CheckRegistry returns [errcode.Invalid] unless server is a registry's HOST[:PORT].
+func CheckRegistry(server string) error {
+	if registryName(server) == "" || strings.Contains(server, "/") {
+		return errcode.New(errcode.Invalid, "", "invalid registry %q: use HOST[:PORT], such as ghcr.io", server)
+	}
+	return nil
 }
 
 // NewCredentials returns the credentials for one account on a registry.
@@ -32,8 +40,11 @@ func NewCredentials(server, username, password string) (Credentials, error) {
 	return json.Marshal(dockerConfig{Auths: map[string]authn.AuthConfig{server: {Username: username, Password: password}}})
 }
 
-func (c Credentials) authenticator(ctx context.Context, repo name.Repository) (authn.Authenticator, error) {
+func (c Credentials) authenticator(ctx context.Context, repo name.Repository, sharedLogins []string) (authn.Authenticator, error) {
 	if c == nil {
+		if !slices.ContainsFunc(sharedLogins, func(server string) bool { return registryName(server) == repo.RegistryStr() }) {
+			return authn.Anonymous, nil
+		}
 		auth, err := authn.Resolve(ctx, authn.DefaultKeychain, repo)
 		if err != nil {
 			return nil, errcode.New(errcode.Invalid, credentialsHint, "cannot read the Docker configuration: %w", err)

@@ -47,6 +47,9 @@ type Client struct {
 	// Insecure lists the registries, as HOST[:PORT], that may use plain HTTP. Loopback addresses
 	// always may.
 	Insecure []string
+	// SharedLogins lists the registries, as HOST[:PORT], for which requests without credentials use the
+	// Docker or Podman login of the current user.
+	SharedLogins []string
 }
 
 // Resolve returns the digest of the image or multi-platform index that reference names.
@@ -135,7 +138,7 @@ func (c Client) get(ctx context.Context, reference string, creds Credentials) (*
 	if err != nil {
 		return nil, errcode.Wrap(errcode.Invalid, "use [REGISTRY/]NAME[:TAG] with a lower-case name", err)
 	}
-	auth, err := creds.authenticator(ctx, ref.Context())
+	auth, err := creds.authenticator(ctx, ref.Context(), c.SharedLogins)
 	if err != nil {
 		return nil, err
 	}
@@ -213,7 +216,7 @@ func classify(err error) error {
 			Code: errcode.Invalid, Reason: ReasonAccessDenied,
 			Message: "the registry denied access: the credentials are missing or wrong, or the image does not exist",
 			Hint: "--pull-secret must name a secret with this registry's address and a valid password; " +
-				"create or correct it with `fairlead secret set-registry NAME`",
+				"create or correct it with `fairlead secret set-registry NAME`; a machine's own login needs --share-registry-login",
 		}
 	}
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok { // a retry would not help

@@ -38,7 +38,7 @@ func TestCredentials_ApplyOnlyToTheirRegistry(t *testing.T) {
 	} {
 		creds, credsErr := NewCredentials(tc.server, "user", "password")
 		repo, repoErr := name.NewRepository(tc.repository)
-		auth, err := creds.authenticator(t.Context(), repo)
+		auth, err := creds.authenticator(t.Context(), repo, nil)
 		if err := errors.Join(credsErr, repoErr, err); err != nil || (auth != authn.Anonymous) != tc.want {
 			t.Errorf("%+v: authenticator = %v, %v", tc, auth, err)
 		}

@@ -53,6 +53,12 @@ func TestClient_PrivateRegistry(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(configDir, "config.json"), good, 0o600); err != nil {
 		t.Fatal(err)
 	}
+	for _, c.SharedLogins = range [][]string{nil, {"other.example"}} {
+		if _, err := c.Resolve(t.Context(), app.Image, nil); !errcode.HasReason(err, ReasonAccessDenied) {
+			t.Errorf("Resolve with the logins of %v = %v, want %s", c.SharedLogins, err, ReasonAccessDenied)
+		}
+	}
+	c.SharedLogins = []string{registry.Address}
 	if digest, err := c.Resolve(t.Context(), app.Image, nil); err != nil || digest != app.Digest {
 		t.Errorf("Resolve with the user's Docker configuration = %s, %v; want %s", digest, err, app.Digest)
 	}

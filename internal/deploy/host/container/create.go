@@ -93,7 +93,7 @@ func (b *bundle) create() error {
 	if err := cmp.Or(b.restoreImplicitDirs(), b.writeFiles()); err != nil {
 		return err
 	}
-	if err := cmp.Or(checkAccountFiles(), b.setUser(), findProgram(b.Spec.Process, b.Volumes), b.setSeccomp()); err != nil {
+	if err := cmp.Or(checkAccountFiles(), b.checkMountTargets(), b.setUser(), findProgram(b.Spec.Process, b.Volumes), b.setSeccomp()); err != nil {
 		return err
 	}
 	owner := fileOwnerIDs{b.Block, b.Spec.Process.User}

@@ -164,9 +164,9 @@ func TestDriver_Settings(t *testing.T) {
 		c := newContainer(t, d, tmpl, httpd...)
 		c.spec.Template.User, c.spec.Template.Dir = "root:0", "/new"
 		settings := &c.spec.Template.Container
-		settings.ReadOnlyRoot, settings.EmptyDirs, settings.DropCapabilities = true, []string{"/opaque"}, []string{"chown"}
+		settings.ReadOnlyRoot, settings.EmptyDirs, settings.DropCapabilities = true, []string{"/opaque", "/dev/shm"}, []string{"chown"}
 		c.start().await(c.listening)
-		c.check("test $(id -u)$PWD = 0/new", "! touch /file", "touch /opaque/file", "test ! -e /opaque/new",
+		c.check("test $(id -u)$PWD = 0/new", "! touch /file", "touch /opaque/file /dev/shm/file", "test ! -e /opaque/new",
 			"test ! -e /home/app/own", "test ! -e "+c.spec.StateDir, "grep -E 'CapBnd:.0+405fa' /proc/1/status")
 		must(t, c.Terminate()) // httpd has no signal handler
 		c.wantExit(0, syscall.SIGUSR2)
@@ -236,5 +236,15 @@ func TestDriver_RejectsPipeAsAccountFile(t *testing.T) {
 	d, tmpl := newDriver(t, imagetest.Image(t, imagetest.Config{}, imagetest.Layer{pipe, imagetest.File("app", "")}))
 	if _, err := d.Start(t.Context(), newContainer(t, d, tmpl, "/app").spec); !errors.Is(err, errcode.Invalid) {
 		t.Errorf("Start = %v, want Invalid", err)
+	}
+}
+
+func TestDriver_RejectsLinksToRuntimeDirectories(t *testing.T) {
+	for link, target := range map[string]string{"data": "/dev", "dev": "data", "etc/hosts": "../proc/sys/kernel/core_pattern"} {
+		d, tmpl := newDriver(t, imagetest.Image(t, imagetest.Config{}, imagetest.Layer{imagetest.Symlink(link, target), imagetest.File("app", "")}))
+		tmpl.Container.EmptyDirs = []string{"/data"}
+		if _, err := d.Start(t.Context(), newContainer(t, d, tmpl, "/app").spec); !errors.Is(err, errcode.Invalid) {
+			t.Errorf("with %s linked to %s, Start = %v, want Invalid", link, target, err)
+		}
 	}
 }

@@ -115,6 +115,31 @@ func checkAccountFiles() error {
 	return nil
 }
 
+// checkMountTargets rejects an image whose links would redirect a mount onto [service.ReservedDirs].
+func (b *bundle) checkMountTargets() error {
+	for _, dir := range service.ReservedDirs {
+		if info, err := os.Lstat(dirRoot + dir); err == nil && !info.IsDir() {
+			return errcode.New(errcode.Invalid, "", "%s in the image is not a directory", dir)
+		}
+	}
+	for _, m := range b.Spec.Mounts {
+		if m.Type != "bind" && service.IsReservedPath(m.Destination) {
+			continue // one of the runtime's own
+		}
+		resolved, err := securejoin.SecureJoin(dirRoot, m.Destination)
+		if err != nil {
+			return errcode.New(errcode.Invalid, "", "cannot resolve %s in the image: %w", m.Destination, err)
+		}
+		// runc would remove the path of the root from the start of a destination.
+		target := path.Join("/", strings.TrimPrefix(resolved, dirRoot))
+		if target == "/" || service.IsReservedPath(target) || strings.HasPrefix(m.Destination, exposedRoot) {
+			return errcode.New(errcode.Invalid, "", "cannot mount anything at %s: in the image it is %s, "+
+				"which the container runtime provides", m.Destination, target)
+		}
+	}
+	return nil
+}
+
 // lookupUser resolves USER[:GROUP] in the mounted image. An empty name means root.
 func lookupUser(name string) (specs.User, error) {
 	read := func(file string) io.Reader {

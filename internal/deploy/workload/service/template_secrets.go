@@ -225,6 +225,8 @@ func (t Template) checkSecretTarget(r SecretRef) error {
 	case t.IsContainer() && !path.IsAbs(r.Path):
 		return naming.Invalidf("use a path such as /run/secrets/"+r.Name,
 			"secret path %q must be absolute in a container", r.Path)
+	case t.IsContainer() && IsReservedPath(clean):
+		return reservedPathError(r.Path)
 	case !t.IsContainer() && !filepath.IsLocal(r.Path):
 		return naming.Invalidf("use a relative path such as ./secrets/"+r.Name+", or deploy an image",
 			"secret path %q is outside the instance's directory", r.Path)

@@ -134,6 +134,21 @@ func (v VolumeMount) checkSource() error {
 
 func isValidPath(p string) bool { return len(p) <= maxPathBytes && !strings.ContainsRune(p, 0) }
 
+// ReservedDirs lists the directories of a container that the runtime provides, and relies on to confine it.
+var ReservedDirs = []string{"/dev", "/proc", "/sys"}
+
+// IsReservedPath reports whether a mount at the clean, absolute target would interfere with
+// [ReservedDirs]. A larger /dev/shm is a common need, and harmless.
+func IsReservedPath(target string) bool {
+	within := func(dir string) bool { return strings.HasPrefix(target+"/", dir+"/") }
+	return slices.ContainsFunc(ReservedDirs, within) && !within("/dev/shm")
+}
+
+func reservedPathError(target string) error {
+	return naming.Invalidf("choose a path outside /dev, /proc and /sys; only /dev/shm may be replaced",
+		"cannot mount anything at %s, which the container runtime provides", target)
+}
+
 func (c Container) checkMounts() error {
 	targets := slices.Concat(c.EmptyDirs, c.ReadOnlyDirs)
 	for _, v := range c.Volumes {
@@ -151,6 +166,8 @@ func (c Container) checkMounts() error {
 		switch {
 		case !path.IsAbs(target) || clean == "/" || !isValidPath(target):
 			return naming.Invalidf("use an absolute path other than /", "invalid mount path %q", target)
+		case IsReservedPath(clean):
+			return reservedPathError(target)
 		case taken[clean]:
 			return naming.Invalidf("remove one of them", "two volumes are mounted at %s", clean)
 		}

@@ -2,15 +2,18 @@
 // Images share layers. A file or directory gets its final name only after its content is on disk, so
 // whatever has a final name after a crash is complete:
 //
-//	images/DIGEST       an image's configuration and layer digests; modified at each use
-//	layers/DIGEST/fs    a layer's files
-//	layers/DIGEST/info  its size and diff ID
+//	images/NAME         an image's configuration and layer names; modified at each use
+//	layers/NAME/fs      a layer's files
+//	layers/NAME/info    its size and diff ID
 //	tmp/                layers that are being unpacked or deleted
+//
+// A name is a digest and, for what was pulled with a secret, a suffix; see entryName.
 package imagecache
 
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"fmt"
 	"log/slog"
@@ -86,7 +89,7 @@ type Image struct {
 // record is the stored form of an image.
 type record struct {
 	Config v1.Config `json:"config"`
-	Layers []string  `json:"layers"` // digests, lowest first
+	Layers []string  `json:"layers"` // names, lowest first
 }
 
 // Open returns the cache in cfg.Dir, and deletes interrupted downloads. Downloads stop when ctx is done.
@@ -113,7 +116,7 @@ func (c *Cache) Get(ctx context.Context, ref service.Container, credentials Cred
 	if service.CheckDigest(ref.Digest) != nil {
 		return Image{}, errcode.New(errcode.Invalid, "", "image %s has no valid digest", ref.Image)
 	}
-	if img, err := c.lookup(ref.Digest); err == nil {
+	if img, err := c.lookup(entryName(ref.Digest, ref)); err == nil {
 		return img, nil
 	}
 	done := c.imagePulls.DoChan(pullKey(ref), func() (any, error) {
@@ -126,17 +129,26 @@ func (c *Cache) Get(ctx context.Context, ref service.Container, credentials Cred
 		if res.Err != nil {
 			return Image{}, fmt.Errorf("cannot pull image %s: %w", ref.Image, res.Err)
 		}
-		return c.lookup(ref.Digest)
+		return c.lookup(entryName(ref.Digest, ref))
 	}
+}
+
+// entryName returns the name under which ref's image, or one of its layers, is cached. Digests are not
+// secret, so what was pulled with a secret serves only the workloads that may use that secret.
+func entryName(digest string, ref service.Container) string {
+	if ref.PullSecret == "" {
+		return digest
+	}
+	return fmt.Sprintf("%s.%.16x", digest, sha256.Sum256([]byte(ref.PullSecret)))
 }
 
 func pullKey(ref service.Container) string { return ref.PinnedImage() + " " + ref.PullSecret }
 
 // lookup returns a cached image and marks it as used. It fails if any part is missing.
-func (c *Cache) lookup(digest string) (Image, error) {
+func (c *Cache) lookup(name string) (Image, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	rec, err := readJSON[record](c.path(dirImages, digest))
+	rec, err := readJSON[record](c.path(dirImages, name))
 	if err != nil {
 		return Image{}, err
 	}
@@ -155,17 +167,17 @@ func (c *Cache) lookup(digest string) (Image, error) {
 			break
 		}
 	}
-	return img, os.Chtimes(c.path(dirImages, digest), time.Time{}, time.Now())
+	return img, os.Chtimes(c.path(dirImages, name), time.Time{}, time.Now())
 }
 
 // layerInfo returns a cached layer's description. It fails if the layer or its directory is missing.
-func (c *Cache) layerInfo(digest string) (layerInfo, error) {
-	if _, err := os.Lstat(c.path(dirLayers, digest, layerFS)); err != nil {
+func (c *Cache) layerInfo(name string) (layerInfo, error) {
+	if _, err := os.Lstat(c.path(dirLayers, name, layerFS)); err != nil {
 		return layerInfo{}, err
 	}
-	info, err := readJSON[layerInfo](c.path(dirLayers, digest, layerMeta))
+	info, err := readJSON[layerInfo](c.path(dirLayers, name, layerMeta))
 	if err == nil && info.DiffID == "" {
-		err = fmt.Errorf("layer %s has not been verified", digest)
+		err = fmt.Errorf("layer %s has not been verified", name)
 	}
 	return info, err
 }

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"os"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 
@@ -73,15 +74,15 @@ func (c *Cache) freeBytes() (int64, error) {
 type eviction struct {
 	cache      *Cache
 	unused     []unusedImage    // least recently used first
-	references map[string]int   // number of images by layer digest
-	sizes      map[string]int64 // bytes by layer digest
+	references map[string]int   // number of images by layer name
+	sizes      map[string]int64 // bytes by layer name
 	total      int64
 	trash      []string // directories to delete after the lock is released
 	evicted    int
 }
 
 type unusedImage struct {
-	digest   string
+	name     string
 	layers   []string
 	lastUsed time.Time
 }
@@ -106,15 +107,15 @@ func (e *eviction) load(inUse map[string]bool) error {
 		e.addReferences(rec.Layers, 1)
 	}
 	for _, entry := range images {
-		digest := entry.Name()
-		rec, err := readJSON[record](c.path(dirImages, digest))
+		name := entry.Name()
+		rec, err := readJSON[record](c.path(dirImages, name))
 		e.addReferences(rec.Layers, 1)
-		if inUse[digest] {
-			if err := cmp.Or(err, os.Chtimes(c.path(dirImages, digest), time.Time{}, time.Now())); err != nil {
+		if digest, _, _ := strings.Cut(name, "."); inUse[digest] {
+			if err := cmp.Or(err, os.Chtimes(c.path(dirImages, name), time.Time{}, time.Now())); err != nil {
 				return err // any layer may belong to this image
 			}
 		} else if stat, err := entry.Info(); err == nil && time.Since(stat.ModTime()) >= minAge {
-			e.unused = append(e.unused, unusedImage{digest, rec.Layers, stat.ModTime()})
+			e.unused = append(e.unused, unusedImage{name, rec.Layers, stat.ModTime()})
 		}
 	}
 	slices.SortFunc(e.unused, func(a, b unusedImage) int { return a.lastUsed.Compare(b.lastUsed) })
@@ -136,7 +137,7 @@ func (e *eviction) run(limit int64) error {
 		if err := e.trashUnreferenced(); err != nil || e.total <= limit {
 			return err
 		}
-		if err := os.Remove(e.cache.path(dirImages, img.digest)); err != nil {
+		if err := os.Remove(e.cache.path(dirImages, img.name)); err != nil {
 			return err
 		}
 		e.addReferences(img.layers, -1)

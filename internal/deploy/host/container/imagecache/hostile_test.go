@@ -15,6 +15,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/types"
@@ -140,4 +141,30 @@ func TestGet_RefusesBombs(t *testing.T) {
 		}
 		f.wantEntries(f.path(dirTemp), 0)
 	}
+}
+
+func TestGet_CachedPrivateImageNeedsItsPullSecret(t *testing.T) {
+	f, registry, archive := &fixture{t: t}, blobs{}, archiveOf(t, "private")
+	f.open(t.TempDir())
+	layer := registry.add(types.OCILayer, archive)
+	ref := registry.serve(t, registry.addImage(layer, hashOf(archive)))
+	ref.PullSecret, f.inUse = "team", map[string]bool{ref.Digest: true}
+	f.get(ref, nil)
+
+	thief := blobs{} // it knows every digest, but has no layer
+	layer.Annotations = map[string]string{"another": "image"}
+	sameLayer := thief.serve(t, thief.addImage(layer, hashOf(archive)))
+	for _, stolen := range []service.Container{sameLayer, {Image: sameLayer.Image, Digest: ref.Digest}} {
+		for _, stolen.PullSecret = range []string{"", "other-team"} {
+			if _, err := f.Get(t.Context(), stolen, anonymous); err == nil {
+				t.Errorf("%+v was served from the cache", stolen)
+			}
+		}
+	}
+	clear(registry)
+	if err := os.Chtimes(f.path(dirImages, entryName(ref.Digest, ref)), time.Time{}, time.Unix(1, 0)); err != nil {
+		t.Fatal(err)
+	}
+	f.trimTo(0)
+	f.get(ref, nil)
 }

@@ -85,14 +85,14 @@ func (c *Cache) download(ref service.Container, credentials CredentialsFunc) err
 	var unpacked atomic.Int64 // bytes in the layers that are complete
 	var group errgroup.Group
 	group.SetLimit(parallelLayers)
-	for i, digest := range rec.Layers {
+	for i, name := range rec.Layers {
 		group.Go(func() error {
 			info, err, _ := c.layerPulls.Do(fmt.Sprint(source, layers[i].layerSpec), func() (any, error) {
-				return c.addLayer(digest, layers[i], max(c.cfg.MaxBytes, DefaultMaxBytes)-unpacked.Load(), abort)
+				return c.addLayer(name, layers[i], max(c.cfg.MaxBytes, DefaultMaxBytes)-unpacked.Load(), abort)
 			})
 			unpacked.Add(info.(layerInfo).Bytes)
 			if err != nil {
-				return fmt.Errorf("layer %.19s: %w", digest, cmp.Or(context.Cause(ctx), err))
+				return fmt.Errorf("layer %.19s: %w", name, cmp.Or(context.Cause(ctx), err))
 			}
 			return nil
 		})
@@ -100,7 +100,7 @@ func (c *Cache) download(ref service.Container, credentials CredentialsFunc) err
 	if err := group.Wait(); err != nil {
 		return err
 	}
-	return writeJSON(c.path(dirImages, ref.Digest), rec)
+	return writeJSON(c.path(dirImages, entryName(ref.Digest, ref)), rec)
 }
 
 // remoteLayer is a layer in a registry.
@@ -138,15 +138,15 @@ func (c *Cache) fetchManifest(ctx context.Context, ref service.Container, creden
 			return nil, nil, err
 		}
 		layers = append(layers, remoteLayer{layerSpec{desc.Digest, desc.Size, config.RootFS.DiffIDs[i]}, layer.Compressed})
-		rec.Layers = append(rec.Layers, desc.Digest.String())
+		rec.Layers = append(rec.Layers, entryName(desc.Digest.String(), ref))
 	}
 	return rec, layers, nil
 }
 
 // addLayer downloads, unpacks and verifies a layer of at most limit bytes, unless it is cached. It calls
 // abort if the download stalls.
-func (c *Cache) addLayer(digest string, layer remoteLayer, limit int64, abort func()) (layerInfo, error) {
-	if info, err := c.layerInfo(digest); err == nil {
+func (c *Cache) addLayer(name string, layer remoteLayer, limit int64, abort func()) (layerInfo, error) {
+	if info, err := c.layerInfo(name); err == nil {
 		return info, layer.checkDiffID(info.DiffID)
 	}
 	tmp, err := os.MkdirTemp(c.path(dirTemp), "")
@@ -161,18 +161,18 @@ func (c *Cache) addLayer(digest string, layer remoteLayer, limit int64, abort fu
 	if err := cmp.Or(writeJSON(filepath.Join(tmp, layerMeta), info), c.syncFS(tmp)); err != nil {
 		return layerInfo{}, err
 	}
-	return info, c.installLayer(digest, tmp)
+	return info, c.installLayer(name, tmp)
 }
 
 // installLayer moves a complete layer into place, unless another download has done so.
-func (c *Cache) installLayer(digest, tmp string) error {
+func (c *Cache) installLayer(name, tmp string) error {
 	c.installing.Lock()
 	defer c.installing.Unlock()
-	if _, err := c.layerInfo(digest); err == nil {
+	if _, err := c.layerInfo(name); err == nil {
 		return nil
 	}
-	c.discard(c.path(dirLayers, digest)) // exists only if it is damaged
-	return cmp.Or(os.Rename(tmp, c.path(dirLayers, digest)), fsutil.SyncDir(c.path(dirLayers)))
+	c.discard(c.path(dirLayers, name)) // exists only if it is damaged
+	return cmp.Or(os.Rename(tmp, c.path(dirLayers, name)), fsutil.SyncDir(c.path(dirLayers)))
 }
 
 func (c *Cache) extract(layer remoteLayer, dir string, limit int64, abort func()) (info layerInfo, _ error) {

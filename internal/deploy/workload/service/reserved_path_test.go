@@ -1,0 +1,25 @@
+package service
+
+import (
+	"cmp"
+	"testing"
+)
+
+func TestTemplate_RefusesMountsOverRuntimeDirectories(t *testing.T) {
+	for target, allowed := range map[string]bool{
+		"/dev": false, "/dev/null": false, "/dev/shm/../pts": false, "//proc/sys": false, "/a/../sys/": false,
+		"/dev/shm": true, "/devices": true, "/data/proc": true,
+	} {
+		for kind, tmpl := range map[string]Template{
+			"empty directory":     {Container: Container{EmptyDirs: []string{target}}},
+			"read-only directory": {Container: Container{ReadOnlyDirs: []string{target}}},
+			"volume":              {Container: Container{Volumes: []VolumeMount{{Name: "v", Path: target}}}},
+			"secret":              {Secrets: []SecretRef{{Name: "s", Path: target}}},
+		} {
+			tmpl.Container.Image = "app"
+			if err := cmp.Or(tmpl.checkContainer(), tmpl.checkSecrets()); (err == nil) != allowed {
+				t.Errorf("%s at %s: error = %v", kind, target, err)
+			}
+		}
+	}
+}
