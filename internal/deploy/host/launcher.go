@@ -165,7 +165,7 @@ func (l *launcher) start(ctx context.Context, inst *instance) (err error) {
 func (l *launcher) cleanup(r instanceRecord) error {
 	ref := l.ref(r)
 	if err := l.driverFor(ref.Template).Cleanup(ref); err != nil {
-		return err
+		return errors.Join(err, removeTree(ref.Dir)) // a retry needs the state directory, but not the key
 	}
 	return errors.Join(r.Cgroup.Remove(), removeTree(ref.Dir), removeTree(ref.StateDir))
 }

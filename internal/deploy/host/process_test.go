@@ -175,10 +175,12 @@ func TestRestart_BacksOff(t *testing.T) {
 }
 
 func TestLaunch_ReportsAndRetriesFailure(t *testing.T) {
-	r := startHost(t)
-	r.assign(t, hosttest.TemplateOf(hosttest.Missing))
+	r, missing := startHost(t), hosttest.TemplateOf(hosttest.Missing)
+	missing.Env = map[string]string{"PATH": t.TempDir()}
+	r.assign(t, missing)
 	r.await(t, "second try", func(inst *pb.InstanceReport) bool {
-		return inst.GetState() == "exited" && inst.GetRestarts() >= 1 && strings.Contains(inst.GetDetail(), "cannot find")
+		return inst.GetState() == "exited" && inst.GetRestarts() >= 1 && !inst.GetHostError() &&
+			strings.Contains(inst.GetDetail(), missing.Command[0])
 	})
 }
 

@@ -206,6 +206,15 @@ func deleteContainer(ref driver.Ref) error {
 	if _, err := os.Stat(bundlePath(ref.StateDir, dirRunc, runtimeID(ref))); err != nil {
 		return fsutil.IgnoreNotExist(err)
 	}
+	// runc does not sync its state, and refuses a damaged file. Damage means that the machine has lost
+	// power or that runc never finished, so no process is left. The caller deletes the files.
+	var state struct {
+		ID string `json:"id"`
+	}
+	data, err := os.ReadFile(bundlePath(ref.StateDir, dirRunc, runtimeID(ref), "state.json"))
+	if err == nil && (json.Unmarshal(data, &state) != nil || state.ID == "") {
+		return nil
+	}
 	args := runcCommand(ref, "delete", "--force", runtimeID(ref))
 	ctx, cancel := context.WithTimeout(context.Background(), deleteTimeout)
 	defer cancel()

@@ -248,3 +248,12 @@ func TestDriver_RejectsLinksToRuntimeDirectories(t *testing.T) {
 		}
 	}
 }
+
+func TestCleanup_IgnoresTornRuncState(t *testing.T) {
+	for _, torn := range []string{"", "\x00\x00\x00", `{"id":"fairlead-`} {
+		ref := driver.Ref{ID: rand.Text(), StateDir: t.TempDir()}
+		dir := bundlePath(ref.StateDir, dirRunc, runtimeID(ref))
+		must(t, cmp.Or(os.MkdirAll(dir, 0o700), os.WriteFile(dir+"/state.json", []byte(torn), 0o600)))
+		must(t, cmp.Or(new(Driver).Cleanup(ref), os.Remove(ref.StateDir)))
+	}
+}

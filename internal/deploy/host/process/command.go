@@ -12,6 +12,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
+// ReasonCommandNotFound is the reason of the error for a command that is not in the search path.
+const ReasonCommandNotFound = "CommandNotFound"
+
 // FormatEnv formats env as sorted KEY=VALUE pairs.
 func FormatEnv(env map[string]string) [][]byte {
 	out := make([][]byte, 0, len(env))
@@ -43,6 +46,9 @@ func FindCommand(name, workDir, searchPath string, user *syscall.Credential) (st
 	var firstErr error
 	for _, d := range filepath.SplitList(searchPath) {
 		file := filepath.Join(d, name)
+		if _, err := os.Stat(file); err != nil {
+			continue // like a shell, also skip a directory that cannot be searched
+		}
 		err := checkExecutable(file)
 		if err == nil && user != nil && !mayExecute(user, file) {
 			err = fmt.Errorf("the service's user (ID %d) has no access to it", user.Uid)
@@ -50,15 +56,17 @@ func FindCommand(name, workDir, searchPath string, user *syscall.Credential) (st
 		if err == nil && filepath.IsAbs(file) {
 			return file, nil
 		}
-		if err != nil && !os.IsNotExist(err) && firstErr == nil {
+		if err != nil && firstErr == nil {
 			firstErr = errcode.New(errcode.Invalid, "", "cannot run %s: %w", file, err)
 		}
 	}
 	if firstErr != nil {
 		return "", firstErr
 	}
-	return "", errcode.New(errcode.Invalid, "to run a file that is not in PATH, use a path such as ./NAME",
+	err := errcode.New(errcode.Invalid, "to run a file that is not in PATH, use a path such as ./NAME",
 		"cannot find %q in PATH (%s)", name, strings.Join(filepath.SplitList(searchPath), ", "))
+	err.Reason = ReasonCommandNotFound
+	return "", err
 }
 
 func checkExecutable(file string) error {

@@ -42,3 +42,13 @@ func TestFindCommand_SkipsWhatTheUserCannotRun(t *testing.T) {
 		t.Errorf("with only a private directory, FindCommand = %v; want Invalid", err)
 	}
 }
+
+func TestFindCommand_IgnoresUnusableDirectories(t *testing.T) {
+	closed, loop := t.TempDir(), t.TempDir()+"/loop" // permissions alone would not stop root
+	if err := errors.Join(os.Chmod(closed, 0), os.Symlink(loop, loop)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := FindCommand("nope", "", closed+":"+loop+":/dev/null:/bin", nil); !errcode.HasReason(err, ReasonCommandNotFound) {
+		t.Errorf("FindCommand = %v, want %s", err, ReasonCommandNotFound)
+	}
+}
