@@ -308,6 +308,9 @@ func (inv *invocation) reportUnchanged(cl *client, op operation, resp *fairleadv
 // printURL prints the service's URL and a curl command that works even if NAME.localhost does not
 // resolve. For a service that is not public, it prints the reason instead.
 func (inv *invocation) printURL(cl *client, op operation, s serviceAccess) {
+	if s.GetUrl() == "" {
+		defer inv.warnOfListeners(cl, op.service)
+	}
 	if s.GetAccess().GetReason() == string(exposure.ReasonPool) {
 		return
 	}
@@ -377,5 +380,18 @@ func (inv *invocation) printFailure(op operation, result *fairleadv1.DeploymentR
 	}
 	if result.GetHint() != "" {
 		err.line("%s", result.GetHint())
+	}
+}
+
+// warnOfListeners warns if a workload that is not public can be reached directly.
+func (inv *invocation) warnOfListeners(cl *client, name string) {
+	status, err := cl.GetStatus(inv.ctx, connect.NewRequest(&fairleadv1.GetStatusRequest{Service: name, OmitInstances: true}))
+	if err != nil {
+		return // the deploy has succeeded
+	}
+	for _, a := range status.Msg.GetAlerts() {
+		if a.GetReason() == service.ReasonListensOnAllAddresses {
+			fmt.Fprintln(inv.env.Stderr, "warning:", sanitize(a.GetMessage()))
+		}
 	}
 }

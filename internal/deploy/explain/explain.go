@@ -57,7 +57,7 @@ func Explain(input Input) Report {
 		{"sleep", e.describeSleep()},
 		{"differences", append(e.differences(), e.nextStepLines()...)},
 		{"revisions", e.describeRevisions()},
-		{"actions", slices.Concat(e.ServiceAlerts, e.handshakeAlerts(), e.saturation(), e.actions(), e.unenforcedLimits(), e.OtherAlerts)},
+		{"actions", slices.Concat(e.ServiceAlerts, e.handshakeAlerts(), e.saturation(), e.actions(), e.lastingWarnings(), e.OtherAlerts)},
 	}, func(s Section) bool { return len(s.Lines) == 0 })}
 }
 

@@ -47,10 +47,10 @@ func (e *explainer) saturation() alert.List {
 	return append(e.cluster.ShortageAlerts(name), SaturationAlerts(name, e.cluster.Gateways)...)
 }
 
-// unenforcedLimits is never the report's summary: it can last forever, and would hide other problems.
-func (e *explainer) unenforcedLimits() (out alert.List) {
+// lastingWarnings are never the report's summary: they can last forever, and would hide other problems.
+func (e *explainer) lastingWarnings() (out alert.List) {
 	for _, r := range e.stored.ActiveRevisions() {
 		out = append(out, service.LimitWarnings(r.Value, e.cluster)...)
 	}
-	return out
+	return append(out, e.stored.Desired.Value.ListenerWarnings(e.stored.Catalog.Value, e.cluster)...)
 }

@@ -38,10 +38,11 @@ type instance struct {
 	renewedToken atomic.Pointer[string] // if set, supersedes rec.Assignment.Token
 
 	// The fields below are guarded by supervisor.mu. Those above are set before the instance is shared.
-	state        fleet.InstanceState
-	exit         driver.Exit
-	exitStatus   string
-	previousExit string // how the slot's previous process failed, if it did
+	wildcardListener string // see [fleet.Instance.WildcardListener]
+	state            fleet.InstanceState
+	exit             driver.Exit
+	exitStatus       string
+	previousExit     string // how the slot's previous process failed, if it did
 	// previousLines is the end of the previous process's log.
 	previousLines []string
 	detail        string // explains state, for display

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/probes"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/netprobe"
 )
@@ -22,6 +23,7 @@ func (sv *supervisor) runProbes(ctx context.Context, inst *instance) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	logRead, announce := time.Now(), sync.OnceFunc(func() { sv.recordAnnounced(inst) })
+	var listeners listenerCheck
 	probes.Run(ctx, probes.Config{
 		Instance: inst.proc, Addr: inst.addr, Template: inst.rec.Assignment.Template, WasReady: inst.rec.Announced,
 		SocketInterval: sv.cfg.Timing.CheckInterval, NotListeningTimeout: sv.cfg.Timing.NotListeningTimeout,
@@ -32,6 +34,7 @@ func (sv *supervisor) runProbes(ctx context.Context, inst *instance) {
 			var lines []string
 			if status.Ready {
 				announce()
+				sv.checkListeners(inst, &listeners)
 			} else if time.Since(logRead) >= reportedLogInterval {
 				lines, logRead = inst.output.LastLines(reportedLogLines), time.Now()
 			}
@@ -49,6 +52,30 @@ func (sv *supervisor) runProbes(ctx context.Context, inst *instance) {
 			}
 		},
 	})
+}
+
+// listenerCheck schedules the searches for an instance's listeners. They are slow, and programs rarely
+// open a port long after they start, so the interval grows.
+type listenerCheck struct {
+	due      time.Time
+	interval time.Duration
+}
+
+// checkListeners records whether a process listens on all of the host's addresses. A container cannot.
+func (sv *supervisor) checkListeners(inst *instance, check *listenerCheck) {
+	proc, ok := inst.proc.(*process.Instance)
+	if !ok || time.Now().Before(check.due) {
+		return
+	}
+	check.interval = min(2*check.interval+250*time.Millisecond, 5*time.Minute)
+	check.due = time.Now().Add(check.interval)
+	found := proc.WildcardListener()
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	if found != inst.wildcardListener {
+		inst.wildcardListener = found
+		sv.pending.markChangedLocked(inst)
+	}
 }
 
 // probeHostNames returns the host names from the latest assignment of the instance's slot.

@@ -83,7 +83,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 			limits = append(limits, service.LimitWarnings(r, cluster)...)
 		}
 	}
-	out.Alerts = append(out.Alerts, conditionsProto(limits, d.SleepWarnings(cluster))...)
+	out.Alerts = append(out.Alerts, conditionsProto(limits, d.SleepWarnings(cluster), d.ListenerWarnings(catalog, cluster))...)
 	out.Notes = placementWarnings(revisions, map[string]service.Catalog{name: catalog}, cluster)
 	if !req.Msg.GetOmitInstances() {
 		out.Instances = a.instanceStatuses(name, revisions, cluster)

@@ -62,6 +62,21 @@ func (inst *Instance) NamespaceListeners() (addrs []netip.AddrPort) {
 	return addrs
 }
 
+// WildcardListener returns the lowest address, such as "0.0.0.0:80", at which one of the workload's
+// processes accepts TCP connections to any address of its network, or "" if there is none.
+func (inst *Instance) WildcardListener() string {
+	own := inst.ownSockets()
+	if len(own) == 0 {
+		return ""
+	}
+	listeners, _ := readListeners(inst.PID()) // fails once the process has exited
+	listeners = slices.DeleteFunc(listeners, func(l listener) bool { return own[l.inode] == "" || !l.addr.Addr().IsUnspecified() })
+	if len(listeners) == 0 {
+		return ""
+	}
+	return slices.MinFunc(listeners, func(a, b listener) int { return a.addr.Compare(b.addr) }).addr.String()
+}
+
 // HasHiddenSocket reports whether something listens on addr while the workload has a process whose
 // sockets the host may not list, as in a rootless container that has switched users.
 func (inst *Instance) HasHiddenSocket(addr netip.AddrPort) bool {

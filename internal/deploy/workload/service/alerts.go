@@ -26,7 +26,8 @@ func (s *Snapshot) Alerts(cs *ClusterState) alert.List {
 		revisions, limits = append(revisions, r.Value), append(limits, LimitWarnings(r.Value, cs)...)
 	}
 	h := DeployedHealth(s.Catalog.Value, revisions, cs, nil, false)
-	out := slices.Concat(h.Alerts(), s.PoolAlerts(cs), cs.ShortageAlerts(s.Service), limits, s.Desired.Value.SleepWarnings(cs))
+	out := slices.Concat(h.Alerts(), s.PoolAlerts(cs), cs.ShortageAlerts(s.Service), limits, s.Desired.Value.SleepWarnings(cs),
+		s.Desired.Value.ListenerWarnings(s.Catalog.Value, cs))
 	// Discovery raises this alert only for instances that have a process and have been ready.
 	if !s.IsPool() && h.Healthy+h.Unreachable == 0 && h.Unhealthy > 0 {
 		out.Add("NoHealthyInstances", "No healthy instances (0/{total}). Run `fairlead logs {service} --previous`.", h.Desired(), s.Service)

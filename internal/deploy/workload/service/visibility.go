@@ -2,8 +2,10 @@ package service
 
 import (
 	"cmp"
+	"net"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
@@ -34,4 +36,26 @@ func CheckRouteSettings(name string, hostNames []string, concurrency int, reques
 		Desired{Service: name, HostNames: hostNames}.checkHostNames(),
 		Template{Concurrency: concurrency, RequestTimeout: requestTimeout}.checkConcurrencyAndTimeouts(),
 	)
+}
+
+// ReasonListensOnAllAddresses is the reason of the warning from [Desired.ListenerWarnings].
+const ReasonListensOnAllAddresses = "ListensOnAllAddresses"
+
+// ListenerWarnings returns a warning if d is a pool or is cluster-local, but a process of a serving
+// revision accepts connections on all of its host's addresses.
+func (d Desired) ListenerWarnings(c Catalog, cs *ClusterState) (out alert.List) {
+	if !d.ClusterLocal && !d.IsPool() {
+		return nil
+	}
+	for _, i := range cs.InstancesOf(d.Service) {
+		if i.WildcardListener == "" || !i.State.HasProcess() || !c.Serves(i.Revision) {
+			continue
+		}
+		ip, _, _ := net.SplitHostPort(i.Address) // a pool's instances have none
+		out.Add(ReasonListensOnAllAddresses, "{revision} is not public, but listens on {listener}, so anyone who can reach host {host} "+
+			"can connect to it directly. Listen on {address} only, deploy it as an image, or use a firewall.",
+			i.Revision, i.WildcardListener, i.Host, cmp.Or(ip, "127.0.0.1"))
+		break
+	}
+	return out
 }
