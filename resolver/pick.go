@@ -70,7 +70,7 @@ func (p *Pick) Address() string {
 	if p.endpoint == nil {
 		return ""
 	}
-	return p.endpoint.Address
+	return DialAddress(p.endpoint.Address)
 }
 
 // Host returns the Host header or :authority that the request must have, or "" if any will do. It is

@@ -128,7 +128,7 @@ func (w *serviceWatcher) updateState(resolution resolver.Resolution, err error) 
 	if resolution.View != nil {
 		for _, e := range resolution.View.Endpoints {
 			if e.InRotation() {
-				s.Endpoints = append(s.Endpoints, toGRPCEndpoint(endpointKey{e.ID, e.Address, w.service, e.MTLS || requireMTLS}))
+				s.Endpoints = append(s.Endpoints, toGRPCEndpoint(endpointKey{e.ID, resolver.DialAddress(e.Address), w.service, e.MTLS || requireMTLS}))
 			}
 		}
 	}

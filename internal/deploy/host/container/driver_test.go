@@ -207,6 +207,7 @@ func TestDriver_HasOwnNamespaces(t *testing.T) {
 	loopbackOnly.await(loopbackOnly.listening)
 	toHost := strings.NewReplacer("127.0.0.1", hostAlias)
 	portless.check("wget -O- "+toHost.Replace(server.URL), "! wget -O- "+server.URL,
+		"wget -O- "+strings.Replace(server.URL, "127.0.0.1", "$FAIRLEAD_HOST_LOOPBACK", 1),
 		"wget -O- http://"+toHost.Replace(loopbackOnly.spec.Addr.String())+"/etc/passwd")
 }
 

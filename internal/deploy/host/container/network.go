@@ -96,6 +96,7 @@ func (n network) rewriteEnv(env map[string]string) {
 	if n.Port != 0 {
 		env["PORT"] = strconv.Itoa(n.Port)
 	}
+	env["FAIRLEAD_HOST_LOOPBACK"] = hostLoopbackIP // for package resolver
 	toHost := strings.NewReplacer("127.0.0.1:", hostLoopbackIP+":", "localhost:", hostLoopbackIP+":")
 	for name, value := range env {
 		if strings.HasPrefix(name, "FAIRLEAD_") {
