@@ -27,6 +27,9 @@ type Endpoint struct {
 	// it fails. Weight is then an upper limit, however idle the endpoint is. Clients that cannot follow
 	// weights should use other endpoints.
 	Capped bool `json:"capped,omitempty"`
+	// Ephemeral is set if Address passes to other workloads when the instance stops, as that of a pod
+	// does. Once it has refused a connection, only a current view can vouch for it.
+	Ephemeral bool `json:"ephemeral,omitempty"`
 
 	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
 }

@@ -61,6 +61,9 @@ type Attributes struct {
 	// FailureCodes and Slow define which responses count as failures, and which instances as slow.
 	FailureCodes FailureCodes  `json:"failureCodes,omitzero"`
 	Slow         SlowThreshold `json:"slow,omitzero"`
+	// Unconfirmed is set while the source of some [Endpoint.Ephemeral] endpoints cannot be read, so
+	// that the view may list instances that no longer exist.
+	Unconfirmed bool `json:"unconfirmed,omitempty"`
 
 	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
 }

@@ -179,6 +179,8 @@ type RevisionLoad struct {
 	Failed uint32 `protobuf:"varint,4,opt,name=failed,proto3" json:"failed,omitempty"`
 	// Requests in flight when the batch was made.
 	InFlight uint32 `protobuf:"varint,5,opt,name=in_flight,json=inFlight,proto3" json:"in_flight,omitempty"`
+	// The ID of an instance that the client avoids because it fails or is slow. It only raises an alert.
+	AvoidedInstance string `protobuf:"bytes,20,opt,name=avoided_instance,json=avoidedInstance,proto3" json:"avoided_instance,omitempty"`
 	// Queued and in-flight requests, times 1000. A gateway reports the mean since its previous batch.
 	MilliConcurrency uint32 `protobuf:"varint,55,opt,name=milli_concurrency,json=milliConcurrency,proto3" json:"milli_concurrency,omitempty"`
 	unknownFields    protoimpl.UnknownFields
@@ -248,6 +250,13 @@ func (x *RevisionLoad) GetInFlight() uint32 {
 		return x.InFlight
 	}
 	return 0
+}
+
+func (x *RevisionLoad) GetAvoidedInstance() string {
+	if x != nil {
+		return x.AvoidedInstance
+	}
+	return ""
 }
 
 func (x *RevisionLoad) GetMilliConcurrency() uint32 {
@@ -1925,13 +1934,14 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\x04zone\x18\x03 \x01(\tR\x04zone\x12\x1a\n" +
 	"\brevision\x18\x04 \x01(\tR\brevision\x12\x1a\n" +
 	"\bworkload\x18\x05 \x01(\tR\bworkload\x12/\n" +
-	"\x05loads\x18\x06 \x03(\v2\x19.fairlead.v1.RevisionLoadR\x05loads\"\xb6\x01\n" +
+	"\x05loads\x18\x06 \x03(\v2\x19.fairlead.v1.RevisionLoadR\x05loads\"\xe1\x01\n" +
 	"\fRevisionLoad\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x0e\n" +
 	"\x02ok\x18\x03 \x01(\rR\x02ok\x12\x16\n" +
 	"\x06failed\x18\x04 \x01(\rR\x06failed\x12\x1b\n" +
-	"\tin_flight\x18\x05 \x01(\rR\binFlight\x12+\n" +
+	"\tin_flight\x18\x05 \x01(\rR\binFlight\x12)\n" +
+	"\x10avoided_instance\x18\x14 \x01(\tR\x0favoidedInstance\x12+\n" +
 	"\x11milli_concurrency\x187 \x01(\rR\x10milliConcurrency\"\xa0\x02\n" +
 	"\x10InstanceOutcomes\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x0e\n" +

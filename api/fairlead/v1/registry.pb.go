@@ -102,7 +102,8 @@ func (x *RegisterRequest) GetChallenge() string {
 
 type RegisterResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The ID of the registered instance. Empty until the challenge is verified.
+	// The ID of the registered instance. Empty until the challenge is verified. A caller that already
+	// holds this registration gets its ID at once, and no challenge.
 	Instance string `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
 	// The time within which the lease must be renewed.
 	Lease *durationpb.Duration `protobuf:"bytes,2,opt,name=lease,proto3" json:"lease,omitempty"`

@@ -527,9 +527,10 @@ func (x *IntegrationProblem) GetSince() *timestamppb.Timestamp {
 
 // ServiceSources lists the sources that may provide a service's instances.
 type ServiceSources struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Sources       []string               `protobuf:"bytes,2,rep,name=sources,proto3" json:"sources,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	// Each is SOURCE or SOURCE/NAMESPACE.
+	Sources       []string `protobuf:"bytes,2,rep,name=sources,proto3" json:"sources,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -866,7 +867,7 @@ func (*ListSourcesRequest) Descriptor() ([]byte, []int) {
 type ListSourcesResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Sources []*Source              `protobuf:"bytes,1,rep,name=sources,proto3" json:"sources,omitempty"`
-	// The declarations made with SetServiceSources.
+	// The declarations made with SetServiceSources, and the bound names that their sources no longer report.
 	Declarations  []*ServiceSources `protobuf:"bytes,2,rep,name=declarations,proto3" json:"declarations,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -919,7 +920,7 @@ func (x *ListSourcesResponse) GetDeclarations() []*ServiceSources {
 type SetServiceSourcesRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// Empty deletes the declaration.
+	// Each is SOURCE or SOURCE/NAMESPACE. Empty deletes the declaration, and frees a name without instances.
 	Sources []string `protobuf:"bytes,2,rep,name=sources,proto3" json:"sources,omitempty"`
 	// Validates the request, except that the sources need not exist yet, and stores nothing.
 	DryRun        bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`

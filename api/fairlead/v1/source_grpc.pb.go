@@ -38,7 +38,7 @@ type SourceAPIServiceClient interface {
 	// ListSources returns all sources and their state.
 	ListSources(ctx context.Context, in *ListSourcesRequest, opts ...grpc.CallOption) (*ListSourcesResponse, error)
 	// SetServiceSources declares which sources may provide a service's instances. Without a
-	// declaration, a name belongs to the first source that reports it.
+	// declaration, a name is bound to the first source and namespace that report it.
 	SetServiceSources(ctx context.Context, in *SetServiceSourcesRequest, opts ...grpc.CallOption) (*SetServiceSourcesResponse, error)
 }
 
@@ -103,7 +103,7 @@ type SourceAPIServiceServer interface {
 	// ListSources returns all sources and their state.
 	ListSources(context.Context, *ListSourcesRequest) (*ListSourcesResponse, error)
 	// SetServiceSources declares which sources may provide a service's instances. Without a
-	// declaration, a name belongs to the first source that reports it.
+	// declaration, a name is bound to the first source and namespace that report it.
 	SetServiceSources(context.Context, *SetServiceSourcesRequest) (*SetServiceSourcesResponse, error)
 	mustEmbedUnimplementedSourceAPIServiceServer()
 }

@@ -2901,7 +2901,9 @@ type ViewAttributes struct {
 	// Set if the service's health contract changes which responses count as failures.
 	FailureCodes *ViewFailureCodes `protobuf:"bytes,14,opt,name=failure_codes,json=failureCodes,proto3" json:"failure_codes,omitempty"`
 	// Set if the service's health contract changes which instances count as slow.
-	Slow          *ViewSlowThreshold `protobuf:"bytes,15,opt,name=slow,proto3" json:"slow,omitempty"`
+	Slow *ViewSlowThreshold `protobuf:"bytes,15,opt,name=slow,proto3" json:"slow,omitempty"`
+	// Set while the source of some ephemeral endpoints cannot be read.
+	Unconfirmed   bool `protobuf:"varint,16,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3039,6 +3041,13 @@ func (x *ViewAttributes) GetSlow() *ViewSlowThreshold {
 		return x.Slow
 	}
 	return nil
+}
+
+func (x *ViewAttributes) GetUnconfirmed() bool {
+	if x != nil {
+		return x.Unconfirmed
+	}
+	return false
 }
 
 // ViewFailureCodes lists the responses that count as failures of the instance that sent them.
@@ -3963,7 +3972,9 @@ type Endpoint struct {
 	Mtls bool `protobuf:"varint,10,opt,name=mtls,proto3" json:"mtls,omitempty"`
 	// The weight is an upper limit, because traffic is shifting back to the endpoint's zone, or because
 	// several signals agree that it fails.
-	Capped        bool `protobuf:"varint,11,opt,name=capped,proto3" json:"capped,omitempty"`
+	Capped bool `protobuf:"varint,11,opt,name=capped,proto3" json:"capped,omitempty"`
+	// The address passes to other workloads when the instance stops, as that of a pod does.
+	Ephemeral     bool `protobuf:"varint,12,opt,name=ephemeral,proto3" json:"ephemeral,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4071,6 +4082,13 @@ func (x *Endpoint) GetMtls() bool {
 func (x *Endpoint) GetCapped() bool {
 	if x != nil {
 		return x.Capped
+	}
+	return false
+}
+
+func (x *Endpoint) GetEphemeral() bool {
+	if x != nil {
+		return x.Ephemeral
 	}
 	return false
 }
@@ -4367,7 +4385,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\n" +
 	"attributes\x18\x0e \x01(\v2\x1b.fairlead.v1.ViewAttributesR\n" +
 	"attributes\x12(\n" +
-	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xa6\x05\n" +
+	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xc8\x05\n" +
 	"\x0eViewAttributes\x12\x1a\n" +
 	"\bprotocol\x18\x01 \x01(\tR\bprotocol\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12?\n" +
@@ -4385,7 +4403,8 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\arevoked\x18\f \x03(\tR\arevoked\x125\n" +
 	"\bfailover\x18\r \x01(\v2\x19.fairlead.v1.ViewFailoverR\bfailover\x12B\n" +
 	"\rfailure_codes\x18\x0e \x01(\v2\x1d.fairlead.v1.ViewFailureCodesR\ffailureCodes\x122\n" +
-	"\x04slow\x18\x0f \x01(\v2\x1e.fairlead.v1.ViewSlowThresholdR\x04slow\x1a9\n" +
+	"\x04slow\x18\x0f \x01(\v2\x1e.fairlead.v1.ViewSlowThresholdR\x04slow\x12 \n" +
+	"\vunconfirmed\x18\x10 \x01(\bR\vunconfirmed\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\":\n" +
@@ -4455,7 +4474,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"nackReason\x12\x1b\n" +
 	"\tdenied_ms\x18\v \x01(\x04R\bdeniedMs\x121\n" +
 	"\x06outage\x18\f \x01(\v2\x19.fairlead.v1.OutageReportR\x06outage\x12\x18\n" +
-	"\asession\x18\r \x01(\x06R\asession\"\xda\x02\n" +
+	"\asession\x18\r \x01(\x06R\asession\"\xf8\x02\n" +
 	"\bEndpoint\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x18\n" +
@@ -4468,7 +4487,8 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x0eremoval_reason\x18\t \x01(\x0e2\x1a.fairlead.v1.RemovalReasonR\rremovalReason\x12\x12\n" +
 	"\x04mtls\x18\n" +
 	" \x01(\bR\x04mtls\x12\x16\n" +
-	"\x06capped\x18\v \x01(\bR\x06capped\"\xa2\x01\n" +
+	"\x06capped\x18\v \x01(\bR\x06capped\x12\x1c\n" +
+	"\tephemeral\x18\f \x01(\bR\tephemeral\"\xa2\x01\n" +
 	"\n" +
 	"ZoneStatus\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +

@@ -73,7 +73,7 @@ func DecodeLoads(messages []*pb.RevisionLoad) []outcome.Load {
 	return convertAll(messages, func(m *pb.RevisionLoad) outcome.Load {
 		return outcome.Load{
 			Service: m.GetService(), Revision: m.GetRevision(), OK: m.GetOk(), Failed: m.GetFailed(),
-			InFlight: m.GetInFlight(), MilliConcurrency: m.GetMilliConcurrency(),
+			InFlight: m.GetInFlight(), MilliConcurrency: m.GetMilliConcurrency(), AvoidedInstance: m.GetAvoidedInstance(),
 		}
 	})
 }
@@ -81,7 +81,7 @@ func DecodeLoads(messages []*pb.RevisionLoad) []outcome.Load {
 func loadToProto(l outcome.Load) *pb.RevisionLoad {
 	return &pb.RevisionLoad{
 		Service: l.Service, Revision: l.Revision, Ok: l.OK, Failed: l.Failed,
-		InFlight: l.InFlight, MilliConcurrency: l.MilliConcurrency,
+		InFlight: l.InFlight, MilliConcurrency: l.MilliConcurrency, AvoidedInstance: l.AvoidedInstance,
 	}
 }
 

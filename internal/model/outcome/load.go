@@ -8,14 +8,18 @@ type Load struct {
 	OK, Failed, InFlight uint32
 	// MilliConcurrency is the number of queued and in-flight requests at gateways and resolvers, times 1000.
 	MilliConcurrency uint32
+	// AvoidedInstance is the ID of an instance that a client has penalized, or empty.
+	AvoidedInstance string
 }
+
+const maxInstanceIDBytes = 128
 
 // Concurrency returns the number of concurrent requests from all kinds of client.
 func (l *Load) Concurrency() float64 { return float64(l.InFlight) + float64(l.MilliConcurrency)/1000 }
 
 // Valid reports whether the counts are plausible for a single client.
 func (l *Load) Valid() bool {
-	return max(l.OK, l.Failed, l.InFlight, l.MilliConcurrency/1000) <= MaxCount
+	return max(l.OK, l.Failed, l.InFlight, l.MilliConcurrency/1000) <= MaxCount && len(l.AvoidedInstance) <= maxInstanceIDBytes
 }
 
 // Add adds the counts of o to l. Sums saturate instead of overflowing.
@@ -24,6 +28,7 @@ func (l *Load) Add(o Load) {
 	saturatingAdd(&l.Failed, o.Failed)
 	saturatingAdd(&l.InFlight, o.InFlight)
 	saturatingAdd(&l.MilliConcurrency, o.MilliConcurrency)
+	l.AvoidedInstance = max(l.AvoidedInstance, o.AvoidedInstance)
 }
 
 // RevisionSample counts one second of requests from one group of reporters to one revision. Relays send

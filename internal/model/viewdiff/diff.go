@@ -123,7 +123,8 @@ func EqualAttributes(a, b *view.Attributes) bool {
 		slices.EqualFunc(a.Tags, b.Tags, equalTag) && slices.EqualFunc(a.Shares, b.Shares, equalShare) &&
 		a.Deployed == b.Deployed && a.ScaledToZero == b.ScaledToZero && slices.Equal(a.Gateways, b.Gateways) &&
 		slices.Equal(a.Revoked, b.Revoked) && EqualFailover(&a.Failover, &b.Failover) &&
-		EqualFailureCodes(&a.FailureCodes, &b.FailureCodes) && a.Slow == b.Slow && a.Unrecognized == b.Unrecognized
+		EqualFailureCodes(&a.FailureCodes, &b.FailureCodes) && a.Slow == b.Slow &&
+		a.Unconfirmed == b.Unconfirmed && a.Unrecognized == b.Unrecognized
 }
 
 // EqualFailureCodes reports whether a and b have the same content.

@@ -84,7 +84,8 @@ func endpointDigest(e *view.Endpoint) Digest {
 	return Hash(append(make(canonical.Message, 0, 256), 'e'). // type tag, then view.proto's fields
 									Text(1, e.ID).Text(2, e.Revision).Text(3, e.Address).Text(4, e.Zone).
 									Int(5, int64(e.Weight)).Int(6, int64(VerdictNumber(e.Verdict))).Bool(7, e.HealthUnknown).
-									Text(8, e.Region).Int(9, int64(e.RemovalReason)).Bool(10, e.MTLS).Bool(11, e.Capped).Raw(e.Unrecognized))
+									Text(8, e.Region).Int(9, int64(e.RemovalReason)).Bool(10, e.MTLS).Bool(11, e.Capped).
+									Bool(12, e.Ephemeral).Raw(e.Unrecognized))
 }
 
 // statusDigest hashes a view's name, Deleted and Empty flags, and zone statuses.
@@ -113,7 +114,7 @@ func attributesDigest(a *view.Attributes) Digest {
 		Optional(14, canonical.Message{}.Packed(1, codes.HTTP).Packed(2, codes.GRPC).Raw(codes.Unrecognized)).
 		Optional(15, canonical.Message{}.Bool(1, slow.Disabled).Int(2, int64(slow.RatioPercent)).
 			Int(3, int64(slow.FloorMillis)).Raw(slow.Unrecognized))
-	return Hash(m.Raw(a.Unrecognized))
+	return Hash(m.Bool(16, a.Unconfirmed).Raw(a.Unrecognized))
 }
 
 func encodeFailover(f *view.Failover) (m canonical.Message) {

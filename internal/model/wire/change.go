@@ -32,6 +32,7 @@ func ChangeProto(c viewdiff.Change, handshakeEpoch view.Epoch) *pb.ViewChange {
 			Tags: mapSlice(a.Tags, tagProto), Shares: mapSlice(a.Shares, shareProto),
 			Deployed: a.Deployed, Gateways: a.Gateways, ScaledToZero: a.ScaledToZero, Revoked: a.Revoked,
 			Failover: FailoverProto(&a.Failover), FailureCodes: failureCodesProto(a.FailureCodes), Slow: slowThresholdProto(a.Slow),
+			Unconfirmed: a.Unconfirmed,
 		})
 	}
 	return p
@@ -63,7 +64,7 @@ func Change(p *pb.ViewChange, region string, e view.Epoch) (viewdiff.Change, err
 			Deployed: a.Deployed, Gateways: a.Gateways, ScaledToZero: a.ScaledToZero, Revoked: a.Revoked,
 			Failover:     Failover(a.Failover),
 			FailureCodes: decodeFailureCodes(a.FailureCodes), Slow: decodeSlowThreshold(a.Slow),
-			Unrecognized: unknownFields(a),
+			Unconfirmed: a.Unconfirmed, Unrecognized: unknownFields(a),
 		}
 	}
 	return c, nil
@@ -74,6 +75,7 @@ func endpointProto(e view.Endpoint) *pb.Endpoint {
 		Id: e.ID, Revision: e.Revision, Address: e.Address, Region: e.Region, Zone: e.Zone,
 		Weight: clampUint32(e.Weight), Verdict: pb.Verdict(viewdiff.VerdictNumber(e.Verdict)),
 		HealthUnknown: e.HealthUnknown, RemovalReason: pb.RemovalReason(e.RemovalReason), Mtls: e.MTLS, Capped: e.Capped,
+		Ephemeral: e.Ephemeral,
 	})
 }
 
@@ -99,6 +101,7 @@ func decodeEndpoint(p *pb.Endpoint) view.Endpoint {
 		ID: p.Id, Revision: p.Revision, Address: p.Address, Region: p.Region, Zone: p.Zone,
 		Weight: int(p.Weight), Verdict: viewdiff.VerdictOf(int32(p.Verdict)), Unrecognized: unknownFields(p),
 		HealthUnknown: p.HealthUnknown, RemovalReason: view.RemovalReason(p.RemovalReason), MTLS: p.Mtls, Capped: p.Capped,
+		Ephemeral: p.Ephemeral,
 	}
 }
 

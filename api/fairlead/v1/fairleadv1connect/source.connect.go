@@ -56,7 +56,7 @@ type SourceAPIServiceClient interface {
 	// ListSources returns all sources and their state.
 	ListSources(context.Context, *connect.Request[v1.ListSourcesRequest]) (*connect.Response[v1.ListSourcesResponse], error)
 	// SetServiceSources declares which sources may provide a service's instances. Without a
-	// declaration, a name belongs to the first source that reports it.
+	// declaration, a name is bound to the first source and namespace that report it.
 	SetServiceSources(context.Context, *connect.Request[v1.SetServiceSourcesRequest]) (*connect.Response[v1.SetServiceSourcesResponse], error)
 }
 
@@ -135,7 +135,7 @@ type SourceAPIServiceHandler interface {
 	// ListSources returns all sources and their state.
 	ListSources(context.Context, *connect.Request[v1.ListSourcesRequest]) (*connect.Response[v1.ListSourcesResponse], error)
 	// SetServiceSources declares which sources may provide a service's instances. Without a
-	// declaration, a name belongs to the first source that reports it.
+	// declaration, a name is bound to the first source and namespace that report it.
 	SetServiceSources(context.Context, *connect.Request[v1.SetServiceSourcesRequest]) (*connect.Response[v1.SetServiceSourcesResponse], error)
 }
 
