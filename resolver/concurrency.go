@@ -1,6 +1,8 @@
 package resolver
 
 import (
+	"slices"
+
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
@@ -14,7 +16,8 @@ func (r *Resolver) sampleLoads() (loads []*pb.RevisionLoad) {
 }
 
 // sampleLoads returns the requests in flight by revision. A revision that has become idle is listed
-// once more, so that the control plane can tell an idle client from one that is cut off.
+// once more, so that the control plane can tell an idle client from one that is cut off. The result
+// also names a penalized instance of each revision.
 func (sb *serviceBalancer) sampleLoads() (loads []*pb.RevisionLoad) {
 	sb.mu.Lock()
 	defer sb.mu.Unlock()
@@ -39,6 +42,16 @@ func (sb *serviceBalancer) sampleLoads() (loads []*pb.RevisionLoad) {
 		if n > 0 {
 			sb.busyRevisions = append(sb.busyRevisions, revision)
 		}
+	}
+	for _, m := range sb.endpoints {
+		if m.id == "" || !m.history.Penalized() {
+			continue
+		}
+		i := slices.IndexFunc(loads, func(l *pb.RevisionLoad) bool { return l.GetRevision() == m.Revision })
+		if i < 0 {
+			i, loads = len(loads), append(loads, &pb.RevisionLoad{Service: sb.service, Revision: m.Revision})
+		}
+		loads[i].AvoidedInstance = m.id
 	}
 	return loads
 }

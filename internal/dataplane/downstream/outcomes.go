@@ -26,6 +26,10 @@ type Load struct {
 	Overdue bool
 	// ClientError marks one request to Instance that counts as OK, but was rejected with a 4xx status.
 	ClientError bool
+	// Refused is set if the one failed request to Instance had its connection refused.
+	Refused bool
+	// Avoided, in the load of a revision, is the ID of an instance that the client has penalized.
+	Avoided string
 }
 
 // View returns a service's view, or nil if there is none or the client may not call the service.
@@ -74,11 +78,15 @@ type callerOutcomes struct {
 
 type instanceOutcomes struct {
 	ok, failed uint32
+	refused    uint32
 	timing     outcome.Recorder
 }
 
 func (o *instanceOutcomes) add(l *Load) {
 	o.ok, o.failed = addCount(o.ok, l.OK), addCount(o.failed, l.Failed)
+	if l.Refused {
+		o.refused = addCount(o.refused, 1)
+	}
 	switch {
 	case l.ClientError:
 		o.timing.RecordClientErrors(1)
@@ -91,6 +99,7 @@ func (o *instanceOutcomes) add(l *Load) {
 
 func (o *instanceOutcomes) row(instance string) *pb.InstanceOutcomes {
 	row := &pb.InstanceOutcomes{Instance: instance, Ok: o.ok, Failed: o.failed, Overdue: o.timing.FlushOverdue()}
+	row.Refused = o.refused
 	_, row.Latency = o.timing.Flush()
 	row.ClientErrors = o.timing.FlushClientErrors()
 	return row
@@ -120,6 +129,7 @@ func (b *outcomeBuffer) add(caller authz.Caller, zone string, loads []Load) {
 		row.Service, row.Revision = l.Service, l.Revision
 		row.Ok, row.Failed = addCount(row.GetOk(), l.OK), addCount(row.GetFailed(), l.Failed)
 		row.InFlight = addCount(row.GetInFlight(), l.InFlight)
+		row.AvoidedInstance = max(row.GetAvoidedInstance(), l.Avoided)
 	}
 }
 

@@ -25,6 +25,7 @@ type comparison struct {
 	members     []*History // not ejected
 	ejected     int
 	clock       uint32
+	weighted    bool // see Policy.Weighted
 	peers       []peer
 	unconfirmed bool // see Detector.unconfirmed
 }
@@ -64,13 +65,17 @@ func (c *comparison) evaluate(policy Policy, uptime time.Duration) []Penalty {
 	if !policy.Slow.Disabled {
 		symptoms = append(symptoms, symptom{Slow, threshold + 1, failure - 1, 0.5})
 	}
+	expiry := idleExpiry
+	if c.weighted {
+		expiry = weightedIdleExpiry
+	}
 	penalties, buf := make([]Penalty, len(c.members)), make(samples, 0, historySize)
 	for i, h := range c.members {
 		h.threshold.Store(uint32(threshold))
 		if count := h.count.Load(); count != h.evaluated {
 			h.evaluated, h.activeAt = count, uptime
 		}
-		if policy.Disabled || uptime-h.activeAt > idleExpiry {
+		if policy.Disabled || uptime-h.activeAt > expiry {
 			continue
 		}
 		own := h.appendTo(buf)
@@ -138,6 +143,9 @@ func (c *comparison) deservesPenalty(h *History, own samples, s symptom) bool {
 		// Without this, results from a shared problem would count once busier peers had replaced theirs.
 		*normalAt = h.evaluated
 		return false
+	}
+	if c.weighted && h.Penalty() == s.penalty {
+		return true
 	}
 	if rate < 0.25 || !slices.ContainsFunc(own.latest(recoveryResults), s.matches) {
 		if s.penalty == Slow && h.Penalty() == Slow { // one expensive request must not renew the penalty

@@ -19,6 +19,8 @@ const (
 	longestTrial = 3500 * time.Millisecond
 	// idleExpiry ends the penalty of an instance that has had no requests.
 	idleExpiry = time.Minute
+	// weightedIdleExpiry replaces it under Policy.Weighted, where requests are never forced.
+	weightedIdleExpiry = 10 * time.Minute
 )
 
 // Detector penalizes the instances of one service that are slower or fail more than their peers. The
@@ -47,6 +49,12 @@ func (d *Detector) RecordSuccess(h *History, latency time.Duration) (evaluate bo
 func (d *Detector) RecordFailure(h *History) (evaluate bool) {
 	h.cleanAfter.Store(h.count.Load() + failureMemory)
 	return d.record(h, failure)
+}
+
+// RecordUnanswered is like [Detector.RecordFailure] for a request that has had no response for age. It
+// counts only if that is slow.
+func (d *Detector) RecordUnanswered(h *History, age time.Duration) (evaluate bool) {
+	return h.isSlow(age) && d.RecordFailure(h)
 }
 
 func (d *Detector) record(h *History, l level) (evaluate bool) {
@@ -95,6 +103,9 @@ type Policy struct {
 	Slow view.SlowThreshold
 	// Disabled ends all penalties. Overdue requests are still reported.
 	Disabled bool
+	// Weighted is set for a client that follows [History.WeightFactor] instead of calling Admit. It learns
+	// of a relapse late, so a penalty ends only when all recent results are good.
+	Weighted bool
 }
 
 // Evaluate starts and ends penalties, and reports whether the set of penalized instances changed. At
@@ -107,7 +118,7 @@ func (d *Detector) Evaluate(members iter.Seq[Member], policy Policy, uptime time
 	for m := range members {
 		c := groups[m.Group]
 		if c == nil {
-			c = &comparison{clock: d.clock.Load()}
+			c = &comparison{clock: d.clock.Load(), weighted: policy.Weighted}
 			groups[m.Group] = c
 		}
 		if m.History.Penalized() {

@@ -30,6 +30,8 @@ const (
 	// partialFailureInterval replaces it while most requests succeed. Such requests cost callers less,
 	// and the control plane needs many more of them for a verdict.
 	partialFailureInterval = 10
+	// trickleWeight is the least result of [History.WeightFactor].
+	trickleWeight = 0.005
 )
 
 // History holds one instance's latest results and its penalty. The zero value is ready to use. Its
@@ -62,18 +64,38 @@ func (h *History) Admit() bool {
 	if h.skips.Add(-1) > 0 {
 		return false
 	}
-	count, failures := h.count.Load(), 0
-	for i := range uint32(recentResults) {
-		if h.at(count-i).level() == failure {
-			failures++
-		}
-	}
-	if h.Penalty() == Failing && 2*failures < recentResults {
+	if h.Penalty() == Failing && 2*h.recentFailures() < recentResults {
 		h.skips.Store(partialFailureInterval)
 	} else {
 		h.skips.Store(trickleInterval)
 	}
 	return true
+}
+
+func (h *History) recentFailures() (n int) {
+	count := h.count.Load()
+	for i := range uint32(recentResults) {
+		if h.at(count-i).level() == failure {
+			n++
+		}
+	}
+	return n
+}
+
+// FailsOften reports whether over a quarter of the latest requests failed, whatever the peers' results.
+func (h *History) FailsOften() bool { return 4*h.recentFailures() > recentResults }
+
+// WeightFactor returns the fraction of its normal share that the instance should receive. For a
+// penalized one it starts at 0.5%, and doubles with each good result in a row.
+func (h *History) WeightFactor() float64 {
+	if !h.Penalized() {
+		return 1
+	}
+	factor, count := trickleWeight, h.count.Load()
+	for i := uint32(0); i < recentResults && h.at(count-i).level() <= h.slowAbove(); i++ {
+		factor *= 2
+	}
+	return min(factor, 1)
 }
 
 // FailedRecently reports whether one of the latest requests failed. Such an instance must not be

@@ -1,5 +1,5 @@
-// Package outlier provides the rules by which gateways and resolvers avoid slow and failing instances
-// without the control plane, which evaluates health separately in package eligibility.
+// Package outlier provides the rules by which gateways, resolvers and Envoy avoid slow and failing
+// instances without the control plane, which evaluates health separately in package eligibility.
 //
 // A [Detector] penalizes an instance that is slower or fails more than comparable ones, which then
 // receives only a trickle of requests. Ejection, based on [Counts], covers failing instances that

@@ -36,7 +36,8 @@ const (
 // serviceAlertReasons is ordered by severity.
 var serviceAlertReasons = []alert.Reason{
 	ReasonNoHealthyInstances, ReasonGuardTripped, ReasonHealthUnknown, ReasonHighErrorRate,
-	ReasonSpilling, ReasonClientsFailing, ReasonSlowInstance, ReasonRemovalUnconfirmed, ReasonSlowPropagation, ReasonFailoverUnavailable,
+	ReasonSpilling, ReasonClientsFailing, ReasonInstanceAvoided,
+	ReasonSlowInstance, ReasonRemovalUnconfirmed, ReasonSlowPropagation, ReasonFailoverUnavailable,
 }
 
 // Reasons of alerts about discovery as a whole.
@@ -127,7 +128,7 @@ func fractionGuardAlert(service string, guards []FractionGuardStatus) alert.Aler
 	return a
 }
 
-// checkAlerts updates the alerts for empty views, missing instances and clients that fail on every instance.
+// checkAlerts updates the alerts for empty views, missing and avoided instances, and failing clients.
 func (ls *leaderState) checkAlerts() {
 	unconfirmed, clients := ls.inventory.PendingRemovals(), map[string][]string{}
 	for _, c := range ls.ingest.FaultyCallers() {
@@ -136,6 +137,7 @@ func (ls *leaderState) checkAlerts() {
 	}
 	for name, s := range ls.services {
 		ls.checkEmptyView(name, s)
+		ls.checkAvoided(name, s)
 		if h, ok := unconfirmed[name]; ok {
 			ls.alerts.raise(name, alert.New(ReasonRemovalUnconfirmed,
 				"{missing} of {total} instances are no longer reported by {scopes}. They stay registered "+

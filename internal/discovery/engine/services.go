@@ -20,6 +20,7 @@ type serviceState struct {
 	source       registry.Source // of the latest instance
 	emptyTicks   int             // consecutive ticks in which it should have had an endpoint in rotation, but had none
 	errors       errorRate
+	avoided      map[string]avoidance // by instance ID
 	traffic      serviceTraffic
 	// trafficHistory is sorted by time.
 	trafficHistory []TrafficSample

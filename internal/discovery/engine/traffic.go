@@ -180,6 +180,7 @@ func (ls *leaderState) addLoads(from reporterID, group canary.Group, loads []out
 			s.lastRequest = time.Now()
 		}
 		s.recordRequests(l.Revision, group, canary.CountsOfLoad(l))
+		ls.recordAvoided(s, l)
 		accepted = append(accepted, *l)
 	}
 	ls.concurrency.record(from, accepted, time.Now())

@@ -49,6 +49,7 @@ var classes = map[alert.Reason]class{
 	"FailoverUnavailable":   {Warning, 5 * time.Minute, "", "spilling-to-another-region"},
 	"MTLSHandshakeFailed":   {Warning, 2 * time.Minute, "gateway", "requests-are-failing"},
 	"InstanceQuarantined":   {Warning, 0, "instance", "instance-quarantined"},
+	"InstanceAvoided":       {Warning, 30 * time.Second, "", "instance-avoided"},
 	"SlowInstance":          {Warning, 5 * time.Minute, "", "slow-instance"},
 	"HealthUnknown":         {Warning, time.Minute, "", "health-is-not-observed"},
 	"SlowPropagation":       {Warning, 0, "", "slow-propagation"},

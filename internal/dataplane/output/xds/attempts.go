@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/netip"
 	"strconv"
+	"strings"
 	"time"
 
 	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/config/accesslog/v3"
@@ -129,8 +130,8 @@ func (l *attemptLog) close() {
 	}
 }
 
-// report passes the outcomes in an encoded StreamAccessLogsMessage to the hub, and returns the number
-// of entries in it.
+// report passes the outcomes in an encoded StreamAccessLogsMessage to the hub and to the client's own
+// penalties, and returns the number of entries in it.
 func (l *attemptLog) report(batch []byte) (entries int) {
 	const httpLogsField, entryField = 2, 1
 	var loads []downstream.Load
@@ -145,8 +146,18 @@ func (l *attemptLog) report(batch []byte) (entries int) {
 			}
 		}
 	}
+	var avoided []downstream.Load
+	for _, v := range views {
+		if v != nil {
+			a, _ := l.server.adjust(l.node, v)
+			avoided = append(avoided, a.avoided(v)...)
+		}
+	}
+	if l.node.identity.Anonymous {
+		loads = nil
+	}
 	if len(loads) > 0 {
-		l.server.cfg.Hub.Report(l.node.identity, l.node.zone, loads)
+		l.server.cfg.Hub.Report(l.node.identity, l.node.zone, append(loads, avoided...))
 	}
 	l.server.metrics.logEntries.WithLabelValues("accepted").Add(float64(len(loads)))
 	l.server.metrics.logEntries.WithLabelValues("ignored").Add(float64(entries - len(loads)))
@@ -154,7 +165,7 @@ func (l *attemptLog) report(batch []byte) (entries int) {
 }
 
 // decode returns the outcome in an encoded entry, if it has one and concerns an instance that the client
-// may call. views caches the results of viewOf.
+// may call. It also records it for the client's penalties. views caches the results of viewOf.
 func (l *attemptLog) decode(encoded []byte, views map[string]*view.Service) (load downstream.Load, ok bool) {
 	entry := new(logdatav3.HTTPAccessLogEntry)
 	if proto.Unmarshal(encoded, entry) != nil {
@@ -178,6 +189,10 @@ func (l *attemptLog) decode(encoded []byte, views map[string]*view.Service) (loa
 		return load, false
 	}
 	load.Service, load.Revision, load.Instance = v.Name, e.Revision, e.ID
+	// A late success has been recorded as overdue, and must not look like a recovery.
+	if load.OK == 0 || entry.GetCommonProperties().GetTimeToFirstUpstreamRxByte().AsDuration() < overdueAfter {
+		l.node.proxy.record(v, &load)
+	}
 	return load, true
 }
 
@@ -233,7 +248,7 @@ func outcomeOf(entry *logdatav3.HTTPAccessLogEntry, service *view.Attributes) (l
 	code, isGRPC := grpcStatus(entry.GetResponse())
 	switch {
 	case interrupted(entry), status != 0 && service.FailureCodes.HTTPFailure(status), isGRPC && service.FailureCodes.GRPCFailure(code):
-		load.Failed = 1
+		load.Failed, load.Refused = 1, refused(c)
 	case status == 0: // the client gave up, so the latency is at least the time that it waited
 		if latency >= service.Slow.Floor() {
 			load.Latency, load.Overdue = latency, true
@@ -257,6 +272,12 @@ func interrupted(entry *logdatav3.HTTPAccessLogEntry) bool {
 	f := c.GetResponseFlags()
 	return f.GetUpstreamConnectionFailure() || f.GetUpstreamConnectionTermination() || f.GetUpstreamRemoteReset() ||
 		f.GetUpstreamProtocolError() || f.GetUpstreamRequestTimeout()
+}
+
+// refused reports whether the connection was refused. Envoy states that only in words or as an errno.
+func refused(c *logdatav3.AccessLogCommon) bool {
+	reason := c.GetUpstreamTransportFailureReason()
+	return c.GetResponseFlags().GetUpstreamConnectionFailure() && (strings.HasSuffix(reason, "refused") || strings.HasSuffix(reason, "111"))
 }
 
 // grpcStatus returns the status in a response's trailers or, if the response has only headers, in those.

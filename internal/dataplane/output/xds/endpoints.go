@@ -31,13 +31,13 @@ const (
 )
 
 // loadAssignment returns the endpoints of a cluster for a client in the given zone, and the number of
-// endpoints that it omits because xDS cannot express their addresses. v may be nil.
+// endpoints that it omits because xDS cannot express their addresses. v and a may be nil.
 //
 // Envoy follows the endpoints' weights. gRPC follows only those of localities, so each locality holds
 // endpoints of equal weight. They also have the same revision, because gRPC reports load by locality.
 //
 // The result is only for encoding: its LbEndpoints fields are already encoded; see appendEndpoint.
-func loadAssignment(v *view.Service, t target, clientZone string) (_ *endpointv3.ClusterLoadAssignment, omitted int) {
+func loadAssignment(v *view.Service, t target, clientZone string, a *adjustment) (_ *endpointv3.ClusterLoadAssignment, omitted int) {
 	b := assignmentBuilder{
 		localities: map[localityKey]*endpointv3.LocalityLbEndpoints{}, states: map[endpointState][]byte{},
 		out: &endpointv3.ClusterLoadAssignment{
@@ -49,7 +49,7 @@ func loadAssignment(v *view.Service, t target, clientZone string) (_ *endpointv3
 		return b.out, 0
 	}
 	b.listed = make(map[netip.AddrPort]bool, len(v.Endpoints))
-	all := balance.Targets(v, t.tag, clientZone)
+	all := a.targets(v, t.tag, clientZone)
 	usable := slices.DeleteFunc(slices.Clone(all), func(x balance.Target) bool { return !socketAddress(x.Endpoint).IsValid() })
 	priority := uint32(0) // gRPC rejects gaps between priorities
 	for _, standby := range []bool{false, true} {
@@ -222,7 +222,7 @@ func (c *endpointCache) release(service string) {
 // get returns the encoded result of loadAssignment.
 func (s *serviceEndpoints) get(v *view.Service, t target, clientZone string) *resource {
 	if v == nil || t.tag != "" && v.TaggedRevisions(t.tag) == nil { // clients choose these names, so do not cache them
-		return endpointsResource(nil, t, "")
+		return endpointsResource(nil, t, "", nil)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -237,7 +237,7 @@ func (s *serviceEndpoints) get(v *view.Service, t target, clientZone string) *re
 	}
 	key := [2]string{t.tag, clientZone}
 	if s.resources[key] == nil {
-		s.resources[key] = endpointsResource(v, t, clientZone)
+		s.resources[key] = endpointsResource(v, t, clientZone, nil)
 	}
 	return s.resources[key]
 }
@@ -258,8 +258,8 @@ func (s *serviceEndpoints) instanceAt(v *view.Service, address netip.AddrPort) *
 	return s.instances[address]
 }
 
-func endpointsResource(v *view.Service, t target, clientZone string) *resource {
-	assignment, omitted := loadAssignment(v, t, clientZone)
+func endpointsResource(v *view.Service, t target, clientZone string, a *adjustment) *resource {
+	assignment, omitted := loadAssignment(v, t, clientZone, a)
 	r := newResource(assignment, t.service)
 	if omitted > 0 {
 		r.warning = fmt.Sprintf("xDS omits endpoints that require mTLS or whose address is not IP:PORT (%d omitted)", omitted)

@@ -97,7 +97,7 @@ func (s *Server) report(n *node, clusters []*endpointv3.ClusterStats) {
 			continue
 		}
 		if t, ok := parseTarget(c.GetClusterName()); ok {
-			loads = append(loads, loadsOf(s.cfg.Hub.View(n.identity, t.service), c, n.logged[t.service])...)
+			loads = append(loads, loadsOf(s.cfg.Hub.View(n.identity, t.service), c, n.reportsFromLog(t.service))...)
 		}
 	}
 	if len(loads) == 0 {

@@ -8,6 +8,7 @@ import (
 type metrics struct {
 	streams                                     prometheus.Gauge
 	responses, nacks, invalid, refused, reports *prometheus.CounterVec
+	penalties                                   prometheus.Counter
 	logEntries                                  *prometheus.CounterVec
 }
 
@@ -17,6 +18,7 @@ func newMetrics(r prometheus.Registerer) metrics {
 		return factory.NewCounterVec(prometheus.CounterOpts{Name: "fairlead_xds_" + name, Help: help}, []string{label})
 	}
 	return metrics{
+		penalties:  factory.NewCounter(prometheus.CounterOpts{Name: "fairlead_xds_penalties_total", Help: "Times that an Envoy was told to avoid a failing or slow instance."}),
 		streams:    factory.NewGauge(prometheus.GaugeOpts{Name: "fairlead_xds_streams", Help: "Open xDS discovery streams."}),
 		responses:  counter("responses_total", "Updates sent to xDS clients, by resource type.", "type"),
 		nacks:      counter("nacks_total", "Updates that xDS clients rejected, by resource type.", "type"),

@@ -28,10 +28,13 @@ type node struct {
 	zone      string
 	isEnvoy   bool
 	listeners []proxyListener
-	// logged holds the services whose outcomes come from Envoy's access log, and not from its load reports.
-	// They are those of its listeners, unless the client is anonymous and so cannot supply evidence.
-	logged map[string]bool
+	logged    map[string]bool // the services of the listeners, whose attempts Envoy logs
+	proxy     *proxy
 }
+
+// reportsFromLog reports whether a service's outcomes come from Envoy's access log, and not from its load
+// reports. An anonymous client's log is not evidence.
+func (n *node) reportsFromLog(service string) bool { return n.logged[service] && !n.identity.Anonymous }
 
 // identify authenticates the client that sent n in its first request.
 func (s *Server) identify(ctx context.Context, n *corev3.Node) (*node, error) {
@@ -59,9 +62,7 @@ func (s *Server) identify(ctx context.Context, n *corev3.Node) (*node, error) {
 		for _, name := range l.Services {
 			t, _ := parseTarget(name) // checked by parseMetadata
 			x.targets = append(x.targets, t)
-			if !out.identity.Anonymous {
-				out.logged[t.service] = true
-			}
+			out.logged[t.service] = true
 		}
 		out.listeners = append(out.listeners, x)
 	}

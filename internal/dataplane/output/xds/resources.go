@@ -182,12 +182,8 @@ func (l proxyListener) withFilter(name string, config proto.Message) *listenerv3
 	}
 }
 
-func (l proxyListener) http(logAttempts bool) *listenerv3.Listener {
-	router := &routerv3.Router{}
-	if logAttempts {
-		router = loggingRouter()
-	}
-	m := connectionManager(l.name(), router)
+func (l proxyListener) http() *listenerv3.Listener {
+	m := connectionManager(l.name(), loggingRouter())
 	m.StripPortMode = &hcmv3.HttpConnectionManager_StripAnyHostPort{StripAnyHostPort: true}
 	m.StripTrailingHostDot = true
 	m.HttpProtocolOptions = &corev3.Http1ProtocolOptions{AcceptHttp_10: true, DefaultHostForHttp_10: "localhost"} // nginx's default

@@ -65,6 +65,7 @@ const (
 type Server struct {
 	cfg       Config
 	endpoints endpointCache
+	proxies   proxies
 	metrics   metrics
 
 	mu      sync.Mutex
@@ -77,6 +78,7 @@ func New(cfg Config) *Server {
 	return &Server{
 		cfg: cfg, metrics: newMetrics(cfg.Metrics), streams: map[string]int{},
 		endpoints: endpointCache{services: map[string]*serviceEndpoints{}},
+		proxies:   proxies{byKey: map[proxyKey]*proxy{}},
 	}
 }
 
@@ -234,7 +236,10 @@ func open[M any](ctx context.Context, s *Server, receive func() (M, *corev3.Node
 		s.cfg.Log.Info("refused an xDS stream", "error", err)
 		return first, nil, nil, errcode.ToGRPC(err)
 	}
-	return r.message, n, release, nil
+	releaseStream := release
+	proxy, releaseProxy := s.proxies.acquire(n)
+	n.proxy = proxy
+	return r.message, n, func() { releaseProxy(); releaseStream() }, nil
 }
 
 func (s *Server) countStream(identity string) (release func(), err error) {

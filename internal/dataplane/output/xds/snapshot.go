@@ -26,6 +26,7 @@ type service struct {
 	state      downstream.State
 	subscribed bool // false while a limit prevents the subscription
 	endpoints  *serviceEndpoints
+	adjustment *adjustment
 	applied    view.Version // the last view whose endpoints the client acknowledged
 }
 
@@ -102,7 +103,7 @@ func (s *snapshot) listeners(w *watch) map[string]*resource {
 		case dedicated && svc.protocol() == view.TCP:
 			out[l.name()] = newResource(l.tcp(), l.services()...)
 		default:
-			out[l.name()] = newResource(l.http(len(s.node.logged) > 0), l.services()...)
+			out[l.name()] = newResource(l.http(), l.services()...)
 		}
 	}
 	return out
@@ -189,8 +190,12 @@ func (s *snapshot) clusters(w, routes *watch) map[string]*resource {
 
 // endpoints returns the endpoint list of a target, or nil to withhold it.
 func (s *snapshot) endpoints(t target) *resource {
-	if svc := s.services[t.service]; svc.known() {
+	switch svc := s.services[t.service]; {
+	case !svc.known():
+		return nil
+	case svc.view != nil && svc.adjustment != nil:
+		return endpointsResource(svc.view, t, s.node.zone, svc.adjustment)
+	default:
 		return svc.endpoints.get(svc.view, t, s.node.zone)
 	}
-	return nil
 }

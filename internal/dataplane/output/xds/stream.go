@@ -37,6 +37,8 @@ type stream struct {
 
 	routesChanged bool // the desired listeners, routes and clusters are out of date
 	lastNonce     nonce
+	adjusted      <-chan struct{}  // closed when an adjustment has changed
+	readjust      <-chan time.Time // set while an adjustment can change by itself
 	loggedNACK    bool
 	stalled       *time.Timer // runs while the client has to answer a response
 	awaiting      bool        // stalled is running
@@ -80,6 +82,10 @@ func (s *stream) run(ctx context.Context, requests <-chan *request) error {
 			rebind = nil
 			s.watches[lds].resendRejected()
 		case <-s.client.Changed():
+		case <-s.adjusted:
+			s.adjusted = nil
+		case <-s.readjust:
+			s.adjusted = nil
 		case <-retry:
 			retry = nil
 		case <-ctx.Done():
@@ -185,6 +191,9 @@ func (s *stream) refresh() (complete bool) {
 		s.routesChanged = s.routesChanged || state != svc.state || !sameRoutes(v, svc.view)
 		svc.view, svc.state = v, state
 	}
+	if s.adjusted == nil || s.routesChanged {
+		changed = append(changed, s.refreshAdjustments()...)
+	}
 	w := s.watches
 	if s.routesChanged {
 		w[cds].desired, w[lds].desired, w[rds].desired = s.clusters(w[cds], w[rds]), s.listeners(w[lds]), s.routes(w[rds])
@@ -200,6 +209,25 @@ func (s *stream) refresh() (complete bool) {
 	}
 	s.routesChanged = false
 	return complete
+}
+
+// refreshAdjustments updates the services' adjustments, and returns the services for which they changed.
+func (s *stream) refreshAdjustments() (changed []string) {
+	s.adjusted, s.readjust = s.node.proxy.changed.Wait(), nil
+	for name := range s.node.logged {
+		svc := s.services[name]
+		if svc == nil || svc.view == nil {
+			continue
+		}
+		a, pending := s.server.adjust(s.node, svc.view)
+		if a != svc.adjustment {
+			svc.adjustment, changed = a, append(changed, name)
+		}
+		if pending && s.readjust == nil {
+			s.readjust = time.After(feedbackInterval)
+		}
+	}
+	return changed
 }
 
 // push sends the responses that are due. Clusters and endpoints come before the routes that use them,

@@ -1,0 +1,59 @@
+package engine
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// ReasonInstanceAvoided means that a client avoids an instance that is still in rotation. With zone
+// preference an instance may have only one caller, whose word is not enough for an ejection.
+const ReasonInstanceAvoided alert.Reason = "InstanceAvoided"
+
+const (
+	avoidedAlertTicks  = 5  // how long an instance must be avoided; many penalties end sooner
+	avoidedExpiryTicks = 15 // how long a report applies
+)
+
+// avoidance holds the first and last tick at which clients reported that they avoid an instance.
+type avoidance struct{ first, last int64 }
+
+// recordAvoided notes the instance that a client avoids, if the load names one of its service.
+func (ls *leaderState) recordAvoided(s *serviceState, l *outcome.Load) {
+	if x := ls.reg.Peek(l.AvoidedInstance); x == nil || x.Service != l.Service {
+		return
+	}
+	if s.avoided == nil {
+		s.avoided = map[string]avoidance{}
+	}
+	now := ls.eval.Now()
+	s.avoided[l.AvoidedInstance] = avoidance{cmp.Or(s.avoided[l.AvoidedInstance].first, now), now}
+}
+
+// checkAvoided raises or resolves a service's InstanceAvoided alert. It describes the first instance.
+func (ls *leaderState) checkAvoided(name string, s *serviceState) {
+	if s.avoided == nil {
+		return
+	}
+	maps.DeleteFunc(s.avoided, func(_ string, a avoidance) bool { return ls.eval.Now()-a.last > avoidedExpiryTicks })
+	for _, id := range slices.Sorted(maps.Keys(s.avoided)) {
+		numericID, _ := ls.reg.NumericID(id)
+		x, known := ls.eval.Status(numericID)
+		lasted := s.avoided[id].last-s.avoided[id].first >= avoidedAlertTicks
+		if known && lasted && !x.Terminating && x.Verdict != view.Ineligible && x.Rule != eligibility.Slow {
+			ls.alerts.raise(name, alert.New(ReasonInstanceAvoided,
+				"A client avoids instance {instance} ({name}), because its requests there fail, hang or are slow. It stays in "+
+					"rotation until other clients confirm that. Run `fairlead explain {service}/{instance}`.",
+				id, cmp.Or(x.Name, x.Address), name))
+			return
+		}
+	}
+	if ls.alerts.resolve(name, ReasonInstanceAvoided); len(s.avoided) == 0 {
+		s.avoided = nil
+	}
+}
