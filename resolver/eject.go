@@ -25,6 +25,9 @@ import (
 // refuses connections or is stale. The same holds for all endpoints while traffic is split between
 // revisions, so that each revision keeps its share.
 //
+// A pod or task that refuses a connection while the control plane or its source is unavailable is not
+// merely ejected. Its address may pass to another application, so it is unused until they confirm it.
+//
 // While a service fails over to another region, gateways are compared only with each other. The last
 // one is ejected only if it cannot be reached, and the local instances are then used.
 type Ejection struct {
@@ -83,6 +86,9 @@ func (sb *serviceBalancer) recordOutcome(stats *endpointStats, o Outcome) {
 		stats.failed.Add(1)
 		sb.recordFailure(stats, 1, EjectedConsecutive)
 	case Refused:
+		if sb.onRefused != nil {
+			sb.onRefused(sb.service, stats.id)
+		}
 		stats.refused.Add(1)
 		stats.failed.Add(1)
 		sb.recordFailure(stats, int32(sb.ejection.ConsecutiveFailures+1)/2, EjectedRefused)

@@ -172,6 +172,7 @@ func (r *Resolver) subscribe(services []string) error {
 // newBalancer returns a balancer for the service, which reads the disk cache on first use.
 func (r *Resolver) newBalancer(service string) *serviceBalancer {
 	p := newServiceBalancer(service, &r.cfg, &r.requests, r.sinceOpen, r.requestRebuild, r.emit)
+	p.onRefused = r.viewClient.ReportRefused
 	if !r.viewClient.Has(service) {
 		return p
 	}

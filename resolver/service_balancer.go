@@ -24,7 +24,8 @@ type serviceBalancer struct {
 	budget         *retryBucket
 	requestRebuild func() // schedules a call to rebuildIfDirty
 	emit           func(Event)
-	requests       *requestCounters // shared by all services
+	onRefused      func(service, instance string) // may be nil
+	requests       *requestCounters               // shared by all services
 
 	table      atomic.Pointer[pickTable] // nil until the first pick, unless there is a fallback; see loadTable
 	needsTable atomic.Bool               // there is a view, but no table has been built for it

@@ -235,6 +235,12 @@ func (h *Hub) Status(service string) (v viewclient.ViewStatus, age time.Duration
 	return h.cfg.Status(service)
 }
 
+// Stale reports whether a service's view is not being updated.
+func (h *Hub) Stale(service string) bool {
+	_, age, connected := h.cfg.Status(service)
+	return !connected || age > maxContactAge
+}
+
 // maxUpdateRows limits the subscriptions in one result of TakeUpdates, to stay below gRPC's size limit.
 const maxUpdateRows = 20_000
 

@@ -42,6 +42,8 @@ type Views interface {
 	// OnChange calls f serially with each cached view and each update, until cancel is called. Once f
 	// returns, the view is in use and can be acknowledged.
 	OnChange(f func(*view.Service)) (cancel func())
+	// ReportRefused notes that an instance refused a connection. It does not block.
+	ReportRefused(service, instance string)
 }
 
 // Config configures a [Gateway].

@@ -339,6 +339,9 @@ func (b *backend) releaseCredit() {
 
 // releaseRefused ends an attempt whose connection was refused, and suspends the instance.
 func (b *backend) releaseRefused() {
+	if views := b.queue.router.viewSource; views != nil {
+		views.ReportRefused(b.queue.key.Service, b.inst.ID)
+	}
 	b.queue.mu.Lock()
 	b.queue.executeLocked(b.queue.q.ReleaseRefused(b.inst), nil)
 	if b.host == nil {

@@ -34,6 +34,8 @@ func (v *fakeViews) Subscribe(services ...string) { v.edit(services, nil) }
 
 func (v *fakeViews) Unsubscribe(services ...string) { v.edit(nil, services) }
 
+func (*fakeViews) ReportRefused(string, string) {}
+
 func (v *fakeViews) edit(added, removed []string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()

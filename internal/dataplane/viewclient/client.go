@@ -87,6 +87,7 @@ type Client struct {
 	persistNeeded        chan struct{}
 	subscriptionsChanged chan struct{}
 	ackNeeded            chan struct{}
+	refused              chan struct{} // signaled by ReportRefused
 
 	// Panics records the panics recovered in the client and its callbacks.
 	Panics panics.Recorder
@@ -129,6 +130,7 @@ type serviceState struct {
 	rejectReason  string           // set if the server rejected the subscription
 	limitExceeded bool             // the rejection was caused by a capacity limit
 	concealed     bool             // the rejection was caused by default deny; the view is then not kept on disk
+	distrust      distrust
 }
 
 // Open loads the cache without connecting. Checksums are verified immediately, and views are decoded
@@ -140,7 +142,7 @@ func Open(cfg Config) (*Client, error) {
 	cfg.setDefaults()
 	h := &Client{
 		cfg: cfg, startedAt: cfg.Clock(), persistNeeded: make(chan struct{}, 1), subscriptionsChanged: make(chan struct{}, 1), ackNeeded: make(chan struct{}, 1),
-		entries: map[string]*serviceState{}, pendingDelete: map[string]bool{},
+		entries: map[string]*serviceState{}, pendingDelete: map[string]bool{}, refused: make(chan struct{}, 1),
 	}
 	h.servers = serverList{cfg: &h.cfg, persistNeeded: h.persistNeeded, failed: map[string]bool{}}
 	h.conn = connection{cfg: &h.cfg, statusChanged: &h.statusChanged, staleChanged: make(chan struct{}, 1)}
@@ -180,11 +182,12 @@ func (c *Config) setDefaults() {
 
 // View returns the cached view to route by, or nil. It never waits for the control plane.
 func (c *Client) View(service string) *view.Service {
-	_, cached := c.lookupService(service)
+	x, cached := c.lookupService(service)
+	v := c.trusted(x, cached.Serving())
 	if c.cfg.Failover {
-		return c.regions.peek(service, cached.Serving())
+		return c.regions.peek(service, v)
 	}
-	return cached.Serving()
+	return v
 }
 
 // Has reports whether the service has a cached view.
@@ -304,7 +307,7 @@ func (c *Client) deliver(service string, kind viewdiff.ChangeKind) {
 	c.deliveryMu.Lock()
 	defer c.deliveryMu.Unlock()
 	x, cached := c.lookupService(service)
-	v := c.routed(service, cached.Serving())
+	v := c.routed(service, c.trusted(x, cached.Serving()))
 	if v == nil {
 		c.Watch.Forget(service)
 		return
@@ -348,6 +351,9 @@ func (c *Client) Run(ctx context.Context) error {
 	}()
 	flusher.Go(func() {
 		c.Panics.RunWithRestart(flushCtx, "persisting views", func() { c.persistLoop(flushCtx) })
+	})
+	flusher.Go(func() {
+		c.Panics.RunWithRestart(flushCtx, "following refused connections", func() { c.followRefusals(flushCtx) })
 	})
 	if c.cfg.Failover {
 		flusher.Go(func() {

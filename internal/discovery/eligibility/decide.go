@@ -132,6 +132,8 @@ func (s *State) decide(c *Params, f ForcedEjection, a *assessment, nowTick int64
 		return s.forceEject(Exited)
 	case f.LeaseExpired:
 		return s.forceEject(LeaseExpired)
+	case f.Distrusted:
+		return s.forceEject(AddressUnconfirmed)
 	case f.OperatorEjected:
 		return s.forceEject(OperatorEjected)
 	case s.Rule != Starting && s.lastSampleAt() < c.LeaderSince && nowTick-c.LeaderSince <= int64(c.StaleAfter):

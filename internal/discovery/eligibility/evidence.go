@@ -60,6 +60,7 @@ type Evidence struct {
 type ForcedEjection struct {
 	Exited          bool // the source reports that the process exited
 	LeaseExpired    bool // the lease expired and no source lists the instance
+	Distrusted      bool // the address refused connections, and the source cannot confirm it
 	OperatorEjected bool // an operator removed the instance from rotation
 	// Listening ejects nothing. It is the source's report that the instance serves, which stands in for
 	// a self-report if the health contract disables those.
@@ -67,4 +68,6 @@ type ForcedEjection struct {
 }
 
 // applies reports whether any condition for ejection is set.
-func (f ForcedEjection) applies() bool { return f.Exited || f.LeaseExpired || f.OperatorEjected }
+func (f ForcedEjection) applies() bool {
+	return f.Exited || f.LeaseExpired || f.Distrusted || f.OperatorEjected
+}

@@ -236,6 +236,8 @@ func (s *State) describeNextChange(c *Params, out *Explanation, nowTick int64) s
 	case s.Rule == LeaseExpired:
 		return "returns when its lease is renewed" + s.Saved.describeReturnCondition() +
 			"; is deregistered if its port refuses connections"
+	case s.Rule == AddressUnconfirmed:
+		return "returns when its source lists it again" + s.Saved.describeReturnCondition() + "; run `fairlead source list`"
 	case s.Rule == OperatorEjected:
 		return "returns when the operator's override expires or is removed" + s.Saved.describeReturnCondition()
 	case s.Rule.IsStarting():

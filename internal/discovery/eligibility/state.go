@@ -320,3 +320,12 @@ func (s *State) RecentConnections(nowTick int64) (reached, refused bool) {
 	refused = p.Refused != 0 && recent(p.Last) || o.Refused != 0 && recent(o.LastRefusal)
 	return reached, refused
 }
+
+// PortClosed reports whether the instance is ejected for refusing connections, and clients do not
+// contradict that. A firewall can reject the probers, and the control plane's calls to a source, at once.
+func (s *State) PortClosed(nowTick int64) bool {
+	recent := func(tick int64) bool { return tick != 0 && nowTick-tick <= 2*windowSeconds }
+	o := &s.Outcomes
+	refused := s.Rule.IsHardFailure() || s.Verdict == Ineligible && s.Probes.Refused != 0
+	return refused && (recent(o.LastRefusal) || !recent(o.Last))
+}

@@ -53,6 +53,7 @@ const (
 	FailingProbesOnly // failing probes lower the weight; the health contract forbids ejection
 	Exited
 	LeaseExpired
+	AddressUnconfirmed
 	OperatorEjected
 	ProbeConnectionRefused
 	ClientConnectionRefused
@@ -85,6 +86,7 @@ var rules = [...]struct {
 	FailingProbesOnly:       {"failing-probes-only", "probes are failing, but the health contract allows ejection only if requests fail too", true},
 	Exited:                  {"exited", "the instance's process has exited", false},
 	LeaseExpired:            {"lease-expired", "the instance's registration lease expired", false},
+	AddressUnconfirmed:      {"address-unconfirmed", "the instance's port refused connections while its source could not be read, so another application may have its address", false},
 	OperatorEjected:         {"operator-ejected", "an operator removed the instance from rotation", false},
 	ProbeConnectionRefused:  {"probe-connection-refused", "the instance's port refused connections from probers", true},
 	ClientConnectionRefused: {"client-connection-refused", "the instance's port refused connections from several clients", true},
@@ -126,9 +128,9 @@ func (r Rule) isSelfReported() bool {
 	return r == SelfReportedDraining || r == SelfReportedUnready || r == DependencyDown
 }
 
-// isForcedEjection reports whether the rule is an exit, lease expiry or manual ejection.
+// isForcedEjection reports whether the rule is an exit, lease expiry, unconfirmed address or manual ejection.
 func (r Rule) isForcedEjection() bool {
-	return r == Exited || r == LeaseExpired || r == OperatorEjected
+	return r == Exited || r == LeaseExpired || r == AddressUnconfirmed || r == OperatorEjected
 }
 
 // IsHardFailure reports whether the rule ejects at once, without waiting for failures to add up.

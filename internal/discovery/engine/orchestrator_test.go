@@ -21,6 +21,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
@@ -100,7 +101,7 @@ func pods(names string) (out []orchestrator.Instance) {
 		name := strings.TrimRight(word, "!-")
 		_, namespace, _ := strings.Cut(name, ".")
 		out = append(out, orchestrator.Instance{
-			Key: name, Workload: name, Namespace: namespace, Name: name, Address: name + ":80",
+			Key: name, Workload: name, Namespace: namespace, Name: name, Address: name + ":80", Ephemeral: true,
 			Ready: name == word, Terminating: strings.HasSuffix(word, "-"),
 		})
 	}
@@ -265,6 +266,37 @@ func TestOrchestrator(t *testing.T) {
 			f.expect(settle, all)
 			if after := f.leader.View("web").Endpoints[0].ID; after != before {
 				t.Errorf("instance ID changed from %s to %s", before, after)
+			}
+		},
+		"RefusedAddressNeedsItsSourceToReturn": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			refuse := func(podNames string) {
+				var refused []outcome.Observation
+				for _, e := range f.leader.View("web").Endpoints {
+					if strings.Contains(podNames, e.Address[:2]) {
+						refused = append(refused, outcome.Observation{Instance: e.ID, Failed: 5, Refused: 5})
+					}
+				}
+				for _, client := range []string{"caller/one", "caller/two", "caller/three"} {
+					f.leader.NewClientReceiver(client).Submit(1, refused)
+				}
+			}
+			a.set(true, nil)
+			a.reporter.Fail(errors.New("unreachable"))
+			f.expect(settle, all)
+			refuse("a1 a2 a3") // the fraction guard would keep them
+			f.expect(settle, "a4")
+			f.restart()
+			f.expect(10*time.Minute, "a4")
+			refuse("a4")
+			f.expect(settle, "")
+			if v := f.leader.View("web"); !v.Empty || !v.Unconfirmed {
+				t.Errorf("the view must be empty and unconfirmed: %+v", v)
+			}
+			a.set(false, pods("a1 b1"))
+			f.restart()
+			f.expect(2*time.Minute, "a1 b1")
+			if v := f.leader.View("web"); v.Unconfirmed || !v.Endpoints[0].Ephemeral {
+				t.Errorf("the view must be confirmed, with ephemeral endpoints: %+v", v)
 			}
 		},
 		"SecondSourceNeedsADeclaration": func(t *testing.T, f *clusterFixture, a *fakeCluster) {

@@ -19,6 +19,7 @@ type serviceState struct {
 	revisions    []string        // revision labels of the instances; set only if Fairlead does not deploy them
 	source       registry.Source // of the latest instance
 	emptyTicks   int             // consecutive ticks in which it should have had an endpoint in rotation, but had none
+	unconfirmed  bool            // the source of some ephemeral instances cannot be read
 	errors       errorRate
 	avoided      map[string]avoidance // by instance ID
 	traffic      serviceTraffic
@@ -53,10 +54,23 @@ func (ls *leaderState) applyAttributes(name string) {
 	a.Callers = ls.settings.mode.Publish(a.Callers)
 	c := ls.settings.baseContract(name)
 	a.Slow, a.FailureCodes = c.Latency.Published(), c.FailureCodes.Published()
+	a.Unconfirmed = ls.services.get(name).unconfirmed
 	a = ls.leader.ViewAttributes(name, a, ls.gateways)
 	a.Failover, _ = ls.failover.attribute(name, ls.settings.policy(name), a.Protocol)
 	ls.eval.SetAttributes(name, a)
 	ls.eval.SetActivators(name, ls.leader.Activators(name, ls.gateways))
+}
+
+// checkSources withdraws the addresses that unreadable sources may have reassigned, and tells clients
+// which services are affected.
+func (ls *leaderState) checkSources() {
+	unconfirmed := ls.inventory.DistrustClosedPorts()
+	for name, s := range ls.services {
+		if s.unconfirmed != unconfirmed[name] {
+			s.unconfirmed = unconfirmed[name]
+			ls.applyAttributes(name)
+		}
+	}
 }
 
 // reconfigure applies changed settings to a service and its instances.

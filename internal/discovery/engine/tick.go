@@ -30,6 +30,7 @@ func (ls *leaderState) tick(ctx context.Context) {
 		ls.publishers.Go(func() { ls.publishExits(ctx, exits) })
 	}
 	ls.inventory.Tick()
+	ls.checkSources()
 	ls.routeExternalServices()
 	ls.probes.CheckProbers()
 	ls.mu.Unlock()

@@ -253,6 +253,12 @@ func (e *Evaluator) RecentConnections(numericID uint32) (accepted, refused bool)
 	return false, false
 }
 
+// PortClosed reports whether an instance is ejected because its port is closed.
+func (e *Evaluator) PortClosed(numericID uint32) bool {
+	x := e.instances.Get(numericID)
+	return x != nil && x.state.PortClosed(e.now)
+}
+
 // ConfirmRemoval records that an instance of the service is verified to be gone. If no endpoint is
 // left, the view tells clients to drop their cached endpoints. The service's next SetInstance clears
 // the confirmation.
@@ -379,7 +385,7 @@ func (e *Evaluator) evaluate(numericID uint32, x *instance, ev eligibility.Evide
 func (inst *instance) forcedEjection() eligibility.ForcedEjection {
 	return eligibility.ForcedEjection{
 		Exited: inst.record.Gone, LeaseExpired: inst.record.Expired, OperatorEjected: inst.overridden,
-		Listening: inst.record.Listening,
+		Listening: inst.record.Listening, Distrusted: inst.record.Distrusted,
 	}
 }
 

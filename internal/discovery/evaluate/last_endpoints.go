@@ -26,7 +26,8 @@ func (s *service) keepLastEndpoints(r *assemble.Result) {
 		if next, _ := r.View.Endpoint(x.record.ID); next.InRotation() && (x.record.EverReady || before.InRotation()) {
 			return
 		}
-		if before.InRotation() && x.record.Terminating && !x.record.Gone && !x.overridden && !(hasAlternative && x.standing.RequestsFail) {
+		if before.InRotation() && x.record.Terminating && !x.record.Gone && !x.record.Distrusted && !x.overridden &&
+			!(hasAlternative && x.standing.RequestsFail) {
 			kept = append(kept, before)
 		}
 	}

@@ -41,7 +41,7 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 	}
 	s.keepLastEndpoints(&out.Result)
 	target := &out.Result.View
-	target.Empty = target.Empty || (s.removalConfirmed || s.awaitingReplacements) && len(target.Endpoints) == 0
+	target.Empty = target.Empty || len(target.Endpoints) == 0 && (s.removalConfirmed || s.awaitingReplacements || s.anyDistrusted())
 	if s.substituteActivators(&out.Result) {
 		includeNonUrgent = true // the endpoints and the attribute must change together
 	}
@@ -162,6 +162,10 @@ func (e *Evaluator) SetEpoch(epoch view.Epoch) (reissued []*view.Service) {
 		reissued = append(reissued, &v)
 	}
 	return reissued
+}
+
+func (s *service) anyDistrusted() bool {
+	return slices.ContainsFunc(s.instances, func(x *instance) bool { return x.record.Distrusted })
 }
 
 // allTerminating reports whether all remaining instances are stopping as planned. A view is then
@@ -346,11 +350,14 @@ func (s *service) viewInput(x *instance) assemble.Instance {
 			ID: x.record.ID, Revision: x.record.Revision, Address: x.record.Address, Region: s.region, Zone: x.record.Zone,
 			Weight: int(x.state.Weight), Verdict: viewVerdicts[x.state.Verdict],
 			HealthUnknown: !s.params.Profile.Probe && !s.params.Profile.Self, MTLS: x.record.ServesMTLS(s.mtlsPolicy),
+			Ephemeral: x.record.Ephemeral,
 		},
 		SlowStartFactor: int(x.state.SlowStartWeight(s.params)), SlowStartDone: x.state.SlowStartDone(s.params),
 		EverReady: x.record.EverReady, Terminating: x.record.Terminating, Removed: x.record.Gone,
 		Unproven: x.standing.Unproven, AwaitsProbe: x.standing.AwaitsProbe,
 	}
+	// Neither the fraction guard nor a client's shrink cap may keep a distrusted address in rotation.
+	in.Removed = in.Removed || x.record.Distrusted
 	// The verdict lags an override by one tick. It must not look like a health failure when one ends.
 	if x.overridden || x.state.Rule == eligibility.OperatorEjected {
 		in.Overridden, in.Verdict = true, view.Ineligible

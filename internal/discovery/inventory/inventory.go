@@ -217,6 +217,37 @@ func (inv *Inventory) ApplyOrchestratorListings() {
 	}
 }
 
+// DistrustClosedPorts marks the ephemeral instances whose ports are closed while their orchestrator cannot
+// be read. The next current listing clears the mark. It returns the services that have ephemeral instances
+// in such a source.
+func (inv *Inventory) DistrustClosedPorts() (unconfirmed map[string]bool) {
+	unconfirmed = map[string]bool{}
+	var closed []registry.Instance
+	for _, s := range inv.sinks {
+		if !s.traits.Orchestrated() {
+			continue
+		}
+		for name := range inv.reg.Scopes(s.name) {
+			if sc := s.scopes[name]; sc != nil && sc.listing.ReadinessCurrent {
+				continue
+			}
+			for _, x := range inv.reg.InScope(s.name, name) {
+				if !x.Ephemeral || x.Gone {
+					continue
+				}
+				if unconfirmed[x.Service] = true; !x.Distrusted && inv.cfg.Eval.PortClosed(x.NumericID) {
+					closed = append(closed, x)
+				}
+			}
+		}
+	}
+	for _, x := range closed {
+		x.Distrusted = true
+		inv.put(x)
+	}
+	return unconfirmed
+}
+
 // markExcludedGone marks all instances on revoked or retired hosts as gone.
 func (inv *Inventory) markExcludedGone(s *sourceSink) {
 	for name := range inv.reg.Scopes(s.name) {

@@ -209,7 +209,11 @@ func (inv *Inventory) admit(sc *scope, instances []source.Instance, nowTick int6
 			inv.plannedStops[i.ID] = nowTick // a stop command may already be in flight
 		}
 		inv.ensureState(i.ID).awaitingReport = false
-		out = append(out, inv.toRegistryInstance(sc.scopeID, sc.deployed, i))
+		x := inv.toRegistryInstance(sc.scopeID, sc.deployed, i)
+		if old := inv.reg.Peek(x.ID); old != nil && !sc.listing.ReadinessCurrent {
+			x.Distrusted = old.Distrusted
+		}
+		out = append(out, x)
 	}
 	return out
 }

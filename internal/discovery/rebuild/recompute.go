@@ -303,7 +303,7 @@ func (r *recomputer) plan(x evaluate.InstanceState, c *eligibility.Contract, now
 		return t, false
 	case x.Overridden || x.State.Rule == eligibility.OperatorEjected:
 		skip = Overridden
-	case x.Record.Gone || x.Record.Expired || !x.State.Rule.IsEvidenceBased():
+	case x.Record.Gone || x.Record.Expired || x.Record.Distrusted || !x.State.Rule.IsEvidenceBased():
 		skip = NotRunning
 	case rebuilt == nil || !rebuilt.HasRecentEvidence(c, now) || rebuilt.Rule == eligibility.FailWhenStale:
 		skip = NoRecentEvidence

@@ -46,6 +46,11 @@ type Instance struct {
 	Scope string `json:"scope,omitempty"`
 	// Expired means that its lease was not renewed in time.
 	Expired bool `json:"expired,omitempty"`
+	// Ephemeral means that Address passes to other workloads when the instance stops.
+	Ephemeral bool `json:"ephemeral,omitempty"`
+	// Distrusted means that an ephemeral address refused connections while its source could not be read.
+	// Only the source can tell whether it still belongs to the instance.
+	Distrusted bool `json:"distrusted,omitempty"`
 	// Listening is true if the source reports that the instance is serving, and Terminating if it was
 	// asked to stop.
 	Listening   bool `json:"listening,omitempty"`

@@ -8,6 +8,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/downstream"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/outlier"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
 	"github.com/fairlead-platform/fairlead/internal/model/balance"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/view"
@@ -65,6 +66,7 @@ type feedback struct {
 	started    time.Time
 	detector   outlier.Detector
 	instances  map[string]*instanceResults // by ID; only those that have had requests
+	refusals   viewcache.Refusals
 	adjustment *adjustment
 }
 
@@ -78,13 +80,14 @@ type instanceResults struct {
 type adjustment struct {
 	weights map[string]float64 // the weight factors of penalized instances, by ID
 	anyZone bool               // the Envoy's own zone is failing, so it is not preferred
+	omitted []string           // the sorted IDs of instances whose addresses are not trusted
 }
 
 func (a *adjustment) equal(b *adjustment) bool {
 	if a == nil || b == nil {
 		return a == b
 	}
-	return a.anyZone == b.anyZone && maps.Equal(a.weights, b.weights)
+	return a.anyZone == b.anyZone && maps.Equal(a.weights, b.weights) && slices.Equal(a.omitted, b.omitted)
 }
 
 // record adds the outcome of one attempt at an instance of v.
@@ -100,6 +103,9 @@ func (p *proxy) record(v *view.Service, load *downstream.Load) {
 	if r == nil {
 		r = &instanceResults{}
 		f.instances[load.Instance] = r
+	}
+	if load.Refused && f.refusals.Record(v, load.Instance, time.Since(f.started)) {
+		p.changed.Notify() // the discovery stream must notice if the view becomes stale
 	}
 	switch r.last = time.Now(); {
 	case load.Failed > 0:
@@ -130,14 +136,15 @@ func (s *Server) adjust(n *node, v *view.Service) (a *adjustment, pending bool) 
 		next.weights, next.anyZone = f.evaluate(v, n.zone, uptime)
 		s.metrics.penalties.Add(float64(f.detector.Penalties() - before))
 	}
-	if len(next.weights) > 0 || next.anyZone {
+	next.omitted = f.refusals.Update(v, f.refusals.Pending() && s.cfg.Hub.Stale(v.Name), uptime)
+	if len(next.weights)+len(next.omitted) > 0 || next.anyZone {
 		a = &next
 	}
 	if !a.equal(f.adjustment) {
 		f.adjustment = a
 		p.changed.Notify()
 	}
-	return f.adjustment, a != nil
+	return f.adjustment, a != nil || f.refusals.Pending()
 }
 
 // evaluate starts and ends penalties. An instance is normally compared with those of its revision and

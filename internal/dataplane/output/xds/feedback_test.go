@@ -170,3 +170,49 @@ func TestFeedback_KeepsSplitsAndIgnoresSharedFailures(t *testing.T) {
 		}
 	})
 }
+
+func TestFeedback_RefusedPodIsOmittedUntilItsSourceConfirmsIt(t *testing.T) {
+	refused := attempt{common: `"responseFlags":{"upstreamConnectionFailure":true},
+		"upstreamTransportFailureReason":"delayed connect error: Connection refused"`}
+	for _, tt := range []struct {
+		name                                         string
+		ephemeral, unconfirmed, controlDown, omitted bool
+	}{
+		{name: "confirmed", ephemeral: true},
+		{name: "source down", ephemeral: true, unconfirmed: true, omitted: true},
+		{name: "control down", ephemeral: true, controlDown: true, omitted: true},
+		{name: "fixed address", controlDown: true},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c, pod := newCluster(t), endpoint(2)
+				pod.Ephemeral = tt.ephemeral
+				c.publish("a", view.Attributes{}, pod)
+				c.startAgent(t.TempDir(), "leader")
+				x := c.connectInZone("agent", "web-token", "x")
+				expect := func(after int, omitted bool) {
+					t.Helper()
+					for range after {
+						time.Sleep(time.Second)
+						x.acceptAll()
+					}
+					if got := x.healthy("a"); (len(got) == 0) != omitted {
+						t.Fatalf("Envoy has the endpoints %v", got)
+					}
+				}
+				c.sendLog("agent", x.node, logEntry(t, refused.common, ""))
+				expect(2, false) // the outage is noticed only after the refusal
+				if c.publish("a", view.Attributes{Unconfirmed: tt.unconfirmed}, pod); tt.controlDown {
+					c.stop("leader")
+				}
+				expect(2, tt.omitted)
+				expect(400, tt.omitted)
+				if tt.controlDown {
+					c.startLeader()
+				}
+				c.publish("a", view.Attributes{}, pod)
+				expect(60, false)
+			})
+		})
+	}
+}

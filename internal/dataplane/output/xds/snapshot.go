@@ -7,6 +7,7 @@ import (
 	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/downstream"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -194,7 +195,7 @@ func (s *snapshot) endpoints(t target) *resource {
 	case !svc.known():
 		return nil
 	case svc.view != nil && svc.adjustment != nil:
-		return endpointsResource(svc.view, t, s.node.zone, svc.adjustment)
+		return endpointsResource(viewcache.Without(svc.view, svc.adjustment.omitted), t, s.node.zone, svc.adjustment)
 	default:
 		return svc.endpoints.get(svc.view, t, s.node.zone)
 	}

@@ -130,10 +130,11 @@ func hostPort(t *types.Task, containerPort int32) int32 {
 func newInstance(t *types.Task, def definition, hostIP string) (orchestrator.Instance, error) {
 	id := path.Base(aws.ToString(t.TaskArn))
 	instance := orchestrator.Instance{
-		Workload: id,
-		Name:     path.Base(aws.ToString(t.ClusterArn)) + "/" + id,
-		Zone:     aws.ToString(t.AvailabilityZone),
-		Revision: path.Base(aws.ToString(t.TaskDefinitionArn)),
+		Workload:  id,
+		Ephemeral: true,
+		Name:      path.Base(aws.ToString(t.ClusterArn)) + "/" + id,
+		Zone:      aws.ToString(t.AvailabilityZone),
+		Revision:  path.Base(aws.ToString(t.TaskDefinitionArn)),
 		// The status is UNKNOWN both without a health check and before the first result.
 		Ready: t.HealthStatus == types.HealthStatusHealthy || t.HealthStatus != types.HealthStatusUnhealthy && !def.hasHealthCheck,
 	}

@@ -104,7 +104,7 @@ func testPodLifecycle(t *testing.T, c *kubetest.Cluster) {
 	pod := c.AddPod(kubetest.PodSpec{Name: "web-1", App: "web", Zone: "zone-b", Revision: "abc"})
 	want := orchestrator.Instance{
 		Key: pod.UID + "/0/8080", Workload: pod.UID, Namespace: "default", Name: "default/web-1", Address: pod.Address(),
-		Zone: "zone-b", Revision: "abc", Ready: true,
+		Zone: "zone-b", Revision: "abc", Ephemeral: true, Ready: true,
 	}
 	r.awaitInstances(t, "web", want)
 	pod.SetReady(false)

@@ -299,7 +299,7 @@ func (c *cluster) instance(s *service, m member) (orchestrator.Instance, bool) {
 		return in, false
 	}
 	in.Key = string(m.pod) + "/" + strconv.Itoa(int(p.restartsOf(m.port))) + "/" + strconv.Itoa(int(m.port))
-	in.Workload, in.Name, in.Revision = string(m.pod), p.name, p.revision.Value()
+	in.Workload, in.Name, in.Revision, in.Ephemeral = string(m.pod), p.name, p.revision.Value(), true
 	// The pod changes before its slice does.
 	in.Ready = in.Ready && (p.ready || s.publishUnready)
 	in.Terminating = in.Terminating || p.terminating

@@ -285,7 +285,7 @@ func TestCluster_EventsAffectOnlyTheirService(t *testing.T) {
 	if r.updates != 0 {
 		t.Errorf("got %d updates for irrelevant events", r.updates)
 	}
-	want := orchestrator.Instance{Key: "a/0/8080", Workload: "a", Namespace: "shop", Name: "shop/a", Address: "10.0.0.97:8080", Zone: "zone-a", Revision: "v1", Ready: true}
+	want := orchestrator.Instance{Key: "a/0/8080", Workload: "a", Namespace: "shop", Name: "shop/a", Address: "10.0.0.97:8080", Zone: "zone-a", Revision: "v1", Ephemeral: true, Ready: true}
 	if got := r.services["web"].Instances[0]; got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}

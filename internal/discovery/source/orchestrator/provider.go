@@ -69,6 +69,8 @@ type Instance struct {
 	Address  string // IP:PORT
 	Zone     string
 	Revision string // such as a pod template hash or a task definition; may be empty
+	// Ephemeral is set if Address passes to other workloads when the instance stops, as that of a pod does.
+	Ephemeral bool
 	// Ready is the orchestrator's opinion. It is health evidence, and never deregisters the instance.
 	Ready bool
 	// Terminating withdraws the instance at once.
