@@ -174,7 +174,7 @@ func (ft *failoverTracker) peerProblem(name, region string) string {
 // describe returns each region's share of the requests with its cause, and any limit on direct clients.
 func (ft *failoverTracker) describe(name string, p policy.Policy) (out alert.List) {
 	ls := ft.ls
-	f, noGateway := ft.attribute(name, p, ls.leader.ViewAttributes(name, p.Attributes(), ls.gateways).Protocol)
+	f, noGateway := ft.attribute(name, p, ls.leader.ViewAttributes(name, view.Attributes{Protocol: ls.protocol(name)}, ls.gateways).Protocol)
 	if !f.Enabled() {
 		return nil
 	}

@@ -63,6 +63,9 @@ func (e *Engine) diffSources(useCache bool) (_ []inventory.ScopeStatus, _ []inve
 // trackInstance schedules probes for an instance and starts to accept health reports about it.
 func (ls *leaderState) trackInstance(x registry.Instance) {
 	x.MTLS = x.ServesMTLS(ls.settings.policy(x.Service).MTLS)
+	if x.Source != registry.Host { // probes use the same protocol as requests
+		x.Protocol = ls.protocol(x.Service)
+	}
 	ls.probes.Track(x, ls.settings.effectiveContract(x.Service))
 	ls.acceptEvidenceFor(x)
 }

@@ -28,6 +28,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/remote"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // fakeCluster is an orchestrator that lists its pods at the start and on request.
@@ -297,6 +298,30 @@ func TestOrchestrator(t *testing.T) {
 			f.expect(2*time.Minute, "a1 b1")
 			if v := f.leader.View("web"); v.Unconfirmed || !v.Endpoints[0].Ephemeral {
 				t.Errorf("the view must be confirmed, with ephemeral endpoints: %+v", v)
+			}
+		},
+		"DeclaredProtocolAppliesUnlessThePolicyHasOne": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			expect := func(want view.Protocol) {
+				t.Helper()
+				if f.expect(settle, all); f.leader.View("web").Protocol != want {
+					t.Fatalf("the protocol is %q, want %s", f.leader.View("web").Protocol, want)
+				}
+			}
+			declared := pods(all)
+			declared[1].Protocol = view.GRPC
+			a.event(declared)
+			expect(view.GRPC)
+			a.set(true, nil)
+			f.restart()
+			expect(view.GRPC)
+			for _, protocol := range []view.Protocol{view.TCP, view.HTTP} {
+				p := policy.DefaultPolicy()
+				p.Protocol = protocol
+				var tx records.Tx
+				if tx.Add(store.Write{Key: store.Key{Kind: KindPolicy, Name: "web"}, Unconditional: true, Body: mustMarshalJSON(p)}); tx.Commit(t.Context(), f.store) != nil {
+					t.Fatal("cannot store the policy")
+				}
+				expect(map[view.Protocol]view.Protocol{view.TCP: view.TCP, view.HTTP: view.GRPC}[protocol])
 			}
 		},
 		"SecondSourceNeedsADeclaration": func(t *testing.T, f *clusterFixture, a *fakeCluster) {

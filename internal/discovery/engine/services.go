@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/canary"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // serviceState is what the engine tracks for a service that has a route or an instance.
@@ -20,6 +22,7 @@ type serviceState struct {
 	source       registry.Source // of the latest instance
 	emptyTicks   int             // consecutive ticks in which it should have had an endpoint in rotation, but had none
 	unconfirmed  bool            // the source of some ephemeral instances cannot be read
+	protocol     view.Protocol   // declared by the instances' sources, or empty
 	errors       errorRate
 	avoided      map[string]avoidance // by instance ID
 	traffic      serviceTraffic
@@ -54,11 +57,34 @@ func (ls *leaderState) applyAttributes(name string) {
 	a.Callers = ls.settings.mode.Publish(a.Callers)
 	c := ls.settings.baseContract(name)
 	a.Slow, a.FailureCodes = c.Latency.Published(), c.FailureCodes.Published()
-	a.Unconfirmed = ls.services.get(name).unconfirmed
+	a.Protocol, a.Unconfirmed = ls.protocol(name), ls.services.get(name).unconfirmed
 	a = ls.leader.ViewAttributes(name, a, ls.gateways)
 	a.Failover, _ = ls.failover.attribute(name, ls.settings.policy(name), a.Protocol)
 	ls.eval.SetAttributes(name, a)
 	ls.eval.SetActivators(name, ls.leader.Activators(name, ls.gateways))
+}
+
+// protocol returns the protocol of a service that is not deployed. A policy that has the default, HTTP,
+// leaves the choice to the service's sources.
+func (ls *leaderState) protocol(name string) view.Protocol {
+	if p := ls.settings.policy(name).Protocol; p != view.HTTP {
+		return p
+	}
+	return cmp.Or(ls.services.get(name).protocol, view.HTTP)
+}
+
+// declaredProtocol returns the protocol that a service's running instances declare. If they disagree, it is
+// the first in alphabetical order, so that every leader makes the same choice.
+func (ls *leaderState) declaredProtocol(name string) (p view.Protocol, anyRunning bool) {
+	for x := range ls.reg.InService(name) {
+		if x.Gone || x.Terminating {
+			continue
+		}
+		if anyRunning = true; x.Protocol != "" {
+			p = min(cmp.Or(p, x.Protocol), x.Protocol)
+		}
+	}
+	return p, anyRunning
 }
 
 // checkSources withdraws the addresses that unreadable sources may have reassigned, and tells clients
@@ -173,9 +199,14 @@ func (ls *leaderState) forgetIfUnused(name string) {
 }
 
 // routeExternalServices creates routes for services that Fairlead does not deploy, such as those with
-// self-registered or static endpoints. Each route covers all of the service's instances.
+// self-registered or static endpoints. Each route covers all of the service's instances. It also adopts the
+// protocol that they declare.
 func (ls *leaderState) routeExternalServices() {
 	for name, revisions := range ls.inventory.TakeExternalRevisions() {
+		if p, ok := ls.declaredProtocol(name); ok && ls.services[name] != nil && ls.services[name].protocol != p {
+			ls.services[name].protocol = p
+			ls.reconfigure(name)
+		}
 		if s := ls.services[name]; s != nil && !slices.Equal(s.revisions, revisions) {
 			s.revisions = revisions
 			split := routetable.Split{Percent: 100, Group: name, Allowed: revisions}

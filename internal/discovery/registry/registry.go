@@ -14,6 +14,8 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // Source names the system that reports an instance.
@@ -40,6 +42,8 @@ type Instance struct {
 	// Address is host:port, or a URL.
 	Address string `json:"address"`
 	Source  Source `json:"source"`
+	// Protocol is the one that its source declares, or empty.
+	Protocol view.Protocol `json:"protocol,omitempty"`
 	// MTLS is true if the instance belongs to a deployed revision that serves mutual TLS.
 	MTLS bool `json:"mtls,omitempty"`
 	// Scope groups the instances of a source: by host, by lease owner or by static service.

@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 const (
@@ -143,6 +144,7 @@ func (sc *Scheduler) checkFor(x registry.Instance, c eligibility.Contract) *flee
 			check.HostNames = []string{c.Check.Host}
 		}
 	}
+	check.HTTP2 = check.HTTP2 || !check.TLS && (x.Protocol == view.HTTP2 || x.Protocol == view.GRPC)
 	if x.MTLS {
 		check.Type, check.MTLSService = cmp.Or(check.Type, fleet.ProbeTCP), x.Service
 	}

@@ -143,6 +143,9 @@ func newInstance(t *types.Task, def definition, hostIP string) (orchestrator.Ins
 	if err := cmp.Or(awspoll.CheckService(tags[awspoll.ServiceTag]), err); err != nil {
 		return instance, err
 	}
+	if i := slices.IndexFunc(def.ports, func(m types.PortMapping) bool { return *m.ContainerPort == port }); i >= 0 {
+		instance.Protocol = orchestrator.ProtocolOf(string(def.ports[i].AppProtocol), aws.ToString(def.ports[i].Name))
+	}
 	ip, reachablePort := interfaceIP(t), port
 	if ip == "" {
 		if ip = hostIP; !def.hostNetwork {

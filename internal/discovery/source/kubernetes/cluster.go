@@ -11,6 +11,7 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // cluster turns a cluster's objects into reports. It is not safe for concurrent use.
@@ -40,7 +41,8 @@ type group struct {
 // member is an endpoint with its selected port.
 type member struct {
 	endpoint
-	port uint16
+	port     uint16
+	protocol view.Protocol
 }
 
 func newCluster(r orchestrator.Reporter) *cluster {
@@ -266,8 +268,9 @@ func (c *cluster) members(s *service, previous []member) []member {
 		if i < 0 || sl.family != s.family && !anyFamily {
 			continue
 		}
+		protocol := orchestrator.ProtocolOf(cmp.Or(s.appProtocols[s.port], sl.ports[i].appProtocol), s.port)
 		for _, e := range sl.endpoints {
-			members = append(members, member{e, sl.ports[i].number})
+			members = append(members, member{e, sl.ports[i].number, protocol})
 			listed[e.pod] = true
 		}
 	}
@@ -286,7 +289,7 @@ func (c *cluster) members(s *service, previous []member) []member {
 // instance returns false if the member's pod is gone or has not been received yet.
 func (c *cluster) instance(s *service, m member) (orchestrator.Instance, bool) {
 	in := orchestrator.Instance{
-		Namespace: s.key.Namespace, Address: netip.AddrPortFrom(m.ip, m.port).String(),
+		Namespace: s.key.Namespace, Address: netip.AddrPortFrom(m.ip, m.port).String(), Protocol: m.protocol,
 		Zone: m.zone.Value(), Ready: m.ready, Terminating: m.terminating,
 	}
 	if m.pod == "" {

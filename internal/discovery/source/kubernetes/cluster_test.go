@@ -101,6 +101,24 @@ func TestCluster_Scripts(t *testing.T) {
 			=> web[a/0/8081 b/0/8081]
 			service shop/web name=web ports=http,admin port=80
 			=> web[a/0/8080 b/0/8080]`,
+		"protocols": `
+			protocol
+			service shop/web name=web appProtocol=kubernetes.io/h2c
+			protocol http2
+			service shop/web name=web appProtocol=example.com/custom
+			protocol
+			slice shop/web-1 endpoints=a,b ports=grpc-api
+			service shop/web name=web ports=grpc-api
+			protocol grpc
+			slice shop/web-1 endpoints=a,b ports=grpc-api appProtocol=https
+			protocol tcp
+			service shop/web name=web ports=grpc-api appProtocol=HTTP
+			protocol http
+			slice shop/web-1 endpoints=a,b ports=grpc-web,tcp
+			service shop/web name=web ports=grpc-web
+			protocol
+			service shop/web name=web ports=tcp
+			protocol`,
 		"invalid edits remove nothing": `
 			service shop/web name=web ports=admin,http
 			slice shop/web-1 endpoints=a,b? ports=admin,http
@@ -169,6 +187,10 @@ func runScript(t *testing.T, script string) (*cluster, *recorder) {
 			if all := r.services["web"].Instances; all[0].Address+" "+all[1].Address != rest {
 				t.Fatalf("got %v, want %s", all, rest)
 			}
+		case "protocol":
+			if got := r.services["web"].Instances[0].Protocol; string(got) != rest {
+				t.Fatalf("got protocol %q, want %q", got, rest)
+			}
 		case "namespaces":
 			if got := strings.Join(r.services["web"].Namespaces, " "); got != rest {
 				t.Fatalf("got namespaces %s, want %s", got, rest)
@@ -223,7 +245,7 @@ func parseObject(line string) runtime.Object {
 			}
 		}
 		for i, port := range ports {
-			s.Spec.Ports = append(s.Spec.Ports, corev1.ServicePort{Name: port, Port: int32(80 + i)})
+			s.Spec.Ports = append(s.Spec.Ports, corev1.ServicePort{Name: port, Port: int32(80 + i), AppProtocol: new(options["appProtocol"])})
 		}
 		s.Spec.Ports = append(s.Spec.Ports, corev1.ServicePort{Name: "udp", Port: 53, Protocol: corev1.ProtocolUDP})
 		if !has("noSelector") {
@@ -240,7 +262,7 @@ func parseObject(line string) runtime.Object {
 			s.AddressType = discoveryv1.AddressTypeIPv6
 		}
 		for i, port := range ports {
-			s.Ports = append(s.Ports, discoveryv1.EndpointPort{Name: &port, Port: new(int32(8080 + i))})
+			s.Ports = append(s.Ports, discoveryv1.EndpointPort{Name: &port, Port: new(int32(8080 + i)), AppProtocol: new(options["appProtocol"])})
 		}
 		for text := range strings.FieldsSeq(strings.ReplaceAll(options["endpoints"], ",", " ")) {
 			target := strings.TrimRight(text, "?!")

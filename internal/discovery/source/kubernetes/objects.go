@@ -60,9 +60,10 @@ type service struct {
 	key            types.NamespacedName
 	uid            types.UID
 	created        time.Time
-	name           string // the Fairlead service; empty if the annotation is invalid
-	port           string // the name of the port, which may be empty
-	problem        error  // why name and port cannot be used
+	name           string            // the Fairlead service; empty if the annotation is invalid
+	port           string            // the name of the port, which may be empty
+	problem        error             // why name and port cannot be used
+	appProtocols   map[string]string // by port name
 	family         discoveryv1.AddressType
 	selector       map[string]string
 	publishUnready bool
@@ -77,6 +78,10 @@ func trimService(o *corev1.Service) *service {
 	s := &service{
 		key: types.NamespacedName{Namespace: o.Namespace, Name: o.Name}, uid: o.UID, created: o.CreationTimestamp.Time,
 		family: discoveryv1.AddressTypeIPv4, selector: o.Spec.Selector, publishUnready: o.Spec.PublishNotReadyAddresses,
+	}
+	s.appProtocols = map[string]string{}
+	for _, p := range o.Spec.Ports {
+		s.appProtocols[p.Name] = valueOr(p.AppProtocol, "")
 	}
 	if len(o.Spec.IPFamilies) > 0 {
 		s.family = discoveryv1.AddressType(o.Spec.IPFamilies[0])
@@ -146,8 +151,8 @@ type slice struct {
 }
 
 type slicePort struct {
-	name   string
-	number uint16
+	name, appProtocol string
+	number            uint16
 }
 
 type endpoint struct {
@@ -169,7 +174,7 @@ func trimSlice(o *discoveryv1.EndpointSlice) *slice {
 	}
 	for _, p := range o.Ports {
 		if number := valueOr(p.Port, 0); number > 0 && number < 1<<16 {
-			s.ports = append(s.ports, slicePort{valueOr(p.Name, ""), uint16(number)})
+			s.ports = append(s.ports, slicePort{valueOr(p.Name, ""), valueOr(p.AppProtocol, ""), uint16(number)})
 		}
 	}
 	for _, e := range o.Endpoints {

@@ -3,6 +3,8 @@ package orchestrator
 import (
 	"context"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // Provider reads the instances of one Kubernetes cluster, ECS cluster or set of Auto Scaling groups.
@@ -68,7 +70,8 @@ type Instance struct {
 	Name     string
 	Address  string // IP:PORT
 	Zone     string
-	Revision string // such as a pod template hash or a task definition; may be empty
+	Revision string        // such as a pod template hash or a task definition; may be empty
+	Protocol view.Protocol // empty if the orchestrator declares none; see ProtocolOf
 	// Ephemeral is set if Address passes to other workloads when the instance stops, as that of a pod does.
 	Ephemeral bool
 	// Ready is the orchestrator's opinion. It is health evidence, and never deregisters the instance.

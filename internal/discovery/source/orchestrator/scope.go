@@ -164,7 +164,7 @@ func (sc *scope) update(allowed bool) (urgent bool) {
 		}
 		sc.listing.Instances[k] = source.Instance{Readiness: readiness, Instance: registry.Instance{
 			ID: sc.id(i), Service: sc.service, Name: i.Name, Revision: i.Revision, Zone: i.Zone, Address: i.Address,
-			Listening: readiness.State == fleet.InstanceLive, Terminating: terminating, Ephemeral: i.Ephemeral,
+			Listening: readiness.State == fleet.InstanceLive, Terminating: terminating, Ephemeral: i.Ephemeral, Protocol: i.Protocol,
 		}}
 	}
 	return urgent
