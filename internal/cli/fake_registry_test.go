@@ -14,6 +14,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 )
 
+func (p *fakeServer) Resume(lease.Registration) string { return "" }
+
 func (p *fakeServer) CheckRegistration(lease.Registration) error { return nil }
 
 // Register stores the instance and its ownership record, as the leader does.

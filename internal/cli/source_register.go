@@ -41,18 +41,20 @@ func (cmd *sourceRegisterCmd) Run(c *invocation) error {
 	}
 	defer cl.close()
 	req := &fairleadv1.RegisterRequest{Service: cmd.Name, Address: cmd.Address, Zone: cmd.Zone, Revision: cmd.Revision}
-	challenge, err := cl.registry.Register(c.ctx, connect.NewRequest(req))
+	registered, err := cl.registry.Register(c.ctx, connect.NewRequest(req))
 	if err != nil {
 		return apiError(err)
 	}
-	cleanup, err := cmd.serveChallenge(challenge.Msg)
-	if err != nil {
-		return err
-	}
-	req.Challenge = challenge.Msg.GetChallenge()
-	registered, err := cl.registry.Register(c.ctx, connect.NewRequest(req))
-	if err := errors.Join(apiError(err), cleanup()); err != nil {
-		return err
+	if registered.Msg.GetInstance() == "" { // otherwise an earlier run's lease was resumed
+		cleanup, err := cmd.serveChallenge(registered.Msg)
+		if err != nil {
+			return err
+		}
+		req.Challenge = registered.Msg.GetChallenge()
+		registered, err = cl.registry.Register(c.ctx, connect.NewRequest(req))
+		if err := errors.Join(apiError(err), cleanup()); err != nil {
+			return err
+		}
 	}
 	if c.out.isTable() {
 		c.out.line("registered instance %s of %s at %s; renewing its lease until this command exits", registered.Msg.GetInstance(), cmd.Name, cmd.Address)

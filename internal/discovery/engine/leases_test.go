@@ -222,8 +222,35 @@ func TestLease_RejectsConflictWithOtherSource(t *testing.T) {
 			}
 		}
 		l.register(t, 1)
-		if _, err := l.Register(context.Background(), lease.Registration{Service: "m", Address: "10.0.0.1:80", Registrant: ann}); errcode.CodeOf(err) != errcode.Exists {
-			t.Errorf("duplicate Register = %v, want Exists", err)
+		if _, err := l.Register(context.Background(), lease.Registration{Service: "m", Address: "10.0.0.1:80", Registrant: "other"}); errcode.CodeOf(err) != errcode.Exists {
+			t.Errorf("Register by another identity = %v, want Exists", err)
+		}
+	})
+}
+
+func TestLease_OwnerRepeatsItsRegistration(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		l := r.startLeader()
+		defer l.stop()
+		own := lease.Registration{Service: "m", Address: "10.0.0.1:80", Registrant: ann}
+		first, err := l.Register(t.Context(), own)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, pause := range []time.Duration{time.Second, lease.TTL + 5*time.Second} {
+			if time.Sleep(pause); l.Resume(own) != first {
+				t.Fatalf("the lease was not resumed after %s", pause)
+			}
+		}
+		stranger, moved := own, own
+		stranger.Registrant, moved.Zone = "other", "b"
+		if l.Resume(stranger) != "" || l.Resume(moved) != "" {
+			t.Error("a different registration resumed the lease")
+		}
+		second, err := l.Register(t.Context(), moved)
+		time.Sleep(10 * time.Second)
+		if all, _ := l.InstanceStatuses("m"); err != nil || len(all) != 1 || all[0].ID != second {
+			t.Errorf("got %+v and %v, want only the new instance", all, err)
 		}
 	})
 }

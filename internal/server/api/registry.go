@@ -30,13 +30,16 @@ type RegistryAPI struct {
 type Registry interface {
 	// CheckRegistration returns an error if the registrant may not register the service or address.
 	CheckRegistration(lease.Registration) error
+	// Resume renews the registrant's identical registration and returns its ID, or "" if there is none.
+	Resume(lease.Registration) (instanceID string)
 	Register(ctx context.Context, r lease.Registration) (instanceID string, err error)
 	Renew(registrant, instanceID string, report fleet.SelfReport) error
 	Deregister(registrant, instanceID string) error
 }
 
 // Register adds an instance in two calls. The first returns a challenge for the instance to serve at
-// its address, as proof of ownership. The second verifies it and grants a lease.
+// its address, as proof of ownership. The second verifies it and grants a lease. A caller that
+// repeats its own registration gets that lease at once.
 func (a *RegistryAPI) Register(ctx context.Context, req *connect.Request[fairleadv1.RegisterRequest]) (*connect.Response[fairleadv1.RegisterResponse], error) {
 	m := req.Msg
 	caller := identity.PeerFromContext(ctx).ID
@@ -49,6 +52,9 @@ func (a *RegistryAPI) Register(ctx context.Context, req *connect.Request[fairlea
 	}
 	if err := a.registry.CheckRegistration(r); err != nil {
 		return nil, err
+	}
+	if id := a.registry.Resume(r); id != "" {
+		return connect.NewResponse(&fairleadv1.RegisterResponse{Instance: id, Lease: durationpb.New(lease.TTL)}), nil
 	}
 	// Fail before the challenge if the name is taken. The registry commits the actual claim.
 	if _, err := ownership.Claim(ctx, a.store, r.Service, ownership.Lease); err != nil {

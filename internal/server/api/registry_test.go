@@ -28,6 +28,8 @@ import (
 // fakeRegistry records registrations.
 type fakeRegistry struct{ registered []lease.Registration }
 
+func (l *fakeRegistry) Resume(lease.Registration) string { return "" }
+
 func (l *fakeRegistry) CheckRegistration(lease.Registration) error { return nil }
 func (l *fakeRegistry) Register(_ context.Context, r lease.Registration) (string, error) {
 	l.registered = append(l.registered, r)

@@ -133,7 +133,27 @@ func (s *Source) authorize(r Registration) error {
 		"%s may register instances of service %s only, not of %s", r.Registrant, r.AllowedService, r.Service)
 }
 
-// Register adds an instance whose address has been verified. On success the instance is on disk.
+// Resume renews the lease that the registrant holds for the same registration, and returns its instance ID,
+// or "" if there is none. It needs no new proof of the address, because [Source.Renew] needs none either.
+func (s *Source) Resume(r Registration) (id string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, l := range s.leases {
+		if l.isHeldAt(r) && l.Zone == r.Zone && l.Revision == r.Revision {
+			s.renew(l)
+			return l.ID
+		}
+	}
+	return ""
+}
+
+// isHeldAt reports whether l is the registrant's lease on the service and address of r.
+func (l *lease) isHeldAt(r Registration) bool {
+	return l.Scope == r.Registrant && l.Service == r.Service && l.Address == r.Address && !l.pending && !l.Terminating
+}
+
+// Register adds an instance whose address has been verified. On success the instance is on disk, and
+// replaces the registrant's earlier one at the address.
 func (s *Source) Register(ctx context.Context, r Registration) (id string, err error) {
 	l, sink, err := s.reserve(r)
 	if err != nil {
@@ -147,6 +167,11 @@ func (s *Source) Register(ctx context.Context, r Registration) (id string, err e
 			delete(s.leases, l.ID)
 		}
 		return "", err
+	}
+	for _, old := range s.leases {
+		if old.isHeldAt(r) && old.ID != l.ID {
+			s.terminate(old)
+		}
 	}
 	l.pending = false
 	s.cfg.Logger.Info("registered an instance",
@@ -165,7 +190,7 @@ func (s *Source) reserve(r Registration) (*lease, source.Sink, error) {
 	for _, l := range s.leases {
 		switch {
 		case l.Service != r.Service:
-		case l.Address == r.Address && !l.Terminating && !l.Expired:
+		case l.Address == r.Address && !l.Terminating && !l.Expired && !l.isHeldAt(r):
 			return nil, nil, errcode.New(errcode.Exists, "deregister it first, or let its lease expire",
 				"address %s is registered as instance %s of service %s", r.Address, l.ID, r.Service)
 		case l.Scope == r.Registrant:
@@ -208,12 +233,16 @@ func (s *Source) Renew(registrant, id string, report fleet.SelfReport) error {
 		return err
 	}
 	s.sink.ReportReadiness(registrant, id, source.Readiness{State: fleet.InstanceLive, SelfReport: report})
+	s.renew(l)
+	return nil
+}
+
+func (s *Source) renew(l *lease) {
 	l.renewedTick = s.tick
 	if l.Expired {
 		l.Expired, l.refusals = false, 0
 		s.reportToSink(l)
 	}
-	return nil
 }
 
 // Deregister starts the planned removal of an instance.
@@ -224,9 +253,13 @@ func (s *Source) Deregister(registrant, id string) error {
 	if err != nil {
 		return err
 	}
+	s.terminate(l)
+	return nil
+}
+
+func (s *Source) terminate(l *lease) {
 	l.Terminating, l.renewedTick = true, s.tick
 	s.reportToSink(l)
-	return nil
 }
 
 // reportToSink sends the lease's instance to discovery. It drops the lease if the instance is gone.
