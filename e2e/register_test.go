@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"net"
 	"strings"
 	"syscall"
 	"testing"
@@ -20,6 +21,17 @@ func TestSources_RegistrationAndStaticService(t *testing.T) {
 		r := w.run("instances", "legacy")
 		return r.code == 0 && strings.Contains(r.stdout, "z1")
 	})
+	registered := p.waitFor("registered instance")
+	p.kill()
+	program, err := net.Listen("tcp", address) // the challenge could not be served again
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer program.Close()
+	p = w.start("source", "register", "legacy", "--address", address, "--zone", "z1")
+	if again := p.waitFor("registered instance"); again != registered {
+		t.Errorf("the first run printed %q, and the second %q", registered, again)
+	}
 
 	if r := w.run("source", "diff"); !strings.Contains(r.stdout, "host") {
 		t.Errorf("the sources are not shown:\n%s", r.stdout)

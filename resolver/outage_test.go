@@ -356,3 +356,31 @@ func TestPick_ConcurrentFirstPicksLoadPersistedView(t *testing.T) {
 	}
 	callers.Wait()
 }
+
+func TestOutage_RefusedPodIsUnusedUntilConfirmed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, pod := newFakeServer(), eligible("a", "", 1000)
+		pod.Ephemeral = true
+		p.publish(payments(p.epoch, 1, pod))
+		r := mustOpen(t, p, t.TempDir())
+		defer mustClose(t, r)
+		call := func(after time.Duration, o Outcome, usable bool) {
+			t.Helper()
+			time.Sleep(after)
+			pick, err := r.Pick("payments")
+			if (err == nil) != usable {
+				t.Fatalf("after %s: picked %q, %v", after, pick.ID(), err)
+			}
+			pick.Done(o)
+		}
+		call(0, Refused, true)
+		call(time.Minute, Good, true)
+		p.stop(errDown)
+		call(time.Minute, Refused, true) // the earlier refusal is forgotten
+		call(time.Second, Good, false)
+		call(10*time.Minute, Good, false)
+		p.restart()
+		call(5*time.Second, Good, false)
+		call(2*time.Minute, Good, true)
+	})
+}

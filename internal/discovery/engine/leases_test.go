@@ -232,6 +232,7 @@ func TestLease_OwnerRepeatsItsRegistration(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		l := r.startLeader()
 		defer l.stop()
+		time.Sleep(3 * time.Second)
 		own := lease.Registration{Service: "m", Address: "10.0.0.1:80", Registrant: ann}
 		first, err := l.Register(t.Context(), own)
 		if err != nil {

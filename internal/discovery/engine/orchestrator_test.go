@@ -313,6 +313,7 @@ func TestOrchestrator(t *testing.T) {
 			expect(view.GRPC)
 			a.set(true, nil)
 			f.restart()
+			f.expect(time.Minute, all)
 			expect(view.GRPC)
 			for _, protocol := range []view.Protocol{view.TCP, view.HTTP} {
 				p := policy.DefaultPolicy()

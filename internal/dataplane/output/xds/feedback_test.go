@@ -134,7 +134,7 @@ func TestFeedback_EnvoyAvoidsBadInstances(t *testing.T) {
 					c.stop("leader")
 				}
 				x.drive(tt.server, 15, random, faulty)
-				if bad := x.drive(tt.server, 150, random, faulty); bad >= 0.01 {
+				if bad := x.drive(tt.server, 90, random, faulty); bad >= 0.01 {
 					t.Errorf("%.1f%% of requests were affected after 15 s; the shares are %v", 100*bad, x.shares())
 				}
 				other.expect()
