@@ -12,7 +12,7 @@ import (
 type hostsCmd struct {
 	List    hostsListCmd    `cmd:"" default:"withargs" help:"List the known hosts."`
 	Drain   hostsDrainCmd   `cmd:"" help:"Move a host's instances to other hosts and stop placing new ones on it."`
-	Undrain hostsUndrainCmd `cmd:"" help:"Allow new instances on a drained host. Existing instances are not moved back."`
+	Undrain hostsUndrainCmd `cmd:"" help:"Allow new instances on a drained host, and forget what has failed on it. Existing instances are not moved back."`
 	Retire  hostsRetireCmd  `cmd:"" help:"Remove a host and permanently revoke its name. Its instances move to other hosts."`
 }
 

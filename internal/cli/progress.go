@@ -104,7 +104,8 @@ func (inv *invocation) defaultWait(cl *client, name string) time.Duration {
 	if err != nil {
 		return minWait // the watch reports any lasting error
 	}
-	return max(minWait, readyTimeout(resp.Msg.GetService().GetTemplate())+time.Minute)
+	// An instance that is not ready in time is tried once more, on another host.
+	return max(minWait, 2*readyTimeout(resp.Msg.GetService().GetTemplate())+30*time.Second)
 }
 
 // printAccepted confirms an operation submitted with --no-wait.

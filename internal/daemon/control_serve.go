@@ -75,6 +75,7 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	fairleadv1.RegisterACMEStorageServiceServer(c.grpc, acmestore.New(c.store, c.keyring))
 	fairleadv1.RegisterQueueWorkerServiceServer(c.grpc, &queuerpc.Server{
 		Queues: c.queues, PeerName: peerName, Verify: c.ca.VerifyAssignment, PoolWorker: c.deploy.PoolWorker,
+		SpansHosts: c.deploy.PoolSpansHosts, RecordTask: c.deploy.RecordPoolTask,
 	})
 	fairleadv1.RegisterIdentityServiceServer(c.grpc, c.api.IdentityServer())
 	c.leaderProxy.Register(c.grpc, c.api.Registry, c.api.Resolver, c.api.Workloads)

@@ -23,7 +23,7 @@ const (
 	ReasonHostUnreachable      alert.Reason = "HostUnreachable"
 	ReasonHostPartitioned      alert.Reason = "HostPartitioned"
 	ReasonHostRevoked          alert.Reason = "HostRevoked"
-	ReasonHostUnhealthy        alert.Reason = "HostUnhealthy"
+	ReasonHostUnhealthy        alert.Reason = service.ReasonHostUnhealthy
 	ReasonInvalidAssignment    alert.Reason = "InvalidAssignment"
 	ReasonOrphanedService      alert.Reason = "OrphanedService"
 	ReasonUnreadableRecord     alert.Reason = "UnreadableRecord"
@@ -37,7 +37,9 @@ func (c *Controller) Alerts() []alert.Alert {
 	out := c.restoreAlert.list()
 	if t := c.currentTerm(); t != nil {
 		out = slices.Concat(out, t.members.alerts.list(), t.recovery.alerts.list(), t.hostMonitor.alerts.list())
-		for host, message := range t.cluster.unhealthyHosts() {
+		unhealthy := t.cluster.unhealthyHosts()
+		out = append(out, slices.DeleteFunc(t.cluster.failures.Alerts(""), func(a alert.Alert) bool { return unhealthy[a.Details["host"]] != "" })...)
+		for host, message := range unhealthy {
 			out = append(out, alert.Alert{Reason: ReasonHostUnhealthy, Message: message, Details: details{"host": host}})
 		}
 	}

@@ -28,6 +28,8 @@ type cluster struct {
 	rollouts       *rolloutObserver
 	federation     *federation.Holder
 	rollbackWindow time.Duration
+	minReady       time.Duration
+	failures       service.FailureLog
 
 	termStart time.Time           // when this replica had loaded the store as the leader
 	placing   *semaphore.Weighted // held while committing a placement that reserves memory
@@ -71,6 +73,7 @@ func (c *cluster) stateAndTable() (*service.ClusterState, *hostTable) {
 		},
 		Reservations:       sync.OnceValue(c.cache.usage.copyReservations),
 		VolumeHost:         func(name string) string { return c.cache.volume(name).Value.Host },
+		Failures:           &c.failures,
 		Rollouts:           c.rollouts,
 		Demand:             c.demand.measure,
 		RecentlyScaled:     c.timers.recentlyScaled,

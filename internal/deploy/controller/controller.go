@@ -185,7 +185,7 @@ func (c *Controller) AssessHosts(w *service.ClusterState) bool {
 	w.Expired, w.Retired, w.Revoked, w.Draining = own.Expired, own.Retired, own.Revoked, own.Draining
 	w.AssignedSlots, w.UnhealthyReason, w.MassOutage = own.AssignedSlots, own.UnhealthyReason, own.MassOutage
 	w.Reservations, w.Shortage, w.ZoneLimits = own.Reservations, own.Shortage, own.ZoneLimits
-	w.VolumeHost = own.VolumeHost
+	w.VolumeHost, w.Failures = own.VolumeHost, own.Failures
 	w.Demand, w.IdleFor, w.ActivatorProblem = own.Demand, own.IdleFor, own.ActivatorProblem
 	return true
 }

@@ -100,8 +100,7 @@ func (ds *deploySaga) catchUp(ctx context.Context, r *saga.Run) error {
 	if err := ds.starter.pullAndAssign(ctx, r, placed, slotsAdded(before, placed)); err != nil {
 		return err
 	}
-	tracker := ds.readiness.newHealthTracker(placed, placed.RestartGeneration, false)
-	return ds.readiness.awaitReady(ctx, r, placed.Slots, tracker, placed.Template.EffectiveReadyTimeout())
+	return ds.awaitInstances(ctx, r)
 }
 
 // countForTraffic returns how many instances an existing revision needs to take percent of the traffic.

@@ -98,7 +98,7 @@ func (ds *deploySaga) install(ctx context.Context, r *saga.Run) error {
 }
 
 // placeAndPrepare chooses hosts for rev's instances and has them fetch and check the program. If a
-// host is full or unresponsive, it chooses again until the ready timeout expires.
+// host is full, unresponsive or cannot run it, it chooses again until the ready timeout expires.
 func (ds *deploySaga) placeAndPrepare(ctx context.Context, r *saga.Run, rev service.Revision) (service.Revision, error) {
 	for {
 		limit := rev.Template.EffectiveReadyTimeout() - time.Since(ds.op.started)
@@ -131,7 +131,7 @@ func (ds *deploySaga) placeAndPrepare(ctx context.Context, r *saga.Run, rev serv
 		if cause := r.Interrupted(); cause != nil {
 			return placed, cause
 		}
-		if !isRetryable(err) && !ds.starter.usesFullHost(placed) || time.Since(ds.op.started) >= rev.Template.EffectiveReadyTimeout() {
+		if !isRetryable(err) && !ds.starter.usesFullHost(placed) && !ds.starter.canAvoidFailedHosts(placed) || time.Since(ds.op.started) >= rev.Template.EffectiveReadyTimeout() {
 			return placed, err
 		}
 	}
@@ -211,10 +211,7 @@ func (ds *deploySaga) verifyInstances(_ context.Context, r *saga.Run) (bool, err
 }
 
 func (ds *deploySaga) awaitReady(ctx context.Context, r *saga.Run) error {
-	rev := ds.op.targetRevision(r).Value
-	// The release gets its full timeout, however long the platform took to place it.
-	limit := rev.Template.EffectiveReadyTimeout()
-	if err := ds.readiness.awaitReady(ctx, r, rev.Slots, ds.readiness.newHealthTracker(rev, rev.RestartGeneration, false), limit); err != nil {
+	if err := ds.awaitInstances(ctx, r); err != nil {
 		return err
 	}
 	if err := ds.catchUp(ctx, r); err != nil {
@@ -222,6 +219,15 @@ func (ds *deploySaga) awaitReady(ctx context.Context, r *saga.Run) error {
 	}
 	r.SetText("%s ready (healthy and live for %s)", plural(len(ds.op.targetRevision(r).Value.Slots), "instance"), ds.minReady)
 	return nil
+}
+
+// awaitInstances waits until all instances of the new revision are ready, if necessary on other hosts.
+func (ds *deploySaga) awaitInstances(ctx context.Context, r *saga.Run) error {
+	return ds.starter.retryElsewhere(ctx, r, r.Record.Subject, func(rev service.Revision) error {
+		// The release gets its full timeout, however long the platform took to place it.
+		limit := rev.Template.EffectiveReadyTimeout()
+		return ds.readiness.awaitReady(ctx, r, rev.Slots, ds.readiness.newHealthTracker(rev, rev.RestartGeneration, false), limit)
+	})
 }
 
 // verifyReady reports whether all instances of the new revision are still ready.

@@ -101,7 +101,7 @@ func TestDeploy_WrongPortIsReported(t *testing.T) {
 		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{WrongPort: 9999} })
 		r.start(options{})
 		r.deploy("hello", "one")
-		r.within(70*time.Second, "the attempt fails", func() bool { return r.deploySaga("hello").State == saga.Failed })
+		r.within(130*time.Second, "the attempt fails on both hosts", func() bool { return r.deploySaga("hello").State == saga.Failed })
 		if s := r.deploySaga("hello"); !strings.Contains(s.Error, "9999") {
 			t.Errorf("error = %q, want the actual port", s.Error)
 		}

@@ -104,6 +104,8 @@ func (e *executor) execute(ctx context.Context, s *service.Snapshot, work servic
 		return e.housekeeper.advanceSagaGeneration(ctx, work)
 	case service.WorkReplaceLost:
 		return e.repair.replaceLost(ctx, work)
+	case service.WorkMoveFailing:
+		return e.repair.moveFailing(ctx, work)
 	case service.WorkMoveWarm:
 		return e.repair.moveRollbackRevision(ctx, work)
 	case service.WorkNeedsOperator:

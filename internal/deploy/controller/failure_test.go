@@ -127,7 +127,7 @@ func TestDeploy_PlatformFailureResumesTheSameRevision(t *testing.T) {
 				if code == service.FailureHostUnreachable {
 					r.hosts.Disconnect(r.revision("hello-00001").Slots[0].Host)
 				}
-				r.awaitFailure(15*time.Second, service.WorkDeploy, saga.Waiting, code)
+				r.awaitFailure(25*time.Second, service.WorkDeploy, saga.Waiting, code) // after trying both hosts
 				r.breakRelease("run", hosttest.Behaviour{})
 				r.awaitServing(time.Minute, "hello", "hello-00001")
 			})

@@ -352,6 +352,9 @@ func (c *Controller) DrainHost(ctx context.Context, name string, drain bool) err
 		if old.Version == 0 || old.Value.Retired {
 			return errcode.New(errcode.NotFound, "to list hosts, run: fairlead hosts", "host %q not found", name)
 		}
+		if !drain { // the operator considers the host fit for use
+			t.cluster.failures.Forget(time.Now(), func(host string) bool { return host == name })
+		}
 		if old.Value.Draining == drain {
 			return nil
 		}

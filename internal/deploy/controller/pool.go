@@ -1,6 +1,9 @@
 package controller
 
 import (
+	"slices"
+	"time"
+
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -22,6 +25,20 @@ func (c *Controller) PoolWorker(p fleet.Placement) (queue string, mayLease bool,
 		return "", false, errcode.New(errcode.Forbidden, "run: fairlead pool deploy "+p.Service+" --queue QUEUE", "%s has no queue", p.Revision)
 	}
 	return queue, mayLease && !t.cache.isHostExcluded(p.Host), nil
+}
+
+// PoolSpansHosts reports whether the revision of worker p has workers on hosts other than p's.
+func (c *Controller) PoolSpansHosts(p fleet.Placement) bool {
+	t := c.currentTerm()
+	return t != nil && slices.ContainsFunc(t.cache.snapshot(p.Service).Revision(p.Revision).Value.Slots, func(s service.Slot) bool { return s.Host != p.Host })
+}
+
+// RecordPoolTask notes that worker p has completed or failed a task, to find hosts on which tasks fail.
+func (c *Controller) RecordPoolTask(p fleet.Placement, failed bool) {
+	if t := c.currentTerm(); t != nil {
+		// Without a digest, these results are kept apart from those of starting the workers.
+		t.cluster.failures.RecordTask(service.Revision{Service: p.Service}, p.Host, failed, time.Now())
+	}
 }
 
 // updatePoolsGauge exports the number of pools that have an alert.

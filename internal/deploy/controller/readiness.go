@@ -164,15 +164,16 @@ func (rd *readiness) awaitReady(ctx context.Context, r *saga.Run, slots []servic
 		return false, recheck, tracker.checkFatal(slots, cs)
 	})
 	if !errors.Is(err, errWaitTimeout) {
-		return err
+		return rd.blameSlots(err, slots, tracker, cs)
 	}
 	n, _ := tracker.countReady(slots, cs)
 	rule := fmt.Sprintf("each must stay live for %s", tracker.minReady)
 	if timeout < tracker.minReady {
 		rule += ", so raise --ready-timeout"
 	}
-	return tracker.notReadyError(slots, cs, fmt.Sprintf("%d of %d instances became ready within %s (%s)",
+	err = tracker.notReadyError(slots, cs, fmt.Sprintf("%d of %d instances became ready within %s (%s)",
 		n, len(slots), timeout.Round(time.Second), rule))
+	return rd.blameSlots(err, slots, tracker, cs)
 }
 
 func newFailure(code saga.Code, format string, args ...any) *saga.Failure {

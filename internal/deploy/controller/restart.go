@@ -58,7 +58,7 @@ func (rs *restartSaga) replaceAllProcesses(ctx context.Context, r *saga.Run) err
 		rev.Value.RestartGeneration = restartGen
 		for left := rev.Value.Slots; len(left) > 0; n++ {
 			left = rev.Value.WorstFirst(left, rs.op.clusterState())
-			if err := rs.replaceSlot(ctx, r, rev.Value, left[0]); err != nil {
+			if err := rs.replaceOrMoveSlot(ctx, r, rev.Value, left[0]); err != nil {
 				return fmt.Errorf("cannot restart instance %s: %w", left[0].ID, err)
 			}
 			left = left[1:]
@@ -151,6 +151,20 @@ func (rs *restartSaga) removeSlot(ctx context.Context, r *saga.Run, revision str
 
 func withoutSlot(slots []service.Slot, slot service.Slot) []service.Slot {
 	return slices.DeleteFunc(slices.Clone(slots), func(s service.Slot) bool { return s.ID == slot.ID })
+}
+
+// replaceOrMoveSlot is like replaceSlot, but tries another host if the new process fails on the slot's.
+func (rs *restartSaga) replaceOrMoveSlot(ctx context.Context, r *saga.Run, rev service.Revision, slot service.Slot) error {
+	err := rs.replaceSlot(ctx, r, rev, slot)
+	if failed, ok := errors.AsType[*slotsFailedError](err); ok {
+		doc := rs.op.snapshot().Revision(rev.Name)
+		if _, moved := doc.Value.MoveFailed(failed.slots, rs.op.clusterState()); len(moved) > 0 {
+			if moveErr := rs.moveSlot(ctx, r, doc, slot, rev.RestartGeneration); !errors.Is(moveErr, errNotMoved) {
+				return moveErr
+			}
+		}
+	}
+	return err
 }
 
 // replaceSlot starts a new process in the slot, and stops the old one once the new one is ready.
@@ -248,7 +262,10 @@ func (rs *restartSaga) restartExclusive(ctx context.Context, r *saga.Run, rev se
 	if err := rs.starter.assign(ctx, r, next, next.Slots); err != nil {
 		return err
 	}
-	if err := rs.readiness.awaitReady(ctx, r, next.Slots, rs.readiness.newHealthTracker(next, restartGen, true), next.Template.EffectiveReadyTimeout()); err != nil {
+	err := rs.starter.retryElsewhere(ctx, r, next.Name, func(next service.Revision) error {
+		return rs.readiness.awaitReady(ctx, r, next.Slots, rs.readiness.newHealthTracker(next, restartGen, true), next.Template.EffectiveReadyTimeout())
+	})
+	if err != nil {
 		return err
 	}
 	return rs.publisher.stopQueueing(ctx, r)

@@ -133,7 +133,12 @@ func (sc *scaleSaga) awaitReady(ctx context.Context, r *saga.Run) error {
 		if err := sc.starter.pullAndAssign(ctx, r, rev.Value, rev.Value.MissingSlots(w)); err != nil {
 			return err
 		}
-		if err := sc.readiness.awaitReady(ctx, r, sc.op.snapshot().SlotsToAwait(rev.Value, w), sc.readiness.newHealthTracker(rev.Value, 0, true), rev.Value.Template.EffectiveReadyTimeout()); err != nil {
+		slots, known := sc.op.snapshot().SlotsToAwait(rev.Value, w), rev.Value
+		err := sc.starter.retryElsewhere(ctx, r, rev.Value.Name, func(rev service.Revision) error {
+			slots, known = slices.Concat(service.SlotsExcept(slots, rev.Leaving), slotsAdded(known, rev)), rev
+			return sc.readiness.awaitReady(ctx, r, slots, sc.readiness.newHealthTracker(rev, 0, true), rev.Template.EffectiveReadyTimeout())
+		})
+		if err != nil {
 			return err
 		}
 	}

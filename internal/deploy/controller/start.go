@@ -94,6 +94,9 @@ func (st *starter) prepare(ctx context.Context, r *saga.Run, rev service.Revisio
 		err := st.send(ctx, r, host, timeout, func(ctx context.Context) error {
 			return st.hosts.Prepare(ctx, st.leadership.Epoch(), host, rev.Name, rev.Template)
 		})
+		if err != nil && ctx.Err() == nil && !errors.Is(err, errcode.Exhausted) && st.op.clusterState().Hosts[host].Reachable() {
+			st.op.cluster.failures.Fail(rev, host, "the program cannot be installed", time.Now())
+		}
 		if errors.Is(err, errcode.Invalid) {
 			return newFailure(service.FailureCannotStart, "cannot start the program on host %s: %v", host, err)
 		}
@@ -299,7 +302,12 @@ func (pr *provisioner) restartRevision(ctx context.Context, r *saga.Run, name st
 	}
 	// New slots start at once, whereas crashing ones would wait for their restart delay.
 	placed = placed.ReplaceSlots(placed.CrashingSlots(pr.op.clusterState()))
-	if err := pr.starter.prepare(ctx, r, placed); err != nil {
+	err = pr.starter.prepare(ctx, r, placed)
+	if err != nil && r.Interrupted() == nil && pr.starter.canAvoidFailedHosts(placed) {
+		placed, _ = placed.MoveFailed(placed.Slots, pr.op.clusterState())
+		err = pr.starter.prepare(ctx, r, placed)
+	}
+	if err != nil {
 		if f := (*saga.Failure)(nil); errors.As(err, &f) && r.Version() == 0 {
 			return errors.Join(err, r.Checkpoint(ctx)) // save the saga, so that the failure can be recorded
 		}
@@ -327,5 +335,7 @@ func (pr *provisioner) restartRevision(ctx context.Context, r *saga.Run, name st
 	if err := pr.starter.assignAll(ctx, r, placed); err != nil {
 		return err
 	}
-	return pr.readiness.awaitReady(ctx, r, placed.Slots, pr.readiness.newHealthTracker(placed, 0, true), placed.Template.EffectiveReadyTimeout())
+	return pr.starter.retryElsewhere(ctx, r, name, func(rev service.Revision) error {
+		return pr.readiness.awaitReady(ctx, r, rev.Slots, pr.readiness.newHealthTracker(rev, 0, true), rev.Template.EffectiveReadyTimeout())
+	})
 }

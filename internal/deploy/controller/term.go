@@ -50,6 +50,7 @@ func (c *Controller) newTerm(leadership *leader.Term) *leaderTerm {
 		demand: demandMeter{cache: t.cache, requests: cfg.Requests, backlog: cfg.Backlog}, federation: cfg.Federation,
 		rollouts: &rolloutObserver{Analyzer: cfg.Analyzer, watchPeriod: cfg.RollbackWindow, stages: map[string]rolloutStage{}},
 	}
+	t.cluster.minReady = cfg.MinReady
 	t.cluster.hosts = newHostTracker(cfg.Hosts, t.cluster)
 	t.alertFree = newRestingServices(t.cluster.hosts.index)
 	t.feed = &routeFeed{
@@ -91,6 +92,7 @@ func (t *leaderTerm) run(ctx context.Context) {
 	t.running.Go(func() { t.members.runPeriodicChecks(ctx) })
 	t.running.Go(func() { t.hostMonitor.watchHosts(ctx) })
 	t.running.Go(func() { t.hostMonitor.watchUnauthorized(ctx) })
+	t.running.Go(func() { t.cluster.watchFailures(ctx) })
 	t.running.Go(func() { t.kills.run(ctx) })
 	t.running.Go(func() { t.reconciler.run(ctx) })
 	t.running.Go(func() { t.autoscaler.run(ctx) })

@@ -67,7 +67,7 @@ func TestDeploy_WaitsForVerdict(t *testing.T) {
 		r.awaitServing(time.Second, "hello", "hello-00001")
 		o.set("hello", controller.Verdict{Reason: "probes are failing"})
 		r.deploy("hello", "two")
-		r.within(90*time.Second, "the deploy fails", func() bool { s := r.deploySaga("hello"); return s.State == saga.Failed || s.State == saga.Waiting })
+		r.within(130*time.Second, "the deploy fails on both hosts", func() bool { s := r.deploySaga("hello"); return s.State == saga.Failed || s.State == saga.Waiting })
 		if s := r.deploySaga("hello"); !strings.Contains(s.Error, "is live but not eligible for traffic: probes are failing") {
 			t.Errorf("error = %q, want the verdict's reason", s.Error)
 		}

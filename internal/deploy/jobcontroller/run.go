@@ -22,6 +22,7 @@ type runner struct {
 func (t *term) manageRun(ctx context.Context, initial job.Run) {
 	rn := runner{term: t, workers: newWorkerManager(ctx, t)}
 	defer rn.workers.close()
+	defer t.hostChoices.Delete(initial.UID)
 	t.reconcile(ctx, initial.Job, initial.UID, func(s *snapshot) (wait time.Duration, done bool, err error) {
 		r := s.run(initial.Name)
 		switch {
@@ -81,7 +82,7 @@ func (rn runner) advance(ctx context.Context, r runDoc) error {
 	if result, cause := r.Value.Outcome(progress); result != "" {
 		return closeRun(result, cause)
 	}
-	if cause, failed := rn.workers.startFailure(); failed {
+	if cause, failed := rn.workers.startFailure(r.Value); failed {
 		return closeRun(job.Failed, cause)
 	}
 	return rn.workers.maintain(ctx, r, r.Value.Spec.Tasks-progress.Succeeded-progress.Failed)

@@ -3,6 +3,7 @@ package jobcontroller
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -24,7 +25,10 @@ func (c *Controller) LeaseTask(ctx context.Context, grant fleet.Placement) (*ser
 	tasks, err := t.Queues.Lease(ctx, taskqueue.Ref{Name: grant.Queue, ID: grant.QueueID}, taskqueue.LeaseRequest{
 		Holder: grant.Slot, Max: 1, Pinned: true, Wait: leaseWait,
 		// While the worker waits, its run may end and the next one begin to use the queue.
-		Allowed: func() bool { return t.checkWorker(grant) == nil },
+		Allowed: func() bool {
+			return t.checkWorker(grant) == nil && !t.hostChoiceOf(grant.RevisionUID).shuns(grant.Host)
+		},
+		Host: grant.Host, HasOtherHosts: func() bool { return t.hostChoiceOf(grant.RevisionUID).hasAlternative(grant.Host) },
 	})
 	if err != nil || len(tasks) == 0 {
 		return nil, err
@@ -57,6 +61,10 @@ func (c *Controller) FinishTask(ctx context.Context, grant fleet.Placement, leas
 	}
 	if err == nil {
 		c.metrics.attempts.WithLabelValues(grant.Service, result).Inc()
+		if t := c.currentTerm(); t != nil {
+			choice := t.hostChoiceOf(grant.RevisionUID)
+			choice.failures.RecordTask(choice.revision, grant.Host, failure != "", time.Now())
+		}
 	}
 	return err
 }

@@ -27,6 +27,8 @@ type term struct {
 	active     sync.Map // keys of the goroutines that are running
 	// conditions holds an alert.List, by job name or run UID, that says why it is not progressing.
 	conditions sync.Map
+	// hostChoices holds a hostChoice by run UID.
+	hostChoices sync.Map
 }
 
 func (t *term) run(ctx context.Context) {

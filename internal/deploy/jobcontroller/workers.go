@@ -3,7 +3,6 @@ package jobcontroller
 import (
 	"context"
 	"errors"
-	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -13,7 +12,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 // workerManager places one run's workers, and sends hosts the commands that start and stop them.
@@ -41,6 +39,8 @@ type hostCommands struct {
 	connection         uint64          // the host's FullReports when assigned was last cleared
 	clearedAt          time.Time
 	prepareErr, err    error // the latest failures
+	prepareFailures    int   // in a row
+	failureRecorded    bool  // in the cluster's failure log
 }
 
 func newWorkerManager(ctx context.Context, t *term) *workerManager {
@@ -68,11 +68,12 @@ func (m *workerManager) maintain(ctx context.Context, r runDoc, unfinished int) 
 	}
 	m.checkedVersion, m.checkedAt = r.Version, time.Now()
 	conditions := m.sendCommands(r.Value, hosts)
-	if err := m.refundOrphanedLeases(ctx, r.Value); err != nil {
+	tasks, err := m.refundOrphanedLeases(ctx, r.Value)
+	if err != nil {
 		return err
 	}
 	var lost []service.Slot
-	err := m.Placer.Place(ctx, func(cs *service.ClusterState) error {
+	err = m.Placer.Place(ctx, func(cs *service.ClusterState) error {
 		lost = slices.DeleteFunc(slices.Clone(r.Value.Workers.Leaving), func(s service.Slot) bool {
 			return !cs.Lost(s.Host) || r.Value.Spec.Template.WritesNetworkVolume() && !cs.IsRetired(s.Host)
 		})
@@ -80,7 +81,12 @@ func (m *workerManager) maintain(ctx context.Context, r runDoc, unfinished int) 
 		if len(lost) > 0 || r.Value.Phase != job.Running {
 			return nil
 		}
-		placed, shortage := r.Value.Place(unfinished, cs)
+		m.recordPrepareFailures(r.Value, cs)
+		choice := newHostChoice(r.Value, cs)
+		m.hostChoices.Store(r.Value.UID, choice)
+		misplaced, failedOn := choice.misplacedWorkers(tasks, cs)
+		r.Value.Workers = r.Value.Evict(misplaced)
+		placed, shortage := r.Value.Place(unfinished, cs.Avoiding(failedOn))
 		if shortage != nil {
 			conditions.Add("WaitingForCapacity", "Only {placed} of {wanted} tasks can run at once: {error}.",
 				len(placed.Slots), min(unfinished, r.Value.Spec.Parallelism), errors.Unwrap(shortage))
@@ -130,10 +136,11 @@ func (m *workerManager) remove(ctx context.Context, r runDoc, leaving []service.
 }
 
 // refundOrphanedLeases frees the tasks that are leased to slots that the run no longer has, without
-// counting the attempt. Such a slot was stopped on purpose, or leased the task as it was removed.
-func (m *workerManager) refundOrphanedLeases(ctx context.Context, r job.Run) error {
+// counting the attempt. Such a slot was stopped on purpose, or leased the task as it was removed. It
+// returns the tasks as it found them.
+func (m *workerManager) refundOrphanedLeases(ctx context.Context, r job.Run) (taskqueue.Progress, error) {
 	if r.Phase != job.Running {
-		return nil
+		return taskqueue.Progress{}, nil
 	}
 	// Failed tasks are listed first. A run has few more than the limit, because it is then closed.
 	found, err := m.Queues.Scan(ctx, queueOf(r), r.UID, r.PublishedBefore, job.MaxFailedTasks+2*job.MaxParallelism)
@@ -142,7 +149,7 @@ func (m *workerManager) refundOrphanedLeases(ctx context.Context, r job.Run) err
 			err = m.Queues.Release(ctx, queueOf(r), task.Holder, true, "")
 		}
 	}
-	return err
+	return found, err
 }
 
 // sendCommands starts sending the commands that hosts have not confirmed, and returns the problems
@@ -194,7 +201,8 @@ func (m *workerManager) prepare(r job.Run, host string, c *hostCommands) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	c.preparing, c.prepared, c.prepareErr = false, err == nil, err
-	if err == nil {
+	if c.prepareFailures++; err == nil {
+		c.prepareFailures = 0
 		m.startSendingLocked(r, host, c)
 	}
 }
@@ -243,16 +251,4 @@ func (m *workerManager) nextCommandLocked(r job.Run, host string, c *hostCommand
 		}
 	}
 	return nil, nil, ""
-}
-
-// startFailure reports whether a host has found that the run's template cannot work.
-func (m *workerManager) startFailure() (cause alert.Alert, failed bool) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, name := range slices.Sorted(maps.Keys(m.hosts)) {
-		if err := m.hosts[name].prepareErr; errors.Is(err, errcode.Invalid) {
-			return alert.New("CannotStart", "Tasks cannot start on host {host}: {error}", name, err), true
-		}
-	}
-	return alert.Alert{}, false
 }

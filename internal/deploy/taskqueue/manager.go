@@ -365,7 +365,7 @@ func (m *Manager) SettleAndLease(ctx context.Context, ref Ref, batch []Settlemen
 	type round struct {
 		tasks     []Task
 		rejected  []error
-		available <-chan struct{} // nil if the request may not lease
+		available <-chan struct{} // nil if the request may not lease, or not the tasks that are available
 	}
 	for deadline := time.Now().Add(req.Wait); ; batch = nil {
 		r, err := call(ctx, m, ref.Name, func(c *committer, s *state, now time.Time) (r round, err error) {
@@ -376,7 +376,9 @@ func (m *Manager) SettleAndLease(ctx context.Context, ref Ref, batch []Settlemen
 				r.rejected = append(r.rejected, s.settle(req.Holder, x, now))
 			}
 			if req.Max > 0 && (req.Allowed == nil || req.Allowed()) {
-				r.tasks, r.available = s.lease(req, newToken(), now), c.available.Wait()
+				if r.tasks = s.lease(req, newToken(), now); s.available() == 0 {
+					r.available = c.available.Wait()
+				}
 			}
 			return r, nil
 		})

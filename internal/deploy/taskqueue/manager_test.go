@@ -262,3 +262,23 @@ func TestLease_TaskThatCrashesWorkersDoesNotFailItsBatch(t *testing.T) {
 		}
 	})
 }
+
+func TestManager_LeavesARetryToOtherHosts(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		ctx, m := f.t.Context(), f.m()
+		must(m.Create(ctx, Spec{Name: mail.Name}))
+		must(m.Publish(ctx, mail, batchOf("1")))
+		for _, step := range []struct {
+			host        string
+			alone, late bool
+		}{{host: "a"}, {host: "b"}, {host: "b", late: true}, {host: "b", alone: true}} {
+			start := time.Now()
+			req := LeaseRequest{Holder: "w", Host: step.host, Wait: MaxWait, HasOtherHosts: func() bool { return !step.alone }}
+			task := must(m.Lease(ctx, mail, req))[0]
+			if waited := time.Since(start); waited > RetryElsewhereFor != step.late {
+				f.t.Errorf("%+v: the worker waited %s", step, waited)
+			}
+			f.check(m.Fail(ctx, mail, "w", task.Lease, "failed"))
+		}
+	})
+}

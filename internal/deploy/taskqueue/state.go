@@ -59,6 +59,7 @@ type task struct {
 	State     TaskState     `json:"state"`
 	Attempts  int           `json:"attempts,omitempty"`
 	Holder    string        `json:"holder,omitempty"`
+	Host      string        `json:"host,omitempty"` // of Holder
 	Nonce     string        `json:"nonce,omitempty"`
 	Duration  time.Duration `json:"duration,omitempty"` // of the lease; zero if it is pinned
 	LastError string        `json:"error,omitempty"`
@@ -257,9 +258,12 @@ func (s *state) lease(req LeaseRequest, nonce string, now time.Time) []Task {
 	}
 	var leased []Task
 	for size := 0; len(leased) < limit && s.available() > 0 && size <= tasklimit.BatchBytes-tasklimit.PayloadBytes; {
-		var t *task
-		if len(s.due) > 0 {
-			if t = s.due[0]; t.Abandoned {
+		t := s.nextRetry(req, now)
+		if t == nil && s.fresh == 0 {
+			break
+		}
+		if t != nil {
+			if t.Abandoned {
 				if len(leased) > 0 {
 					break
 				}
@@ -273,6 +277,7 @@ func (s *state) lease(req LeaseRequest, nonce string, now time.Time) []Task {
 			s.fresh--
 		}
 		t.State, t.Holder, t.Nonce, t.Duration = TaskLeased, req.Holder, nonce, duration
+		t.Host = req.Host
 		t.Attempts++
 		s.link(t, now)
 		leased = append(leased, s.describe(t))
@@ -281,10 +286,28 @@ func (s *state) lease(req LeaseRequest, nonce string, now time.Time) []Task {
 	return leased
 }
 
+// nextRetry returns a due task that req may take, or nil. It is the oldest, unless that one is left to
+// other hosts.
+func (s *state) nextRetry(req LeaseRequest, now time.Time) *task {
+	failedThere := func(t *task) bool {
+		return t.State == TaskRetrying && t.Host == req.Host && now.Before(t.RetryAt.Add(RetryElsewhereFor))
+	}
+	if len(s.due) == 0 {
+		return nil
+	}
+	if !failedThere(s.due[0]) || req.HasOtherHosts == nil || !req.HasOtherHosts() {
+		return s.due[0]
+	}
+	if i := slices.IndexFunc(s.due, func(t *task) bool { return !failedThere(t) }); i >= 0 {
+		return s.due[i]
+	}
+	return nil
+}
+
 func (s *state) describe(t *task) Task {
 	g := t.segment
 	d := Task{
-		ID: t.ID, Run: g.Run, Attempts: t.Attempts, State: t.State, Holder: t.Holder,
+		ID: t.ID, Run: g.Run, Attempts: t.Attempts, State: t.State, Holder: t.Holder, Host: t.Host,
 		LastError: t.LastError, RetryAt: t.RetryAt, PublishedAt: g.PublishedAt,
 	}
 	if g.Run == "" {

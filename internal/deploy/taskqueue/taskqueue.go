@@ -43,6 +43,8 @@ const ReasonTasksExhausted = "TasksExhausted"
 const (
 	MaxWait          = time.Minute // for a worker's long poll
 	MaxLeaseDuration = 12 * time.Hour
+	// RetryElsewhereFor is how long a due retry waits for a worker on another host.
+	RetryElsewhereFor = 30 * time.Second
 
 	DefaultMaxAttempts   = 5
 	DefaultLeaseDuration = time.Minute
@@ -205,6 +207,7 @@ type Task struct {
 	// Lease is the URL-safe token of the current lease. It is never reused, even after a refund.
 	Lease       string
 	Holder      string    // of the current or last lease
+	Host        string    // of Holder
 	ExpiresAt   time.Time // of the current lease, unless it is pinned
 	LastError   string
 	RetryAt     time.Time
@@ -224,6 +227,10 @@ type LeaseRequest struct {
 	// Allowed, if set, is called immediately before tasks are taken. While it returns false, the
 	// request waits as if the queue were empty. It must not block or call the Manager's other methods.
 	Allowed func() bool
+	// Host is where Holder runs. For [RetryElsewhereFor], a task whose last attempt failed on that host is
+	// left to other workers, if HasOtherHosts is set and returns true. It has the constraints of Allowed.
+	Host          string
+	HasOtherHosts func() bool
 }
 
 // Action is what a worker does with a lease.

@@ -238,8 +238,9 @@ func (a *adminAPI) ListHosts(ctx context.Context, _ *connect.Request[fairleadv1.
 	for _, r := range revisions {
 		reservations.Set(r, false)
 	}
+	failures := w.Failures.Alerts("")
 	for _, h := range known {
-		status := hostProto(h, w)
+		status := hostProto(h, w, failures)
 		status.MemoryBytes, status.ReservedMemoryBytes = w.Hosts[h.Name].MemoryBytes, reservations.OnHost(h.Name)
 		out.Hosts = append(out.Hosts, status)
 	}
@@ -262,7 +263,7 @@ func placementWarnings(revisions []service.Revision, catalogs map[string]service
 	return out
 }
 
-func hostProto(h fleet.Host, cluster *service.ClusterState) *fairleadv1.HostStatus {
+func hostProto(h fleet.Host, cluster *service.ClusterState, failures alert.List) *fairleadv1.HostStatus {
 	s := cluster.Hosts[h.Name]
 	out := &fairleadv1.HostStatus{
 		Name: h.Name, Zone: h.Zone, Connected: s.Connected, LastSeenAge: durationpb.New(s.SinceLastSeen),
@@ -274,6 +275,7 @@ func hostProto(h fleet.Host, cluster *service.ClusterState) *fairleadv1.HostStat
 			out.Instances++
 		}
 	}
+	failing := slices.IndexFunc(failures, func(a alert.Alert) bool { return a.Details["host"] == h.Name })
 	switch {
 	case cluster.Revoked[h.Name]:
 		out.State, out.Detail = "revoked", conditionProto(alert.New("HostRevoked", service.RevokedHostAdvice("{host}"), h.Name))
@@ -283,6 +285,10 @@ func hostProto(h fleet.Host, cluster *service.ClusterState) *fairleadv1.HostStat
 		out.State = "leaving"
 	case h.Draining:
 		out.State = "draining"
+	case cluster.UnhealthyReason != nil && cluster.UnhealthyReason(h.Name) != "":
+		out.State, out.Detail = "unhealthy", conditionProto(alert.Alert{Reason: service.ReasonHostUnhealthy, Message: cluster.UnhealthyReason(h.Name)})
+	case failing >= 0:
+		out.State, out.Detail = "unhealthy", conditionProto(failures[failing])
 	}
 	return out
 }

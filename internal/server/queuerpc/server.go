@@ -26,6 +26,10 @@ type Server struct {
 	Verify   fleet.TokenVerifier
 	// PoolWorker returns the queue of a pool's instance, and whether its revision may lease now.
 	PoolWorker func(fleet.Placement) (queue string, mayLease bool, err error)
+	// SpansHosts reports whether a worker's revision also runs on other hosts.
+	SpansHosts func(fleet.Placement) bool
+	// RecordTask receives the result of each attempt.
+	RecordTask func(p fleet.Placement, failed bool)
 }
 
 // authorize checks that the calling host runs the instance, and that the queue is not a job's.
@@ -61,6 +65,7 @@ func (s *Server) SettleAndLease(ctx context.Context, r *pb.SettleAndLeaseRequest
 	req := taskqueue.LeaseRequest{
 		Holder: r.GetCaller().GetInstance(), Max: int(r.GetMaxTasks()),
 		Duration: r.GetLeaseDuration().AsDuration(), Wait: min(r.GetWait().AsDuration(), taskqueue.MaxWait),
+		Host: p.Host, HasOtherHosts: func() bool { return s.SpansHosts(p) },
 		Allowed: func() bool {
 			queue, mayLease, err := s.PoolWorker(p)
 			return err == nil && mayLease && queue == ref.Name
@@ -87,6 +92,8 @@ func (s *Server) SettleAndLease(ctx context.Context, r *pb.SettleAndLeaseRequest
 	for i, err := range rejected {
 		if e, ok := errors.AsType[*errcode.Error](err); ok {
 			resp.Rejected = append(resp.Rejected, &pb.RejectedSettlement{Lease: batch[i].Lease, Code: string(e.Code), Reason: e.Reason, Message: e.Message})
+		} else if err == nil && batch[i].Action != taskqueue.Extend {
+			s.RecordTask(p, batch[i].Action == taskqueue.Fail)
 		}
 	}
 	for _, t := range tasks {

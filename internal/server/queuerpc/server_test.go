@@ -42,8 +42,10 @@ func runFixture(t *testing.T, test func(*fixture)) {
 			active: map[string]bool{"mailer-00001": true},
 		}
 		f.Server = &Server{
-			Queues:   taskqueue.New(elector, taskqueue.Config{Store: st}),
-			PeerName: func(context.Context) (string, error) { return "h1", nil },
+			Queues:     taskqueue.New(elector, taskqueue.Config{Store: st}),
+			SpansHosts: func(fleet.Placement) bool { return false },
+			RecordTask: func(fleet.Placement, bool) {},
+			PeerName:   func(context.Context) (string, error) { return "h1", nil },
 			Verify: func(token string) ([]byte, error) {
 				if payload, ok := strings.CutPrefix(token, signature); ok {
 					return []byte(payload), nil

@@ -34,6 +34,7 @@ type jobCluster struct {
 	// task returns how long an attempt takes, and its failure if any.
 	task       func(a service.Assignment, attempt service.TaskAttempt) (time.Duration, string)
 	goroutines sync.WaitGroup
+	failures   service.FailureLog
 
 	mu         sync.Mutex
 	control    *jobcontroller.Controller
@@ -97,7 +98,7 @@ func (c *jobCluster) hostStates() (states []fleet.HostState) {
 }
 
 func (c *jobCluster) Place(_ context.Context, place func(*service.ClusterState) error) error {
-	cs := &service.ClusterState{Hosts: map[string]fleet.HostState{}}
+	cs := &service.ClusterState{Now: time.Now(), Hosts: map[string]fleet.HostState{}, Failures: &c.failures}
 	for _, h := range c.hostStates() {
 		cs.Hosts[h.Name] = h
 	}
@@ -155,7 +156,7 @@ func (c *jobCluster) loseHost(name string) {
 // work follows the host's side of the task protocol until the slot is stopped.
 func (c *jobCluster) work(ctx context.Context, w *jobWorker) {
 	a := w.assignment
-	grant := fleet.Placement{Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID, Slot: a.Slot, Queue: a.Tasks.Queue, QueueID: a.Tasks.QueueID}
+	grant := fleet.Placement{Host: w.host, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID, Slot: a.Slot, Queue: a.Tasks.Queue, QueueID: a.Tasks.QueueID}
 	defer c.locked(func() { delete(c.workers, a.Slot) })
 	for ctx.Err() == nil {
 		attempt, err := c.jobs().LeaseTask(ctx, grant)

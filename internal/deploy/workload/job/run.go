@@ -186,7 +186,8 @@ func (r Run) Close(result Result, cause alert.Alert) Run {
 func (r Run) Revision() service.Revision {
 	return service.Revision{
 		Name: r.Name, Service: r.Job, UID: r.UID, State: service.RevisionServing, Template: r.Spec.Template,
-		Slots: r.Workers.Slots, Leaving: r.Workers.Leaving, NextIndex: r.Workers.NextIndex,
+		Digest: r.Spec.Template.Digest(""),
+		Slots:  r.Workers.Slots, Leaving: r.Workers.Leaving, NextIndex: r.Workers.NextIndex,
 	}
 }
 
@@ -207,6 +208,13 @@ func (r Run) Place(n int, cs *service.ClusterState) (Workers, error) {
 	w := r.Workers
 	w.Slots, w.Leaving, w.NextIndex, w.Hosts = rev.Slots, rev.Leaving, rev.NextIndex, slices.Compact(hosts)
 	return w, err
+}
+
+// Evict returns the run's workers with the given ones marked to stop.
+func (r Run) Evict(slots []service.Slot) Workers {
+	w := r.Workers
+	w.Slots, w.Leaving = service.SlotsExcept(w.Slots, slots), slices.Concat(w.Leaving, slots)
+	return w
 }
 
 // Assignment returns the command that makes a host run the run's tasks in a slot.

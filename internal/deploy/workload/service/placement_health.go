@@ -116,3 +116,64 @@ func (cs *ClusterState) UnhealthyHosts() map[string]string {
 	}
 	return unhealthy
 }
+
+// Avoiding returns cs with placement using the given hosts only as a last resort.
+func (cs *ClusterState) Avoiding(hosts map[string]bool) *ClusterState {
+	next := *cs
+	next.avoided = hosts
+	return &next
+}
+
+// OtherHosts returns up to n hosts that can take another instance of r, and that it does not avoid.
+func (r Revision) OtherHosts(n int, cs *ClusterState) (names []string) {
+	f := newHostFilter(r, cs)
+	_, slots := countSlots(r.Slots)
+	for name, h := range cs.Hosts {
+		if len(names) < n && h.Reachable() && !cs.MassOutage && !f.avoids(name) && f.rejection(name, slots[name]) == "" {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// MoveFailed returns r with those of the slots whose hosts seem to be at fault marked to stop, and replaced
+// on other hosts. It also returns the slots that it moved. A slot stays if no better host has room.
+func (r Revision) MoveFailed(slots []Slot, cs *ClusterState) (_ Revision, moved []Slot) {
+	slots = filter(slots, func(s Slot) bool { return cs.Failures.Blames(r, s.Host) && slices.Contains(r.Slots, s) })
+	if len(slots) == 0 {
+		return r, nil
+	}
+	hosts := newPlacer(r.evict(slots), cs)
+	var added []Slot
+	for range slots {
+		h, err := hosts.next()
+		if err != nil || hosts.filter.avoids(h.Name) || hosts.filter.lacksRuntime(h.Name) {
+			break
+		}
+		added = append(added, Slot{ID: fleet.SlotID(r.Name, r.NextIndex), Host: h.Name, Zone: h.Zone})
+		r.NextIndex++
+	}
+	r = r.evict(slots[:len(added)])
+	r.Slots = append(r.Slots, added...)
+	return r, slots[:len(added)]
+}
+
+// MoveFailing applies [Revision.MoveFailed] to the slots that should have a live instance, and have none.
+func (r Revision) MoveFailing(cs *ClusterState) (_ Revision, moved []Slot) {
+	if len(cs.Failures.Avoided(r)) == 0 {
+		return r, nil // the common case, which must be cheap
+	}
+	return r.MoveFailed(filter(r.Slots, func(s Slot) bool {
+		return r.slotDown(s, cs) && slices.ContainsFunc(r.Processes(s.ID, cs), func(i fleet.Instance) bool { return !i.Sleep.Asleep() })
+	}), cs)
+}
+
+// planMoveFailing plans to move instances off a host on which they cannot run.
+func (p planner) planMoveFailing() Work {
+	for _, doc := range p.snapshot.ActiveRevisions() {
+		if _, moved := doc.Value.MoveFailing(p.cluster); len(moved) > 0 && !p.snapshot.Routes.Value.Withheld {
+			return Work{Kind: WorkMoveFailing, Revision: doc.Value.Name, Reason: fmt.Sprintf("%s keeps failing on host %s", moved[0].ID, moved[0].Host)}
+		}
+	}
+	return Work{}
+}

@@ -23,6 +23,7 @@ const (
 	WorkRepairSlots      = "repair-slots"   // reassign slots that are missing on their hosts
 	WorkEndRestart       = "end-restart"    // stop the extra processes of an interrupted restart
 	WorkReplaceLost      = "replace-lost"   // replace some of the instances on lost hosts
+	WorkMoveFailing      = "move-failing"   // replace instances that fail because of their host
 	WorkMarkApplied      = "observe"        // mark the desired state as applied
 	WorkTrimHistory      = "trim"           // delete history beyond the retention limits
 	WorkDropRoutes       = "drop-routes"    // remove a deleted service's routes record
@@ -99,7 +100,7 @@ func (p planner) nextWork() Work {
 	needs := ""
 	for _, next := range []func() Work{
 		p.planLostExclusive, p.planRollout, p.planDeployAfterCleanup, p.planTrafficChange, p.planScaleIfPossible, p.planReplaceLost, p.planRestart, p.planMarkApplied,
-		p.planRepairRoutes, p.planRejectedRoute, p.planExpireWarm, p.planRepairSlots, p.planEndRestart, p.planExitEvents, p.planMoveWarm, p.planRevisionCleanup, p.planStopStrays, p.planReleaseHostNames, p.planHistoryCleanup,
+		p.planRepairRoutes, p.planRejectedRoute, p.planExpireWarm, p.planMoveFailing, p.planRepairSlots, p.planEndRestart, p.planExitEvents, p.planMoveWarm, p.planRevisionCleanup, p.planStopStrays, p.planReleaseHostNames, p.planHistoryCleanup,
 	} {
 		work := next()
 		needs = cmp.Or(work.NeedsOperator, needs)

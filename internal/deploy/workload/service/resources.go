@@ -124,10 +124,13 @@ type hostFilter struct {
 	template Template
 	serving  bool             // the revision has been deployed successfully
 	reserved map[string]int64 // bytes that other revisions need, by host
+	failing  map[string]bool  // see [FailureLog.Avoided]
 }
 
+func (f hostFilter) avoids(host string) bool { return f.failing[host] || f.cluster.avoided[host] }
+
 func newHostFilter(r Revision, cs *ClusterState) hostFilter {
-	f := hostFilter{cluster: cs, template: r.Template, serving: r.State == RevisionServing}
+	f := hostFilter{cluster: cs, template: r.Template, serving: r.State == RevisionServing, failing: cs.Failures.Avoided(r)}
 	if r.Template.Resources.ReservedMemory() == 0 || cs.Reservations == nil {
 		return f
 	}
@@ -166,13 +169,18 @@ func (f hostFilter) memoryShortage(host string, n int) string {
 
 // penalty ranks hosts for placement; the lowest is preferred. A host without a container runtime is
 // a new revision's last resort, so that the deploy fails with that host's own explanation.
-// Otherwise, the limit on the host's zone outweighs the condition of the host.
+// Next come the hosts on which it fails. Otherwise, the limit on the host's zone outweighs the
+// condition of the host.
 func (f hostFilter) penalty(host string) int {
 	h := f.cluster.Hosts[host]
 	zone := 3 * f.cluster.ZoneLimits.withheld(h.Zone)
 	switch {
 	case f.lacksRuntime(host):
 		return math.MaxInt
+	case f.failing[host]:
+		return math.MaxInt - 1
+	case f.avoids(host):
+		return math.MaxInt - 2
 	case f.template.Resources.Limited() && h.NoLimitsReason != "":
 		return zone + 2
 	case f.cluster.UnhealthyReason != nil && f.cluster.UnhealthyReason(host) != "":

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
@@ -31,6 +32,9 @@ func (s *Snapshot) AtRest(cs *ClusterState) bool {
 				return false
 			}
 			for p := range processes {
+				if processes[p].State != fleet.InstanceLive && cs.Failures.Blames(*r, slot.Host) {
+					return false // it moves as soon as another host has room
+				}
 				if processes[p].Host == slot.Host {
 					inSlots++
 				}

@@ -124,6 +124,9 @@ type ClusterState struct {
 	Unverified func(service, instance string) bool
 	// UnhealthyReason returns why placement avoids the host, or "". It may be nil.
 	UnhealthyReason func(host string) string
+	// Failures records where programs have failed, so that placement avoids those hosts. It may be nil.
+	Failures *FailureLog
+	avoided  map[string]bool // see Avoiding
 	// IdleFor returns how long the service is known to have had no requests. If it is nil, services do
 	// not go to sleep.
 	IdleFor func(service string) time.Duration

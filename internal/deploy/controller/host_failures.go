@@ -1,0 +1,178 @@
+package controller
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+)
+
+// watchFailures records in the failure log where instances keep exiting or never start, and where the
+// same revisions run well.
+func (c *cluster) watchFailures(ctx context.Context) {
+	starting := map[string]time.Time{} // when each instance was first seen to be starting
+	for retry.Sleep(ctx, memberCheckInterval) {
+		cs, before := c.clusterState(), starting
+		c.failures.Forget(cs.Now, cs.IsRetired)
+		starting = map[string]time.Time{}
+		for _, h := range cs.Hosts {
+			for k := range h.Instances {
+				i := &h.Instances[k]
+				if !h.Reachable() || i.State != fleet.InstanceStarting && i.State != fleet.InstanceExited {
+					continue
+				}
+				since, seen := before[i.ID]
+				if !seen {
+					since = cs.Now
+				}
+				starting[i.ID] = since
+				c.recordIfFailing(*i, cs.Now.Sub(since), cs)
+			}
+		}
+		for _, name := range c.failures.Workloads() {
+			c.recordSuccesses(name, cs)
+		}
+	}
+}
+
+// recordIfFailing records a failure if i, which has not been live for downFor, shows that its revision
+// cannot run on its host. It leaves the revisions that are being deployed to their sagas.
+func (c *cluster) recordIfFailing(i fleet.Instance, downFor time.Duration, cs *service.ClusterState) {
+	rev := c.cache.snapshot(i.Service).Revision(i.Revision).Value
+	cause := ""
+	switch {
+	case !rev.Owns(i) || rev.State != service.RevisionServing || i.Sleep.Asleep():
+	case i.CrashLooping():
+		cause = "instances keep exiting"
+	case i.State == fleet.InstanceStarting && downFor > rev.Template.EffectiveReadyTimeout():
+		cause = "instances do not become ready"
+	}
+	liveThere := func(o fleet.Instance) bool { return o.Host == i.Host && rev.Owns(o) && o.State == fleet.InstanceLive }
+	if cause != "" && !slices.ContainsFunc(cs.InstancesOf(i.Service), liveThere) {
+		c.failures.Fail(rev, i.Host, cause, cs.Now)
+	}
+}
+
+// recordSuccesses records the hosts on which the service's revisions have a healthy instance.
+func (c *cluster) recordSuccesses(name string, cs *service.ClusterState) {
+	s := c.cache.snapshot(name)
+	for _, i := range cs.InstancesOf(name) {
+		rev, liveFor := s.Revision(i.Revision).Value, cs.LiveFor(i)
+		proven := liveFor >= fleet.StableAfter || liveFor >= c.minReady && i.Restarts == 0
+		if proven && rev.Owns(i) && cs.Hosts[i.Host].Reachable() && (!rev.Template.HasPort() || c.verdicts.Lookup(name, i.ID).Ready) {
+			c.failures.Succeed(rev, i.Host, cs.Now.Add(-liveFor), cs.Now)
+		}
+	}
+}
+
+// slotsFailedError is a failure of certain slots, for which their hosts may be to blame.
+type slotsFailedError struct {
+	error
+	slots    []service.Slot
+	timedOut bool
+}
+
+func (e *slotsFailedError) Unwrap() error { return e.error }
+
+// blameSlots records on which hosts the slots have failed, if err is a failure of their instances. It
+// returns err, as a [slotsFailedError] in that case.
+func (rd *readiness) blameSlots(err error, slots []service.Slot, t *readyTracker, cs *service.ClusterState) error {
+	f, ok := errors.AsType[*saga.Failure](err)
+	if !ok || f.Code != service.FailureCrashLoop && f.Code != service.FailureNotReady && f.Code != service.FailureHostError {
+		return err
+	}
+	failed, cause := &slotsFailedError{error: err, timedOut: f.Code != service.FailureCrashLoop}, "instances keep exiting"
+	if failed.timedOut {
+		cause = "instances do not become ready"
+	}
+	rd.op.cluster.recordSuccesses(t.rev.Service, cs)
+	for _, s := range slots {
+		i, reported := newestInstance(t.rev.Processes(s.ID, cs))
+		exiting := i.State == fleet.InstanceExited || i.Restarts > t.initialRestarts[s.ID]
+		if problem := t.diagnoseSlot(s, cs, ""); problem == nil || problem.Code == saga.CodePlatformError || !reported || t.unreachableHosts[s.Host] {
+			continue
+		}
+		if failed.timedOut || exiting || t.checkCrashLoop(s, cs) != nil {
+			failed.slots = append(failed.slots, s)
+			cs.Failures.Fail(t.rev, s.Host, cause, cs.Now)
+		}
+	}
+	return failed
+}
+
+// retryElsewhere calls wait with the named revision. If that fails for slots whose hosts seem to be at
+// fault, it replaces them on other hosts and calls wait again. The failed slots are only marked to stop.
+func (st *starter) retryElsewhere(ctx context.Context, r *saga.Run, revision string, wait func(service.Revision) error) error {
+	var tried []string
+	for {
+		err := wait(st.op.snapshot().Revision(revision).Value)
+		failed, ok := errors.AsType[*slotsFailedError](err)
+		if !ok {
+			return err
+		}
+		doc := st.op.snapshot().Revision(revision)
+		placed, moved := doc.Value.MoveFailed(failed.slots, st.op.clusterState())
+		// While gateways queue requests, a second timeout would double the outage.
+		prolongsOutage := failed.timedOut && st.op.snapshot().Routes.Value.Queueing()
+		again := slices.ContainsFunc(moved, func(s service.Slot) bool { return slices.Contains(tried, s.Host) })
+		if len(moved) == 0 || len(moved) < len(failed.slots) || prolongsOutage || again {
+			if len(tried) > 0 {
+				return fmt.Errorf("%w; it failed on host %s first", err, tried[0])
+			}
+			return err
+		}
+		tried = append(tried, distinctHosts(moved)...)
+		r.Stage(putRevision(service.Doc[service.Revision]{Value: placed, Version: doc.Version}), st.op.eventWrite(r.Record, "step", movedEvent(err.Error())))
+		if err := r.Checkpoint(ctx); err != nil {
+			return err
+		}
+		if err := st.pullAndAssign(ctx, r, placed, slotsAdded(doc.Value, placed)); err != nil {
+			return err
+		}
+	}
+}
+
+func movedEvent(cause string) alert.Alert {
+	return alert.New("RetryingElsewhere", "trying another host, because {cause}", cause)
+}
+
+// moveFailing stores new slots for the instances that fail because of their hosts. The next repair finds
+// them missing and starts them.
+func (rp *repairer) moveFailing(ctx context.Context, work service.Work) error {
+	s := rp.op.snapshot()
+	rev := s.Revision(work.Revision)
+	var moved []service.Slot
+	if rev.Value, moved = rev.Value.MoveFailing(rp.op.clusterState()); len(moved) == 0 {
+		return nil
+	}
+	staged := []any{putRevision(rev), rp.op.serviceEventWrite("repair", movedEvent(work.Reason))}
+	release, err := rp.op.cluster.reserveMemory(ctx, s, staged)
+	if err != nil {
+		return err
+	}
+	defer release()
+	if _, err = rp.op.commit(ctx, staged...); err == nil {
+		rp.metrics.repairs.WithLabelValues("failing").Add(float64(len(moved)))
+	}
+	return err
+}
+
+// canAvoidFailedHosts reports whether rev has slots on hosts that fail it, none of which is live, and
+// all fit on other hosts.
+func (st *starter) canAvoidFailedHosts(rev service.Revision) bool {
+	cs := st.op.clusterState()
+	placed, moved := rev.MoveFailed(rev.Slots, cs)
+	stays := func(s service.Slot) bool { return cs.Failures.Blames(rev, s.Host) }
+	serves := func(s service.Slot) bool {
+		_, live := findLive(rev.Processes(s.ID, cs), s.Host, 0)
+		return live
+	}
+	return len(moved) > 0 && !slices.ContainsFunc(placed.Slots, stays) && !slices.ContainsFunc(moved, serves)
+}

@@ -1,0 +1,123 @@
+package controller_test
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
+)
+
+var hostFaults = map[string]hosttest.Behaviour{
+	"exits":  {ExitAfter: 10 * time.Millisecond, NeverListens: true, EarlyExits: 3},
+	"hangs":  {NeverListens: true},
+	"launch": {ExitAfter: time.Millisecond, NeverListens: true, EarlyExits: 3, HostError: true},
+}
+
+// breakHosts makes new processes on the given hosts behave as fault does.
+func (r *fixture) breakHosts(fault hosttest.Behaviour, hosts ...string) {
+	r.hosts.SetBehaviour(func(host string, _ service.Assignment) hosttest.Behaviour {
+		if slices.Contains(hosts, host) {
+			return fault
+		}
+		return hosttest.Behaviour{}
+	})
+}
+
+func TestBadHost_InstancesMoveAndTheHostIsFlagged(t *testing.T) {
+	killAll := func(r *fixture) {
+		for _, i := range r.hosts.Running() {
+			r.hosts.Kill(i.ID)
+		}
+	}
+	for name, tc := range map[string]struct {
+		setup     func(*service.Desired)
+		act       func(*fixture) // nil if the host is bad from the start
+		instances int
+	}{
+		"deploy one":       {instances: 1},
+		"deploy several":   {setup: func(d *service.Desired) { d.Instances = 4 }, instances: 4},
+		"deploy a pool":    {setup: func(d *service.Desired) { d.Template.Kind = service.PoolWorkload }, instances: 1},
+		"repair":           {act: killAll, instances: 1},
+		"repair a pool":    {setup: func(d *service.Desired) { d.Template.Kind = service.PoolWorkload }, act: killAll, instances: 1},
+		"repair exclusive": {setup: func(d *service.Desired) { d.Template.Handover = service.HandoverExclusive }, act: killAll, instances: 1},
+		"restart":          {act: func(r *fixture) { r.restart("hello") }, instances: 1},
+		"scale":            {act: func(r *fixture) { r.scaleTo("hello", 4) }, instances: 4},
+	} {
+		for faultName, fault := range hostFaults {
+			t.Run(name+"/"+faultName, func(t *testing.T) {
+				withCluster(t, 1, func(r *fixture) {
+					c := r.start(options{})
+					if tc.act == nil {
+						r.breakHosts(fault, "a")
+					}
+					r.write("hello", func(d *service.Desired) {
+						if tc.setup != nil {
+							tc.setup(d)
+						}
+					})
+					if tc.act != nil {
+						time.Sleep(time.Minute)
+						r.breakHosts(fault, "a")
+						tc.act(r)
+					}
+					time.Sleep(3 * time.Minute)
+					running := r.hosts.Running()
+					if len(running) != tc.instances || slices.ContainsFunc(running, func(i fleet.Instance) bool { return i.State != fleet.InstanceLive }) {
+						t.Fatalf("want %d live instances\n%s", tc.instances, r.dump())
+					}
+					for _, s := range list[saga.Record](r, service.KindSaga, "hello") {
+						if s.State != saga.Done || s.Attempt > 1 {
+							t.Errorf("operation = %+v, want success at the first attempt", s)
+						}
+					}
+					if !c.hasAlert(controller.ReasonHostUnhealthy, "host", "a") || c.hasAlert(controller.ReasonHostUnhealthy, "host", "b") {
+						t.Errorf("alerts = %v, want one for host a", c.Alerts())
+					}
+				})
+			})
+		}
+	}
+}
+
+func TestBadHost_DeploySkipsAHostThatLacksTheProgram(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		c := r.start(options{})
+		r.breakHosts(hosttest.Behaviour{RejectReason: "no such file"}, "a")
+		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
+		r.within(5*time.Second, "host a is flagged", func() bool { return c.hasAlert(controller.ReasonHostUnhealthy, "host", "a") })
+		if time.Sleep(service.FailureMemory); c.hasAlert(controller.ReasonHostUnhealthy) {
+			t.Errorf("alerts = %v long after the last failure", c.Alerts())
+		}
+	})
+}
+
+func TestBadProgram_FlagsNoHostAndStopsMoving(t *testing.T) {
+	for name, fault := range hostFaults {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 1, func(r *fixture) {
+				c := r.start(options{})
+				r.deploy("hello", "one")
+				r.awaitServing(10*time.Second, "hello", "hello-00001")
+				r.breakHosts(fault, "a", "b")
+				r.hosts.Kill(r.hosts.Running()[0].ID)
+				time.Sleep(10 * time.Minute)
+				if n := r.revision("hello-00001").NextIndex; n != 2 || c.hasAlert(controller.ReasonHostUnhealthy) {
+					t.Errorf("%d slots were created, want 2; alerts: %v", n, c.Alerts())
+				}
+				r.breakHosts(fault)
+				for _, i := range r.hosts.Running() {
+					r.hosts.Kill(i.ID)
+				}
+				if time.Sleep(2 * time.Minute); len(r.live("hello-00001")) != 1 || c.hasAlert(controller.ReasonHostUnhealthy) {
+					t.Errorf("after the cause has passed, alerts = %v\n%s", c.Alerts(), r.dump())
+				}
+			})
+		})
+	}
+}
