@@ -169,7 +169,7 @@ func (c *controlRole) wireComponents() {
 	})
 	c.p.ops.Registry().MustRegister(c.signals.Follower)
 	c.queues = taskqueue.New(c.elector, taskqueue.Config{Store: deploy.Store, Logger: c.p.log.With("component", "queues"), Metrics: c.p.ops.Registry()})
-	deploy.Backlog = c.queues.Backlog
+	deploy.Backlog, deploy.BusyWorkers, deploy.BusyInstances = c.queues.Backlog, c.queues.Holders, c.discovery.BusyInstances
 	c.deploy = controller.New(c.elector, deploy)
 	c.jobs = jobcontroller.New(c.elector, jobcontroller.Config{
 		Queues: c.queues, Hosts: deploy.Hosts, HostStates: c.hosts.CachedLister().States, Placer: c.deploy,

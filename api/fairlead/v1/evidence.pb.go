@@ -183,8 +183,11 @@ type RevisionLoad struct {
 	AvoidedInstance string `protobuf:"bytes,20,opt,name=avoided_instance,json=avoidedInstance,proto3" json:"avoided_instance,omitempty"`
 	// Queued and in-flight requests, times 1000. A gateway reports the mean since its previous batch.
 	MilliConcurrency uint32 `protobuf:"varint,55,opt,name=milli_concurrency,json=milliConcurrency,proto3" json:"milli_concurrency,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// Instances to which a gateway has requests in flight, so that a scale-down can stop others. It lists at
+	// most 100, and none if all are busy.
+	BusyInstances []string `protobuf:"bytes,56,rep,name=busy_instances,json=busyInstances,proto3" json:"busy_instances,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RevisionLoad) Reset() {
@@ -264,6 +267,13 @@ func (x *RevisionLoad) GetMilliConcurrency() uint32 {
 		return x.MilliConcurrency
 	}
 	return 0
+}
+
+func (x *RevisionLoad) GetBusyInstances() []string {
+	if x != nil {
+		return x.BusyInstances
+	}
+	return nil
 }
 
 // InstanceOutcomes counts one reporter's requests to one instance during one second.
@@ -1934,7 +1944,7 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\x04zone\x18\x03 \x01(\tR\x04zone\x12\x1a\n" +
 	"\brevision\x18\x04 \x01(\tR\brevision\x12\x1a\n" +
 	"\bworkload\x18\x05 \x01(\tR\bworkload\x12/\n" +
-	"\x05loads\x18\x06 \x03(\v2\x19.fairlead.v1.RevisionLoadR\x05loads\"\xe1\x01\n" +
+	"\x05loads\x18\x06 \x03(\v2\x19.fairlead.v1.RevisionLoadR\x05loads\"\x88\x02\n" +
 	"\fRevisionLoad\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x0e\n" +
@@ -1942,7 +1952,8 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\x06failed\x18\x04 \x01(\rR\x06failed\x12\x1b\n" +
 	"\tin_flight\x18\x05 \x01(\rR\binFlight\x12)\n" +
 	"\x10avoided_instance\x18\x14 \x01(\tR\x0favoidedInstance\x12+\n" +
-	"\x11milli_concurrency\x187 \x01(\rR\x10milliConcurrency\"\xa0\x02\n" +
+	"\x11milli_concurrency\x187 \x01(\rR\x10milliConcurrency\x12%\n" +
+	"\x0ebusy_instances\x188 \x03(\tR\rbusyInstances\"\xa0\x02\n" +
 	"\x10InstanceOutcomes\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x0e\n" +
 	"\x02ok\x18\x02 \x01(\rR\x02ok\x12\x16\n" +

@@ -5695,8 +5695,8 @@ type HostStatus struct {
 	Connected   bool                   `protobuf:"varint,3,opt,name=connected,proto3" json:"connected,omitempty"`
 	LastSeenAge *durationpb.Duration   `protobuf:"bytes,4,opt,name=last_seen_age,json=lastSeenAge,proto3" json:"last_seen_age,omitempty"`
 	Instances   int32                  `protobuf:"varint,5,opt,name=instances,proto3" json:"instances,omitempty"`
-	// Empty, or one of draining (requested by an operator), leaving (shutting down), left and
-	// revoked.
+	// Empty, or one of draining (requested by an operator), leaving (shutting down), left,
+	// revoked and unhealthy.
 	State string `protobuf:"bytes,6,opt,name=state,proto3" json:"state,omitempty"`
 	// As in DrainHostResponse.
 	Detail *Condition `protobuf:"bytes,7,opt,name=detail,proto3" json:"detail,omitempty"`

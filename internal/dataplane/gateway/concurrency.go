@@ -67,7 +67,7 @@ func (rt *requestRouter) flushLoads(since, now time.Duration) (loads []*pb.Revis
 			continue
 		}
 		gq.mu.Lock()
-		rules := gq.q.Rules()
+		rules, busy := gq.q.Rules(), gq.q.BusyInstances(outcome.MaxBusy)
 		gq.mu.Unlock()
 		if now <= since || rules == nil || rules.FromView || len(rules.Splits) == 0 {
 			continue
@@ -75,6 +75,7 @@ func (rt *requestRouter) flushLoads(since, now time.Duration) (loads []*pb.Revis
 		mean := min(float64(total)/float64(now-since), outcome.MaxCount)
 		loads = append(loads, &pb.RevisionLoad{
 			Service: gq.key.Service, Revision: rules.Splits[0].Revision, MilliConcurrency: uint32(math.Ceil(1000 * mean)),
+			BusyInstances: busy,
 		})
 	}
 	return loads

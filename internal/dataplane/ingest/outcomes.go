@@ -74,6 +74,7 @@ func DecodeLoads(messages []*pb.RevisionLoad) []outcome.Load {
 		return outcome.Load{
 			Service: m.GetService(), Revision: m.GetRevision(), OK: m.GetOk(), Failed: m.GetFailed(),
 			InFlight: m.GetInFlight(), MilliConcurrency: m.GetMilliConcurrency(), AvoidedInstance: m.GetAvoidedInstance(),
+			Busy: m.GetBusyInstances(),
 		}
 	})
 }

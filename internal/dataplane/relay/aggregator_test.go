@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"log/slog"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -130,7 +131,7 @@ func TestAggregator_SumsLoads(t *testing.T) {
 	}
 	m := received(t, f.flush())
 	want := []outcome.Load{{Service: "s", Revision: "new", OK: 10, Failed: 4, InFlight: 2}}
-	if got := ingest.DecodeLoads(m.GetLoads()); !slices.Equal(got, want) || len(m.GetRows()) > 0 || f.forbidden != 1 {
+	if got := ingest.DecodeLoads(m.GetLoads()); !reflect.DeepEqual(got, want) || len(m.GetRows()) > 0 || f.forbidden != 1 {
 		t.Errorf("loads = %v, rows = %v, %d forbidden; want %v, no rows, 1 forbidden", got, m.GetRows(), f.forbidden, want)
 	}
 	f.forgetService("s")

@@ -16,6 +16,10 @@ const (
 	ScaleDownDelay = time.Minute
 	// A sample of at least burstFactor times the capacity is used without averaging.
 	burstFactor = 2
+	// SettleTime is a Spec.SettleTime that allows for reports that arrive once a second.
+	SettleTime = 2500 * time.Millisecond
+	// A queue is draining while it falls below this fraction of its length within Spec.SettleTime.
+	drainingFraction = 0.9
 )
 
 // Spec holds the scaling settings of one revision.
@@ -27,6 +31,8 @@ type Spec struct {
 	ScaleDownDelay time.Duration
 	// IdleTimeout replaces ScaleDownDelay for the last instance.
 	IdleTimeout time.Duration
+	// SettleTime is how long the first instances get to shorten the queue that formed while they started.
+	SettleTime time.Duration
 }
 
 // Instances returns the number of instances that demand needs, ignoring Min and Max.
@@ -34,6 +40,9 @@ func (s Spec) Instances(demand float64) int {
 	const roundingError = 1e-9
 	return int(math.Ceil(min(demand/s.Target, math.MaxInt32) - roundingError))
 }
+
+// Capacity returns the demand that n instances should handle, counting at least one.
+func (s Spec) Capacity(n int) float64 { return s.Target * float64(max(n, 1)) }
 
 // Clamp returns n limited to the range from Min to Max.
 func (s Spec) Clamp(n int) int { return min(max(n, s.Min), s.Max) }
@@ -48,6 +57,8 @@ type Sample struct {
 	Unconfirmed float64
 	// Incomplete is set if an unknown amount of demand is missing.
 	Incomplete bool
+	// Starting is set while no instance serves yet. Demand then measures the wait, not the work.
+	Starting bool
 }
 
 // Reason identifies what determines an instance count.
@@ -57,6 +68,7 @@ type Reason string
 const (
 	OnTarget         Reason = "OnTarget"         // the count matches the mean demand
 	Burst            Reason = "Burst"            // demand has jumped, so it was not averaged
+	FirstStarting    Reason = "FirstStarting"    // demand is a queue that waits for the first instance
 	AtMinimum        Reason = "AtMinimum"        // demand needs fewer than Spec.Min
 	AtMaximum        Reason = "AtMaximum"        // demand needs more than Spec.Max
 	ScaleDownDelayed Reason = "ScaleDownDelayed" // more instances were needed recently
@@ -83,6 +95,8 @@ type Scaler struct {
 	count int // the current count as of the previous call
 	// burstEnd is the time at which the averaging window fully reflects the last burst.
 	burstEnd time.Duration
+	// queue is the demand that built up during a start, as of its last clear drop. It is zero otherwise.
+	queue Sample
 }
 
 type peak struct {
@@ -93,7 +107,11 @@ type peak struct {
 // Decide records a sample and returns the count to run, given the current one. Samples must arrive in
 // order and at regular intervals.
 func (s *Scaler) Decide(spec Spec, current int, sample Sample) Decision {
-	now := sample.At
+	now, measured := sample.At, sample.Demand
+	queued := s.isStartQueue(spec, current, sample)
+	if queued {
+		sample.Demand = spec.Capacity(current)
+	}
 	s.samples = append(slices.DeleteFunc(s.samples, func(x Sample) bool { return now-x.At >= MeanWindow }), sample)
 	d := Decision{Reason: OnTarget, Demand: s.meanDemand()}
 	if sample.Demand > 0 && sample.Demand >= burstFactor*spec.Target*float64(current) {
@@ -115,6 +133,8 @@ func (s *Scaler) Decide(spec Spec, current int, sample Sample) Decision {
 
 	d.Count = spec.Clamp(max(d.Needed, min(held, current)))
 	switch {
+	case queued:
+		d.Reason, d.Demand = FirstStarting, measured
 	case d.Needed > spec.Max:
 		d.Reason = AtMaximum
 	case d.Count == d.Needed:
@@ -126,6 +146,20 @@ func (s *Scaler) Decide(spec Spec, current int, sample Sample) Decision {
 		d.Reason, d.Wait = ScaleDownDelayed, wait
 	}
 	return d
+}
+
+// isStartQueue reports whether demand is above capacity only because the first instances are starting,
+// or are still working off what arrived meanwhile.
+func (s *Scaler) isStartQueue(spec Spec, current int, sample Sample) bool {
+	switch {
+	case sample.Demand <= spec.Capacity(current):
+		s.queue = Sample{}
+	case sample.Starting, sample.Demand < drainingFraction*s.queue.Demand:
+		s.queue = sample
+	case sample.At-s.queue.At >= spec.SettleTime:
+		s.queue = Sample{}
+	}
+	return s.queue.Demand > 0
 }
 
 func (s *Scaler) meanDemand() (mean float64) {

@@ -94,6 +94,7 @@ func (a *autoscaler) decide(s *service.Snapshot, rev service.Revision, demand se
 	st.Decision = state.scaler.Decide(st.spec, st.current, autoscale.Sample{
 		At: time.Since(a.cluster.termStart), Demand: demand.ByRevision[rev.Name],
 		Unconfirmed: demand.Unconfirmed[rev.Name], Incomplete: len(demand.Missing) > 0,
+		Starting: demand.ByRevision[rev.Name] > st.spec.Capacity(st.current) && rev.AwaitsFirstInstance(cluster()),
 	})
 	if st.Count != st.current {
 		st.applyLimits(s, rev, cluster())
@@ -110,6 +111,10 @@ func (st *scalingStatus) applyLimits(s *service.Snapshot, rev service.Revision, 
 	switch {
 	case s.AutoscalingSuspended(cs), st.Count < st.current && s.InstancesInUseBySaga(), !s.AutoscalerPlaces(rev) && s.RolloutRunning():
 		st.Count, st.Reason = st.current, reasonOperationInProgress
+	case st.Count < st.current && s.IsPool(): // unlike a request, a task gets no time to finish
+		if busy := min(len(rev.BusySlots(cs)), st.current, st.spec.Max); st.Count < busy {
+			st.Count, st.Reason = busy, reasonWorkersBusy
+		}
 	case st.Count > st.current:
 		if limit := max(rev.GrowthLimit(cs), st.current); st.Count > limit {
 			st.Count, st.Reason = limit, reasonInstancesCrashing

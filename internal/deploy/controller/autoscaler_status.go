@@ -18,6 +18,7 @@ import (
 const (
 	reasonNoCapacity          autoscale.Reason = "NoCapacity"
 	reasonInstancesCrashing   autoscale.Reason = "InstancesCrashing"
+	reasonWorkersBusy         autoscale.Reason = "WorkersBusy"
 	reasonOperationInProgress autoscale.Reason = "OperationInProgress"
 )
 
@@ -68,6 +69,10 @@ func (st *scalingStatus) describe() alert.Alert {
 	switch st.Reason {
 	case autoscale.Burst:
 		return a.Append(" It is rising quickly.")
+	case autoscale.FirstStarting:
+		return a.Append(" Most of it queued up while the first instance was starting, so it adds no instances yet.")
+	case reasonWorkersBusy:
+		return a.Append(" The other workers stop when they have finished their tasks.")
 	case autoscale.AtMinimum:
 		return a.AppendIf(st.settings.Min > 0, " The minimum for this revision is {min}.", st.spec.Min)
 	case autoscale.AtMaximum:

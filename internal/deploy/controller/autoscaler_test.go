@@ -22,7 +22,8 @@ type scalingFixture struct {
 
 	mu     sync.Mutex
 	demand int
-	cut    bool // no reports arrive
+	cut    bool     // no reports arrive
+	busy   []string // instance IDs
 }
 
 var oneToTwenty = service.Autoscaling{Min: 1, Max: 20, TargetConcurrency: 10}
@@ -44,7 +45,9 @@ func withAutoscaling(t *testing.T, edit func(*service.Desired), f func(r *scalin
 }
 
 func (r *scalingFixture) startLeader() {
-	r.leader = r.start(options{warm: 10 * time.Minute, edit: func(c *controller.Config) { c.Requests, c.Backlog = r, r.backlog }})
+	r.leader = r.start(options{warm: 10 * time.Minute, edit: func(c *controller.Config) {
+		c.Requests, c.Backlog, c.BusyInstances, c.BusyWorkers = r, r.backlog, r.busyIDs, r.busyIDs
+	}})
 }
 
 func (r *scalingFixture) set(demand int, cut bool) {
@@ -388,6 +391,80 @@ func TestAutoscale_PoolFollowsItsBacklog(t *testing.T) {
 			r.holdCount(3*time.Minute, "hello-00002", 5)
 			r.set(0, false)
 			r.awaitCount(130*time.Second, "hello-00002", 0)
+		})
+	}
+}
+
+func (r *scalingFixture) busyIDs(string) []string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.busy
+}
+
+func asPool(d *service.Desired) {
+	d.Template.Kind, d.Template.Queue, d.Autoscaling = service.PoolWorkload, "work", service.Autoscaling{Min: 1, Max: 20}
+}
+
+func TestAutoscale_GrowthWaitsForTheFirstInstance(t *testing.T) {
+	for name, tc := range map[string]struct {
+		edit  func(*service.Desired)
+		drain int // by which demand falls each second once the instance is live
+		want  int
+	}{
+		"queue drains at once": {drain: 100, want: 1},
+		"queue drains slowly":  {drain: 8, want: 1},
+		"demand stays":         {want: 10},
+		"pool":                 {edit: asPool, want: 10},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withAutoscaling(t, tc.edit, func(r *scalingFixture) {
+				r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+					return hosttest.Behaviour{ReadyAfter: 20 * time.Second}
+				})
+				r.hosts.Kill(r.live("hello-00001")[0].ID)
+				r.set(100, false)
+				r.holdCount(19*time.Second, "hello-00001", 1)
+				r.wantReason("FirstStarting")
+				r.within(5*time.Second, "the instance is live", func() bool { return len(r.live("hello-00001")) == 1 })
+				for second := range 30 {
+					time.Sleep(time.Second)
+					r.set(max(100-(second+1)*tc.drain, 1), false)
+				}
+				r.holdCount(time.Second, "hello-00001", tc.want)
+			})
+		})
+	}
+}
+
+func TestScaleDown_StopsIdleInstancesFirst(t *testing.T) {
+	for name, tc := range map[string]struct {
+		edit   func(*service.Desired)
+		shrink func(*scalingFixture)
+	}{
+		"service":        {nil, func(r *scalingFixture) { r.set(20, false) }},
+		"on request":     {nil, func(r *scalingFixture) { r.scaleTo("hello", 2) }},
+		"pool":           {asPool, func(r *scalingFixture) { r.set(20, false) }},
+		"only busy left": {asPool, func(r *scalingFixture) { r.set(2, false) }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withAutoscaling(t, tc.edit, func(r *scalingFixture) {
+				r.set(60, false)
+				r.awaitCount(time.Minute, "hello-00001", 6)
+				ids := func() (ids []string) {
+					for _, i := range r.live("hello-00001") {
+						ids = append(ids, i.ID)
+					}
+					return slices.Sorted(slices.Values(ids))
+				}
+				newest := ids()[4:]
+				r.mu.Lock()
+				r.busy = newest
+				r.mu.Unlock()
+				tc.shrink(r)
+				if time.Sleep(3 * time.Minute); !slices.Equal(ids(), newest) {
+					t.Errorf("instances %v remain, want the busy ones, %v", ids(), newest)
+				}
+			})
 		})
 	}
 }

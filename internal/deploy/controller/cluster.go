@@ -76,6 +76,7 @@ func (c *cluster) stateAndTable() (*service.ClusterState, *hostTable) {
 		Failures:           &c.failures,
 		Rollouts:           c.rollouts,
 		Demand:             c.demand.measure,
+		Busy:               c.demand.busy,
 		RecentlyScaled:     c.timers.recentlyScaled,
 		CannotResumeReason: cannotResumeReason,
 		UnusedDuration:     c.timers.unusedFor,

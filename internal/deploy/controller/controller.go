@@ -40,6 +40,10 @@ type Config struct {
 	// Backlog returns the number of unfinished tasks in a queue, by which worker pools scale. It must not
 	// block. ok is false if the number is unknown. If nil, pools keep their counts.
 	Backlog func(queue string) (unfinished int, ok bool)
+	// BusyInstances returns the IDs of a service's instances that have requests in flight, and BusyWorkers
+	// those that hold a lease from a queue. A scale-down stops them last. Neither may block; both may be nil.
+	BusyInstances func(service string) []string
+	BusyWorkers   func(queue string) []string
 	// Federation supplies the evacuated zones, which placement avoids. If nil, there are none.
 	Federation *federation.Holder
 	// MinReady is how long an instance must stay up before it counts as ready. The default is 3s.

@@ -32,6 +32,19 @@ type demandMeter struct {
 	cache    *storeCache
 	requests Requests
 	backlog  func(queue string) (unfinished int, ok bool) // may be nil
+
+	busyInstances, busyWorkers func(name string) []string // may be nil
+}
+
+// busy implements [service.ClusterState.Busy].
+func (m demandMeter) busy(r service.Revision) []string {
+	switch {
+	case r.Template.HasPort() && m.busyInstances != nil:
+		return m.busyInstances(r.Service)
+	case r.Template.Queue != "" && m.busyWorkers != nil:
+		return m.busyWorkers(r.Template.Queue)
+	}
+	return nil
 }
 
 func (m demandMeter) measure(s *service.Snapshot) (d service.Demand) {

@@ -51,6 +51,7 @@ func (c *Controller) newTerm(leadership *leader.Term) *leaderTerm {
 		rollouts: &rolloutObserver{Analyzer: cfg.Analyzer, watchPeriod: cfg.RollbackWindow, stages: map[string]rolloutStage{}},
 	}
 	t.cluster.minReady = cfg.MinReady
+	t.cluster.demand.busyInstances, t.cluster.demand.busyWorkers = cfg.BusyInstances, cfg.BusyWorkers
 	t.cluster.hosts = newHostTracker(cfg.Hosts, t.cluster)
 	t.alertFree = newRestingServices(t.cluster.hosts.index)
 	t.feed = &routeFeed{

@@ -3,6 +3,8 @@ package taskqueue
 import (
 	"context"
 	"errors"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -44,8 +46,9 @@ type committer struct {
 	name      string
 	pending   []operation
 	wake      chan struct{}
-	info      atomic.Pointer[Info] // as last committed; nil if the queue does not exist
-	available notify.Broadcast     // tasks can be leased, or waiting for them is pointless
+	info      atomic.Pointer[Info]     // as last committed; nil if the queue does not exist
+	holders   atomic.Pointer[[]string] // of leases, as last committed
+	available notify.Broadcast         // tasks can be leased, or waiting for them is pointless
 
 	state    *state // nil if it must be loaded
 	failures logthrottle.Throttle
@@ -232,6 +235,7 @@ func (c *committer) publish(err error) {
 	case c.state.exists():
 		info := c.state.info()
 		c.info.Store(&info)
+		c.holders.Store(new(slices.Collect(maps.Keys(c.state.held))))
 	case last != nil:
 		c.info.Store(nil)
 		c.metrics.forget(last.Spec)

@@ -272,6 +272,21 @@ func (m *Manager) Backlog(queue string) (unfinished int, ok bool) {
 	return 0, false
 }
 
+// Holders returns the workers that hold a lease from the queue. It does not block. The result must not be
+// modified.
+func (m *Manager) Holders(queue string) []string {
+	s := m.current.Load()
+	if s == nil {
+		return nil
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if c := s.committers[queue]; c != nil && c.holders.Load() != nil {
+		return *c.holders.Load()
+	}
+	return nil
+}
+
 // Publish appends all of b's tasks or none. Payloads must be JSON, and are stored without whitespace.
 func (m *Manager) Publish(ctx context.Context, ref Ref, b Batch) (Receipt, error) {
 	if len(b.Key) > maxKeyBytes {

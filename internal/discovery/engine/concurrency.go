@@ -26,6 +26,23 @@ func (e *Engine) Concurrency(service string) (reported, unconfirmed map[string]f
 	return nil, nil
 }
 
+// BusyInstances returns the IDs of the service's instances to which gateways have requests in flight. It
+// may omit some if many are busy.
+func (e *Engine) BusyInstances(service string) (ids []string) {
+	t := e.currentLeaderState()
+	if t == nil {
+		return nil
+	}
+	t.concurrency.mu.Lock()
+	defer t.concurrency.mu.Unlock()
+	for _, r := range t.concurrency.services[service] {
+		if time.Since(r.at) < concurrencyTTL {
+			ids = append(ids, r.busy...)
+		}
+	}
+	return ids
+}
+
 // GatewayReporting reports whether [Engine.Concurrency] includes current figures from the gateway.
 func (e *Engine) GatewayReporting(gateway string) bool {
 	t := e.currentLeaderState()
@@ -50,6 +67,7 @@ type concurrencyTable struct {
 type concurrencyReport struct {
 	at         time.Time
 	byRevision map[string]float64
+	busy       []string // see outcome.Load.Busy
 }
 
 // record replaces the reporter's figures for the services in loads. A gateway reports on all services
@@ -82,6 +100,9 @@ func (t *concurrencyTable) record(from reporterID, loads []outcome.Load, now tim
 			t.services[l.Service][from] = r
 		}
 		r.byRevision[l.Revision] += l.Concurrency()
+		if from.gateway != "" {
+			r.busy = append(r.busy, l.Busy...)
+		}
 	}
 }
 

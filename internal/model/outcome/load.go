@@ -10,7 +10,12 @@ type Load struct {
 	MilliConcurrency uint32
 	// AvoidedInstance is the ID of an instance that a client has penalized, or empty.
 	AvoidedInstance string
+	// Busy lists instances to which a gateway has requests in flight. Add ignores it.
+	Busy []string
 }
+
+// MaxBusy limits the length of [Load.Busy].
+const MaxBusy = 100
 
 const maxInstanceIDBytes = 128
 
@@ -19,7 +24,8 @@ func (l *Load) Concurrency() float64 { return float64(l.InFlight) + float64(l.Mi
 
 // Valid reports whether the counts are plausible for a single client.
 func (l *Load) Valid() bool {
-	return max(l.OK, l.Failed, l.InFlight, l.MilliConcurrency/1000) <= MaxCount && len(l.AvoidedInstance) <= maxInstanceIDBytes
+	return max(l.OK, l.Failed, l.InFlight, l.MilliConcurrency/1000) <= MaxCount && len(l.AvoidedInstance) <= maxInstanceIDBytes &&
+		len(l.Busy) <= MaxBusy
 }
 
 // Add adds the counts of o to l. Sums saturate instead of overflowing.

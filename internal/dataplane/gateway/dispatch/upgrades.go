@@ -38,6 +38,23 @@ func (q *Queue) EndUpgrade(inst *Instance) []Command {
 // Upgrades returns the number of upgraded connections to the instance, including handshakes.
 func (inst *Instance) Upgrades() int { return inst.upgrades }
 
+// BusyInstances returns the IDs of up to limit instances that have a request or an upgraded connection.
+// It returns nil if no instance is idle.
+func (q *Queue) BusyInstances(limit int) (ids []string) {
+	someIdle := false
+	for _, inst := range q.ordered {
+		if inst.inFlight+inst.upgrades == 0 {
+			someIdle = true
+		} else if len(ids) < limit {
+			ids = append(ids, inst.ID)
+		}
+	}
+	if !someIdle {
+		return nil
+	}
+	return ids
+}
+
 // UpgradesSaturated reports whether there are usable instances, and all have limit upgrades.
 func (q *Queue) UpgradesSaturated(limit int) bool {
 	hasRoom := func(inst *Instance) bool { return inst.upgrades < limit }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/autoscale"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 // Demand is the latest measurement of a workload's concurrent requests or unfinished tasks.
@@ -48,6 +49,7 @@ func (a Autoscaling) spec(t Template, percent int) autoscale.Spec {
 	}
 	if t.HasPort() {
 		spec.Min, spec.Target = max(spec.Min, 1), float64(a.EffectiveTargetConcurrency(t))
+		spec.SettleTime = autoscale.SettleTime
 	}
 	return spec
 }
@@ -89,7 +91,11 @@ func (s *Snapshot) StartingCount(d Desired, r Revision, percent int, cs *Cluster
 		}
 	}
 	spec, n := d.Autoscaling.spec(r.Template, percent), max(percentOfCount(serving, percent), 1)
-	if cs.Demand != nil {
+	// Demand that no instance serves is a queue, whose length says little about the instances needed.
+	isServing := func(i fleet.Instance) bool {
+		return i.State == fleet.InstanceLive && s.Catalog.Value.Serves(i.Revision)
+	}
+	if cs.Demand != nil && slices.ContainsFunc(cs.InstancesOf(s.Service), isServing) {
 		n = max(n, spec.Instances(cs.Demand(s).Total()*float64(percent)/100))
 	}
 	return spec.Clamp(n)
@@ -121,6 +127,28 @@ func (r Revision) GrowthLimit(cs *ClusterState) int {
 		return crashLoopLimit
 	}
 	return MaxInstances
+}
+
+// AwaitsFirstInstance reports whether all of r's instances, if any, have yet to start.
+func (r Revision) AwaitsFirstInstance(cs *ClusterState) bool {
+	started := func(i fleet.Instance) bool {
+		return i.State == fleet.InstanceLive || i.State == fleet.InstanceUnhealthy || i.CrashLooping()
+	}
+	return !slices.ContainsFunc(r.Slots, func(s Slot) bool { return slices.ContainsFunc(r.Processes(s.ID, cs), started) })
+}
+
+// BusySlots returns the slots of r whose instances are working on a request or a task.
+func (r Revision) BusySlots(cs *ClusterState) []Slot {
+	if cs.Busy == nil {
+		return nil
+	}
+	busy := map[string]bool{}
+	for _, id := range cs.Busy(r) {
+		busy[id] = true
+	}
+	return filter(r.Slots, func(s Slot) bool {
+		return slices.ContainsFunc(r.Processes(s.ID, cs), func(i fleet.Instance) bool { return busy[i.ID] && i.State.HasProcess() })
+	})
 }
 
 // AutoscalerPlaces reports whether the autoscaler starts and stops r's instances itself. Nothing may

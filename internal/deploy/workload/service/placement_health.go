@@ -41,7 +41,7 @@ func (cs *ClusterState) isSilent(host string) bool {
 // ShrinkUnhealthyFirst marks instances to be stopped until n remain. It starts with those that are not
 // live, reachable or in rotation, newest first, and continues with those in evacuated zones. A
 // healthy instance in such a zone outlasts an unhealthy one elsewhere, because it can still serve.
-// [Revision.Shrink] chooses the rest.
+// [Revision.Shrink] chooses the rest, among the idle ones first.
 func (r Revision) ShrinkUnhealthyFirst(n int, cs *ClusterState) Revision {
 	if len(r.Slots) <= n {
 		return r.Shrink(n)
@@ -52,6 +52,10 @@ func (r Revision) ShrinkUnhealthyFirst(n int, cs *ClusterState) Revision {
 	slices.SortStableFunc(unhealthy, func(a, b Slot) int { return limits.withheld(b.Zone) - limits.withheld(a.Zone) })
 	unhealthy = unhealthy[:min(len(unhealthy), len(r.Slots)-n)]
 	r.Slots, r.Leaving = r.slotsExcept(unhealthy), append(slices.Clip(r.Leaving), unhealthy...)
+	if busy := r.BusySlots(cs); len(busy) > 0 && len(r.Slots) > n {
+		idle := SlotsExcept(surplusSlots(r.Slots, len(r.Slots), limits), busy)
+		r = r.evict(idle[:min(len(idle), len(r.Slots)-n)])
+	}
 	return r.shrink(n, limits)
 }
 

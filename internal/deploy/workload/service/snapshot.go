@@ -87,6 +87,9 @@ type ClusterState struct {
 	Shortage func(service string) error
 	// Demand returns the service's current demand. It may be nil.
 	Demand func(*Snapshot) Demand
+	// Busy returns IDs that include those of the revision's instances that have a request or a task. It may
+	// be nil.
+	Busy func(Revision) []string
 	// RecentlyScaled reports whether hosts may not have received the revision's newest slots from the
 	// autoscaler yet. It may be nil.
 	RecentlyScaled func(revision string) bool
