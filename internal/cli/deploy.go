@@ -151,17 +151,24 @@ func (cmd *deployCmd) checkFlags(c *invocation) error {
 	if cmd.Instances != nil && *cmd.Instances < 1 && cmd.pool == nil {
 		return errcode.New(errcode.Invalid, "set --instances to 1 or more", "invalid instance count %d", *cmd.Instances)
 	}
-	for _, label := range cmd.Label {
-		if key, value, assigned := strings.Cut(label, "="); assigned && manifest.IsSetting(key, value) {
-			return errcode.New(errcode.Invalid, "use a flag such as --visibility or --instances, or a manifest",
-				"label %s would have no effect", key)
-		}
+	if err := checkLabelFlags(cmd.Label, "--visibility or --instances"); err != nil {
+		return err
 	}
 	override, err := cmd.Strategy.override()
 	if err == nil && cmd.NoTraffic && (cmd.Verify || len(override.Canary) > 0 || override.SlowStart) {
 		err = naming.Invalidf("choose one", "cannot combine --no-traffic with --canary, --slow-start or --verify")
 	}
 	return cmp.Or(err, cmd.Autoscaling.check(cmd.Instances))
+}
+
+// checkLabelFlags rejects the labels that are settings in a manifest. examples names flags to use instead.
+func checkLabelFlags(labels []string, examples string) error {
+	for _, label := range labels {
+		if key, value, assigned := strings.Cut(label, "="); assigned && manifest.IsSetting(key, value) {
+			return errcode.New(errcode.Invalid, "use a flag such as "+examples+", or a manifest", "label %s would have no effect", key)
+		}
+	}
+	return nil
 }
 
 // absoluteHostDir resolves a relative --dir. Such a path refers to this machine, so it must exist here.

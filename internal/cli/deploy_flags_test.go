@@ -63,6 +63,8 @@ func TestDeployFlags_ChangeOnlyWhatIsGiven(t *testing.T) {
 		{image, "--memory 1GB", nil},
 		{image, "--liveness-probe grpc,tcpSocket", nil},
 		{image, "--liveness-probe grpc.port=81", nil},
+		{image, "--liveness-probe exec.command=true,exec.port=80", nil},
+		{executable, "--readiness-probe httpGet.path=/up,httpGet.port=9000", nil},
 		{image, "--liveness-probe /,period=1", nil},
 	} {
 		var cmd deployCmd

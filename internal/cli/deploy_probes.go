@@ -12,7 +12,7 @@ import (
 )
 
 type probeFlags struct {
-	ReadyPath *string `name:"ready-path" xor:"readiness" placeholder:"PATH" help:"HTTP path of the readiness probe. It must return 2xx or 3xx."`
+	ReadyPath *string `name:"ready-path" xor:"readiness" placeholder:"PATH" help:"HTTP path of the readiness probe. It must return 2xx; redirects within the service are followed."`
 	Startup   *string `name:"startup-probe" placeholder:"PROBE" help:"Check that must pass before the others begin. PROBE is a path, or Kubernetes fields such as httpGet.path=/up,periodSeconds=2. An empty value removes it."`
 	Readiness *string `name:"readiness-probe" xor:"readiness" placeholder:"PROBE" help:"Check that decides whether an instance receives traffic."`
 	Liveness  *string `name:"liveness-probe" placeholder:"PROBE" help:"Check that restarts an instance when it fails."`
@@ -58,8 +58,11 @@ func parseProbe(text string, port int) (p fleet.Probe, err error) {
 		switch {
 		case isHandler && kind != p.Type:
 			return p, naming.Invalidf(probeHint, "the probe has more than one type")
-		case isHandler && field == "port":
-			if port != 0 && value != strconv.Itoa(port) {
+		case isHandler && field == "port" && kind != fleet.ProbeExec:
+			if port == 0 {
+				return p, naming.Invalidf("omit "+key+", or declare a container's port with --port", "a probe can only use the serving port, $PORT")
+			}
+			if value != strconv.Itoa(port) {
 				return p, naming.Invalidf("omit "+key, "a probe can only use the serving port, %d", port)
 			}
 		case isHandler && setting == handler:

@@ -86,7 +86,8 @@ func (cmd *jobDeployCmd) checkFlags(c *invocation) error {
 	case cmd.HistoryLimit != nil && *cmd.HistoryLimit < 1:
 		return naming.Invalidf("set --history-limit to 1 or more", "invalid history limit %d", *cmd.HistoryLimit)
 	}
-	return cmp.Or(naming.CheckServiceName(cmd.Name), checkTaskFlags(cmd.Tasks, cmd.TaskTimeout))
+	return cmp.Or(naming.CheckServiceName(cmd.Name), checkTaskFlags(cmd.Tasks, cmd.TaskTimeout),
+		checkLabelFlags(cmd.Label, "--schedule or --queue"))
 }
 
 // checkTaskFlags rejects explicit zeros, which the API would take for the defaults.

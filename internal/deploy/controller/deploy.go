@@ -9,6 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
@@ -217,7 +218,15 @@ func (ds *deploySaga) awaitReady(ctx context.Context, r *saga.Run) error {
 	if err := ds.catchUp(ctx, r); err != nil {
 		return err
 	}
-	r.SetText("%s ready (healthy and live for %s)", plural(len(ds.op.targetRevision(r).Value.Slots), "instance"), ds.minReady)
+	rev := ds.op.targetRevision(r).Value
+	text := fmt.Sprintf("%s ready (healthy and live for %s)", plural(len(rev.Slots), "instance"), ds.minReady)
+	for _, i := range ds.op.clusterState().InstancesOf(rev.Service) {
+		if rev.Owns(i) && i.State == fleet.InstanceLive && i.Detail != "" {
+			text += ". Warning: " + i.Detail
+			break
+		}
+	}
+	r.SetText("%s", text)
 	return nil
 }
 

@@ -179,6 +179,9 @@ func deployNotes(d service.Desired, catalog service.Catalog) []string {
 	if d.Template.SingleWriter() && d.Template.Handover == "" && catalog.Latest != "" {
 		notes = append(notes, "a writable volume allows one writer, so the old instance stops before the new one starts")
 	}
+	for _, unused := range d.UnusedSettings() {
+		notes = append(notes, "warning: "+unused.Message)
+	}
 	if usesHostDir(d.Template) {
 		notes = append(notes, "files in "+d.Template.Dir+" are used in place and are not part of the revision; to upload them for other hosts and rollbacks, use --source instead of --dir")
 	}

@@ -46,6 +46,7 @@ type instance struct {
 	// previousLines is the end of the previous process's log.
 	previousLines []string
 	detail        string // explains state, for display
+	probeWarning  string // reported as part of the detail while the instance is live
 	lastLines     []string
 	selfReport    fleet.SelfReport
 	liveSince     time.Time             // zero means not live

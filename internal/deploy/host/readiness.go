@@ -50,6 +50,10 @@ func (sv *supervisor) runProbes(ctx context.Context, inst *instance) {
 			case !requested && inst.hasPort(): // confirming right after a refused connection would retry in a tight loop
 				sv.credits.ConfirmReady(inst.rec.ID)
 			}
+			if inst.state == fleet.InstanceLive && inst.probeWarning != status.Warning {
+				inst.probeWarning = status.Warning
+				sv.pending.markChangedLocked(inst)
+			}
 		},
 	})
 }

@@ -101,6 +101,9 @@ func instanceReport(inst *instance, strandedCredits map[string]int) *pb.Instance
 	if inst.running() {
 		r.Detail = service.DetailWithPreviousExit(inst.detail, inst.previousExit)
 	}
+	if inst.state == fleet.InstanceLive && inst.probeWarning != "" {
+		r.Detail = strings.TrimSuffix(inst.probeWarning+"; "+r.Detail, "; ")
+	}
 	// The detail can quote a status line or process name. Invalid UTF-8 would fail the whole report.
 	r.Detail = strings.ToValidUTF8(inst.redactor.Redact(r.Detail), "?")
 	if inst.rec.Port != 0 {

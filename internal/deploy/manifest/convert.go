@@ -64,6 +64,7 @@ func convert(r *report, doc serviceDocument) Service {
 	c.autoscaling()
 	c.security()
 	c.traffic()
+	c.unusedFields()
 	c.validate()
 	return s
 }
@@ -250,6 +251,11 @@ func (c converter) checkProbePort(path, port string) {
 	number := strconv.Itoa(cmp.Or(c.t.Container.Port, declared.ContainerPort))
 	if !slices.Contains([]string{"", "0", "user-port", declared.Name, number}, port) {
 		c.add(Unsupported, path, "a probe can only use the serving port; omit the port, or declare it as containerPort")
+	} else if !c.t.IsContainer() && port == number && port != "0" {
+		c.add(NoEffect, path, "has no effect without an image: the probe uses $PORT")
+	}
+	if host := strings.TrimSuffix(path, "port") + "host"; c.lines[host] != 0 {
+		c.add(NoEffect, host, "has no effect: the probe uses the address at which gateways reach the instance")
 	}
 }
 
@@ -264,6 +270,26 @@ func (c converter) extensions() {
 	var err error
 	c.out.HostNames, err = service.NormalizeHostNames(c.out.Name, in.HostNames)
 	c.check("fairlead.hostNames", err)
+}
+
+// unusedFields reports the fields that another overrides, and the zeros that stand for a default.
+func (c converter) unusedFields() {
+	pod, own := c.pod, c.doc.Fairlead
+	if pod.Timeout != 0 && pod.ResponseStartTimeout != 0 && pod.Timeout != pod.ResponseStartTimeout {
+		c.add(NoEffect, podPath+".timeoutSeconds", "has no effect: responseStartTimeoutSeconds overrides it")
+	}
+	if name := c.declaredPort().Name; (name == "h2c" || name == "grpc") && (own.Protocol == "http" || own.Protocol == "tcp") {
+		c.add(NoEffect, containerPath+".ports[0].name", "has no effect: fairlead.protocol overrides it")
+	}
+	if path := podPath + ".terminationGracePeriodSeconds"; c.lines[path] != 0 && pod.GracePeriod == 0 {
+		c.add(Differs, path, "0 stands for the default of %s; to kill instances at once, use 0.001", service.DefaultGracePeriod)
+	}
+	if path := "fairlead.instances"; c.lines[path] != 0 && own.Instances == 0 {
+		c.add(NoEffect, path, "0 has no effect; to scale to zero, set the annotation %smin-scale", autoscaling)
+	}
+	if c.scaling.manual && c.out.Instances == 0 && !c.failed() {
+		c.add(NoEffect, "metadata.annotations", "manual scaling has no effect without %smanualInstanceCount", cloudRun)
+	}
 }
 
 func (c converter) security() {

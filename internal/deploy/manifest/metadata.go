@@ -227,6 +227,9 @@ func (c converter) refuseRestriction(at string) {
 }
 
 func (c converter) progressDeadline(at, value string) bool {
+	if c.doc.Fairlead.ReadyTimeout != 0 {
+		c.add(NoEffect, at, "has no effect: fairlead.readyTimeout overrides it")
+	}
 	var err error
 	if c.t.ReadyTimeout, err = time.ParseDuration(value); err != nil {
 		c.add(Invalid, at, "must be %s", describeType(durationType))

@@ -89,6 +89,9 @@ func (c converter) scalingMode(at, value string) bool {
 }
 
 func (c converter) manualScale(at, value string) bool {
+	if c.doc.Fairlead.Instances != 0 {
+		c.add(NoEffect, at, "has no effect: fairlead.instances overrides it")
+	}
 	if c.out.Instances = max(c.instanceCount(at, value), 0); value == "0" {
 		c.add(Unsupported, at, "a service cannot be disabled; it needs at least one instance")
 	}

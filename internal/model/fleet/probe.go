@@ -9,7 +9,7 @@ import (
 type ProbeType string
 
 const (
-	ProbeHTTP ProbeType = "http" // GET; any 2xx or 3xx response passes
+	ProbeHTTP ProbeType = "http" // GET; 2xx or 3xx passes, after following redirects within the instance
 	ProbeTCP  ProbeType = "tcp"  // a connection is accepted
 	ProbeGRPC ProbeType = "grpc" // grpc.health.v1 reports SERVING
 	ProbeExec ProbeType = "exec" // a command exits with status 0

@@ -14,6 +14,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -32,6 +33,7 @@ const (
 	// even while the program is busy.
 	connectTimeout = time.Second
 	maxBodyBytes   = 4 << 10
+	maxRedirects   = 10 // as in Kubernetes
 	// instanceHeader optionally identifies the responding instance, which reveals a reused address.
 	instanceHeader = "Fairlead-Instance"
 )
@@ -56,6 +58,20 @@ type Target struct {
 	Credential credential.Source
 
 	acceptedName atomic.Pointer[string] // the host name of the last HTTP probe that passed
+	wantsHTTPS   atomic.Bool            // the instance redirects requests that did not reach a gateway over HTTPS
+	redirects    sync.Map               // by path, a description of where its last probe was sent
+}
+
+// Redirects describes the redirects that the latest HTTP probes received, or returns "". It omits those
+// that only ask for HTTPS.
+func (t *Target) Redirects() string {
+	var all []string
+	t.redirects.Range(func(_, text any) bool {
+		all = append(all, text.(string))
+		return true
+	})
+	slices.Sort(all)
+	return strings.Join(all, "; ")
 }
 
 // Check runs one probe, until ctx is done, and returns nil if it passes. It always opens a new
@@ -125,15 +141,22 @@ func (t *Target) hostNames(c fleet.NetworkCheck) []string {
 func (t *Target) checkHTTP(ctx context.Context, dial Dial, c fleet.NetworkCheck) error {
 	var rejected error
 	for _, name := range t.hostNames(c) {
-		status, err := t.get(ctx, dial, c, name)
+		status, redirect, err := t.follow(ctx, dial, c, name)
 		if err != nil {
 			return err
 		}
+		request := "GET " + requestPath(c)
+		if t.redirects.Delete(c.Path); redirect != "" {
+			request += " was redirected to " + redirect + ", which"
+		}
 		if status >= 200 && status < 400 {
+			if redirect != "" {
+				t.redirects.Store(c.Path, "the probe of "+requestPath(c)+" is redirected to "+redirect+", so it may not test the application")
+			}
 			t.acceptedName.Store(&name)
 			return nil
 		}
-		err = fmt.Errorf("GET %s returned %d %s", requestPath(c), status, http.StatusText(status))
+		err = fmt.Errorf("%s returned %d %s", request, status, http.StatusText(status))
 		switch status {
 		case http.StatusBadRequest, http.StatusForbidden, http.StatusNotFound, http.StatusMisdirectedRequest:
 			rejected = cmp.Or(rejected, fmt.Errorf("%w for host %s", err, name))
@@ -146,23 +169,64 @@ func (t *Target) checkHTTP(ctx context.Context, dial Dial, c fleet.NetworkCheck)
 
 func requestPath(c fleet.NetworkCheck) string { return "/" + strings.TrimPrefix(c.Path, "/") }
 
-// get sends one request and returns the response's status code.
-func (t *Target) get(ctx context.Context, dial Dial, c fleet.NetworkCheck, hostName string) (int, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+t.Address+requestPath(c), nil)
+// follow requests the probe's path, and follows redirects within the instance as a client of a gateway
+// would. It returns the last status, and the last location if the path was redirected.
+func (t *Target) follow(ctx context.Context, dial Dial, c fleet.NetworkCheck, hostName string) (status int, redirect string, err error) {
+	at, err := url.ParseRequestURI(requestPath(c))
 	if err != nil {
-		return 0, err
+		return 0, "", err
 	}
-	req.Host = hostName
+	if at.Scheme, at.Host = "http", hostName; c.TLS || t.wantsHTTPS.Load() {
+		at.Scheme = "https"
+	}
+	for range maxRedirects {
+		status, location, err := t.get(ctx, dial, c, at)
+		next, invalid := at.Parse(location)
+		if err != nil || status/100 != 3 || location == "" || invalid != nil {
+			return status, redirect, err
+		}
+		if next.Scheme == "https" && at.Scheme != "https" {
+			at.Scheme = "https"
+			t.wantsHTTPS.Store(true)
+			continue
+		}
+		// The query may hold a token, and may differ each time.
+		redirect = fmt.Sprintf("%.200s", (&url.URL{Scheme: next.Scheme, Host: next.Host, Path: next.Path}).String())
+		if next.Hostname() != at.Hostname() || next.Port() != "" && next.Port() != at.Port() {
+			return status, redirect, nil
+		}
+		if next.RequestURI() == at.RequestURI() {
+			break
+		}
+		at.Path, at.RawPath, at.RawQuery = next.Path, next.RawPath, next.RawQuery
+	}
+	return 0, "", fmt.Errorf("GET %s is redirected to %s without end; probe a path that is not redirected, or make the "+
+		"application trust the header X-Forwarded-Proto", requestPath(c), redirect)
+}
+
+// get sends the request that a gateway would send for u. It returns the response's status and location.
+func (t *Target) get(ctx context.Context, dial Dial, c fleet.NetworkCheck, u *url.URL) (status int, location string, err error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+t.Address+u.RequestURI(), nil)
+	if err != nil {
+		return 0, "", err
+	}
+	conn, err := t.connect(ctx, dial, c, u.Host)
+	if err != nil {
+		return 0, "", err
+	}
+	defer conn.Close()
+	req.Host = u.Host
+	if client, ok := conn.LocalAddr().(*net.TCPAddr); ok {
+		req.Header.Set("X-Forwarded-For", client.IP.String())
+	}
+	req.Header.Set("X-Forwarded-Host", u.Host)
+	req.Header.Set("X-Forwarded-Proto", u.Scheme)
+	req.Header.Set("Forwarded", `host="`+u.Host+`";proto=`+u.Scheme)
 	req.Header.Set("User-Agent", t.UserAgent)
 	req.Header.Set("Accept", "*/*")
 	for key, value := range c.Headers {
 		req.Header.Set(key, value)
 	}
-	conn, err := t.connect(ctx, dial, c, hostName)
-	if err != nil {
-		return 0, err
-	}
-	defer conn.Close()
 	transport := &http.Transport{
 		DisableKeepAlives: true, DisableCompression: true, Protocols: new(http.Protocols),
 		DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil },
@@ -171,14 +235,14 @@ func (t *Target) get(ctx context.Context, dial Dial, c fleet.NetworkCheck, hostN
 	transport.Protocols.SetUnencryptedHTTP2(c.HTTP2)
 	resp, err := transport.RoundTrip(req)
 	if err != nil {
-		return 0, err
+		return 0, "", err
 	}
 	defer resp.Body.Close()
 	if responder := resp.Header.Get(instanceHeader); responder != "" && t.ID != "" && responder != t.ID {
-		return 0, fmt.Errorf("a different instance, %q, responded at this address", responder)
+		return 0, "", fmt.Errorf("a different instance, %q, responded at this address", responder)
 	}
 	_, err = io.Copy(io.Discard, io.LimitReader(resp.Body, maxBodyBytes))
-	return resp.StatusCode, err
+	return resp.StatusCode, resp.Header.Get("Location"), err
 }
 
 func (t *Target) checkGRPC(ctx context.Context, conn net.Conn, c fleet.NetworkCheck) error {

@@ -83,3 +83,33 @@ func TestCheck_TLS(t *testing.T) {
 		}
 	}
 }
+
+func TestCheck_Redirects(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case r.Header.Get("X-Forwarded-Host") != "shop" || r.Header.Get("X-Forwarded-For") == "":
+			w.WriteHeader(http.StatusBadGateway)
+		case r.Header.Get("X-Forwarded-Proto") != "https" || r.URL.Path == "/distrusts-proxy":
+			http.Redirect(w, r, "https://shop"+r.URL.RequestURI(), http.StatusMovedPermanently)
+		case r.URL.Query().Has("to"):
+			http.Redirect(w, r, r.URL.Query().Get("to"), http.StatusFound)
+		case r.URL.Path == "/broken":
+			w.WriteHeader(http.StatusInternalServerError)
+		}
+	}))
+	defer server.Close()
+	for path, want := range map[string]struct{ pass, warn bool }{
+		"/":                        {pass: true},
+		"/broken":                  {},
+		"/distrusts-proxy":         {},
+		"/?to=/broken":             {},
+		"/?to=/login":              {pass: true, warn: true},
+		"/?to=https://login.test/": {pass: true, warn: true},
+	} {
+		target := &Target{Address: server.Listener.Addr().String()}
+		err := target.Check(t.Context(), DefaultDial, fleet.NetworkCheck{Probe: fleet.HTTPProbe(path), HostNames: []string{"shop"}})
+		if (err == nil) != want.pass || (target.Redirects() != "") != want.warn {
+			t.Errorf("%s: error %v and warning %q, want %+v", path, err, target.Redirects(), want)
+		}
+	}
+}

@@ -97,7 +97,11 @@ func Run(ctx context.Context, cfg Config) {
 		if requested || !now.Before(m.state.socketDue) {
 			m.checkSocket(now)
 		}
-		cfg.Report(m.state.status(now), requested)
+		status := m.state.status(now)
+		if status.Ready {
+			status.Warning = m.target.Redirects()
+		}
+		cfg.Report(status, requested)
 		m.startDueProbes(ctx, now)
 		timer.Reset(time.Until(m.state.nextDue()))
 	}

@@ -24,6 +24,8 @@ type Status struct {
 	Ready bool
 	// Detail explains why the instance is not ready. It is empty if the cause is not known yet.
 	Detail string
+	// Warning describes a doubt about the probes of an instance that is ready.
+	Warning string
 	// Restart is set if the instance must be replaced.
 	Restart fleet.ExitReason
 }
