@@ -33,7 +33,6 @@ func TestApps_RedeployAndRollBackUnderLoad(t *testing.T) {
 		build   func(*testing.T) packager
 		args    []string // of the first deploy
 		clients func(t *testing.T, addr string, config *tls.Config) map[string]echoFunc
-		root    bool // the image's user is root
 	}{
 		{name: "django", build: djangoSource, clients: httpClients, args: []string{
 			"--env", "ALLOWED_HOSTS=django.example.com", "--secret", "API_KEY=api-key",
@@ -42,7 +41,7 @@ func TestApps_RedeployAndRollBackUnderLoad(t *testing.T) {
 		{name: "express", build: expressSource, clients: httpClients, args: []string{
 			"--env", "NPM_CONFIG_UPDATE_NOTIFIER=false", "--", "npm", "start",
 		}},
-		{name: "nginx", build: nginxImage, clients: httpClients, root: true},
+		{name: "nginx", build: nginxImage, clients: httpClients},
 		{name: "grpc", build: grpcImage, clients: grpcClients, args: []string{"--protocol", "grpc"}},
 	} {
 		t.Run(app.name, func(t *testing.T) {
@@ -72,8 +71,8 @@ func TestApps_RedeployAndRollBackUnderLoad(t *testing.T) {
 			load.switchTo("2", func() { w.must("rollback", app.name) })
 
 			for _, i := range w.status(app.name).Instances {
-				if i.Revision == rev2(app.name) && i.State == "live" && (i.Restarts > 0 || runsAsRoot(t, i.Pid) != app.root) {
-					t.Errorf("instance %+v: want no restarts, and running as root = %t", i, app.root)
+				if i.Revision == rev2(app.name) && i.State == "live" && (i.Restarts > 0 || runsAsRoot(t, i.Pid)) {
+					t.Errorf("instance %+v: want no restarts, and a user other than the machine's root", i)
 				}
 			}
 			w.checkHistory(app.name)
