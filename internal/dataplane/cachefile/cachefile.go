@@ -104,6 +104,9 @@ func (f Format) Load(path string, dst any) LoadResult {
 	if err := f.Decode(b, dst); err != nil {
 		return LoadResult{Warnings: []string{MoveCorrupt(path, err)}}
 	}
+	if now := time.Now(); modTime.After(now) { // the clock was ahead; the content must still grow old
+		modTime = now
+	}
 	return LoadResult{Found: true, ModTime: modTime}
 }
 

@@ -102,7 +102,7 @@ func (e *explainer) describeSagas() (out alert.List) {
 	out = append(out, e.corruptRecordAlerts(service.KindSaga)...)
 	var last saga.Record
 	for _, r := range e.stored.Sagas {
-		if r.Value.Kind != service.WorkCollect && r.Value.Ended.After(last.Ended) {
+		if r.Value.Kind != service.WorkCollect && !r.Value.Ended.IsZero() && r.Value.Compare(last) > 0 {
 			last = r.Value
 		}
 	}

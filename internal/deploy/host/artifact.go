@@ -176,7 +176,7 @@ func (a *artifactCache) deleteUnused(inUse map[string]bool, cutoff time.Time) er
 	var errs []error
 	for _, e := range entries {
 		st, err := e.Info()
-		if err != nil || e.IsDir() || inUse["sha256:"+e.Name()] || st.ModTime().After(cutoff) {
+		if err != nil || e.IsDir() || inUse["sha256:"+e.Name()] || fsutil.ModifiedSince(st, cutoff) {
 			continue
 		}
 		path := filepath.Join(a.dir, e.Name())

@@ -186,7 +186,7 @@ func (w *taskWorker) finish(inst *instance) bool {
 // awaitResult waits for an instance to exit, and stops it at its timeout or when the slot stops.
 func (w *taskWorker) awaitResult(inst *instance) (_ taskResult, ok bool) {
 	result, timeout := inst.rec.Task.Result, inst.rec.Assignment.Tasks.Timeout
-	deadline := time.NewTimer(time.Until(inst.rec.Task.Started.Add(timeout)))
+	deadline := time.NewTimer(min(time.Until(inst.rec.Task.Started.Add(timeout)), timeout)) // the clock may have been ahead
 	defer deadline.Stop()
 	for timedOut := false; !isClosed(inst.done); {
 		w.mu.Lock()

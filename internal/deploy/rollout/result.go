@@ -85,7 +85,7 @@ func (wt *watcher) pausedOrAborted() (saga.Record, bool) {
 		if h.value.Generation < wt.generation && h.value.Open() {
 			return saga.Record{}, false
 		}
-		if newest.ID == "" || h.value.Started.After(newest.Started) {
+		if newest.ID == "" || h.value.Compare(newest) > 0 {
 			newest = h.value
 		}
 	}

@@ -242,10 +242,10 @@ func (wt *watcher) affectsSaga(r saga.Record, alreadyTracked bool) bool {
 func (wt *watcher) currentSaga() (saga.Record, bool) {
 	var newest, matching versioned[saga.Record]
 	for _, h := range wt.sagas {
-		if !newest.exists || h.value.Started.After(newest.value.Started) {
+		if !newest.exists || h.value.Compare(newest.value) > 0 {
 			newest = h
 		}
-		if h.value.Kind == wt.kind && (!matching.exists || h.value.Started.After(matching.value.Started)) {
+		if h.value.Kind == wt.kind && (!matching.exists || h.value.Compare(matching.value) > 0) {
 			matching = h
 		}
 	}

@@ -65,6 +65,12 @@ type Record struct {
 	Ended   time.Time         `json:"ended,omitzero"`
 }
 
+// Compare orders the sagas of one owner from old to new. The generation comes first, because the clock
+// may have been wrong.
+func (r Record) Compare(other Record) int {
+	return cmp.Or(cmp.Compare(r.Generation, other.Generation), r.Started.Compare(other.Started), cmp.Compare(r.ID, other.ID))
+}
+
 // Step is the recorded progress of one step.
 type Step struct {
 	Name string `json:"name"`

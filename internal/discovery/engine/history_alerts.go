@@ -86,7 +86,7 @@ func (h *historyAlerts) add(r history.Record) (started alert.Alert, ok bool) {
 // prune forgets what can no longer lead to an alert.
 func (h *historyAlerts) prune(tick int64, now time.Time) {
 	maps.DeleteFunc(h.flaps, func(_ string, f []flap) bool { return tick-f[len(f)-1].tick >= eligibility.FlapWindow })
-	maps.DeleteFunc(h.removals, func(_ string, a alert.Alert) bool { return now.Sub(a.Since) >= lastRemovalAlertPeriod })
+	maps.DeleteFunc(h.removals, func(_ string, a alert.Alert) bool { return now.Sub(a.Since).Abs() >= lastRemovalAlertPeriod })
 	for name, list := range h.quarantines {
 		if h.quarantines[name] = slices.DeleteFunc(list, func(q quarantine) bool { return q.until <= tick }); len(h.quarantines[name]) == 0 {
 			delete(h.quarantines, name)
@@ -97,7 +97,7 @@ func (h *historyAlerts) prune(tick int64, now time.Time) {
 // serviceAlerts returns the active alerts of a service, most severe first.
 func (ls *leaderState) serviceAlerts(name string) (out []alert.Alert) {
 	active := func(x registry.Instance) bool { return x.EverReady && !x.Gone && !x.Terminating }
-	if a, ok := ls.historyAlerts.removals[name]; ok && ls.engine.cfg.Now().Sub(a.Since) < lastRemovalAlertPeriod {
+	if a, ok := ls.historyAlerts.removals[name]; ok && ls.engine.cfg.Now().Sub(a.Since).Abs() < lastRemovalAlertPeriod {
 		if slices.ContainsFunc(ls.reg.ByService(name), active) {
 			delete(ls.historyAlerts.removals, name)
 		} else {

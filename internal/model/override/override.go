@@ -23,6 +23,8 @@ const (
 	// An actor may store RateLimit overrides and requests per service in any RateWindow.
 	RateLimit  = 10
 	RateWindow = 10 * time.Minute
+	// maxClockSkew is the difference between the clocks of two leaders that needs no correction.
+	maxClockSkew = time.Minute
 )
 
 // Reasons of the events that record an override's life cycle.
@@ -87,7 +89,8 @@ type Request struct {
 	At    time.Time `json:"at"`
 }
 
-func (q Request) expired(now time.Time) bool { return now.Sub(q.At) >= RateWindow }
+// expired is also true far in the future, where a request was stored while the clock was ahead.
+func (q Request) expired(now time.Time) bool { return now.Sub(q.At).Abs() >= RateWindow }
 
 // Current returns the active overrides and the requests that can still be approved.
 func (r Record) Current(now time.Time) []Override {
@@ -122,12 +125,22 @@ func (r *Record) Put(o Override) {
 }
 
 // WithoutExpired returns r without the entries that no longer have an effect, and the overrides among
-// them. changed is false if there are no such entries.
+// them. An override that was stored while the clock was ahead gets its duration from now. changed is
+// false if rest equals r.
 func (r Record) WithoutExpired(now time.Time) (rest Record, ended []Override, changed bool) {
 	rest = Record{Service: r.Service, Overrides: r.Current(now)}
 	rest.Requests = slices.DeleteFunc(slices.Clone(r.Requests), func(q Request) bool { return q.expired(now) })
 	ended = slices.DeleteFunc(slices.Clone(r.Overrides), func(o Override) bool { return !o.Expired(now) })
-	return rest, ended, len(ended) > 0 || len(rest.Requests) < len(r.Requests)
+	for i, o := range rest.Overrides {
+		limit := o.Duration
+		if o.Pending {
+			limit = ApprovalTimeout
+		}
+		if o.ExpiresAt.Sub(now) > limit+maxClockSkew {
+			rest.Overrides[i].ExpiresAt, changed = now.Add(limit), true
+		}
+	}
+	return rest, ended, changed || len(ended) > 0 || len(rest.Requests) < len(r.Requests)
 }
 
 // Empty reports whether the record can be deleted.

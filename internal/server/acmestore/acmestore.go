@@ -100,7 +100,10 @@ func (s *Server) ListItems(ctx context.Context, req *pb.ListItemsRequest) (*pb.L
 // AcquireLock takes a lock that is free or expired, or extends the caller's lease.
 func (s *Server) AcquireLock(ctx context.Context, req *pb.AcquireLockRequest) (*pb.AcquireLockResponse, error) {
 	lease := &record{Holder: holder(ctx, req.GetHolder()), Expires: time.Now().Add(leaseDuration)}
-	available := func(r record) bool { return r.Holder == "" || r.Holder == lease.Holder || r.expired() }
+	available := func(r record) bool {
+		clockWasAhead := time.Until(r.Expires) > 2*leaseDuration
+		return r.Holder == "" || r.Holder == lease.Holder || r.expired() || clockWasAhead
+	}
 	acquired, err := s.table.replaceIf(ctx, kindLock, req.GetName(), available, lease)
 	return &pb.AcquireLockResponse{Acquired: acquired}, errcode.ToGRPC(err)
 }

@@ -81,6 +81,9 @@ func (t tracker) observe(observed []Alert, now time.Time) {
 			t[key] = x
 		}
 		a.Since, a.Owner = cmp.Or(x.Since, a.Since, now), cmp.Or(a.Owner, DefaultOwner)
+		if a.Since.After(now) { // it was stored while the clock was ahead
+			a.Since = now
+		}
 		x.Alert, x.keepUntil = a, now.Add(resolveDelay)
 		x.firing = x.firing || now.Sub(a.Since) >= classOf(a.Reason).delay
 	}

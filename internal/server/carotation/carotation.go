@@ -67,6 +67,11 @@ type Manager struct {
 	Log            *slog.Logger
 
 	renewalAlerts atomic.Pointer[alert.List]
+	// distributing is the latest version that Run has seen in that phase, and when it first did.
+	distributing struct {
+		version uint64
+		seenAt  time.Time
+	}
 }
 
 // Sync adopts the stored state if it is newer than this replica's.
@@ -255,7 +260,10 @@ func (p *poller) needsRepair(rec rootsRecord, version uint64, local *identity.Ro
 
 // activateIfReady makes the new root the signer once it is distributed.
 func (m *Manager) activateIfReady(ctx context.Context, roots *identity.Roots) error {
-	elapsed := time.Since(roots.Since)
+	if m.distributing.version != roots.Version {
+		m.distributing.version, m.distributing.seenAt = roots.Version, time.Now()
+	}
+	elapsed := max(time.Since(roots.Since), time.Since(m.distributing.seenAt)) // the clock may have been ahead
 	if elapsed < minDistribution {
 		return nil
 	}

@@ -175,10 +175,10 @@ func (m *Manager) reportedDependents(ctx context.Context, roots *identity.Roots)
 	replicas, err := records.List[replicaRecord](ctx, m.Store, kindReplica, "")
 	for _, r := range replicas {
 		// A replica stops reporting when it has applied the retirement, so only an error counts then.
-		if r.Version < roots.Version && time.Since(r.At) < replicaTimeout && (roots.Phase() != identity.Stable || r.Error != "") {
+		if r.Version < roots.Version && time.Since(r.At).Abs() < replicaTimeout && (roots.Phase() != identity.Stable || r.Error != "") {
 			out = append(out, Dependent{Role: identity.Control, Name: r.Name, Reason: ReplicaBehind, Error: r.Error})
 		}
-		if roots.Phase() == identity.Reissuing && time.Since(r.At) < replicaTimeout {
+		if roots.Phase() == identity.Reissuing && time.Since(r.At).Abs() < replicaTimeout {
 			for _, client := range r.OldRootClients {
 				role, name, _ := strings.Cut(client, "/")
 				out = append(out, Dependent{Role: identity.Role(role), Name: name, Reason: OldConnection})
@@ -196,7 +196,7 @@ func (m *Manager) deleteStaleReplicas(ctx context.Context) error {
 	var tx records.Tx
 	for _, d := range docs {
 		var r replicaRecord
-		if json.Unmarshal(d.Body, &r) != nil || time.Since(r.At) > replicaTimeout {
+		if json.Unmarshal(d.Body, &r) != nil || time.Since(r.At).Abs() > replicaTimeout {
 			tx.Delete(d.Kind, d.Name, d.Version)
 		}
 	}

@@ -102,6 +102,9 @@ func (t *term) loadLink(region string, p peerRecord) (*link, error) {
 	}
 	r := replica{epochs: rec.Epochs, rejected: rec.Rejected}
 	r.TrustDomain, r.UpdatedAt, r.Services = p.TrustDomain, rec.UpdatedAt, map[string]federation.PeerService{}
+	if now := time.Now(); r.UpdatedAt.After(now) { // the clock was ahead; the state must still grow old
+		r.UpdatedAt = now
+	}
 	r.setSummary(&summary)
 	if rec.Declarations != nil {
 		r.Declarations = nonNil(declarations.Values)

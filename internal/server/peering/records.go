@@ -102,7 +102,7 @@ func announce(ctx context.Context, cfg *Config) error {
 	var tx records.Tx
 	overwrite(&tx, kindReplica, cfg.Address, replicaRecord{time.Now()})
 	for address, r := range all {
-		if address != cfg.Address && time.Since(r.value.At) > replicaRetention {
+		if address != cfg.Address && time.Since(r.value.At).Abs() > replicaRetention {
 			tx.Delete(kindReplica, address, r.version)
 		}
 	}

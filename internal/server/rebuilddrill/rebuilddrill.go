@@ -221,8 +221,13 @@ func (m *Manager) update(ctx context.Context, t *term, change func(*State)) (*St
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the schedule of rebuild drills: %w", err)
 	}
-	if change != nil || s.Since.IsZero() {
-		if s.Since = cmp.Or(s.Since, time.Now().UTC()); change != nil {
+	now := time.Now().UTC()
+	clockWasAhead := s.Since.After(now) || s.Attempted.After(now)
+	if clockWasAhead {
+		s.Since, s.Attempted = slices.MinFunc([]time.Time{s.Since, now}, time.Time.Compare), now
+	}
+	if change != nil || s.Since.IsZero() || clockWasAhead {
+		if s.Since = cmp.Or(s.Since, now); change != nil {
 			change(&s)
 		}
 		body, err := json.Marshal(s)

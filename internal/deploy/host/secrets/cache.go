@@ -95,7 +95,7 @@ func (c *Cache) DeleteUnused(inUse []service.Template, cutoff time.Time) error {
 	entries, err := os.ReadDir(c.Dir)
 	errs := []error{fsutil.IgnoreNotExist(err)}
 	for _, e := range entries {
-		if info, err := e.Info(); err == nil && !needed[e.Name()] && info.ModTime().Before(cutoff) {
+		if info, err := e.Info(); err == nil && !needed[e.Name()] && !fsutil.ModifiedSince(info, cutoff) {
 			errs = append(errs, fsutil.IgnoreNotExist(os.Remove(filepath.Join(c.Dir, e.Name()))))
 		}
 	}

@@ -41,24 +41,28 @@ func (s *Snapshot) ExcessHistory() ExcessHistory {
 			e.Sagas = append(e.Sagas, r)
 		}
 	}
+	// Versions order the records even if the clock was wrong.
 	slices.SortStableFunc(e.Sagas, func(a, b Doc[saga.Record]) int {
-		return cmp.Or(a.Value.Ended.Compare(b.Value.Ended), cmp.Compare(a.Value.ID, b.Value.ID))
+		return cmp.Or(cmp.Compare(a.Version, b.Version), a.Value.Ended.Compare(b.Value.Ended), cmp.Compare(a.Value.ID, b.Value.ID))
 	})
 	e.Revisions = allButLast(e.Revisions, MaxRetiredRevisions)
 	e.Sagas = allButLast(e.Sagas, MaxFinishedSagas)
-	e.Events = allButLast(s.Events, MaxEvents)
+	if len(s.Events) > MaxEvents {
+		byVersion := func(a, b Doc[string]) int { return cmp.Compare(a.Version, b.Version) }
+		e.Events = allButLast(slices.SortedStableFunc(slices.Values(s.Events), byVersion), MaxEvents)
+	}
 	return e
 }
 
 // newestDeploy returns the ID of the last deploy saga. Status shows it, so it is never trimmed.
 func (s *Snapshot) newestDeploy() string {
-	id, started := "", int64(0)
+	var newest saga.Record
 	for _, r := range s.Sagas {
-		if at := r.Value.Started.UnixNano(); r.Value.Kind == WorkDeploy && (id == "" || at >= started) {
-			id, started = r.Value.ID, at
+		if r.Value.Kind == WorkDeploy && r.Value.Compare(newest) > 0 {
+			newest = r.Value
 		}
 	}
-	return id
+	return newest.ID
 }
 
 func allButLast[T any](list []T, keep int) []T {

@@ -114,7 +114,7 @@ func (e *eviction) load(inUse map[string]bool) error {
 			if err := cmp.Or(err, os.Chtimes(c.path(dirImages, name), time.Time{}, time.Now())); err != nil {
 				return err // any layer may belong to this image
 			}
-		} else if stat, err := entry.Info(); err == nil && time.Since(stat.ModTime()) >= minAge {
+		} else if stat, err := entry.Info(); err == nil && time.Since(stat.ModTime()).Abs() >= minAge { // the clock may have been ahead
 			e.unused = append(e.unused, unusedImage{name, rec.Layers, stat.ModTime()})
 		}
 	}
