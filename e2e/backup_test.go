@@ -12,12 +12,14 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
 
 	"filippo.io/age"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/postgres/postgrestest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
@@ -219,4 +221,71 @@ func TestBackup_LargeStore(t *testing.T) {
 		t.Logf("%s: %s bytes in %s, with %s of CPU time in the command", []string{"backup", "restore to SQLite", "restore to PostgreSQL"}[i],
 			summary.SizeBytes, time.Since(start).Round(time.Millisecond), cmd.ProcessState.UserTime()+cmd.ProcessState.SystemTime())
 	}
+}
+
+func TestBackup_RestoreRepeatsNothingAndKeepsNewerWorkloads(t *testing.T) {
+	t.Parallel()
+	p, b, dir := newCluster(t, clusterOptions{}), newBackupFiles(t), t.TempDir()
+	// Each task appends its process ID to a file, and then waits for another file.
+	deployJob := func(name, awaited string, flags ...string) {
+		script := fmt.Sprintf("cd %s; sh -c 'echo $PPID' >>%s; until [ -e %s ]; do sleep 0.1; done", dir, name, awaited)
+		p.must(slices.Concat([]string{"job", "deploy", name}, flags, []string{"--", "sh", "-c", script})...)
+	}
+	started := func(name string) []string {
+		content, _ := os.ReadFile(filepath.Join(dir, name))
+		return strings.Fields(string(content))
+	}
+	touch := func(name string) {
+		if err := os.WriteFile(filepath.Join(dir, name), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	deployJob("migrate", "migrated")
+	deployJob("tick", "tick", "--schedule", "@every 2s")
+	p.must("job", "run", "migrate")
+	p.must("queue", "create", "mail")
+	p.must("queue", "publish", "mail", "--data", "1")
+	eventually(t, "the migration runs", func() bool { return len(started("migrate")) == 1 })
+	p.must("backup", b.file, "--recipient", b.recipient)
+
+	touch("migrated")
+	p.awaitRun("migrate-00001", runSucceeded)
+	p.must("job", "delete", "tick")
+	deployJob("newer", "finish")
+	p.must("job", "run", "newer")
+	p.must("pool", "deploy", "workers", "--", "sleep", "3600")
+	worker := p.status("workers").Instances[0].Pid
+	eventually(t, "the newer job runs", func() bool { return len(started("newer")) == 1 })
+	p.control.kill()
+	ticks := len(started("tick"))
+	for _, flag := range []string{"--dry-run", "--replace"} {
+		out := p.must("restore", b.file, "--identity-file", b.identity, flag).stdout
+		t.Log(out)
+		for _, command := range []string{"job resume tick", "job cancel migrate-00001", "queue requeue mail"} {
+			if !strings.Contains(out, command) {
+				t.Errorf("restore %s does not offer %q", flag, command)
+			}
+		}
+	}
+	p.control.start()
+
+	alerts := []string{"ScheduleRestored", "RunSuspended", "TasksSuspended", "OrphanedService"}
+	p.awaitAlerts(append(alerts, "OrphanedRun")...)
+	t.Log(p.run("alerts").stdout)
+	time.Sleep(service.StrayGracePeriod + 5*time.Second)
+	task, _ := strconv.Atoi(started("newer")[0])
+	if len(started("migrate")) != 1 || len(started("tick")) != ticks || !alive(worker) || !alive(task) {
+		t.Errorf("%d migrations, %d new ticks, worker alive = %v, task alive = %v; want 1, 0, true, true",
+			len(started("migrate")), len(started("tick"))-ticks, alive(worker), alive(task))
+	}
+
+	touch("finish")
+	p.must("job", "resume", "migrate")
+	p.awaitRun("migrate-00001", runSucceeded)
+	p.must("job", "resume", "tick")
+	eventually(t, "the schedule continues", func() bool { return len(started("tick")) > ticks })
+	p.must("queue", "requeue", "mail")
+	p.must("delete", "workers")
+	eventually(t, "the newer workloads have stopped", func() bool { return !alive(worker) && !alive(task) })
+	p.awaitNoAlerts(alerts...)
 }

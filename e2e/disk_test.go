@@ -35,6 +35,7 @@ func TestFullDisk_KeepsServingAndAllowsDelete(t *testing.T) {
 	eventually(t, "all hosts are unschedulable", func() bool {
 		return strings.Count(p.run("hosts").stdout, "is not accepting new instances: ") == len(p.hosts)
 	})
+	p.awaitAlerts("HostUnschedulable")
 
 	c.waitMore(200)
 	if r := p.run("delete", "other"); r.code != 0 {
@@ -51,6 +52,7 @@ func TestFullDisk_KeepsServingAndAllowsDelete(t *testing.T) {
 	eventually(t, "a deploy succeeds after space is freed", func() bool {
 		return p.run("deploy", "hello", "--env", "C=d").code == 0
 	})
+	p.awaitNoAlerts("HostUnschedulable")
 
 	c.waitMore(50)
 	c.finish()

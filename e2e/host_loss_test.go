@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -52,4 +53,58 @@ func TestHost_LostInstancesAreReplaced(t *testing.T) {
 	}
 	c.waitMore(100)
 	c.finish()
+}
+
+func TestHost_ReturningHostStartsOnlyWhatIsStillAssigned(t *testing.T) {
+	t.Parallel()
+	p := newCluster(t, clusterOptions{})
+	for _, name := range []string{"superseded", "deleted", "survivor"} {
+		p.deploy(name, "--instances", "2")
+	}
+	h := p.hosts[1]
+	pidsOn := func(service string) (pids []int) {
+		for _, i := range p.status(service).Instances {
+			if i.Host == h.name && i.State == "live" {
+				pids = append(pids, i.Pid)
+			}
+		}
+		return pids
+	}
+	crash := func(services ...string) {
+		var pids []int
+		for _, name := range services {
+			pids = append(pids, pidsOn(name)...)
+		}
+		h.kill()
+		for _, pid := range pids {
+			if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	survivor := pidsOn("survivor")[0] // its process outlives the host's
+	crash("superseded", "deleted")
+	p.must("delete", "deleted")
+	p.must("delete", "survivor")
+	p.must("deploy", "superseded", "--env", "V=2")
+	p.waitServing("superseded", "superseded-00002")
+	eventually(t, "the first revision's slot is given up", func() bool {
+		return strings.Contains(p.must("explain", "superseded").stdout, "on h2 (leaving)")
+	})
+	h.start()
+	eventually(t, "the host has given up its slots", func() bool {
+		stored, _ := filepath.Glob(filepath.Join(p.data, "*", "*h2*", "slots", "*-00001.*"))
+		return strings.Count(h.out.String(), "giving up a slot") == 3 && len(stored) == 0 && !alive(survivor)
+	})
+	for line := range strings.Lines(h.out.String()) {
+		if strings.Contains(line, `msg="instance started"`) && strings.Contains(line, "-00001") {
+			t.Errorf("the host started an obsolete instance: %s", line)
+		}
+	}
+
+	p.deploy("kept", "--instances", "4")
+	crash("kept")
+	p.control.kill()
+	h.start()
+	h.waitFor("revision=kept-00001") // from its disk
 }

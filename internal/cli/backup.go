@@ -15,6 +15,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
 	"github.com/fairlead-platform/fairlead/internal/platform/backupfile"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
@@ -216,10 +217,14 @@ func printBackup(c *invocation, s backupfile.Summary, heading, next string) erro
 		fmt.Fprintf(c.env.Stderr, "warning: the backup lacks %d of the artifacts that revisions use, because they were not in the bucket; "+
 			"deploy those programs again, or make a new backup if a revision was just deleted\n", n)
 	}
+	var suspended []*fairleadv1.SuspendedWork
+	for _, w := range s.Suspended {
+		suspended = append(suspended, &fairleadv1.SuspendedWork{Kind: w.Kind, Name: w.Name, Count: int64(w.Count)})
+	}
 	return printMessage(c.out, &fairleadv1.BackupSummary{
 		Id: s.ID, Region: s.Region, Time: timestamppb.New(s.Time), Version: s.Version, DataFormat: int32(s.DataFormat), Engine: s.Engine,
 		Ca: s.Roots[0], SecretKey: s.HasSecretKey, Documents: s.Documents, Artifacts: s.Artifacts, AuditSegments: s.AuditSegments,
-		MissingArtifacts: s.MissingArtifacts, BucketOmitted: s.BucketOmitted, SizeBytes: s.SizeBytes,
+		MissingArtifacts: s.MissingArtifacts, BucketOmitted: s.BucketOmitted, SizeBytes: s.SizeBytes, Suspended: suspended,
 	}, func(m *fairleadv1.BackupSummary) {
 		var documents int64
 		for _, n := range m.GetDocuments() {
@@ -242,8 +247,32 @@ func printBackup(c *invocation, s backupfile.Summary, heading, next string) erro
 		} {
 			c.out.line("  %-12s%s", row[0]+":", row[1])
 		}
+		printSuspendedWork(c, s.Suspended)
 		if next != "" {
 			c.out.line("%s", next)
 		}
 	})
+}
+
+// printSuspendedWork lists what would repeat after a restore, with the commands that resume or drop it.
+func printSuspendedWork(c *invocation, work []backupfile.SuspendedWork) {
+	if len(work) == 0 {
+		return
+	}
+	var rows [][]string
+	for _, w := range work {
+		repeats, resume, drop := taskCount(int32(w.Count)), "queue requeue "+w.Name, "queue purge "+w.Name+" --failed"
+		switch w.Kind {
+		case backupfile.SuspendedSchedule:
+			repeats, resume, drop = fmt.Sprintf("past times: %d", w.Count), "job resume "+w.Name, "job suspend "+w.Name
+			if w.Count >= job.MaxUnfinishedRuns {
+				repeats += " or more"
+			}
+		case backupfile.SuspendedRun:
+			repeats, resume, drop = "up to "+repeats, "job resume "+job.JobOf(w.Name), "job cancel "+w.Name
+		}
+		rows = append(rows, []string{w.Kind, w.Name, repeats, "fairlead " + resume, "fairlead " + drop})
+	}
+	c.out.line("A restore suspends this work, because it may have been done since the backup. A resumed schedule skips past times.")
+	c.out.printTable("KIND NAME WOULD-REPEAT TO-RESUME OTHERWISE", rows)
 }

@@ -21,7 +21,7 @@ type jobCmd struct {
 	Logs    jobLogsCmd    `cmd:"" help:"Print the output of a run's tasks."`
 	Cancel  jobCancelCmd  `cmd:"" help:"Cancel a run, or all unfinished runs of a job."`
 	Suspend jobSuspendCmd `cmd:"" help:"Stop a job's schedule from creating runs."`
-	Resume  jobResumeCmd  `cmd:"" help:"Resume a suspended schedule."`
+	Resume  jobResumeCmd  `cmd:"" help:"Resume a suspended schedule, and the runs that a restore suspended."`
 	Delete  jobDeleteCmd  `cmd:"" help:"Cancel a job's runs, and delete the job with its history."`
 }
 
@@ -42,6 +42,10 @@ type jobResumeCmd struct{ jobName }
 
 func (cmd *jobResumeCmd) Run(c *invocation, cl *client) error {
 	return callAndPrint(c, cl.jobs.SuspendJob, &fairleadv1.SuspendJobRequest{Job: cmd.Name}, func(m *fairleadv1.SuspendJobResponse) {
+		if m.GetJob().GetSpec().GetSchedule().GetCron() == "" {
+			c.out.line("runs of %s resumed", cmd.Name)
+			return
+		}
 		c.out.line("schedule of %s resumed; next run: %s", cmd.Name, nextRunText(m.GetJob()))
 	})
 }

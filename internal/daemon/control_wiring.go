@@ -95,6 +95,9 @@ func (c *controlRole) wireComponents() {
 		Admit: func(ctx context.Context, h fleet.Host, persisted view.Epoch) (view.Epoch, error) {
 			return c.deploy.AdmitHost(ctx, h, persisted)
 		},
+		ObsoleteSlots: func(persisted view.Epoch, stored []fleet.Instance) []string {
+			return c.deploy.ObsoleteSlots(persisted, stored)
+		},
 	})
 	c.gateways = routestream.New(routestream.Config{
 		PeerName: peerName, Log: c.p.log.With("component", "stream"),

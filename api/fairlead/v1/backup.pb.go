@@ -216,8 +216,10 @@ type BackupSummary struct {
 	MissingArtifacts []string `protobuf:"bytes,12,rep,name=missing_artifacts,json=missingArtifacts,proto3" json:"missing_artifacts,omitempty"`
 	BucketOmitted    bool     `protobuf:"varint,13,opt,name=bucket_omitted,json=bucketOmitted,proto3" json:"bucket_omitted,omitempty"`
 	SizeBytes        int64    `protobuf:"varint,14,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"` // Of the file.
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// What a restore suspends, because it may have happened since the backup. Set only by a restore.
+	Suspended     []*SuspendedWork `protobuf:"bytes,15,rep,name=suspended,proto3" json:"suspended,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BackupSummary) Reset() {
@@ -348,6 +350,77 @@ func (x *BackupSummary) GetSizeBytes() int64 {
 	return 0
 }
 
+func (x *BackupSummary) GetSuspended() []*SuspendedWork {
+	if x != nil {
+		return x.Suspended
+	}
+	return nil
+}
+
+// SuspendedWork is work in a backup that would repeat an external effect.
+type SuspendedWork struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One of schedule, run and queue.
+	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	// Of the job, run or queue.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// The scheduled times that have passed since the backup, up to 100, or the tasks of the run or queue.
+	Count         int64 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SuspendedWork) Reset() {
+	*x = SuspendedWork{}
+	mi := &file_fairlead_v1_backup_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SuspendedWork) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SuspendedWork) ProtoMessage() {}
+
+func (x *SuspendedWork) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_backup_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SuspendedWork.ProtoReflect.Descriptor instead.
+func (*SuspendedWork) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *SuspendedWork) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *SuspendedWork) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SuspendedWork) GetCount() int64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
 var File_fairlead_v1_backup_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_backup_proto_rawDesc = "" +
@@ -361,7 +434,7 @@ const file_fairlead_v1_backup_proto_rawDesc = "" +
 	"\x04data\x18\x01 \x01(\fB\x03\x80\x01\x01R\x04data\"&\n" +
 	"\x14ConfirmBackupRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"\x17\n" +
-	"\x15ConfirmBackupResponse\"\xa8\x04\n" +
+	"\x15ConfirmBackupResponse\"\xe2\x04\n" +
 	"\rBackupSummary\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06region\x18\x02 \x01(\tR\x06region\x12.\n" +
@@ -380,10 +453,15 @@ const file_fairlead_v1_backup_proto_rawDesc = "" +
 	"\x11missing_artifacts\x18\f \x03(\tR\x10missingArtifacts\x12%\n" +
 	"\x0ebucket_omitted\x18\r \x01(\bR\rbucketOmitted\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x0e \x01(\x03R\tsizeBytes\x1a<\n" +
+	"size_bytes\x18\x0e \x01(\x03R\tsizeBytes\x128\n" +
+	"\tsuspended\x18\x0f \x03(\v2\x1a.fairlead.v1.SuspendedWorkR\tsuspended\x1a<\n" +
 	"\x0eDocumentsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x012\xc1\x01\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"M\n" +
+	"\rSuspendedWork\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
+	"\x05count\x18\x03 \x01(\x03R\x05count2\xc1\x01\n" +
 	"\x10BackupAPIService\x12U\n" +
 	"\fCreateBackup\x12 .fairlead.v1.CreateBackupRequest\x1a!.fairlead.v1.CreateBackupResponse0\x01\x12V\n" +
 	"\rConfirmBackup\x12!.fairlead.v1.ConfirmBackupRequest\x1a\".fairlead.v1.ConfirmBackupResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
@@ -400,28 +478,30 @@ func file_fairlead_v1_backup_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_backup_proto_rawDescData
 }
 
-var file_fairlead_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_fairlead_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_fairlead_v1_backup_proto_goTypes = []any{
 	(*CreateBackupRequest)(nil),   // 0: fairlead.v1.CreateBackupRequest
 	(*CreateBackupResponse)(nil),  // 1: fairlead.v1.CreateBackupResponse
 	(*ConfirmBackupRequest)(nil),  // 2: fairlead.v1.ConfirmBackupRequest
 	(*ConfirmBackupResponse)(nil), // 3: fairlead.v1.ConfirmBackupResponse
 	(*BackupSummary)(nil),         // 4: fairlead.v1.BackupSummary
-	nil,                           // 5: fairlead.v1.BackupSummary.DocumentsEntry
-	(*timestamppb.Timestamp)(nil), // 6: google.protobuf.Timestamp
+	(*SuspendedWork)(nil),         // 5: fairlead.v1.SuspendedWork
+	nil,                           // 6: fairlead.v1.BackupSummary.DocumentsEntry
+	(*timestamppb.Timestamp)(nil), // 7: google.protobuf.Timestamp
 }
 var file_fairlead_v1_backup_proto_depIdxs = []int32{
-	6, // 0: fairlead.v1.BackupSummary.time:type_name -> google.protobuf.Timestamp
-	5, // 1: fairlead.v1.BackupSummary.documents:type_name -> fairlead.v1.BackupSummary.DocumentsEntry
-	0, // 2: fairlead.v1.BackupAPIService.CreateBackup:input_type -> fairlead.v1.CreateBackupRequest
-	2, // 3: fairlead.v1.BackupAPIService.ConfirmBackup:input_type -> fairlead.v1.ConfirmBackupRequest
-	1, // 4: fairlead.v1.BackupAPIService.CreateBackup:output_type -> fairlead.v1.CreateBackupResponse
-	3, // 5: fairlead.v1.BackupAPIService.ConfirmBackup:output_type -> fairlead.v1.ConfirmBackupResponse
-	4, // [4:6] is the sub-list for method output_type
-	2, // [2:4] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	7, // 0: fairlead.v1.BackupSummary.time:type_name -> google.protobuf.Timestamp
+	6, // 1: fairlead.v1.BackupSummary.documents:type_name -> fairlead.v1.BackupSummary.DocumentsEntry
+	5, // 2: fairlead.v1.BackupSummary.suspended:type_name -> fairlead.v1.SuspendedWork
+	0, // 3: fairlead.v1.BackupAPIService.CreateBackup:input_type -> fairlead.v1.CreateBackupRequest
+	2, // 4: fairlead.v1.BackupAPIService.ConfirmBackup:input_type -> fairlead.v1.ConfirmBackupRequest
+	1, // 5: fairlead.v1.BackupAPIService.CreateBackup:output_type -> fairlead.v1.CreateBackupResponse
+	3, // 6: fairlead.v1.BackupAPIService.ConfirmBackup:output_type -> fairlead.v1.ConfirmBackupResponse
+	5, // [5:7] is the sub-list for method output_type
+	3, // [3:5] is the sub-list for method input_type
+	3, // [3:3] is the sub-list for extension type_name
+	3, // [3:3] is the sub-list for extension extendee
+	0, // [0:3] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_backup_proto_init() }
@@ -435,7 +515,7 @@ func file_fairlead_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_backup_proto_rawDesc), len(file_fairlead_v1_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

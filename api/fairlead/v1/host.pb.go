@@ -168,7 +168,10 @@ type HostHello struct {
 	Leaving  bool          `protobuf:"varint,7,opt,name=leaving,proto3" json:"leaving,omitempty"`
 	Capacity *HostCapacity `protobuf:"bytes,8,opt,name=capacity,proto3" json:"capacity,omitempty"`
 	// The IP address of the host's instances.
-	Ip            string `protobuf:"bytes,9,opt,name=ip,proto3" json:"ip,omitempty"`
+	Ip string `protobuf:"bytes,9,opt,name=ip,proto3" json:"ip,omitempty"`
+	// The slots that the host found on its disk, except those of jobs. Set only until a leader has
+	// answered this host process.
+	StoredSlots   []*StoredSlot `protobuf:"bytes,10,rep,name=stored_slots,json=storedSlots,proto3" json:"stored_slots,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -266,6 +269,91 @@ func (x *HostHello) GetIp() string {
 	return ""
 }
 
+func (x *HostHello) GetStoredSlots() []*StoredSlot {
+	if x != nil {
+		return x.StoredSlots
+	}
+	return nil
+}
+
+// StoredSlot is an assignment from before the host process started.
+type StoredSlot struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Slot        string                 `protobuf:"bytes,1,opt,name=slot,proto3" json:"slot,omitempty"`
+	Service     string                 `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"`
+	Revision    string                 `protobuf:"bytes,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	RevisionUid string                 `protobuf:"bytes,4,opt,name=revision_uid,json=revisionUid,proto3" json:"revision_uid,omitempty"`
+	// Whether the slot has a process.
+	Running       bool `protobuf:"varint,5,opt,name=running,proto3" json:"running,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoredSlot) Reset() {
+	*x = StoredSlot{}
+	mi := &file_fairlead_v1_host_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoredSlot) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoredSlot) ProtoMessage() {}
+
+func (x *StoredSlot) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_host_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoredSlot.ProtoReflect.Descriptor instead.
+func (*StoredSlot) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *StoredSlot) GetSlot() string {
+	if x != nil {
+		return x.Slot
+	}
+	return ""
+}
+
+func (x *StoredSlot) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *StoredSlot) GetRevision() string {
+	if x != nil {
+		return x.Revision
+	}
+	return ""
+}
+
+func (x *StoredSlot) GetRevisionUid() string {
+	if x != nil {
+		return x.RevisionUid
+	}
+	return ""
+}
+
+func (x *StoredSlot) GetRunning() bool {
+	if x != nil {
+		return x.Running
+	}
+	return false
+}
+
 // HostCapacity reports whether a host can accept more instances.
 type HostCapacity struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -287,7 +375,7 @@ type HostCapacity struct {
 
 func (x *HostCapacity) Reset() {
 	*x = HostCapacity{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[2]
+	mi := &file_fairlead_v1_host_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -299,7 +387,7 @@ func (x *HostCapacity) String() string {
 func (*HostCapacity) ProtoMessage() {}
 
 func (x *HostCapacity) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[2]
+	mi := &file_fairlead_v1_host_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -312,7 +400,7 @@ func (x *HostCapacity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostCapacity.ProtoReflect.Descriptor instead.
 func (*HostCapacity) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{2}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *HostCapacity) GetFreeBytes() int64 {
@@ -369,7 +457,7 @@ type HostLeaving struct {
 
 func (x *HostLeaving) Reset() {
 	*x = HostLeaving{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[3]
+	mi := &file_fairlead_v1_host_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -381,7 +469,7 @@ func (x *HostLeaving) String() string {
 func (*HostLeaving) ProtoMessage() {}
 
 func (x *HostLeaving) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[3]
+	mi := &file_fairlead_v1_host_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -394,7 +482,7 @@ func (x *HostLeaving) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostLeaving.ProtoReflect.Descriptor instead.
 func (*HostLeaving) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{3}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *HostLeaving) GetStopped() bool {
@@ -420,7 +508,7 @@ type HostReport struct {
 
 func (x *HostReport) Reset() {
 	*x = HostReport{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[4]
+	mi := &file_fairlead_v1_host_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -432,7 +520,7 @@ func (x *HostReport) String() string {
 func (*HostReport) ProtoMessage() {}
 
 func (x *HostReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[4]
+	mi := &file_fairlead_v1_host_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -445,7 +533,7 @@ func (x *HostReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostReport.ProtoReflect.Descriptor instead.
 func (*HostReport) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{4}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *HostReport) GetFull() bool {
@@ -525,7 +613,7 @@ type InstanceReport struct {
 
 func (x *InstanceReport) Reset() {
 	*x = InstanceReport{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[5]
+	mi := &file_fairlead_v1_host_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -537,7 +625,7 @@ func (x *InstanceReport) String() string {
 func (*InstanceReport) ProtoMessage() {}
 
 func (x *InstanceReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[5]
+	mi := &file_fairlead_v1_host_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -550,7 +638,7 @@ func (x *InstanceReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceReport.ProtoReflect.Descriptor instead.
 func (*InstanceReport) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *InstanceReport) GetId() string {
@@ -753,7 +841,7 @@ type InstanceStrandedCredits struct {
 
 func (x *InstanceStrandedCredits) Reset() {
 	*x = InstanceStrandedCredits{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[6]
+	mi := &file_fairlead_v1_host_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -765,7 +853,7 @@ func (x *InstanceStrandedCredits) String() string {
 func (*InstanceStrandedCredits) ProtoMessage() {}
 
 func (x *InstanceStrandedCredits) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[6]
+	mi := &file_fairlead_v1_host_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -778,7 +866,7 @@ func (x *InstanceStrandedCredits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceStrandedCredits.ProtoReflect.Descriptor instead.
 func (*InstanceStrandedCredits) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *InstanceStrandedCredits) GetGateway() string {
@@ -808,7 +896,7 @@ type SelfReport struct {
 
 func (x *SelfReport) Reset() {
 	*x = SelfReport{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[7]
+	mi := &file_fairlead_v1_host_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -820,7 +908,7 @@ func (x *SelfReport) String() string {
 func (*SelfReport) ProtoMessage() {}
 
 func (x *SelfReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[7]
+	mi := &file_fairlead_v1_host_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -833,7 +921,7 @@ func (x *SelfReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SelfReport.ProtoReflect.Descriptor instead.
 func (*SelfReport) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *SelfReport) GetUnready() bool {
@@ -869,7 +957,7 @@ type DependencyReport struct {
 
 func (x *DependencyReport) Reset() {
 	*x = DependencyReport{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[8]
+	mi := &file_fairlead_v1_host_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -881,7 +969,7 @@ func (x *DependencyReport) String() string {
 func (*DependencyReport) ProtoMessage() {}
 
 func (x *DependencyReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[8]
+	mi := &file_fairlead_v1_host_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -894,7 +982,7 @@ func (x *DependencyReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DependencyReport.ProtoReflect.Descriptor instead.
 func (*DependencyReport) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *DependencyReport) GetName() string {
@@ -931,7 +1019,7 @@ type CommandResult struct {
 
 func (x *CommandResult) Reset() {
 	*x = CommandResult{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[9]
+	mi := &file_fairlead_v1_host_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -943,7 +1031,7 @@ func (x *CommandResult) String() string {
 func (*CommandResult) ProtoMessage() {}
 
 func (x *CommandResult) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[9]
+	mi := &file_fairlead_v1_host_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -956,7 +1044,7 @@ func (x *CommandResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandResult.ProtoReflect.Descriptor instead.
 func (*CommandResult) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *CommandResult) GetId() string {
@@ -993,7 +1081,7 @@ type HostHeartbeat struct {
 
 func (x *HostHeartbeat) Reset() {
 	*x = HostHeartbeat{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[10]
+	mi := &file_fairlead_v1_host_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1005,7 +1093,7 @@ func (x *HostHeartbeat) String() string {
 func (*HostHeartbeat) ProtoMessage() {}
 
 func (x *HostHeartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[10]
+	mi := &file_fairlead_v1_host_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1018,7 +1106,7 @@ func (x *HostHeartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostHeartbeat.ProtoReflect.Descriptor instead.
 func (*HostHeartbeat) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *HostHeartbeat) GetCapacity() *HostCapacity {
@@ -1052,7 +1140,7 @@ type AttachResponse struct {
 
 func (x *AttachResponse) Reset() {
 	*x = AttachResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[11]
+	mi := &file_fairlead_v1_host_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1064,7 +1152,7 @@ func (x *AttachResponse) String() string {
 func (*AttachResponse) ProtoMessage() {}
 
 func (x *AttachResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[11]
+	mi := &file_fairlead_v1_host_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1077,7 +1165,7 @@ func (x *AttachResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachResponse.ProtoReflect.Descriptor instead.
 func (*AttachResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *AttachResponse) GetMessage() isAttachResponse_Message {
@@ -1185,14 +1273,16 @@ type HostWelcome struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Epoch *Epoch                 `protobuf:"bytes,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// As in HostHeartbeat.
-	Relays        []string `protobuf:"bytes,2,rep,name=relays,proto3" json:"relays,omitempty"`
+	Relays []string `protobuf:"bytes,2,rep,name=relays,proto3" json:"relays,omitempty"`
+	// The IDs of the hello's stored slots that the host must give up.
+	ObsoleteSlots []string `protobuf:"bytes,3,rep,name=obsolete_slots,json=obsoleteSlots,proto3" json:"obsolete_slots,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HostWelcome) Reset() {
 	*x = HostWelcome{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[12]
+	mi := &file_fairlead_v1_host_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1204,7 +1294,7 @@ func (x *HostWelcome) String() string {
 func (*HostWelcome) ProtoMessage() {}
 
 func (x *HostWelcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[12]
+	mi := &file_fairlead_v1_host_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1217,7 +1307,7 @@ func (x *HostWelcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostWelcome.ProtoReflect.Descriptor instead.
 func (*HostWelcome) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *HostWelcome) GetEpoch() *Epoch {
@@ -1234,6 +1324,13 @@ func (x *HostWelcome) GetRelays() []string {
 	return nil
 }
 
+func (x *HostWelcome) GetObsoleteSlots() []string {
+	if x != nil {
+		return x.ObsoleteSlots
+	}
+	return nil
+}
+
 type HostRejection struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Reason        string                 `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
@@ -1244,7 +1341,7 @@ type HostRejection struct {
 
 func (x *HostRejection) Reset() {
 	*x = HostRejection{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[13]
+	mi := &file_fairlead_v1_host_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1256,7 +1353,7 @@ func (x *HostRejection) String() string {
 func (*HostRejection) ProtoMessage() {}
 
 func (x *HostRejection) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[13]
+	mi := &file_fairlead_v1_host_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1269,7 +1366,7 @@ func (x *HostRejection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostRejection.ProtoReflect.Descriptor instead.
 func (*HostRejection) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *HostRejection) GetReason() string {
@@ -1297,7 +1394,7 @@ type GatewayList struct {
 
 func (x *GatewayList) Reset() {
 	*x = GatewayList{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[14]
+	mi := &file_fairlead_v1_host_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1309,7 +1406,7 @@ func (x *GatewayList) String() string {
 func (*GatewayList) ProtoMessage() {}
 
 func (x *GatewayList) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[14]
+	mi := &file_fairlead_v1_host_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1322,7 +1419,7 @@ func (x *GatewayList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayList.ProtoReflect.Descriptor instead.
 func (*GatewayList) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *GatewayList) GetEpoch() *Epoch {
@@ -1349,7 +1446,7 @@ type GatewayAddress struct {
 
 func (x *GatewayAddress) Reset() {
 	*x = GatewayAddress{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[15]
+	mi := &file_fairlead_v1_host_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1361,7 +1458,7 @@ func (x *GatewayAddress) String() string {
 func (*GatewayAddress) ProtoMessage() {}
 
 func (x *GatewayAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[15]
+	mi := &file_fairlead_v1_host_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1374,7 +1471,7 @@ func (x *GatewayAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayAddress.ProtoReflect.Descriptor instead.
 func (*GatewayAddress) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *GatewayAddress) GetName() string {
@@ -1409,7 +1506,7 @@ type HostCommand struct {
 
 func (x *HostCommand) Reset() {
 	*x = HostCommand{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[16]
+	mi := &file_fairlead_v1_host_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1421,7 +1518,7 @@ func (x *HostCommand) String() string {
 func (*HostCommand) ProtoMessage() {}
 
 func (x *HostCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[16]
+	mi := &file_fairlead_v1_host_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1434,7 +1531,7 @@ func (x *HostCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostCommand.ProtoReflect.Descriptor instead.
 func (*HostCommand) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *HostCommand) GetId() string {
@@ -1533,7 +1630,7 @@ type PrepareCommand struct {
 
 func (x *PrepareCommand) Reset() {
 	*x = PrepareCommand{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[17]
+	mi := &file_fairlead_v1_host_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1545,7 +1642,7 @@ func (x *PrepareCommand) String() string {
 func (*PrepareCommand) ProtoMessage() {}
 
 func (x *PrepareCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[17]
+	mi := &file_fairlead_v1_host_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1558,7 +1655,7 @@ func (x *PrepareCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareCommand.ProtoReflect.Descriptor instead.
 func (*PrepareCommand) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PrepareCommand) GetRevision() string {
@@ -1607,7 +1704,7 @@ type AssignCommand struct {
 
 func (x *AssignCommand) Reset() {
 	*x = AssignCommand{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[18]
+	mi := &file_fairlead_v1_host_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1619,7 +1716,7 @@ func (x *AssignCommand) String() string {
 func (*AssignCommand) ProtoMessage() {}
 
 func (x *AssignCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[18]
+	mi := &file_fairlead_v1_host_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1632,7 +1729,7 @@ func (x *AssignCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignCommand.ProtoReflect.Descriptor instead.
 func (*AssignCommand) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *AssignCommand) GetSlot() string {
@@ -1750,7 +1847,7 @@ type TaskSource struct {
 
 func (x *TaskSource) Reset() {
 	*x = TaskSource{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[19]
+	mi := &file_fairlead_v1_host_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1762,7 +1859,7 @@ func (x *TaskSource) String() string {
 func (*TaskSource) ProtoMessage() {}
 
 func (x *TaskSource) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[19]
+	mi := &file_fairlead_v1_host_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1775,7 +1872,7 @@ func (x *TaskSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskSource.ProtoReflect.Descriptor instead.
 func (*TaskSource) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{19}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *TaskSource) GetQueue() string {
@@ -1823,7 +1920,7 @@ type LeaseJobTaskRequest struct {
 
 func (x *LeaseJobTaskRequest) Reset() {
 	*x = LeaseJobTaskRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[20]
+	mi := &file_fairlead_v1_host_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1835,7 +1932,7 @@ func (x *LeaseJobTaskRequest) String() string {
 func (*LeaseJobTaskRequest) ProtoMessage() {}
 
 func (x *LeaseJobTaskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[20]
+	mi := &file_fairlead_v1_host_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1848,7 +1945,7 @@ func (x *LeaseJobTaskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseJobTaskRequest.ProtoReflect.Descriptor instead.
 func (*LeaseJobTaskRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{20}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *LeaseJobTaskRequest) GetAssignmentToken() string {
@@ -1871,7 +1968,7 @@ type LeaseJobTaskResponse struct {
 
 func (x *LeaseJobTaskResponse) Reset() {
 	*x = LeaseJobTaskResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[21]
+	mi := &file_fairlead_v1_host_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1883,7 +1980,7 @@ func (x *LeaseJobTaskResponse) String() string {
 func (*LeaseJobTaskResponse) ProtoMessage() {}
 
 func (x *LeaseJobTaskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[21]
+	mi := &file_fairlead_v1_host_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1896,7 +1993,7 @@ func (x *LeaseJobTaskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseJobTaskResponse.ProtoReflect.Descriptor instead.
 func (*LeaseJobTaskResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{21}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *LeaseJobTaskResponse) GetLease() string {
@@ -1932,7 +2029,7 @@ type FinishJobTaskRequest struct {
 
 func (x *FinishJobTaskRequest) Reset() {
 	*x = FinishJobTaskRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[22]
+	mi := &file_fairlead_v1_host_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1944,7 +2041,7 @@ func (x *FinishJobTaskRequest) String() string {
 func (*FinishJobTaskRequest) ProtoMessage() {}
 
 func (x *FinishJobTaskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[22]
+	mi := &file_fairlead_v1_host_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1957,7 +2054,7 @@ func (x *FinishJobTaskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishJobTaskRequest.ProtoReflect.Descriptor instead.
 func (*FinishJobTaskRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{22}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *FinishJobTaskRequest) GetAssignmentToken() string {
@@ -1989,7 +2086,7 @@ type FinishJobTaskResponse struct {
 
 func (x *FinishJobTaskResponse) Reset() {
 	*x = FinishJobTaskResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[23]
+	mi := &file_fairlead_v1_host_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2001,7 +2098,7 @@ func (x *FinishJobTaskResponse) String() string {
 func (*FinishJobTaskResponse) ProtoMessage() {}
 
 func (x *FinishJobTaskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[23]
+	mi := &file_fairlead_v1_host_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2014,7 +2111,7 @@ func (x *FinishJobTaskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishJobTaskResponse.ProtoReflect.Descriptor instead.
 func (*FinishJobTaskResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{23}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{24}
 }
 
 // StopCommand withdraws and drains a slot's instance, then terminates it, by force if necessary.
@@ -2033,7 +2130,7 @@ type StopCommand struct {
 
 func (x *StopCommand) Reset() {
 	*x = StopCommand{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[24]
+	mi := &file_fairlead_v1_host_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2045,7 +2142,7 @@ func (x *StopCommand) String() string {
 func (*StopCommand) ProtoMessage() {}
 
 func (x *StopCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[24]
+	mi := &file_fairlead_v1_host_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2058,7 +2155,7 @@ func (x *StopCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopCommand.ProtoReflect.Descriptor instead.
 func (*StopCommand) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{24}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *StopCommand) GetSlot() string {
@@ -2109,7 +2206,7 @@ type ReleaseCommand struct {
 
 func (x *ReleaseCommand) Reset() {
 	*x = ReleaseCommand{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[25]
+	mi := &file_fairlead_v1_host_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2121,7 +2218,7 @@ func (x *ReleaseCommand) String() string {
 func (*ReleaseCommand) ProtoMessage() {}
 
 func (x *ReleaseCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[25]
+	mi := &file_fairlead_v1_host_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2134,7 +2231,7 @@ func (x *ReleaseCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseCommand.ProtoReflect.Descriptor instead.
 func (*ReleaseCommand) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{25}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ReleaseCommand) GetEmpty() bool {
@@ -2177,7 +2274,7 @@ type LogRequest struct {
 
 func (x *LogRequest) Reset() {
 	*x = LogRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[26]
+	mi := &file_fairlead_v1_host_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2189,7 +2286,7 @@ func (x *LogRequest) String() string {
 func (*LogRequest) ProtoMessage() {}
 
 func (x *LogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[26]
+	mi := &file_fairlead_v1_host_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2202,7 +2299,7 @@ func (x *LogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogRequest.ProtoReflect.Descriptor instead.
 func (*LogRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{26}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *LogRequest) GetId() string {
@@ -2295,7 +2392,7 @@ type SendLogRequest struct {
 
 func (x *SendLogRequest) Reset() {
 	*x = SendLogRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[27]
+	mi := &file_fairlead_v1_host_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2307,7 +2404,7 @@ func (x *SendLogRequest) String() string {
 func (*SendLogRequest) ProtoMessage() {}
 
 func (x *SendLogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[27]
+	mi := &file_fairlead_v1_host_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2320,7 +2417,7 @@ func (x *SendLogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendLogRequest.ProtoReflect.Descriptor instead.
 func (*SendLogRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{27}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SendLogRequest) GetId() string {
@@ -2368,7 +2465,7 @@ type LogLine struct {
 
 func (x *LogLine) Reset() {
 	*x = LogLine{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[28]
+	mi := &file_fairlead_v1_host_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2380,7 +2477,7 @@ func (x *LogLine) String() string {
 func (*LogLine) ProtoMessage() {}
 
 func (x *LogLine) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[28]
+	mi := &file_fairlead_v1_host_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2393,7 +2490,7 @@ func (x *LogLine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogLine.ProtoReflect.Descriptor instead.
 func (*LogLine) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{28}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *LogLine) GetInstance() string {
@@ -2453,7 +2550,7 @@ type SendLogResponse struct {
 
 func (x *SendLogResponse) Reset() {
 	*x = SendLogResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[29]
+	mi := &file_fairlead_v1_host_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2465,7 +2562,7 @@ func (x *SendLogResponse) String() string {
 func (*SendLogResponse) ProtoMessage() {}
 
 func (x *SendLogResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[29]
+	mi := &file_fairlead_v1_host_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2478,7 +2575,7 @@ func (x *SendLogResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendLogResponse.ProtoReflect.Descriptor instead.
 func (*SendLogResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{29}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{30}
 }
 
 type FetchSecretRequest struct {
@@ -2494,7 +2591,7 @@ type FetchSecretRequest struct {
 
 func (x *FetchSecretRequest) Reset() {
 	*x = FetchSecretRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[30]
+	mi := &file_fairlead_v1_host_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2506,7 +2603,7 @@ func (x *FetchSecretRequest) String() string {
 func (*FetchSecretRequest) ProtoMessage() {}
 
 func (x *FetchSecretRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[30]
+	mi := &file_fairlead_v1_host_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2519,7 +2616,7 @@ func (x *FetchSecretRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretRequest.ProtoReflect.Descriptor instead.
 func (*FetchSecretRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{30}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *FetchSecretRequest) GetName() string {
@@ -2552,7 +2649,7 @@ type FetchSecretResponse struct {
 
 func (x *FetchSecretResponse) Reset() {
 	*x = FetchSecretResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[31]
+	mi := &file_fairlead_v1_host_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2564,7 +2661,7 @@ func (x *FetchSecretResponse) String() string {
 func (*FetchSecretResponse) ProtoMessage() {}
 
 func (x *FetchSecretResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[31]
+	mi := &file_fairlead_v1_host_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2577,7 +2674,7 @@ func (x *FetchSecretResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretResponse.ProtoReflect.Descriptor instead.
 func (*FetchSecretResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{31}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *FetchSecretResponse) GetValues() map[string][]byte {
@@ -2596,7 +2693,7 @@ type FetchArtifactRequest struct {
 
 func (x *FetchArtifactRequest) Reset() {
 	*x = FetchArtifactRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[32]
+	mi := &file_fairlead_v1_host_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2608,7 +2705,7 @@ func (x *FetchArtifactRequest) String() string {
 func (*FetchArtifactRequest) ProtoMessage() {}
 
 func (x *FetchArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[32]
+	mi := &file_fairlead_v1_host_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2621,7 +2718,7 @@ func (x *FetchArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchArtifactRequest.ProtoReflect.Descriptor instead.
 func (*FetchArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{32}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *FetchArtifactRequest) GetDigest() string {
@@ -2640,7 +2737,7 @@ type FetchArtifactResponse struct {
 
 func (x *FetchArtifactResponse) Reset() {
 	*x = FetchArtifactResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[33]
+	mi := &file_fairlead_v1_host_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2652,7 +2749,7 @@ func (x *FetchArtifactResponse) String() string {
 func (*FetchArtifactResponse) ProtoMessage() {}
 
 func (x *FetchArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[33]
+	mi := &file_fairlead_v1_host_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2665,7 +2762,7 @@ func (x *FetchArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchArtifactResponse.ProtoReflect.Descriptor instead.
 func (*FetchArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{33}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *FetchArtifactResponse) GetChunk() []byte {
@@ -2686,7 +2783,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x06result\x18\x03 \x01(\v2\x1a.fairlead.v1.CommandResultH\x00R\x06result\x12:\n" +
 	"\theartbeat\x18\x04 \x01(\v2\x1a.fairlead.v1.HostHeartbeatH\x00R\theartbeat\x124\n" +
 	"\aleaving\x18\x05 \x01(\v2\x18.fairlead.v1.HostLeavingH\x00R\aleavingB\t\n" +
-	"\amessage\"\x94\x02\n" +
+	"\amessage\"\xd0\x02\n" +
 	"\tHostHello\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x18\n" +
@@ -2697,7 +2794,16 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\alibrary\x18\x06 \x01(\tR\alibrary\x12\x18\n" +
 	"\aleaving\x18\a \x01(\bR\aleaving\x125\n" +
 	"\bcapacity\x18\b \x01(\v2\x19.fairlead.v1.HostCapacityR\bcapacity\x12\x0e\n" +
-	"\x02ip\x18\t \x01(\tR\x02ip\"\xf9\x01\n" +
+	"\x02ip\x18\t \x01(\tR\x02ip\x12:\n" +
+	"\fstored_slots\x18\n" +
+	" \x03(\v2\x17.fairlead.v1.StoredSlotR\vstoredSlots\"\x93\x01\n" +
+	"\n" +
+	"StoredSlot\x12\x12\n" +
+	"\x04slot\x18\x01 \x01(\tR\x04slot\x12\x18\n" +
+	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1a\n" +
+	"\brevision\x18\x03 \x01(\tR\brevision\x12!\n" +
+	"\frevision_uid\x18\x04 \x01(\tR\vrevisionUid\x12\x18\n" +
+	"\arunning\x18\x05 \x01(\bR\arunning\"\xf9\x01\n" +
 	"\fHostCapacity\x12\x1d\n" +
 	"\n" +
 	"free_bytes\x18\x01 \x01(\x03R\tfreeBytes\x121\n" +
@@ -2775,10 +2881,11 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x03log\x18\x04 \x01(\v2\x17.fairlead.v1.LogRequestH\x00R\x03log\x12:\n" +
 	"\theartbeat\x18\x05 \x01(\v2\x1a.fairlead.v1.HostHeartbeatH\x00R\theartbeat\x12:\n" +
 	"\trejection\x18\x06 \x01(\v2\x1a.fairlead.v1.HostRejectionH\x00R\trejectionB\t\n" +
-	"\amessage\"O\n" +
+	"\amessage\"v\n" +
 	"\vHostWelcome\x12(\n" +
 	"\x05epoch\x18\x01 \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\x12\x16\n" +
-	"\x06relays\x18\x02 \x03(\tR\x06relays\"?\n" +
+	"\x06relays\x18\x02 \x03(\tR\x06relays\x12%\n" +
+	"\x0eobsolete_slots\x18\x03 \x03(\tR\robsoleteSlots\"?\n" +
 	"\rHostRejection\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\tR\x06leader\"p\n" +
@@ -2904,104 +3011,106 @@ func file_fairlead_v1_host_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_host_proto_rawDescData
 }
 
-var file_fairlead_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
+var file_fairlead_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
 var file_fairlead_v1_host_proto_goTypes = []any{
 	(*AttachRequest)(nil),           // 0: fairlead.v1.AttachRequest
 	(*HostHello)(nil),               // 1: fairlead.v1.HostHello
-	(*HostCapacity)(nil),            // 2: fairlead.v1.HostCapacity
-	(*HostLeaving)(nil),             // 3: fairlead.v1.HostLeaving
-	(*HostReport)(nil),              // 4: fairlead.v1.HostReport
-	(*InstanceReport)(nil),          // 5: fairlead.v1.InstanceReport
-	(*InstanceStrandedCredits)(nil), // 6: fairlead.v1.InstanceStrandedCredits
-	(*SelfReport)(nil),              // 7: fairlead.v1.SelfReport
-	(*DependencyReport)(nil),        // 8: fairlead.v1.DependencyReport
-	(*CommandResult)(nil),           // 9: fairlead.v1.CommandResult
-	(*HostHeartbeat)(nil),           // 10: fairlead.v1.HostHeartbeat
-	(*AttachResponse)(nil),          // 11: fairlead.v1.AttachResponse
-	(*HostWelcome)(nil),             // 12: fairlead.v1.HostWelcome
-	(*HostRejection)(nil),           // 13: fairlead.v1.HostRejection
-	(*GatewayList)(nil),             // 14: fairlead.v1.GatewayList
-	(*GatewayAddress)(nil),          // 15: fairlead.v1.GatewayAddress
-	(*HostCommand)(nil),             // 16: fairlead.v1.HostCommand
-	(*PrepareCommand)(nil),          // 17: fairlead.v1.PrepareCommand
-	(*AssignCommand)(nil),           // 18: fairlead.v1.AssignCommand
-	(*TaskSource)(nil),              // 19: fairlead.v1.TaskSource
-	(*LeaseJobTaskRequest)(nil),     // 20: fairlead.v1.LeaseJobTaskRequest
-	(*LeaseJobTaskResponse)(nil),    // 21: fairlead.v1.LeaseJobTaskResponse
-	(*FinishJobTaskRequest)(nil),    // 22: fairlead.v1.FinishJobTaskRequest
-	(*FinishJobTaskResponse)(nil),   // 23: fairlead.v1.FinishJobTaskResponse
-	(*StopCommand)(nil),             // 24: fairlead.v1.StopCommand
-	(*ReleaseCommand)(nil),          // 25: fairlead.v1.ReleaseCommand
-	(*LogRequest)(nil),              // 26: fairlead.v1.LogRequest
-	(*SendLogRequest)(nil),          // 27: fairlead.v1.SendLogRequest
-	(*LogLine)(nil),                 // 28: fairlead.v1.LogLine
-	(*SendLogResponse)(nil),         // 29: fairlead.v1.SendLogResponse
-	(*FetchSecretRequest)(nil),      // 30: fairlead.v1.FetchSecretRequest
-	(*FetchSecretResponse)(nil),     // 31: fairlead.v1.FetchSecretResponse
-	(*FetchArtifactRequest)(nil),    // 32: fairlead.v1.FetchArtifactRequest
-	(*FetchArtifactResponse)(nil),   // 33: fairlead.v1.FetchArtifactResponse
-	nil,                             // 34: fairlead.v1.FetchSecretResponse.ValuesEntry
-	(*Epoch)(nil),                   // 35: fairlead.v1.Epoch
-	(*durationpb.Duration)(nil),     // 36: google.protobuf.Duration
-	(*Template)(nil),                // 37: fairlead.v1.Template
-	(*timestamppb.Timestamp)(nil),   // 38: google.protobuf.Timestamp
+	(*StoredSlot)(nil),              // 2: fairlead.v1.StoredSlot
+	(*HostCapacity)(nil),            // 3: fairlead.v1.HostCapacity
+	(*HostLeaving)(nil),             // 4: fairlead.v1.HostLeaving
+	(*HostReport)(nil),              // 5: fairlead.v1.HostReport
+	(*InstanceReport)(nil),          // 6: fairlead.v1.InstanceReport
+	(*InstanceStrandedCredits)(nil), // 7: fairlead.v1.InstanceStrandedCredits
+	(*SelfReport)(nil),              // 8: fairlead.v1.SelfReport
+	(*DependencyReport)(nil),        // 9: fairlead.v1.DependencyReport
+	(*CommandResult)(nil),           // 10: fairlead.v1.CommandResult
+	(*HostHeartbeat)(nil),           // 11: fairlead.v1.HostHeartbeat
+	(*AttachResponse)(nil),          // 12: fairlead.v1.AttachResponse
+	(*HostWelcome)(nil),             // 13: fairlead.v1.HostWelcome
+	(*HostRejection)(nil),           // 14: fairlead.v1.HostRejection
+	(*GatewayList)(nil),             // 15: fairlead.v1.GatewayList
+	(*GatewayAddress)(nil),          // 16: fairlead.v1.GatewayAddress
+	(*HostCommand)(nil),             // 17: fairlead.v1.HostCommand
+	(*PrepareCommand)(nil),          // 18: fairlead.v1.PrepareCommand
+	(*AssignCommand)(nil),           // 19: fairlead.v1.AssignCommand
+	(*TaskSource)(nil),              // 20: fairlead.v1.TaskSource
+	(*LeaseJobTaskRequest)(nil),     // 21: fairlead.v1.LeaseJobTaskRequest
+	(*LeaseJobTaskResponse)(nil),    // 22: fairlead.v1.LeaseJobTaskResponse
+	(*FinishJobTaskRequest)(nil),    // 23: fairlead.v1.FinishJobTaskRequest
+	(*FinishJobTaskResponse)(nil),   // 24: fairlead.v1.FinishJobTaskResponse
+	(*StopCommand)(nil),             // 25: fairlead.v1.StopCommand
+	(*ReleaseCommand)(nil),          // 26: fairlead.v1.ReleaseCommand
+	(*LogRequest)(nil),              // 27: fairlead.v1.LogRequest
+	(*SendLogRequest)(nil),          // 28: fairlead.v1.SendLogRequest
+	(*LogLine)(nil),                 // 29: fairlead.v1.LogLine
+	(*SendLogResponse)(nil),         // 30: fairlead.v1.SendLogResponse
+	(*FetchSecretRequest)(nil),      // 31: fairlead.v1.FetchSecretRequest
+	(*FetchSecretResponse)(nil),     // 32: fairlead.v1.FetchSecretResponse
+	(*FetchArtifactRequest)(nil),    // 33: fairlead.v1.FetchArtifactRequest
+	(*FetchArtifactResponse)(nil),   // 34: fairlead.v1.FetchArtifactResponse
+	nil,                             // 35: fairlead.v1.FetchSecretResponse.ValuesEntry
+	(*Epoch)(nil),                   // 36: fairlead.v1.Epoch
+	(*durationpb.Duration)(nil),     // 37: google.protobuf.Duration
+	(*Template)(nil),                // 38: fairlead.v1.Template
+	(*timestamppb.Timestamp)(nil),   // 39: google.protobuf.Timestamp
 }
 var file_fairlead_v1_host_proto_depIdxs = []int32{
 	1,  // 0: fairlead.v1.AttachRequest.hello:type_name -> fairlead.v1.HostHello
-	4,  // 1: fairlead.v1.AttachRequest.report:type_name -> fairlead.v1.HostReport
-	9,  // 2: fairlead.v1.AttachRequest.result:type_name -> fairlead.v1.CommandResult
-	10, // 3: fairlead.v1.AttachRequest.heartbeat:type_name -> fairlead.v1.HostHeartbeat
-	3,  // 4: fairlead.v1.AttachRequest.leaving:type_name -> fairlead.v1.HostLeaving
-	35, // 5: fairlead.v1.HostHello.epoch:type_name -> fairlead.v1.Epoch
-	2,  // 6: fairlead.v1.HostHello.capacity:type_name -> fairlead.v1.HostCapacity
-	5,  // 7: fairlead.v1.HostReport.instances:type_name -> fairlead.v1.InstanceReport
-	36, // 8: fairlead.v1.InstanceReport.live_for:type_name -> google.protobuf.Duration
-	6,  // 9: fairlead.v1.InstanceReport.stranded_credits:type_name -> fairlead.v1.InstanceStrandedCredits
-	7,  // 10: fairlead.v1.InstanceReport.self_report:type_name -> fairlead.v1.SelfReport
-	8,  // 11: fairlead.v1.SelfReport.dependencies:type_name -> fairlead.v1.DependencyReport
-	2,  // 12: fairlead.v1.HostHeartbeat.capacity:type_name -> fairlead.v1.HostCapacity
-	12, // 13: fairlead.v1.AttachResponse.welcome:type_name -> fairlead.v1.HostWelcome
-	16, // 14: fairlead.v1.AttachResponse.command:type_name -> fairlead.v1.HostCommand
-	14, // 15: fairlead.v1.AttachResponse.gateways:type_name -> fairlead.v1.GatewayList
-	26, // 16: fairlead.v1.AttachResponse.log:type_name -> fairlead.v1.LogRequest
-	10, // 17: fairlead.v1.AttachResponse.heartbeat:type_name -> fairlead.v1.HostHeartbeat
-	13, // 18: fairlead.v1.AttachResponse.rejection:type_name -> fairlead.v1.HostRejection
-	35, // 19: fairlead.v1.HostWelcome.epoch:type_name -> fairlead.v1.Epoch
-	35, // 20: fairlead.v1.GatewayList.epoch:type_name -> fairlead.v1.Epoch
-	15, // 21: fairlead.v1.GatewayList.gateways:type_name -> fairlead.v1.GatewayAddress
-	35, // 22: fairlead.v1.HostCommand.epoch:type_name -> fairlead.v1.Epoch
-	17, // 23: fairlead.v1.HostCommand.prepare:type_name -> fairlead.v1.PrepareCommand
-	18, // 24: fairlead.v1.HostCommand.assign:type_name -> fairlead.v1.AssignCommand
-	24, // 25: fairlead.v1.HostCommand.stop:type_name -> fairlead.v1.StopCommand
-	25, // 26: fairlead.v1.HostCommand.release:type_name -> fairlead.v1.ReleaseCommand
-	37, // 27: fairlead.v1.PrepareCommand.template:type_name -> fairlead.v1.Template
-	37, // 28: fairlead.v1.AssignCommand.template:type_name -> fairlead.v1.Template
-	36, // 29: fairlead.v1.AssignCommand.min_ready:type_name -> google.protobuf.Duration
-	19, // 30: fairlead.v1.AssignCommand.tasks:type_name -> fairlead.v1.TaskSource
-	24, // 31: fairlead.v1.AssignCommand.replaces:type_name -> fairlead.v1.StopCommand
-	36, // 32: fairlead.v1.TaskSource.timeout:type_name -> google.protobuf.Duration
-	36, // 33: fairlead.v1.StopCommand.drain:type_name -> google.protobuf.Duration
-	38, // 34: fairlead.v1.LogRequest.since:type_name -> google.protobuf.Timestamp
-	28, // 35: fairlead.v1.SendLogRequest.lines:type_name -> fairlead.v1.LogLine
-	38, // 36: fairlead.v1.LogLine.time:type_name -> google.protobuf.Timestamp
-	34, // 37: fairlead.v1.FetchSecretResponse.values:type_name -> fairlead.v1.FetchSecretResponse.ValuesEntry
-	0,  // 38: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
-	32, // 39: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
-	30, // 40: fairlead.v1.HostControlService.FetchSecret:input_type -> fairlead.v1.FetchSecretRequest
-	27, // 41: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
-	20, // 42: fairlead.v1.HostControlService.LeaseJobTask:input_type -> fairlead.v1.LeaseJobTaskRequest
-	22, // 43: fairlead.v1.HostControlService.FinishJobTask:input_type -> fairlead.v1.FinishJobTaskRequest
-	11, // 44: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
-	33, // 45: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
-	31, // 46: fairlead.v1.HostControlService.FetchSecret:output_type -> fairlead.v1.FetchSecretResponse
-	29, // 47: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
-	21, // 48: fairlead.v1.HostControlService.LeaseJobTask:output_type -> fairlead.v1.LeaseJobTaskResponse
-	23, // 49: fairlead.v1.HostControlService.FinishJobTask:output_type -> fairlead.v1.FinishJobTaskResponse
-	44, // [44:50] is the sub-list for method output_type
-	38, // [38:44] is the sub-list for method input_type
-	38, // [38:38] is the sub-list for extension type_name
-	38, // [38:38] is the sub-list for extension extendee
-	0,  // [0:38] is the sub-list for field type_name
+	5,  // 1: fairlead.v1.AttachRequest.report:type_name -> fairlead.v1.HostReport
+	10, // 2: fairlead.v1.AttachRequest.result:type_name -> fairlead.v1.CommandResult
+	11, // 3: fairlead.v1.AttachRequest.heartbeat:type_name -> fairlead.v1.HostHeartbeat
+	4,  // 4: fairlead.v1.AttachRequest.leaving:type_name -> fairlead.v1.HostLeaving
+	36, // 5: fairlead.v1.HostHello.epoch:type_name -> fairlead.v1.Epoch
+	3,  // 6: fairlead.v1.HostHello.capacity:type_name -> fairlead.v1.HostCapacity
+	2,  // 7: fairlead.v1.HostHello.stored_slots:type_name -> fairlead.v1.StoredSlot
+	6,  // 8: fairlead.v1.HostReport.instances:type_name -> fairlead.v1.InstanceReport
+	37, // 9: fairlead.v1.InstanceReport.live_for:type_name -> google.protobuf.Duration
+	7,  // 10: fairlead.v1.InstanceReport.stranded_credits:type_name -> fairlead.v1.InstanceStrandedCredits
+	8,  // 11: fairlead.v1.InstanceReport.self_report:type_name -> fairlead.v1.SelfReport
+	9,  // 12: fairlead.v1.SelfReport.dependencies:type_name -> fairlead.v1.DependencyReport
+	3,  // 13: fairlead.v1.HostHeartbeat.capacity:type_name -> fairlead.v1.HostCapacity
+	13, // 14: fairlead.v1.AttachResponse.welcome:type_name -> fairlead.v1.HostWelcome
+	17, // 15: fairlead.v1.AttachResponse.command:type_name -> fairlead.v1.HostCommand
+	15, // 16: fairlead.v1.AttachResponse.gateways:type_name -> fairlead.v1.GatewayList
+	27, // 17: fairlead.v1.AttachResponse.log:type_name -> fairlead.v1.LogRequest
+	11, // 18: fairlead.v1.AttachResponse.heartbeat:type_name -> fairlead.v1.HostHeartbeat
+	14, // 19: fairlead.v1.AttachResponse.rejection:type_name -> fairlead.v1.HostRejection
+	36, // 20: fairlead.v1.HostWelcome.epoch:type_name -> fairlead.v1.Epoch
+	36, // 21: fairlead.v1.GatewayList.epoch:type_name -> fairlead.v1.Epoch
+	16, // 22: fairlead.v1.GatewayList.gateways:type_name -> fairlead.v1.GatewayAddress
+	36, // 23: fairlead.v1.HostCommand.epoch:type_name -> fairlead.v1.Epoch
+	18, // 24: fairlead.v1.HostCommand.prepare:type_name -> fairlead.v1.PrepareCommand
+	19, // 25: fairlead.v1.HostCommand.assign:type_name -> fairlead.v1.AssignCommand
+	25, // 26: fairlead.v1.HostCommand.stop:type_name -> fairlead.v1.StopCommand
+	26, // 27: fairlead.v1.HostCommand.release:type_name -> fairlead.v1.ReleaseCommand
+	38, // 28: fairlead.v1.PrepareCommand.template:type_name -> fairlead.v1.Template
+	38, // 29: fairlead.v1.AssignCommand.template:type_name -> fairlead.v1.Template
+	37, // 30: fairlead.v1.AssignCommand.min_ready:type_name -> google.protobuf.Duration
+	20, // 31: fairlead.v1.AssignCommand.tasks:type_name -> fairlead.v1.TaskSource
+	25, // 32: fairlead.v1.AssignCommand.replaces:type_name -> fairlead.v1.StopCommand
+	37, // 33: fairlead.v1.TaskSource.timeout:type_name -> google.protobuf.Duration
+	37, // 34: fairlead.v1.StopCommand.drain:type_name -> google.protobuf.Duration
+	39, // 35: fairlead.v1.LogRequest.since:type_name -> google.protobuf.Timestamp
+	29, // 36: fairlead.v1.SendLogRequest.lines:type_name -> fairlead.v1.LogLine
+	39, // 37: fairlead.v1.LogLine.time:type_name -> google.protobuf.Timestamp
+	35, // 38: fairlead.v1.FetchSecretResponse.values:type_name -> fairlead.v1.FetchSecretResponse.ValuesEntry
+	0,  // 39: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
+	33, // 40: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
+	31, // 41: fairlead.v1.HostControlService.FetchSecret:input_type -> fairlead.v1.FetchSecretRequest
+	28, // 42: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
+	21, // 43: fairlead.v1.HostControlService.LeaseJobTask:input_type -> fairlead.v1.LeaseJobTaskRequest
+	23, // 44: fairlead.v1.HostControlService.FinishJobTask:input_type -> fairlead.v1.FinishJobTaskRequest
+	12, // 45: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
+	34, // 46: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
+	32, // 47: fairlead.v1.HostControlService.FetchSecret:output_type -> fairlead.v1.FetchSecretResponse
+	30, // 48: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
+	22, // 49: fairlead.v1.HostControlService.LeaseJobTask:output_type -> fairlead.v1.LeaseJobTaskResponse
+	24, // 50: fairlead.v1.HostControlService.FinishJobTask:output_type -> fairlead.v1.FinishJobTaskResponse
+	45, // [45:51] is the sub-list for method output_type
+	39, // [39:45] is the sub-list for method input_type
+	39, // [39:39] is the sub-list for extension type_name
+	39, // [39:39] is the sub-list for extension extendee
+	0,  // [0:39] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_host_proto_init() }
@@ -3018,7 +3127,7 @@ func file_fairlead_v1_host_proto_init() {
 		(*AttachRequest_Heartbeat)(nil),
 		(*AttachRequest_Leaving)(nil),
 	}
-	file_fairlead_v1_host_proto_msgTypes[11].OneofWrappers = []any{
+	file_fairlead_v1_host_proto_msgTypes[12].OneofWrappers = []any{
 		(*AttachResponse_Welcome)(nil),
 		(*AttachResponse_Command)(nil),
 		(*AttachResponse_Gateways)(nil),
@@ -3026,20 +3135,20 @@ func file_fairlead_v1_host_proto_init() {
 		(*AttachResponse_Heartbeat)(nil),
 		(*AttachResponse_Rejection)(nil),
 	}
-	file_fairlead_v1_host_proto_msgTypes[16].OneofWrappers = []any{
+	file_fairlead_v1_host_proto_msgTypes[17].OneofWrappers = []any{
 		(*HostCommand_Prepare)(nil),
 		(*HostCommand_Assign)(nil),
 		(*HostCommand_Stop)(nil),
 		(*HostCommand_Release)(nil),
 	}
-	file_fairlead_v1_host_proto_msgTypes[26].OneofWrappers = []any{}
+	file_fairlead_v1_host_proto_msgTypes[27].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_host_proto_rawDesc), len(file_fairlead_v1_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   35,
+			NumMessages:   36,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -41,7 +41,8 @@ type JobAPIServiceClient interface {
 	DeployJob(ctx context.Context, in *DeployJobRequest, opts ...grpc.CallOption) (*DeployJobResponse, error)
 	GetJob(ctx context.Context, in *GetJobRequest, opts ...grpc.CallOption) (*GetJobResponse, error)
 	ListJobs(ctx context.Context, in *ListJobsRequest, opts ...grpc.CallOption) (*ListJobsResponse, error)
-	// SuspendJob suspends or resumes a job's schedule.
+	// SuspendJob suspends or resumes a job's schedule. Resuming also continues the runs that a restore
+	// suspended.
 	SuspendJob(ctx context.Context, in *SuspendJobRequest, opts ...grpc.CallOption) (*SuspendJobResponse, error)
 	// DeleteJob cancels a job's runs, then deletes the job with its queues and history. It returns
 	// before that is done; GetJob returns NotFound afterwards.
@@ -182,7 +183,8 @@ type JobAPIServiceServer interface {
 	DeployJob(context.Context, *DeployJobRequest) (*DeployJobResponse, error)
 	GetJob(context.Context, *GetJobRequest) (*GetJobResponse, error)
 	ListJobs(context.Context, *ListJobsRequest) (*ListJobsResponse, error)
-	// SuspendJob suspends or resumes a job's schedule.
+	// SuspendJob suspends or resumes a job's schedule. Resuming also continues the runs that a restore
+	// suspended.
 	SuspendJob(context.Context, *SuspendJobRequest) (*SuspendJobResponse, error)
 	// DeleteJob cancels a job's runs, then deletes the job with its queues and history. It returns
 	// before that is done; GetJob returns NotFound afterwards.

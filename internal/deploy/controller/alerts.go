@@ -24,6 +24,7 @@ const (
 	ReasonHostPartitioned      alert.Reason = "HostPartitioned"
 	ReasonHostRevoked          alert.Reason = "HostRevoked"
 	ReasonHostUnhealthy        alert.Reason = service.ReasonHostUnhealthy
+	ReasonHostUnschedulable    alert.Reason = "HostUnschedulable"
 	ReasonInvalidAssignment    alert.Reason = "InvalidAssignment"
 	ReasonOrphanedService      alert.Reason = "OrphanedService"
 	ReasonUnreadableRecord     alert.Reason = "UnreadableRecord"
@@ -37,6 +38,8 @@ func (c *Controller) Alerts() []alert.Alert {
 	out := c.restoreAlert.list()
 	if t := c.currentTerm(); t != nil {
 		out = slices.Concat(out, t.members.alerts.list(), t.recovery.alerts.list(), t.hostMonitor.alerts.list())
+		out = append(out, unschedulableAlerts(t.cluster.clusterState())...)
+		out = t.recovery.addOrphanAlerts(out)
 		unhealthy := t.cluster.unhealthyHosts()
 		out = append(out, slices.DeleteFunc(t.cluster.failures.Alerts(""), func(a alert.Alert) bool { return unhealthy[a.Details["host"]] != "" })...)
 		for host, message := range unhealthy {
@@ -212,6 +215,18 @@ func hostAlerts(cache *storeCache, w *service.ClusterState, termAge time.Duratio
 		}
 	}
 	return out, unreachable
+}
+
+// unschedulableAlerts returns an alert for each host that refuses new instances, as it does when its
+// disk is full. They are not kept in an alertSet, which would log each change of the free space.
+func unschedulableAlerts(w *service.ClusterState) (out alert.List) {
+	for name, h := range w.Hosts {
+		if h.Connected && h.UnschedulableReason != "" {
+			out.Add(ReasonHostUnschedulable, "Host {host} accepts no new instances, and may fail to restart its own: {cause}. "+
+				"Free disk space there, or run `fairlead hosts drain {host}`.", name, h.UnschedulableReason)
+		}
+	}
+	return out
 }
 
 func corruptRecordAlerts(cache *storeCache) (out []alert.Alert) {

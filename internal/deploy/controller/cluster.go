@@ -68,6 +68,7 @@ func (c *cluster) stateAndTable() (*service.ClusterState, *hostTable) {
 		Gateways:      c.knownGateways(),
 		Incarnation:   c.leadership.Epoch().Incarnation,
 		Sequence:      sequence,
+		LostPeriod:    c.cache.lastRestore(),
 		RetryDue: func(r saga.Record) bool {
 			return c.timers.retryDue(r, c.cache.snapshot(saga.OwnerOf(r.ID)).Desired.Value.Generation)
 		},

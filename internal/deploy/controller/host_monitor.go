@@ -155,6 +155,7 @@ func (m *hostMonitor) stopUnauthorized(ctx context.Context, byService map[string
 	defer cancel()
 	w := m.cluster.clusterState()
 	w.Reports = func(name string) *service.Reports { return service.NewReports(byService[name]) }
+	w.LostPeriod = service.LostPeriod{} // these instances cannot prove when they were created
 	var strays []fleet.Instance
 	for name := range byService {
 		strays = append(strays, m.cache.snapshot(name).StraysToStop(w)...)

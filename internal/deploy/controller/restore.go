@@ -113,6 +113,48 @@ func (r *recovery) releaseRestoredRoutes(ctx context.Context) {
 	}
 }
 
+// addOrphanAlerts adds an alert for each workload that was created after the restored backup and still
+// runs, unless alerts already has one because a gateway routes to it.
+func (r *recovery) addOrphanAlerts(alerts alert.List) alert.List {
+	w := r.cluster.clusterState()
+	if w.LostPeriod.To == "" {
+		return alerts
+	}
+	for _, name := range r.cluster.hosts.index.serviceNames() {
+		s := r.cache.snapshot(name)
+		if s.Desired.Exists() || slices.ContainsFunc(alerts, func(a alert.Alert) bool { return a.Reason == ReasonOrphanedService && a.Details["service"] == name }) {
+			continue
+		}
+		if slices.ContainsFunc(w.InstancesOf(name), func(i fleet.Instance) bool { return s.Orphaned(i, w) }) {
+			alerts.Add(ReasonOrphanedService, "The service or pool {service} was created after the restored backup, so it is not in the store. "+
+				"It keeps running, but is not managed and leases no tasks. Deploy it again, or run `fairlead delete {service}`.", name)
+		}
+	}
+	return alerts
+}
+
+// ObsoleteSlots returns the IDs of the slots that a host must give up, of those that it found on its
+// disk; see [service.Snapshot.ObsoleteSlot]. hostEpoch is the highest epoch that the host has seen.
+func (c *Controller) ObsoleteSlots(hostEpoch view.Epoch, stored []fleet.Instance) (ids []string) {
+	t := c.currentTerm()
+	if t == nil || len(stored) == 0 {
+		return nil
+	}
+	// If the host knows more than the store does, the store is no evidence against its slots.
+	if e := t.leadership.Epoch(); hostEpoch != e && (hostEpoch.Incarnation != e.Incarnation || hostEpoch.Number >= t.leadership.FirstEpoch) {
+		return nil
+	}
+	w := t.cluster.clusterState()
+	settled := time.Since(t.cluster.termStart) >= reportTimeout // gateways have had time to reveal a restore
+	for _, i := range stored {
+		mayBeRouted := i.State.HasProcess() || w.LostPeriod.Created(i.RevisionUID)
+		if (settled || !mayBeRouted) && t.cache.snapshot(i.Service).ObsoleteSlot(i, w) {
+			ids = append(ids, i.Slot)
+		}
+	}
+	return ids
+}
+
 // unreportedHostAdvice returns advice about a host that has not reported since a store restore.
 func unreportedHostAdvice(host string) string {
 	return fmt.Sprintf("host %s has not reported since the store was restored and may run an instance; "+

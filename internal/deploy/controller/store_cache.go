@@ -40,6 +40,8 @@ type storeCache struct {
 	wake           chan struct{}               // signals the reconciler to take the dirty services
 	watchers       map[string]chan struct{}    // by service; closed on its next change
 
+	lostPeriod service.LostPeriod // changes only while no replica runs
+
 	hostsVersion    uint64          // see hostRecordVersion
 	revokedHosts    map[string]bool // hosts whose identity was revoked; only grows (ADR 0030)
 	onExcludedHosts map[string]bool // services with a routed instance on a revoked or retired host
@@ -66,6 +68,12 @@ func newStoreCache(digestKey string) *storeCache {
 		revokedHosts:    map[string]bool{},
 		onExcludedHosts: map[string]bool{},
 	}
+}
+
+func (sc *storeCache) lastRestore() service.LostPeriod {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return sc.lostPeriod
 }
 
 // load replaces the cache's contents with a full copy of the store, read at the given sequence.

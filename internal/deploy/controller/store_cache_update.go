@@ -116,6 +116,9 @@ func (u *cacheUpdate) addDocument(d store.Document) {
 		if v, ok := decodeRecord[service.Volume](u, d); ok {
 			u.cache.volumes[d.Name] = v
 		}
+	case service.KindRestore:
+		v, _ := decodeRecord[service.LostPeriod](u, d)
+		u.cache.lostPeriod = v.Value
 	case service.KindRevoked:
 		if host, ok := revokedHost(d.Key); ok {
 			u.cache.revokedHosts[host] = true

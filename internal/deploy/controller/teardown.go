@@ -21,7 +21,8 @@ import (
 const removalTimeout = 2 * time.Second
 
 // teardownSaga deletes a service: first its routes, then its instances, its records and finally its
-// tombstone. It also handles a service that remains only in a gateway's cached routes.
+// tombstone. It also handles a service that remains only in a gateway's cached routes, or
+// on hosts.
 type teardownSaga struct {
 	op        *operation
 	publisher *publisher
@@ -79,7 +80,12 @@ func (t *teardownSaga) stopAll(ctx context.Context, r *saga.Run) error {
 			return err
 		}
 	}
-	err := t.awaitNone(ctx, r, stopTime+commandTimeout, func(i fleet.Instance) bool { return i.State != fleet.InstanceExited })
+	orphans, err := t.stopOrphans(ctx, r)
+	if err != nil {
+		return err
+	}
+	n += orphans
+	err = t.awaitNone(ctx, r, stopTime+commandTimeout, func(i fleet.Instance) bool { return i.State != fleet.InstanceExited })
 	if err == nil {
 		err = t.awaitNone(ctx, r, removalTimeout, func(fleet.Instance) bool { return true })
 	}
@@ -89,6 +95,23 @@ func (t *teardownSaga) stopAll(ctx context.Context, r *saga.Run) error {
 	}
 	r.SetText("%s", text)
 	return ignoreError(err, errWaitTimeout) // the hosts have persisted the stop commands
+}
+
+// stopOrphans stops and counts the instances that were deployed after the restored backup. If a gateway
+// may still route to them after reportTimeout, they keep running, and so does their alert.
+func (t *teardownSaga) stopOrphans(ctx context.Context, r *saga.Run) (n int, err error) {
+	w := t.op.clusterState()
+	if !slices.ContainsFunc(w.InstancesOf(t.op.service), func(i fleet.Instance) bool { return w.LostPeriod.Created(i.RevisionUID) }) {
+		return 0, nil
+	}
+	err = t.op.await(ctx, r, reportTimeout, func() (bool, time.Duration, error) {
+		n = len(t.op.snapshot().StraysToStop(t.op.clusterState()))
+		return n > 0, 0, nil
+	})
+	if err != nil {
+		return 0, ignoreError(err, errWaitTimeout)
+	}
+	return n, t.stopper.stopStrays(ctx)
 }
 
 // awaitNone waits until no connected host reports a matching instance of the service.

@@ -18,12 +18,11 @@ import (
 // only in a gateway's cached routes, so that the gateway learns of the removal.
 func (w *Writer) Delete(ctx context.Context, r Request) (int32, error) {
 	d, _, err := w.State.Desired(ctx, r.Service)
-	if gateway := w.State.GatewayWithOrphanedRoute(r.Service); errors.Is(err, errcode.NotFound) && gateway != "" {
+	if action := w.orphanDeletion(r.Service, err); action != "" {
 		d = service.Desired{Service: r.Service, Generation: 1, Deleted: true, By: r.Author.By, At: r.Author.At}
 		if err := d.Validate(); err != nil {
 			return 0, err
 		}
-		action := fmt.Sprintf("deletion of the orphaned route on gateway %s", gateway)
 		return d.Generation, w.commit(ctx, &change{newState: d, action: action})
 	}
 	if err != nil || d.Deleted {
@@ -32,6 +31,21 @@ func (w *Writer) Delete(ctx context.Context, r Request) (int32, error) {
 	return w.update(ctx, r, "delete", func(c *change) (service.Desired, error) {
 		return c.oldState.Delete(r.Author), nil
 	})
+}
+
+// orphanDeletion describes the deletion of a workload that is not in the store, but that a gateway or
+// host still has. Otherwise it returns "". readErr is the result of reading its desired state.
+func (w *Writer) orphanDeletion(name string, readErr error) string {
+	if !errors.Is(readErr, errcode.NotFound) {
+		return ""
+	}
+	if gateway := w.State.GatewayWithOrphanedRoute(name); gateway != "" {
+		return "deletion of the orphaned route on gateway " + gateway
+	}
+	if host := w.State.HostRunning(name); host != "" {
+		return "deletion of the orphaned instances on host " + host
+	}
+	return ""
 }
 
 // DeleteRevision deletes the record of a revision that is neither running nor referenced.

@@ -1,37 +1,55 @@
 package host
 
 import (
+	"errors"
+
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 )
 
 // adoptInstances takes over the instances that a previous host process left running. It records those
 // that have exited, and stops those no longer assigned. It first rebuilds the records of the slots in
-// corruptSlots.
-func (sv *supervisor) adoptInstances(corruptSlots map[string]bool) error {
+// corruptSlots. It deletes nothing, because that can take long: the caller runs cleanUp in the background.
+func (sv *supervisor) adoptInstances(corruptSlots map[string]bool) (cleanUp func(), err error) {
 	found, err := sv.launcher.findInstances(sv.bootID)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	sv.addMissingSlots(inferSlots(found, corruptSlots))
 	sv.restoreWakeUps(found)
 	known := map[string]bool{} // instance IDs
+	var finished []*instance
 	for _, f := range found {
 		known[f.rec.ID] = true
 		if f.running() {
 			sv.adoptRunning(f)
-		} else if err := sv.adoptExited(f); err != nil {
-			return err
+		} else if inst, err := sv.adoptExited(f); err != nil {
+			return nil, err
+		} else if inst != nil {
+			finished = append(finished, inst)
 		}
 	}
 	exited, _ := sv.credits.PendingExits()
 	for _, id := range exited {
 		known[id] = true
 	}
-	if err := sv.launcher.removeOrphanedFiles(known); err != nil {
-		sv.log.Error("cannot remove the files of old instances", "error", err)
-	}
-	return sv.ports.ReleaseUnknown(known)
+	orphans, listErr := sv.launcher.orphanedFiles(known) // now, before new instances add theirs
+	return func() {
+		err := errors.Join(listErr, sv.ports.ReleaseUnknown(known))
+		for _, inst := range finished {
+			if sv.ctx.Err() == nil { // otherwise the next start continues
+				sv.removeInstanceFiles(inst)
+			}
+		}
+		for _, path := range orphans {
+			if sv.ctx.Err() == nil {
+				err = errors.Join(err, removeTree(path))
+			}
+		}
+		if err != nil {
+			sv.log.Error("cannot remove the files or release the ports of old instances", "error", err)
+		}
+	}, nil
 }
 
 // addMissingSlots restores the slots whose files are corrupt or missing.
@@ -73,12 +91,12 @@ func (sv *supervisor) adoptRunning(f foundInstance) {
 }
 
 // adoptExited handles an instance that ended while the host was down. If it should still be running,
-// it is reported and restarted like any other crash. Otherwise it is only cleaned up.
-func (sv *supervisor) adoptExited(f foundInstance) (err error) {
+// it is reported and restarted like any other crash. Otherwise it is returned, to be cleaned up.
+func (sv *supervisor) adoptExited(f foundInstance) (finished *instance, err error) {
 	var exit driver.Exit
 	if f.proc != nil {
 		if exit, err = f.proc.Wait(sv.ctx); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	r := f.rec
@@ -97,14 +115,13 @@ func (sv *supervisor) adoptExited(f foundInstance) (err error) {
 		inst.adopted = true
 		sv.launcher.queues.Add(inst.queueCaller())
 		sv.launcher.queues.Exited(r.ID, s == nil, "the worker exited while its host was down")
-		sv.removeInstanceFiles(inst)
-		return nil
+		return inst, nil
 	}
 	inst := sv.addAdoptedLocked(s, f)
 	inst.stopping = !s.wantsLocked(r.Assignment)
 	sv.mu.Unlock()
 	sv.handleExit(inst, exit)
-	return nil
+	return nil, nil
 }
 
 func (sv *supervisor) addAdoptedLocked(s *slot, f foundInstance) *instance {

@@ -36,6 +36,7 @@ type controlClient struct {
 	fence      storedFence
 	leaderConn atomic.Pointer[grpc.ClientConn] // nil between sessions
 	shutdown   shutdownState
+	welcomed   bool // a leader has judged the slots from the disk; only run uses it
 
 	slots       slotManager
 	capacity    func() *pb.HostCapacity
@@ -51,6 +52,10 @@ type slotManager interface {
 	assign(service.Assignment) error
 	stopSlot(service.Stop) error
 	stopAll(reason string)
+	// storedSlots lists the slots that a leader must judge, and resume stops the obsolete ones among them
+	// and starts the others. Until the first call of resume, no process is started.
+	storedSlots() []*pb.StoredSlot
+	resume(obsolete []string)
 	fullReport() *pb.HostReport
 	// deltaReport returns the changes since the last report, or nil if there are none.
 	deltaReport() *pb.HostReport
@@ -79,6 +84,7 @@ func (c *controlClient) run() {
 	outage := logthrottle.Throttle{Grace: logthrottle.ReconnectGrace}
 	conns := &redial.Cache{Options: c.cfg.DialControl}
 	defer conns.Close()
+	defer c.slots.resume(nil)
 	for attempt := 0; c.ctx.Err() == nil && !isClosed(c.shutdown.stopped) && len(c.cfg.Control) > 0; attempt++ {
 		addr := c.cfg.Control[attempt%len(c.cfg.Control)]
 		err := conns.Use(c.ctx, addr, func(conn *grpc.ClientConn) error { return c.runSession(conn, &outage) })
@@ -97,6 +103,8 @@ func (c *controlClient) run() {
 		wait := retry.FullJitter(c.cfg.Timing.Redial)
 		if attempt%len(c.cfg.Control) != len(c.cfg.Control)-1 {
 			wait = 0 // the next address may be the leader
+		} else {
+			c.slots.resume(nil) // no replica has answered, so the disk is all there is
 		}
 		retry.Sleep(c.ctx, wait)
 	}
@@ -128,10 +136,14 @@ func (c *controlClient) runSession(conn *grpc.ClientConn, outage *logthrottle.Th
 
 // handshake identifies the host to the leader. It fails if the host already knows a newer leader.
 func (c *controlClient) handshake(stream controlStream) error {
+	var stored []*pb.StoredSlot
+	if !c.welcomed {
+		stored = c.slots.storedSlots()
+	}
 	err := stream.Send(&pb.AttachRequest{Message: &pb.AttachRequest_Hello{Hello: &pb.HostHello{
 		Name: c.cfg.Name, Zone: c.cfg.Zone, Session: c.sessionID, Epoch: wire.EpochProto(c.fence.lastAcceptedEpoch()),
 		RunsAsRoot: os.Geteuid() == 0, Library: c.cfg.Version, Leaving: isClosed(c.shutdown.leaving), Capacity: c.capacity(),
-		Ip: c.cfg.Advertise.String(),
+		Ip: c.cfg.Advertise.String(), StoredSlots: stored,
 	}}})
 	if err != nil && !errors.Is(err, io.EOF) {
 		return fmt.Errorf("cannot send the handshake to the control plane: %w", err)
@@ -150,6 +162,8 @@ func (c *controlClient) handshake(stream controlStream) error {
 	if err := c.fence.acceptEpoch(wire.Epoch(m.GetWelcome().GetEpoch())); err != nil {
 		return fmt.Errorf("cannot accept the leader's epoch: %w", err)
 	}
+	c.welcomed = true
+	c.slots.resume(m.GetWelcome().GetObsoleteSlots())
 	return nil
 }
 

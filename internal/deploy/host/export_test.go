@@ -30,6 +30,8 @@ func (h *Host) Assign(a service.Assignment) error { return h.supervisor.assign(a
 func (h *Host) Stop(s service.Stop) error         { return h.supervisor.stopSlot(s) }
 func (h *Host) Reports() []*pb.InstanceReport     { return h.supervisor.fullReport().GetInstances() }
 
+func (h *Host) Adopt() (cleanUp func(), err error) { return h.supervisor.adoptInstances(nil) }
+
 func (h *Host) ApplyGateways(l *pb.GatewayList) error {
 	return h.control.applyGateways(l)
 }

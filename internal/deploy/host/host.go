@@ -98,7 +98,7 @@ func (h *Host) assemble(cfg Config) error {
 	sv := &supervisor{
 		cfg: cfg, log: h.log, dir: h.dir, ports: registry, launcher: l, bootID: boot, ctx: h.ctx,
 		seed: maphash.MakeSeed(), slots: map[string]*slot{}, instances: map[string]*instance{},
-		pending: newPendingReport(), probeMetrics: probes.NewMetrics(cfg.Name, cfg.Metrics),
+		started: make(chan struct{}), pending: newPendingReport(), probeMetrics: probes.NewMetrics(cfg.Name, cfg.Metrics),
 		wakeLatency: newWakeLatency(cfg.Name, cfg.Metrics),
 	}
 	for name, r := range slots {
@@ -146,7 +146,8 @@ func (h *Host) Connected() bool { return h.control.connected() }
 // KeepInstances has the effect of [Config.KeepInstances], if it is called before Run's context is done.
 func (h *Host) KeepInstances() { h.keep.Store(true) }
 
-// Run adopts running instances and supervises the assigned slots until ctx is done. Unless
+// Run adopts running instances and supervises the assigned slots until ctx is done. It starts no
+// process before it has tried to ask the leader which slots are still assigned. Unless
 // KeepInstances is set, it then waits for other hosts to take over, and drains and stops the
 // remaining instances. Assignments stay on disk. Run may be called only once.
 func (h *Host) Run(ctx context.Context) error {
@@ -158,15 +159,24 @@ func (h *Host) Run(ctx context.Context) error {
 	defer h.supervisor.workers.Wait()
 	defer h.workers.Wait()
 	defer h.cancel()
-	if err := h.supervisor.adoptInstances(h.corruptSlots); err != nil {
+	cleanUp, err := h.supervisor.adoptInstances(h.corruptSlots)
+	if err != nil {
 		return err
 	}
 	h.releaseContainerIDs()
 	h.credits.Start()
-	h.supervisor.startSupervising()
 	h.workers.Go(h.control.run)
 	h.workers.Go(func() { h.launcher.instanceAPI.Serve(h.ctx) })
+	h.workers.Go(cleanUp)
+	h.workers.Go(h.launcher.containers.Images.CleanUp)
+	h.workers.Go(h.deleteExpiredTaskLogs) // also loads the archive
 	h.startMaintenance()
+	select {
+	case <-h.supervisor.started: // a leader has answered, or none can
+	case <-time.After(h.cfg.Timing.FirstContactTimeout):
+	case <-ctx.Done():
+	}
+	h.supervisor.startSupervising()
 	<-ctx.Done()
 	if !h.cfg.KeepInstances && !h.keep.Load() {
 		h.control.requestEvacuation()
@@ -189,6 +199,12 @@ func (h *Host) awaitExitsReported() {
 	}
 }
 
+func (h *Host) deleteExpiredTaskLogs() {
+	if err := h.supervisor.taskLogs.DeleteExpired(time.Now()); err != nil {
+		h.log.Error("cannot delete the logs of old tasks", "error", err)
+	}
+}
+
 // startMaintenance starts periodic tasks such as certificate renewal.
 func (h *Host) startMaintenance() {
 	every := func(interval time.Duration, task func()) {
@@ -202,11 +218,7 @@ func (h *Host) startMaintenance() {
 	every(oomCheckInterval, h.supervisor.killAfterOOM)
 	every(diskCheckInterval, h.dir.Ballast.Refill)
 	every(time.Minute, h.launcher.containers.Images.Trim)
-	every(time.Hour, func() {
-		if err := h.supervisor.taskLogs.DeleteExpired(time.Now()); err != nil {
-			h.log.Error("cannot delete the logs of old tasks", "error", err)
-		}
-	})
+	every(time.Hour, h.deleteExpiredTaskLogs)
 	every(min(time.Minute, timing.ArtifactRetention), func() {
 		_, templates := h.supervisor.resourcesInUse()
 		// The delay covers the time between a revision's preparation and its assignment.

@@ -199,8 +199,8 @@ func (l *launcher) environment(r instanceRecord, secretEnv map[string]string) ma
 	return env
 }
 
-// removeOrphanedFiles deletes the directories and logs of instances that are not in knownIDs.
-func (l *launcher) removeOrphanedFiles(knownIDs map[string]bool) error {
+// orphanedFiles returns the directories and logs of instances that are not in knownIDs.
+func (l *launcher) orphanedFiles(knownIDs map[string]bool) (paths []string, _ error) {
 	dirs := []string{l.dir.Path(dirWork), l.dir.Path(dirLogs)}
 	if l.userDir.Check() == nil {
 		dirs = append(dirs, string(l.userDir))
@@ -214,11 +214,11 @@ func (l *launcher) removeOrphanedFiles(knownIDs map[string]bool) error {
 		}
 		for _, e := range entries {
 			if id, _, _ := strings.Cut(e.Name(), "."); !knownIDs[id] {
-				errs = append(errs, removeTree(filepath.Join(dir, e.Name())))
+				paths = append(paths, filepath.Join(dir, e.Name()))
 			}
 		}
 	}
-	return errors.Join(errs...)
+	return paths, errors.Join(errs...)
 }
 
 // removeTree is like os.RemoveAll, but also removes read-only directories.

@@ -4,10 +4,12 @@ import (
 	"context"
 	"hash/maphash"
 	"log/slog"
+	"slices"
 	"sync"
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/certs"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/credits"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/logs"
@@ -44,6 +46,7 @@ type supervisor struct {
 
 	mu               sync.Mutex
 	running, closing bool
+	started          chan struct{} // closed when running is set
 	slots            map[string]*slot
 	instances        map[string]*instance
 	claims           []instanceRecord // instances with volumes that are being launched
@@ -51,12 +54,48 @@ type supervisor struct {
 	pending          pendingReport
 }
 
+// storedSlots lists the slots for a leader to judge. A job's worker asks the leader for each task anyway.
+func (sv *supervisor) storedSlots() (out []*pb.StoredSlot) {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	for _, s := range sv.slots {
+		if a := s.rec.Assignment; s.rec.Stop == nil && !a.RunsTasks() {
+			out = append(out, &pb.StoredSlot{
+				Slot: a.Slot, Service: a.Service, Revision: a.Revision, RevisionUid: a.RevisionUID,
+				Running: slices.ContainsFunc(s.instances, (*instance).running),
+			})
+		}
+	}
+	return out
+}
+
+// resume stops the slots with the given IDs, and then starts supervising.
+func (sv *supervisor) resume(obsolete []string) {
+	for _, id := range obsolete {
+		stop := service.Stop{Slot: id, Reason: "the slot was given up while the host was down"}
+		sv.mu.Lock()
+		if s := sv.slots[id]; s != nil {
+			stop.RevisionUID = s.rec.Assignment.RevisionUID
+		}
+		sv.mu.Unlock()
+		sv.log.Info("giving up a slot that is no longer assigned", "slot", id)
+		if err := sv.stopSlot(stop); err != nil {
+			sv.log.Error("cannot stop a slot", "slot", id, "error", err)
+		}
+	}
+	sv.startSupervising()
+}
+
 // startSupervising starts a goroutine for each slot, which keeps the slot's instance running. Slots
-// that are assigned later get one too.
+// that are assigned later get one too. Only the first call has an effect.
 func (sv *supervisor) startSupervising() {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
+	if sv.running {
+		return
+	}
 	sv.running = true
+	close(sv.started)
 	for _, s := range sv.slots {
 		sv.updateSleepLocked(s) // so that the first report includes dormant slots
 		sv.slotWorkers.Go(func() { sv.supervise(s) })

@@ -126,17 +126,25 @@ func (c *Controller) Cancel(ctx context.Context, name string, author service.Aut
 	return runs, err
 }
 
-// Suspend suspends or resumes a job's schedule.
+// Suspend suspends or resumes a job's schedule. Resuming also continues its suspended runs.
 func (c *Controller) Suspend(ctx context.Context, name string, suspend bool, author service.Author) error {
 	return c.update(ctx, name, func(tx *records.Tx, s *snapshot) error {
-		spec := s.job.Value.Spec
-		if spec.Schedule.Cron == "" {
+		for _, r := range s.runs {
+			if r.Value.Suspended && !suspend {
+				r.Value.Suspended = false
+				tx.Put(job.KindRun, r.Value.Key(), r.Version, r.Value)
+			}
+		}
+		j, spec := s.job.Value, s.job.Value.Spec
+		if spec.Schedule.Cron == "" && len(s.unfinished()) > 0 && !suspend {
+			return j.CheckNotDeleted() // also if an earlier attempt of this request resumed the runs
+		} else if spec.Schedule.Cron == "" {
 			return errcode.New(errcode.Invalid, fmt.Sprintf("to add one, run: fairlead job deploy %s --schedule CRON", name),
 				"job %s has no schedule", name)
 		}
-		if spec.Schedule.Suspended != suspend {
-			spec.Schedule.Suspended = suspend
-			tx.Put(job.KindJob, name, s.job.Version, s.job.Value.WithSpec(spec, author))
+		if spec.Schedule.Suspended != suspend || j.SuspendedByRestore {
+			spec.Schedule.Suspended, j.SuspendedByRestore = suspend, false
+			tx.Put(job.KindJob, name, s.job.Version, j.WithSpec(spec, author))
 		}
 		return s.job.Value.CheckNotDeleted()
 	})

@@ -106,19 +106,24 @@ type index struct {
 
 	mu   sync.Mutex
 	jobs map[string]*snapshot
+	lost service.LostPeriod // of the latest restore
 }
 
 func newIndex() *index { return &index{added: make(chan struct{}, 1), jobs: map[string]*snapshot{}} }
 
 func (x *index) Load(documents []store.Document, _ uint64) {
 	var changes []store.Change
+	var lost service.LostPeriod
 	for _, d := range documents {
 		if jobOf(d.Key) != "" {
 			changes = append(changes, store.Change{Document: d})
+		} else if d.Kind == service.KindRestore {
+			_ = json.Unmarshal(d.Body, &lost) // the deploy controller reports a corrupt record
 		}
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
+	x.lost = lost
 	for _, s := range x.jobs {
 		close(s.outdated)
 	}
@@ -133,6 +138,12 @@ func (x *index) Apply(commit store.Commit) {
 }
 
 func (x *index) Updated() {}
+
+func (x *index) lostPeriod() service.LostPeriod {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return x.lost
+}
 
 func (x *index) applyLocked(changes []store.Change) {
 	edited := map[string]*snapshot{}

@@ -1,6 +1,7 @@
 package jobcontroller
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -15,6 +16,7 @@ import (
 
 // manageJob starts a job's runs, follows its schedule and trims its history, until it is deleted.
 func (t *term) manageJob(ctx context.Context, name string) {
+	var since time.Time // replaces a ScheduleSince that is in the future, because the clock was ahead
 	t.reconcile(ctx, name, name, func(s *snapshot) (wait time.Duration, done bool, err error) {
 		if s.empty() {
 			t.metrics.forget(name)
@@ -32,15 +34,22 @@ func (t *term) manageJob(ctx context.Context, name string) {
 		if err := t.trimHistory(ctx, s, s.job.Value.Spec.WithDefaults().HistoryLimit); err != nil {
 			return 0, false, err
 		}
-		wait, err = t.followSchedule(ctx, s)
+		j := s.job.Value
+		if now := time.Now().Round(0); !j.ScheduleSince.After(now) {
+			since = time.Time{}
+		} else if since.IsZero() || since.After(now) {
+			since = now
+		}
+		j.ScheduleSince = cmp.Or(since, j.ScheduleSince)
+		wait, err = t.followSchedule(ctx, s, j)
 		return wait, false, err
 	})
 }
 
 // followSchedule creates the runs that are due, and returns the time until it must be called again.
-// One commit creates the runs and advances the cursor, so a scheduled time creates at most one run.
-func (t *term) followSchedule(ctx context.Context, s *snapshot) (time.Duration, error) {
-	j, status, now := s.job.Value, s.status.Value, time.Now()
+// One commit creates the runs and marks their times as handled, so a scheduled time creates at most one run.
+func (t *term) followSchedule(ctx context.Context, s *snapshot, j job.Job) (time.Duration, error) {
+	status, now := s.status.Value, time.Now()
 	due, upcoming, err := j.ScheduledTimes(status, now)
 	if len(due) == 0 {
 		if len(upcoming) == 0 {
@@ -63,7 +72,8 @@ func (t *term) followSchedule(ctx context.Context, s *snapshot) (time.Duration, 
 			cancelRuns(&tx, s.runs, alert.New("Replaced", "The run was cancelled to make way for {run}.", r.Name))
 		}
 	}
-	status.Cursor, status.Skipped = due[len(due)-1], decision.Skipped
+	status = j.WithHandled(status, due[len(due)-max(len(decision.Start), 1)], due[len(due)-1])
+	status.Skipped = decision.Skipped
 	tx.RequireVersion(job.KindJob, j.Name, s.job.Version)
 	tx.Put(job.KindStatus, j.Name, s.status.Version, status)
 	if err := t.commit(ctx, &tx); err != nil {

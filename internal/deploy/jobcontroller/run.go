@@ -28,6 +28,8 @@ func (t *term) manageRun(ctx context.Context, initial job.Run) {
 		switch {
 		case r.Value.UID != initial.UID, r.Value.Phase == job.Finished:
 			return 0, true, nil
+		case r.Value.Suspended:
+			return hostInterval, false, rn.closeIfDecided(ctx, r)
 		case r.Value.Phase == job.Pending:
 			return time.Hour, false, rn.begin(ctx, s, r)
 		case r.Value.Phase == job.Running:
@@ -86,6 +88,16 @@ func (rn runner) advance(ctx context.Context, r runDoc) error {
 		return closeRun(job.Failed, cause)
 	}
 	return rn.workers.maintain(ctx, r, r.Value.Spec.Tasks-progress.Succeeded-progress.Failed)
+}
+
+// closeIfDecided ends a suspended run if the tasks that were still running have decided its result.
+func (rn runner) closeIfDecided(ctx context.Context, r runDoc) error {
+	progress, _, err := rn.scan(ctx, r.Value, 0)
+	if result, cause := r.Value.Outcome(progress); err == nil && result != "" {
+		r.Value = r.Value.Close(result, cause)
+		return rn.saveRun(ctx, r)
+	}
+	return err
 }
 
 // stop waits for a closed run's workers to exit, and then records its final counts.

@@ -1,6 +1,7 @@
 package jobcontroller
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -119,8 +120,12 @@ func (t *term) jobStatus(ctx context.Context, s *snapshot) JobStatus {
 		out.LatestRun = new(t.runStatus(ctx, s, s.runs[len(s.runs)-1].Value, 0))
 	}
 	switch schedule := out.Spec.Schedule; {
+	case out.SuspendedByRestore:
+		out.Conditions = append(out.Conditions, scheduleRestoredAlert(s.name))
 	case schedule.Suspended:
 		out.Conditions.Add("ScheduleSuspended", "The schedule is suspended. To resume it, run `fairlead job resume {job}`.", s.name)
+	case len(clockAlerts(s)) > 0:
+		out.Conditions = append(out.Conditions, clockAlerts(s)...)
 	case schedule.Cron != "" && s.status.Value.Skipped.Reason != "":
 		out.Conditions = append(out.Conditions, s.status.Value.Skipped)
 	}
@@ -142,6 +147,9 @@ func (t *term) runStatus(ctx context.Context, s *snapshot, r job.Run, maxTasks i
 	if r.Cause.Reason != "" {
 		conditions = append(conditions, r.Cause)
 	}
+	if r.Suspended {
+		conditions = append(conditions, runSuspendedAlert(r))
+	}
 	if lost := r.Workers.LostHosts; len(lost) > 0 {
 		conditions.Add("HostLost", "Hosts were lost during the run: {hosts}. Their tasks may keep running until they reconnect.", lost)
 	}
@@ -155,9 +163,53 @@ func (t *term) runStatus(ctx context.Context, s *snapshot, r job.Run, maxTasks i
 	return RunStatus{Run: r, Conditions: conditions}
 }
 
-// Alerts reports the jobs that cannot be reconciled, and the scheduled jobs whose latest run failed.
+func scheduleRestoredAlert(name string) alert.Alert {
+	return alert.New("ScheduleRestored", "The schedule of job {job} was suspended by a restore from a backup. To resume it without "+
+		"repeating past times, run `fairlead job resume {job}`. To leave it suspended, run `fairlead job suspend {job}`.", name)
+}
+
+func runSuspendedAlert(r job.Run) alert.Alert {
+	return alert.New("RunSuspended", "Run {run} was suspended by a restore, because its tasks may have run since the backup. "+
+		"If they have, run `fairlead job cancel {run}`. Otherwise run `fairlead job resume {job}`.", r.Name, r.Job)
+}
+
+// clockAlerts reports a schedule that skips its times because it has handled them already.
+func clockAlerts(s *snapshot) (alerts alert.List) {
+	now, schedule := time.Now(), s.job.Value.Spec.Schedule
+	if until := s.status.Value.HandledUntil(now); schedule.Cron != "" && !schedule.Suspended && until.Sub(now) > job.LateAfter {
+		alerts.Add("ScheduleAheadOfClock", "Job {job} has already run for its scheduled times until {until}, so the control plane's clock "+
+			"is behind or was ahead. Check it. Until then, start runs with `fairlead job run {job}`.", s.name, until)
+	}
+	return alerts
+}
+
+// orphanAlerts reports the runs that the restored store lacks.
+func (t *term) orphanAlerts() (alerts alert.List) {
+	for _, value := range t.orphans.Range {
+		if r := value.(orphanedRun); time.Since(r.lastSeen) < orphanAlertPeriod {
+			alerts.Add("OrphanedRun", "Run {run} of job {job} was created after the restored backup, so it is not in the store. Its running "+
+				"tasks may finish, but no others start. If needed, deploy and run the job again.", r.name, r.job)
+		}
+	}
+	slices.SortFunc(alerts, func(a, b alert.Alert) int { return cmp.Compare(a.Message, b.Message) })
+	return alerts
+}
+
+// Alerts reports the jobs that cannot be reconciled, the scheduled jobs whose latest run failed, and
+// the work that a restore or a wrong clock holds back.
 func (c *Controller) Alerts() (alerts alert.List) {
+	if t := c.currentTerm(); t != nil {
+		alerts = t.orphanAlerts()
+	}
 	for _, s := range c.snapshots() {
+		if alerts = append(alerts, clockAlerts(s)...); s.job.Value.SuspendedByRestore {
+			alerts = append(alerts, scheduleRestoredAlert(s.name))
+		}
+		for _, r := range s.runs {
+			if r.Value.Suspended {
+				alerts = append(alerts, runSuspendedAlert(r.Value))
+			}
+		}
 		if err := s.check(); err != nil {
 			alerts.Add("JobUnreadable", "Job {job} starts no runs until its record is repaired: {error}", s.name, err)
 		}

@@ -26,7 +26,8 @@ func (c *Controller) LeaseTask(ctx context.Context, grant fleet.Placement) (*ser
 		Holder: grant.Slot, Max: 1, Pinned: true, Wait: leaseWait,
 		// While the worker waits, its run may end and the next one begin to use the queue.
 		Allowed: func() bool {
-			return t.checkWorker(grant) == nil && !t.hostChoiceOf(grant.RevisionUID).shuns(grant.Host)
+			suspended := t.index.get(grant.Service).run(grant.Revision).Value.Suspended
+			return t.checkWorker(grant) == nil && !suspended && !t.hostChoiceOf(grant.RevisionUID).shuns(grant.Host)
 		},
 		Host: grant.Host, HasOtherHosts: func() bool { return t.hostChoiceOf(grant.RevisionUID).hasAlternative(grant.Host) },
 	})
@@ -45,6 +46,7 @@ func (t *term) checkWorker(grant fleet.Placement) error {
 	if err := s.check(); err != nil {
 		return err
 	}
+	t.noteOrphan(grant.Service, grant.Revision, grant.RevisionUID)
 	err := errcode.New(errcode.Forbidden, "", "slot %s is no longer a worker of run %s", grant.Slot, grant.Revision)
 	err.Reason = taskqueue.ReasonGrantRevoked
 	return err

@@ -29,6 +29,8 @@ type term struct {
 	conditions sync.Map
 	// hostChoices holds a hostChoice by run UID.
 	hostChoices sync.Map
+	// orphans holds an orphanedRun by run UID.
+	orphans sync.Map
 }
 
 func (t *term) run(ctx context.Context) {
@@ -136,7 +138,11 @@ func (t *term) saveRun(ctx context.Context, r runDoc) error {
 func (t *term) stopStrays(ctx context.Context) {
 	for _, h := range t.HostStates() {
 		for _, i := range h.Tasks {
-			_, assigned := t.index.get(i.Service).run(i.Revision).Value.Workers.Find(i.Slot)
+			r := t.index.get(i.Service).run(i.Revision).Value
+			if t.noteOrphan(i.Service, i.Revision, i.RevisionUID) || r.Suspended && r.UID == i.RevisionUID {
+				continue // it was started after the restored backup, and may finish
+			}
+			_, assigned := r.Workers.Find(i.Slot)
 			if assigned || !h.Reachable() || i.State == fleet.InstanceDraining || t.index.get(i.Service).check() != nil {
 				continue
 			}
@@ -148,6 +154,21 @@ func (t *term) stopStrays(ctx context.Context) {
 			})
 		}
 	}
+}
+
+// orphanedRun is a run that was created after the restored backup, and whose workers were still on hosts.
+type orphanedRun struct {
+	job, name string
+	lastSeen  time.Time
+}
+
+// noteOrphan reports whether a worker's run is an [orphanedRun], and if so records it for an alert.
+func (t *term) noteOrphan(jobName, run, uid string) bool {
+	orphaned := t.index.lostPeriod().Created(uid) && t.index.get(jobName).run(run).Value.UID != uid
+	if orphaned {
+		t.orphans.Store(uid, orphanedRun{jobName, run, time.Now()})
+	}
+	return orphaned
 }
 
 func (t *term) stopSlot(ctx context.Context, host string, stop service.Stop) error {

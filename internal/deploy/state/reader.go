@@ -3,7 +3,6 @@
 package state
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -68,9 +67,7 @@ func (rd *Reader) Revisions(ctx context.Context, name string) ([]service.Revisio
 func (rd *Reader) Sagas(ctx context.Context, name string) ([]saga.Record, error) {
 	all, err := records.List[saga.Record](ctx, rd.Store, service.KindSaga, name+".")
 	all = slices.DeleteFunc(all, func(r saga.Record) bool { return r.Owner != name || r.Kind == service.WorkCollect })
-	slices.SortFunc(all, func(x, y saga.Record) int {
-		return cmp.Or(cmp.Compare(x.Generation, y.Generation), x.Started.Compare(y.Started), cmp.Compare(x.ID, y.ID))
-	})
+	slices.SortFunc(all, saga.Record.Compare)
 	return all, err
 }
 
@@ -94,6 +91,16 @@ func (rd *Reader) GatewayWithOrphanedRoute(name string) string {
 	for _, g := range rd.Gateways.States() {
 		if slices.Contains(g.Orphaned, name) {
 			return g.Name
+		}
+	}
+	return ""
+}
+
+// HostRunning names a host that reports a process of the service or pool, or returns "".
+func (rd *Reader) HostRunning(name string) string {
+	for _, h := range rd.Hosts.States() {
+		if slices.ContainsFunc(h.Instances, func(i fleet.Instance) bool { return i.Service == name && i.State != fleet.InstanceExited }) {
+			return h.Name
 		}
 	}
 	return ""

@@ -220,8 +220,12 @@ func (m *Manager) Alerts() (out alert.List) {
 	for _, q := range m.snapshot() {
 		if errcode.HasReason(q.Err, ReasonQueueCorrupt) {
 			out.Add(ReasonQueueCorrupt, "Queue {queue} is unusable: {error}. Restore a backup, or run `fairlead queue delete {queue} --force`.", q.Name, q.Err)
-		} else if q.Failed > 0 && q.Spec.Job == "" {
-			out.Add(ReasonTasksExhausted, "Queue {queue} has tasks that are out of attempts ({failed}). Run `fairlead queue tasks {queue} --state failed`.", q.Name, q.Failed)
+		} else if q.Failed > q.Suspended && q.Spec.Job == "" {
+			out.Add(ReasonTasksExhausted, "Queue {queue} has tasks that are out of attempts ({failed}). Run `fairlead queue tasks {queue} --state failed`.", q.Name, q.Failed-q.Suspended)
+		}
+		if q.Suspended > 0 {
+			out.Add(ReasonTasksSuspended, "Queue {queue} has tasks ({tasks}) that a restore marked as failed, because they may have run since the backup. "+
+				"Run `fairlead queue requeue {queue}` or `fairlead queue purge {queue} --failed`.", q.Name, q.Suspended)
 		}
 	}
 	return out

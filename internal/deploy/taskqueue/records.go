@@ -187,13 +187,19 @@ func (s *state) restoreRecord(doc store.Document, now time.Time) error {
 				i == len(s.segments) || t.ID < s.segments[i].First || t.ID >= s.head.Next || s.tasks[t.ID] != nil {
 				return fmt.Errorf("task %d is invalid", t.ID)
 			}
-			t.segment = s.segments[i]
+			if t.segment = s.segments[i]; t.State == TaskRetrying {
+				// The clock may have been ahead, and may yet be corrected. This makes the time monotonic.
+				t.RetryAt = now.Add(min(t.RetryAt.Sub(now), t.backoff()))
+			}
 			s.link(&t, now)
 		}
 	case kindKey:
 		k := new(publishKey)
 		if err := json.Unmarshal(doc.Body, k); err != nil {
 			return err
+		}
+		if k.At.After(now) {
+			k.At = now
 		}
 		s.keys[k.Key], s.keyOrder = k, append(s.keyOrder, k)
 	}

@@ -30,9 +30,10 @@ type state struct {
 	keys     map[string]*publishKey
 	keyOrder []*publishKey // oldest first
 
-	fresh   int // tasks that have never been leased
-	byState map[TaskState]int
-	bytes   int64
+	fresh     int // tasks that have never been leased
+	byState   map[TaskState]int
+	suspended int // see [task.suspended]
+	bytes     int64
 
 	corrupt error // set if the stored records are inconsistent
 	changes
@@ -72,6 +73,11 @@ type task struct {
 	deadline time.Time // zero unless the task is in state.timers
 	heap     *taskHeap
 	index    int // in heap
+}
+
+// backoff returns the delay after the task's latest attempt has failed.
+func (t *task) backoff() time.Duration {
+	return min(firstBackoff<<min(max(t.Attempts-1, 0), 20), maxBackoff)
 }
 
 // taskHeap orders tasks by deadline and then by ID.
@@ -127,7 +133,7 @@ func (s *state) check(ref Ref) error {
 func (s *state) info() Info {
 	info := Info{
 		Ref: Ref{Name: s.name, ID: s.head.ID}, Spec: s.head.Spec, CreatedAt: s.head.CreatedAt, Err: s.corrupt,
-		Published: s.head.Published, Bytes: s.bytes, Backlog: s.available() + s.byState[TaskLeased],
+		Published: s.head.Published, Bytes: s.bytes, Suspended: s.suspended, Backlog: s.available() + s.byState[TaskLeased],
 		Counts: Counts{
 			Ready: s.fresh + s.byState[TaskReady], Leased: s.byState[TaskLeased], Retrying: s.byState[TaskRetrying],
 			Completed: s.head.Completed, Failed: s.byState[TaskFailed],
@@ -185,6 +191,9 @@ func (s *state) link(t *task, now time.Time) {
 			heap.Push(&s.timers, t)
 		}
 	case TaskFailed:
+		if t.suspended() {
+			s.suspended++
+		}
 	}
 }
 
@@ -197,7 +206,9 @@ func (s *state) unlink(t *task) {
 		t.segment.touched[t.State] = slices.Delete(list, i, i+1)
 	}
 	delete(s.tasks, t.ID)
-	s.byState[t.State]--
+	if s.byState[t.State]--; t.suspended() {
+		s.suspended--
+	}
 	s.dirtyPages[t.ID/pageSize] = true
 	if t.heap != nil {
 		heap.Remove(t.heap, t.index)
@@ -271,10 +282,7 @@ func (s *state) lease(req LeaseRequest, nonce string, now time.Time) []Task {
 			}
 			s.unlink(t)
 		} else {
-			g := s.segments[s.seek(s.head.Next)]
-			t = &task{ID: max(g.First, s.head.Next), segment: g}
-			s.head.Next = t.ID + 1
-			s.fresh--
+			t = s.takeFresh()
 		}
 		t.State, t.Holder, t.Nonce, t.Duration = TaskLeased, req.Holder, nonce, duration
 		t.Host = req.Host
@@ -302,6 +310,15 @@ func (s *state) nextRetry(req LeaseRequest, now time.Time) *task {
 		return s.due[i]
 	}
 	return nil
+}
+
+// takeFresh returns the first task that has never been leased. The caller must link it.
+func (s *state) takeFresh() *task {
+	g := s.segments[s.seek(s.head.Next)]
+	t := &task{ID: max(g.First, s.head.Next), segment: g}
+	s.head.Next = t.ID + 1
+	s.fresh--
+	return t
 }
 
 func (s *state) describe(t *task) Task {
@@ -376,7 +393,7 @@ func (s *state) fail(t *task, message string, abandoned bool, now time.Time) {
 	if t.Attempts >= cmp.Or(t.segment.MaxAttempts, s.head.Spec.MaxAttempts) {
 		t.State = TaskFailed
 	} else {
-		t.State, t.RetryAt = TaskRetrying, now.Add(min(firstBackoff<<min(t.Attempts-1, 20), maxBackoff))
+		t.State, t.RetryAt = TaskRetrying, now.Add(t.backoff())
 	}
 	s.link(t, now)
 	s.compact(t.segment)

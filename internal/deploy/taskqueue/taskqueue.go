@@ -39,6 +39,9 @@ const (
 // ReasonTasksExhausted is the reason of the alert for a queue that has failed tasks.
 const ReasonTasksExhausted = "TasksExhausted"
 
+// ReasonTasksSuspended is the reason of the alert for a queue whose tasks a restore has suspended.
+const ReasonTasksSuspended = "TasksSuspended"
+
 // Limits and defaults.
 const (
 	MaxWait          = time.Minute // for a worker's long poll
@@ -165,6 +168,7 @@ type Info struct {
 	Counts
 	CreatedAt time.Time
 	Published int64     // tasks ever published, which is also the next task's ID
+	Suspended int       // failed tasks that a restore has suspended; see [Suspender]
 	Backlog   int       // ready tasks, due retries and leased tasks
 	Bytes     int64     // of the payloads of unfinished and failed tasks
 	Oldest    time.Time // when the oldest task that has not completed or failed was published

@@ -88,4 +88,20 @@ type Summary struct {
 	Documents                map[string]int64 // by kind
 	Artifacts, AuditSegments int64
 	SizeBytes                int64
+	// Suspended is what a restore of the backup suspends. Reading a file does not set it.
+	Suspended []SuspendedWork
+}
+
+// Kinds of [SuspendedWork].
+const (
+	SuspendedSchedule = "schedule"
+	SuspendedRun      = "run"
+	SuspendedQueue    = "queue"
+)
+
+// SuspendedWork is work in a backup that would repeat an external effect.
+type SuspendedWork struct {
+	Kind, Name string // Name is that of the job, run or queue
+	// Count is the number of scheduled times that have passed, up to 100, or else of tasks.
+	Count int
 }

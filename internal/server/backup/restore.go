@@ -14,8 +14,12 @@ import (
 	"strings"
 	"time"
 
+	"github.com/oklog/ulid/v2"
+
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/backupfile"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
@@ -26,6 +30,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/internal/server/region"
 )
 
@@ -76,7 +81,8 @@ type Restore struct {
 	file      *backupfile.File
 	ca        *identity.ImportedCA
 	secretKey []byte
-	malformed store.Key // a document that is not JSON, if there is one
+	suspended []store.Document // restored in place of the backup's, like the staged records
+	malformed store.Key        // a document that is not JSON, if there is one
 
 	highestSecretVersion int
 }
@@ -84,7 +90,7 @@ type Restore struct {
 // Verify reads a whole backup. It changes nothing.
 func Verify(ctx context.Context, file *backupfile.File) (_ *Restore, err error) {
 	r := &Restore{file: file, Staged: memory.Open(memory.Options{})}
-	stagedBytes := 0
+	stagedBytes, work := 0, suspender{statuses: map[string]job.Status{}}
 	r.Summary, err = file.Read(ctx, backupfile.Visitor{
 		Document: func(d backupfile.Document) error {
 			key, body := store.Key{Kind: d.Kind, Name: d.Name}, []byte(d.Body)
@@ -96,7 +102,7 @@ func Verify(ctx context.Context, file *backupfile.File) (_ *Restore, err error) 
 				return nil
 			}
 			r.highestSecretVersion = max(r.highestSecretVersion, secret.HighestVersion(store.Document{Key: key, Body: body}))
-			if d.Kind != leader.Kind {
+			if work.add(store.Document{Key: key, Body: body}); d.Kind != leader.Kind {
 				return nil
 			}
 			if stagedBytes += store.MaxNameBytes + len(body); stagedBytes > maxStagedBytes {
@@ -116,6 +122,9 @@ func Verify(ctx context.Context, file *backupfile.File) (_ *Restore, err error) 
 	}
 	if stored, err := region.Recorded(ctx, r.Staged); err != nil || stored != r.Region {
 		return nil, backupfile.Corrupt(errors.New("its manifest and its documents do not name the same region"))
+	}
+	if r.suspended, r.Suspended, err = work.suspend(time.Now().UTC()); err != nil {
+		return nil, fmt.Errorf("cannot suspend the backup's jobs and tasks: %w", err)
 	}
 	return r, nil
 }
@@ -261,6 +270,12 @@ func (r *Restore) stage(ctx context.Context, t Target, attempt record) error {
 	if err := secret.PrepareRestore(ctx, r.Staged, r.highestSecretVersion, time.Since(r.Time)); err != nil {
 		return err
 	}
+	var lost records.Tx
+	lost.Put(service.KindRestore, service.RestoreName, 0, service.LostPeriod{From: r.ID, To: ulid.Make().String()})
+	lost.Writes[0].Unconditional = true
+	if err := lost.Commit(ctx, r.Staged); err != nil {
+		return err
+	}
 	// A backup of SQLite names no CA, and a replica without the CA directory would create another.
 	if t.Shared {
 		if err := sharedca.Record(ctx, r.Staged, r.CA); err != nil {
@@ -286,7 +301,7 @@ func (r *Restore) copyDocuments(ctx context.Context, put func(store.Document) er
 		return err
 	}
 	replaced := map[store.Key]bool{}
-	for _, d := range staged {
+	for _, d := range append(staged, r.suspended...) {
 		// They count as part of the backup's last commit. A later number may be one that a gateway has seen.
 		replaced[d.Key], d.Version = true, r.Sequence
 		if err := put(d); err != nil {

@@ -36,6 +36,9 @@ type Config struct {
 	// Admit decides whether a host may connect. hostEpoch is the highest epoch that the host has saved.
 	// It returns the leader's epoch, or an error to send to the host. It is required.
 	Admit func(ctx context.Context, h fleet.Host, hostEpoch view.Epoch) (view.Epoch, error)
+	// ObsoleteSlots returns the IDs of the slots that an admitted host must give up, of those that it
+	// found on its disk. If it is nil, hosts keep them all.
+	ObsoleteSlots func(hostEpoch view.Epoch, stored []fleet.Instance) []string
 	// OpenArtifact opens an artifact by digest. If it is nil, every fetch fails.
 	OpenArtifact func(ctx context.Context, digest string) (io.ReadCloser, error)
 	// AuthorizeArtifact decides whether a host may download an artifact. It is skipped while the host

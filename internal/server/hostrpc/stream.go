@@ -71,7 +71,11 @@ func (s *Server) Attach(st attachStream) error {
 		s.log.Log(st.Context(), level, "host rejected", "name", h.Name, "error", err)
 		return st.Send(rejectionMessage(err.Error()))
 	}
-	if err := st.Send(&pb.AttachResponse{Message: &pb.AttachResponse_Welcome{Welcome: &pb.HostWelcome{Epoch: wire.EpochProto(epoch), Relays: s.relayAddresses()}}}); err != nil {
+	welcome := &pb.HostWelcome{Epoch: wire.EpochProto(epoch), Relays: s.relayAddresses()}
+	if s.cfg.ObsoleteSlots != nil {
+		welcome.ObsoleteSlots = s.cfg.ObsoleteSlots(hostEpoch, storedSlots(hello))
+	}
+	if err := st.Send(&pb.AttachResponse{Message: &pb.AttachResponse_Welcome{Welcome: welcome}}); err != nil {
 		return err
 	}
 	c := s.addConn(h, hello, stepDownCount)
@@ -82,6 +86,21 @@ func (s *Server) Attach(st attachStream) error {
 	received := make(chan error, 1)
 	go func() { received <- s.receiveLoop(st, c) }() // exits when this handler returns
 	return s.sendLoop(st, c, received)
+}
+
+// storedSlots presents each slot in a hello as an instance, which is dormant unless it is running.
+func storedSlots(hello *pb.HostHello) (out []fleet.Instance) {
+	for _, s := range hello.GetStoredSlots() {
+		i := fleet.Instance{
+			Host: hello.GetName(), Slot: s.GetSlot(), Service: s.GetService(), Revision: s.GetRevision(),
+			RevisionUID: s.GetRevisionUid(), State: fleet.InstanceDormant,
+		}
+		if s.GetRunning() {
+			i.State = fleet.InstanceLive
+		}
+		out = append(out, i)
+	}
+	return out
 }
 
 func rejectionMessage(reason string) *pb.AttachResponse {

@@ -258,3 +258,22 @@ func TestJobs_RunThatEndedDuringAnOutageDoesNotOverlap(t *testing.T) {
 		}}, nil)
 	}
 }
+
+// The job was deployed, and ran once, while the clock was 11 days ahead.
+func TestJobs_ScheduleContinuesAfterClockIsCorrected(t *testing.T) {
+	spec := job.Spec{Schedule: job.Schedule{Cron: "@hourly"}}
+	runJobScenario(t, jobScenario{spec: spec, run: func(c *jobCluster) {
+		ahead := time.Now().Add(11 * 24 * time.Hour)
+		j, version, _, err := records.Get[job.Job](c.ctx, c.store, job.KindJob, "j")
+		j.ScheduleSince = ahead.Add(-time.Minute)
+		var tx records.Tx
+		tx.Put(job.KindJob, "j", version, j)
+		tx.Put(job.KindStatus, "j", 0, job.Status{Handled: []job.Period{{From: ahead, To: ahead}}})
+		if err := errors.Join(err, tx.Commit(c.ctx, c.store)); err != nil {
+			c.t.Fatal(err)
+		}
+		time.Sleep(2*time.Hour + time.Minute)
+		c.await("j-20000101t010000", job.Succeeded, "0/0")
+		c.await("j-20000101t020000", job.Succeeded, "0/0")
+	}}, nil)
+}

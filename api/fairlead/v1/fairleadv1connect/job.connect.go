@@ -63,7 +63,8 @@ type JobAPIServiceClient interface {
 	DeployJob(context.Context, *connect.Request[v1.DeployJobRequest]) (*connect.Response[v1.DeployJobResponse], error)
 	GetJob(context.Context, *connect.Request[v1.GetJobRequest]) (*connect.Response[v1.GetJobResponse], error)
 	ListJobs(context.Context, *connect.Request[v1.ListJobsRequest]) (*connect.Response[v1.ListJobsResponse], error)
-	// SuspendJob suspends or resumes a job's schedule.
+	// SuspendJob suspends or resumes a job's schedule. Resuming also continues the runs that a restore
+	// suspended.
 	SuspendJob(context.Context, *connect.Request[v1.SuspendJobRequest]) (*connect.Response[v1.SuspendJobResponse], error)
 	// DeleteJob cancels a job's runs, then deletes the job with its queues and history. It returns
 	// before that is done; GetJob returns NotFound afterwards.
@@ -221,7 +222,8 @@ type JobAPIServiceHandler interface {
 	DeployJob(context.Context, *connect.Request[v1.DeployJobRequest]) (*connect.Response[v1.DeployJobResponse], error)
 	GetJob(context.Context, *connect.Request[v1.GetJobRequest]) (*connect.Response[v1.GetJobResponse], error)
 	ListJobs(context.Context, *connect.Request[v1.ListJobsRequest]) (*connect.Response[v1.ListJobsResponse], error)
-	// SuspendJob suspends or resumes a job's schedule.
+	// SuspendJob suspends or resumes a job's schedule. Resuming also continues the runs that a restore
+	// suspended.
 	SuspendJob(context.Context, *connect.Request[v1.SuspendJobRequest]) (*connect.Response[v1.SuspendJobResponse], error)
 	// DeleteJob cancels a job's runs, then deletes the job with its queues and history. It returns
 	// before that is done; GetJob returns NotFound afterwards.

@@ -35,6 +35,7 @@ type TaskArchive struct {
 	dir string
 
 	mu      sync.Mutex
+	loaded  bool
 	entries []*taskLog // oldest first
 	total   usage
 	byJob   map[string]usage
@@ -48,13 +49,19 @@ type taskLog struct {
 	Added  time.Time
 }
 
-// OpenTaskArchive loads the logs in dir, which it creates if necessary, and deletes other files.
+// OpenTaskArchive returns the archive in dir, which it creates if necessary. It reads nothing yet.
 func OpenTaskArchive(dir string) (*TaskArchive, error) {
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, err
+	return &TaskArchive{dir: dir, byJob: map[string]usage{}}, os.MkdirAll(dir, 0o700)
+}
+
+// loadLocked reads the descriptions of the retained logs at its first call, and deletes other files.
+func (a *TaskArchive) loadLocked() error {
+	if a.loaded {
+		return nil
 	}
+	a.loaded = true
+	dir, known := a.dir, map[string]bool{}
 	files, err := os.ReadDir(dir)
-	a, known := &TaskArchive{dir: dir, byJob: map[string]usage{}}, map[string]bool{}
 	for _, f := range files { // an instance's metadata sorts before its log
 		id, _, _ := strings.Cut(f.Name(), ".")
 		if f.Name() == id+metadataExt {
@@ -69,7 +76,7 @@ func OpenTaskArchive(dir string) (*TaskArchive, error) {
 		}
 	}
 	slices.SortStableFunc(a.entries, func(x, y *taskLog) int { return x.Added.Compare(y.Added) })
-	return a, err
+	return err
 }
 
 func (a *TaskArchive) addLocked(e *taskLog) {
@@ -91,6 +98,7 @@ func (a *TaskArchive) countLocked(e *taskLog, sign int64) {
 func (a *TaskArchive) Add(log InstanceLog, failed bool) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	loadErr := a.loadLocked()
 	e, target := &taskLog{InstanceLog: log, Failed: failed, Added: time.Now()}, &File{Path: filepath.Join(a.dir, log.ID+".log")}
 	if _, err := os.Stat(a.metadataPath(log.ID)); err == nil {
 		return nil
@@ -116,7 +124,7 @@ func (a *TaskArchive) Add(log InstanceLog, failed bool) error {
 	for a.total.exceeds(maxPerHost) {
 		err = errors.Join(err, a.evictLocked(""))
 	}
-	return err
+	return errors.Join(loadErr, err)
 }
 
 func (a *TaskArchive) metadataPath(id string) string { return filepath.Join(a.dir, id+metadataExt) }
@@ -143,6 +151,7 @@ func (a *TaskArchive) removeLocked(i int) error {
 func (a *TaskArchive) DeleteExpired(now time.Time) (err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	err = a.loadLocked()
 	for len(a.entries) > 0 && now.Sub(a.entries[0].Added) > taskLogRetention {
 		err = errors.Join(err, a.removeLocked(0))
 	}
@@ -153,6 +162,7 @@ func (a *TaskArchive) DeleteExpired(now time.Time) (err error) {
 func (a *TaskArchive) list(runUIDs []string) (out []InstanceLog) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	_ = a.loadLocked() // the logs that were loaded are still useful
 	for _, e := range a.entries {
 		if slices.Contains(runUIDs, e.RevisionUID) {
 			out = append(out, e.InstanceLog)

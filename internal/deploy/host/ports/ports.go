@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -53,6 +54,8 @@ type Registry struct {
 	First, Last int    // inclusive port range
 	Now         func() time.Time
 	ReuseDelay  time.Duration
+
+	claimed sync.Map // the ports that this Registry has claimed, which ReleaseUnknown must not release
 }
 
 // Init creates the registry directory if it does not exist.
@@ -107,9 +110,14 @@ func (r *Registry) exhaustedError(instance string) error {
 func (r *Registry) tryClaim(port int, instanceID string) (bool, error) {
 	claimed := false
 	err := r.updateEntry(port, func(e *portEntry) bool {
+		if latest := r.Now().Add(r.ReuseDelay); e.Until.After(latest) { // the clock was set back
+			e.Until = latest
+			return true
+		}
 		if !r.isFree(*e) || !canBind(port) {
 			return false
 		}
+		r.claimed.Store(port, true)
 		*e, claimed = portEntry{Holder: r.Owner, Instance: instanceID}, true
 		return true
 	})
@@ -155,26 +163,25 @@ func (r *Registry) Release(port int, instance string, exitTime time.Time) error 
 }
 
 // ReleaseUnknown releases this host's ports whose instances are not in knownIDs. Such claims remain
-// if the host crashes while starting an instance.
+// if the host crashes while starting an instance. It may run while r claims ports for new instances.
 func (r *Registry) ReleaseUnknown(knownIDs map[string]bool) error {
 	entries, err := os.ReadDir(r.Dir)
 	if err != nil {
 		return fmt.Errorf("cannot read the machine's port registry: %w", err)
 	}
+	var errs []error
 	for _, d := range entries {
 		port, err := strconv.Atoi(d.Name())
 		if err != nil {
 			continue
 		}
 		e, err := r.readEntry(port)
-		if err != nil || e.Holder != r.Owner || knownIDs[e.Instance] {
+		if _, inUse := r.claimed.Load(port); err != nil || inUse || e.Holder != r.Owner || knownIDs[e.Instance] || !e.Until.IsZero() {
 			continue
 		}
-		if err := r.Release(port, e.Instance, r.Now()); err != nil {
-			return err
-		}
+		errs = append(errs, r.Release(port, e.Instance, r.Now()))
 	}
-	return nil
+	return errors.Join(errs...)
 }
 
 // openEntry opens or creates a port's file. It returns [os.ErrPermission] for anything that another
@@ -276,6 +283,7 @@ func (r *Registry) Reclaim(addr netip.AddrPort, instance string) error {
 			return false
 		}
 		release()
+		r.claimed.Store(int(addr.Port()), true)
 		*e = portEntry{Holder: r.Owner, Instance: instance}
 		return true
 	}

@@ -110,6 +110,7 @@ func TestClaim_ReusesAbandonedPorts(t *testing.T) {
 	if _, err := a.Claim("forgotten"); err != nil {
 		t.Fatal(err)
 	}
+	a = testPorts(t, a.Dir, holder, 21300, 21301, a.Now) // the host restarts
 	if err := a.ReleaseUnknown(map[string]bool{"kept": true}); err != nil {
 		t.Fatal(err)
 	}
@@ -117,6 +118,10 @@ func TestClaim_ReusesAbandonedPorts(t *testing.T) {
 	if got, err := a.Claim("next"); err != nil || got == kept {
 		t.Errorf("got %d, %v; want the port of the forgotten instance", got, err)
 	}
+	if err := a.ReleaseUnknown(map[string]bool{"kept": true}); err != nil { // it must spare the new claim
+		t.Fatal(err)
+	}
+	now = now.Add(10 * time.Minute)
 	b := testPorts(t, filepath.Join(dir, "ports"), filepath.Join(dir, "b"), 21300, 21301, func() time.Time { return now })
 	if _, err := b.Claim("other"); err == nil {
 		t.Fatal("claimed another host's port")
@@ -152,5 +157,24 @@ func TestRegistry_SkipsPlantedEntries(t *testing.T) {
 	}
 	if port, err := r.Claim("one"); !errors.Is(err, errcode.Exhausted) {
 		t.Errorf("Claim = %d, %v; want Exhausted", port, err)
+	}
+}
+
+func TestClaim_LimitsReuseDelayFromWrongClock(t *testing.T) {
+	now := time.Now()
+	p := testPorts(t, filepath.Join(t.TempDir(), "ports"), t.TempDir(), 21210, 21210, func() time.Time { return now })
+	port, err := p.Claim("first")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := p.Release(port, "first", now.Add(11*24*time.Hour)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := p.Claim("second"); err == nil {
+		t.Error("the port was reused at once")
+	}
+	now = now.Add(p.ReuseDelay)
+	if _, err := p.Claim("second"); err != nil {
+		t.Errorf("Claim after the reuse delay: %v", err)
 	}
 }

@@ -15,6 +15,9 @@ import (
 )
 
 const (
+	// minFreeInodes is the number of files that must fit on a disk for it to have any free space.
+	minFreeInodes = 64
+
 	ballastSize = 1 << 20  // bytes of disk space to reserve for when the disk fills up
 	ballastStep = 64 << 10 // bytes freed per failed write; small, as other programs may take them
 )
@@ -114,6 +117,9 @@ func (b *Ballast) reserve() error {
 func freeDiskBytes(f *os.File) (int64, error) {
 	var fs unix.Statfs_t
 	err := unix.Fstatfs(int(f.Fd()), &fs)
+	if fs.Files > 0 && fs.Ffree < minFreeInodes { // some file systems do not count inodes
+		return 0, err
+	}
 	return int64(fs.Bavail) * int64(fs.Bsize), err
 }
 

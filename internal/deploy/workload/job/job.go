@@ -44,6 +44,8 @@ type Job struct {
 	// ScheduleSince is when the schedule's times last changed or it was resumed. Earlier times create no
 	// runs.
 	ScheduleSince time.Time `json:"scheduleSince,omitzero"`
+	// SuspendedByRestore is set until an operator has suspended or resumed the schedule again.
+	SuspendedByRestore bool `json:"suspendedByRestore,omitempty"`
 	// Deleted requests the job's deletion. The controller removes this record last.
 	Deleted bool      `json:"deleted,omitempty"`
 	By      string    `json:"by,omitempty"`
@@ -62,10 +64,17 @@ func (j Job) CheckNotDeleted() error {
 type Status struct {
 	// LastNumber is the number of the newest run.
 	LastNumber int32 `json:"lastNumber,omitempty"`
-	// Cursor is the latest scheduled time that has been handled. It never decreases.
-	Cursor time.Time `json:"cursor,omitzero"`
-	// Skipped explains why the time at Cursor created no run. It is zero if that time created one.
+	// Handled lists the periods whose scheduled times have been handled, in order. The schedule continues
+	// after the last one that has begun. A single cursor would stop it after the clock was ahead.
+	Handled []Period `json:"handled,omitempty"`
+	// Skipped explains why the time that was handled last created no run. It is zero if it created one.
 	Skipped alert.Alert `json:"skipped,omitzero"`
+}
+
+// Period is a run of consecutive scheduled times, including both ends.
+type Period struct {
+	From time.Time `json:"from"`
+	To   time.Time `json:"to"`
 }
 
 // QueueMode selects the queue that holds a run's tasks.
@@ -159,6 +168,7 @@ func (j Job) WithSpec(spec Spec, author service.Author) Job {
 	if before.Cron != after.Cron || before.TimeZone != after.TimeZone || before.Suspended != after.Suspended {
 		j.ScheduleSince = author.At
 	}
+	j.SuspendedByRestore = j.SuspendedByRestore && after.Suspended
 	j.Generation++
 	j.Spec, j.By, j.At = spec, author.By, author.At
 	return j

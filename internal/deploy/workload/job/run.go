@@ -57,6 +57,9 @@ type Run struct {
 	StartedAt    time.Time `json:"startedAt,omitzero"`
 	FinishedAt   time.Time `json:"finishedAt,omitzero"`
 
+	// Suspended keeps an open run from starting tasks. A restore sets it, because they may have run since.
+	Suspended bool `json:"suspended,omitempty"`
+
 	Phase  Phase  `json:"phase"`
 	Result Result `json:"result,omitempty"`
 	// Cause explains a result other than success.
@@ -176,7 +179,7 @@ func (r Run) WaitsFor(other Run) bool {
 
 // Close returns the run with its result recorded and all workers marked to stop.
 func (r Run) Close(result Result, cause alert.Alert) Run {
-	r.Phase, r.Result, r.Cause = Stopping, result, cause
+	r.Phase, r.Result, r.Cause, r.Suspended = Stopping, result, cause, false
 	r.Workers.Slots, r.Workers.Leaving = nil, slices.Concat(r.Workers.Leaving, r.Workers.Slots)
 	return r
 }

@@ -147,7 +147,7 @@ func offsetAt(t time.Time, zone *time.Location) time.Duration {
 
 // ScheduledTimes divides the job's unhandled times at now. due holds the latest times that are not
 // after now, oldest first and at most [MaxUnfinishedRuns]. upcoming holds the next three. Both are
-// empty if the job has no active schedule.
+// empty if the job has no active schedule. A ScheduleSince that is in the future counts as now.
 func (j Job) ScheduledTimes(status Status, now time.Time) (due, upcoming []time.Time, err error) {
 	if s := j.Spec.Schedule; s.Cron == "" || s.Suspended || j.Deleted {
 		return nil, nil, nil
@@ -156,16 +156,75 @@ func (j Job) ScheduledTimes(status Status, now time.Time) (due, upcoming []time.
 	if err != nil {
 		return nil, nil, err
 	}
-	t := j.ScheduleSince
-	if status.Cursor.After(t) {
-		t = status.Cursor
+	t := slices.MinFunc([]time.Time{j.ScheduleSince, now}, time.Time.Compare)
+	if i := status.periodAt(now); i >= 0 && status.Handled[i].To.After(t) {
+		t = status.Handled[i].To
+	}
+	// After a jump of the clock, decades may lie between t and now, so look back in growing steps.
+	for shift := 32; shift >= 0 && len(due) < MaxUnfinishedRuns; shift -= 4 {
+		due = nil
+		for at := c.next(c.skip(t, now.Add(-(max(now.Sub(t), 0) >> shift)))); !at.IsZero() && !at.After(now); at = c.next(at) {
+			due = append(due, at)
+		}
+	}
+	if due = due[max(len(due)-MaxUnfinishedRuns, 0):]; len(due) > 0 {
+		t = due[len(due)-1]
 	}
 	for t = c.next(t); !t.IsZero() && len(upcoming) < 3; t = c.next(t) {
-		if t.After(now) {
+		if i := status.periodAt(t); i >= 0 && !t.After(status.Handled[i].To) {
+			t = status.Handled[i].To
+		} else {
 			upcoming = append(upcoming, t)
-		} else if due = append(due, t); len(due) > MaxUnfinishedRuns {
-			due = due[1:]
 		}
 	}
 	return due, upcoming, nil
+}
+
+// skip returns a time from t up to limit, from which next yields the same later times as from t.
+func (c calendar) skip(t, limit time.Time) time.Time {
+	if !limit.After(t) {
+		return t
+	}
+	if every, ok := c.times.(cron.ConstantDelaySchedule); ok {
+		return t.Add(limit.Sub(t).Truncate(every.Delay))
+	}
+	return limit
+}
+
+// maxPeriods limits [Status.Handled]. Beyond it, the oldest two are joined.
+const maxPeriods = 16
+
+// periodAt returns the index of the last handled period that has begun at t, or -1.
+func (s Status) periodAt(t time.Time) int {
+	i := len(s.Handled) - 1
+	for i >= 0 && s.Handled[i].From.After(t) {
+		i--
+	}
+	return i
+}
+
+// HandledUntil returns the end of the handled period that includes now, or zero. There is one only
+// if the clock was set back.
+func (s Status) HandledUntil(now time.Time) time.Time {
+	if i := s.periodAt(now); i >= 0 && s.Handled[i].To.After(now) {
+		return s.Handled[i].To
+	}
+	return time.Time{}
+}
+
+// WithHandled returns s after the job's due times from first to last have been handled. Due times
+// before first created no run, so they can still do so if the clock is set back.
+func (j Job) WithHandled(s Status, first, last time.Time) Status {
+	i := s.periodAt(first)
+	s.Handled = slices.Clone(s.Handled)
+	if c, err := j.Spec.Schedule.parse(); err == nil && i >= 0 && !c.next(s.Handled[i].To).Before(first) {
+		s.Handled[i].To = last
+	} else {
+		s.Handled = slices.Insert(s.Handled, i+1, Period{first, last})
+	}
+	if len(s.Handled) > maxPeriods {
+		s.Handled[1].From = s.Handled[0].From
+		s.Handled = s.Handled[1:]
+	}
+	return s
 }

@@ -156,3 +156,53 @@ func TestJob_OnlyResumingOrNewTimesDropMissedRuns(t *testing.T) {
 		}
 	}
 }
+
+// Each step sets the clock, and handles the due times as the controller does.
+func TestScheduledTimes_WrongClock(t *testing.T) {
+	type step struct{ now, runs string } // runs is the latest due time, or empty
+	for name, steps := range map[string][]step{
+		"ahead, then corrected": {
+			{"2026-01-02 03:00", "2026-01-02 03:00"},
+			{"2026-01-13 09:00", "2026-01-13 03:00"},
+			{"2026-01-02 10:00", ""},
+			{"2026-01-03 03:00", "2026-01-03 03:00"},
+			{"2026-01-12 03:00", "2026-01-12 03:00"},
+			{"2026-01-13 03:00", ""},
+			{"2026-01-14 03:00", "2026-01-14 03:00"},
+		},
+		"behind, then corrected": {
+			{"2026-01-02 03:00", "2026-01-02 03:00"},
+			{"2026-01-03 03:00", "2026-01-03 03:00"},
+			{"2026-01-04 03:00", "2026-01-04 03:00"},
+			{"2026-01-02 09:00", ""},
+			{"2026-01-03 03:00", ""},
+			{"1970-01-01 09:00", ""},
+			{"2026-01-04 09:00", ""},
+			{"2026-01-05 03:00", "2026-01-05 03:00"},
+		},
+	} {
+		j, status := Job{Spec: Spec{Schedule: Schedule{Cron: "0 3 * * *"}}, ScheduleSince: at(t, "2026-01-01 12:00")}, Status{}
+		for _, s := range steps {
+			due, upcoming, _ := j.ScheduledTimes(status, at(t, s.now))
+			got := ""
+			if n := len(due); n > 0 {
+				got, status = due[n-1].Format("2006-01-02 15:04"), j.WithHandled(status, due[n-1], due[n-1])
+			}
+			if got != s.runs || len(upcoming) != 3 || !status.HandledUntil(upcoming[0].Add(-time.Second)).IsZero() {
+				t.Errorf("%s, at %s: runs %q, want %q; upcoming = %v", name, s.now, got, s.runs, upcoming)
+			}
+		}
+	}
+}
+
+// Visiting each of the times would take hours.
+func TestScheduledTimes_DecadesAfterTheLast(t *testing.T) {
+	now := at(t, "2026-01-01 12:00")
+	for cron, interval := range map[string]time.Duration{"@every 2s": 2 * time.Second, "* * * * *": time.Minute, "0 12 * * *": 24 * time.Hour} {
+		j := Job{Spec: Spec{Schedule: Schedule{Cron: cron}}, ScheduleSince: time.Unix(0, 0)}
+		due, upcoming, _ := j.ScheduledTimes(Status{}, now)
+		if len(due) != MaxUnfinishedRuns || !due[0].Equal(now.Add(-(MaxUnfinishedRuns-1)*interval)) || !upcoming[0].Equal(now.Add(interval)) {
+			t.Errorf("%s: due = %v, upcoming = %v", cron, due, upcoming)
+		}
+	}
+}

@@ -37,6 +37,8 @@ func (f strayFinder) gracePeriod(i fleet.Instance) time.Duration {
 	switch primary := f.snapshot.Revision(Primary(f.snapshot.Catalog.Value.Traffic)).Value; {
 	case f.snapshot.startBlockedByRestore(primary, f.cluster):
 		return 0 // requests are queued until the strays have stopped
+	case f.snapshot.Desired.Value.Deleted && f.cluster.LostPeriod.Created(i.RevisionUID):
+		return 0 // it would count as orphaned once the deletion has finished
 	case primary.Exclusive() && i.State != fleet.InstanceDraining:
 		return exclusiveStrayGracePeriod
 	case i.State == fleet.InstanceDraining && f.snapshot.Autoscaled(): // it may have been scaled down

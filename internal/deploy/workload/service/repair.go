@@ -404,6 +404,9 @@ func (s *Snapshot) StraysToStop(cs *ClusterState) []fleet.Instance {
 		if i.State == fleet.InstanceExited || slots.HasSlot(i) || !cs.Hosts[i.Host].Connected || cs.StrayDuration(SlotKey(i.Slot, i.RevisionUID)) < (strayFinder{s, cs}).gracePeriod(i) {
 			continue
 		}
+		if s.Orphaned(i, cs) {
+			continue
+		}
 		if reach == nil {
 			reach = new(s.Reachability(cs))
 		}

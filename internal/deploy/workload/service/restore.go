@@ -8,6 +8,45 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
+// KindRestore and RestoreName are the key of the [LostPeriod] of the latest restore.
+const KindRestore, RestoreName = "restore", "latest"
+
+// LostPeriod is the time from a backup until it was restored. The store lacks the changes of that
+// time. From and To are ULIDs, which sort by time as the UIDs of revisions and runs do. The zero value
+// is empty.
+type LostPeriod struct {
+	From string `json:"from"`
+	To   string `json:"to"`
+}
+
+// Created reports whether the revision or run with the given UID was created in the period.
+func (p LostPeriod) Created(uid string) bool { return p.From <= uid && uid < p.To }
+
+// Orphaned reports whether instance i belongs to a workload that the store lacks only because it was
+// created after the restored backup. Such an instance runs until an operator decides otherwise.
+func (s *Snapshot) Orphaned(i fleet.Instance, cs *ClusterState) bool {
+	return !s.Desired.Exists() && i.State != fleet.InstanceExited && cs.LostPeriod.Created(i.RevisionUID)
+}
+
+// ObsoleteSlot reports whether a host that has just started must give up a slot from its disk. i has
+// the slot's identity, and a state that tells whether it has a process. In doubt, the slot is kept.
+func (s *Snapshot) ObsoleteSlot(i fleet.Instance, cs *ClusterState) bool {
+	wanted := s.Desired.Exists() && !s.Desired.Value.Deleted
+	if len(s.Corrupt) > 0 || s.Routes.Value.Withheld || s.Orphaned(i, cs) {
+		return false
+	}
+	if i.State.HasProcess() && !s.Empty() {
+		return false // it may have clients, so it needs an ordinary stop
+	}
+	r := s.Revision(i.Revision).Value
+	if !r.Owns(i) { // deleted, or missing from a store that was replaced
+		_, routed := s.Reachability(cs).MayRouteToProcess(i)
+		return !routed
+	}
+	unused := !s.Catalog.Value.KeepsRunning(r.Name) && s.RetentionReason(r) == ""
+	return !wanted || unused || !slices.ContainsFunc(r.Slots, func(slot Slot) bool { return slot.ID == i.Slot && slot.Host == i.Host })
+}
+
 // UnrecordedInstances returns the running instances whose revision is not in the store. After a backup is
 // restored, these are the instances that were deployed since the backup.
 func (s *Snapshot) UnrecordedInstances(cs *ClusterState) []fleet.Instance {

@@ -101,6 +101,8 @@ type ClusterState struct {
 	// Incarnation and Sequence identify the store and its last commit.
 	Incarnation string
 	Sequence    uint64
+	// LostPeriod is that of the latest restore from a backup.
+	LostPeriod LostPeriod
 	// RetryDue reports whether a saga's retry delay has elapsed on the leader's clock.
 	RetryDue func(rec saga.Record) bool
 	// CannotResumeReason returns why this build cannot resume an unfinished saga, or "" if it can.

@@ -70,6 +70,7 @@ type Cache struct {
 	layerPulls singleflight.Group
 	installing sync.Mutex // held while a layer gets its final name
 	syncFS     func(dir string) error
+	leftovers  []os.DirEntry // in dirTemp, when the cache was opened
 
 	// mu makes eviction atomic with respect to lookups and to the start of a download.
 	mu      sync.Mutex
@@ -92,18 +93,25 @@ type record struct {
 	Layers []string  `json:"layers"` // names, lowest first
 }
 
-// Open returns the cache in cfg.Dir, and deletes interrupted downloads. Downloads stop when ctx is done.
+// Open returns the cache in cfg.Dir. Downloads stop when ctx is done.
 func Open(ctx context.Context, cfg Config) *Cache {
 	cfg.MaxBytes = cmp.Or(cfg.MaxBytes, DefaultMaxBytes)
 	c := &Cache{cfg: cfg, ctx: ctx, metrics: newMetrics(), syncFS: syncFS, pulling: map[*record]bool{}}
-	leftovers, _ := os.ReadDir(c.path(dirTemp)) // absent until the first download
-	for _, entry := range leftovers {
-		c.discard(c.path(dirTemp, entry.Name()))
-	}
+	c.leftovers, _ = os.ReadDir(c.path(dirTemp)) // absent until the first download
 	if e := c.newEviction(); e.load(nil) == nil {
 		c.metrics.bytes.Set(float64(e.total))
 	}
 	return c
+}
+
+// CleanUp deletes the interrupted downloads and evictions that [Open] found. That can take long, and
+// the cache may be used meanwhile.
+func (c *Cache) CleanUp() {
+	for _, entry := range c.leftovers {
+		if c.ctx.Err() == nil {
+			c.discard(c.path(dirTemp, entry.Name()))
+		}
+	}
 }
 
 // CredentialsFunc returns the credentials for a download.
@@ -184,7 +192,7 @@ func (c *Cache) layerInfo(name string) (layerInfo, error) {
 
 func (c *Cache) path(elem ...string) string { return filepath.Join(c.cfg.Dir, filepath.Join(elem...)) }
 
-// discard deletes temporary files. If it fails, the next [Open] tries again.
+// discard deletes temporary files. If it fails, [Cache.CleanUp] tries again after a restart.
 func (c *Cache) discard(dir string) {
 	if err := userns.RemoveAll(dir); err != nil {
 		c.cfg.Log.Warn("cannot delete temporary image files", "error", err)

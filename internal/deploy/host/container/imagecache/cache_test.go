@@ -168,6 +168,8 @@ func TestGet_FetchesUnsyncedLayerAgainAfterCrash(t *testing.T) {
 	f.get(ref, nil)
 	f.wantEntries(filepath.Join(crashed, dirTemp), 1)
 	f.open(crashed)
+	f.wantEntries(f.path(dirTemp), 1) // deleting it would delay the start of the host
+	f.CleanUp()
 	f.wantEntries(f.path(dirTemp), 0)
 	if got, err := os.ReadFile(filepath.Join(f.get(ref, nil).Layers[0], "file")); string(got) != "content" {
 		t.Errorf("file = %q, %v; want its content", got, err)
