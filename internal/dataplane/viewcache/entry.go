@@ -21,7 +21,7 @@ import (
 //   - Too many endpoints were removed as unhealthy in ten minutes. [view.GuardFloor] sets the limit.
 //   - Too many endpoints vanished when the control plane's database was replaced.
 //
-// Deregistrations, planned stops, evacuations and operator overrides do not count towards these limits.
+// Deregistrations, planned stops, evacuations, standbys and overrides do not count towards these limits.
 type Entry struct {
 	received, serving *view.Service
 	removedAt         map[string]time.Duration // when each endpoint was removed as unhealthy, by ID
@@ -148,13 +148,13 @@ func (entry *Entry) trackOrphans(oldEntry *Entry) {
 }
 
 // trackRemovals returns the endpoints that have left rotation since oldEntry, and records their
-// removal time. Deregistered endpoints, evacuations and operator overrides do not count.
+// removal time. Deregistered endpoints, evacuations, standbys and overrides do not count.
 func (entry *Entry) trackRemovals(oldEntry *Entry, change *viewdiff.Change, uptime time.Duration) (removed []view.Endpoint) {
 	entry.removedAt = map[string]time.Duration{}
 	exempt := func(id string) bool {
 		// A listed endpoint with a missing or unrecognized reason counts as a health removal.
 		e, listed := entry.received.Endpoint(id)
-		return e.RemovalReason == view.RemovedByOverride || e.RemovalReason == view.RemovedByEvacuation || !listed && !entry.orphans[id]
+		return e.IsForbidden() || e.RemovalReason == view.RemovedByEvacuation || !listed && !entry.orphans[id]
 	}
 	for id, at := range oldEntry.removedAt {
 		if t, _ := entry.received.Endpoint(id); !t.InRotation() && !exempt(id) && uptime-at <= removalLimitWindow {

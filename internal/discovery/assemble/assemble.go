@@ -24,23 +24,38 @@ type Instance struct {
 	Unproven bool
 	// AwaitsProbe is set if its source calls it ready, and it has no verdict yet.
 	AwaitsProbe bool
+	// Standby is set if it is not ready, and the service follows readiness. That is not a failure.
+	Standby bool
+	// HalfOpen is set while it is tested after an ejection. SlowStartFactor then always applies.
+	HalfOpen bool
+	// Unconfirmed is set if no probe shows that it can be reached, whatever its verdict.
+	Unconfirmed bool
+	// SignalsAgainst counts the independent signals that say that it fails, from 0 to 3.
+	SignalsAgainst uint8
+	// RequestsSucceed is set if recent requests contradict those signals.
+	RequestsSucceed bool
 }
 
 func (inst *Instance) endpointWithWeight(weight int) view.Endpoint {
 	e := inst.Endpoint
 	e.Weight = weight
-	if weight == 0 && inst.Overridden {
+	switch {
+	case weight > 0:
+		e.Capped = weight <= trickleWeight && inst.SignalsAgainst > 1
+	case inst.Overridden:
 		e.RemovalReason = view.RemovedByOverride
-	} else if weight == 0 {
+	case inst.Standby:
+		e.RemovalReason = view.RemovedAsStandby
+	default:
 		e.RemovalReason = view.RemovedByHealth
 	}
 	return e
 }
 
 // countsForGuard reports whether the fraction guard includes the instance in its total. An
-// overridden instance is not counted, so it neither trips the guard nor is restored by it.
+// overridden or standby instance is not counted, so it neither trips the guard nor is restored by it.
 func (inst *Instance) countsForGuard() bool {
-	return (inst.EverReady || inst.Unproven) && inst.available()
+	return (inst.EverReady || inst.Unproven) && !inst.Standby && inst.available()
 }
 
 // available reports whether anything but its health lets the instance receive traffic.
@@ -64,10 +79,12 @@ type Result struct {
 
 // Assembler builds the successive views of one service.
 type Assembler struct {
-	Policy     GuardPolicy
-	guards     map[guardKey]guardState // fraction guard states as of the latest view
-	zoneLimits ZoneLimits
-	cache      *viewCache // nil if the next view must be built in full
+	Policy GuardPolicy
+	// NoRecoveryMargin resets the fraction guard as soon as enough instances are healthy.
+	NoRecoveryMargin bool
+	guards           map[guardKey]guardState // fraction guard states as of the latest view
+	zoneLimits       ZoneLimits
+	cache            *viewCache // nil if the next view must be built in full
 }
 
 // guardKey identifies a fraction guard by request group and zone. zone is empty for the guard that
@@ -86,7 +103,7 @@ func (a *Assembler) Assemble(r routetable.Route, instances []Instance) Result {
 	counted, healthy, usesUnprobed := 0, 0, false
 	cache := newViewCache(len(instances))
 	groups := requestGroups(r)
-	limits := a.zoneLimits.forInstances(groups, instances)
+	limits := a.zoneLimits.forInstances(groups, instances, a.Policy.Mode)
 	for _, group := range groups {
 		cache.warmCounts = append(cache.warmCounts, 0)
 		indexes := limits.withoutEvacuated(indexesForRevisions(instances, group.revisions), instances, weights)
@@ -166,16 +183,17 @@ func (c *viewCache) buildEndpoints(instances []Instance, weights []int) []view.E
 	return out
 }
 
-// weight returns the instance's nonzero routing weight. With ignoreHealth, it is the full weight.
-func (inst *Instance) weight(applySlowStart, ignoreHealth bool) int {
+// weight returns the instance's nonzero routing weight. guarded is true while the fraction guard
+// keeps the unhealthy instances of its zone in rotation.
+func (inst *Instance) weight(applySlowStart, guarded bool) int {
 	w := inst.Weight
 	if w == 0 { // not evaluated yet, which does not imply unhealthy
 		w = view.FullWeight
 	}
 	switch {
-	case ignoreHealth:
-		return view.FullWeight
-	case applySlowStart:
+	case guarded:
+		return inst.guardedWeight()
+	case applySlowStart, inst.HalfOpen:
 		return max(w*inst.SlowStartFactor/1000, 1)
 	}
 	return w

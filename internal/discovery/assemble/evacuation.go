@@ -28,23 +28,41 @@ func (z ZoneLimits) percent(zone string) int {
 // instanceLimits holds each instance's percentage of its usual traffic. It is nil if none is limited.
 type instanceLimits []int
 
-// forInstances applies the zones' limits to a service. An evacuation is a preference: in each request
-// group, a zone is limited only if a less limited one has a healthy instance. An instance that serves
-// several groups is limited only if all of them allow it.
-func (z ZoneLimits) forInstances(groups []requestGroup, instances []Instance) instanceLimits {
+// forInstances applies the zones' limits to a service. An instance that serves several request groups is
+// limited only if all of them allow it.
+//
+// An evacuation is a preference, so an instance that is known to be healthy is exempt if no less limited
+// zone has such an instance. One that merely has no verdict against it is exempt only if nothing would
+// serve there. The fraction guard cannot exempt an unhealthy one, unless the group runs nowhere else.
+func (z ZoneLimits) forInstances(groups []requestGroup, instances []Instance, mode GuardMode) instanceLimits {
 	if len(z) == 0 || !slices.ContainsFunc(instances, func(inst Instance) bool { return z.percent(inst.Zone) < 100 }) {
 		return nil
 	}
 	limits := make(instanceLimits, len(instances))
 	for _, group := range groups {
-		indexes, best := indexesForRevisions(instances, group.revisions), 0
+		indexes := indexesForRevisions(instances, group.revisions)
+		var healthy, serving, running int // the highest percentage of a zone that has such an instance
 		for _, i := range indexes {
-			if inst := &instances[i]; inst.countsForGuard() && inst.Verdict.InRotation() {
-				best = max(best, z.percent(inst.Zone))
+			inst := &instances[i]
+			p, inRotation := z.percent(inst.Zone), inst.Verdict.InRotation()
+			if inst.countsForGuard() && inRotation && (p == 100 || !inst.Unconfirmed) {
+				healthy = max(healthy, p)
+			}
+			if inst.countsForGuard() && (inRotation || mode != HonorVerdicts) || inst.AwaitsProbe && inst.available() {
+				serving = max(serving, p)
+			}
+			if !inst.Removed && !inst.Standby {
+				running = max(running, p)
 			}
 		}
 		for _, i := range indexes {
-			if p := z.percent(instances[i].Zone); p < best {
+			inst, best := &instances[i], healthy
+			if !inst.Verdict.InRotation() {
+				best = running
+			} else if inst.Unconfirmed {
+				best = serving
+			}
+			if p := z.percent(inst.Zone); p < best {
 				limits[i] = max(limits[i], p)
 			} else {
 				limits[i] = 100
@@ -75,7 +93,7 @@ func (l instanceLimits) apply(groups []requestGroup, instances []Instance, weigh
 		factors := l.factors(indexes, instances, weights)
 		for _, i := range indexes {
 			switch e := &endpoints[endpointIndex[i]]; {
-			case l[i] == 0 && !instances[i].Overridden:
+			case l[i] == 0 && !e.IsForbidden():
 				e.RemovalReason = view.RemovedByEvacuation
 			case l[i] < 100 && e.Weight > 0:
 				e.Weight, e.Capped = min(e.Weight, max(1, int(float64(weights[i])*factors[e.Zone]+1e-9))), true

@@ -12,8 +12,8 @@ import (
 type GuardMode string
 
 const (
-	// ServeAll, the default, ignores health while too few instances are healthy. Healthy and unhealthy
-	// instances get equal weight.
+	// ServeAll, the default, keeps all instances in rotation while too few are healthy. The fewer
+	// signals there are against an instance, the higher its weight.
 	ServeAll GuardMode = "serve-all"
 	// HoldForOperator suspends ejections until an operator accepts them with [Assembler.Decide].
 	HoldForOperator GuardMode = "hold"
@@ -35,6 +35,20 @@ const (
 	recoveryMargin = 100
 	minZoneSize    = 3 // smaller zones are combined and checked as one zone
 )
+
+// trickleWeight is the weight of an instance on whose failure two signals agree. It gets enough requests
+// to show that they are wrong.
+const trickleWeight = 10
+
+// guardedWeight returns the instance's weight while the fraction guard is active. It is never 0, so
+// instances with the same evidence share the traffic equally, even if that evidence is wrong.
+func (inst *Instance) guardedWeight() int {
+	weights := [...]int{view.FullWeight, 250, trickleWeight, 1} // by the number of signals against it
+	if inst.RequestsSucceed {
+		weights = [...]int{view.FullWeight, 500, 100, 100}
+	}
+	return weights[min(int(inst.SignalsAgainst), len(weights)-1)]
+}
 
 // applyGuard runs the fraction guard on one zone's instances and returns the status to publish. It
 // lists the instances that get traffic in set.serving, and saves the guard's state in newStates. Any
@@ -118,7 +132,7 @@ func (a *Assembler) inactiveGuardState(set *zoneInstances, instances []Instance,
 // the minimum is raised by recoveryMargin.
 func (a *Assembler) tooFewHealthy(healthy, total int, guardActive bool) bool {
 	fraction := cmp.Or(a.Policy.Fraction, view.DefaultGuardFloor)
-	if guardActive {
+	if guardActive && !a.NoRecoveryMargin {
 		fraction = min(fraction+recoveryMargin, 1000)
 	}
 	return total > 0 && healthy*1000 < fraction*total

@@ -81,6 +81,9 @@ type Contract struct {
 	// Orchestrated is true if an orchestrator replaces the instances without waiting for their verdicts.
 	// It comes from the service's source and is not stored with the contract.
 	Orchestrated bool `json:"-"`
+	// FollowReadiness makes an unready instance a standby, which enters rotation as soon as it is ready.
+	// It comes from the service's policy and is not stored with the contract.
+	FollowReadiness bool `json:"-"`
 }
 
 // DefaultContract returns the health check settings for services that do not declare their own.

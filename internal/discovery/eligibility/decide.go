@@ -138,6 +138,12 @@ func (s *State) decide(c *Params, f ForcedEjection, a *assessment, nowTick int64
 		return s.forceEject(OperatorEjected)
 	case s.Rule != Starting && s.lastSampleAt() < c.LeaderSince && nowTick-c.LeaderSince <= int64(c.StaleAfter):
 		return s.Verdict, s.Rule, s.Weight // keep the stored verdict until the new leader has evidence
+	case c.FollowReadiness && s.Self.At != 0 && s.Self.unready(): // however old the report is
+		return Ineligible, Standby, 0
+	case c.FollowReadiness && !a.selfStale && (s.Rule == Standby || s.Rule.IsStarting() || s.Rule.isSelfReported()):
+		s.forgetFailures(nowTick)
+		*a = s.assess(c, nowTick)
+		return s.decideInRotation(c, a, nowTick)
 	}
 	rule, eject := s.ejectionRule(c, a, nowTick)
 	switch {
@@ -153,6 +159,14 @@ func (s *State) decide(c *Params, f ForcedEjection, a *assessment, nowTick int64
 		return s.decideRecovery(c, a, nowTick)
 	}
 	return s.decideInRotation(c, a, nowTick)
+}
+
+// forgetFailures discards the evidence from before a standby became ready. A standby may refuse probes
+// and requests on purpose.
+func (s *State) forgetFailures(nowTick int64) {
+	s.Probes, s.Latency, s.Flaps, s.Quarantine = ProbeState{}, LatencyState{}, [flapLimit]int64{}, Quarantine{}
+	s.NeedsHalfOpen = false
+	s.Outcomes.reset(nowTick)
 }
 
 // ejectionRule returns the first rule by which probes, self-reports or requests eject the instance.

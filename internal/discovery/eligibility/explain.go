@@ -240,6 +240,8 @@ func (s *State) describeNextChange(c *Params, out *Explanation, nowTick int64) s
 		return "returns when its source lists it again" + s.Saved.describeReturnCondition() + "; run `fairlead source list`"
 	case s.Rule == OperatorEjected:
 		return "returns when the operator's override expires or is removed" + s.Saved.describeReturnCondition()
+	case s.Rule == Standby:
+		return "enters rotation as soon as it is ready"
 	case s.Rule.IsStarting():
 		return "enters rotation after its first successful health check; enabled signals: " + strings.Join(c.Profile.SignalNames(), ", ")
 	case s.Rule == PersistentlySlow:
@@ -275,6 +277,8 @@ func (d Decision) describeReturnCondition() string {
 	switch {
 	case d.Rule.IsStarting():
 		return " and it passes its first health check"
+	case d.Rule == Standby:
+		return " and it is ready"
 	case d.Verdict == Ineligible:
 		return fmt.Sprintf(" and it recovers from its earlier ejection (%s: %s)", d.Rule, d.Rule.Description())
 	}

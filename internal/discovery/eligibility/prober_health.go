@@ -5,14 +5,24 @@ package eligibility
 type ProberHealth struct {
 	interval int64                   // probe interval in seconds; older results expire
 	latest   map[uint32]targetResult // keyed by numeric instance ID
-	failed   int                     // failures in latest
+	failed   int                     // unexplained failures in latest
+	excused  int                     // failures in latest that another signal confirms
 	prunedAt int64                   // tick at which expired results were last removed
 }
 
 type targetResult struct {
-	at     int64 // tick of the target's latest probe
-	failed bool
+	at      int64 // tick of the target's latest probe
+	outcome TargetOutcome
 }
+
+// TargetOutcome is what a probe says about the prober that sent it.
+type TargetOutcome uint8
+
+const (
+	TargetReached     TargetOutcome = iota // the target responded, even if with a failing status
+	TargetUnreachable                      // it did not, although nothing else suggests that it is down
+	TargetDown                             // it did not, and its source or its clients confirm why
+)
 
 // minSuspectTargets is the fewest targets that a prober needs before it can be suspected of being
 // faulty.
@@ -25,28 +35,34 @@ func NewProberHealth(interval int) *ProberHealth {
 
 // Observe records a probe result. Record all results of a tick before calling Suspect, so that
 // simultaneous failures are considered together.
-func (h *ProberHealth) Observe(instanceID uint32, r ProbeResult, nowTick int64) {
-	if h.failed > 0 && h.latest[instanceID].failed {
-		h.failed--
+func (h *ProberHealth) Observe(instanceID uint32, o TargetOutcome, nowTick int64) {
+	if h.failed+h.excused > 0 {
+		h.count(h.latest[instanceID].outcome, -1)
 	}
-	g := targetResult{nowTick, r != Good}
-	h.latest[instanceID] = g
-	if g.failed {
-		h.failed++
+	h.latest[instanceID] = targetResult{nowTick, o}
+	h.count(o, 1)
+}
+
+func (h *ProberHealth) count(o TargetOutcome, n int) {
+	switch o {
+	case TargetUnreachable:
+		h.failed += n
+	case TargetDown:
+		h.excused += n
 	}
 }
 
-// Suspect reports whether the prober itself appears faulty: it has at least five targets, and most of
-// them failed within the last probe interval.
+// Suspect reports whether the prober itself appears faulty: it has at least five targets, and in the
+// last probe interval it could not reach most of those that are not known to be down, and at least three.
 func (h *ProberHealth) Suspect(nowTick int64) bool {
 	if 2*h.failed <= minSuspectTargets && nowTick-h.prunedAt < h.interval {
 		return false // too few failures, whichever results have expired
 	}
 	failed, total := h.Counts(nowTick)
-	return total >= minSuspectTargets && 2*failed > total
+	return total >= minSuspectTargets && 2*failed > max(total-h.excused, minSuspectTargets)
 }
 
-// Counts returns the numbers of failed and total targets in the probe interval that ends at nowTick.
+// Counts returns the numbers of unreachable and total targets in the probe interval that ends at nowTick.
 func (h *ProberHealth) Counts(nowTick int64) (failed, total int) {
 	if nowTick == h.prunedAt {
 		return h.failed, len(h.latest)
@@ -54,9 +70,7 @@ func (h *ProberHealth) Counts(nowTick int64) (failed, total int) {
 	h.prunedAt = nowTick
 	for i, g := range h.latest {
 		if nowTick-g.at > h.interval {
-			if g.failed {
-				h.failed--
-			}
+			h.count(g.outcome, -1)
 			delete(h.latest, i)
 		}
 	}

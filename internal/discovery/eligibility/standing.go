@@ -6,13 +6,26 @@ type Standing struct {
 	Unproven bool
 	// AwaitsProbe is set while its source calls it ready, and no probe has confirmed or refuted that.
 	AwaitsProbe bool
+	// Standby is set if the service follows readiness, and the instance is not ready.
+	Standby bool
+	// Unconfirmed is set if its verdict is unknown, or if it should be probed but passes no probe.
+	Unconfirmed bool
+
+	// The remaining fields are unset for an eligible instance.
+
+	// SignalsAgainst counts the signals that say that it fails, of probes, readiness and requests.
+	SignalsAgainst uint8
 	// RequestsFail is set if its latest requests failed, however long ago. An instance that gets
 	// little traffic must not look better for it.
 	RequestsFail bool
+	// RequestsSucceed is set if it has served requests recently, with few errors.
+	RequestsSucceed bool
 }
 
 // Standing summarizes the evidence as of the last evaluation.
 func (s *State) Standing(c *Params) (st Standing) {
+	probesPass, probesFail := s.latestProbes(c)
+	st.Unconfirmed = s.Verdict == Unknown || c.Profile.Probe && !probesPass
 	if s.Verdict == Eligible {
 		return st
 	}
@@ -20,9 +33,59 @@ func (s *State) Standing(c *Params) (st Standing) {
 	if rule.isForcedEjection() {
 		rule = s.Saved.Rule
 	}
-	st.Unproven = rule == NoProbePassed
+	st.Unproven, st.Standby = rule == NoProbePassed, rule == Standby
 	// An orchestrator does not wait for a verdict before it stops the previous instance.
 	st.AwaitsProbe = s.Rule == Starting && s.HealthySince != 0 && (c.Orchestrated || s.probeOverdue(s.EvaluatedAt))
-	st.RequestsFail = s.Outcomes.Refused != 0 || ratio(s.Outcomes.Failed, s.Outcomes.Results) >= c.ErrorRateThreshold
+	o := &s.Outcomes
+	st.RequestsFail = o.failing(c) || s.Rule == Slow || s.Rule == PersistentlySlow
+	st.RequestsSucceed = !st.RequestsFail && c.isFresh(o.Last, s.EvaluatedAt) && ratio(o.Failed, o.Results) < c.RecoveryThreshold
+	for _, against := range [...]bool{probesFail, s.Rule == LeaseExpired || s.reportsUnready(c), st.RequestsFail} {
+		if against {
+			st.SignalsAgainst++
+		}
+	}
 	return st
+}
+
+// latestProbes reports whether a prober's latest probe passed, or else whether one failed. It includes
+// suspect probers.
+func (s *State) latestProbes(c *Params) (pass, fail bool) {
+	for i := range s.Probes.Slots {
+		if x := &s.Probes.Slots[i]; c.Profile.Probe && c.isFresh(x.At, s.EvaluatedAt) {
+			pass, fail = pass || x.Result == Good, true
+		}
+	}
+	return pass, fail && !pass
+}
+
+// FailsWithoutProbers reports whether recent self-reports or requests show that the instance fails.
+func (s *State) FailsWithoutProbers(c *Params) bool {
+	return s.reportsUnready(c) || c.isFresh(s.Outcomes.Last, s.EvaluatedAt) && s.Outcomes.failing(c)
+}
+
+// HealthUnknown reports whether the instance is in rotation only for lack of evidence: there is none,
+// or too little to act on its failing requests.
+func (s *State) HealthUnknown(c *Params, nowTick int64) bool {
+	switch {
+	case !s.InRotation():
+		return false
+	case s.Verdict == Unknown:
+		return true
+	case !c.Profile.Probe && !c.Profile.Self:
+		return !c.isFresh(s.Outcomes.Last, nowTick) || s.Outcomes.failing(c)
+	}
+	return s.Outcomes.failing(c) && s.EjectionBlocker(c, nowTick) == SingleClient
+}
+
+func (s *State) reportsUnready(c *Params) bool {
+	return c.isFresh(s.Self.At, s.EvaluatedAt) && s.Self.unready()
+}
+
+func (o *OutcomeState) failing(c *Params) bool {
+	return o.Refused != 0 || o.Failed != 0 && ratio(o.Failed, o.Results) >= c.ErrorRateThreshold
+}
+
+// isFresh reports whether a sample from the given tick, or 0 for none, still counts at nowTick.
+func (p *Params) isFresh(tick, nowTick int64) bool {
+	return tick != 0 && nowTick-tick <= int64(p.StaleAfter)
 }

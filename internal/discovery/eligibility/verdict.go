@@ -67,6 +67,7 @@ const (
 	FailWhenStale        // ejected for lack of evidence, as the health contract demands
 	Quarantined
 	NoProbePassed // its source calls it ready, but it has never passed a probe
+	Standby       // not ready, in a service that follows readiness
 )
 
 // rules gives the name and description of each reason for a verdict.
@@ -100,6 +101,7 @@ var rules = [...]struct {
 	FailWhenStale:           {"fail-when-stale", "no recent probes, self-reports or request results, and the health contract sets failWhenStale", true},
 	Quarantined:             {"quarantined", "the instance is flapping in and out of rotation", true},
 	NoProbePassed:           {"no-probe-passed", "the instance is running and its source calls it ready, but it has not passed a probe yet", false},
+	Standby:                 {"standby", "the instance is not ready, and the service's policy follows readiness", false},
 }
 
 func (r Rule) String() string { return rules[min(int(r), len(rules)-1)].name }

@@ -112,7 +112,7 @@ func fractionGuardAlert(service string, guards []FractionGuardStatus) alert.Aler
 			text += fmt.Sprintf(" (removal %s by %s)", g.Decision, cmp.Or(g.DecidedBy, "an operator"))
 		}
 		if g.Mode == assemble.ServeAll || g.Decision == assemble.Declined {
-			effect = "Unhealthy instances still receive traffic, in case the health check is wrong."
+			effect = "Unhealthy instances still receive traffic, in case the health check is wrong; less if several signals agree."
 		}
 		groups = append(groups, text)
 	}
@@ -227,7 +227,7 @@ func (ls *leaderState) proberAlerts() (out []alert.Alert) {
 				p.Name, p.Zone, p.SinceLastSeen))
 		case !p.SuspectSince.IsZero():
 			out = append(out, alert.New(ReasonProberSuspect,
-				"Prober {prober} in zone {zone} may be faulty: {cause}."+next,
+				"Prober {prober} in zone {zone} may be faulty: {cause}, and no other signal shows that they are down."+next,
 				p.Name, p.Zone, p.SuspectReason))
 		}
 	}

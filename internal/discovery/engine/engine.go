@@ -392,7 +392,11 @@ func explainSkippedSlowStart(statuses []InstanceStatus, published *view.Service)
 		if slices.ContainsFunc(published.Zones, func(m view.ZoneStatus) bool { return m.DegradedConfidence && m.Zone == s.Zone }) {
 			reason = "too few instances in its zone are healthy"
 		}
-		s.Explanation.Next = fmt.Sprintf("slow start skipped: at full weight because %s (otherwise %s)", reason, s.Explanation.SlowStart)
+		weight := "full"
+		if s.PublishedWeight < view.FullWeight {
+			weight = "a higher"
+		}
+		s.Explanation.Next = fmt.Sprintf("slow start skipped: at %s weight because %s (otherwise %s)", weight, reason, s.Explanation.SlowStart)
 	}
 }
 

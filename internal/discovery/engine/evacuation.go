@@ -112,7 +112,7 @@ func explainEvacuation(statuses []InstanceStatus, published *view.Service, limit
 		case e.RemovalReason == view.RemovedByEvacuation:
 			s.Evacuation = Evacuated
 			next = fmt.Sprintf("zone %s is evacuated", s.Zone)
-		case e.Capped:
+		case e.Capped && percent > 0:
 			s.Evacuation = Restoring
 			next = fmt.Sprintf("zone %s is limited to %d%% of its usual traffic", s.Zone, percent)
 		case e.InRotation():

@@ -143,7 +143,7 @@ func (p *pipe) Send(m *pb.ProbeRequest) error {
 		for _, l := range m.GetBatch().GetSamples() {
 			results = append(results, scheduler.ProbeResult{
 				Instance: l.GetInstance(), Result: eligibility.ProbeResult(l.GetResult() - 1), Age: time.Duration(l.GetAgeMs()) * time.Millisecond,
-				Bytes: int(l.GetBytes()), Detail: l.GetDetail(),
+				Bytes: int(l.GetBytes()), Detail: l.GetDetail(), Answered: l.GetAnswered(),
 			})
 		}
 		if !p.s.Submit(m.GetBatch().GetSequence(), results) {

@@ -121,11 +121,14 @@ func (s *settings) effectiveContract(service string) eligibility.Contract {
 	return s.adjustContract(service, s.baseContract(service))
 }
 
-// adjustContract returns the contract with the slow start settings from the service's policy. It
+// adjustContract returns the contract with the slow start and readiness settings from the service's policy. It
 // disables probes if no prober is registered and self-reports can replace them.
 func (s *settings) adjustContract(service string, c eligibility.Contract) eligibility.Contract {
 	c = s.withSupportedSignals(service, c)
 	c.Orchestrated = s.orchestrated(service)
+	if s.policy(service).Readiness == policy.FollowReadiness && !s.outcomesOnly(service) {
+		c.FollowReadiness, c.Profile.Self, c.Ramp = true, true, 0
+	}
 	if c.Profile.Self && !s.canProbe() {
 		c.Profile.Probe, c.Check = false, nil
 	}

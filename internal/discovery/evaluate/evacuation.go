@@ -30,7 +30,7 @@ func (e *Evaluator) ZoneHealth(name string) map[string]shiftback.Health {
 			continue
 		}
 		h := out[x.record.Zone]
-		if in := x.service.viewInput(x); (in.EverReady || in.Unproven) && !in.Terminating && !in.Overridden {
+		if in := x.service.viewInput(x); (in.EverReady || in.Unproven) && !in.Terminating && !in.Overridden && !in.Standby {
 			if h.Instances++; in.Verdict != view.Ineligible {
 				h.Healthy++
 			}

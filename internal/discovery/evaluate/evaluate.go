@@ -102,6 +102,7 @@ func (e *Evaluator) SetService(name string, c eligibility.Contract, g assemble.G
 	}
 	lastTraffic := s.params.LastTraffic
 	s.params, s.assembler.Policy = eligibility.NewParams(c), g
+	s.assembler.NoRecoveryMargin = c.FollowReadiness // a failed primary must not share its successor's traffic
 	s.params.ProberName, s.params.LeaderSince, s.params.LastTraffic = e.ProberName, e.resumeTick, lastTraffic
 	for _, x := range s.instances {
 		e.schedule(x.record.NumericID, x, e.now+1)
@@ -243,6 +244,12 @@ func (e *Evaluator) ProbeHints(numericID uint32) (starting, enoughTraffic bool) 
 		return false, false
 	}
 	return x.state.Rule.IsStarting(), x.state.HasEnoughTraffic(x.service.params, e.now)
+}
+
+// FailsWithoutProbers reports whether an instance's source or its clients confirm that it cannot serve.
+func (e *Evaluator) FailsWithoutProbers(numericID uint32) bool {
+	x := e.instances.Get(numericID)
+	return x != nil && (x.record.Gone || x.record.Terminating || x.record.Expired || x.state.FailsWithoutProbers(x.service.params))
 }
 
 // RecentConnections reports whether an instance recently accepted or refused any connections.

@@ -64,13 +64,15 @@ func (e *Evaluator) HealthyPercent(name string) int {
 
 // countInstances returns the numbers of healthy and expected instances that serve a split.
 func (e *Evaluator) countInstances(s *service, split routetable.Split) (healthy, expected int) {
-	draining := 0
+	draining, standby := 0, 0
 	for _, x := range s.instances {
 		if r := &x.record; !r.EverReady && !x.standing.Unproven || r.Terminating || r.Gone || !slices.Contains(split.Allowed, r.Revision) {
 			continue
 		}
 		expected++
 		switch {
+		case x.standing.Standby:
+			standby++
 		case x.state.Rule == eligibility.SelfReportedDraining:
 			draining++
 		case !x.overridden && x.state.Verdict != eligibility.Ineligible:
@@ -78,7 +80,7 @@ func (e *Evaluator) countInstances(s *service, split routetable.Split) (healthy,
 		}
 	}
 	if !s.policyAttrs.Deployed || e.InstanceCounts == nil {
-		return healthy, expected - draining
+		return healthy, expected - draining - standby
 	}
 	limit := math.MaxInt
 	for _, revision := range split.Allowed {
@@ -86,7 +88,7 @@ func (e *Evaluator) countInstances(s *service, split routetable.Split) (healthy,
 			limit, expected = min(limit, desired), max(expected, reached, s.capacity.expected[split.Group])
 		}
 	}
-	return healthy, min(expected, limit)
+	return healthy, max(min(expected, limit)-standby, 0)
 }
 
 // failover returns the service's Failover attribute, with the current health of the local region.

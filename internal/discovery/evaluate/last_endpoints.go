@@ -16,7 +16,7 @@ func (s *service) keepLastEndpoints(r *assemble.Result) {
 	isReplacement := func(x *instance) bool {
 		return x.record.Source == registry.Orchestrator && !x.record.Terminating && !x.record.Gone && !x.record.EverReady && !x.overridden
 	}
-	if s.published == nil || !slices.ContainsFunc(s.instances, isReplacement) {
+	if s.published == nil || s.params.FollowReadiness || !slices.ContainsFunc(s.instances, isReplacement) {
 		return
 	}
 	hasAlternative := r.View.InRotation() > 0

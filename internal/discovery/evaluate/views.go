@@ -41,6 +41,10 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 	}
 	s.keepLastEndpoints(&out.Result)
 	target := &out.Result.View
+	if s.params.FollowReadiness {
+		includeNonUrgent = true // a promotion is as urgent as a failure
+		target.Empty = target.Empty || s.published != nil && len(target.Endpoints) == 0 && !target.Deleted
+	}
 	target.Empty = target.Empty || len(target.Endpoints) == 0 && (s.removalConfirmed || s.awaitingReplacements || s.anyDistrusted())
 	if s.substituteActivators(&out.Result) {
 		includeNonUrgent = true // the endpoints and the attribute must change together
@@ -354,7 +358,9 @@ func (s *service) viewInput(x *instance) assemble.Instance {
 		},
 		SlowStartFactor: int(x.state.SlowStartWeight(s.params)), SlowStartDone: x.state.SlowStartDone(s.params),
 		EverReady: x.record.EverReady, Terminating: x.record.Terminating, Removed: x.record.Gone,
-		Unproven: x.standing.Unproven, AwaitsProbe: x.standing.AwaitsProbe,
+		Unproven: x.standing.Unproven, AwaitsProbe: x.standing.AwaitsProbe, Standby: x.standing.Standby,
+		HalfOpen: x.state.Rule == eligibility.HalfOpen, Unconfirmed: x.standing.Unconfirmed,
+		SignalsAgainst: x.standing.SignalsAgainst, RequestsSucceed: x.standing.RequestsSucceed,
 	}
 	// Neither the fraction guard nor a client's shrink cap may keep a distrusted address in rotation.
 	in.Removed = in.Removed || x.record.Distrusted
@@ -382,6 +388,7 @@ type InstanceStatus struct {
 	Flaps            int // times its health moved it in or out of rotation in the last ten minutes
 	Freshness        eligibility.Freshness
 	QuarantinedUntil int64 // tick at which quarantine ends; 0 if not quarantined
+	HealthUnknown    bool  // it is in rotation, but no recent evidence shows that it can serve
 }
 
 // Statuses iterates over the status of a service's instances, sorted by ID. Explanations take most of the
@@ -412,7 +419,7 @@ func (e *Evaluator) status(x *instance, explain bool) InstanceStatus {
 	st := InstanceStatus{
 		Instance: x.record, Verdict: viewVerdicts[x.state.Verdict], Rule: x.state.Rule, Since: x.state.Since,
 		Weight: int(x.state.Weight), Ramp: int(x.state.SlowStartWeight(s.params)), Flaps: x.state.RecentFlaps(e.now),
-		Freshness: x.state.Freshness(s.params, e.now),
+		Freshness: x.state.Freshness(s.params, e.now), HealthUnknown: x.state.HealthUnknown(s.params, e.now),
 	}
 	if explain {
 		st.Explanation = x.state.Explain(s.params, e.now)

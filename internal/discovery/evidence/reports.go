@@ -14,6 +14,19 @@ type ProbeResult struct {
 	Result   eligibility.ProbeResult
 	// Age is the result's age on arrival. Results older than maxProbeAge are discarded.
 	Age time.Duration
+	// Answered is set if the instance responded with a failing status. KnownDown is set if another signal
+	// shows that it fails. Either way, the failure casts no doubt on the prober.
+	Answered, KnownDown bool
+}
+
+func (r ProbeResult) targetOutcome() eligibility.TargetOutcome {
+	switch {
+	case r.Result == eligibility.Good || r.Answered:
+		return eligibility.TargetReached
+	case r.KnownDown:
+		return eligibility.TargetDown
+	}
+	return eligibility.TargetUnreachable
 }
 
 const (
@@ -53,7 +66,7 @@ func (c *Collector) AddProbes(prober uint32, results []ProbeResult) {
 		case o.probeCount(prober) >= maxProbesPerTick:
 			c.discarded[outcome.TooMany]++
 		default:
-			w.Observe(l.Instance, l.Result, c.tick)
+			w.Observe(l.Instance, l.targetOutcome(), c.tick)
 			c.markDirty(o)
 			o.probes = append(o.probes, eligibility.Probe{Prober: prober, Result: l.Result, Count: 1})
 			if l.Result != eligibility.Good || !slices.Contains(o.passingProbers, prober) {

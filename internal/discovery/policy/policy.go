@@ -25,14 +25,25 @@ const (
 	AnyZone    ZonePolicy = "any"
 )
 
+// Readiness selects what a source's report that an instance is not ready means.
+type Readiness string
+
+const (
+	// ReadinessIsEvidence, the default, treats it as a failure, with damping and the fraction guard.
+	ReadinessIsEvidence Readiness = "evidence"
+	// FollowReadiness treats the instance as a standby, which gets traffic only while it is ready.
+	FollowReadiness Readiness = "follow"
+)
+
 // Policy holds a service's routing and access settings. [DefaultPolicy] applies if none is declared.
 type Policy struct {
-	Owner    string            `json:"owner,omitempty"` // contact, for display
-	Labels   map[string]string `json:"labels,omitempty"`
-	Protocol view.Protocol     `json:"protocol"`
-	MTLS     bool              `json:"mtls,omitempty"` // instances that Fairlead does not deploy serve mutual TLS
-	Zones    ZonePolicy        `json:"zonePolicy"`
-	Guard    FractionGuard     `json:"guard"` // protects against ejecting too many instances
+	Owner     string            `json:"owner,omitempty"` // contact, for display
+	Labels    map[string]string `json:"labels,omitempty"`
+	Protocol  view.Protocol     `json:"protocol"`
+	MTLS      bool              `json:"mtls,omitempty"` // instances that Fairlead does not deploy serve mutual TLS
+	Zones     ZonePolicy        `json:"zonePolicy"`
+	Guard     FractionGuard     `json:"guard"`               // protects against ejecting too many instances
+	Readiness Readiness         `json:"readiness,omitempty"` // empty means ReadinessIsEvidence
 	// Ramp, if set, overrides the health contract's slow start.
 	Ramp *Ramp `json:"ramp,omitempty"`
 	// AllowedCallers lists "role/name", "role/*" or "agent/name/workload" patterns, or "*" for
@@ -121,6 +132,8 @@ func (p Policy) Validate() error {
 		"unknown protocol %q: use http, http2, grpc or tcp", p.Protocol)
 	rejectIf(p.Zones != PreferZone && p.Zones != AnyZone, "unknown zonePolicy %q: use prefer or any", p.Zones)
 	rejectIf(!slices.Contains([]assemble.GuardMode{assemble.ServeAll, assemble.HoldForOperator, assemble.HonorVerdicts}, p.Guard.Mode), "unknown guard.mode %q: use serve-all, hold or honor", p.Guard.Mode)
+	rejectIf(!slices.Contains([]Readiness{"", ReadinessIsEvidence, FollowReadiness}, p.Readiness), "unknown readiness %q: use evidence or follow", p.Readiness)
+	rejectIf(p.Readiness == FollowReadiness && p.Ramp != nil && p.Ramp.Seconds != 0, "readiness follow gives a ready instance its full weight at once: remove ramp")
 	f := p.Guard.Fraction
 	rejectIf(!(f >= minFraction && f <= 1), "guard.fraction %v is out of range: use %v to 1, or set guard.mode to honor to always eject unhealthy instances", f, minFraction)
 	errs = append(errs, p.Ramp.validate()...)

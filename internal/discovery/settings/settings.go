@@ -94,6 +94,14 @@ func (s *Store) SetPolicy(ctx context.Context, r ChangeRequest, p policy.Policy,
 	if err := p.Validate(); err != nil {
 		return errcode.New(errcode.Invalid, PolicyHint, "invalid policy: %w", err)
 	}
+	if p.Readiness == policy.FollowReadiness {
+		if owner, err := ownership.Owner(ctx, s.Records, r.Service); err != nil {
+			return err
+		} else if owner == ownership.Static {
+			return errcode.New(errcode.Invalid, "remove readiness, or let the instances register themselves",
+				"invalid policy: static endpoints report no readiness to follow")
+		}
+	}
 	if d := p.Risks(); len(d) > 0 && !force {
 		return errcode.New(errcode.Invalid, "use --force to apply it anyway; "+PolicyHint,
 			"unsafe policy: %s", strings.Join(d, "\n"))

@@ -56,11 +56,16 @@ func Targets(v *view.Service, tag, clientZone string) []Target {
 	return normalize(mergeDuplicates(targets))
 }
 
-// WithoutCapped returns the targets for a client that cannot follow weights. It omits those in a zone to
-// which traffic is shifting back, unless there are no others.
+// WithoutCapped returns the targets for a client that cannot follow weights. It omits those that must
+// get only a part of their usual traffic. If there are no others, it keeps the healthy ones, and those of
+// the rest that have the highest weight.
 func WithoutCapped(targets []Target) []Target {
 	if !slices.ContainsFunc(targets, func(t Target) bool { return !t.Capped }) {
-		return targets
+		highest := 0
+		for _, t := range targets {
+			highest = max(highest, t.Weight)
+		}
+		return slices.DeleteFunc(targets, func(t Target) bool { return !t.Verdict.InRotation() && t.Weight < highest })
 	}
 	return slices.DeleteFunc(targets, func(t Target) bool { return t.Capped })
 }

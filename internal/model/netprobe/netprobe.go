@@ -41,6 +41,13 @@ const (
 // ErrConnect is wrapped by the error of a probe that could not open a connection.
 var ErrConnect = errors.New("cannot connect")
 
+// StatusError is the error of a check to which the target responded with a failing status.
+type StatusError string
+
+func (e StatusError) Error() string { return string(e) }
+
+func statusErrorf(format string, a ...any) error { return StatusError(fmt.Sprintf(format, a...)) }
+
 // Dial opens a connection, as net.Dialer does.
 type Dial func(ctx context.Context, network, address string) (net.Conn, error)
 
@@ -156,7 +163,7 @@ func (t *Target) checkHTTP(ctx context.Context, dial Dial, c fleet.NetworkCheck)
 			t.acceptedName.Store(&name)
 			return nil
 		}
-		err = fmt.Errorf("%s returned %d %s", request, status, http.StatusText(status))
+		err = statusErrorf("%s returned %d %s", request, status, http.StatusText(status))
 		switch status {
 		case http.StatusBadRequest, http.StatusForbidden, http.StatusNotFound, http.StatusMisdirectedRequest:
 			rejected = cmp.Or(rejected, fmt.Errorf("%w for host %s", err, name))
@@ -256,13 +263,16 @@ func (t *Target) checkGRPC(ctx context.Context, conn net.Conn, c fleet.NetworkCh
 	defer client.Close()
 	resp, err := health.NewHealthClient(client).Check(ctx, &health.HealthCheckRequest{Service: c.GRPCService})
 	if status.Code(err) == codes.NotFound {
-		return fmt.Errorf("the gRPC health server does not know the service %q", c.GRPCService)
+		return statusErrorf("the gRPC health server does not know the service %q", c.GRPCService)
+	}
+	if status.Code(err) == codes.Unimplemented {
+		return statusErrorf("%v", err)
 	}
 	if err != nil {
 		return cmp.Or(ctx.Err(), err)
 	}
 	if resp.GetStatus() != health.HealthCheckResponse_SERVING {
-		return fmt.Errorf("gRPC health status is %s", resp.GetStatus())
+		return statusErrorf("gRPC health status is %s", resp.GetStatus())
 	}
 	return nil
 }

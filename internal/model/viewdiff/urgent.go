@@ -86,11 +86,11 @@ func (u *UrgentChanges) View() *view.Service {
 
 // healthLoweredWeight reports whether an endpoint's weight fell because of its health or an override.
 func healthLoweredWeight(oldValue, newValue *view.Endpoint) bool {
-	if newValue.RemovalReason == view.RemovedByOverride && oldValue.RemovalReason != view.RemovedByOverride {
+	if newValue.IsForbidden() && !oldValue.IsForbidden() {
 		return true // even at weight 0, clients may have been using it as a last resort
 	}
 	return newValue.Weight < oldValue.Weight &&
-		(newValue.Verdict == view.Degraded || newValue.Verdict != oldValue.Verdict || newValue.Weight == 0)
+		(newValue.Verdict == view.Degraded || newValue.Verdict == view.Ineligible || newValue.Verdict != oldValue.Verdict || newValue.Weight == 0)
 }
 
 // fractionGuardActivated reports whether the fraction guard has become active in any zone.

@@ -34,6 +34,7 @@ const (
 // policyFields maps the fields that should match between regions to their location in a policy. Owners,
 // callers and the list of regions are regional by nature.
 var policyFields = map[string]func(*policy.Policy) any{
+	"readiness":        func(p *policy.Policy) any { return &p.Readiness },
 	"zonePolicy":       func(p *policy.Policy) any { return &p.Zones },
 	"guard":            func(p *policy.Policy) any { return &p.Guard },
 	"ramp":             func(p *policy.Policy) any { return &p.Ramp },

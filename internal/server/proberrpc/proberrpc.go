@@ -41,7 +41,7 @@ func (s Stream) Receive(m *pb.ProbeBatch) bool {
 	for i, l := range m.GetSamples() {
 		samples[i] = scheduler.ProbeResult{
 			Instance: l.GetInstance(), Result: resultFromProto(l.GetResult()), Age: time.Duration(l.GetAgeMs()) * time.Millisecond,
-			Bytes: int(l.GetBytes()), Detail: validate.Detail(l.GetDetail()),
+			Bytes: int(l.GetBytes()), Detail: validate.Detail(l.GetDetail()), Answered: l.GetAnswered(),
 		}
 	}
 	return s.ProberStream.Submit(m.GetSequence(), samples)

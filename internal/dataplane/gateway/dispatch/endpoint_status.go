@@ -19,9 +19,9 @@ type EndpointStatus struct {
 	HealthIgnored bool
 	// RemoteZone is set if the instance is outside the preferred zone. Local ones are preferred.
 	RemoteZone bool
-	// Excluded is set if the service's policy forbids using this ejected instance as a last resort.
+	// Excluded is set if the service's policy or an evacuation forbids using this ejected instance as a last resort.
 	Excluded bool
-	// Overridden is set if an operator took the instance out of rotation, so it gets no requests at all.
+	// Overridden is set if the instance is a standby or an operator took it out of rotation. It gets no requests.
 	Overridden bool
 }
 
@@ -70,8 +70,8 @@ func (c viewContext) status(e *view.Endpoint) EndpointStatus {
 	return EndpointStatus{
 		Weight: e.Weight, Revision: e.Revision, HealthIgnored: e.InRotation() && c.view.HealthIgnored(c.group, e.Zone),
 		RemoteZone: c.preferredZone != "" && e.Zone != c.preferredZone,
-		Excluded:   !e.InRotation() && !e.IsLastResort() && c.view.GuardFloor == view.NoFloor,
-		Overridden: e.RemovalReason == view.RemovedByOverride,
+		Excluded:   !e.InRotation() && !e.IsLastResort() && (c.view.GuardFloor == view.NoFloor || e.RemovalReason == view.RemovedByEvacuation),
+		Overridden: e.IsForbidden(),
 	}
 }
 

@@ -56,12 +56,15 @@ func buildRecords(v *view.Service, key recordKey, clientZone string) *recordSet 
 	}
 	var primary, standby []record
 	targets := balance.Targets(v, key.tag, clientZone)
-	if key.qtype != dns.TypeSRV && key.zone == "" { // address records have no weights
+	if key.zone != "" {
+		targets = slices.DeleteFunc(targets, func(t balance.Target) bool { return !strings.EqualFold(t.Zone, key.zone) })
+	}
+	if key.qtype != dns.TypeSRV { // address records have no weights
 		targets = balance.WithoutCapped(targets)
 	}
 	for _, t := range targets {
 		switch r, ok := newRecord(t, key.qtype); {
-		case !ok, key.zone != "" && !strings.EqualFold(t.Zone, key.zone):
+		case !ok:
 		case t.Standby:
 			standby = append(standby, r)
 		default:

@@ -76,7 +76,7 @@ func desiredEntries(v *view.Service, t Traits) (weights, []Problem) {
 			Reason: ScaledToZero, Message: "the service is scaled to zero, and requests through a sink cannot wake it",
 			Remedy: "keep at least one instance running, or send the requests to a gateway",
 		}}
-	case v.Empty, v.InRotation() == 0 && slices.ContainsFunc(v.Endpoints, isOverridden): // keeping the entries would undo the override
+	case v.Empty, v.InRotation() == 0 && slices.ContainsFunc(v.Endpoints, view.Endpoint.IsForbidden): // it must not keep its entry
 		return weights{}, nil
 	}
 	targets := slices.DeleteFunc(balance.Targets(v, "", ""), func(t balance.Target) bool { return t.Standby || t.IsActivator() })
@@ -142,13 +142,11 @@ func entriesFor(v *view.Service, targets []balance.Target, t Traits) (weights, [
 	return want, problems
 }
 
-func isOverridden(e view.Endpoint) bool { return e.RemovalReason == view.RemovedByOverride }
-
-// ejectedAddresses returns the entries' addresses of the endpoints that v lists but takes out of rotation.
+// ejectedAddresses returns the entries' addresses of the endpoints that v lists as unhealthy or out of rotation.
 func ejectedAddresses(v *view.Service, t Traits) map[netip.AddrPort]bool {
 	out := map[netip.AddrPort]bool{}
 	for _, e := range v.Endpoints {
-		if !e.InRotation() {
+		if !e.Verdict.InRotation() || !e.InRotation() {
 			out[t.entryAddress(parseAddress(e.Address))] = true
 		}
 	}

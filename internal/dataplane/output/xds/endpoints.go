@@ -64,7 +64,8 @@ func loadAssignment(v *view.Service, t target, clientZone string, a *adjustment)
 	}
 	revisions := v.TaggedRevisions(t.tag)
 	for i := range slices.Backward(v.Endpoints) {
-		if e := &v.Endpoints[i]; !e.InRotation() && (t.tag == "" || slices.Contains(revisions, e.Revision)) {
+		// Listed standbys would count towards the half of a cluster that outlier detection must leave.
+		if e := &v.Endpoints[i]; !e.InRotation() && e.RemovalReason != view.RemovedAsStandby && (t.tag == "" || slices.Contains(revisions, e.Revision)) {
 			b.add(e, 0, 1, corev3.HealthStatus_UNHEALTHY)
 		}
 	}

@@ -24,6 +24,7 @@ func runCheck(ctx context.Context, dial netprobe.Dial, t *netprobe.Target, check
 	err := t.Check(ctx, dialer.Dial, check)
 	sample := Sample{ID: t.ID, Duration: time.Since(start), Bytes: int(dialer.bytes.Load())}
 	sample.Result, sample.Detail = classifyError(err)
+	sample.Answered = errors.As(err, new(netprobe.StatusError))
 	sample.connected = !errors.Is(err, netprobe.ErrConnect)
 	return sample
 }

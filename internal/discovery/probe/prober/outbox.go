@@ -81,6 +81,7 @@ func (o *outbox) nextBatch() (batch []*pb.ProbeSample) {
 		}
 		batch = append(batch, &pb.ProbeSample{
 			Instance: numericID, Result: resultProtos[w.Result], AgeMs: clampedMillis(now.Sub(w.at)), DurationMs: clampedMillis(w.Duration), Bytes: uint32(max(w.Bytes, 0)), Detail: truncateDetail(w.Detail),
+			Answered: w.Answered,
 		})
 	}
 	if len(o.queue) == 0 {

@@ -35,6 +35,7 @@ type Sample struct {
 	ID       string // of the target
 	Result   eligibility.ProbeResult
 	Detail   string // describes a failure
+	Answered bool   // the target responded with a failing status
 	Duration time.Duration
 	Bytes    int // approximate network usage
 

@@ -63,6 +63,7 @@ type ProbeResult struct {
 	Age      time.Duration
 	Bytes    int    // approximate network usage
 	Detail   string // for display
+	Answered bool   // the instance responded with a failing status
 }
 
 // Connect opens a prober's stream and closes its previous one. It returns nil after Close.
@@ -202,7 +203,8 @@ func (s *ProberStream) Submit(sequence uint64, results []ProbeResult) bool {
 	bytes := uint64(0)
 	batch := make([]evidence.ProbeResult, len(results))
 	for i, r := range results {
-		batch[i] = evidence.ProbeResult{Instance: r.Instance, Result: r.Result, Age: r.Age}
+		batch[i] = evidence.ProbeResult{Instance: r.Instance, Result: r.Result, Age: r.Age, Answered: r.Answered}
+		batch[i].KnownDown = r.Result != eligibility.Good && sc.cfg.Eval.FailsWithoutProbers(r.Instance)
 		bytes += uint64(max(r.Bytes, 0))
 	}
 	sc.cfg.Ingest.AddReceivedBytes(BytesMetricLabel, bytes)
