@@ -40,8 +40,8 @@ func (r *haCluster) addStaticInstances(service string, n int) (ids []string) {
 		args = append(args, "--endpoint", fmt.Sprintf("127.0.2.%d:80", i+1))
 	}
 	r.must(args...)
-	eventually(r.t, "all endpoints are healthy", func() bool {
-		return r.run("instances", service).code == 0 && int(query[pb.ListInstancesResponse](r.fixture, "instances", service).GetHealth().GetHealthy()) == n
+	eventually(r.t, "all endpoints are in rotation, with unknown health", func() bool {
+		return r.run("instances", service).code == 0 && int(query[pb.ListInstancesResponse](r.fixture, "instances", service).GetHealth().GetUnknown()) == n
 	})
 	for _, x := range query[pb.ListInstancesResponse](r.fixture, "instances", service).GetInstances() {
 		ids = append(ids, x.GetId())

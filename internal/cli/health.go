@@ -22,6 +22,8 @@ var healthReasons = map[service.HealthReason]string{
 	service.ReasonCrashLoop:           "crash loop",
 	service.ReasonInstancesUnhealthy:  "instances unhealthy",
 	service.ReasonInstancesOverridden: "instances overridden",
+	service.ReasonInstancesNotReady:   "instances not ready",
+	service.ReasonNoEvidence:          "no recent evidence",
 	service.ReasonInstancesNotRunning: "instances not running",
 }
 
@@ -44,6 +46,12 @@ func healthText(h *fairleadv1.ServiceHealth) string {
 	if h.GetReasonCode() == string(service.ReasonScaledToZero) {
 		text = healthStateText(h) + ", idle until the next request"
 	}
+	if n := h.GetUnknown(); n > 0 {
+		text += fmt.Sprintf(", %d unknown", n)
+	}
+	if n := h.GetStandby(); n > 0 {
+		text += fmt.Sprintf(", %d on standby", n)
+	}
 	if n := h.GetOverridden(); n > 0 {
 		text += fmt.Sprintf(", %d overridden", n)
 	}
@@ -59,13 +67,16 @@ func (p *printer) printHealth(h *fairleadv1.ServiceHealth) {
 	}
 }
 
-// verdictText returns an instance's verdict, with a note if its host is unreachable.
+// verdictText returns an instance's verdict, with a note if it may be outdated or has no evidence.
 func verdictText(i *fairleadv1.InstanceHealth) string {
 	if i.GetHostUnreachable() {
 		return i.GetVerdict() + " (host unreachable)"
 	}
 	if i.GetTerminating() && i.GetSource() != "" {
 		return i.GetVerdict() + " (terminating)"
+	}
+	if c := i.GetConfidence(); i.GetVerdict() == "eligible" && c != nil && len(c.GetFreshClasses()) == 0 {
+		return "eligible (health unknown)"
 	}
 	return i.GetVerdict()
 }
@@ -121,7 +132,7 @@ func fractionGuardEffectText(serviceName string, g *fairleadv1.FractionGuardStat
 	case g.GetMode() == "honor":
 		return "Unhealthy instances receive no traffic, so the others may be overloaded"
 	case g.GetMode() != "hold":
-		return "Unhealthy instances still receive traffic, in case the health check is wrong"
+		return "Unhealthy instances still receive traffic, in case the health check is wrong; less if several signals agree"
 	case g.GetDecision() == "":
 		return "Removing unhealthy instances from rotation needs approval: run `fairlead health guard accept|decline " + serviceName + "`"
 	case g.GetDecision() == "accepted":

@@ -67,7 +67,17 @@ func TestAmend_EqualsAssemble(t *testing.T) {
 }
 
 func mutateMember(t *rapid.T, m *Instance) {
-	switch rapid.IntRange(0, 7).Draw(t, "mutation") {
+	switch rapid.IntRange(0, 12).Draw(t, "mutation") {
+	case 8:
+		m.Unproven = !m.Unproven
+	case 9:
+		m.AwaitsProbe = !m.AwaitsProbe
+	case 10:
+		m.Standby, m.Verdict = !m.Standby, view.Ineligible
+	case 11:
+		m.SignalsAgainst = (m.SignalsAgainst + 1) % 4
+	case 12:
+		m.HalfOpen = !m.HalfOpen
 	case 0:
 		m.Terminating = !m.Terminating
 	case 1:

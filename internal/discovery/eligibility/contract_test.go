@@ -88,33 +88,33 @@ func TestPermille_MarshalsAsFraction(t *testing.T) {
 func TestProberHealth_SuspectWhenMostTargetsFail(t *testing.T) {
 	w := NewProberHealth(5)
 	for i := range uint32(10) {
-		w.Observe(i, Good, 1)
+		w.Observe(i, TargetReached, 1)
 	}
 	for i := range uint32(5) {
-		w.Observe(i, Refused, 3)
+		w.Observe(i, TargetUnreachable, 3)
 	}
 	if w.Suspect(3) {
 		t.Error("suspect with only 5 of 10 targets failing")
 	}
-	w.Observe(5, TimedOut, 4)
+	w.Observe(5, TargetUnreachable, 4)
 	if !w.Suspect(4) {
 		t.Error("not suspect with 6 of 10 targets failing")
 	}
 	for i := range uint32(10) {
-		w.Observe(i, Good, 8)
+		w.Observe(i, TargetReached, 8)
 	}
 	if w.Suspect(8) {
 		t.Error("still suspect after all targets recovered")
 	}
 	few := NewProberHealth(5)
 	for i := range uint32(4) {
-		few.Observe(i, Refused, 1)
+		few.Observe(i, TargetUnreachable, 1)
 	}
 	if few.Suspect(1) {
 		t.Error("suspect with only 4 targets")
 	}
 	for i := range uint32(5) {
-		few.Observe(i, Refused, 20)
+		few.Observe(i, TargetUnreachable, 20)
 	}
 	if !few.Suspect(20) {
 		t.Error("not suspect with 5 of 5 targets failing")
@@ -149,6 +149,24 @@ func TestReferenceDoc_MatchesCode(t *testing.T) {
 	for r := range Rule(len(rules)) {
 		if row := fmt.Sprintf("| `%s` |", r); !strings.Contains(string(text), row) || !strings.Contains(string(text), r.Description()) {
 			t.Errorf("reference lacks rule %s or its description: %s", r, r.Description())
+		}
+	}
+}
+
+func TestProberHealth_ExcusesTargetsThatAreDown(t *testing.T) {
+	for _, tc := range []struct {
+		reached, unreachable, down int
+		suspect                    bool
+	}{{2, 0, 4, false}, {0, 2, 4, false}, {0, 3, 3, true}, {3, 3, 3, false}} {
+		h, id := NewProberHealth(5), uint32(0)
+		for outcome, n := range []int{TargetReached: tc.reached, TargetUnreachable: tc.unreachable, TargetDown: tc.down} {
+			for range n {
+				id++
+				h.Observe(id, TargetOutcome(outcome), 1)
+			}
+		}
+		if h.Suspect(1) != tc.suspect {
+			t.Errorf("%+v: got the opposite", tc)
 		}
 	}
 }

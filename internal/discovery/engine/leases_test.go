@@ -213,7 +213,7 @@ func TestLease_RejectsConflictWithOtherSource(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		for _, c := range []struct{ service, address, source string }{
 			{"s", "10.0.0.1:80", "deployed service"},
-			{"m", "127.0.0.1:1", "a host endpoint"}, // the address of a deployed instance
+			{"m", "127.0.0.1:1", "endpoint of a deployed service"}, // the address of a deployed instance
 			{"pay", "10.0.0.1:80", "static service"},
 		} {
 			_, err := l.Register(context.Background(), lease.Registration{Service: c.service, Address: c.address, Registrant: ann})

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -14,6 +15,7 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
@@ -23,6 +25,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/remote"
@@ -182,6 +185,21 @@ func (f *clusterFixture) expectAlerts(want string) {
 	}
 	if strings.Join(got, " ") != want {
 		f.t.Fatalf("alerts = %v, want %q", all["web"], want)
+	}
+}
+
+// expectWeights checks the weights of the pods that are in rotation.
+func (f *clusterFixture) expectWeights(want map[string]int) {
+	f.t.Helper()
+	synctest.Wait()
+	got := map[string]int{}
+	for _, e := range f.leader.View("web").Endpoints {
+		if e.InRotation() {
+			got[strings.TrimSuffix(e.Address, ":80")] = e.Weight
+		}
+	}
+	if !maps.Equal(got, want) {
+		f.t.Fatalf("weights = %v, want %v", got, want)
 	}
 }
 
@@ -545,6 +563,90 @@ func TestOrchestrator(t *testing.T) {
 			a.event(pods("c1"))
 			f.expect(settle, "c1")
 			f.expectAlerts("")
+		},
+		"GuardWeighsTheSignals": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			a.event(pods(all + " a5 a6"))
+			f.expect(settle, all+" a5 a6")
+			f.probe(func(pod string) eligibility.ProbeResult {
+				if pod > "a2" {
+					return eligibility.TimedOut
+				}
+				return eligibility.Good
+			})
+			a.event(pods("a1 a2! a3! a4! a5! a6!"))
+			clients := f.leader.NewClientReceiver("gateway/gw")
+			for second := range uint64(15) {
+				var seen []outcome.Observation
+				for _, e := range f.leader.View("web").Endpoints {
+					switch e.Address {
+					case "a1:80", "a3:80":
+						seen = append(seen, outcome.Observation{Instance: e.ID, OK: 2})
+					case "a5:80", "a6:80":
+						seen = append(seen, outcome.Observation{Instance: e.ID, Failed: 2})
+					}
+				}
+				clients.Submit(second+1, seen)
+				time.Sleep(time.Second)
+			}
+			f.expectWeights(map[string]int{"a1": 1000, "a2": 250, "a3": 100, "a4": 10, "a5": 1, "a6": 1})
+			time.Sleep(time.Minute) // successes expire, but failures do not
+			f.expectWeights(map[string]int{"a1": 1000, "a2": 250, "a3": 10, "a4": 10, "a5": 1, "a6": 1})
+			if alerts := f.leader.Alerts(); len(alerts) > 0 {
+				t.Errorf("the prober is blamed: %v", alerts)
+			}
+		},
+		"PolicyFollowsReadiness": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			p := policy.DefaultPolicy()
+			p.Readiness = policy.FollowReadiness
+			var tx records.Tx
+			tx.Put(KindPolicy, "web", 0, p)
+			if err := tx.Commit(t.Context(), f.store); err != nil {
+				t.Fatal(err)
+			}
+			var primary atomic.Value
+			primary.Store("a1")
+			f.probe(func(pod string) eligibility.ProbeResult {
+				if pod != primary.Load() {
+					return eligibility.Refused
+				}
+				return eligibility.Good
+			})
+			var client *viewcache.Entry
+			promote := func(name string) {
+				t.Helper()
+				primary.Store(name)
+				list := pods("a1! a2! a3! a4! a5!")
+				for i := range list {
+					list[i].Ready = list[i].Name == name
+				}
+				a.set(false, list)
+				a.event(list)
+				for range 8 {
+					f.expect(time.Second, name)
+					v := f.leader.View("web")
+					var err error
+					if client, err = client.Apply(viewdiff.NewChange(nil, v), 0); err != nil || client.Serving().InRotation() != v.InRotation() {
+						t.Fatalf("the client keeps a standby: %s (error: %v)", client.NackReason(), err)
+					}
+					if name != "" {
+						f.expectWeights(map[string]int{name: view.FullWeight})
+						f.expectAlerts("")
+					}
+				}
+			}
+			for _, name := range []string{"a1", "a2", "a1", "a2", "a1", "a2", "a1", "a5", ""} {
+				promote(name)
+			}
+			f.expectAlerts("NoHealthyInstances")
+			promote("a1")
+			f.leader.inspect(func(ls *leaderState) {
+				if got := ls.eval.HealthyPercent("web"); got != 100 {
+					t.Errorf("%d%% healthy, want 100%%", got)
+				}
+			})
+			a.set(true, nil)
+			f.restart()
+			f.expect(time.Minute, "a1")
 		},
 		"PolicySurvivesScaleToZero": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
 			var tx records.Tx

@@ -66,6 +66,19 @@ func (ls *leaderState) outageOverride(service string, v evaluate.PublishResult) 
 	return override.Override{}, false
 }
 
+// OverrideAlerts describes the current overrides of all services, by service.
+func (e *Engine) OverrideAlerts() map[string][]alert.Alert {
+	out := map[string][]alert.Alert{}
+	e.withLeaderState(func(t *leaderState) {
+		for name, s := range t.overrides.services {
+			for _, o := range s.record.Current(e.cfg.Now()) {
+				out[name] = append(out[name], o.Describe(name))
+			}
+		}
+	})
+	return out
+}
+
 // OverridesChanged makes the leader read the stored overrides and publish their effect without
 // waiting for the next tick.
 func (e *Engine) OverridesChanged() {

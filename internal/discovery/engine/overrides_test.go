@@ -96,7 +96,7 @@ func TestOverride(t *testing.T) {
 			r.hosts.set("i2", fleet.InstanceStarting)
 			want(5*time.Second, "o 0 1000 1000 urgent")
 			r.hosts.set("i3", fleet.InstanceStarting)
-			want(5*time.Second, "o 1000 1000 1000 urgent")
+			want(5*time.Second, "o 250 250 1000 urgent")
 		},
 		"does not trip the guard": func(r *fixture, l *runningEngine, want wantFunc) {
 			r.override(time.Hour, 0, 1, 2)

@@ -152,6 +152,25 @@ func TestProbers_FirewalledProberIsSuspect(t *testing.T) {
 	}
 }
 
+func TestProbers_NotSuspectIfInstancesAnswer(t *testing.T) {
+	withFleet(t, []string{"a"}, 6, 1, func(f *simFleet) {
+		c := eligibility.DefaultContract()
+		c.Check = &eligibility.ProbeCheck{Kind: "http", Path: "/nope"}
+		f.advance(30 * time.Second)
+		for i := range 6 {
+			f.net.set(instanceOf("a", i).Address, "fails /nope")
+		}
+		f.setContract(c)
+		f.advance(time.Minute)
+		if got := f.suspects(); len(got) != 0 {
+			t.Errorf("suspects = %v, want none", got)
+		}
+		if s := f.status("a1"); s.Rule != eligibility.FailingProbes || s.PublishedWeight == 0 || !strings.Contains(s.FailingCheck, "/nope") {
+			t.Errorf("a1 is %v with weight %d, and fails the check %q", s.Rule, s.PublishedWeight, s.FailingCheck)
+		}
+	})
+}
+
 // withFewTargets runs f with three instances per zone, too few to mark a prober as suspect. After
 // blockProbers, all dials by zone b's probers are refused.
 func withFewTargets(t *testing.T, f func(f *simFleet, blockProbers func())) {

@@ -170,7 +170,7 @@ func (s *sourceSink) checkAddressConflictLocked(address string) error {
 		if x.Address == address && !x.Gone && x.Source != s.name {
 			// The registrant may not be allowed to know which service has the address.
 			return errcode.New(errcode.Invalid, "use another address",
-				"address %s is already registered as a %s endpoint", address, x.Source)
+				"address %s is already an endpoint of a %s service", address, ownership.DescribeSource(string(x.Source)))
 		}
 	}
 	return nil

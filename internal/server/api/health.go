@@ -86,10 +86,14 @@ func instanceHealth(s engine.InstanceStatus) service.InstanceHealth {
 	switch {
 	case s.Rule == eligibility.OperatorEjected:
 		return service.InstanceOverridden
+	case s.Rule == eligibility.Standby:
+		return service.InstanceStandby
 	case s.Verdict == view.Ineligible:
 		return service.InstanceUnhealthy
 	case s.Rule == eligibility.Starting:
-		return service.InstancePending
+		return service.InstanceStarting
+	case s.HealthUnknown:
+		return service.InstanceUnknown
 	}
 	return service.InstanceHealthy
 }
@@ -106,7 +110,7 @@ func healthProto(h service.Health) *fairleadv1.ServiceHealth {
 	return &fairleadv1.ServiceHealth{
 		State: healthStates[state], ReasonCode: string(reason), Desired: int32(h.Desired()),
 		Healthy: int32(h.Healthy), Unhealthy: int32(h.Unhealthy), Pending: int32(h.Pending), Overridden: int32(h.Overridden),
-		Unreachable: int32(h.Unreachable), UnreachableHosts: h.UnreachableHosts,
+		Unreachable: int32(h.Unreachable), UnreachableHosts: h.UnreachableHosts, Unknown: int32(h.Unknown), Standby: int32(h.Standby),
 	}
 }
 

@@ -33,6 +33,13 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 			t.Error(err)
 		}
 	}
+	withVerdict := func(v view.Verdict, rule eligibility.Rule, healthUnknown bool) func(*fixture) {
+		s := newInstanceStatus("i-a", v, rule, 0)
+		s.HealthUnknown = healthUnknown
+		return func(w *fixture) {
+			w.configure(func(c *Config) { c.Discovery = &fakeDiscovery{observing: true, statuses: []engine.InstanceStatus{s}} })
+		}
+	}
 	for name, tc := range map[string]struct {
 		change  func(*fixture)
 		state   fairleadv1.HealthState
@@ -93,6 +100,8 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 		"one recovered from a crash loop": {func(w *fixture) {
 			w.hosts[0].Instances[0].EarlyExits, w.hosts[0].Instances[0].LiveFor = 3, fleet.StableAfter
 		}, ready, "", 2},
+		"one is live but not evaluated": {withVerdict(view.Unknown, eligibility.Starting, false), degraded, service.ReasonInstancesNotReady, 1},
+		"one has no evidence":           {withVerdict(view.Unknown, eligibility.NoRecentEvidence, true), unknown, service.ReasonNoEvidence, 1},
 		"one ineligible": {func(w *fixture) {
 			w.configure(func(c *Config) {
 				c.Discovery = &fakeDiscovery{observing: true, statuses: []engine.InstanceStatus{

@@ -3,6 +3,7 @@ package api
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"math"
 	"slices"
 	"time"
@@ -16,7 +17,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 )
 
@@ -73,14 +73,22 @@ func (a *serviceAPI) explainExternal(ctx context.Context, name string, gateways 
 		return nil, err
 	}
 	health := a.health.registeredHealth(name)
-	out := &fairleadv1.ExplainServiceResponse{Service: name, Summary: conditionProto(access.Condition()), Health: healthProto(health)}
-	findings := slices.Concat(a.leader.ServiceAlerts(name), explain.ExternalSaturationAlerts(name, gateways),
-		explain.HandshakeAlerts(name, gateways), a.overrides.Conditions(ctx, name), a.healthFindings(name, nil), a.clientAlerts(ctx, name))
-	if health.Observed && health.Desired() == 0 && access.Visibility != routetable.Hidden && !a.health.failsOver(ctx, name) {
-		findings.Add("NoInstances", "The service has no instances, so gateways respond with 503. Register one, or run `fairlead unexpose {service}`.", name)
+	// The section "alerts" has only what status.Reader.Observe also reports.
+	alerts := slices.Concat(a.leader.ServiceAlerts(name), explain.ExternalSaturationAlerts(name, gateways), explain.HandshakeAlerts(name, gateways))
+	summary := describeExternalHealth(health)
+	if len(alerts) > 0 {
+		summary = alerts[0]
 	}
-	if len(findings) > 0 {
-		out.Sections = []*fairleadv1.ExplainSection{{Title: "alerts", Lines: conditionsProto(findings)}}
+	out := &fairleadv1.ExplainServiceResponse{Service: name, Summary: conditionProto(summary), Health: healthProto(health)}
+	for _, s := range []explain.Section{
+		{Title: "alerts", Lines: append(alerts, a.overrides.Conditions(ctx, name)...)},
+		{Title: "instances", Lines: a.healthFindings(name, nil)},
+		{Title: "clients", Lines: a.clientAlerts(ctx, name)},
+		{Title: "access", Lines: alert.List{access.Condition()}},
+	} {
+		if len(s.Lines) > 0 {
+			out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: s.Title, Lines: conditionsProto(s.Lines)})
+		}
 	}
 	out.Sections = append(out.Sections, a.failover.sections(ctx, name)...)
 	out.Sections = append(out.Sections, callerSections(ctx, a.defaults, name)...)
@@ -89,7 +97,20 @@ func (a *serviceAPI) explainExternal(ctx context.Context, name string, gateways 
 	return out, nil
 }
 
-// healthFindings returns alerts for a service's failing instances, for failures that identify no
+// describeExternalHealth returns the headline for a service that Fairlead does not deploy, and that has
+// no alerts.
+func describeExternalHealth(h service.Health) alert.Alert {
+	switch {
+	case !h.Observed:
+		return alert.New("NotObserved", "Health is not available, because this replica is starting or is not the leader.")
+	case h.Desired()+h.Standby == 0:
+		return alert.New("NoInstances", "The service has no instances in this region.")
+	}
+	return alert.New("InstanceHealth", "{healthy} of {total} instances are healthy.", h.Healthy, h.Desired()).
+		AppendIf(h.Unknown > 0, " The health of {unknown} is unknown.", h.Unknown)
+}
+
+// healthFindings returns findings for a service's failing instances, for failures that identify no
 // instance, and for evidence that does not match its health contract.
 func (a *serviceAPI) healthFindings(name string, processes []fleet.Instance) (lines alert.List) {
 	for _, m := range a.discovery.SignalMismatches(name) {
@@ -102,7 +123,7 @@ func (a *serviceAPI) healthFindings(name string, processes []fleet.Instance) (li
 				math.Round(100*t.UnattributedErrors/t.UnattributedRequests), cmp.Or(t.Revision, name), name)
 		}
 	}
-	return append(lines, a.outlierFindings(name, processes)...)
+	return append(lines, a.instanceFindings(name, processes)...)
 }
 
 // clientAlerts reports clients that a service's policy denies but that still cache its view, and clients
@@ -126,23 +147,50 @@ func (a *serviceAPI) clientAlerts(ctx context.Context, name string) alert.List {
 	return append(denied, rejecting...)
 }
 
-// maxOutlierFindings limits how many failing instances `fairlead explain` lists.
-const maxOutlierFindings = 10
+// maxInstanceFindings limits how many instances with a problem `fairlead explain` lists.
+const maxInstanceFindings = 10
 
-// outlierFindings returns alerts for instances with failing requests, whether ejected or not.
-func (a *serviceAPI) outlierFindings(service string, processes []fleet.Instance) (lines alert.List) {
+// instanceFindings gives the cause for each instance that has a problem, whether ejected or not.
+func (a *serviceAPI) instanceFindings(service string, processes []fleet.Instance) (lines alert.List) {
 	instances, _ := a.discovery.InstanceStatuses(service)
-	for _, x := range instances {
-		if slices.ContainsFunc(processes, func(p fleet.Instance) bool { return p.ID == x.ID && !p.State.HasProcess() }) {
-			continue // its verdict may predate the exit
-		}
-		if x.Rule == eligibility.FailingRequests || x.Explanation.Blocker != eligibility.NotBlocked || x.FailingCheck != "" {
-			lines.Add("InstanceFailing", "Instance {instance}: {cause}. Verdict: {verdict} (rule {rule}).", x.ID, x.Explanation.Reason, x.Verdict, x.Rule)
-		}
+	running := make(map[string]bool, len(processes))
+	for _, p := range processes {
+		running[p.ID] = p.State.HasProcess()
 	}
-	if more := len(lines) - maxOutlierFindings; more > 0 {
-		lines = append(lines[:maxOutlierFindings],
-			alert.New("MoreInstancesFailing", "{count} more instances have failing requests. Run `fairlead instances {service}`.", more, service))
+	unknown, standby := 0, 0
+	for _, x := range instances {
+		hasProcess, deployed := running[x.ID]
+		cause, summary := x.Explanation.Reason, x.Explanation.Summary
+		switch {
+		case x.Gone || x.Terminating || deployed && !hasProcess: // its verdict may predate the exit
+			continue
+		case x.Rule == eligibility.OperatorEjected, x.Rule == eligibility.Starting && deployed: // reported elsewhere
+			continue
+		case x.Rule == eligibility.Standby:
+			standby++
+			continue
+		case x.FailingCheck != "" || x.Explanation.Blocker != eligibility.NotBlocked:
+		case x.HealthUnknown:
+			unknown++
+			continue
+		case x.Rule != eligibility.Serving:
+		case summary.Latency > 0:
+			cause = fmt.Sprintf("not ejected, but its median latency is %s, against %s on the other instances", summary.Latency, summary.PeerLatency)
+		default:
+			continue
+		}
+		lines = append(lines, alert.New("InstanceFailing", "Instance {instance}", x.ID).AppendIf(x.Name != "", " ({name})", x.Name).
+			Append(": {cause}. Verdict: {verdict} (rule {rule}).", cause, x.Verdict, x.Rule))
+	}
+	if more := len(lines) - maxInstanceFindings; more > 0 {
+		lines = append(lines[:maxInstanceFindings],
+			alert.New("MoreInstancesFailing", "{count} more instances have problems. Run `fairlead instances {service}`.", more, service))
+	}
+	if unknown > 0 {
+		lines.Add("InstancesUnknown", "Instances that get traffic although no recent probe, self-report or request shows that they can serve: {count}.", unknown)
+	}
+	if standby > 0 {
+		lines.Add("InstancesOnStandby", "Standby instances: {count}. The policy follows readiness, so they get traffic as soon as they are ready.", standby)
 	}
 	return lines
 }

@@ -23,6 +23,9 @@ func (r Reader) Observe(extra ...alert.Alert) (out []alerting.Alert, ok bool) {
 	for name, alerts := range deployed {
 		add(name, alerts...)
 	}
+	for name, alerts := range r.Discovery.OverrideAlerts() {
+		add(name, alerts...)
+	}
 	saturated, certified, mtls := map[string]bool{}, map[string]bool{}, map[string]bool{} // by service
 	states := r.GatewayStates()
 	for _, g := range states {

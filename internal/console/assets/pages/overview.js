@@ -30,6 +30,7 @@ function release({ rollout, rolloutPhase }) {
 
 function Totals({ services, alerts }) {
   const sum = (get) => services.reduce((total, s) => total + (get(s) ?? 0), 0);
+  const unknownInstances = sum((s) => s.health?.unknown);
   const [down, degraded, unknown, ready] = worstFirst.map((state) => sum((s) => stateOf(s) === state));
   const problems = Object.entries({ down, degraded, unknown }).filter(([, n]) => n).map(([state, n]) => `${n} ${state}`);
   const [requests, errors] = [sum((s) => s.requests?.requestsPerSecond), sum((s) => s.requests?.errorsPerSecond)];
@@ -39,7 +40,7 @@ function Totals({ services, alerts }) {
     <div class="stats">
       <${Stat} label="Alerts" value=${alerts?.length ?? fmt.none} tone=${critical ? "bad" : needAttention && "warn"} detail=${alerts && `${critical} critical`} />
       <${Stat} label="Services ready" value="${fmt.count(ready)} / ${fmt.count(services.length)}" tone=${down ? "bad" : degraded > 0 && "warn"} detail=${problems.join(", ") || "none degraded"} />
-      <${Stat} label="Requests" value="${fmt.rate(requests)}/s" detail="to ${fmt.plural(sum((s) => s.health?.healthy), "healthy instance")}" />
+      <${Stat} label="Requests" value="${fmt.rate(requests)}/s" detail="to ${fmt.plural(sum((s) => s.health?.healthy), "healthy instance")}${unknownInstances ? `, ${fmt.count(unknownInstances)} unknown` : ""}" />
       <${Stat} label="Errors" value=${fmt.percent(errors / requests)} tone=${errorTone(errors / requests)} detail="in the last 30 s" />
     </div>`;
 }
@@ -67,8 +68,8 @@ export function Overview() {
           <${Table} label="Services" rows=${rows} rowKey=${(s) => s.service} empty=${empty} columns=${[
             ["Service", (s) => html`<a href=${href("services", s.service)}>${s.service}</a> <span class="muted wide">${s.kind ?? (s.source !== "host" && s.source)}</span>`],
             ["Health", (s) => html`<${HealthBadge} health=${s.health} />`],
-            ["Instances", ({ health: { healthy = 0, desired = 0, pending = 0 } = {} }) => html`
-              <div class="meter"><${Bar} parts=${[[healthy, "good"], [desired - healthy - pending, "bad"], [pending, "info"]]} />${healthy} / ${desired}</div>`, "wide"],
+            ["Instances", ({ health: { healthy = 0, desired = 0, pending = 0, unknown = 0 } = {} }) => html`
+              <div class="meter"><${Bar} parts=${[[healthy, "good"], [desired - healthy - pending - unknown, "bad"], [pending, "info"], [unknown, "neutral"]]} />${healthy} / ${desired}${unknown > 0 && `, ${unknown} unknown`}</div>`, "wide"],
             ["Serving revision", (s) => s.revision, "wide"],
             ["Latest release", (s) => (release(s) ? html`<${Badge} state=${release(s)} />` : fmt.none), "wide"],
             ["Req/s", (s) => fmt.rate(s.requests?.requestsPerSecond), "number"],

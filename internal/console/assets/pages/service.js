@@ -35,7 +35,7 @@ export function Service({ service, tab = "" }) {
   const link = (id) => href("services", service, ...(id ? [id] : []));
   const [current, , Content] = tabs.find(([id]) => id === tab) ?? tabs[0];
   const subtitle = health && html`
-    ${health.healthy ?? 0} of ${fmt.plural(health.desired, "instance")} healthy${health.reasonCode && ` (${health.reasonCode})`}
+    ${health.healthy ?? 0} of ${fmt.plural(health.desired, "instance")} healthy${health.unknown && `, ${health.unknown} unknown`}${health.standby && `, ${health.standby} on standby`}${health.reasonCode && ` (${health.reasonCode})`}
     ${/^https?:/.test(status?.url) && html` · <a href=${status.url} rel="noreferrer">${status.url}</a>`}
     ${status?.queue && ` · queue ${status.queue}`}${statusQuery.error?.code === "not_found" && " · discovered, not deployed by Fairlead"}`;
   const settled = status ? statusQuery : statusQuery.error && instances;

@@ -28,3 +28,15 @@ func TestOverride_NeverFailsOpen(t *testing.T) {
 		t.Error("the slot gets no requests after the override has ended")
 	}
 }
+
+func TestFailOpen_SkipsStandbyAndDeadEvacuatedInstances(t *testing.T) {
+	q := benchQueue(2, 10)
+	q.SetStatuses(dispatch.EndpointStatuses(&view.Service{Endpoints: []view.Endpoint{
+		{ID: "i000", Verdict: view.Ineligible, RemovalReason: view.RemovedAsStandby},
+		{ID: "i001", Verdict: view.Ineligible, RemovalReason: view.RemovedByEvacuation},
+	}}, "", ""))
+	q.Submit(&dispatch.Request{Deadline: time.Hour}, 0)
+	if q.FailOpen(time.Minute); q.Waiting() != 1 {
+		t.Error("the request was dispatched")
+	}
+}

@@ -31,6 +31,8 @@ const (
 	ReasonInstancesUnhealthy  HealthReason = "InstancesUnhealthy"
 	ReasonInstancesOverridden HealthReason = "InstancesOverridden"
 	ReasonInstancesNotRunning HealthReason = "InstancesNotRunning"
+	ReasonInstancesNotReady   HealthReason = "InstancesNotReady"
+	ReasonNoEvidence          HealthReason = "NoEvidence"
 	ReasonScaledToZero        HealthReason = "ScaledToZero"
 )
 
@@ -38,17 +40,25 @@ const (
 type InstanceHealth int
 
 const (
-	InstancePending    InstanceHealth = iota // not running, or not ready yet
+	InstancePending    InstanceHealth = iota // not running
+	InstanceStarting                         // running, but not ready yet
 	InstanceCrashing                         // in a crash loop
 	InstanceUnhealthy                        // failing its health checks
 	InstanceOverridden                       // taken out of rotation by an operator
+	InstanceStandby                          // not ready, in a service that follows readiness
+	InstanceUnknown                          // in rotation, without recent evidence that it can serve
 	InstanceHealthy
 )
 
 // Health summarizes a service's instances for status output. Each desired instance is in exactly one
-// of the five counts.
+// of the six counts.
 type Health struct {
-	Healthy, Unhealthy, Overridden, Unreachable, Pending int
+	Healthy, Unhealthy, Overridden, Unreachable, Pending, Unknown int
+	// Starting counts the pending instances that are running.
+	Starting int
+	// Standby counts the instances that wait to become ready, as the policy allows. They are not desired
+	// instances.
+	Standby int
 	// Dormant counts the slots that wait for a request. They are not desired instances.
 	Dormant int
 	// UnreachableHosts are the hosts of the unreachable instances, sorted.
@@ -83,6 +93,13 @@ func (h *Health) Add(i InstanceHealth) {
 		h.CrashLoop = h.CrashLoop || i == InstanceCrashing
 	case InstanceOverridden:
 		h.Overridden++
+	case InstanceUnknown:
+		h.Unknown++
+	case InstanceStandby:
+		h.Standby++
+	case InstanceStarting:
+		h.Pending++
+		h.Starting++
 	default:
 		h.Pending++
 	}
@@ -90,13 +107,13 @@ func (h *Health) Add(i InstanceHealth) {
 
 // Desired returns the number of instances that should be serving.
 func (h *Health) Desired() int {
-	return h.Healthy + h.Unhealthy + h.Overridden + h.Unreachable + h.Pending
+	return h.Healthy + h.Unhealthy + h.Overridden + h.Unreachable + h.Pending + h.Unknown
 }
 
 // State derives the state and its reason from the counts.
 func (h *Health) State() (HealthState, HealthReason) {
 	impaired := HealthDegraded
-	if h.Healthy == 0 {
+	if h.Healthy+h.Unknown == 0 {
 		impaired = HealthDown
 	}
 	switch {
@@ -119,10 +136,14 @@ func (h *Health) State() (HealthState, HealthReason) {
 		return impaired, ReasonCrashLoop
 	case h.Unhealthy > 0:
 		return impaired, ReasonInstancesUnhealthy
-	case h.Pending > 0:
+	case h.Pending > h.Starting:
 		return impaired, ReasonInstancesNotRunning
+	case h.Pending > 0, h.Standby > 0 && h.Desired() == 0:
+		return impaired, ReasonInstancesNotReady
 	case h.Overridden > 0:
 		return impaired, ReasonInstancesOverridden
+	case h.Unknown > 0:
+		return HealthUnknown, ReasonNoEvidence
 	case h.Stopped:
 		return HealthReady, ReasonNoInstances
 	case h.Healthy == 0 && h.Dormant > 0:
@@ -139,7 +160,7 @@ func (h *Health) State() (HealthState, HealthReason) {
 func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts map[string]InstanceHealth, revoked bool) Health {
 	h := Health{Observed: true, NoRevision: true, NoneEligible: len(verdicts) > 0}
 	for _, v := range verdicts {
-		h.NoneEligible = h.NoneEligible && v != InstanceHealthy
+		h.NoneEligible = h.NoneEligible && v < InstanceUnknown
 	}
 	for _, r := range revisions {
 		if !c.Serves(r.Name) {
@@ -163,7 +184,7 @@ func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts 
 				h.UnreachableHosts = append(h.UnreachableHosts, slot.Host)
 				continue
 			}
-			if health := r.SlotHealth(slot, cs, verdicts); health == InstancePending && c.Sleep.Asleep() && len(r.Processes(slot.ID, cs)) > 0 {
+			if health := r.SlotHealth(slot, cs, verdicts); health <= InstanceStarting && c.Sleep.Asleep() && len(r.Processes(slot.ID, cs)) > 0 {
 				h.Dormant++
 			} else {
 				h.Add(health)
@@ -186,9 +207,13 @@ func (r Revision) SlotHealth(slot Slot, cs *ClusterState, verdicts map[string]In
 		}
 		switch cs.ProcessState(i, verdict) {
 		case fleet.InstanceLive:
-			best = max(best, verdict)
+			best = max(best, verdict, InstanceStarting)
+		case fleet.InstanceStarting:
+			best = max(best, InstanceStarting)
 		case fleet.InstanceUnhealthy:
-			best = max(best, InstanceUnhealthy)
+			if best = max(best, InstanceUnhealthy); verdict == InstanceStandby {
+				best = max(best, verdict)
+			}
 		case InstanceCrashLoop:
 			best = max(best, InstanceCrashing)
 		}
