@@ -30,6 +30,38 @@ func calledBy(workloads int, lie sim.Lie, f sim.Fault) sim.Scenario {
 	return s
 }
 
+// healthyCases are releases that change more than an identical one. At most 1% may be rolled back.
+func healthyCases() []canaryCase {
+	rates := []float64{4, 100, 1000}
+	healthy := func(name string, s sim.Scenario) canaryCase {
+		s.BaselineErrors = 0.001
+		return canaryCase{name: name, scenario: s, rates: rates}
+	}
+	return []canaryCase{
+		healthy("adds an endpoint", sim.Scenario{NewEndpoint: 0.6}),
+		healthy("adds a rare endpoint", sim.Scenario{NewEndpoint: 0.05, NotFound: 0.02}),
+		healthy("changes the request mix", sim.Scenario{Expensive: 0.3}),
+		healthy("20 s warm-up", sim.Scenario{WarmUp: 20}),
+		healthy("its dependency fails", sim.Scenario{DependencyFails: true}),
+		healthy("its new endpoint's dependency fails", sim.Scenario{NewEndpoint: 0.6, DependencyFails: true}),
+	}
+}
+
+// healthyTable simulates each healthy release as a canary and as an ordinary deploy.
+func healthyTable(n int) table {
+	t := table{head: []string{"healthy release", "requests/s", "runs", "canaries rolled back", "canaries promoted", "deploys rolled back", "deploys checked", "404s from checks", "target", "met"}}
+	for _, c := range healthyCases() {
+		for _, c.scenario.Rate = range c.rates {
+			canaries, deploys := sim.Repeat(sim.Canary, c.scenario, firstCanarySeed, n), sim.Repeat(sim.Deploy, c.scenario, firstCanarySeed, n)
+			back := [2]int{len(canaries.RolledBack()), len(deploys.RolledBack())}
+			t.addRow(c.name, fmt.Sprint(c.scenario.Rate), strconv.Itoa(n), strconv.Itoa(back[0]), strconv.Itoa(len(canaries.Promoted())),
+				strconv.Itoa(back[1]), strconv.Itoa(len(deploys.Suspected())), formatRunQuantiles(deploys.Suspected(), func(r sim.Run) int { return r.Rejected }),
+				"≤ 1% rolled back", formatMet(100*max(back[0], back[1]) <= n))
+		}
+	}
+	return t
+}
+
 func canaryCases() []canaryCase {
 	all, some, one := []float64{1, 4, 20, 100, 300, 1000}, []float64{4, 100, 1000}, []float64{100}
 	fivePercent := sim.Fault{Errors: 0.05}
@@ -39,6 +71,7 @@ func canaryCases() []canaryCase {
 		{"5% errors", release(fivePercent), all, 1000},
 		{"total failure", release(sim.Fault{Errors: 1}), all, 50},
 		{"latency doubled", release(sim.Fault{Slowdown: 2}), all, 1000},
+		{"5% errors; 30% 404s in both", sim.Scenario{BaselineErrors: 0.001, NotFound: 0.3, Fault: fivePercent}, some, 0},
 		{"1% errors against 0%", sim.Scenario{Fault: sim.Fault{Errors: 0.01}}, some, 0},
 		{"3% errors", release(sim.Fault{Errors: 0.03}), some, 0},
 		{"50% errors", release(sim.Fault{Errors: 0.5}), some, 0},
@@ -80,7 +113,9 @@ func deployCases() []canaryCase {
 		{name: "total failure, no history", scenario: sim.Scenario{Fault: sim.Fault{Errors: 1}, NoHistory: true}, rates: []float64{10}},
 		{name: "3% errors", scenario: release(sim.Fault{Errors: 0.03}), rates: all},
 		{name: "5% errors against 0%", scenario: sim.Scenario{Fault: sim.Fault{Errors: 0.05}}, rates: []float64{20}},
-		{name: "latency doubled", scenario: release(sim.Fault{Slowdown: 2}), rates: all},
+		{name: "total failure; 30% 404s before", scenario: sim.Scenario{NotFound: 0.3, Fault: sim.Fault{Errors: 1}}, rates: []float64{10, 100}},
+		{name: "5% errors; 30% 404s in both", scenario: sim.Scenario{NotFound: 0.3, Fault: sim.Fault{Errors: 0.05}}, rates: []float64{20}},
+		{name: "latency doubled, --rollback-on-latency", scenario: sim.Scenario{BaselineErrors: 0.001, RollbackOnLatency: true, Fault: sim.Fault{Slowdown: 2}}, rates: all},
 		{name: "hangs", scenario: release(sim.Fault{Hung: true}), rates: []float64{10}},
 		{name: "hangs, concurrency 100", scenario: release(sim.Fault{Hung: true, Concurrency: 100}), rates: []float64{5, 100}},
 		{name: "identical; gateways, false failures", scenario: calledBy(0, sim.Failures, sim.Fault{}), rates: one},
@@ -128,7 +163,7 @@ func benchCanary(ctx context.Context, b *bench) (*section, error) {
 				formatRunQuantiles(suspected, func(r sim.Run) int { return r.SuspectedAfter }), formatRunQuantiles(back, seconds))
 		}
 	}
-	return &section{tables: []table{steps, deploys}, notes: []string{canaryNotes}}, nil
+	return &section{tables: []table{steps, deploys, healthyTable(other)}, notes: []string{canaryNotes}}, nil
 }
 
 const canaryNotes = `The real evaluator runs on simulated traffic, and is polled every second. Pairs are the median and the
@@ -138,14 +173,19 @@ promoted rollouts that waited on signs of a regression: their share, and how lon
 A canary has steps of 5%, 25% and 50%, each of at least 60 s and 100 compared requests. A step is
 inconclusive after being held for 5 minutes or 500 canary requests, whichever is longer, or after 4 hours.
 An ordinary deploy is watched for 10 minutes; each of at most 3 suspicions gives the baseline 10% for 60 s,
-or for up to 600 s while there are signs of a regression.
+or for up to 600 s while there are signs of a regression. Latency is not conclusive in the first 30 s of a step.
 
 The baseline fails 0.1% of its requests. Latency is a mix of three request costs with a median of 50 ms.
 About once a minute each, traffic triples for 2 to 8 s and costs double for 1 to 10 s. About every 5 minutes, a
 shared dependency fails 10% to 100% of requests for 5 to 20 s (an outage). About every 10 minutes, each
 revision alone fails up to half of its requests for 1 or 2 s. After each step, the new revision is 8 times slower
 for 3 s and at least 10 requests, and its hosts are up to 15% faster or slower throughout. False failures and
-successes come from one more workload, at 10,000 requests/s.`
+successes come from one more workload, at 10,000 requests/s.
+
+An added endpoint gets 60% of the requests (a rare one 5%) and takes 4 times longer; the baseline answers it
+with 404. A changed mix makes 30% of the requests 30 times more expensive in both revisions. A warm-up makes
+new instances 11 times slower. A dependency fails 60% of the requests, or those to the new endpoint, for
+2 minutes. Checks follow errors, including those of outages; "404s" counts the baseline's answers during them.`
 
 // formatHolds returns the share of steps that were held, and the quantiles of their waits.
 func formatHolds(runs sim.Runs) (share, seconds string) {

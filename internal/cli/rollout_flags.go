@@ -11,16 +11,17 @@ import (
 
 // strategyFlags override the service's rollout strategy for one deploy.
 type strategyFlags struct {
-	Canary         *string        `name:"canary" placeholder:"5,25,50" help:"Move traffic to the new revision in these steps, in percent, and roll back if it is worse than the previous one. Like the flags that follow, it applies to this deploy only."`
-	PauseAt        *string        `name:"pause-at" placeholder:"25" help:"Canary steps that wait for 'fairlead promote' after they have passed."`
-	StepDuration   *time.Duration `name:"step-duration" placeholder:"DURATION" help:"Minimum time at each canary step. Default: 1m."`
-	MinRequests    *int32         `name:"min-requests" placeholder:"N" help:"Requests that each revision must serve for a canary step to pass. Default: 100."`
-	StepTimeout    *time.Duration `name:"step-timeout" placeholder:"DURATION" help:"Time after which a canary step without a result is inconclusive. Default: five times the step duration."`
-	OnInconclusive string         `name:"on-inconclusive" placeholder:"ACTION" help:"Action for an inconclusive canary step: pause, promote or rollback. Default: pause."`
-	SlowStart      bool           `name:"slow-start" help:"Move traffic to the new revision in the steps of the service's slow start."`
-	NoCanary       bool           `name:"no-canary" help:"Ignore the canary and slow start in the service's manifest."`
-	MaxSurge       *string        `name:"max-surge" placeholder:"25%|N" help:"Limit on extra instances during the rollout. Default: both revisions run at full size."`
-	AutoRollback   *bool          `name:"auto-rollback" negatable:"" help:"Roll back if the new revision crashes or regresses after it has all traffic. Default: on, except for an exclusive handover."`
+	Canary            *string        `name:"canary" placeholder:"5,25,50" help:"Move traffic to the new revision in these steps, in percent, and roll back if it is worse than the previous one. Like the flags that follow, it applies to this deploy only."`
+	PauseAt           *string        `name:"pause-at" placeholder:"25" help:"Canary steps that wait for 'fairlead promote' after they have passed."`
+	StepDuration      *time.Duration `name:"step-duration" placeholder:"DURATION" help:"Minimum time at each canary step. Default: 1m."`
+	MinRequests       *int32         `name:"min-requests" placeholder:"N" help:"Requests that each revision must serve for a canary step to pass. Default: 100."`
+	StepTimeout       *time.Duration `name:"step-timeout" placeholder:"DURATION" help:"Time after which a canary step without a result is inconclusive. Default: five times the step duration."`
+	OnInconclusive    string         `name:"on-inconclusive" placeholder:"ACTION" help:"Action for an inconclusive canary step: pause, promote or rollback. Default: pause."`
+	SlowStart         bool           `name:"slow-start" help:"Move traffic to the new revision in the steps of the service's slow start."`
+	NoCanary          bool           `name:"no-canary" help:"Ignore the canary and slow start in the service's manifest."`
+	MaxSurge          *string        `name:"max-surge" placeholder:"25%|N" help:"Limit on extra instances during the rollout. Default: both revisions run at full size."`
+	AutoRollback      *bool          `name:"auto-rollback" negatable:"" help:"Roll back if the new revision crashes or fails requests after it has all traffic. Default: on, except for an exclusive handover."`
+	RollbackOnLatency *bool          `name:"rollback-on-latency" negatable:"" help:"Also roll back if the new revision is slower outside a canary step. Default: slowness only raises an alert."`
 }
 
 // override returns the settings that the flags replace. The caller validates the combined strategy.
@@ -38,7 +39,7 @@ func (f strategyFlags) override() (s service.Strategy, err error) {
 	}
 	s = service.Strategy{
 		OnInconclusive: service.InconclusivePolicy(f.OnInconclusive), SlowStart: f.SlowStart,
-		AutoRollback: f.AutoRollback, Immediate: f.NoCanary,
+		AutoRollback: f.AutoRollback, RollbackOnLatency: f.RollbackOnLatency, Immediate: f.NoCanary,
 	}
 	setIfGiven(&s.StepDuration, f.StepDuration)
 	setIfGiven(&s.StepTimeout, f.StepTimeout)

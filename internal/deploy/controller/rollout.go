@@ -16,8 +16,8 @@ import (
 // Analyzer compares the requests that revisions serve. Its methods must not block.
 type Analyzer interface {
 	// Compare and Suspect are described in [service.RolloutObserver].
-	Compare(canary.Key) canary.Result
-	Suspect(service, revision, baseline string) (canary.Regression, canary.Summary)
+	Compare(canary.Key, canary.Options) canary.Result
+	Suspect(service, revision, baseline string, o canary.Options) canary.Suspicion
 	// SlowStart returns the steps below 100% and the length of the service's slow start.
 	SlowStart(service string) (percents []int, total time.Duration)
 }
@@ -25,10 +25,10 @@ type Analyzer interface {
 // noAnalyzer implements Analyzer for a cluster in which no client reports its requests.
 type noAnalyzer struct{}
 
-func (noAnalyzer) Compare(canary.Key) canary.Result { return canary.Result{} }
+func (noAnalyzer) Compare(canary.Key, canary.Options) canary.Result { return canary.Result{} }
 
-func (noAnalyzer) Suspect(_, _, _ string) (canary.Regression, canary.Summary) {
-	return "", canary.Summary{}
+func (noAnalyzer) Suspect(_, _, _ string, _ canary.Options) canary.Suspicion {
+	return canary.Suspicion{}
 }
 
 func (noAnalyzer) SlowStart(string) ([]int, time.Duration) { return nil, 0 }
@@ -103,7 +103,7 @@ func (o *rolloutObserver) alerts(s *service.Snapshot, cluster func() *service.Cl
 	status := storedRollout(s, cluster)
 	alerts := status.Alerts(s.IsFailedRelease(status.Revision))
 	if len(alerts) > 0 && status.Phase == service.PhaseComplete {
-		if suspected, _ := o.Suspect(s.Service, status.Revision, status.Baseline); suspected == "" || status.Serving == 0 {
+		if o.Suspect(s.Service, status.Revision, status.Baseline, canary.Options{}).Kind == "" || status.Serving == 0 {
 			return nil
 		}
 	}

@@ -35,6 +35,8 @@ type rolloutHealth struct {
 	idle        bool   // no requests arrive
 	bad         string // the revision that fails its requests
 	bothFailing bool
+	slow        string // the revision that is slower
+	unfit       bool   // the baseline lacks an endpoint
 	dissenter   string
 	undecided   bool // the comparison shows signs of a regression
 }
@@ -86,21 +88,33 @@ func (r *rolloutFixture) observe() (rolloutHealth, uint64) {
 }
 
 // Compare finds a regression only while the gateway sends requests to both revisions.
-func (r *rolloutFixture) Compare(k canary.Key) canary.Result {
+func (r *rolloutFixture) Compare(k canary.Key, o canary.Options) canary.Result {
 	h, n := r.observe()
 	out := canary.Result{Compared: n, Revision: canary.Summary{Requests: n}, Baseline: canary.Summary{Requests: n}, BothFailing: h.bothFailing, Undecided: h.undecided, Dissenter: h.dissenter}
-	if h.bad == k.Revision && r.share(k.Revision) > 0 && r.share(k.Baseline) > 0 {
+	switch {
+	case r.share(k.Revision) == 0 || r.share(k.Baseline) == 0:
+	case h.unfit:
+		out.BaselineUnfit, out.Undecided = true, h.bad == k.Revision
+	case h.bad == k.Revision:
 		out.Regression, out.Revision.Errors = canary.ErrorRate, n/2
+	case h.slow == k.Revision && o.AllowSlower:
+		out.Slower = true
+	case h.slow == k.Revision:
+		out.Regression = canary.Latency
 	}
 	return out
 }
 
-func (r *rolloutFixture) Suspect(_, revision, _ string) (canary.Regression, canary.Summary) {
+func (r *rolloutFixture) Suspect(_, revision, _ string, o canary.Options) canary.Suspicion {
 	h, n := r.observe()
 	if h.bad == revision || h.bothFailing || h.undecided {
-		return canary.ErrorRate, canary.Summary{Requests: n, Errors: n / 2}
+		return canary.Suspicion{Kind: canary.ErrorRate, Revision: canary.Summary{Requests: n, Errors: n / 2}}
 	}
-	return "", canary.Summary{Requests: n}
+	out := canary.Suspicion{Revision: canary.Summary{Requests: n}}
+	if h.slow == revision && !o.WarmingUp {
+		out.Kind = canary.Latency
+	}
+	return out
 }
 
 func (r *rolloutFixture) SlowStart(string) ([]int, time.Duration) { return []int{10, 40}, time.Minute }
@@ -425,6 +439,59 @@ func TestAutoRollback_OnlyAlertsIfBothFail(t *testing.T) {
 		r.wantAlert(service.ReasonBothFailing, true)
 		r.set(rolloutHealth{})
 		r.wantAlert(service.ReasonBothFailing, false)
+	})
+}
+
+func TestAutoRollback_SlownessOnlyAlertsByDefault(t *testing.T) {
+	for name, tc := range map[string]struct {
+		strategy service.Strategy
+		shares   []int // nil if it is rolled back
+	}{
+		"ordinary deploy": {service.Strategy{}, []int{100}},
+		"slow start":      {service.Strategy{SlowStart: true}, []int{10, 40, 100}},
+		"canary":          {canaryAt(10), nil},
+		"on request":      {service.Strategy{RollbackOnLatency: new(true)}, nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withRollout(t, 2, nil, func(r *rolloutFixture) {
+				stop := r.trace(2)
+				r.set(rolloutHealth{slow: rev2})
+				r.release("two", tc.strategy)
+				if tc.shares == nil {
+					r.awaitRollback(time.Minute, "LatencyRegression", 2)
+					return
+				}
+				r.awaitStatus(2*time.Minute, service.PhaseWatching, service.ReasonSlower)
+				r.wantAlert(service.ReasonSuspected, true)
+				r.awaitStatus(watchPeriod+10*time.Second, service.PhaseComplete, service.ReasonVerified)
+				if got := stop().shares; !slices.Equal(got, tc.shares) {
+					t.Errorf("shares = %v, want %v", got, tc.shares)
+				}
+			})
+		})
+	}
+}
+
+func TestAutoRollback_NeverToAnUnfitBaseline(t *testing.T) {
+	withRollout(t, 2, nil, func(r *rolloutFixture) {
+		r.set(rolloutHealth{bad: rev2, unfit: true})
+		r.release("two", service.Strategy{})
+		r.awaitStatus(15*time.Second, service.PhaseWatching, service.ReasonSuspected)
+		r.awaitShare(2*time.Second, rev2, 100)
+		r.awaitStatus(watchPeriod+10*time.Second, service.PhaseComplete, service.ReasonSuspected)
+		r.wantAlert(service.ReasonSuspected, true)
+		if got := r.catalog("hello").Rollout.Checks; got != 1 || r.share(rev2) != 100 {
+			t.Errorf("%s has %d%% after %d checks, want 100%% after one", rev2, r.share(rev2), got)
+		}
+	})
+	withRollout(t, 2, nil, func(r *rolloutFixture) {
+		r.set(rolloutHealth{bad: rev2, unfit: true})
+		s := canaryAt(50)
+		s.OnInconclusive = service.InconclusiveRollback
+		r.release("two", s)
+		time.Sleep(2 * time.Minute)
+		r.awaitShare(0, rev2, 50)
+		r.wantAlert("CanaryInconclusive", true)
 	})
 }
 

@@ -11,15 +11,16 @@ import (
 const rolloutPath = "fairlead.rollout"
 
 type rolloutSpec struct {
-	Canary         []int         `yaml:"canary" doc:"Ascending percentages of the traffic, from 1 to 99, at which a new revision is compared with the previous one."`
-	PauseAt        []int         `yaml:"pauseAt" doc:"The canary steps that wait for a promotion after they have passed."`
-	StepDuration   time.Duration `yaml:"stepDuration" doc:"The minimum time at each canary step. Default: 1m."`
-	MinRequests    int           `yaml:"minRequests" doc:"The requests that each revision must serve for a canary step to pass. Default: 100."`
-	StepTimeout    time.Duration `yaml:"stepTimeout" doc:"When onInconclusive applies to a step. Default: five times stepDuration."`
-	OnInconclusive string        `yaml:"onInconclusive" enum:"pause promote rollback" doc:"The action for a canary step with too few requests. Default: pause."`
-	SlowStart      bool          `yaml:"slowStart" doc:"Raises a new revision's share in the steps of the service's slow start."`
-	MaxSurge       string        `yaml:"maxSurge" doc:"The limit on extra instances during a rollout, such as 2 or 25%."`
-	AutoRollback   *bool         `yaml:"autoRollback" doc:"Rolls back a revision that crashes or regresses after its deploy. Default: true, except for an exclusive handover."`
+	Canary            []int         `yaml:"canary" doc:"Ascending percentages of the traffic, from 1 to 99, at which a new revision is compared with the previous one."`
+	PauseAt           []int         `yaml:"pauseAt" doc:"The canary steps that wait for a promotion after they have passed."`
+	StepDuration      time.Duration `yaml:"stepDuration" doc:"The minimum time at each canary step. Default: 1m."`
+	MinRequests       int           `yaml:"minRequests" doc:"The requests that each revision must serve for a canary step to pass. Default: 100."`
+	StepTimeout       time.Duration `yaml:"stepTimeout" doc:"When onInconclusive applies to a step. Default: five times stepDuration."`
+	OnInconclusive    string        `yaml:"onInconclusive" enum:"pause promote rollback" doc:"The action for a canary step with too few requests. Default: pause."`
+	SlowStart         bool          `yaml:"slowStart" doc:"Raises a new revision's share in the steps of the service's slow start."`
+	MaxSurge          string        `yaml:"maxSurge" doc:"The limit on extra instances during a rollout, such as 2 or 25%."`
+	AutoRollback      *bool         `yaml:"autoRollback" doc:"Rolls back a revision that crashes or fails requests after its deploy. Default: true, except for an exclusive handover."`
+	RollbackOnLatency *bool         `yaml:"rollbackOnLatency" doc:"Also rolls back a revision that is slower outside a canary step. Default: false, which only raises an alert."`
 }
 
 // rollout converts the strategy. It adds the settings one by one, so that an error can name its field.
@@ -38,6 +39,7 @@ func (c converter) rollout() {
 		{"onInconclusive", func() { s.OnInconclusive = service.InconclusivePolicy(in.OnInconclusive) }},
 		{"slowStart", func() { s.SlowStart = in.SlowStart }},
 		{"maxSurge", func() { s.MaxSurge = service.Surge(in.MaxSurge) }},
+		{"rollbackOnLatency", func() { s.RollbackOnLatency = in.RollbackOnLatency }},
 	} {
 		field.set()
 		if err := s.Validate(); err != nil {
@@ -51,14 +53,16 @@ func exportRollout(s service.Strategy) rolloutSpec {
 	return rolloutSpec{
 		Canary: s.Canary, PauseAt: s.PauseAt, StepDuration: s.StepDuration, MinRequests: s.MinRequests,
 		StepTimeout: s.StepTimeout, OnInconclusive: string(s.OnInconclusive), SlowStart: s.SlowStart,
-		MaxSurge: string(s.MaxSurge), AutoRollback: s.AutoRollback,
+		MaxSurge: string(s.MaxSurge), AutoRollback: s.AutoRollback, RollbackOnLatency: s.RollbackOnLatency,
 	}
 }
 
 func strategyFields(s service.Strategy) [][2]string {
-	autoRollback := ""
-	if s.AutoRollback != nil {
-		autoRollback = fmt.Sprint(*s.AutoRollback)
+	optional := func(b *bool) string {
+		if b == nil {
+			return ""
+		}
+		return fmt.Sprint(*b)
 	}
 	return [][2]string{
 		{"canary", percentsText(s.Canary)},
@@ -69,7 +73,8 @@ func strategyFields(s service.Strategy) [][2]string {
 		{"on inconclusive", string(s.OnInconclusive)},
 		{"slow start", textIfSet(s.SlowStart)},
 		{"max surge", string(s.MaxSurge)},
-		{"auto rollback", autoRollback},
+		{"auto rollback", optional(s.AutoRollback)},
+		{"latency rollback", optional(s.RollbackOnLatency)},
 	}
 }
 

@@ -13,16 +13,16 @@ import (
 // Compare returns the state of a comparison of two revisions. The first call with a key starts it and
 // ends the service's previous one. It is dropped after five minutes without a call, and a new leader
 // starts it afresh. The result is zero if this replica is not the leader.
-func (e *Engine) Compare(key canary.Key) (r canary.Result) {
-	e.withLeaderState(func(t *leaderState) { r = t.services.get(key.Service).monitor.Compare(key) })
+func (e *Engine) Compare(key canary.Key, o canary.Options) (r canary.Result) {
+	e.withLeaderState(func(t *leaderState) { r = t.services.get(key.Service).monitor.Compare(key, o) })
 	return r
 }
 
 // Suspect reports whether a revision that has all the traffic seems worse than its baseline was; see
-// [canary.Monitor.Suspect]. The results are zero if this replica is not the leader.
-func (e *Engine) Suspect(service, revision, baseline string) (r canary.Regression, s canary.Summary) {
-	e.withLeaderState(func(t *leaderState) { r, s = t.services.get(service).monitor.Suspect(revision, baseline) })
-	return r, s
+// [canary.Monitor.Suspect]. The result is zero if this replica is not the leader.
+func (e *Engine) Suspect(service, revision, baseline string, o canary.Options) (s canary.Suspicion) {
+	e.withLeaderState(func(t *leaderState) { s = t.services.get(service).monitor.Suspect(revision, baseline, o) })
+	return s
 }
 
 // SlowStart returns the steps of a service's slow start as ascending percentages below 100, and its

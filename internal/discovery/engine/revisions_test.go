@@ -38,32 +38,32 @@ func TestCompare_CountsOnlyAllowedCallersAndRestartsWithTheLeader(t *testing.T) 
 		p.AllowedCallers = []string{"caller/a"}
 		r.setPolicy(p)
 		time.Sleep(2 * time.Second)
-		l.Compare(canaryKey)
-		l.Suspect("s", canaryKey.Revision, canaryKey.Baseline)
+		l.Compare(canaryKey, canary.Options{})
+		l.Suspect("s", canaryKey.Revision, canaryKey.Baseline, canary.Options{})
 		reportFailing(l.NewClientReceiver("caller/denied"))
-		if got := l.Compare(canaryKey); got != (canary.Result{}) {
+		if got := l.Compare(canaryKey, canary.Options{}); got != (canary.Result{}) {
 			t.Errorf("after a denied caller's reports: got %+v, want nothing", got)
 		}
 		reportFailing(l.NewClientReceiver("caller/a"))
-		if kind, s := l.Suspect("s", canaryKey.Revision, canaryKey.Baseline); kind != canary.ErrorRate || s.Requests != 200 {
-			t.Errorf("suspicion = %q after %d requests, want %q after 200", kind, s.Requests, canary.ErrorRate)
+		if s := l.Suspect("s", canaryKey.Revision, canaryKey.Baseline, canary.Options{}); s.Kind != canary.ErrorRate || s.Revision.Requests != 200 {
+			t.Errorf("suspicion = %q after %d requests, want %q after 200", s.Kind, s.Revision.Requests, canary.ErrorRate)
 		}
-		if got := l.Compare(canaryKey); got.Regression != canary.ErrorRate {
+		if got := l.Compare(canaryKey, canary.Options{}); got.Regression != canary.ErrorRate {
 			t.Errorf("got %+v, want a regression", got)
 		}
 		l.stop()
-		if got := l.Compare(canaryKey); got != (canary.Result{}) {
+		if got := l.Compare(canaryKey, canary.Options{}); got != (canary.Result{}) {
 			t.Errorf("without a leader: got %+v, want nothing", got)
 		}
 
 		l = r.startLeader()
 		defer l.stop()
 		time.Sleep(3500 * time.Millisecond)
-		if got := l.Compare(canaryKey); got != (canary.Result{}) {
+		if got := l.Compare(canaryKey, canary.Options{}); got != (canary.Result{}) {
 			t.Errorf("new leader: got %+v, want nothing", got)
 		}
 		reportFailing(l.NewClientReceiver("gateway/g"))
-		if got := l.Compare(canaryKey); got.Regression != canary.ErrorRate {
+		if got := l.Compare(canaryKey, canary.Options{}); got.Regression != canary.ErrorRate {
 			t.Errorf("new leader: got %+v, want a regression", got)
 		}
 	})
@@ -74,7 +74,7 @@ func TestCompare_KeepsGroupsApartThroughRelays(t *testing.T) {
 		l := r.startWithBaseline()
 		defer l.stop()
 		l.inspect(func(x *leaderState) { x.services["s"].revisions = []string{canaryKey.Baseline} })
-		l.Compare(canaryKey)
+		l.Compare(canaryKey, canary.Options{})
 		relay, proxyless := l.NewRelayReceiver(), l.NewClientReceiver("agent/m/b")
 		for n := range uint64(20) {
 			relay.Submit(outcome.MergedBatch{Sequence: n + 1, Reports: 1, RevisionSamples: []outcome.RevisionSample{
@@ -84,7 +84,7 @@ func TestCompare_KeepsGroupsApartThroughRelays(t *testing.T) {
 				{Service: "s", Revision: canaryKey.Baseline, Group: "flood", Requests: 1e6},
 			}})
 			if n == 10 {
-				if got := l.Compare(canaryKey); !got.Undecided || got.Regression != "" {
+				if got := l.Compare(canaryKey, canary.Options{}); !got.Undecided || got.Regression != "" {
 					t.Errorf("two workloads disagree: got %+v, want it undecided", got)
 				}
 			}
@@ -93,7 +93,7 @@ func TestCompare_KeepsGroupsApartThroughRelays(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 		}
-		if got := l.Compare(canaryKey); got.Regression != canary.ErrorRate {
+		if got := l.Compare(canaryKey, canary.Options{}); got.Regression != canary.ErrorRate {
 			t.Errorf("a proxyless client confirms: got %+v, want a regression", got)
 		}
 	})

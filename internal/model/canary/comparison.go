@@ -44,6 +44,8 @@ type groupComparison struct {
 	recent, recentBaseline recentRate
 	paired, pairedBaseline uint64 // requests in windows with both revisions
 	trend                  trend
+	mix                    mix
+	allowSlower            bool
 	silence                silence
 	silent                 Regression // what silence establishes
 	hangs                  bool       // the revision answers nothing, whatever the baseline does
@@ -52,14 +54,14 @@ type groupComparison struct {
 	convinced bool
 }
 
-func (g *groupComparison) tick(firstSlow int) {
+func (g *groupComparison) tick(test latencyTest) {
 	size := g.total.revision.size() + g.total.baseline.size()
 	g.activity = g.activity*(1-1.0/activityTicks) + float64(size-g.reported)
 	g.fresh, g.reported = size > g.reported, size
 	g.silence.tick()
-	g.silent, g.hangs = g.silence.regression(firstSlow), g.silence.hangs(firstSlow)
+	g.silent, g.hangs = g.silence.regression(test.firstSlow), g.silence.hangs(test.firstSlow)
 	if g.window.revision.size()+g.window.baseline.size() >= minWindow {
-		g.endWindow(firstSlow)
+		g.endWindow(test)
 	}
 	if g.conclusive() || g.trend.significant() {
 		g.convinced = true
@@ -68,7 +70,7 @@ func (g *groupComparison) tick(firstSlow int) {
 	}
 }
 
-func (g *groupComparison) endWindow(firstSlow int) {
+func (g *groupComparison) endWindow(test latencyTest) {
 	r, b := &g.window.revision, &g.window.baseline
 	g.recent.add(r)
 	g.recentBaseline.add(b)
@@ -76,27 +78,44 @@ func (g *groupComparison) endWindow(firstSlow int) {
 		g.trend.add(&g.window)
 	}
 	if r.size() > 0 && b.size() > 0 {
-		g.observe(&concurrent, &g.window, firstSlow)
+		g.observe(&concurrent, &g.window, test.given(g.mix.differs()))
 		if !g.bothFailing() {
 			g.paired, g.pairedBaseline = g.paired+r.size(), g.pairedBaseline+b.size()
 		}
 	}
+	g.mix.fade(min(r.size(), b.size()))
 	g.window = pair{}
 }
 
-func (g *groupComparison) conclusive() bool { return g.level() == conclusive || g.silent != "" }
-
-func (g *groupComparison) hasSigns() bool {
-	return g.level() > none || g.silent != "" || g.hangs || g.trend.leaning()
+func (g *groupComparison) conclusive() bool {
+	kind, _ := g.finding()
+	return kind != ""
 }
 
-// finding returns the regression that the group has found, and the requests that show it.
+func (g *groupComparison) hasSigns() bool {
+	slow := g.latency.level > none && !g.allowSlower
+	return g.errors.level > none || slow || g.silent != "" || g.hangs || g.trend.leaning() || g.rejecting()
+}
+
+func (g *groupComparison) slower() bool { return g.latency.level == conclusive }
+
+func (g *groupComparison) rejecting() bool { return g.mix.revisionRejects(rejectionMargin) }
+
+func (g *groupComparison) baselineUnfit() bool { return g.mix.baselineUnfit() == conclusive }
+
+// finding returns the regression that the group has found, if any, and the requests that show it. There is
+// none while the baseline may be unable to serve the same requests.
 func (g *groupComparison) finding() (Regression, *pair) {
-	if g.level() < conclusive {
+	switch {
+	case g.mix.baselineUnfit() > none:
+	case g.errors.level == conclusive:
+		return ErrorRate, &g.errors.period
+	case g.silent != "":
 		return g.silent, &g.silence.pair
+	case g.slower() && !g.allowSlower:
+		return Latency, &g.latency.period
 	}
-	kind, f := g.strongest()
-	return kind, &f.period
+	return "", nil
 }
 
 func (g *groupComparison) compared() uint64 { return min(g.paired, g.pairedBaseline) }
@@ -108,10 +127,11 @@ func (g *groupComparison) bothFailing() bool {
 
 // comparison evaluates each group separately and combines their findings.
 type comparison struct {
-	key    Key
-	groups groups[groupComparison]
-	ticks  int
-	result Result
+	key     Key
+	options Options
+	groups  groups[groupComparison]
+	ticks   int
+	result  Result
 	// countedLargest is the part of result.Compared that comes from the largest workload.
 	countedLargest uint64
 }
@@ -127,13 +147,13 @@ func newComparison(key Key, past map[string]groups[history], w *watch) *comparis
 			}
 		}
 	}
-	if w == nil || w.revision != key.Revision || !w.raised {
+	if w == nil || !w.raised {
 		return c
 	}
 	for name, watched := range w.groups {
 		if name != Relayed {
 			g := c.groups.findOrAdd(name)
-			g.convinced = watched.alone && watched.suspicion() != ""
+			g.convinced = watched.alone && severity(watched.suspicion()) > severity(ClientErrors)
 			g.silence.revision.add(Counts{Latency: watched.silence.revision.histogram()})
 			g.silence.worked = watched.silence.worked
 		}
@@ -142,16 +162,20 @@ func newComparison(key Key, past map[string]groups[history], w *watch) *comparis
 }
 
 func (c *comparison) add(revision string, name Group, counts Counts) {
+	var x sample
+	x.add(counts)
 	switch revision {
 	case c.key.Revision:
 		g := c.groups.findOrAdd(name)
-		g.window.revision.add(counts)
-		g.total.revision.add(counts)
+		g.window.revision.merge(&x)
+		g.total.revision.merge(&x)
+		g.mix.revision.add(&x)
 		g.silence.addRevision(counts)
 	case c.key.Baseline:
 		g := c.groups.findOrAdd(name)
-		g.window.baseline.add(counts)
-		g.total.baseline.add(counts)
+		g.window.baseline.merge(&x)
+		g.total.baseline.merge(&x)
+		g.mix.baseline.add(&x)
 		g.silence.addBaseline(counts)
 	}
 }
@@ -167,7 +191,8 @@ func (c *comparison) tick(firstSlow int) {
 		// Among many callers, a few will have called only an instance or zone that has just failed.
 		g.worksForOthers = works && name != Gateways
 		g.silence.worked = g.silence.worked || g.worksForOthers
-		g.tick(firstSlow)
+		g.allowSlower = c.options.AllowSlower
+		g.tick(latencyTest{firstSlow, c.options.WarmingUp})
 		fresh = fresh || g.fresh
 	}
 	c.count()
@@ -176,11 +201,25 @@ func (c *comparison) tick(firstSlow int) {
 		return
 	}
 	_, c.result.BothFailing = c.quorum((*groupComparison).bothFailing)
+	_, c.result.Slower = c.quorum((*groupComparison).slower)
+	_, c.result.Rejecting = c.quorum((*groupComparison).rejecting)
+	c.result.BaselineUnfit = c.baselineUnfit()
 	convinced, _ := c.quorum(func(g *groupComparison) bool { return g.convinced })
 	c.result.Undecided, c.result.Dissenter = len(convinced) > 0 || c.undecided(), ""
 	if len(convinced) == 1 && convinced[0] != Gateways && len(c.groups) > 1 {
 		c.result.Dissenter = string(convinced[0])
 	}
+}
+
+// baselineUnfit reports whether the baseline cannot serve the current requests. One workload may be the only
+// caller of a new endpoint, so it suffices unless another group sees signs of a regression.
+func (c *comparison) baselineUnfit() bool {
+	names, ok := c.quorum((*groupComparison).baselineUnfit)
+	if ok || len(names) == 0 || c.ticks < soleCallerTicks {
+		return ok
+	}
+	objecting, _ := c.quorum(func(g *groupComparison) bool { return g.hasSigns() && !g.baselineUnfit() })
+	return len(objecting) == 0
 }
 
 // hasSoleCaller reports whether only one group has called the service, during the comparison and in the

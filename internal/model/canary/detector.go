@@ -120,9 +120,26 @@ type detector struct {
 	worksForOthers   bool // the revision serves other groups, so it is not failing totally
 }
 
-// observe scores a window in which both revisions have requests. Buckets from firstSlow on may count as
-// slow; a value of buckets disables the latency tests.
-func (d *detector) observe(m *method, w *pair, firstSlow int) {
+// latencyTest says how to score the latencies of a window.
+type latencyTest struct {
+	// Buckets from firstSlow on may count as slow. A value of buckets disables the test.
+	firstSlow int
+	// provisional keeps scores just above a hint. If the slowness lasts, the hint holds a step until it is
+	// conclusive, and otherwise it soon clears.
+	provisional bool
+}
+
+// given adapts the test to the evidence that the revisions serve different requests.
+func (t latencyTest) given(differs level) latencyTest {
+	if differs == conclusive {
+		t.firstSlow = buckets
+	}
+	t.provisional = t.provisional || differs == hinted
+	return t
+}
+
+// observe scores a window in which both revisions have requests.
+func (d *detector) observe(m *method, w *pair, test latencyTest) {
 	r, b := &w.revision, &w.baseline
 	d.windows++
 	d.requests, d.failed = d.requests+r.size(), d.failed+r.errors
@@ -132,11 +149,15 @@ func (d *detector) observe(m *method, w *pair, firstSlow int) {
 	if m == &concurrent && !d.worksForOthers && d.failed >= minTotalFailure && 10*d.failed >= 9*d.requests {
 		allowance = math.Inf(1) // the revision has never worked
 	}
-	d.conclude(&d.errors, &m.errors, w, d.update(m, &m.errors, &d.errorScores, t, allowance))
+	d.conclude(&d.errors, &m.errors, w, d.update(m, &m.errors, &d.errorScores, t, allowance, d.threshold(&m.errors)+overshoot))
 
-	if firstSlow >= buckets {
-		d.latency.level = none
+	if test.firstSlow >= buckets {
+		d.latency, d.latencyScores = finding{}, [buckets][maxBets]score{}
 		return
+	}
+	limit := d.threshold(&m.latency) + overshoot
+	if test.provisional {
+		limit = m.latency.hint + 1
 	}
 	if r.timed == 0 || b.timed == 0 {
 		return
@@ -148,10 +169,10 @@ func (d *detector) observe(m *method, w *pair, firstSlow int) {
 	}
 	// The baseline counts as slow one bucket earlier, so a revision must be over 1.41 times slower to score.
 	var best float64
-	for i := buckets - 1; i >= firstSlow; i-- {
+	for i := buckets - 1; i >= test.firstSlow; i-- {
 		t.bad += float64(r.latency[i])
 		t.baselineBad += float64(b.latency[i-1])
-		best = max(best, d.update(m, &m.latency, &d.latencyScores[i], t, allowance))
+		best = max(best, d.update(m, &m.latency, &d.latencyScores[i], t, allowance, limit))
 	}
 	d.conclude(&d.latency, &m.latency, w, best)
 }
@@ -162,8 +183,8 @@ func (d *detector) threshold(r *rules) float64 {
 	return r.threshold + 1.1*math.Log1p(float64(d.windows)/600)
 }
 
-// update scores a table for each bet, and returns the highest score.
-func (d *detector) update(m *method, r *rules, scores *[maxBets]score, t table, allowance float64) (best float64) {
+// update scores a table for each bet, and returns the highest score, which is at most limit.
+func (d *detector) update(m *method, r *rules, scores *[maxBets]score, t table, allowance, limit float64) (best float64) {
 	for i, b := range r.bets {
 		s := &scores[i]
 		if b.headStart > 0 && d.windows == 1 {
@@ -180,15 +201,15 @@ func (d *detector) update(m *method, r *rules, scores *[maxBets]score, t table, 
 			s.pending += m.likelihood(t, b.null, b.alternative)
 		}
 		if b.headStart > 0 {
-			s.add(s.pending, steadyGain, 0, d.threshold(r)+overshoot)
+			s.add(s.pending, steadyGain, 0, limit)
 			if s.pending = 0; s.value < d.threshold(r) {
 				continue
 			}
 		} else if b.span == 0 {
-			s.add(s.pending, allowance, r.burst, d.threshold(r)+overshoot)
+			s.add(s.pending, allowance, r.burst, limit)
 			s.pending = 0
 		} else if d.windows%b.span == 0 {
-			s.add(s.pending, r.perWindow, 0, d.threshold(r)+overshoot)
+			s.add(s.pending, r.perWindow, 0, limit)
 			s.pending = 0
 		}
 		best = max(best, s.value)
@@ -210,13 +231,3 @@ func (d *detector) conclude(f *finding, r *rules, w *pair, best float64) {
 		f.level = hinted
 	}
 }
-
-// strongest returns the kind of regression with the most evidence.
-func (d *detector) strongest() (Regression, *finding) {
-	if d.latency.level > d.errors.level {
-		return Latency, &d.latency
-	}
-	return ErrorRate, &d.errors
-}
-
-func (d *detector) level() level { return max(d.errors.level, d.latency.level) }

@@ -2,6 +2,7 @@ package canary
 
 import (
 	"maps"
+	"slices"
 
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -35,16 +36,16 @@ type Monitor struct {
 	lastRevision string
 	lastGroup    Group
 
-	comparison            *comparison
-	watch                 *watch
-	comparedAt, watchedAt int // the ticks of the last requests for results
+	comparison *comparison
+	comparedAt int               // the tick of the last request for its result
+	watches    map[string]*watch // by revision
 }
 
 // Add records a group's requests to a revision.
 func (m *Monitor) Add(revision string, g Group, c Counts) {
 	m.AddBreakdown(revision, g, c)
-	if m.watch != nil && revision == m.watch.revision {
-		m.watch.total.add(c)
+	if w := m.watches[revision]; w != nil {
+		w.total.add(c)
 	}
 }
 
@@ -67,15 +68,15 @@ func (m *Monitor) AddBreakdown(revision string, g Group, c Counts) {
 	if m.comparison != nil && g != Relayed {
 		m.comparison.add(revision, g, c)
 	}
-	if m.watch != nil && revision == m.watch.revision {
-		watched := m.watch.groups.findOrAdd(g)
+	if w := m.watches[revision]; w != nil {
+		watched := w.groups.findOrAdd(g)
 		watched.window.add(c)
 		watched.silence.addRevision(c)
 	}
 }
 
 // Active reports whether a comparison or watch is running.
-func (m *Monitor) Active() bool { return m.comparison != nil || m.watch != nil }
+func (m *Monitor) Active() bool { return m.comparison != nil || len(m.watches) > 0 }
 
 // Tick ends a second and evaluates its requests. Of slow, only Disabled and the floor apply.
 func (m *Monitor) Tick(slow view.SlowThreshold) {
@@ -83,14 +84,12 @@ func (m *Monitor) Tick(slow view.SlowThreshold) {
 	if m.ticks-m.comparedAt > maxIdleTicks {
 		m.comparison = nil
 	}
-	if m.ticks-m.watchedAt > maxIdleTicks {
-		m.watch = nil
-	}
+	maps.DeleteFunc(m.watches, func(_ string, w *watch) bool { return m.ticks-w.askedAt > maxIdleTicks })
 	if m.comparison != nil {
 		m.comparison.tick(firstSlowBucket(slow))
 	}
-	if m.watch != nil {
-		m.watch.tick(m.past[m.watch.baseline], firstSlowBucket(slow))
+	for _, w := range m.watches {
+		w.tick(m.past[w.baseline], firstSlowBucket(slow))
 	}
 	if m.ticks%agingTicks == 0 {
 		m.age()
@@ -108,8 +107,9 @@ func firstSlowBucket(slow view.SlowThreshold) int {
 
 func (m *Monitor) age() {
 	m.last = nil
+	watches := slices.Collect(maps.Values(m.watches))
 	for revision, past := range m.past {
-		if m.watch != nil && revision == m.watch.baseline {
+		if slices.ContainsFunc(watches, func(w *watch) bool { return w.baseline == revision }) {
 			continue
 		}
 		maps.DeleteFunc(past, func(_ Group, h *history) bool {
@@ -126,24 +126,35 @@ func (m *Monitor) age() {
 }
 
 // Compare returns the state of a comparison. A new key starts one, and ends the previous one.
-func (m *Monitor) Compare(key Key) Result {
+func (m *Monitor) Compare(key Key, o Options) Result {
+	w := m.watches[key.Revision]
 	if m.comparison == nil || m.comparison.key != key {
-		m.comparison = newComparison(key, m.past, m.watch)
+		m.comparison = newComparison(key, m.past, w)
 	}
-	if m.watch != nil && m.watch.raised {
-		m.watch.check = m.comparison
+	if w != nil && w.raised {
+		w.check = m.comparison
 	}
-	m.comparedAt = m.ticks
+	m.comparison.options, m.comparedAt = o, m.ticks
 	return m.comparison.current()
 }
 
-// Suspect reports whether a revision seems worse than its baseline was before it lost its traffic, and
-// summarizes the revision's requests since the first call. Only [Monitor.Compare] can confirm a suspicion,
-// and calling it clears the suspicion unless both revisions are failing or a workload still dissents.
-func (m *Monitor) Suspect(revision, baseline string) (Regression, Summary) {
-	if w := m.watch; w == nil || w.revision != revision || w.baseline != baseline {
-		m.watch = &watch{revision: revision, baseline: baseline, groups: groups[groupWatch]{}}
+// Suspect reports whether a revision seems worse than its baseline was before it lost its traffic. The first
+// call starts a watch; several revisions can have one. Only [Monitor.Compare] can confirm a suspicion, and
+// calling it clears the suspicion unless both revisions are failing or a workload still dissents. Of o, only
+// WarmingUp applies.
+func (m *Monitor) Suspect(revision, baseline string, o Options) Suspicion {
+	w := m.watches[revision]
+	if w == nil || w.baseline != baseline {
+		if m.watches == nil {
+			m.watches = map[string]*watch{}
+		}
+		w = &watch{baseline: baseline, groups: groups[groupWatch]{}}
+		m.watches[revision] = w
 	}
-	m.watchedAt = m.ticks
-	return m.watch.suspicion(), m.watch.total.summary()
+	w.warmingUp, w.askedAt = o.WarmingUp, m.ticks
+	var past sample
+	for _, h := range m.past[baseline] {
+		past.merge(&h.sample)
+	}
+	return Suspicion{Kind: w.suspicion(), Revision: w.total.summary(), Baseline: past.summary()}
 }

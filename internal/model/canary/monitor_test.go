@@ -39,16 +39,15 @@ func (tr traffic) feed(m *Monitor, seconds int, slow view.SlowThreshold) {
 }
 
 func (tr traffic) compare(m *Monitor, seconds int) Result {
-	m.Compare(key)
+	m.Compare(key, Options{})
 	tr.feed(m, seconds, view.SlowThreshold{})
-	return m.Compare(key)
+	return m.Compare(key, Options{})
 }
 
 func (tr traffic) suspect(m *Monitor, seconds int) Regression {
-	m.Suspect("new", "old")
+	m.Suspect("new", "old", Options{})
 	tr.feed(m, seconds, view.SlowThreshold{})
-	kind, _ := m.Suspect("new", "old")
-	return kind
+	return m.Suspect("new", "old", Options{}).Kind
 }
 
 func TestConcurrentLikelihood_IsFairBet(t *testing.T) {
@@ -138,16 +137,16 @@ func TestCompare_RegressionIsFinalAndDescribesItsPeriod(t *testing.T) {
 	}
 	next := key
 	next.Round = "2"
-	if r := m.Compare(next); r != (Result{}) {
+	if r := m.Compare(next, Options{}); r != (Result{}) {
 		t.Errorf("new round = %+v, want it empty", r)
 	}
 }
 
 func TestCompare_DisabledThresholdIgnoresLatency(t *testing.T) {
 	var m Monitor
-	m.Compare(key)
+	m.Compare(key, Options{})
 	traffic{Gateways: {served(20, 0, time.Second), good}}.feed(&m, 60, view.SlowThreshold{Disabled: true})
-	if r := m.Compare(key); r.Regression != "" || r.Undecided {
+	if r := m.Compare(key, Options{}); r.Regression != "" || r.Undecided {
 		t.Errorf("got %+v, want no signs", r)
 	}
 }
@@ -158,9 +157,9 @@ func TestMonitor_StateIsBounded(t *testing.T) {
 	for i := range 1000 {
 		tr[Group(fmt.Sprint("w", i))] = [2]Counts{good, {math.MaxUint64, 1 << 29, outcome.Histogram{math.MaxUint64}, math.MaxUint64}}
 	}
-	m.Suspect("new", "old")
+	m.Suspect("new", "old", Options{})
 	tr.compare(&m, 2)
-	if n := max(len(m.comparison.groups), len(m.watch.groups), len(m.past["new"])); n > maxGroups+1 {
+	if n := max(len(m.comparison.groups), len(m.watches["new"].groups), len(m.past["new"])); n > maxGroups+1 {
 		t.Errorf("%d groups are tracked", n)
 	}
 	if r := (traffic{Gateways: {broken, good}}).compare(&m, 10); r.Regression != ErrorRate {
@@ -184,6 +183,9 @@ func TestSuspect(t *testing.T) {
 		"fails as before":          {served(20, 10, ms), served(20, 10, ms), 200, ""},
 		"always failed":            {broken, broken, 200, ""},
 		"doubled":                  {good, served(20, 0, 100*ms), 60, Latency},
+		"serves what was rejected": {answers(8, ms, 12, 0), served(20, 0, 100*ms), 200, ""},
+		"rejects what was served":  {good, answers(0, 0, 20, 0), 10, ClientErrors},
+		"rejects as before":        {answers(8, ms, 12, 0), answers(8, ms, 12, 0), 200, ""},
 		"no history, 5% errors":    {Counts{}, served(20, 1, ms), 60, ErrorRate},
 		"no history, 1% errors":    {Counts{}, served(100, 1, ms), 200, ""},
 		"no history, high latency": {Counts{}, served(20, 0, time.Second), 200, ""},
@@ -193,7 +195,7 @@ func TestSuspect(t *testing.T) {
 		if got := (traffic{Gateways: {c.after, {}}}).suspect(&m, c.seconds); got != c.want {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}
-		if _, s := m.Suspect("new", "old"); s.Requests != c.after.Requests*uint64(c.seconds) {
+		if s := m.Suspect("new", "old", Options{}).Revision; s.Requests != c.after.Requests*uint64(c.seconds) {
 			t.Errorf("%s: the summary has %d requests", name, s.Requests)
 		}
 	}
@@ -218,7 +220,7 @@ func TestSuspect_OutlastsACheckInWhichBothFail(t *testing.T) {
 	var m Monitor
 	traffic{Gateways: {broken, {}}}.suspect(&m, 10)
 	traffic{Gateways: {broken, broken}}.compare(&m, 10)
-	if got, _ := m.Suspect("new", "old"); got != ErrorRate {
+	if got := m.Suspect("new", "old", Options{}).Kind; got != ErrorRate {
 		t.Errorf("got %q, want %q", got, ErrorRate)
 	}
 }
@@ -304,13 +306,13 @@ func TestMonitor_HungRevisionAtItsConcurrencyLimit(t *testing.T) {
 	var m Monitor
 	overdue := Counts{Latency: served(10, 0, 1500*time.Millisecond).Latency}
 	traffic{Gateways: {overdue, {}}}.suspect(&m, 1)
-	if got := (traffic{}).suspect(&m, hangTicks); got != Latency {
-		t.Fatalf("suspicion = %q, want %q", got, Latency)
+	if got := (traffic{}).suspect(&m, hangTicks); got != Unresponsive {
+		t.Fatalf("suspicion = %q, want %q", got, Unresponsive)
 	}
 	if r := (traffic{}).compare(&m, 60); r.Regression != "" || !r.Undecided {
 		t.Errorf("without requests to the baseline: got %+v, want it undecided", r)
 	}
-	if r := (traffic{Gateways: {{}, served(1, 0, time.Millisecond)}}).compare(&m, 10); r.Regression != Latency {
+	if r := (traffic{Gateways: {{}, served(1, 0, time.Millisecond)}}).compare(&m, 10); r.Regression != Unresponsive {
 		t.Errorf("got %+v, want a regression", r)
 	}
 	for name, baseline := range map[string]Counts{"hangs": overdue, "is slow": served(10, 0, 9*time.Second)} {
@@ -363,5 +365,74 @@ func TestCompare_FewUnluckyCallersDoNotRejectAWorkingRevision(t *testing.T) {
 	}
 	if r := (traffic{"a": {good, good}, "b": {good, good}, "c": {broken, good}, "d": {broken, good}}).compare(&m, 30); r.Regression != ErrorRate {
 		t.Errorf("got %q after lasting failures, want %s", r.Regression, ErrorRate)
+	}
+}
+
+// answers returns the counts of requests that were served with a latency, rejected with 4xx, and failed.
+func answers(ok uint64, latency time.Duration, rejected, failed uint64) Counts {
+	c := served(ok+failed, failed, latency)
+	c.Requests, c.ClientErrors = c.Requests+rejected, rejected
+	return c
+}
+
+func TestCompare_DifferentRequests(t *testing.T) {
+	const fast, slow = time.Millisecond, 200 * time.Millisecond
+	for name, c := range map[string]struct {
+		revision, baseline Counts
+		want               Result // without summaries and counts
+	}{
+		"new slow endpoint":               {answers(20, slow, 0, 0), answers(8, fast, 12, 0), Result{BaselineUnfit: true}},
+		"new endpoint fails":              {answers(8, fast, 0, 12), answers(8, fast, 12, 0), Result{BaselineUnfit: true, Undecided: true}},
+		"rare new endpoint fails":         {answers(97, fast, 0, 3), answers(97, fast, 3, 0), Result{BaselineUnfit: true, Undecided: true}},
+		"only a failing new endpoint":     {answers(0, 0, 0, 20), answers(0, 0, 20, 0), Result{BaselineUnfit: true, Undecided: true}},
+		"fix for a slow endpoint":         {answers(20, slow, 0, 0), answers(8, fast, 0, 12), Result{}},
+		"lost its endpoints":              {answers(0, 0, 20, 0), answers(20, slow, 0, 0), Result{Rejecting: true, Undecided: true}},
+		"total failure, many 404s":        {answers(0, 0, 0, 20), answers(6, fast, 14, 0), Result{Regression: ErrorRate}},
+		"half fail, many 404s":            {answers(3, fast, 7, 10), answers(6, fast, 14, 0), Result{Regression: ErrorRate}},
+		"errors far beyond the new route": {answers(10, fast, 0, 10), answers(19, fast, 1, 0), Result{Regression: ErrorRate}},
+		"slower, equal 404s":              {answers(10, slow, 10, 0), answers(10, fast, 10, 0), Result{Regression: Latency}},
+	} {
+		got := traffic{Gateways: {c.revision, c.baseline}}.compare(&Monitor{}, 60)
+		if got.Revision, got.Baseline, got.Compared = (Summary{}), (Summary{}), 0; got != c.want {
+			t.Errorf("%s: got %+v, want %+v", name, got, c.want)
+		}
+	}
+}
+
+func TestCompare_OneWorkloadFindsTheBaselineUnfit(t *testing.T) {
+	lacking := [2]Counts{answers(8, 0, 0, 12), answers(8, 0, 12, 0)}
+	if r := (traffic{Gateways: {good, good}, "a": lacking}).compare(&Monitor{}, 10); !r.BaselineUnfit {
+		t.Errorf("got %+v, want an unfit baseline", r)
+	}
+	var m Monitor
+	for r := (Result{}); r.Regression == ""; {
+		if r = (traffic{Gateways: {served(20, 1, 0), good}, "a": lacking}).compare(&m, 1); r.BaselineUnfit {
+			t.Fatalf("while the gateways see errors: got %+v", r)
+		}
+	}
+}
+
+func TestCompare_Options(t *testing.T) {
+	slow := traffic{Gateways: {served(20, 0, time.Second/2), good}}
+	run := func(m *Monitor, tr traffic, o Options, seconds int) Result {
+		m.Compare(key, o)
+		tr.feed(m, seconds, view.SlowThreshold{})
+		return m.Compare(key, o)
+	}
+	if r := run(&Monitor{}, slow, Options{AllowSlower: true}, 60); !r.Slower || r.Undecided || r.Regression != "" {
+		t.Errorf("allowed to be slower: got %+v", r)
+	}
+	for want, after := range map[Regression]traffic{"": {Gateways: {good, good}}, Latency: slow} {
+		var m Monitor
+		if r := run(&m, slow, Options{WarmingUp: true}, 60); !r.Undecided || r.Regression != "" {
+			t.Errorf("while warming up: got %+v, want it undecided", r)
+		}
+		if r := run(&m, after, Options{}, 10); r.Undecided || r.Regression != want {
+			t.Errorf("after the warm-up: got %+v, want %q", r, want)
+		}
+	}
+	hung := traffic{Gateways: {{Latency: served(10, 0, 2*time.Second).Latency}, good}}
+	if r := run(&Monitor{}, hung, Options{WarmingUp: true, AllowSlower: true}, hangTicks); r.Regression != Unresponsive {
+		t.Errorf("a hung revision: got %+v", r)
 	}
 }

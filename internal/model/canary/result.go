@@ -18,7 +18,33 @@ type Regression string
 const (
 	ErrorRate Regression = "ErrorRateRegression"
 	Latency   Regression = "LatencyRegression"
+	// Unresponsive means that the revision answers no request at all. Unlike slowness, it is never tolerated.
+	Unresponsive Regression = "Unresponsive"
+	// ClientErrors means that the revision answers far more requests with 4xx. That may be intended, so it
+	// is only ever a suspicion.
+	ClientErrors Regression = "MoreClientErrors"
 )
+
+// Justifies reports whether a suspicion of this kind justifies sending users to the baseline for a comparison.
+func (r Regression) Justifies(rollbackOnLatency bool) bool {
+	return r == ErrorRate || r == Unresponsive || r == Latency && rollbackOnLatency
+}
+
+// Options say how to judge latency. They may change during a comparison.
+type Options struct {
+	// WarmingUp lets slowness make a result undecided, but not conclusive.
+	WarmingUp bool
+	// AllowSlower reports slowness as Result.Slower instead of as a regression.
+	AllowSlower bool
+}
+
+// Suspicion compares a revision with the requests that its baseline served earlier.
+type Suspicion struct {
+	// Kind is the most serious way in which the revision seems worse, or empty.
+	Kind Regression
+	// Revision covers the whole watch, and Baseline the last minutes in which the baseline had traffic.
+	Revision, Baseline Summary
+}
 
 // Summary describes the requests that one revision served during a comparison.
 type Summary struct {
@@ -50,4 +76,11 @@ type Result struct {
 	// BothFailing is set while both revisions fail a large share of their requests, and neither clearly
 	// more. The revision must not be passed meanwhile, and a rollback would not help.
 	BothFailing bool `json:"bothFailing,omitempty"`
+	// BaselineUnfit is set while the baseline answers 4xx to requests that the revision accepts. It cannot
+	// serve the current traffic, so the revision's errors are no regression, although they set Undecided.
+	BaselineUnfit bool `json:"baselineUnfit,omitempty"`
+	// Rejecting is set while the revision answers far more requests with 4xx. Undecided is then set.
+	Rejecting bool `json:"rejecting,omitempty"`
+	// Slower is set while the revision is known to be slower, if [Options] allow that.
+	Slower bool `json:"slower,omitempty"`
 }

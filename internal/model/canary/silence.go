@@ -63,7 +63,7 @@ func (s *silence) regression(firstSlow int) Regression {
 	case !s.worked && r.errors >= minTotalFailure && improbable(r.errors, b.errors, b.size()):
 		return ErrorRate
 	case s.hangs(firstSlow) && improbable(r.timed, b.errors+b.atLeast(firstLateBucket-1), b.size()):
-		return Latency
+		return Unresponsive
 	}
 	return ""
 }

@@ -65,6 +65,11 @@ func (t table) evidence() float64 {
 	if r, b := t.rates(); !t.repeated() || r < b+minDifference || r < minRatio*b {
 		return 0
 	}
+	return t.separation()
+}
+
+// separation returns the log-likelihood ratio of separate rates against a common one.
+func (t table) separation() float64 {
 	fit := func(bad, total float64) float64 { return xLogX(bad) + xLogX(total-bad) - xLogX(total) }
 	return fit(t.bad, t.total) + fit(t.baselineBad, t.baselineTotal) - fit(t.bad+t.baselineBad, t.total+t.baselineTotal)
 }

@@ -1,5 +1,7 @@
 package canary
 
+import "slices"
+
 const (
 	// minHistory is the number of past requests that can serve as a reference.
 	minHistory = 30
@@ -15,29 +17,42 @@ type groupWatch struct {
 	detector
 	window  sample
 	silence silence
+	mix     mix  // against the baseline's past
 	hangs   bool // the revision answers nothing, although the baseline used to answer promptly
 	// alone is set once a workload has raised a suspicion that no other group shared. It is muted if its own
 	// requests then refute that, because the checks per deploy are limited and it must not use them up.
 	alone, muted bool
 }
 
-func (g *groupWatch) suspicion() (kind Regression) {
+func (g *groupWatch) suspicion() Regression {
+	enough := g.requests >= minSuspectRequests
 	switch {
-	case g.level() == conclusive && g.requests >= minSuspectRequests:
-		kind, _ = g.strongest()
+	case enough && g.errors.level == conclusive:
+		return ErrorRate
 	case g.hangs:
-		kind = Latency
+		return Unresponsive
+	case enough && g.mix.revisionRejects(historicalRejectionMargin):
+		return ClientErrors
+	case enough && g.latency.level == conclusive:
+		return Latency
 	}
-	return kind
+	return ""
+}
+
+// severity orders suspicions, so that one which is tolerated does not hide another.
+func severity(kind Regression) int {
+	return slices.Index([]Regression{"", Latency, ClientErrors, Unresponsive, ErrorRate}, kind)
 }
 
 // watch looks for signs of a regression in a revision that has all the traffic.
 type watch struct {
-	revision, baseline string
-	groups             groups[groupWatch]
-	total              sample
-	raised             bool        // a suspicion was returned, and has not been cleared
-	check              *comparison // the comparison that followed, whose result the next call applies
+	baseline  string
+	groups    groups[groupWatch]
+	total     sample
+	warmingUp bool
+	askedAt   int         // the tick of the last request for a result
+	raised    bool        // a suspicion was returned, and has not been cleared
+	check     *comparison // the comparison that followed, whose result the next call applies
 }
 
 func (w *watch) tick(past groups[history], firstSlow int) {
@@ -48,12 +63,16 @@ func (w *watch) tick(past groups[history], firstSlow int) {
 		if g.window.size() == 0 {
 			continue
 		}
-		// Latency depends too much on the caller to use another group's.
-		window, slow := pair{revision: g.window}, buckets
+		// Latency and the mix of statuses depend too much on the caller to use another group's.
+		window, test := pair{revision: g.window}, latencyTest{buckets, w.warmingUp}
+		g.mix.fade(g.window.size())
+		g.mix.revision.add(&g.window)
+		g.mix.baseline = statuses{}
 		if own != nil && own.requests >= minHistory {
 			window.baseline = own.sample
+			g.mix.baseline.add(&own.sample)
 			if own.timed >= minHistory {
-				slow = firstSlow
+				test.firstSlow = firstSlow
 			}
 		} else {
 			for _, h := range past {
@@ -63,7 +82,7 @@ func (w *watch) tick(past groups[history], firstSlow int) {
 				window.baseline = defaultHistory
 			}
 		}
-		g.observe(&historical, &window, slow)
+		g.observe(&historical, &window, test.given(g.mix.differs()))
 		g.window = sample{}
 	}
 }
@@ -90,7 +109,7 @@ func (w *watch) suspicion() (kind Regression) {
 	for name, g := range w.groups {
 		if name != Relayed {
 			callers++
-			if g.level() > none || g.hangs {
+			if max(g.errors.level, g.latency.level) > none || g.hangs {
 				objecting++
 			}
 		}
@@ -104,7 +123,7 @@ func (w *watch) suspicion() (kind Regression) {
 			continue
 		}
 		g.alone = g.alone || alone
-		if kind != ErrorRate {
+		if severity(g.suspicion()) > severity(kind) {
 			kind = g.suspicion()
 		}
 	}

@@ -10,6 +10,7 @@ import (
 // The controller's defaults, in seconds and requests.
 const (
 	stepSeconds, minRequests = 60, 100
+	warmUpSeconds            = 30
 	watchSeconds, maxChecks  = 600, 3
 	// A check lasts checkSeconds, or up to maxCheckSeconds while undecided. The next one starts at
 	// least checkSeconds later.
@@ -27,8 +28,10 @@ type Run struct {
 	// Requests and Seconds count from the start of the fault to the rollback. Requests is the revision's.
 	Requests, Seconds int
 	Holds             []int // for each passed step, the seconds for which only Undecided held it
-	Suspicions        int
-	SuspectedAfter    int // seconds from the start of the fault to the first suspicion
+	Suspicions        int   // those that led to a check
+	Slower            bool  // slowness raised an alert
+	Rejected          int   // the baseline's 404 responses during checks
+	SuspectedAfter    int   // seconds from the start of the fault to the first suspicion
 }
 
 func (w *world) rollBack(run Run, kind canary.Regression) Run {
@@ -46,14 +49,14 @@ func Canary(s Scenario, seed uint64) (run Run) {
 	if s.Trickle > 0 {
 		w.monitor.Add(baseline, canary.Gateways, canary.Counts{Requests: 1})
 	}
-	r := w.monitor.Compare(key)
+	r := w.monitor.Compare(key, w.options(false))
 	for _, share := range shares {
 		w.startInstances()
 		start, compared, waited := max(w.now, s.Fault.After), r.Compared, 0
 		undecided := 0
 		for {
 			w.second(share)
-			if r = w.monitor.Compare(key); r.Regression != "" {
+			if r = w.monitor.Compare(key, w.options(false)); r.Regression != "" {
 				return w.rollBack(run, r.Regression)
 			}
 			if w.now-start >= stepSeconds && r.Compared-compared >= minRequests {
@@ -77,7 +80,7 @@ func Canary(s Scenario, seed uint64) (run Run) {
 }
 
 // Deploy simulates an ordinary deploy and the watch that follows it. Each suspicion sends 10% of the
-// traffic to the baseline for a check.
+// traffic to the baseline for a check, unless slowness is its only cause or the baseline has proved unfit.
 func Deploy(s Scenario, seed uint64) (run Run) {
 	w := newWorld(s, seed)
 	if !s.NoHistory {
@@ -86,8 +89,11 @@ func Deploy(s Scenario, seed uint64) (run Run) {
 		}
 	}
 	w.startInstances()
-	for nextCheck := 0; w.now < watchSeconds && run.Suspicions < maxChecks; {
-		if kind, _ := w.monitor.Suspect(revision, baseline); kind == "" || w.now < nextCheck {
+	w.rejected = 0
+	for nextCheck, unfit := 0, false; w.now < watchSeconds && run.Suspicions < maxChecks && !unfit; {
+		kind := w.monitor.Suspect(revision, baseline, w.options(false)).Kind
+		run.Slower = run.Slower || kind == canary.Latency
+		if !kind.Justifies(s.RollbackOnLatency) || w.now < nextCheck {
 			w.second(1)
 			continue
 		}
@@ -95,14 +101,15 @@ func Deploy(s Scenario, seed uint64) (run Run) {
 			run.SuspectedAfter = w.now - s.Fault.After
 		}
 		key := canary.Key{Revision: revision, Baseline: baseline, Round: strconv.Itoa(run.Suspicions)}
-		r := w.monitor.Compare(key)
-		for i := 0; i < checkSeconds || i < maxCheckSeconds && r.Undecided; i++ {
+		r := w.monitor.Compare(key, w.options(!s.RollbackOnLatency))
+		for i := 0; !r.BaselineUnfit && (i < checkSeconds || i < maxCheckSeconds && r.Undecided); i++ {
 			w.second(0.9)
-			if r = w.monitor.Compare(key); r.Regression != "" {
+			run.Rejected = w.rejected
+			if r = w.monitor.Compare(key, w.options(!s.RollbackOnLatency)); r.Regression != "" {
 				return w.rollBack(run, r.Regression)
 			}
 		}
-		nextCheck = w.now + checkSeconds
+		nextCheck, unfit = w.now+checkSeconds, r.BaselineUnfit
 	}
 	run.Promoted = true
 	return run

@@ -52,6 +52,20 @@ type Scenario struct {
 	ShortStep bool
 	// NoOutages omits the failures of the shared dependency.
 	NoOutages bool
+	// NotFound is the share of requests that both revisions answer with 404.
+	NotFound float64
+	// NewEndpoint is the share of requests, from the release on, that only the new revision can serve. They
+	// take 4 times longer than the others, and the baseline answers them with 404.
+	NewEndpoint float64
+	// Expensive is the share of requests that take 30 times longer from the release on, in either revision.
+	Expensive float64
+	// WarmUp is the number of seconds for which new instances are 11 times slower.
+	WarmUp int
+	// DependencyFails makes a dependency fail from 40 s after the release, for 2 minutes. It serves the new
+	// endpoint if there is one, and otherwise 60% of all requests.
+	DependencyFails bool
+	// RollbackOnLatency lets slowness roll back an ordinary deploy.
+	RollbackOnLatency bool
 	// NoHistory starts an ordinary deploy without the baseline's past, as after a leader change.
 	NoHistory bool
 }
@@ -97,6 +111,8 @@ func (e *episode) advance(r *rand.Rand, meanInterval, shortest, longest int) boo
 type conditions struct {
 	errors, shift, tail float64
 	hung                bool
+	// The shares of requests that are answered with 404, or are for the new endpoint, or are for it and fail.
+	notFound, added, addedFailing float64
 }
 
 // world generates the traffic of one run.
@@ -112,6 +128,8 @@ type world struct {
 	// The new revision is cold until both have run out.
 	coldRequests, coldSeconds int
 	faulty                    int // the new revision's requests since its fault began
+	startedAt                 int // when the new revision last got instances
+	rejected                  int // the baseline's 404 responses
 }
 
 func newWorld(s Scenario, seed uint64) *world {
@@ -120,11 +138,34 @@ func newWorld(s Scenario, seed uint64) *world {
 	return w
 }
 
-func (w *world) startInstances() { w.coldRequests, w.coldSeconds = 10, 3 }
+func (w *world) startInstances() { w.coldRequests, w.coldSeconds, w.startedAt = 10, 3, w.now }
+
+func (w *world) options(allowSlower bool) canary.Options {
+	return canary.Options{WarmingUp: w.now-w.startedAt < warmUpSeconds, AllowSlower: allowSlower}
+}
+
+// applyRelease adds what changes with a healthy release to the conditions of the new revision and the baseline.
+func (w *world) applyRelease(revision, baseline *conditions) {
+	if w.now < 0 {
+		return
+	}
+	revision.tail, baseline.tail = w.Expensive, w.Expensive
+	revision.added, baseline.notFound = w.NewEndpoint, baseline.notFound+w.NewEndpoint
+	if w.now-w.startedAt < w.WarmUp {
+		revision.shift += inBuckets(11)
+	}
+	switch {
+	case !w.DependencyFails || w.now < 40 || w.now >= 160:
+	case w.NewEndpoint > 0:
+		revision.addedFailing = w.NewEndpoint
+	default:
+		revision.errors, baseline.errors = revision.errors+0.6, baseline.errors+0.6
+	}
+}
 
 // second simulates one second in which the new revision has the given share of the traffic.
 func (w *world) second(share float64) {
-	rate, shared := w.Rate, conditions{errors: w.BaselineErrors}
+	rate, shared := w.Rate, conditions{errors: w.BaselineErrors, notFound: w.NotFound}
 	if w.burst.advance(w.rand, 60, 2, 8) {
 		rate *= 3
 		shared.shift += inBuckets(1.3)
@@ -143,10 +184,11 @@ func (w *world) second(share float64) {
 			both[i].shift += inBuckets(4)
 		}
 	}
+	w.applyRelease(&both[0], &both[1])
 	c, f, fullShare := &both[0], w.Fault, share
 	c.shift += w.hostShift
 	if w.now >= f.After && (f.Period == 0 || w.now%f.Period < 2) {
-		c.errors, c.tail, c.hung = c.errors+f.Errors, f.Tail, f.Hung
+		c.errors, c.tail, c.hung = c.errors+f.Errors, c.tail+f.Tail, f.Hung
 		if f.Slowdown > 0 {
 			c.shift += inBuckets(f.Slowdown)
 		}
@@ -171,7 +213,9 @@ func (w *world) second(share float64) {
 			w.faulty += n
 		}
 		w.monitor.Add(revision, group, w.requests(n, cold, both[0]))
-		w.monitor.Add(baseline, group, w.requests(w.poisson(rate*(1-share)), 0, both[1]))
+		old := w.requests(w.poisson(rate*(1-share)), 0, both[1])
+		w.monitor.Add(baseline, group, old)
+		w.rejected += int(old.ClientErrors)
 	}
 	if w.Trickle > 0 {
 		w.monitor.Add(revision, canary.Gateways, w.requests(w.poisson(w.Trickle*fullShare), 0, shared))
@@ -207,6 +251,18 @@ func (w *world) requests(n, cold int, c conditions) canary.Counts {
 			continue
 		}
 		position := costs[x>>52] + c.shift
+		if c.notFound+c.added > 0 {
+			switch kind := w.rand.Float64(); {
+			case kind < c.notFound:
+				out.ClientErrors++
+				continue
+			case kind < c.notFound+c.addedFailing:
+				out.Errors++
+				continue
+			case kind < c.notFound+c.added:
+				position += inBuckets(4)
+			}
+		}
 		if x/scale%scale < tail {
 			position += inBuckets(30)
 		}

@@ -27,7 +27,7 @@ func (a analyzer) fails(revision string) bool {
 	return false
 }
 
-func (a analyzer) Compare(k canary.Key) canary.Result {
+func (a analyzer) Compare(k canary.Key, _ canary.Options) canary.Result {
 	out := canary.Result{Compared: uint64(time.Since(a.epoch).Seconds()) * 100}
 	if a.fails(k.Revision) {
 		out.Regression = canary.ErrorRate
@@ -35,11 +35,11 @@ func (a analyzer) Compare(k canary.Key) canary.Result {
 	return out
 }
 
-func (a analyzer) Suspect(_, revision, _ string) (canary.Regression, canary.Summary) {
+func (a analyzer) Suspect(_, revision, _ string, _ canary.Options) canary.Suspicion {
 	if a.fails(revision) {
-		return canary.ErrorRate, canary.Summary{}
+		return canary.Suspicion{Kind: canary.ErrorRate}
 	}
-	return "", canary.Summary{}
+	return canary.Suspicion{}
 }
 
 func (analyzer) SlowStart(string) ([]int, time.Duration) { return nil, 0 }

@@ -19,6 +19,7 @@ const (
 	// The remaining codes are those of rollbacks.
 	FailureErrorRate    = saga.Code(canary.ErrorRate)
 	FailureLatency      = saga.Code(canary.Latency)
+	FailureUnresponsive = saga.Code(canary.Unresponsive)
 	FailureInconclusive = saga.Code(ReasonInconclusive)
 )
 
@@ -33,7 +34,7 @@ const (
 // IsReleaseFailure reports whether code blames the program or its settings, not the platform.
 func IsReleaseFailure(code saga.Code) bool {
 	switch code {
-	case FailureCannotStart, FailureCrashLoop, FailureNotReady, FailureErrorRate, FailureLatency, FailureInconclusive:
+	case FailureCannotStart, FailureCrashLoop, FailureNotReady, FailureErrorRate, FailureLatency, FailureUnresponsive, FailureInconclusive:
 		return true
 	}
 	return false

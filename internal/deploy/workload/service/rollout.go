@@ -31,6 +31,7 @@ const (
 	ReasonBothFailing       alert.Reason = "BothRevisionsFailing"
 	ReasonWatching          alert.Reason = "Watching"
 	ReasonSuspected         alert.Reason = "RegressionSuspected" // but it cannot be confirmed
+	ReasonSlower            alert.Reason = "Slower"              // than its baseline, which is no reason for a rollback
 	ReasonNoTraffic         alert.Reason = "NoTraffic"
 	ReasonAborted           alert.Reason = "Aborted"
 	ReasonVerified          alert.Reason = "Verified"
@@ -63,6 +64,8 @@ type Rollout struct {
 	Cause        string `json:"cause,omitempty"`
 	// Checks counts the times that the rollout entered [PhaseConfirming].
 	Checks int `json:"checks,omitempty"`
+	// BaselineUnfit is set once a check has shown that the baseline cannot serve the current requests.
+	BaselineUnfit bool `json:"baselineUnfit,omitempty"`
 	// ExitsBefore holds the unexpected exits of each slot of both revisions when the rollout began.
 	ExitsBefore map[string]int `json:"exitsBefore,omitempty"`
 }

@@ -17,10 +17,9 @@ import (
 // memory, so a new leader repeats the current step.
 type RolloutObserver interface {
 	// Compare returns the comparison of two revisions that share the traffic.
-	Compare(canary.Key) canary.Result
-	// Suspect reports whether a revision that has all traffic does worse than its baseline used to. It also
-	// returns the revision's requests since the first call.
-	Suspect(service, revision, baseline string) (canary.Regression, canary.Summary)
+	Compare(canary.Key, canary.Options) canary.Result
+	// Suspect reports whether a revision that has all traffic does worse than its baseline used to.
+	Suspect(service, revision, baseline string, o canary.Options) canary.Suspicion
 	// Progress returns how much time has passed, and by how much requests has grown, since the first call
 	// with this service and stage.
 	Progress(service, stage string, requests uint64) (time.Duration, uint64)
@@ -182,10 +181,15 @@ func (j *rolloutJudge) compare(round any) {
 	outage := len(cutOff) > 0 && 10*len(cutOff) >= len(rev.Slots)
 	j.Analysis = j.cs.Rollouts.Compare(canary.Key{
 		Service: j.s.Service, Revision: j.Revision, Baseline: j.Baseline, Round: fmt.Sprint(rev.UID, " ", round, " ", outage),
-	})
+	}, canary.Options{AllowSlower: !j.inCanary() && !j.Strategy.RollsBackOnLatency()})
 	if outage {
 		j.Analysis = canary.Result{Revision: j.Analysis.Revision, Baseline: j.Analysis.Baseline, Undecided: true}
 	}
+}
+
+// inCanary reports whether the rollout is at a step of a canary.
+func (j *rolloutJudge) inCanary() bool {
+	return j.Phase == PhaseProgressing && len(j.Strategy.Canary) > 0 && !j.Strategy.SlowStart
 }
 
 // stageProgress returns the time and the growth of requests since the phase, step or share last changed,
@@ -210,6 +214,8 @@ func (j *rolloutJudge) failure() (reason alert.Reason, cause string) {
 	case a.Regression == canary.ErrorRate:
 		return alert.Reason(a.Regression), fmt.Sprintf("error rate %s against %s on %s (%d requests)",
 			errorRateText(a.Revision), errorRateText(a.Baseline), j.Baseline, a.Revision.Requests)
+	case a.Regression == canary.Unresponsive:
+		return alert.Reason(a.Regression), fmt.Sprintf("it answered none of its last %d requests, while %s responded", a.Revision.Requests, j.Baseline)
 	case a.Regression == canary.Latency:
 		return alert.Reason(a.Regression), fmt.Sprintf("latency %s against %s on %s (%d requests)",
 			latencyText(a.Revision), latencyText(a.Baseline), j.Baseline, a.Revision.Requests)
@@ -272,7 +278,7 @@ func (j *rolloutJudge) continueRollback() Rollout {
 func (j *rolloutJudge) progress() Rollout {
 	j.compare("steps")
 	st, serving := j.Strategy, j.serving(j.Revision)
-	if isCanary := len(st.Canary) > 0 && !st.SlowStart; isCanary || *st.AutoRollback {
+	if j.inCanary() || *st.AutoRollback {
 		if reason, cause := j.failure(); reason != "" {
 			return j.rollBack(reason, cause)
 		}
@@ -334,7 +340,8 @@ func (j *rolloutJudge) judgeStep(elapsed time.Duration, requests uint64) (_ Roll
 		switch {
 		case elapsed < st.StepTimeout:
 			return j.explain(ReasonInconclusive, "The canary of %s is inconclusive so far at %d%%, and continues: %s.", j.Revision, j.Percent, lack), false
-		case st.OnInconclusive == InconclusivePause, a.Dissenter != "": // one workload must not decide
+		case st.OnInconclusive == InconclusivePause, a.Dissenter != "", a.Undecided && (a.BaselineUnfit || a.Rejecting):
+			// One workload must not decide. Nor can a policy tell whether different answers are intended.
 			j.waiting, inconclusive.Message = true, inconclusive.Message+" "+commands
 			return inconclusive, false
 		case st.OnInconclusive == InconclusiveRollback:
@@ -365,14 +372,19 @@ func (j *rolloutJudge) watch() Rollout {
 	if split {
 		j.compare("split")
 	} else {
-		suspected, j.Analysis.Revision = j.cs.Rollouts.Suspect(j.s.Service, j.Revision, j.Baseline)
+		s := j.cs.Rollouts.Suspect(j.s.Service, j.Revision, j.Baseline, canary.Options{})
+		suspected, j.Analysis.Revision = s.Kind, s.Revision
+		j.Analysis.Slower, j.Analysis.Rejecting = s.Kind == canary.Latency, s.Kind == canary.ClientErrors
+		if !suspected.Justifies(j.Strategy.RollsBackOnLatency()) {
+			suspected = ""
+		}
 		j.Analysis.Compared = j.Analysis.Revision.Requests
 	}
 	if reason, cause := j.failure(); reason != "" {
 		return j.rollBack(reason, cause)
 	}
 	elapsed, _ := j.stageProgress(0)
-	canConfirm := serving == 100 && j.s.Catalog.Value.Warm == j.Baseline && j.Checks < maxChecks &&
+	canConfirm := serving == 100 && j.s.Catalog.Value.Warm == j.Baseline && j.Checks < maxChecks && !j.BaselineUnfit &&
 		canShareTraffic(j.s.Revision(j.Revision).Value, j.s.Revision(j.Baseline).Value)
 	if suspected != "" && canConfirm && (j.Checks == 0 || elapsed >= confirmInterval) {
 		j.Checks, j.Percent = j.Checks+1, 100-confirmShare
@@ -385,12 +397,17 @@ func (j *rolloutJudge) watch() Rollout {
 	switch {
 	case j.bothCrash() || j.Analysis.BothFailing || suspected != "" && j.Reason == ReasonBothFailing:
 		next = j.bothFailing()
+	case j.BaselineUnfit && suspected != "", j.Analysis.Rejecting, j.Analysis.BaselineUnfit && j.Analysis.Undecided:
+		next = j.suspected(j.doubt())
 	case suspected != "" && j.Checks == 0:
 		next = j.suspected(j.Baseline + " cannot share the traffic for a comparison")
 	case split && j.Analysis.Dissenter != "", split && over && j.Analysis.Undecided:
 		next = j.suspected(j.doubt())
 	case over && 4*j.Analysis.Revision.Errors >= requests && j.Analysis.Revision.Errors >= minFailingRequests:
 		next = j.bothFailing() // no worse than its baseline, but not to be called verified
+	case !over && j.Analysis.Slower:
+		next = j.explain(ReasonSlower, "%s is slower than %s (%s), which does not roll it back. To undo it, run `fairlead rollback %s`.",
+			j.Revision, j.Baseline, latencyText(j.Analysis.Revision), j.s.Service)
 	case !over:
 		next = j.explain(ReasonWatching, "%s is rolled back to %s if it crashes or regresses in the next %s.",
 			j.Revision, j.Baseline, j.watchLeft.Round(time.Second))
@@ -414,6 +431,10 @@ func (j *rolloutJudge) confirm() Rollout {
 	}
 	elapsed, _ := j.stageProgress(0)
 	_, baselineFailed := j.s.FailedTrafficChange()
+	if j.Analysis.BaselineUnfit {
+		j.Phase, j.Percent, j.BaselineUnfit = PhaseWatching, 100, true
+		return j.suspected(j.doubt())
+	}
 	if !baselineFailed && (elapsed < confirmDuration || elapsed < confirmTimeout && (j.Analysis.Undecided || j.serving(j.Baseline) == 0)) {
 		if j.Analysis.Dissenter != "" {
 			j.Message = j.suspected(j.doubt()).Message
@@ -443,8 +464,13 @@ func (j *rolloutJudge) suspected(obstacle string) Rollout {
 
 // doubt says why the comparison is undecided.
 func (j *rolloutJudge) doubt() string {
-	if j.Analysis.Dissenter != "" {
-		return "the caller " + j.Analysis.Dissenter + " reports a regression, but no other caller confirms it"
+	switch a := j.Analysis; {
+	case a.Rejecting:
+		return fmt.Sprintf("it answers far more requests with 4xx than %s (%d of %d), which may be intended", j.Baseline, a.Revision.ClientErrors, a.Revision.Requests)
+	case a.BaselineUnfit || j.BaselineUnfit:
+		return j.Baseline + " would be no better, because it answers 4xx to requests that " + j.Revision + " accepts"
+	case a.Dissenter != "":
+		return "the caller " + a.Dissenter + " reports a regression, but no other caller confirms it"
 	}
 	return "there are signs of a regression, but too few to be certain"
 }
@@ -505,7 +531,7 @@ func (r RolloutStatus) Alerts(failed bool) []alert.Alert {
 		reason = "ReleaseRolledBack"
 	case r.Reason == ReasonBothFailing, r.Reason == ReasonSuspected:
 		reason = r.Reason
-	case r.Phase == PhaseConfirming:
+	case r.Phase == PhaseConfirming, r.Reason == ReasonSlower:
 		reason = ReasonSuspected
 	case r.Waiting && r.Reason == ReasonInconclusive:
 		reason = "CanaryInconclusive"

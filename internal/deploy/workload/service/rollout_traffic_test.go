@@ -12,7 +12,7 @@ import (
 // quietObserver implements RolloutObserver for a service without requests.
 type quietObserver struct{ RolloutObserver }
 
-func (quietObserver) Compare(canary.Key) canary.Result                       { return canary.Result{} }
+func (quietObserver) Compare(canary.Key, canary.Options) canary.Result       { return canary.Result{} }
 func (quietObserver) Progress(_, _ string, _ uint64) (time.Duration, uint64) { return 0, 0 }
 
 // halfwaySnapshot returns a service of two instances with a surge of one. Each of its two revisions has

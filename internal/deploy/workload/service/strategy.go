@@ -12,7 +12,7 @@ import (
 )
 
 // Strategy specifies how a new revision takes over the traffic. With the zero value, it gets all traffic
-// as soon as it is ready, and is rolled back if it crashes or regresses. Its slices are never modified.
+// as soon as it is ready, and is rolled back if it crashes or fails requests. Its slices are never modified.
 type Strategy struct {
 	// Canary lists the percentages of the traffic at which the revision is compared with the baseline.
 	Canary []int `json:"canary,omitempty"`
@@ -29,6 +29,8 @@ type Strategy struct {
 	MaxSurge  Surge `json:"maxSurge,omitempty"`
 	// AutoRollback applies outside canary steps. Nil means true, except for an exclusive handover.
 	AutoRollback *bool `json:"autoRollback,omitempty"`
+	// RollbackOnLatency extends AutoRollback to slowness, which otherwise only raises an alert. Nil means false.
+	RollbackOnLatency *bool `json:"rollbackOnLatency,omitempty"`
 	// Immediate, in an override, disables the service's Canary and SlowStart.
 	Immediate bool `json:"immediate,omitempty"`
 }
@@ -65,7 +67,7 @@ func (s Strategy) Equal(o Strategy) bool {
 // With returns s with the fields that are set in override replaced.
 func (s Strategy) With(override Strategy) Strategy {
 	if override.Immediate || override.SlowStart {
-		s = Strategy{MaxSurge: s.MaxSurge, AutoRollback: s.AutoRollback}
+		s = Strategy{MaxSurge: s.MaxSurge, AutoRollback: s.AutoRollback, RollbackOnLatency: s.RollbackOnLatency}
 	}
 	if len(override.Canary) > 0 {
 		s.Canary, s.PauseAt, s.SlowStart = override.Canary, nil, false
@@ -77,7 +79,16 @@ func (s Strategy) With(override Strategy) Strategy {
 	s.StepDuration, s.StepTimeout = cmp.Or(override.StepDuration, s.StepDuration), cmp.Or(override.StepTimeout, s.StepTimeout)
 	s.MinRequests, s.OnInconclusive = cmp.Or(override.MinRequests, s.MinRequests), cmp.Or(override.OnInconclusive, s.OnInconclusive)
 	s.MaxSurge, s.AutoRollback = cmp.Or(override.MaxSurge, s.MaxSurge), cmp.Or(override.AutoRollback, s.AutoRollback)
+	if override.AutoRollback != nil && !*override.AutoRollback {
+		s.RollbackOnLatency = nil
+	}
+	s.RollbackOnLatency = cmp.Or(override.RollbackOnLatency, s.RollbackOnLatency)
 	return s
+}
+
+// RollsBackOnLatency reports whether slowness rolls a revision back outside a canary step.
+func (s Strategy) RollsBackOnLatency() bool {
+	return s.RollbackOnLatency != nil && *s.RollbackOnLatency
 }
 
 // withDefaults fills in the settings that a rollout needs.
@@ -112,6 +123,8 @@ func (s Strategy) Validate() error {
 	switch {
 	case s.Immediate:
 		return naming.Invalidf("remove the canary and slow start settings instead", "an immediate rollout applies only to a single deploy")
+	case s.RollsBackOnLatency() && !*full.AutoRollback:
+		return naming.Invalidf("turn one of them off, or both on", "cannot roll back for latency while automatic rollback is off")
 	case len(s.Canary) > maxCanarySteps:
 		return naming.Invalidf("use fewer steps", "a canary has at most %d steps, not %d", maxCanarySteps, len(s.Canary))
 	case len(s.Canary) > 0 && s.SlowStart:
