@@ -19,7 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
-	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
+	"github.com/fairlead-platform/fairlead/internal/deploy/progress"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
@@ -141,7 +141,7 @@ func (a *serviceAPI) summaryProto(s *service.Snapshot, source string, ix *exposu
 	out.Kind, out.Queue = string(d.Template.Kind), s.Revision(out.Revision).Value.Template.Queue
 	out.Url, out.Access = a.access.describe(ix.Access(s))
 	if s.Desired.Exists() {
-		out.Rollout = rollout.State(d, c, convertAll(s.Sagas, func(r service.Doc[saga.Record]) saga.Record { return r.Value }))
+		out.Rollout = progress.State(d, c, convertAll(s.Sagas, func(r service.Doc[saga.Record]) saga.Record { return r.Value }))
 	}
 	return out
 }

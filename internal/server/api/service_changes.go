@@ -9,7 +9,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
-	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
+	"github.com/fairlead-platform/fairlead/internal/deploy/progress"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
@@ -53,8 +53,8 @@ func desiredStateRequest(ctx context.Context, m interface{ GetService() string }
 // WatchDeployment streams the progress and result of rolling out one generation of a service.
 func (a *serviceAPI) WatchDeployment(ctx context.Context, req *connect.Request[fairleadv1.WatchDeploymentRequest], stream *connect.ServerStream[fairleadv1.WatchDeploymentResponse]) error {
 	m := req.Msg
-	target := rollout.Target{Service: m.GetService(), Generation: m.GetGeneration(), Kind: m.GetKind()}
-	return rollout.Watch(ctx, a.store, a.leader, target, func(p rollout.Progress) error {
+	target := progress.Target{Service: m.GetService(), Generation: m.GetGeneration(), Kind: m.GetKind()}
+	return progress.Watch(ctx, a.store, a.leader, target, func(p progress.Progress) error {
 		out := &fairleadv1.WatchDeploymentResponse{}
 		for _, s := range p.Steps {
 			out.Steps = append(out.Steps, &fairleadv1.StepProgress{

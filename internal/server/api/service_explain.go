@@ -12,7 +12,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/explain"
-	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
+	"github.com/fairlead-platform/fairlead/internal/deploy/progress"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
@@ -32,7 +32,7 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 		return respond(a.explainExternal(ctx, name, w.Gateways))
 	}
 	for i := range s.Sagas {
-		s.Sagas[i].Value.RetryAt = rollout.NextRetry(s.Sagas[i].Value, a.leader)
+		s.Sagas[i].Value.RetryAt = progress.NextRetry(s.Sagas[i].Value, a.leader)
 	}
 	health := a.health.snapshotHealth(s, w)
 	release := rolloutStatus(a.leader, name, s.Catalog.Value)

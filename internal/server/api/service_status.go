@@ -13,7 +13,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/explain"
-	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
+	"github.com/fairlead-platform/fairlead/internal/deploy/progress"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
@@ -96,7 +96,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 		return nil, err
 	}
 	for i := range sagas {
-		sagas[i].RetryAt = rollout.NextRetry(sagas[i], a.leader)
+		sagas[i].RetryAt = progress.NextRetry(sagas[i], a.leader)
 	}
 	out.Deployment = deploymentProto(sagas)
 	if i := slices.IndexFunc(sagas, d.BlockedBy); i >= 0 {
@@ -142,7 +142,7 @@ func deploymentProto(sagas []saga.Record) *fairleadv1.DeploymentStatus {
 		}
 	}
 	return &fairleadv1.DeploymentStatus{
-		Revision: r.Subject, Attempt: r.Attempt, State: deploymentState(r.State), Step: rollout.CurrentStep(r),
+		Revision: r.Subject, Attempt: r.Attempt, State: deploymentState(r.State), Step: progress.CurrentStep(r),
 		Error: r.Error, RetryAt: timestampProto(r.RetryAt), Generation: r.Generation, Kind: r.Kind,
 		Held: r.PauseReason, ReasonCode: string(r.Code),
 	}

@@ -1,5 +1,5 @@
-// Package rollout derives the progress and result of a change from the controller's records.
-package rollout
+// Package progress derives the progress and result of a change from the controller's records.
+package progress
 
 import (
 	"context"
