@@ -37,7 +37,7 @@ var forbidden = map[string]string{
 // pure packages hold the core rules. They depend on no third-party module.
 var pure = []string{
 	"view", "model/routetable", "model/routing", "model/slo", "model/fleet",
-	"deploy/saga", "deploy/workload/service", "deploy/explain", "deploy/exposure",
+	"deploy/saga", "deploy/rollout", "deploy/workload/service", "deploy/explain", "deploy/exposure",
 	"discovery/assemble", "discovery/eligibility", "discovery/registry",
 	"dataplane/admission", "dataplane/gateway/dispatch", "dataplane/outlier", "dataplane/viewcache",
 }

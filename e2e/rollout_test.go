@@ -4,8 +4,15 @@ package e2e
 
 import (
 	"encoding/json"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 )
 
 func TestRollout_CanaryAndAutomaticRollback(t *testing.T) {
@@ -51,10 +58,166 @@ func TestRollout_CanaryAndAutomaticRollback(t *testing.T) {
 	expect(canary+" --env V=4", 0, "Progressing", "AwaitingPromotion", "web-00004", 25)
 	expect("promote web", 0, "Watching", "Watching", "web-00004", 100)
 
-	expect("deploy web --verify --env FAIL_EVERY=1", 1, "RolledBack", "ErrorRateRegression", "web-00004", 100)
-	expect("rollout status web", 1, "RolledBack", "ErrorRateRegression", "web-00004", 100)
+	// The fourth revision's window has not ended, so the first is still the last verified one.
+	expect("deploy web --verify --env FAIL_EVERY=1", 1, "RolledBack", "ErrorRateRegression", "web-00001", 100)
+	expect("rollout status web", 1, "RolledBack", "ErrorRateRegression", "web-00001", 100)
 	if r := w.run("rollback", "web"); r.code != 2 {
 		t.Errorf("a rollback after the automatic one exited with %d, want 2: %s", r.code, r.all())
 	}
 	expect("deploy web --env V=6", 0, "Watching", "Watching", "web-00006", 100)
+}
+
+// releasedService is one service of a shared cluster, with its own requests.
+type releasedService struct {
+	*fixture
+	service  string
+	notFound atomic.Int64 // responses with status 404
+}
+
+// request sends about 20 requests a second to path, until stop is called or the test ends.
+func (r *releasedService) request(path string) (stop func()) {
+	done := make(chan struct{})
+	var requests sync.WaitGroup
+	requests.Go(func() {
+		for {
+			select {
+			case <-done:
+				return
+			case <-time.After(50 * time.Millisecond):
+				requests.Go(func() {
+					if code, _, _, _ := r.tryGet(r.service, path); code == http.StatusNotFound {
+						r.notFound.Add(1)
+					}
+				})
+			}
+		}
+	})
+	stop = sync.OnceFunc(func() { close(done); requests.Wait() })
+	r.t.Cleanup(stop)
+	return stop
+}
+
+func (r *releasedService) deploy(flags string) {
+	r.t.Helper()
+	r.must(append([]string{"deploy", r.service}, strings.Fields(flags)...)...)
+}
+
+// await waits until the rollout has ended, and checks its result and the revision that then answers.
+func (r *releasedService) await(phase, reason string, number int) {
+	r.t.Helper()
+	var status struct {
+		Rollout struct{ Phase, ReasonCode, Message string }
+	}
+	for deadline := time.Now().Add(10 * time.Minute); time.Now().Before(deadline); time.Sleep(2 * time.Second) {
+		if err := json.Unmarshal([]byte(r.must("status", r.service, "-o", "json").stdout), &status); err != nil {
+			r.t.Fatal(err)
+		}
+		if p := status.Rollout.Phase; p == "RolledBack" || p == "Complete" && status.Rollout.ReasonCode != "Inconclusive" {
+			break
+		}
+	}
+	want := fmt.Sprintf("%s-%05d ", r.service, number)
+	if _, body, _ := r.get(r.service, "/"); status.Rollout.Phase != phase || status.Rollout.ReasonCode != reason || !strings.HasPrefix(body, want) {
+		r.t.Errorf("got %+v and the response %q, want %s (%s) and %s\n%s", status.Rollout, body, phase, reason, want, r.must("events", r.service).stdout)
+	}
+}
+
+// TestRollout_Releases checks which releases automatic rollback undoes, with real processes and requests.
+func TestRollout_Releases(t *testing.T) {
+	t.Parallel()
+	w := newFixture(t)
+	w.up("--min-ready", "500ms", "--rollback-window", "70s")
+	const history = 10 * time.Second // of requests to the first revision
+	cases := map[string]func(r *releasedService){
+		"adds-an-endpoint": func(r *releasedService) {
+			r.deploy("-- " + testapp)
+			r.request("/")
+			time.Sleep(history)
+			r.deploy("--env FEATURE=40ms")
+			r.request("/new")
+			r.await("Complete", "Verified", 2)
+			if n := r.notFound.Load(); n > 0 {
+				r.t.Errorf("%d requests got status 404", n)
+			}
+		},
+		"changes-the-mix": func(r *releasedService) {
+			r.deploy("-- " + testapp)
+			r.request("/")
+			time.Sleep(history)
+			r.deploy("--env V=2")
+			r.request("/sleep?for=200ms")
+			r.await("Complete", "Verified", 2)
+		},
+		"warms-up": func(r *releasedService) {
+			r.deploy("--env FEATURE=10ms -- " + testapp)
+			r.request("/new")
+			r.deploy("--env WARM_UP=20s --canary 50 --step-duration 10s --step-timeout 5m --no-wait")
+			r.await("Complete", "Verified", 2)
+		},
+		"back-end-fails": func(r *releasedService) {
+			r.deploy("-- " + testapp)
+			r.request("/")
+			time.Sleep(history)
+			outage := filepath.Join(r.t.TempDir(), "outage")
+			r.deploy("--env FEATURE=1ms --env OUTAGE=" + outage)
+			r.request("/new")
+			if err := os.WriteFile(outage, nil, 0o600); err != nil {
+				r.t.Fatal(err)
+			}
+			r.await("Complete", "RegressionSuspected", 2)
+			r.t.Logf("the check caused %d responses with status 404", r.notFound.Load())
+		},
+		"two-bad-releases": func(r *releasedService) {
+			r.deploy("-- " + testapp)
+			r.deploy("--env FAIL_EVERY=1")
+			r.deploy("--env V=3")
+			r.request("/")
+			r.await("RolledBack", "ErrorRateRegression", 1)
+			if out := r.must("get", r.service, "-o", "yaml"); strings.Contains(out.stdout, "name: V") || !strings.Contains(out.stderr, "warning") {
+				r.t.Errorf("the export has the failed release, or no warning:\n%s", out.all())
+			}
+		},
+		"bad-then-no-traffic": func(r *releasedService) {
+			r.deploy("-- " + testapp)
+			r.deploy("--env FAIL_EVERY=1")
+			r.deploy("--env FAIL_EVERY=0 --no-traffic")
+			r.request("/")
+			r.await("RolledBack", "ErrorRateRegression", 1)
+		},
+		"bad-while-asleep": func(r *releasedService) {
+			r.deploy("--min-instances 0 --max-instances 2 --idle-timeout 10s -- " + testapp)
+			r.deploy("--env FAIL_EVERY=1")
+			eventually(r.t, "it sleeps", func() bool {
+				return strings.Contains(r.must("status", r.service, "-o", "json").stdout, `"ScaledToZero"`)
+			})
+			r.request("/")
+			r.await("RolledBack", "ErrorRateRegression", 1)
+		},
+		"fixes-a-crash-loop": func(r *releasedService) {
+			required := filepath.Join(r.t.TempDir(), "required")
+			if err := os.WriteFile(required, nil, 0o600); err != nil {
+				r.t.Fatal(err)
+			}
+			r.deploy("-- " + testapp + " -require-file " + required)
+			if err := os.Remove(required); err != nil {
+				r.t.Fatal(err)
+			}
+			r.get(r.service, "/die")
+			eventually(r.t, "it crashes", func() bool { return strings.Contains(r.run("status", r.service, "-o", "json").stdout, `"CrashLoop"`) })
+			r.deploy("--canary 5 --step-duration 1h -- " + testapp)
+			r.request("/")
+			r.await("Complete", "Verified", 2)
+		},
+	}
+	var all sync.WaitGroup
+	for name, run := range cases { // at once, whatever -parallel says, because they mostly wait
+		all.Go(func() {
+			t.Run(name, func(t *testing.T) {
+				own := *w
+				own.t = t
+				run(&releasedService{fixture: &own, service: name})
+			})
+		})
+	}
+	all.Wait()
 }

@@ -16,6 +16,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"strconv"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -133,6 +134,7 @@ func newHandler() http.Handler {
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintf(w, "%s %s %s\n", os.Getenv("FAIRLEAD_REVISION"), os.Getenv("FAIRLEAD_INSTANCE"), version)
 	})
+	mux.HandleFunc("/new", newFeatureHandler())
 	mux.HandleFunc("/pid", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, os.Getpid()) })
 	mux.HandleFunc("/label", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, os.Getenv("LABEL")) })
 	mux.HandleFunc("/env", func(w http.ResponseWriter, r *http.Request) {
@@ -178,6 +180,29 @@ func newHandler() http.Handler {
 		}
 		mux.ServeHTTP(w, r)
 	})
+}
+
+// newFeatureHandler returns an endpoint that exists only if $FEATURE is set. It responds after that duration,
+// or after 110 ms during the $WARM_UP that follows its first request. It fails while the file $OUTAGE exists.
+func newFeatureHandler() http.HandlerFunc {
+	latency, err := time.ParseDuration(os.Getenv("FEATURE"))
+	if err != nil {
+		return http.NotFound
+	}
+	warmUp, _ := time.ParseDuration(os.Getenv("WARM_UP"))
+	firstRequest := sync.OnceValue(time.Now)
+	return func(w http.ResponseWriter, _ *http.Request) {
+		if _, err := os.Stat(os.Getenv("OUTAGE")); err == nil {
+			http.Error(w, "the back end is down", http.StatusBadGateway)
+			return
+		}
+		if time.Since(firstRequest()) < warmUp {
+			time.Sleep(110 * time.Millisecond)
+		} else {
+			time.Sleep(latency)
+		}
+		fmt.Fprintln(w, os.Getenv("FAIRLEAD_REVISION"), "new")
+	}
 }
 
 // handleSleep responds after ?for=DURATION, or logs that the client disconnected. With ?instance=ID,

@@ -32,35 +32,48 @@ func (cmd *getCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return apiError(err)
 	}
-	s := resp.Msg.GetService()
+	status, err := cl.GetStatus(c.ctx, connect.NewRequest(&fairleadv1.GetStatusRequest{Service: cmd.Name}))
+	if err != nil {
+		return apiError(err)
+	}
+	s := c.settingsToShow(resp.Msg, status.Msg)
 	if !cmd.ShowEnv {
 		s = redactEnv(s)
 	}
 	if c.out.format == "yaml" {
-		return c.exportService(cl, s)
+		return c.exportService(s, status.Msg)
 	}
 	if !c.out.isTable() {
 		return c.out.printProto(s)
 	}
 	sanitizeFields(s)
 	c.out.printService(s)
-	status, err := cl.GetStatus(c.ctx, connect.NewRequest(&fairleadv1.GetStatusRequest{Service: cmd.Name}))
-	if err != nil {
-		return apiError(err)
-	}
 	sanitizeFields(status.Msg)
 	c.out.line("%-16s %s", "health", healthText(status.Msg.GetHealth()))
 	return nil
 }
 
+// settingsToShow returns the settings of a service, and warns if the last ones requested do not serve. Those of
+// a failed release are not shown, so that an export does not deploy it again.
+func (inv *invocation) settingsToShow(resp *fairleadv1.GetServiceResponse, status *fairleadv1.GetStatusResponse) *fairleadv1.Service {
+	s, r := resp.GetService(), status.GetRollout()
+	warn := func(format string, args ...any) { fmt.Fprintf(inv.env.Stderr, "warning: "+format+"\n", args...) }
+	switch last, failed := resp.GetLastSuccessful(), status.GetFailedRelease() != nil; {
+	case last != nil && failed:
+		warn("the last release of %s failed or was rolled back, so these are the settings from before it; see `fairlead status %[1]s`", s.GetService())
+		return last
+	case last != nil, failed:
+		warn("these settings of %s are requested, but are not in effect; see `fairlead status %[1]s`", s.GetService())
+	case phaseOf(r) == service.PhaseRollingBack, phaseOf(r) == service.PhaseProgressing:
+		warn("the rollout of %s is unfinished, and %s serves with other settings", r.GetRevision(), r.GetBaseline())
+	}
+	return s
+}
+
 // exportService prints a manifest for s. Exposures and policies are stored apart from the service, so
 // it adds their restrictions to the manifest, or warns if it cannot.
-func (inv *invocation) exportService(cl *client, s *fairleadv1.Service) error {
-	status, err := cl.GetStatus(inv.ctx, connect.NewRequest(&fairleadv1.GetStatusRequest{Service: s.GetService()}))
-	if err != nil {
-		return apiError(err)
-	}
-	switch alert.Reason(status.Msg.GetAccess().GetReason()) {
+func (inv *invocation) exportService(s *fairleadv1.Service, status *fairleadv1.GetStatusResponse) error {
+	switch alert.Reason(status.GetAccess().GetReason()) {
 	case exposure.ReasonClusterLocal, exposure.ReasonDefaultDeny:
 		s.ClusterLocal = true
 	case exposure.ReasonCallerRestricted, exposure.ReasonCorrupt:

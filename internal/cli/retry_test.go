@@ -40,6 +40,15 @@ func TestDeploy_InheritsFromTheLastSuccessfulDeploy(t *testing.T) {
 	}
 }
 
+func TestGet_ShowsTheServingSettingsAfterAFailedRelease(t *testing.T) {
+	run := failedRelease(t)
+	for _, format := range []string{"yaml", "json", "table"} {
+		if out := run("get hello -o "+format, ExitOK, "good", "warning:"); strings.Contains(out, "broken") {
+			t.Errorf("-o %s shows the failed release:\n%s", format, out)
+		}
+	}
+}
+
 func TestRetry_RequestsTheFailedReleaseAgain(t *testing.T) {
 	run := failedRelease(t)
 	run("restart hello --no-wait", ExitOK)

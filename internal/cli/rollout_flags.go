@@ -22,6 +22,7 @@ type strategyFlags struct {
 	MaxSurge          *string        `name:"max-surge" placeholder:"25%|N" help:"Limit on extra instances during the rollout. Default: both revisions run at full size."`
 	AutoRollback      *bool          `name:"auto-rollback" negatable:"" help:"Roll back if the new revision crashes or fails requests after it has all traffic. Default: on, except for an exclusive handover."`
 	RollbackOnLatency *bool          `name:"rollback-on-latency" negatable:"" help:"Also roll back if the new revision is slower outside a canary step. Default: slowness only raises an alert."`
+	WarmUp            *time.Duration `name:"warm-up" placeholder:"DURATION" help:"How long latency is not judged after the new revision gets more traffic or new instances. Default: 30s."`
 }
 
 // override returns the settings that the flags replace. The caller validates the combined strategy.
@@ -30,6 +31,8 @@ func (f strategyFlags) override() (s service.Strategy, err error) {
 	switch {
 	case f.StepDuration != nil && *f.StepDuration <= 0, f.StepTimeout != nil && *f.StepTimeout <= 0:
 		return s, naming.Invalidf("use a duration such as 30s", "--step-duration and --step-timeout must be positive")
+	case f.WarmUp != nil && *f.WarmUp <= 0:
+		return s, naming.Invalidf("for the shortest warm-up, use 1s", "--warm-up must be positive")
 	case f.MinRequests != nil && *f.MinRequests < 1:
 		return s, naming.Invalidf("to continue without requests, use --on-inconclusive promote", "--min-requests must be at least 1")
 	case f.MaxSurge != nil && *f.MaxSurge == "":
@@ -42,6 +45,7 @@ func (f strategyFlags) override() (s service.Strategy, err error) {
 		AutoRollback: f.AutoRollback, RollbackOnLatency: f.RollbackOnLatency, Immediate: f.NoCanary,
 	}
 	setIfGiven(&s.StepDuration, f.StepDuration)
+	setIfGiven(&s.WarmUp, f.WarmUp)
 	setIfGiven(&s.StepTimeout, f.StepTimeout)
 	setIfGiven((*string)(&s.MaxSurge), f.MaxSurge)
 	if f.MinRequests != nil {

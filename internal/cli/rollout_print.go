@@ -128,6 +128,9 @@ func (p *printer) printRollout(r *fairleadv1.Rollout) {
 		return
 	}
 	p.line("rollout        %s", cmp.Or(r.GetMessage(), r.GetPhase()))
+	if v := r.GetLastVerified(); v != "" && v != r.GetBaseline() && v != r.GetRevision() {
+		p.line("               The last verified revision is %s.", v)
+	}
 	if text := comparisonText(r); text != "" {
 		if phaseOf(r) == service.PhaseProgressing {
 			text += " (all steps so far)" // the message counts only the current step's requests

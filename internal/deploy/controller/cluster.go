@@ -75,7 +75,6 @@ func (c *cluster) stateAndTable() (*service.ClusterState, *hostTable) {
 		Reservations:       sync.OnceValue(c.cache.usage.copyReservations),
 		VolumeHost:         func(name string) string { return c.cache.volume(name).Value.Host },
 		Failures:           &c.failures,
-		Rollouts:           c.rollouts,
 		Demand:             c.demand.measure,
 		Busy:               c.demand.busy,
 		RecentlyScaled:     c.timers.recentlyScaled,

@@ -93,11 +93,12 @@ func (ds *deploySaga) hasDeployCount(rev service.Revision) bool {
 	return len(rev.Slots) == ds.deployCount(rev, ds.op.clusterState())
 }
 
-// catchUp starts the instances that a new autoscaled revision lacks, because demand has grown since it
-// was placed, and waits until they are ready. It runs once, so rising demand cannot stall the deploy.
-func (ds *deploySaga) catchUp(ctx context.Context, r *saga.Run) error {
+// catchUp starts the instances that a new revision lacks, because it skips the steps of its rollout or its
+// demand has grown since it was placed, and waits until they are ready. It runs once, so rising demand
+// cannot stall the deploy.
+func (ds *deploySaga) catchUp(ctx context.Context, r *saga.Run, skipsSteps bool) error {
 	d, doc, cs := ds.op.snapshot().Desired.Value, ds.op.targetRevision(r), ds.op.clusterState()
-	if !d.Autoscaling.Enabled() {
+	if !d.Autoscaling.Enabled() && !skipsSteps {
 		return nil
 	}
 	before := doc.Value

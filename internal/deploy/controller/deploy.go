@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
@@ -215,11 +216,18 @@ func (ds *deploySaga) awaitReady(ctx context.Context, r *saga.Run) error {
 	if err := ds.awaitInstances(ctx, r); err != nil {
 		return err
 	}
-	if err := ds.catchUp(ctx, r); err != nil {
+	skipped, err := ds.skipSteps(ctx, r)
+	if err == nil {
+		err = ds.catchUp(ctx, r, skipped != "")
+	}
+	if err != nil {
 		return err
 	}
 	rev := ds.op.targetRevision(r).Value
 	text := fmt.Sprintf("%s ready (healthy and live for %s)", plural(len(rev.Slots), "instance"), ds.minReady)
+	if skipped != "" {
+		text += "; skipping the gradual steps, because " + skipped
+	}
 	for _, i := range ds.op.clusterState().InstancesOf(rev.Service) {
 		if rev.Owns(i) && i.State == fleet.InstanceLive && i.Detail != "" {
 			text += ". Warning: " + i.Detail
@@ -313,7 +321,7 @@ func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 	c.Value.HostNames = s.Desired.Value.AllHostNames()
 	c.Value.ObservedGeneration = max(c.Value.ObservedGeneration, r.Record.Generation)
 	c.Value.Instances, c.Value.Autoscaling = len(rev.Value.Slots), s.Desired.Value.Autoscaling
-	c.Value = s.StartRollout(c.Value, rev.Value.Name, ds.op.clusterState(), time.Now())
+	c.Value = rollout.Start(s, c.Value, rev.Value.Name, ds.op.clusterState(), ds.rollbackWindow, time.Now())
 	if c.Value.Autoscaling.Enabled() || c.Value.Rollout.Phase == service.PhaseProgressing {
 		c.Value.Instances = s.Desired.Value.Instances
 	}

@@ -2,6 +2,7 @@ package controller
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -23,7 +24,6 @@ type executor struct {
 	collect     *revisionCleanupSaga
 	repair      *repairer
 	housekeeper *housekeeper
-	rollout     *rolloutWriter
 	sleeper     *sleeper
 	resizer     *resizer
 	metrics     *metrics
@@ -73,7 +73,6 @@ func (c *Controller) newExecutor(t *leaderTerm, serviceName string, work service
 			op: op, recovery: t.recovery, publisher: publisher, stopper: stopper, starter: starter,
 			handover: handover, metrics: c.metrics,
 		},
-		rollout:     &rolloutWriter{op: op, metrics: c.metrics},
 		sleeper:     &sleeper{op: op, starter: starter, metrics: c.metrics},
 		resizer:     &resizer{op: op, starter: starter, stopper: stopper, metrics: c.metrics},
 		housekeeper: &housekeeper{op: op, timers: &t.timers},
@@ -90,8 +89,6 @@ func (e *executor) execute(ctx context.Context, s *service.Snapshot, work servic
 		return e.repair.repairSlots(ctx, work)
 	case service.WorkEndRestart:
 		return e.restart.endInterrupted(ctx, work.Revision)
-	case service.WorkRollout:
-		return e.rollout.advance(ctx)
 	case service.WorkMarkApplied:
 		return e.housekeeper.markGenerationApplied(ctx)
 	case service.WorkExpireWarm:
@@ -161,7 +158,12 @@ func (e *executor) runSaga(ctx context.Context, s *service.Snapshot, work servic
 		Journal: e.journal, Now: time.Now, Interrupt: e.checkInterrupted,
 		PauseReason: func(r saga.Record) string { return e.op.snapshot().PauseReason(r) },
 	}
+	ctx, stop := e.op.yieldToRollout(ctx, rec)
+	defer stop()
 	end, err := e.tracer.Drive(ctx, &engine, d, rec, work.SagaVersion)
+	if errors.Is(context.Cause(ctx), errYielded) {
+		return nil
+	}
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
@@ -180,12 +182,10 @@ func (e *executor) checkInterrupted(r saga.Record) error {
 	if reason := e.op.snapshot().SupersededReason(r); reason != "" {
 		return fmt.Errorf("%w: %s", saga.ErrSuperseded, reason)
 	}
-	// These sagas may wait for minutes on the very instances that a rollback removes.
-	yields := r.Kind == service.WorkTraffic && r.CurrentStep() == "capacity" || r.Kind == service.WorkScale || r.Kind == service.WorkRestart
-	if s := e.op.snapshot(); yields && s.Catalog.Value.Rollout.Active() {
-		if reason := s.RollbackDue(e.op.clusterState()); reason != "" {
-			return fmt.Errorf("%w: %s", saga.ErrSuperseded, reason)
-		}
+	// These sagas may wait for minutes on the very instances that a rollback removes. They are planned again.
+	yields := r.Kind == service.WorkScale || r.Kind == service.WorkRestart
+	if s := e.op.snapshot(); yields && s.Catalog.Value.Rollout.Active() && s.RolloutMustMoveTraffic(e.op.clusterState()) {
+		return fmt.Errorf("%w: %s", saga.ErrSuperseded, s.Catalog.Value.Rollout.Message)
 	}
 	return nil
 }

@@ -23,6 +23,7 @@ type reconciler struct {
 	cluster     *cluster
 	feed        *routeFeed
 	resting     *restingServices
+	rollouts    *rolloutWriter
 	newExecutor func(name string, work service.Work) *executor
 	running     *sync.WaitGroup
 	metrics     *metrics
@@ -73,7 +74,7 @@ func (r *reconciler) reconcileAll(ctx context.Context, services []*service.Snaps
 }
 
 // startWorkers starts a worker for each of the services that has work to do and no worker yet. A
-// failure in one service does not delay the others.
+// failure in one service does not delay the others. It also checks their rollouts, with or without a worker.
 func (r *reconciler) startWorkers(ctx context.Context, services []*service.Snapshot) {
 	if len(services) == 0 {
 		return
@@ -81,6 +82,7 @@ func (r *reconciler) startWorkers(ctx context.Context, services []*service.Snaps
 	start := time.Now()
 	w := r.cluster.observe()
 	for _, s := range services {
+		r.rollouts.check(ctx, s, w.ClusterState)
 		if r.resting.has(s, w) || !r.canStartWorker(s) {
 			continue
 		}
@@ -238,7 +240,7 @@ func (r *reconciler) updateFailedReleasesGauge() {
 
 // prune drops the state of deleted services, revisions and sagas.
 func (r *reconciler) prune() {
-	r.cluster.rollouts.prune(r.cache)
+	r.cluster.rollouts.prune()
 	r.resting.prune()
 	r.timers.prune(
 		func(revision string) bool {

@@ -2,20 +2,24 @@ package controller
 
 import (
 	"context"
+	"errors"
+	"log/slog"
 	"maps"
 	"strconv"
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/canary"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 )
 
 // Analyzer compares the requests that revisions serve. Its methods must not block.
 type Analyzer interface {
-	// Compare and Suspect are described in [service.RolloutObserver].
+	// Compare and Suspect are described in [rollout.Observer].
 	Compare(canary.Key, canary.Options) canary.Result
 	Suspect(service, revision, baseline string, o canary.Options) canary.Suspicion
 	// SlowStart returns the steps below 100% and the length of the service's slow start.
@@ -33,110 +37,148 @@ func (noAnalyzer) Suspect(_, _, _ string, _ canary.Options) canary.Suspicion {
 
 func (noAnalyzer) SlowStart(string) ([]int, time.Duration) { return nil, 0 }
 
-// rolloutObserver implements service.RolloutObserver for one leadership term.
+// rolloutObserver implements rollout.Observer for one leadership term.
 type rolloutObserver struct {
 	Analyzer
 	watchPeriod time.Duration
 
 	mu     sync.Mutex
-	stages map[string]rolloutStage // by service
+	stages map[rolloutTimer]rolloutStage
 }
 
-// rolloutStage records when this leader first saw a rollout in its current stage.
+type rolloutTimer struct{ service, name string }
+
+// rolloutStage records when this leader first saw a timer in its current stage.
 type rolloutStage struct {
-	name     string
-	since    time.Time
-	requests uint64
+	name        string
+	since, used time.Time
+	requests    uint64
 }
 
 func (o *rolloutObserver) WatchPeriod() time.Duration { return o.watchPeriod }
 
-func (o *rolloutObserver) Progress(service, stage string, requests uint64) (time.Duration, uint64) {
+func (o *rolloutObserver) Progress(service, timer, stage string, requests uint64) (time.Duration, uint64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	s := o.stages[service]
+	s := o.stages[rolloutTimer{service, timer}]
 	if s.name != stage || requests < s.requests { // the comparison may have started again
 		s = rolloutStage{name: stage, since: time.Now(), requests: requests}
-		o.stages[service] = s
 	}
+	s.used = time.Now()
+	o.stages[rolloutTimer{service, timer}] = s
 	return time.Since(s.since), requests - s.requests
 }
 
-// prune forgets the services that have no active rollout.
-func (o *rolloutObserver) prune(cache *storeCache) {
+// prune forgets the timers of revisions that are no longer judged. Every pass reads the others.
+func (o *rolloutObserver) prune() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	maps.DeleteFunc(o.stages, func(name string, _ rolloutStage) bool { return !cache.snapshot(name).Catalog.Value.Rollout.Active() })
+	maps.DeleteFunc(o.stages, func(_ rolloutTimer, s rolloutStage) bool { return time.Since(s.used) > 15*resyncInterval })
 }
 
-// Rollout returns the progress of the service's latest revision. ok is false if it replaced no other, or
-// this replica is not the leader.
+// Rollout returns the progress of the service's rollout. ok is false if its latest revision replaced no other,
+// or this replica is not the leader.
 func (c *Controller) Rollout(name string) (_ service.RolloutStatus, ok bool) {
 	t := c.currentTerm()
 	if t == nil {
 		return service.RolloutStatus{}, false
 	}
 	s := t.cache.snapshot(name)
-	return storedRollout(s, t.cluster.clusterState), s.Catalog.Value.Rollout.Revision != ""
+	return t.cluster.rollouts.status(s, t.cluster.clusterState).RolloutStatus, s.Catalog.Value.Rollout.Revision != ""
 }
 
-// storedRollout returns the rollout's live status. A decision is reported only once it is stored.
-func storedRollout(s *service.Snapshot, cluster func() *service.ClusterState) service.RolloutStatus {
-	cs, stored := &service.ClusterState{}, s.Catalog.Value.Rollout
-	if stored.Active() {
+// status returns the rollout's live status. A decision is reported only once it is stored.
+func (o *rolloutObserver) status(s *service.Snapshot, cluster func() *service.ClusterState) rollout.Decision {
+	var cs *service.ClusterState
+	if rollout.Unsettled(s) {
 		cs = cluster()
 	}
-	status, changed := s.RolloutStatus(cs)
-	if changed {
-		stored.Analysis = status.Analysis
-		status.Rollout, status.Waiting = stored, false
+	d, c := rollout.Evaluate(s, cs, o), s.Catalog.Value
+	if stored := c.Rollout; d.Changed {
+		if d.Revision == stored.Revision {
+			stored.Analysis = d.Analysis
+		}
+		d.Rollout, d.Serving, d.Waiting = stored, service.PercentOf(c.Traffic, stored.Revision), false
 	}
-	return status
+	return d
 }
 
-// alerts returns the alerts of the service's rollout. A problem that was unresolved when the watch ended is
-// reported for as long as the revision serves and its requests show it.
+// alerts returns the alerts of the service's rollout.
 func (o *rolloutObserver) alerts(s *service.Snapshot, cluster func() *service.ClusterState) []alert.Alert {
 	if s.Desired.Value.Deleted {
 		return nil
 	}
-	status := storedRollout(s, cluster)
-	alerts := status.Alerts(s.IsFailedRelease(status.Revision))
-	if len(alerts) > 0 && status.Phase == service.PhaseComplete {
-		if o.Suspect(s.Service, status.Revision, status.Baseline, canary.Options{}).Kind == "" || status.Serving == 0 {
-			return nil
-		}
-	}
-	return alerts
+	return o.status(s, cluster).Alerts(s)
 }
 
-// rolloutWriter stores the decisions about a service's rollout. Traffic sagas then apply them.
+// rolloutWriter evaluates rollouts and stores the decisions, which traffic sagas then apply. It runs beside the
+// services' workers, so that no operation suspends a watch.
 type rolloutWriter struct {
-	op      *operation
+	cache   *storeCache
+	cluster *cluster
+	writer  *writer
+	running *sync.WaitGroup
 	metrics *metrics
+	log     *slog.Logger
+	writing sync.Map // has the services whose decision is being stored
 }
 
-// advance stores the rollout's next phase, step or share in one commit.
-func (w *rolloutWriter) advance(ctx context.Context) error {
-	s := w.op.snapshot()
-	status, changed := s.RolloutStatus(w.op.clusterState())
-	if !changed {
+// check evaluates the service's rollout, and stores a new decision in the background.
+func (w *rolloutWriter) check(ctx context.Context, s *service.Snapshot, cs *service.ClusterState) {
+	if !rollout.Unsettled(s) || !rollout.Evaluate(s, cs, w.cluster.rollouts).Changed || s.RolloutFrozen() || ctx.Err() != nil {
+		return
+	}
+	if _, busy := w.writing.LoadOrStore(s.Service, true); busy {
+		return
+	}
+	w.running.Go(func() {
+		s := w.cache.snapshot(s.Service)
+		err := w.advance(ctx, s)
+		w.writing.Delete(s.Service)
+		if err != nil && ctx.Err() == nil && !errors.Is(err, saga.ErrStale) && !errors.Is(err, leader.ErrDeposed) {
+			w.log.Warn("cannot store the state of a rollout; retrying", "service", s.Service, "error", err)
+		}
+		if w.cache.snapshot(s.Service) != s { // the check that the change caused may have found this one busy
+			w.cache.markDirty(s.Service)
+			w.cache.wakeReconciler()
+		}
+	})
+}
+
+// advance stores the rollout's next state in one commit.
+func (w *rolloutWriter) advance(ctx context.Context, s *service.Snapshot) error {
+	d := rollout.Evaluate(s, w.cluster.clusterState(), w.cluster.rollouts)
+	if !d.Changed || s.RolloutFrozen() {
 		return nil
 	}
-	c, r, old := s.Catalog, status.Rollout, s.Catalog.Value.Rollout
-	r.Since = time.Now()
-	if !r.Active() {
-		r.ExitsBefore = nil
-	}
-	c.Value.Rollout = r
+	c, r, old := s.Catalog, d.Rollout, s.Catalog.Value.Rollout
 	// A rollback must be recorded even when disk space is low.
 	staged := []any{useReservedSpace{}}
+	addEvent := func(revision string, a alert.Alert) {
+		staged = append(staged, w.writer.eventWrite(s.Service, saga.Record{Generation: s.Desired.Value.Generation, Subject: revision}, "rollout", a))
+	}
+	newStage := r.Phase != old.Phase || r.Revision != old.Revision || r.Baseline != old.Baseline
+	moved := newStage || r.Step != old.Step || r.Percent != old.Percent || r.Phase == service.PhaseComplete && r.Reason != old.Reason
+	if moved {
+		r.Since = time.Now()
+		if !r.Active() && r.Reason != service.ReasonInconclusive {
+			r.ExitsBefore = nil
+		}
+		c.Value.Rollout = r
+		addEvent(r.Revision, alert.Alert{
+			Reason: alert.Reason("Rollout" + r.Phase), Message: r.Message,
+			Details: details{"baseline": r.Baseline, "cause": string(r.Reason), "percent": strconv.Itoa(r.Percent)},
+		})
+	} else if d.Verified != c.Value.Verified {
+		addEvent(d.Verified, alert.New("FallbackChanged", "{revision} is now the revision that automatic rollbacks return to", d.Verified))
+	}
+	c.Value.Verified = d.Verified
 	desired := any(requireUnchanged(service.KindDesired, s.Service, s.Desired))
-	if failed, ok := s.FailedTrafficChange(); ok && old.Phase != r.Phase && old.Phase != service.PhaseWatching {
+	if failed, obsolete := s.ObsoleteTrafficFailure(); obsolete || failed.Exists() && moved && old.SetsTraffic() {
 		failed.Value.State = saga.Superseded // or it would block the next change
 		staged = append(staged, put(key(service.KindSaga, failed.Value.ID), failed.Version, failed.Value))
 	}
-	if r.Phase == service.PhaseRolledBack {
+	if moved && r.Phase == service.PhaseRolledBack {
 		records := s.FinishRollback(r, r.Since)
 		c.Value = records.Catalog
 		staged = append(staged, putRevision(records.Revision))
@@ -147,16 +189,52 @@ func (w *rolloutWriter) advance(ctx context.Context) error {
 			desired = put(key(service.KindDesired, s.Service), d.Version, d.Value)
 		}
 	}
-	event := w.op.eventWrite(saga.Record{Generation: s.Desired.Value.Generation, Subject: r.Revision}, "rollout", alert.Alert{
-		Reason: alert.Reason("Rollout" + r.Phase), Message: r.Message,
-		Details: details{"baseline": r.Baseline, "cause": string(r.Reason), "percent": strconv.Itoa(r.Percent)},
-	})
-	if _, err := w.op.commit(ctx, append(staged, desired, putCatalog(c), event)...); err != nil {
+	if _, err := w.writer.commit(ctx, append(staged, desired, putCatalog(c))...); err != nil || !moved {
 		return err
 	}
-	if !r.Active() {
+	if !r.Active() && old.Active() {
 		w.metrics.rollouts.WithLabelValues(string(r.Phase), string(r.Reason)).Inc()
 	}
-	w.op.log.Info("rollout changed", "service", s.Service, "revision", r.Revision, "phase", r.Phase, "reason", r.Reason, "message", r.Message)
+	w.log.Info("rollout changed", "service", s.Service, "revision", r.Revision, "phase", r.Phase, "reason", r.Reason, "message", r.Message)
 	return nil
+}
+
+// errYielded is the cause with which a deploy's context is canceled to suspend it.
+var errYielded = errors.New("suspended for a check or rollback of the serving revision")
+
+// yieldToRollout returns a context that is canceled when the saga must yield; see
+// [service.Snapshot.YieldsToRollout]. As after a change of leader, nothing is undone, and the saga resumes later.
+func (o *operation) yieldToRollout(ctx context.Context, r saga.Record) (_ context.Context, stop func()) {
+	if r.Kind != service.WorkDeploy {
+		return ctx, func() {}
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	var watcher sync.WaitGroup
+	watcher.Go(func() {
+		for ctx.Err() == nil {
+			changed := o.cache.serviceChanged(o.service)
+			s := o.snapshot()
+			if s.Catalog.Value.Rollout.Revision != "" && s.YieldsToRollout(s.Saga(r.ID).Value, o.clusterState()) {
+				cancel(errYielded)
+			}
+			select {
+			case <-changed:
+			case <-ctx.Done():
+			}
+		}
+	})
+	return ctx, func() { cancel(nil); watcher.Wait() }
+}
+
+// skipSteps changes the strategy of a revision that is ready, if it must not or cannot take over the traffic in
+// steps. It returns the reason, or "".
+func (ds *deploySaga) skipSteps(ctx context.Context, r *saga.Run) (reason string, _ error) {
+	s, doc := ds.op.snapshot(), ds.op.targetRevision(r)
+	requested := s.Desired.Value.RevisionStrategy(func() ([]int, time.Duration) { return ds.analyzer.SlowStart(s.Service) })
+	doc.Value.Strategy, reason = rollout.StrategyAtHandover(s, doc.Value.Name, requested, r.Record.Attempt > 1, ds.op.clusterState())
+	if reason == "" {
+		return "", nil
+	}
+	r.Stage(putRevision(doc))
+	return reason, r.Checkpoint(ctx)
 }

@@ -3,6 +3,7 @@ package controller_test
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -33,13 +34,15 @@ type rolloutFixture struct {
 
 type rolloutHealth struct {
 	idle        bool   // no requests arrive
-	bad         string // the revision that fails its requests
+	bad         string // the revisions that fail their requests
 	bothFailing bool
 	slow        string // the revision that is slower
 	unfit       bool   // the baseline lacks an endpoint
 	dissenter   string
 	undecided   bool // the comparison shows signs of a regression
 }
+
+func (h rolloutHealth) fails(revision string) bool { return strings.Contains(h.bad, revision) }
 
 // withRollout deploys release "one" with n instances, then runs f.
 func withRollout(t *testing.T, n int, edit func(*service.Desired), f func(r *rolloutFixture)) {
@@ -94,9 +97,13 @@ func (r *rolloutFixture) Compare(k canary.Key, o canary.Options) canary.Result {
 	switch {
 	case r.share(k.Revision) == 0 || r.share(k.Baseline) == 0:
 	case h.unfit:
-		out.BaselineUnfit, out.Undecided = true, h.bad == k.Revision
-	case h.bad == k.Revision:
+		out.BaselineUnfit, out.Undecided = true, h.fails(k.Revision)
+	case h.fails(k.Baseline):
+		out.Baseline.Errors, out.BothFailing = n/2, h.fails(k.Revision)
+	case h.fails(k.Revision):
 		out.Regression, out.Revision.Errors = canary.ErrorRate, n/2
+	case h.slow == k.Revision && o.WarmingUp:
+		out.Undecided = !o.AllowSlower
 	case h.slow == k.Revision && o.AllowSlower:
 		out.Slower = true
 	case h.slow == k.Revision:
@@ -107,7 +114,7 @@ func (r *rolloutFixture) Compare(k canary.Key, o canary.Options) canary.Result {
 
 func (r *rolloutFixture) Suspect(_, revision, _ string, o canary.Options) canary.Suspicion {
 	h, n := r.observe()
-	if h.bad == revision || h.bothFailing || h.undecided {
+	if h.fails(revision) || h.bothFailing || h.undecided {
 		return canary.Suspicion{Kind: canary.ErrorRate, Revision: canary.Summary{Requests: n, Errors: n / 2}}
 	}
 	out := canary.Suspicion{Revision: canary.Summary{Requests: n}}
@@ -458,7 +465,7 @@ func TestAutoRollback_SlownessOnlyAlertsByDefault(t *testing.T) {
 				r.set(rolloutHealth{slow: rev2})
 				r.release("two", tc.strategy)
 				if tc.shares == nil {
-					r.awaitRollback(time.Minute, "LatencyRegression", 2)
+					r.awaitRollback(2*time.Minute, "LatencyRegression", 2)
 					return
 				}
 				r.awaitStatus(2*time.Minute, service.PhaseWatching, service.ReasonSlower)

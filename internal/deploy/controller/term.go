@@ -48,7 +48,7 @@ func (c *Controller) newTerm(leadership *leader.Term) *leaderTerm {
 		leadership: t.leadership, cache: t.cache, timers: &t.timers, commands: make(commandWindow, maxCommandsInFlight), gateways: cfg.Gateways,
 		callers: cfg.Callers, verdicts: cfg.Verdicts, rollbackWindow: cfg.RollbackWindow, placing: semaphore.NewWeighted(1),
 		demand: demandMeter{cache: t.cache, requests: cfg.Requests, backlog: cfg.Backlog}, federation: cfg.Federation,
-		rollouts: &rolloutObserver{Analyzer: cfg.Analyzer, watchPeriod: cfg.RollbackWindow, stages: map[string]rolloutStage{}},
+		rollouts: &rolloutObserver{Analyzer: cfg.Analyzer, watchPeriod: cfg.RollbackWindow, stages: map[rolloutTimer]rolloutStage{}},
 	}
 	t.cluster.minReady = cfg.MinReady
 	t.cluster.demand.busyInstances, t.cluster.demand.busyWorkers = cfg.BusyInstances, cfg.BusyWorkers
@@ -77,6 +77,9 @@ func (c *Controller) newTerm(leadership *leader.Term) *leaderTerm {
 	t.reconciler = &reconciler{
 		cache: t.cache, timers: &t.timers, cluster: t.cluster, feed: t.feed, resting: newRestingServices(t.cluster.hosts.index),
 		newExecutor: newExecutor, running: &t.running, metrics: c.metrics, log: cfg.Logger,
+		rollouts: &rolloutWriter{
+			cache: t.cache, cluster: t.cluster, writer: t.writer, running: &t.running, metrics: c.metrics, log: cfg.Logger,
+		},
 		workers: map[string]bool{}, problems: map[string]string{}, backoffs: map[string]serviceBackoff{},
 	}
 	t.autoscaler = &autoscaler{

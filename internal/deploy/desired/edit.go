@@ -187,7 +187,7 @@ func (s rolloutState) rolledBackAutomatically(d service.Desired) bool {
 	case service.PhaseRollingBack:
 		return r.Generation > d.AbortedGeneration
 	case service.PhaseRolledBack:
-		return slices.ContainsFunc(s.sagas, func(x saga.Record) bool { return x.Subject == r.Revision && d.BlockedBy(x) })
+		return r.MovedPin(d) || slices.ContainsFunc(s.sagas, func(x saga.Record) bool { return x.Subject == r.Revision && d.BlockedBy(x) })
 	}
 	return false
 }

@@ -21,6 +21,7 @@ type rolloutSpec struct {
 	MaxSurge          string        `yaml:"maxSurge" doc:"The limit on extra instances during a rollout, such as 2 or 25%."`
 	AutoRollback      *bool         `yaml:"autoRollback" doc:"Rolls back a revision that crashes or fails requests after its deploy. Default: true, except for an exclusive handover."`
 	RollbackOnLatency *bool         `yaml:"rollbackOnLatency" doc:"Also rolls back a revision that is slower outside a canary step. Default: false, which only raises an alert."`
+	WarmUp            time.Duration `yaml:"warmUp" doc:"How long latency is not judged after a revision gets more traffic or new instances. Default: 30s."`
 }
 
 // rollout converts the strategy. It adds the settings one by one, so that an error can name its field.
@@ -40,6 +41,7 @@ func (c converter) rollout() {
 		{"slowStart", func() { s.SlowStart = in.SlowStart }},
 		{"maxSurge", func() { s.MaxSurge = service.Surge(in.MaxSurge) }},
 		{"rollbackOnLatency", func() { s.RollbackOnLatency = in.RollbackOnLatency }},
+		{"warmUp", func() { s.WarmUp = in.WarmUp }},
 	} {
 		field.set()
 		if err := s.Validate(); err != nil {
@@ -53,7 +55,7 @@ func exportRollout(s service.Strategy) rolloutSpec {
 	return rolloutSpec{
 		Canary: s.Canary, PauseAt: s.PauseAt, StepDuration: s.StepDuration, MinRequests: s.MinRequests,
 		StepTimeout: s.StepTimeout, OnInconclusive: string(s.OnInconclusive), SlowStart: s.SlowStart,
-		MaxSurge: string(s.MaxSurge), AutoRollback: s.AutoRollback, RollbackOnLatency: s.RollbackOnLatency,
+		MaxSurge: string(s.MaxSurge), AutoRollback: s.AutoRollback, RollbackOnLatency: s.RollbackOnLatency, WarmUp: s.WarmUp,
 	}
 }
 
@@ -75,6 +77,7 @@ func strategyFields(s service.Strategy) [][2]string {
 		{"max surge", string(s.MaxSurge)},
 		{"auto rollback", optional(s.AutoRollback)},
 		{"latency rollback", optional(s.RollbackOnLatency)},
+		{"warm-up", textIfSet(s.WarmUp)},
 	}
 }
 

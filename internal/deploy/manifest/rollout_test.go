@@ -61,8 +61,14 @@ func TestDiff_StrategyChangeKeepsTheTemplate(t *testing.T) {
 		return req
 	}
 	deployed := applyRequest(nil, request(nil, "canary: [5, 25]; maxSurge: 2"))
-	req := request(deployed, "maxSurge: 25%; autoRollback: false")
-	want := []Difference{{"web", "auto rollback", "", "false"}, {"web", "canary", "5%, 25%", ""}, {"web", "max surge", "2", "25%"}}
+	req := request(deployed, "maxSurge: 25%; autoRollback: true; rollbackOnLatency: true; warmUp: 2m")
+	want := []Difference{
+		{"web", "auto rollback", "", "true"},
+		{"web", "canary", "5%, 25%", ""},
+		{"web", "latency rollback", "", "true"},
+		{"web", "max surge", "2", "25%"},
+		{"web", "warm-up", "", "2m0s"},
+	}
 	if got := Diff(deployed, req, false); !slices.Equal(got, want) || !proto.Equal(req.GetTemplate(), deployed.GetTemplate()) {
 		t.Errorf("Diff() = %q, want %q and the same template", got, want)
 	}

@@ -54,7 +54,7 @@ func rolloutProto(leader Leader, name string, c service.Catalog) *fairleadv1.Rol
 	out := &fairleadv1.Rollout{
 		Revision: r.Revision, Baseline: r.Baseline, Generation: r.Generation, Strategy: servicepb.StrategyProto(r.Strategy),
 		Phase: string(r.Phase), ReasonCode: string(r.Reason), Message: r.Message, Since: timestampProto(r.Since),
-		Step: int32(r.Step), Percent: int32(r.Serving), Waiting: r.Waiting,
+		Step: int32(r.Step), Percent: int32(r.Serving), Waiting: r.Waiting, LastVerified: c.Verified,
 		RevisionSample: sampleProto(r.Analysis.Revision, r.Crashes),
 		BaselineSample: sampleProto(r.Analysis.Baseline, r.BaselineCrashes),
 	}

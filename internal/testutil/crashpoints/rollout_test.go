@@ -18,18 +18,22 @@ func (a analyzer) fails(revision string) bool {
 	if !a.w.hasBadRelease.Load() || revision != "hello-00002" {
 		return false
 	}
+	return a.share(revision) >= 50
+}
+
+func (a analyzer) share(revision string) (percent int) {
 	route, _ := a.w.gateways.Gateway("g1").Table().Route(name)
 	for _, s := range route.Splits {
-		if s.Revision == revision && s.Percent >= 50 {
-			return true
+		if s.Revision == revision {
+			percent += s.Percent
 		}
 	}
-	return false
+	return percent
 }
 
 func (a analyzer) Compare(k canary.Key, _ canary.Options) canary.Result {
 	out := canary.Result{Compared: uint64(time.Since(a.epoch).Seconds()) * 100}
-	if a.fails(k.Revision) {
+	if a.fails(k.Revision) && a.share(k.Baseline) > 0 {
 		out.Regression = canary.ErrorRate
 	}
 	return out

@@ -79,7 +79,7 @@ func (s *Snapshot) InstanceCount(r Revision) int {
 // instances that serve now, whichever is more, and at least one.
 func (s *Snapshot) StartingCount(d Desired, r Revision, percent int, cs *ClusterState) int {
 	if !d.Autoscaling.Enabled() {
-		if n, ok := s.rolloutOf(r.Name).count(r.Name); ok {
+		if n, ok := s.RolloutOf(r.Name).count(r.Name); ok {
 			return n
 		}
 		return d.Instances

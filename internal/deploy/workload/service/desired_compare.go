@@ -33,9 +33,9 @@ func UpToDate(current *Desired, requested Desired, catalog Catalog, revs []Revis
 }
 
 // InProgress reports whether the requested state is already being rolled out. It is false after a
-// failure, so that repeating a deploy retries it.
+// failure, so that repeating a deploy retries it, and if the request newly skips the steps of the rollout.
 func InProgress(current *Desired, requested Desired, catalog Catalog, sagas []saga.Record) bool {
-	if current == nil || !sameIntent(*current, requested) {
+	if current == nil || !sameIntent(*current, requested) || requested.StrategyOverride.Immediate && !current.StrategyOverride.Immediate {
 		return false
 	}
 	if catalog.ObservedGeneration >= current.Generation && catalog.Rollout.Phase != PhaseProgressing {

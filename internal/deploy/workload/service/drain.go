@@ -101,7 +101,7 @@ func (r Revision) Resize(n int, cs *ClusterState) (Revision, error) {
 // hosts that are draining or cut off from the control plane. It also omits failing slots that scaling
 // did not add, because they may never recover, unless a live instance is being scaled away.
 func (s *Snapshot) SlotsToAwait(r Revision, cs *ClusterState) []Slot {
-	if s.currentRollout().surrenders(r.Name) && len(r.SlotsOnDrainingHosts(cs)) == 0 {
+	if s.CurrentRollout().surrenders(r.Name) && len(r.SlotsOnDrainingHosts(cs)) == 0 {
 		return nil
 	}
 	staying, skip := r.SlotsStayingInPlace(cs), r.SlotsOnPartitionedHosts(cs)

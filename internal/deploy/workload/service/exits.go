@@ -72,6 +72,13 @@ func latestProcess(list []fleet.Instance, host string) (last fleet.Instance, exi
 	return last, exits, ok
 }
 
+// SlotExits returns a slot's unexpected exits since the last requested restart, how long its current process has
+// been live, and a description of the last exit.
+func (r Revision) SlotExits(slot Slot, cs *ClusterState) (exits int, liveFor time.Duration, last string) {
+	i, exits, _ := latestProcess(r.Processes(slot.ID, cs), slot.Host)
+	return exits, cs.LiveFor(i), lastExitText(i)
+}
+
 func lastExitText(i fleet.Instance) string {
 	if i.State == fleet.InstanceExited {
 		return ExitText(cmp.Or(i.Detail, i.ExitStatus), i.LastLines)

@@ -35,7 +35,6 @@ const (
 	WorkNeedsOperator    = "needs-operator" // set or clear Catalog.NeedsOperator
 	WorkSleep            = "sleep"          // stop the last instances of an idle service
 	WorkWake             = "wake"           // start them again, or record that a request did
-	WorkRollout          = "rollout"        // store a rollout's next phase, step or share
 	WorkAdopt            = "adopt"          // move a waiting deploy to a newer generation
 )
 
@@ -186,6 +185,8 @@ func (p planner) planResumeSaga() (work Work, blocking bool) {
 			continue // paused; maintenance of the serving revisions continues
 		case r.State != saga.Compensating && p.snapshot.PauseReason(r) != "":
 			return Work{}, true // paused after publishing routes, which must not be repaired
+		case p.snapshot.YieldsToRollout(r, p.cluster):
+			continue
 		case r.State == saga.Running:
 			return newResumeSagaWork(doc, "the operation is in progress"), true
 		case r.State == saga.Compensating:
@@ -229,7 +230,7 @@ func (s *Snapshot) PauseReason(r saga.Record) string {
 		return ""
 	}
 	switch at := r.CurrentStep(); {
-	case r.Kind == WorkTraffic && s.currentRollout().startedTrafficChange():
+	case r.Kind == WorkTraffic && s.CurrentRollout().startedTrafficChange():
 		return "" // a pause holds the rollout's next step, and must not delay its rollback
 	case at == "finalize" || at == "record" || at == "", s.Routes.Value.Queueing():
 		// The final step only records the published routes, and queued requests must not wait.
@@ -280,7 +281,7 @@ func (p planner) planDeploy() Work {
 	if p.snapshot.failedGeneration() > 0 {
 		return Work{}
 	}
-	if r := p.snapshot.Catalog.Value.Rollout; r.Phase == PhaseRollingBack && p.snapshot.matchesDesired(p.snapshot.Revision(r.Baseline).Value) {
+	if r := p.snapshot.Catalog.Value.Rollout; p.snapshot.rollingBack() && p.snapshot.matchesDesired(p.snapshot.Revision(r.Baseline).Value) {
 		return Work{} // the rollback restores the requested release
 	}
 	for _, doc := range p.snapshot.Sagas {

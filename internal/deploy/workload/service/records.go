@@ -219,6 +219,9 @@ type Catalog struct {
 	// for display only; the leader's own clock determines the expiry.
 	Warm      string    `json:"warm,omitempty"`
 	WarmUntil time.Time `json:"warmUntil,omitzero"`
+	// Verified is the last verified revision. It stays the fallback, whatever is deployed, until another is
+	// verified. It may be retired. See [Snapshot.Fallback].
+	Verified string `json:"verified,omitempty"`
 	// Rollout is the progress of the last revision that replaced another, if any.
 	Rollout Rollout `json:"rollout,omitzero"`
 }

@@ -343,7 +343,7 @@ func (s *Snapshot) RetentionReason(r Revision) string {
 	if s.Catalog.Value.Referenced(r.Name) {
 		return "it is the latest revision or a traffic target"
 	}
-	if rollout := s.Catalog.Value.Rollout; rollout.setsTraffic() && rollout.Baseline == r.Name {
+	if rollout := s.Catalog.Value.Rollout; rollout.SetsTraffic() && rollout.Baseline == r.Name {
 		return "it is the baseline of " + rollout.Revision
 	}
 	if s.Catalog.Value.Warm == r.Name {

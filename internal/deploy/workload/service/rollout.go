@@ -17,7 +17,7 @@ const (
 	PhaseRollingBack Phase = "RollingBack"
 	PhaseRolledBack  Phase = "RolledBack"
 	PhaseComplete    Phase = "Complete"
-	PhaseCanceled    Phase = "Canceled" // an operator rolled back
+	PhaseCanceled    Phase = "Canceled" // an operator rolled back, or deployed during a rollback that failed
 )
 
 // Reason codes of a rollout. A rollback may also have the code of a [canary.Regression] or of a release
@@ -39,10 +39,15 @@ const (
 )
 
 // Rollout records the progress of a revision from the end of its deploy until it is verified or rolled
-// back. It is part of the [Catalog]. The controller applies Percent with ordinary traffic sagas.
+// back. It is part of the [Catalog]. Package rollout advances it, and ordinary traffic sagas apply Percent.
 type Rollout struct {
 	Revision string `json:"revision"`
-	// Baseline is the revision that Revision is compared with, and that a rollback restores.
+	// Latest names the latest revision if that is not Revision, which then has traffic because it is pinned.
+	Latest string `json:"latest,omitempty"`
+	// FormerBaseline is the first baseline, if the last verified revision replaced it during the steps.
+	FormerBaseline string `json:"formerBaseline,omitempty"`
+	// Baseline is the revision that Revision is compared with, and that a rollback restores. During steps, it
+	// has the rest of the traffic. Afterwards, it is the last verified revision.
 	Baseline   string   `json:"baseline"`
 	Generation int32    `json:"generation"` // of the deploy
 	Strategy   Strategy `json:"strategy"`   // with defaults and slow start steps filled in
@@ -62,8 +67,12 @@ type Rollout struct {
 	// RolledBackAt is the share at which a rollback began, and Cause says why.
 	RolledBackAt int    `json:"rolledBackAt,omitempty"`
 	Cause        string `json:"cause,omitempty"`
-	// Checks counts the times that the rollout entered [PhaseConfirming].
-	Checks int `json:"checks,omitempty"`
+	// EndGeneration is the generation of the desired state when a rollback finished.
+	EndGeneration int32 `json:"endGeneration,omitempty"`
+	// Checks counts the times that the rollout entered [PhaseConfirming], and CheckedAt is the share that
+	// Revision had before the last of them.
+	Checks    int `json:"checks,omitempty"`
+	CheckedAt int `json:"checkedAt,omitempty"`
 	// BaselineUnfit is set once a check has shown that the baseline cannot serve the current requests.
 	BaselineUnfit bool `json:"baselineUnfit,omitempty"`
 	// ExitsBefore holds the unexpected exits of each slot of both revisions when the rollout began.
@@ -72,12 +81,18 @@ type Rollout struct {
 
 // Active reports whether the rollout may still change the traffic.
 func (r Rollout) Active() bool {
-	return r.Phase == PhaseWatching || r.setsTraffic()
+	return r.Phase == PhaseWatching || r.SetsTraffic()
 }
 
-// setsTraffic reports whether Percent determines the traffic split.
-func (r Rollout) setsTraffic() bool {
+// SetsTraffic reports whether Percent determines the traffic split.
+func (r Rollout) SetsTraffic() bool {
 	return r.Phase == PhaseProgressing || r.Phase == PhaseConfirming || r.Phase == PhaseRollingBack
+}
+
+// MovedPin reports whether r rolled back a revision that was not the latest, and d has had no deploy or traffic
+// command since. Such a rollback leaves no failed release.
+func (r Rollout) MovedPin(d Desired) bool {
+	return r.Latest != "" && r.Phase == PhaseRolledBack && max(d.RolloutGeneration(), d.TrafficGeneration) <= r.EndGeneration
 }
 
 // RolloutStatus is a [Rollout] with its current Reason, Message and Analysis.

@@ -36,7 +36,7 @@ func (d *Desired) applyStrategy(e DeployEdit, c Catalog, revs []Revision) error 
 	switch {
 	case d.IsPool() && !s.IsZero():
 		return naming.Invalidf("remove the rollout settings", "%s is a pool, which has no requests to compare or divide", d.Service)
-	case e.NoTraffic && c.Rollout.setsTraffic():
+	case e.NoTraffic && c.Rollout.SetsTraffic():
 		return naming.Invalidf("wait for it to finish, or run: fairlead abort "+d.Service,
 			"cannot use --no-traffic during the rollout of %s: it would keep its share without being checked", c.Rollout.Revision)
 	case !s.gradual():
@@ -92,13 +92,13 @@ func Promote(d Desired, c Catalog, full bool) (_ Desired, percent int, _ error) 
 	}
 	// Repeating the command before the controller has acted approves the same step again.
 	next := d.nextGenerationSameRollout(Author{})
-	next.Paused, next.Promotion = false, Promotion{Revision: r.Revision, Percent: r.target()}
+	next.Paused, next.Promotion = false, Promotion{Revision: r.Revision, Percent: r.Target()}
 	if full || d.Promotion == (Promotion{r.Revision, 100}) {
 		next.Promotion.Percent = 100
 		return next, 100, nil
 	}
 	r.Step++
-	return next, r.target(), nil
+	return next, r.Target(), nil
 }
 
 // abortRollout returns a desired state that rolls back an unfinished canary, slow start or surge-limited
@@ -107,7 +107,7 @@ func (d Desired) abortRollout(c Catalog, revs []Revision) (_ Desired, ok bool, _
 	r := c.Rollout
 	baseline, exists := findRevision(revs, r.Baseline)
 	switch {
-	case !exists || !r.setsTraffic():
+	case !exists || !r.SetsTraffic() || r.Latest != "":
 		return Desired{}, false, nil
 	case d.AbortedRollout == r.Revision && d.Force == baseline.Force && d.Template.Equal(baseline.Template):
 		return Desired{}, true, naming.Invalidf("", "the rollout of %s is already being aborted", r.Revision)
@@ -134,7 +134,13 @@ type RollbackRecords struct {
 func (s *Snapshot) FinishRollback(r Rollout, now time.Time) RollbackRecords {
 	out := RollbackRecords{Catalog: s.Catalog.Value, Revision: s.Revision(r.Revision)}
 	c, d := &out.Catalog, s.Desired.Value
-	c.Rollout, c.Latest = r, r.Baseline
+	r.EndGeneration = d.Generation
+	if c.Rollout = r; r.Latest == "" {
+		c.Latest = r.Baseline
+	}
+	if c.Verified == r.Revision {
+		c.Verified = r.Baseline
+	}
 	if c.Warm == r.Revision {
 		c.Warm, c.WarmUntil = "", time.Time{}
 	}
@@ -153,14 +159,15 @@ func (s *Snapshot) FinishRollback(r Rollout, now time.Time) RollbackRecords {
 		}
 	}
 	next := d.nextGenerationSameRollout(Author{By: "automatic rollback", At: now})
-	next.Traffic, next.Paused = r.withoutRevision(d.Traffic), false
+	pending := !s.matchesDesired(out.Revision.Value) && d.AbortedRollout != r.Revision
+	next.Traffic, next.Paused = r.withoutRevision(d.Traffic, !pending), false
 	changed := d.Paused || !slices.Equal(next.Traffic, d.Traffic)
 	if d.PreviousSettings != nil {
 		before := *d.PreviousSettings
-		before.Traffic, next.PreviousSettings = r.withoutRevision(before.Traffic), &before
+		before.Traffic, next.PreviousSettings = r.withoutRevision(before.Traffic, r.Latest == ""), &before
 		changed = changed || !slices.Equal(before.Traffic, d.PreviousSettings.Traffic)
 	}
-	if pending := !s.matchesDesired(out.Revision.Value) && d.AbortedRollout != r.Revision; pending {
+	if pending {
 		// A newer deploy keeps its own pause and pins.
 		next.Paused = d.Paused
 		changed = d.TargetsRevision(r.Revision)
@@ -172,19 +179,23 @@ func (s *Snapshot) FinishRollback(r Rollout, now time.Time) RollbackRecords {
 }
 
 // withoutRevision returns targets with the share of the rolled back revision given to the baseline, and
-// its tags removed. If the baseline then has all traffic, that follows the next deploy.
-func (r Rollout) withoutRevision(targets []Target) []Target {
+// its tags removed. wasLatest says whether "latest" in targets meant that revision. If so, and the baseline
+// then has all traffic, that follows the next deploy.
+func (r Rollout) withoutRevision(targets []Target, wasLatest bool) []Target {
 	var out []Target
 	for _, t := range targets {
 		if t.Revision == r.Revision {
 			t = Target{Revision: r.Baseline, Percent: t.Percent}
 		}
-		if t.Revision == "" && t.Percent > 0 && t.Percent < 100 { // the latest revision is now the baseline
+		if wasLatest && t.Revision == "" && t.Percent > 0 && t.Percent < 100 { // the latest revision is now the baseline
 			out, t.Percent = mergeTarget(out, Target{Revision: r.Baseline, Percent: t.Percent}), 0
 		}
 		out = mergeTarget(out, t)
 	}
-	return unpinned(normalizeTargets(out), r.Baseline)
+	if out = normalizeTargets(out); wasLatest {
+		out = unpinned(out, r.Baseline)
+	}
+	return out
 }
 
 // mergeTarget appends t, or adds its share to an untagged target for the same revision.

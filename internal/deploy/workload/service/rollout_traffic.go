@@ -1,9 +1,11 @@
 package service
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
@@ -20,8 +22,8 @@ func (d Desired) RevisionStrategy(slowStart func() ([]int, time.Duration)) Strat
 	return s
 }
 
-// target returns the share at the current step.
-func (r Rollout) target() int {
+// Target returns the share at the current step.
+func (r Rollout) Target() int {
 	switch {
 	case r.Phase == PhaseRollingBack:
 		return 0
@@ -42,105 +44,139 @@ func (r Rollout) checksWith(name string) bool {
 	return name == r.Baseline && r.Checks > 0 && r.Active()
 }
 
-// rolloutView is a rollout together with the records of its service.
-type rolloutView struct {
+// RolloutView is a rollout together with the records of its service.
+type RolloutView struct {
 	Rollout
 	s *Snapshot
 }
 
-// currentRollout returns the rollout in the catalog.
-func (s *Snapshot) currentRollout() rolloutView { return rolloutView{s.Catalog.Value.Rollout, s} }
+// ViewRollout returns r together with the records of s.
+func (s *Snapshot) ViewRollout(r Rollout) RolloutView { return RolloutView{r, s} }
 
-// rolloutOf returns the named revision's rollout, or a zero one. For a revision that is being deployed, it
-// returns the rollout that begins when the deploy succeeds.
-func (s *Snapshot) rolloutOf(revision string) rolloutView {
+// CurrentRollout returns the rollout in the catalog.
+func (s *Snapshot) CurrentRollout() RolloutView { return s.ViewRollout(s.Catalog.Value.Rollout) }
+
+// IsCurrent reports whether no operator has changed the latest revision since the rollout began.
+func (v RolloutView) IsCurrent() bool {
+	return v.s.EffectiveLatestRevision() == cmp.Or(v.Latest, v.Revision)
+}
+
+// IsDesired reports whether the named revision is the release that the desired state requests.
+func (s *Snapshot) IsDesired(revision string) bool {
+	return s.matchesDesired(s.Revision(revision).Value)
+}
+
+// RolloutOf returns the rollout that applies while the named revision is the latest, or a zero one. For a
+// revision that is being deployed, it returns the rollout that begins when the deploy succeeds.
+func (s *Snapshot) RolloutOf(revision string) RolloutView {
 	c, rev := s.Catalog.Value, s.Revision(revision).Value
-	if c.Rollout.Revision == revision {
-		return s.currentRollout()
+	if cmp.Or(c.Rollout.Latest, c.Rollout.Revision) == revision {
+		return s.CurrentRollout()
 	}
 	baseline := c.baseline()
 	if rev.State != RevisionPending || baseline == "" || s.IsPool() {
-		return rolloutView{s: s}
+		return RolloutView{s: s}
 	}
 	old := s.Revision(baseline).Value
-	v := rolloutView{Rollout{
-		Revision: revision, Baseline: baseline, Generation: rev.Generation, Phase: PhaseWatching,
+	v := s.ViewRollout(Rollout{
+		Revision: revision, Baseline: s.Fallback(), Generation: rev.Generation, Phase: PhaseWatching,
 		Strategy: rev.Strategy.withDefaults(rev.Exclusive() || old.Exclusive()),
-	}, s}
-	if v.Strategy.gradual() && v.requested() == 100 && canShareTraffic(rev, old) {
-		v.Phase = PhaseProgressing
-		v.Percent = v.nextPercent()
+	})
+	if v.Strategy.gradual() && v.Requested() == 100 && rev.CanShareTraffic(old) {
+		v.Phase, v.Baseline = PhaseProgressing, baseline
+		v.Percent = v.NextPercent()
 	}
 	return v
 }
 
-// StartRollout returns the catalog c with a record for the revision whose deploy is finishing.
-func (s *Snapshot) StartRollout(c Catalog, revision string, cs *ClusterState, now time.Time) Catalog {
-	v := s.rolloutOf(revision)
-	if c.Rollout = v.Rollout; v.Revision == "" {
-		return c
+// NewWatch returns a rollout that watches a deployed revision, with the last verified one as its baseline.
+func (s *Snapshot) NewWatch(revision string) Rollout {
+	rev, verified := s.Revision(revision).Value, s.Revision(s.Catalog.Value.Verified).Value
+	r := Rollout{
+		Revision: revision, Baseline: verified.Name, Generation: rev.Generation, Phase: PhaseWatching, Percent: 100,
+		Strategy: rev.Strategy.withDefaults(rev.Exclusive() || verified.Exclusive()), Step: len(rev.Strategy.Canary),
 	}
-	if v.Phase == PhaseWatching {
-		c.Rollout = v.watching(cs)
-	} else {
-		c.Rollout = v.shifting()
+	if latest := s.EffectiveLatestRevision(); latest != revision {
+		r.Latest = latest
 	}
-	if c.Warm != "" && !c.Serves(v.Baseline) {
-		c.Warm = v.Baseline // in place of an unfinished canary that had most of the traffic
-	}
-	c.Rollout.Since, c.Rollout.ExitsBefore = now, v.exitsBySlot(cs)
-	return c
+	return r
 }
 
-// baseline returns the revision that a new one is compared with: the one with the most traffic, unless
-// that one's own rollout is unfinished, or it is suspected of a regression.
+// AwaitsVerification reports whether the revision is newer than the last verified one, and may be rolled back
+// to it. One that was rolled back before has traffic only because an operator insisted, and is left alone.
+func (s *Snapshot) AwaitsVerification(revision string) bool {
+	verified := s.Revision(s.Catalog.Value.Verified)
+	if !verified.Exists() || verified.Value.State == RevisionFailed || s.Revision(revision).Value.Number <= verified.Value.Number {
+		return false
+	}
+	return *s.NewWatch(revision).Strategy.AutoRollback && slices.ContainsFunc(s.Sagas, func(d Doc[saga.Record]) bool {
+		return d.Value.Kind == WorkDeploy && d.Value.Subject == revision && d.Value.State == saga.Done
+	})
+}
+
+// Fallback returns the revision that a new one would be rolled back to: the last verified one while the serving
+// revision awaits verification. Otherwise it is the serving revision, which is verified, is the service's first,
+// or was chosen by an operator.
+func (s *Snapshot) Fallback() string {
+	c := s.Catalog.Value
+	if s.AwaitsVerification(c.baseline()) {
+		return c.Verified
+	}
+	return c.baseline()
+}
+
+// baseline returns the revision that shares the traffic with a new one during its steps: the one with the most
+// traffic, unless that one's own rollout is unfinished, or it is being checked for a regression.
 func (c Catalog) baseline() string {
-	if r := c.Rollout; r.setsTraffic() && c.Serves(r.Baseline) {
+	if r := c.Rollout; r.SetsTraffic() && c.Serves(r.Baseline) {
 		return r.Baseline
 	}
 	return Primary(c.Traffic)
 }
 
-// canShareTraffic reports whether both revisions can receive requests at the same time.
-func canShareTraffic(a, b Revision) bool {
-	return !a.Exclusive() && !b.Exclusive() && a.RequestGroup() != b.RequestGroup()
+// CanShareTraffic reports whether both revisions can receive requests at the same time.
+func (r Revision) CanShareTraffic(other Revision) bool {
+	return !r.Exclusive() && !other.Exclusive() && r.RequestGroup() != other.RequestGroup()
 }
 
-// requested returns the share that the desired state gives the revision.
-func (v rolloutView) requested() int {
-	targets := v.s.DesiredFor(v.Revision).Traffic
+// Requested returns the share that the desired state gives the revision.
+func (v RolloutView) Requested() int {
+	latest := cmp.Or(v.Latest, v.Revision)
+	targets := v.s.DesiredFor(latest).Traffic
 	if len(targets) == 0 {
-		return 100
+		targets = []Target{{Percent: 100}}
 	}
 	percent := 0
 	for _, t := range targets {
-		if t.Revision == "" || t.Revision == v.Revision {
+		if cmp.Or(t.Revision, latest) == v.Revision {
 			percent += t.Percent
 		}
 	}
 	return percent
 }
 
-// serving returns the share that the named revision has now.
-func (v rolloutView) serving(revision string) int {
+// Serving returns the share that the named revision has now.
+func (v RolloutView) Serving(revision string) int {
 	return PercentOf(v.s.Catalog.Value.Traffic, revision)
 }
 
-// inEffect reports whether Percent limits the revision's share. A split that an operator requests
+// InEffect reports whether Percent limits the revision's share. A split that an operator requests
 // replaces the steps, but does not stop a rollback.
-func (v rolloutView) inEffect() bool {
-	return v.Phase == PhaseRollingBack || v.setsTraffic() && v.requested() == 100
+func (v RolloutView) InEffect() bool {
+	return v.Phase == PhaseRollingBack || v.Phase == PhaseProgressing && v.Requested() == 100 ||
+		v.Phase == PhaseConfirming && v.Requested() == v.CheckedAt
 }
 
 // startedTrafficChange reports whether the rollout, and not an operator, is the cause of any difference
 // between the desired and the applied traffic split.
-func (v rolloutView) startedTrafficChange() bool {
-	return v.s.EffectiveLatestRevision() == v.Revision && (v.inEffect() || v.Phase == PhaseWatching && v.Checks > 0 && v.requested() == 100)
+func (v RolloutView) startedTrafficChange() bool {
+	afterCheck := v.CheckedAt > 0 && (v.Phase == PhaseWatching || v.Phase == PhaseComplete)
+	return (v.InEffect() || afterCheck && v.Requested() == v.CheckedAt && v.Serving(v.Revision) < v.CheckedAt) && v.IsCurrent()
 }
 
 // limit moves the revision's traffic beyond Percent to the baseline.
-func (v rolloutView) limit(shares []TrafficShare) []TrafficShare {
-	if !v.inEffect() {
+func (v RolloutView) limit(shares []TrafficShare) []TrafficShare {
+	if !v.InEffect() {
 		return shares
 	}
 	left, moved := v.Percent, 0
@@ -164,7 +200,7 @@ func (v rolloutView) limit(shares []TrafficShare) []TrafficShare {
 }
 
 // fullCount returns how many instances the revision needs for all of the traffic.
-func (v rolloutView) fullCount(revision string) int {
+func (v RolloutView) fullCount(revision string) int {
 	d := v.s.DesiredFor(revision)
 	if d.Autoscaling.Enabled() { // only the baseline was autoscaled
 		d = v.s.DesiredFor(v.Revision)
@@ -173,7 +209,7 @@ func (v rolloutView) fullCount(revision string) int {
 }
 
 // countAt returns the fixed instance count of the revision or baseline when it has the given share.
-func (v rolloutView) countAt(revision string, share int) int {
+func (v RolloutView) countAt(revision string, share int) int {
 	full, slots := v.fullCount(revision), len(v.s.Revision(revision).Value.Slots)
 	bounded, isNew := v.Strategy.MaxSurge != "", revision == v.Revision
 	switch {
@@ -193,20 +229,20 @@ func (v rolloutView) countAt(revision string, share int) int {
 
 // count returns the fixed instance count of a revision that the rollout sizes. While traffic moves, each
 // revision has the instances for the larger of its current and next share.
-func (v rolloutView) count(revision string) (n int, ok bool) {
-	if !v.includes(revision) || !v.inEffect() {
+func (v RolloutView) count(revision string) (n int, ok bool) {
+	if !v.includes(revision) || !v.InEffect() {
 		return 0, false
 	}
 	next := v.Percent
 	if revision == v.Baseline {
 		next = 100 - next
 	}
-	return v.countAt(revision, max(v.serving(revision), next)), true
+	return v.countAt(revision, max(v.Serving(revision), next)), true
 }
 
-// nextPercent returns the share that is closest to the current step's, and within the surge limit.
-func (v rolloutView) nextPercent() int {
-	now, target, surge := v.serving(v.Revision), v.target(), v.Strategy.MaxSurge
+// NextPercent returns the share that is closest to the current step's, and within the surge limit.
+func (v RolloutView) NextPercent() int {
+	now, target, surge := v.Serving(v.Revision), v.Target(), v.Strategy.MaxSurge
 	forward := v.Phase != PhaseRollingBack
 	if surge == "" || now == target {
 		return target
@@ -215,7 +251,7 @@ func (v rolloutView) nextPercent() int {
 		if !forward {
 			return target
 		}
-		total := max(len(v.s.Revision(v.Baseline).Value.Slots)*100/max(v.serving(v.Baseline), 1), 1)
+		total := max(len(v.s.Revision(v.Baseline).Value.Slots)*100/max(v.Serving(v.Baseline), 1), 1)
 		return min(now+max(100*surge.instances(total)/total, 1), target)
 	}
 	gains, loses, has := v.Revision, v.Baseline, now
@@ -234,8 +270,8 @@ func (v rolloutView) nextPercent() int {
 	return share
 }
 
-// resized reports whether both revisions have their instance counts, so that more may be started.
-func (v rolloutView) resized(cs *ClusterState) bool {
+// Resized reports whether both revisions have their instance counts, so that more may be started.
+func (v RolloutView) Resized(cs *ClusterState) bool {
 	return v.Strategy.MaxSurge == "" || !v.s.awaitsExit(cs) && !slices.ContainsFunc(v.s.ActiveRevisions(), func(doc Doc[Revision]) bool {
 		r := doc.Value
 		return v.includes(r.Name) && (len(r.Slots) > v.s.InstanceCount(r) || r.HasStoppableSlots(cs))
@@ -259,15 +295,15 @@ func (s *Snapshot) awaitsExit(cs *ClusterState) bool {
 
 // surrenders reports whether the revision's instances are being replaced by the other revision's. Their
 // health must not hold that up.
-func (v rolloutView) surrenders(revision string) bool {
+func (v RolloutView) surrenders(revision string) bool {
 	return v.Phase == PhaseRollingBack && revision == v.Revision ||
 		v.Phase == PhaseProgressing && revision == v.Baseline && v.Strategy.MaxSurge != ""
 }
 
 // FixedCount returns how many instances a revision without autoscaling needs for percent of the traffic.
 func (s *Snapshot) FixedCount(revision string, percent int) int {
-	v := s.currentRollout()
-	if n, ok := v.count(revision); ok && s.EffectiveLatestRevision() == v.Revision {
+	v := s.CurrentRollout()
+	if n, ok := v.count(revision); ok && v.IsCurrent() {
 		return max(n, v.countAt(revision, percent))
 	}
 	return s.EffectiveDesired().Instances
@@ -285,12 +321,12 @@ const (
 // CapacityFor returns the rule for giving percent of the traffic, which needs n instances, to a revision
 // that is already serving.
 func (s *Snapshot) CapacityFor(revision string, percent, n int) CapacityRule {
-	v, d := s.currentRollout(), s.Desired.Value
-	if percent < v.serving(revision) && (v.setsTraffic() || d.Strategy.With(d.StrategyOverride).gradual()) {
+	v, d := s.CurrentRollout(), s.Desired.Value
+	if percent < v.Serving(revision) && (v.SetsTraffic() || d.Strategy.With(d.StrategyOverride).gradual()) {
 		return NeedsNone
 	}
 	sized := v.Strategy.MaxSurge != "" || v.Strategy.gradual() && revision == v.Revision
-	if v.includes(revision) && percent > v.serving(revision) && (sized || v.setsTraffic() && len(s.Revision(revision).Value.Slots) < n) {
+	if v.includes(revision) && percent > v.Serving(revision) && (sized || v.SetsTraffic() && len(s.Revision(revision).Value.Slots) < n) {
 		return NeedsAll
 	}
 	return NeedsOne

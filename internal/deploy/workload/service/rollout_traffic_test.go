@@ -5,15 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/model/canary"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
-
-// quietObserver implements RolloutObserver for a service without requests.
-type quietObserver struct{ RolloutObserver }
-
-func (quietObserver) Compare(canary.Key, canary.Options) canary.Result       { return canary.Result{} }
-func (quietObserver) Progress(_, _ string, _ uint64) (time.Duration, uint64) { return 0, 0 }
 
 // halfwaySnapshot returns a service of two instances with a surge of one. Each of its two revisions has
 // one instance and half of the traffic.
@@ -36,12 +29,12 @@ func TestSurge_WaitsForStoppedProcessesToExit(t *testing.T) {
 	desireSecond(nextDeploy)
 	nextDeploy.Desired.Value.Strategy.MaxSurge = "1"
 	for _, step := range []struct {
-		name, stopped, work string
-		s                   *Snapshot
+		name, stopped string
+		s             *Snapshot
 	}{
-		{"rollout", "s-00001", WorkRollout, halfwaySnapshot(PhaseProgressing)},
-		{"rollback", "s-00002", WorkRollout, halfwaySnapshot(PhaseRollingBack)},
-		{"deploy", "s-00001", WorkDeploy, nextDeploy},
+		{"rollout", "s-00001", halfwaySnapshot(PhaseProgressing)},
+		{"rollback", "s-00002", halfwaySnapshot(PhaseRollingBack)},
+		{"deploy", "s-00001", nextDeploy},
 	} {
 		for _, tc := range []struct {
 			state    fleet.InstanceState
@@ -57,11 +50,15 @@ func TestSurge_WaitsForStoppedProcessesToExit(t *testing.T) {
 		} {
 			t.Run(fmt.Sprint(step.name, tc), func(t *testing.T) {
 				cs := healthyCluster(step.s)
-				cs.Rollouts, cs.StrayDuration = quietObserver{}, func(string) time.Duration { return tc.since }
+				cs.StrayDuration = func(string) time.Duration { return tc.since }
 				reports := cs.Reports("s")
 				reports.All = append(reports.All, fleet.Instance{ID: "x", Slot: step.stopped + ".9", Service: "s", Revision: step.stopped, Host: tc.host, State: tc.state})
-				if got := Plan(step.s, cs); (got.Kind == step.work) != tc.proceeds {
-					t.Errorf("work = %q (%s); want %q = %v", got.Kind, got.Reason, step.work, tc.proceeds)
+				proceeds := Plan(step.s, cs).Kind == WorkDeploy
+				if v := step.s.CurrentRollout(); v.Active() {
+					proceeds = v.Resized(cs)
+				}
+				if proceeds != tc.proceeds {
+					t.Errorf("proceeds = %v, want %v", proceeds, tc.proceeds)
 				}
 			})
 		}

@@ -111,8 +111,6 @@ type ClusterState struct {
 	UnusedDuration func(revision string) time.Duration
 	// WarmExpired reports whether the revision has been kept for a fast rollback for long enough.
 	WarmExpired func(revision string) bool
-	// Rollouts provides the measurements for rollouts. If it is nil, they do not advance.
-	Rollouts RolloutObserver
 	// ExitsToRecord returns how many of a slot's unexpected exits to add to the event history now.
 	ExitsToRecord func(slotKey string, totalExits int) int
 	// RecentExitEvents reports whether exits of the service were recorded within the period. It may be nil.

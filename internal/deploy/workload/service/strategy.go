@@ -31,6 +31,8 @@ type Strategy struct {
 	AutoRollback *bool `json:"autoRollback,omitempty"`
 	// RollbackOnLatency extends AutoRollback to slowness, which otherwise only raises an alert. Nil means false.
 	RollbackOnLatency *bool `json:"rollbackOnLatency,omitempty"`
+	// WarmUp is how long latency is not judged after the revision gets more traffic or new instances.
+	WarmUp time.Duration `json:"warmUp,omitempty"`
 	// Immediate, in an override, disables the service's Canary and SlowStart.
 	Immediate bool `json:"immediate,omitempty"`
 }
@@ -48,6 +50,8 @@ const (
 const (
 	DefaultStepDuration = time.Minute
 	DefaultMinRequests  = 100
+	DefaultWarmUp       = 30 * time.Second
+	maxWarmUp           = time.Hour
 	minStepDuration     = 5 * time.Second
 	maxStepDuration     = 7 * 24 * time.Hour
 	maxCanarySteps      = 20
@@ -67,7 +71,9 @@ func (s Strategy) Equal(o Strategy) bool {
 // With returns s with the fields that are set in override replaced.
 func (s Strategy) With(override Strategy) Strategy {
 	if override.Immediate || override.SlowStart {
-		s = Strategy{MaxSurge: s.MaxSurge, AutoRollback: s.AutoRollback, RollbackOnLatency: s.RollbackOnLatency}
+		surge := s.MaxSurge
+		s = s.WithoutSteps()
+		s.MaxSurge = surge
 	}
 	if len(override.Canary) > 0 {
 		s.Canary, s.PauseAt, s.SlowStart = override.Canary, nil, false
@@ -82,8 +88,13 @@ func (s Strategy) With(override Strategy) Strategy {
 	if override.AutoRollback != nil && !*override.AutoRollback {
 		s.RollbackOnLatency = nil
 	}
-	s.RollbackOnLatency = cmp.Or(override.RollbackOnLatency, s.RollbackOnLatency)
+	s.RollbackOnLatency, s.WarmUp = cmp.Or(override.RollbackOnLatency, s.RollbackOnLatency), cmp.Or(override.WarmUp, s.WarmUp)
 	return s
+}
+
+// WithoutSteps returns s without its canary, slow start and surge limit.
+func (s Strategy) WithoutSteps() Strategy {
+	return Strategy{AutoRollback: s.AutoRollback, RollbackOnLatency: s.RollbackOnLatency, WarmUp: s.WarmUp}
 }
 
 // RollsBackOnLatency reports whether slowness rolls a revision back outside a canary step.
@@ -93,6 +104,7 @@ func (s Strategy) RollsBackOnLatency() bool {
 
 // withDefaults fills in the settings that a rollout needs.
 func (s Strategy) withDefaults(exclusive bool) Strategy {
+	s.WarmUp = cmp.Or(s.WarmUp, DefaultWarmUp)
 	if s.AutoRollback == nil {
 		s.AutoRollback = new(!exclusive)
 	}
@@ -125,6 +137,8 @@ func (s Strategy) Validate() error {
 		return naming.Invalidf("remove the canary and slow start settings instead", "an immediate rollout applies only to a single deploy")
 	case s.RollsBackOnLatency() && !*full.AutoRollback:
 		return naming.Invalidf("turn one of them off, or both on", "cannot roll back for latency while automatic rollback is off")
+	case s.WarmUp < 0 || s.WarmUp > maxWarmUp:
+		return naming.Invalidf("use a positive duration of at most 1h", "invalid warm-up %s", s.WarmUp)
 	case len(s.Canary) > maxCanarySteps:
 		return naming.Invalidf("use fewer steps", "a canary has at most %d steps, not %d", maxCanarySteps, len(s.Canary))
 	case len(s.Canary) > 0 && s.SlowStart:

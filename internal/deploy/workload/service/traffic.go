@@ -33,7 +33,7 @@ func (s *Snapshot) DesiredShares(latestRevision string) ([]TrafficShare, error) 
 		}
 		shares = addShare(shares, TrafficShare{Revision: name, Percent: t.Percent, Tag: t.Tag, Group: group})
 	}
-	shares = s.rolloutOf(latestRevision).limit(shares)
+	shares = s.RolloutOf(latestRevision).limit(shares)
 	return shares, checkGroupConflicts(shares)
 }
 

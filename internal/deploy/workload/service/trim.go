@@ -28,15 +28,18 @@ func (p planner) planHistoryCleanup() Work {
 // ExcessHistory returns the retired revisions, finished sagas and events beyond the retention limits.
 func (s *Snapshot) ExcessHistory() ExcessHistory {
 	var e ExcessHistory
+	c := s.Catalog.Value
 	for _, r := range s.Revisions {
-		if r.Value.State == RevisionRetired && len(r.Value.Slots)+len(r.Value.Leaving) == 0 && !s.Desired.Value.TargetsRevision(r.Value.Name) {
+		fallback := r.Value.Name == c.Verified || r.Value.Name == c.Rollout.Baseline
+		if r.Value.State == RevisionRetired && len(r.Value.Slots)+len(r.Value.Leaving) == 0 && !fallback && !s.Desired.Value.TargetsRevision(r.Value.Name) {
 			e.Revisions = append(e.Revisions, r)
 		}
 	}
 	// The record of a release failure is what prevents its retry.
-	newest, failed, rollout := s.newestDeploy(), s.failedGeneration(), s.Catalog.Value.Rollout
+	newest, failed := s.newestDeploy(), s.failedGeneration()
 	for _, r := range s.Sagas {
-		watched := rollout.Active() && r.Value.Kind == WorkDeploy && r.Value.Subject == rollout.Revision
+		watched := r.Value.Kind == WorkDeploy && (c.Rollout.Active() && r.Value.Subject == c.Rollout.Revision ||
+			c.Serves(r.Value.Subject) && s.AwaitsVerification(r.Value.Subject))
 		if !r.Value.Open() && !watched && r.Value.ID != newest && !(r.Value.State == saga.Failed && r.Value.Generation == failed) {
 			e.Sagas = append(e.Sagas, r)
 		}

@@ -1,0 +1,272 @@
+package controller_test
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
+)
+
+// releaseAndServe deploys a release without steps, and waits until it has all traffic.
+func (r *rolloutFixture) releaseAndServe(release string) (revision string) {
+	r.t.Helper()
+	revision = service.RevisionName("hello", r.catalog("hello").LastRevision+1)
+	r.release(release, service.Strategy{})
+	r.awaitShare(15*time.Second, revision, 100)
+	return revision
+}
+
+func (r *rolloutFixture) releaseWithoutTraffic(release string) {
+	r.t.Helper()
+	if err := r.tryRelease(release, func(e *service.DeployEdit) { e.NoTraffic = true }); err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+// awaitSettled checks that the revision gets all traffic, keeps it, and has n instances.
+func (r *rolloutFixture) awaitSettled(limit time.Duration, revision string, n int) {
+	r.t.Helper()
+	r.awaitShare(limit, revision, 100)
+	time.Sleep(2 * time.Minute)
+	r.awaitShare(0, revision, 100)
+	if got := len(r.live(revision)); got != n {
+		r.t.Errorf("%s has %d instances, want %d", revision, got, n)
+	}
+}
+
+// crash makes every process of the release exit soon after it starts.
+func (r *rolloutFixture) crash(release, revision string) {
+	r.breakRelease(release, hosttest.Behaviour{NeverListens: true, ExitAfter: 100 * time.Millisecond, EarlyExits: 5})
+	for _, i := range r.live(revision) {
+		r.hosts.Kill(i.ID)
+	}
+}
+
+func TestAutoRollback_ReturnsToTheLastVerifiedRevision(t *testing.T) {
+	bothBad := rolloutHealth{bad: rev2 + rev3}
+	for name, tc := range map[string]struct {
+		do   func(r *rolloutFixture) // the second revision has all traffic, and is not verified yet
+		want string
+	}{
+		"two bad releases": {func(r *rolloutFixture) {
+			r.releaseAndServe("three")
+			r.within(time.Minute, "the first revision stops", func() bool { return len(r.live(rev1)) == 0 })
+			r.leader.stop()
+			r.startLeader()
+			r.set(bothBad)
+		}, rev1},
+		"more releases than the history holds": {func(r *rolloutFixture) {
+			var last string
+			for i := range 2 * service.MaxRetiredRevisions {
+				last = r.releaseAndServe(fmt.Sprint("release", i))
+				time.Sleep(5 * time.Second)
+			}
+			r.set(rolloutHealth{bad: last})
+		}, rev1},
+		"the second was verified": {func(r *rolloutFixture) {
+			r.awaitStatus(watchPeriod+10*time.Second, service.PhaseComplete, service.ReasonVerified)
+			r.releaseAndServe("three")
+			r.set(rolloutHealth{bad: rev3})
+		}, rev2},
+		"past a release without rollback": {func(r *rolloutFixture) {
+			r.release("three", service.Strategy{AutoRollback: new(false)})
+			r.awaitShare(15*time.Second, rev3, 100)
+			r.set(rolloutHealth{bad: r.releaseAndServe("four")})
+		}, rev3},
+		"a bad canary returns to the serving revision": {func(r *rolloutFixture) {
+			r.release("three", canaryAt(10))
+			r.awaitShare(15*time.Second, rev3, 10)
+			r.awaitShare(0, rev2, 90)
+			r.set(rolloutHealth{bad: rev3})
+		}, rev2},
+		"both fail during a canary": {func(r *rolloutFixture) {
+			r.release("three", canaryAt(10))
+			r.awaitShare(15*time.Second, rev3, 10)
+			r.set(bothBad)
+		}, rev1},
+		"both fail after a canary": {func(r *rolloutFixture) {
+			r.release("three", canaryAt(10))
+			r.awaitShare(time.Minute, rev3, 100)
+			r.set(bothBad)
+		}, rev1},
+		"errors after a deploy without traffic": {func(r *rolloutFixture) {
+			r.releaseWithoutTraffic("three")
+			r.awaitStatus(15*time.Second, service.PhaseWatching, service.ReasonNoTraffic)
+			r.set(rolloutHealth{bad: rev2})
+			r.awaitStatus(15*time.Second, service.PhaseRolledBack, "ErrorRateRegression")
+			r.wantAlert("ReleaseRolledBack", true)
+			if got := r.catalog("hello").Latest; got != rev3 {
+				r.t.Errorf("the latest revision is %s", got)
+			}
+		}, rev1},
+		"crashes after a deploy without traffic": {func(r *rolloutFixture) {
+			r.releaseWithoutTraffic("three")
+			r.awaitStatus(15*time.Second, service.PhaseWatching, service.ReasonNoTraffic)
+			r.crash("two", rev2)
+		}, rev1},
+		"verified after a deploy without traffic": {func(r *rolloutFixture) {
+			r.releaseWithoutTraffic("three")
+			time.Sleep(watchPeriod + 30*time.Second)
+			r.traffic("hello", service.Target{Revision: rev3, Percent: 100})
+			r.awaitShare(15*time.Second, rev3, 100)
+			r.set(rolloutHealth{bad: rev3})
+		}, rev2},
+		"the latest is watched after an earlier rollback": {func(r *rolloutFixture) {
+			r.releaseWithoutTraffic("three")
+			r.awaitStatus(15*time.Second, service.PhaseWatching, service.ReasonNoTraffic)
+			r.set(rolloutHealth{bad: rev2})
+			r.awaitStatus(15*time.Second, service.PhaseRolledBack, "ErrorRateRegression")
+			r.traffic("hello", service.Target{Percent: 100})
+			r.awaitStatus(15*time.Second, service.PhaseWatching, service.ReasonWatching)
+			r.set(bothBad)
+		}, rev1},
+		"two unverified revisions share the traffic": {func(r *rolloutFixture) {
+			r.releaseAndServe("three")
+			r.traffic("hello", service.Target{Revision: rev2, Percent: 50}, service.Target{Revision: rev3, Percent: 50})
+			r.awaitShare(15*time.Second, rev2, 50)
+			r.set(bothBad)
+		}, rev1},
+		"a manual rollback to an unverified revision": {func(r *rolloutFixture) {
+			r.releaseAndServe("three")
+			if _, err := r.rollback("hello", ""); err != nil {
+				r.t.Fatal(err)
+			}
+			r.awaitShare(15*time.Second, rev2, 100)
+			r.set(bothBad)
+		}, rev1},
+		"an operator overrules the rollback": {func(r *rolloutFixture) {
+			r.set(rolloutHealth{bad: rev2})
+			r.awaitStatus(15*time.Second, service.PhaseRolledBack, "ErrorRateRegression")
+			if _, err := r.rollback("hello", rev2); err != nil {
+				r.t.Fatal(err)
+			}
+		}, rev2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withRollout(t, 2, nil, func(r *rolloutFixture) {
+				r.releaseAndServe("two")
+				tc.do(r)
+				r.awaitSettled(30*time.Second, tc.want, 2)
+			})
+		})
+	}
+}
+
+// A service that sleeps gets no requests during the window, and does not keep its baseline running.
+func TestAutoRollback_FirstRequestsAfterTheWindow(t *testing.T) {
+	withRollout(t, 1, nil, func(r *rolloutFixture) {
+		r.set(rolloutHealth{idle: true})
+		r.releaseAndServe("two")
+		r.awaitStatus(watchPeriod+10*time.Second, service.PhaseComplete, service.ReasonInconclusive)
+		time.Sleep(time.Hour)
+		r.set(rolloutHealth{bad: rev2})
+		r.awaitRollback(15*time.Second, "ErrorRateRegression", 1)
+	})
+}
+
+func TestAutoRollback_DuringAnotherOperation(t *testing.T) {
+	slowToStart := func(r *rolloutFixture, release string) {
+		r.breakRelease(release, hosttest.Behaviour{ReadyAfter: 50 * time.Second})
+	}
+	for name, tc := range map[string]struct {
+		start func(r *rolloutFixture)
+		final string
+		n     int
+	}{
+		"deploy":                 {func(r *rolloutFixture) { slowToStart(r, "three"); r.release("three", service.Strategy{}) }, rev3, 2},
+		"canary":                 {func(r *rolloutFixture) { slowToStart(r, "three"); r.release("three", canaryAt(50)) }, rev3, 2},
+		"deploy without traffic": {func(r *rolloutFixture) { slowToStart(r, "three"); r.releaseWithoutTraffic("three") }, rev1, 2},
+		"scale": {func(r *rolloutFixture) {
+			slowToStart(r, "two")
+			r.update("hello", func(d service.Desired) (service.Desired, error) { return d.Scale(3, service.Author{}) })
+		}, rev1, 3},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withRollout(t, 2, nil, func(r *rolloutFixture) {
+				defer r.forbidOutage("hello", "g1")()
+				r.releaseAndServe("two")
+				tc.start(r)
+				time.Sleep(3 * time.Second)
+				r.set(rolloutHealth{bad: rev2})
+				r.awaitShare(10*time.Second, rev1, 100)
+				time.Sleep(2 * time.Minute)
+				r.awaitSettled(time.Minute, tc.final, tc.n)
+				if slices.ContainsFunc(list[saga.Record](r.fixture, service.KindSaga, "hello"), func(s saga.Record) bool { return s.Open() || s.Attempt > 1 }) {
+					t.Errorf("an operation is unfinished or was repeated\n%s", r.dump())
+				}
+			})
+		})
+	}
+}
+
+func TestRollout_LatencyIsNotJudgedDuringTheWarmUp(t *testing.T) {
+	strict := new(true)
+	for name, tc := range map[string]struct {
+		strategy service.Strategy
+		slowFor  time.Duration
+	}{
+		"canary":           {service.Strategy{Canary: []int{10}}, 20 * time.Second},
+		"short steps":      {service.Strategy{Canary: []int{10}, StepDuration: 5 * time.Second, OnInconclusive: service.InconclusiveRollback}, 27 * time.Second},
+		"slow start":       {service.Strategy{SlowStart: true, RollbackOnLatency: strict}, 20 * time.Second},
+		"ordinary deploy":  {service.Strategy{RollbackOnLatency: strict}, 20 * time.Second},
+		"a longer warm-up": {service.Strategy{Canary: []int{10}, WarmUp: 2 * time.Minute}, 100 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withRollout(t, 2, nil, func(r *rolloutFixture) {
+				r.set(rolloutHealth{slow: rev2})
+				r.release("two", tc.strategy)
+				r.within(15*time.Second, "it gets traffic", func() bool { return r.share(rev2) > 0 })
+				time.Sleep(tc.slowFor)
+				r.set(rolloutHealth{})
+				r.awaitSettled(2*time.Minute, rev2, 2)
+			})
+		})
+	}
+}
+
+func TestRollout_DeadBaselineSkipsTheSteps(t *testing.T) {
+	for name, strategy := range map[string]service.Strategy{
+		"canary":     {Canary: []int{5, 50}, PauseAt: []int{5}, StepDuration: time.Hour},
+		"surge":      {MaxSurge: "1"},
+		"slow start": {SlowStart: true},
+	} {
+		for _, when := range []string{"before the deploy", "during the deploy", "during the steps"} {
+			t.Run(name+"/"+when, func(t *testing.T) {
+				withRollout(t, 4, nil, func(r *rolloutFixture) {
+					if when == "before the deploy" {
+						r.crash("one", rev1)
+						time.Sleep(time.Minute)
+					}
+					r.release("two", strategy)
+					if when == "during the steps" {
+						r.within(15*time.Second, "it gets traffic", func() bool { return r.share(rev2) > 0 })
+					}
+					if when != "before the deploy" {
+						r.crash("one", rev1)
+					}
+					r.awaitSettled(20*time.Second, rev2, 4)
+					if got := r.catalog("hello").Verified; got != rev2 {
+						t.Errorf("the fallback is %s, want the revision that works", got)
+					}
+				})
+			})
+		}
+	}
+}
+
+func TestCanary_RepeatedWithoutSteps(t *testing.T) {
+	for _, after := range []time.Duration{time.Second, time.Minute} { // while its instances start, and at its first step
+		withRollout(t, 4, nil, func(r *rolloutFixture) {
+			defer r.trace(4)()
+			r.breakRelease("two", hosttest.Behaviour{ReadyAfter: 5 * time.Second})
+			r.release("two", service.Strategy{Canary: []int{5}, StepDuration: time.Hour})
+			time.Sleep(after)
+			r.release("two", service.Strategy{Immediate: true})
+			r.awaitSettled(30*time.Second, rev2, 4)
+		})
+	}
+}

@@ -1,0 +1,192 @@
+package rollout
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/canary"
+)
+
+// A revision is in a crash loop if it has had minCrashes exits, and a third of its instances have had two.
+const minCrashes = 3
+
+// A revision is never verified if a quarter of its requests, and at least minFailingRequests, have failed.
+const minFailingRequests = 5
+
+func failsOften(s canary.Summary) bool {
+	return s.Errors >= minFailingRequests && 4*s.Errors >= s.Requests
+}
+
+// replacementPeriod is how long a silent host's replaced instances are assumed to still cause failures.
+const replacementPeriod = 2 * time.Minute
+
+// compare updates Analysis with the comparison that round identifies. While a tenth of the revision's
+// instances are on hosts that nobody can reach, its failures are not its own: the result is undecided,
+// and the comparison starts again afterwards.
+func (j *judge) compare(round any) {
+	rev := j.revision(j.Revision)
+	// Instances on a lost host stay in rotation until their replacements are ready, and in Leaving for good.
+	replacing := j.s.HasOpenSaga(service.WorkScale)
+	replaced := slices.DeleteFunc(slices.Clone(rev.Leaving), func(s service.Slot) bool {
+		h, seen := j.cs.Hosts[s.Host]
+		return !replacing && (!seen || h.SinceLastSeen >= replacementPeriod)
+	})
+	cutOff := slices.DeleteFunc(slices.Concat(rev.Slots, replaced), func(s service.Slot) bool {
+		return j.cs.Hosts[s.Host].Reachable() || j.cs.ReachableOnlyVia(s.Host) != ""
+	})
+	outage := len(cutOff) > 0 && 10*len(cutOff) >= len(rev.Slots)
+	j.Analysis = j.observer.Compare(canary.Key{
+		Service: j.s.Service, Revision: j.Revision, Baseline: j.Baseline, Round: fmt.Sprint(rev.UID, " ", round, " ", outage),
+	}, j.options())
+	if outage {
+		j.Analysis = canary.Result{Revision: j.Analysis.Revision, Baseline: j.Analysis.Baseline, Undecided: true}
+	}
+}
+
+// options returns how to judge the revision's latency now. It is warming up after it gets traffic, after each
+// step, and while a tenth of its instances are new.
+func (j *judge) options() canary.Options {
+	rev, share := j.revision(j.Revision), j.Serving(j.Revision)
+	if j.Phase != service.PhaseProgressing && share > 0 {
+		share = 100 // a check does not make it cold
+	}
+	elapsed, _ := j.observer.Progress(j.s.Service, j.Revision+" warm-up", fmt.Sprint(rev.UID, share), 0)
+	return canary.Options{
+		WarmingUp:   elapsed < j.Strategy.WarmUp || j.crashes.young > 0 && 10*j.crashes.young >= j.crashes.slots,
+		AllowSlower: !j.inCanary() && !j.Strategy.RollsBackOnLatency(),
+	}
+}
+
+// stageProgress returns the time and the growth of requests since the phase, step, baseline or share last
+// changed, or a failure of both revisions began or ended.
+func (j *judge) stageProgress(requests uint64) (time.Duration, uint64) {
+	progressing := j.Phase == service.PhaseProgressing
+	stage := fmt.Sprintln(j.revision(j.Revision).UID, j.Phase, j.Serving(j.Revision))
+	if progressing {
+		stage += fmt.Sprint(j.Step, j.Baseline, j.Analysis.BothFailing)
+	}
+	return j.observer.Progress(j.s.Service, j.Revision, stage, requests)
+}
+
+// failure returns why the revision is worse than the baseline, or an empty reason.
+func (j *judge) failure() (reason alert.Reason, cause string) {
+	a := j.Analysis
+	switch {
+	case j.crashes.looping() && !j.bothCrash():
+		cause = fmt.Sprintf("%d of its %d instances keep exiting (%d exits against %d on %s)",
+			j.crashes.repeated, j.crashes.slots, j.crashes.exits, j.baselineCrashes.exits, j.Baseline)
+		if j.crashes.last != "" {
+			cause += ". Last exit: " + j.crashes.last
+		}
+		return alert.Reason(service.FailureCrashLoop), cause
+	case a.Regression == canary.ErrorRate:
+		cause = fmt.Sprintf("error rate %s against %s on %s (%d requests)",
+			errorRateText(a.Revision), errorRateText(a.Baseline), j.Baseline, a.Revision.Requests)
+	case a.Regression == canary.Unresponsive:
+		cause = fmt.Sprintf("it answered none of its last %d requests, while %s responded", a.Revision.Requests, j.Baseline)
+	case a.Regression == canary.Latency:
+		cause = fmt.Sprintf("latency %s against %s on %s (%d requests)",
+			latencyText(a.Revision), latencyText(a.Baseline), j.Baseline, a.Revision.Requests)
+	}
+	return alert.Reason(a.Regression), cause
+}
+
+func errorRate(s canary.Summary) float64 { return float64(s.Errors) / float64(max(s.Requests, 1)) }
+
+func errorRateText(s canary.Summary) string {
+	percent := 100 * errorRate(s)
+	if percent > 0 && percent < 0.1 {
+		return fmt.Sprintf("%.2f%%", percent)
+	}
+	return fmt.Sprintf("%.1f%%", percent)
+}
+
+func latencyText(s canary.Summary) string {
+	return fmt.Sprintf("p50 %s, p95 %s", s.P50.Round(time.Millisecond), s.P95.Round(time.Millisecond))
+}
+
+// bothCrash reports whether the revision is in a crash loop, and the baseline is dead or its instances exit at
+// least half as often.
+func (j *judge) bothCrash() bool {
+	r, b := j.crashes, j.baselineCrashes
+	return r.looping() && (b.dead || b.exits > 0 && 2*b.exits*r.slots >= r.exits*b.slots)
+}
+
+// crashCount summarizes the state of a revision's instances, and their unexpected exits during a rollout.
+type crashCount struct {
+	slots, exits int
+	repeated     int           // slots with at least two exits
+	young        int           // slots whose process is within the warm-up
+	shortestLife time.Duration // of the current processes in slots that had an exit
+	last         string        // describes one of the exits
+	// working is set if some instance is live and healthy, and dead if each is known not to be.
+	working, dead bool
+}
+
+func (c crashCount) looping() bool { return c.exits >= minCrashes && 3*c.repeated >= c.slots }
+
+// recovering reports whether an instance has exited within about the given period.
+func (c crashCount) recovering(period time.Duration) bool {
+	return c.exits > 0 && c.shortestLife < period
+}
+
+func (j *judge) countCrashes(revision string) crashCount {
+	r := j.revision(revision)
+	c := crashCount{slots: len(r.Slots), dead: isDead(r, j.cs)}
+	for _, slot := range r.Slots {
+		c.working = c.working || slotHealth(r, slot, j.cs) == service.InstanceHealthy
+		exits, liveFor, last := r.SlotExits(slot, j.cs)
+		if liveFor < j.Strategy.WarmUp {
+			c.young++
+		}
+		if exits -= j.ExitsBefore[slot.ID]; exits <= 0 {
+			continue
+		}
+		if c.exits == 0 || liveFor < c.shortestLife {
+			c.shortestLife = liveFor
+		}
+		c.exits, c.last = c.exits+exits, cmp.Or(c.last, last)
+		if exits >= 2 {
+			c.repeated++
+		}
+	}
+	return c
+}
+
+// slotHealth is like [service.Revision.SlotHealth], with the verdicts that cs has.
+func slotHealth(r service.Revision, slot service.Slot, cs *service.ClusterState) service.InstanceHealth {
+	var verdicts map[string]service.InstanceHealth
+	for _, i := range r.Processes(slot.ID, cs) {
+		if cs.Ejected != nil && cs.Ejected(r.Service, i.ID) && (cs.Overridden == nil || !cs.Overridden(r.Service, i.ID)) {
+			verdicts = map[string]service.InstanceHealth{i.ID: service.InstanceUnhealthy}
+		}
+	}
+	return r.SlotHealth(slot, cs, verdicts)
+}
+
+// isDead reports whether r has instances, and each is in a crash loop or fails its health checks. One that is
+// asleep, starting or out of contact is not known to be broken.
+func isDead(r service.Revision, cs *service.ClusterState) bool {
+	return len(r.Slots) > 0 && !slices.ContainsFunc(r.Slots, func(s service.Slot) bool {
+		h := slotHealth(r, s, cs)
+		return h != service.InstanceCrashing && h != service.InstanceUnhealthy
+	})
+}
+
+// exitsBySlot returns the unexpected exits so far of both revisions' slots, omitting zeros.
+func (j *judge) exitsBySlot() map[string]int {
+	out := map[string]int{}
+	for _, name := range []string{j.Revision, j.Baseline} {
+		r := j.revision(name)
+		for _, slot := range r.Slots {
+			if exits, _, _ := r.SlotExits(slot, j.cs); exits > 0 {
+				out[slot.ID] = exits
+			}
+		}
+	}
+	return out
+}

@@ -1,0 +1,254 @@
+// Package rollout decides how a deployed revision takes over the traffic, and whether it is verified or
+// rolled back. [Evaluate] turns a service's records and the leader's measurements into the next
+// [service.Rollout], which the controller stores and applies with ordinary traffic sagas. The package uses
+// no clock, I/O or goroutines.
+package rollout
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/canary"
+)
+
+// Observer provides the measurements that a rollout is judged by. They are kept in the leader's memory, so a
+// new leader repeats the current step.
+type Observer interface {
+	// Compare returns the comparison of two revisions that share the traffic.
+	Compare(canary.Key, canary.Options) canary.Result
+	// Suspect reports whether a revision does worse than its baseline used to.
+	Suspect(service, revision, baseline string, o canary.Options) canary.Suspicion
+	// Progress returns how much time has passed, and by how much requests has grown, since the stage of the
+	// service's named timer last changed.
+	Progress(service, timer, stage string, requests uint64) (time.Duration, uint64)
+	// WatchPeriod returns how long a revision is watched. It is not positive if none is.
+	WatchPeriod() time.Duration
+}
+
+// Decision is the state that a service's rollout should have now.
+type Decision struct {
+	service.RolloutStatus
+	// Verified is the next value of [service.Catalog.Verified].
+	Verified string
+	// Changed is set if the decision differs from the catalog in more than its explanation, and must be stored.
+	// It is also set while there is a [service.Snapshot.ObsoleteTrafficFailure] to discard.
+	Changed bool
+	// Suspected is set while the revision's requests show signs of a regression.
+	Suspected bool
+}
+
+// Unsettled reports whether the service has a revision to watch or traffic to move. If not, [Evaluate] only
+// describes the stored rollout, and uses neither the cluster's state nor the observer.
+func Unsettled(s *service.Snapshot) bool {
+	c := &s.Catalog.Value
+	if c.Rollout.Revision == "" || s.Desired.Value.Deleted || s.Routes.Value.Withheld || !s.Desired.Exists() {
+		return false
+	}
+	return c.Rollout.Active() || unresolved(s) || len(otherWatched(s)) > 0
+}
+
+// unresolved reports whether the rollout's window has ended without a result, and its revision still serves.
+func unresolved(s *service.Snapshot) bool {
+	c := &s.Catalog.Value
+	open := []alert.Reason{service.ReasonInconclusive, service.ReasonSuspected, service.ReasonBothFailing}
+	return c.Rollout.Phase == service.PhaseComplete && slices.Contains(open, c.Rollout.Reason) &&
+		c.Serves(c.Rollout.Revision) && s.CurrentRollout().IsCurrent()
+}
+
+// otherWatched returns the unverified revisions that have traffic, and that the rollout does not cover.
+func otherWatched(s *service.Snapshot) (names []string) {
+	c := &s.Catalog.Value
+	canceled := c.Rollout.Phase == service.PhaseCanceled && c.Rollout.Reason == service.ReasonAborted
+	for _, p := range c.Traffic {
+		if p.Percent > 0 && (p.Revision != c.Rollout.Revision || canceled) && s.AwaitsVerification(p.Revision) {
+			names = append(names, p.Revision)
+		}
+	}
+	return names
+}
+
+// Evaluate decides on the service's rollout.
+func Evaluate(s *service.Snapshot, cs *service.ClusterState, o Observer) Decision {
+	c := &s.Catalog.Value
+	old := c.Rollout
+	unchanged := Decision{RolloutStatus: service.RolloutStatus{Rollout: old, Serving: service.PercentOf(c.Traffic, old.Revision)}, Verified: c.Verified}
+	if !Unsettled(s) {
+		return unchanged
+	}
+	if _, obsolete := s.ObsoleteTrafficFailure(); obsolete {
+		unchanged.Changed = true
+		return unchanged
+	}
+	j := newJudge(s, old, cs, o)
+	j.Rollout = j.decide()
+	if !j.SetsTraffic() && !old.SetsTraffic() && j.Phase == old.Phase {
+		j = j.watchOthers()
+	}
+	return Decision{
+		RolloutStatus: service.RolloutStatus{
+			Rollout: j.Rollout, Serving: j.Serving(j.Revision), Crashes: j.crashes.exits, BaselineCrashes: j.baselineCrashes.exits,
+			Waiting: j.waiting, WatchLeft: j.watchLeft,
+		},
+		Verified: j.verified, Suspected: j.suspicion != "",
+		Changed: j.Revision != old.Revision || j.Baseline != old.Baseline || j.Phase != old.Phase || j.Step != old.Step ||
+			j.Percent != old.Percent || j.Phase == service.PhaseComplete && j.Reason != old.Reason || j.verified != c.Verified,
+	}
+}
+
+// Start returns the catalog c with a record for the revision whose deploy is finishing. watchPeriod is as in
+// [Observer].
+func Start(s *service.Snapshot, c service.Catalog, revision string, cs *service.ClusterState, watchPeriod time.Duration, now time.Time) service.Catalog {
+	previous, v := c.Rollout, s.RolloutOf(revision)
+	if c.Rollout = v.Rollout; v.Revision == "" {
+		return c
+	}
+	j := judge{RolloutView: v, s: s, cs: cs, watchPeriod: watchPeriod}
+	if watchPeriod > 0 {
+		c.Verified = s.Fallback()
+	}
+	if v.Phase == service.PhaseWatching {
+		c.Rollout = j.watching()
+	} else {
+		c.Rollout = j.shifting()
+	}
+	if c.Warm != "" && previous.SetsTraffic() && !c.Serves(previous.Baseline) {
+		c.Warm = previous.Baseline // in place of an unfinished canary that had most of the traffic
+	}
+	c.Rollout.Since, c.Rollout.ExitsBefore = now, j.exitsBySlot()
+	return c
+}
+
+// Alerts returns an alert if the rollout needs an operator's attention. A problem that was unresolved when
+// the window ended is reported for as long as the revision's requests show it.
+func (d Decision) Alerts(s *service.Snapshot) []alert.Alert {
+	var reason alert.Reason
+	switch {
+	case d.Phase == service.PhaseComplete && !d.Suspected:
+		return nil
+	case awaitsAttention(s, d.Rollout), d.Phase == service.PhaseRollingBack && d.Reason != service.ReasonAborted:
+		reason = "ReleaseRolledBack"
+	case d.Reason == service.ReasonBothFailing, d.Reason == service.ReasonSuspected:
+		reason = d.Reason
+	case d.Phase == service.PhaseConfirming, d.Reason == service.ReasonSlower:
+		reason = service.ReasonSuspected
+	case d.Waiting && d.Reason == service.ReasonInconclusive:
+		reason = "CanaryInconclusive"
+	default:
+		return nil
+	}
+	return []alert.Alert{{
+		Reason: reason, Message: d.Message, Since: d.Since,
+		Details: map[string]string{"revision": d.Revision, "baseline": d.Baseline, "cause": string(d.Reason)},
+	}}
+}
+
+// awaitsAttention reports whether r was rolled back automatically, and no operator has reacted.
+func awaitsAttention(s *service.Snapshot, r service.Rollout) bool {
+	return r.Phase == service.PhaseRolledBack && (r.MovedPin(s.Desired.Value) || s.IsFailedRelease(r.Revision))
+}
+
+// judge decides the next state of one revision's rollout. Most of its methods return that state.
+type judge struct {
+	service.RolloutView
+	s           *service.Snapshot
+	cs          *service.ClusterState
+	observer    Observer
+	watchPeriod time.Duration
+	// background is set if the rollout is not the stored one. It then must not start a comparison.
+	background               bool
+	crashes, baselineCrashes crashCount
+
+	verified  string // the service's last verified revision
+	suspicion canary.Regression
+	waiting   bool // the rollout cannot continue without an operator
+	watchLeft time.Duration
+}
+
+func newJudge(s *service.Snapshot, r service.Rollout, cs *service.ClusterState, o Observer) *judge {
+	j := &judge{RolloutView: s.ViewRollout(r), s: s, cs: cs, observer: o, watchPeriod: o.WatchPeriod(), verified: s.Catalog.Value.Verified}
+	j.crashes, j.baselineCrashes = j.countCrashes(r.Revision), j.countCrashes(r.Baseline)
+	return j
+}
+
+func (j *judge) decide() service.Rollout {
+	switch {
+	case unresolved(j.s):
+		return j.watchAfterWindow()
+	case !j.Active():
+		return j.Rollout
+	case !j.IsCurrent():
+		if _, failed := j.s.FailedTrafficChange(); !failed && j.s.Catalog.Value.Latest == cmp.Or(j.Latest, j.Revision) {
+			return j.Rollout // the operator's rollback has yet to move the traffic, and may be aborted
+		}
+		return j.enter(service.PhaseCanceled, service.ReasonAborted, "The rollout of %s was canceled by a rollback.", j.Revision)
+	case j.Phase == service.PhaseRollingBack:
+		return j.continueRollback()
+	case j.s.Desired.Value.AbortedRollout == j.Revision:
+		return j.rollBack(service.ReasonAborted, "an operator aborted its rollout")
+	case j.SetsTraffic() && !j.InEffect():
+		return j.watching() // an operator has set the traffic split
+	case j.Phase == service.PhaseProgressing:
+		return j.progress()
+	case j.Phase == service.PhaseConfirming:
+		return j.confirm()
+	}
+	return j.watch()
+}
+
+func (j *judge) revision(name string) service.Revision { return j.s.Revision(name).Value }
+
+// explain returns the rollout with a new reason and message.
+func (j *judge) explain(reason alert.Reason, format string, args ...any) service.Rollout {
+	return j.enter(j.Phase, reason, format, args...)
+}
+
+func (j *judge) enter(phase service.Phase, reason alert.Reason, format string, args ...any) service.Rollout {
+	r := j.Rollout
+	r.Phase, r.Reason, r.Message = phase, reason, fmt.Sprintf(format, args...)
+	return r
+}
+
+func (j *judge) shifting() service.Rollout {
+	return j.explain(service.ReasonShifting, "Moving %d%% of the traffic to %s.", j.Percent, j.Revision)
+}
+
+func (j *judge) bothFailing() service.Rollout {
+	return j.explain(service.ReasonBothFailing, "Both %s and %s are failing, so %[1]s is not rolled back. Check their shared dependencies.", j.Revision, j.Baseline)
+}
+
+func (j *judge) rollBack(reason alert.Reason, cause string) service.Rollout {
+	j.RolledBackAt, j.Cause = j.Serving(j.Revision), cause
+	if j.Phase == service.PhaseConfirming {
+		j.RolledBackAt = j.CheckedAt
+	}
+	j.Rollout = j.enter(service.PhaseRollingBack, reason, "%s is being rolled back from %d%%: %s.", j.Revision, j.RolledBackAt, cause)
+	j.Percent = j.NextPercent()
+	return j.Rollout
+}
+
+func (j *judge) continueRollback() service.Rollout {
+	serving := j.Serving(j.Revision)
+	deploying := j.s.HasOpenSaga(service.WorkDeploy)
+	if failed, ok := j.s.FailedTrafficChange(); ok {
+		if deploying { // ending the rollout discards the failure, which would otherwise be blamed on the deploy
+			return j.enter(service.PhaseCanceled, j.Reason, "%s could not be rolled back to %s (%s), and is left to the next deploy.",
+				j.Revision, j.Baseline, failed.Value.Error)
+		}
+		j.waiting = true
+		return j.explain(j.Reason, "%s should be rolled back (%s), but %s failed too: %s. Run `fairlead retry %s`, or deploy a fix.",
+			j.Revision, j.Cause, j.Baseline, failed.Value.Error, j.s.Service)
+	}
+	switch {
+	case j.s.HasOpenSaga(service.WorkTraffic):
+	case serving == 0:
+		j.Percent = 0
+		return j.enter(service.PhaseRolledBack, j.Reason, "%s was rolled back at %d%%: %s.", j.Revision, j.RolledBackAt, j.Cause)
+	case serving <= j.Percent && (deploying || j.Resized(j.cs) && !j.s.InstancesInUseBySaga()): // a deploy delays all resizing
+		j.Percent = j.NextPercent()
+	}
+	return j.Rollout
+}

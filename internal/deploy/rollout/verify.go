@@ -1,0 +1,268 @@
+package rollout
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/canary"
+)
+
+// Settings for checking a suspected regression against the baseline.
+const (
+	confirmShare    = 10 // percent of the traffic that the baseline gets
+	confirmDuration = time.Minute
+	confirmTimeout  = 10 * time.Minute // applies while the comparison is undecided or has no requests
+	confirmInterval = time.Minute      // between checks
+	maxChecks       = 3
+)
+
+// lateWatchPeriod is how long after its window a revision without a result can still be rolled back.
+const lateWatchPeriod = 24 * time.Hour
+
+// A revision replaces a broken fallback after minBetterRequests, or after minBetterTime if that one is dead.
+const minBetterRequests, minBetterTime = 20, 30 * time.Second
+
+// watching returns the rollout after its last step.
+func (j *judge) watching() service.Rollout {
+	j.Step, j.Percent = len(j.Strategy.Canary), 100
+	if !*j.Strategy.AutoRollback || j.watchPeriod <= 0 {
+		return j.enter(service.PhaseComplete, service.ReasonNotVerified, "%s is deployed. Automatic rollback is off.", j.Revision)
+	}
+	j.useFallback()
+	return j.enter(service.PhaseWatching, service.ReasonWatching, "%s is rolled back to %s if it crashes or fails requests in the next %s.",
+		j.Revision, j.Baseline, j.watchPeriod)
+}
+
+// useFallback makes the last verified revision the baseline. During steps, that was the one with the traffic.
+func (j *judge) useFallback() {
+	if v := j.s.Revision(j.verified); v.Exists() && v.Value.State != service.RevisionFailed && v.Value.Number < j.revision(j.Revision).Number {
+		j.Baseline = j.verified
+	}
+}
+
+// markVerified makes the revision the fallback, unless a newer one is.
+func (j *judge) markVerified() {
+	if j.revision(j.Revision).Number > j.revision(j.verified).Number {
+		j.verified = j.Revision
+	}
+}
+
+// watch judges a revision that has the share that an operator requested.
+func (j *judge) watch() service.Rollout {
+	late := j.Phase == service.PhaseComplete
+	if !late {
+		j.useFallback()
+	}
+	j.Analysis = canary.Result{}
+	requested, serving := j.Requested(), j.Serving(j.Revision)
+	elapsed, _ := j.stageProgress(0) // the watch starts again when the revision's share changes
+	if requested == 0 || serving == 0 {
+		j.options() // restarts the warm-up
+		return j.explain(service.ReasonNoTraffic, "%s is watched once it receives traffic.", j.Revision)
+	}
+	if !late {
+		j.watchLeft = j.watchPeriod - elapsed
+	}
+	over := j.watchLeft <= 0
+	var past canary.Summary
+	split := requested < 100 && j.Serving(j.Baseline) > 0 && j.Checks == 0 && !late && !j.background
+	if split {
+		j.compare("split")
+	} else {
+		s := j.observer.Suspect(j.s.Service, j.Revision, j.Baseline, j.options())
+		j.suspicion, past = s.Kind, s.Baseline
+		j.Analysis = canary.Result{Revision: s.Revision, Compared: s.Revision.Requests, Slower: s.Kind == canary.Latency, Rejecting: s.Kind == canary.ClientErrors}
+	}
+	mayAct, inWindow := elapsed < lateWatchPeriod || !over, !late && !(over && j.background)
+	// Only a service that sleeps may have had no occasion to crash within the window.
+	if reason, cause := j.failure(); reason != "" && (inWindow || mayAct && j.s.MaySleep()) {
+		return j.rollBack(reason, cause)
+	}
+	obstacle := ""
+	if j.suspicion.Justifies(j.Strategy.RollsBackOnLatency()) {
+		if obstacle = j.obstacleToCheck(elapsed, mayAct); obstacle == "" {
+			if late && j.verified == j.Revision { // it became the fallback only for lack of requests
+				j.verified = j.Baseline
+			}
+			share := min(confirmShare, requested/2)
+			j.Checks, j.CheckedAt, j.Percent = j.Checks+1, requested, requested-share
+			return j.enter(service.PhaseConfirming, alert.Reason(j.suspicion), "%s may have regressed. Sending %d%% of the traffic to %s to compare them.",
+				j.Revision, share, j.Baseline)
+		}
+	}
+	next, a := j.watchResult(obstacle, split, over), j.Analysis.Revision
+	calm := next.Reason != service.ReasonSuspected && next.Reason != service.ReasonBothFailing && 4*a.Errors <= a.Requests
+	switch {
+	case next.Reason == service.ReasonVerified:
+		j.markVerified()
+	case !calm:
+	case over && (a.Requests > 0 || past.Requests == 0 || !mayAct):
+		// Without this, a service with few or unreported requests would fall back to its first revision forever.
+		j.markVerified()
+	case j.crashes.exits == 0 && (failsOften(past) && a.Requests >= minBetterRequests || j.baselineCrashes.dead && elapsed >= minBetterTime):
+		j.markVerified()
+	}
+	if over {
+		next.Phase = service.PhaseComplete
+	}
+	if next.Reason == service.ReasonInconclusive && !mayAct {
+		next.Reason, next.Message = service.ReasonNotVerified, j.Revision+" had too few requests to be verified, and is no longer watched."
+	}
+	return next
+}
+
+// obstacleToCheck says why the baseline cannot get traffic for a comparison now, or returns "".
+func (j *judge) obstacleToCheck(elapsed time.Duration, mayAct bool) string {
+	baseline := j.s.Revision(j.Baseline)
+	switch {
+	case j.BaselineUnfit:
+		return j.doubt()
+	case !baseline.Exists() || !j.revision(j.Revision).CanShareTraffic(baseline.Value) || j.Requested() < 2:
+		return j.Baseline + " cannot share the traffic for a comparison"
+	case j.baselineCrashes.dead:
+		return j.Baseline + " has no working instance"
+	case j.Checks >= maxChecks || !mayAct:
+		return "it is not compared with " + j.Baseline + " again"
+	case j.Checks > 0 && elapsed < confirmInterval, j.Serving(j.Revision) != j.Requested():
+		return "the next comparison with " + j.Baseline + " is not due yet"
+	}
+	return ""
+}
+
+// watchResult explains the state of a watch that changes no traffic. obstacle is set if a regression is
+// suspected, and split if the revision is being compared with its baseline.
+func (j *judge) watchResult(obstacle string, split, over bool) service.Rollout {
+	a := j.Analysis
+	switch {
+	case j.bothCrash() || a.BothFailing || obstacle != "" && j.Reason == service.ReasonBothFailing:
+		return j.bothFailing()
+	case obstacle != "":
+		return j.suspected(obstacle)
+	case a.Rejecting, split && (a.Dissenter != "" || a.Undecided && (over || a.BaselineUnfit)):
+		return j.suspected(j.doubt())
+	case over && failsOften(a.Revision):
+		return j.bothFailing() // no worse than its baseline, but not to be called verified
+	case !over && a.Slower:
+		return j.explain(service.ReasonSlower, "%s is slower than %s (%s), which does not roll it back. To undo it, run `fairlead rollback %s`.",
+			j.Revision, j.Baseline, latencyText(a.Revision), j.s.Service)
+	case !over:
+		return j.explain(service.ReasonWatching, "%s is rolled back to %s if it crashes or fails requests in the next %s.",
+			j.Revision, j.Baseline, j.watchLeft.Round(time.Second))
+	case a.Compared < service.DefaultMinRequests:
+		return j.explain(service.ReasonInconclusive, "%s did not crash repeatedly, but its %d requests are too few to rule out a regression. "+
+			"It is still rolled back if its next ones fail.", j.Revision, a.Revision.Requests)
+	}
+	next := j.explain(service.ReasonVerified, "%s showed no regression against %s (%d requests, error rate %s).",
+		j.Revision, j.Baseline, a.Revision.Requests, errorRateText(a.Revision))
+	if a.Slower {
+		next.Message += fmt.Sprintf(" It is slower, though (%s).", latencyText(a.Revision))
+	}
+	return next
+}
+
+// watchAfterWindow judges a revision whose window ended without a result. A known problem stands until the
+// revision is verified, because a new leader knows nothing about its earlier requests.
+func (j *judge) watchAfterWindow() service.Rollout {
+	stored, verified := j.Rollout, j.verified
+	next := j.watch()
+	if next.Phase != service.PhaseComplete || next.Reason == service.ReasonVerified ||
+		stored.Reason == service.ReasonInconclusive && next.Reason != service.ReasonNoTraffic {
+		return next
+	}
+	j.verified = verified
+	return stored
+}
+
+// watchOthers watches the other unverified revisions that have traffic, such as the one that keeps it after a
+// deploy without traffic. Their state is not stored until one needs more attention than j, whose place it then
+// takes. The result is the judge of the rollout to store.
+func (j *judge) watchOthers() *judge {
+	for _, name := range otherWatched(j.s) {
+		r := j.s.NewWatch(name)
+		if j.Phase != service.PhaseRolledBack {
+			r.Checks = j.Checks // so that two revisions cannot take turns forever
+		}
+		other := newJudge(j.s, r, j.cs, j.observer)
+		other.background, other.verified = true, j.verified
+		other.Rollout = other.watch()
+		// The latest revision gets its record back once the earlier one needs it no longer.
+		done := j.Latest != "" && j.urgency() == 0 && !awaitsAttention(j.s, j.Rollout)
+		if other.urgency() > j.urgency() || done && other.Latest == "" {
+			return other
+		}
+		if j.verified = other.verified; j.Reason == service.ReasonNoTraffic && j.verified != name {
+			j.Message += " " + other.Message
+		}
+	}
+	return j
+}
+
+// urgency ranks a rollout by the attention that it needs.
+func (j *judge) urgency() int {
+	switch {
+	case j.SetsTraffic():
+		return 2
+	case j.Phase == service.PhaseComplete && j.suspicion == "":
+	case j.Reason == service.ReasonSuspected, j.Reason == service.ReasonBothFailing, j.Reason == service.ReasonSlower:
+		return 1
+	}
+	return 0
+}
+
+// confirm compares a suspected revision with the baseline, which has a small share for that purpose.
+func (j *judge) confirm() service.Rollout {
+	j.compare(j.Checks)
+	if reason, cause := j.failure(); reason != "" {
+		return j.rollBack(reason, cause)
+	}
+	a := j.Analysis
+	elapsed, _ := j.stageProgress(0)
+	failed, baselineFailed := j.s.FailedTrafficChange()
+	pending := a.Undecided || a.Baseline.Requests == 0 && !a.BothFailing || j.Serving(j.Baseline) == 0
+	if !baselineFailed && !a.BaselineUnfit && (elapsed < confirmDuration || elapsed < confirmTimeout && pending) {
+		if a.Dissenter != "" {
+			j.Message = j.suspected(j.doubt()).Message
+		}
+		return j.Rollout
+	}
+	j.Phase, j.Percent, j.BaselineUnfit = service.PhaseWatching, 100, a.BaselineUnfit
+	switch {
+	case a.BaselineUnfit:
+		return j.suspected(j.doubt())
+	case baselineFailed:
+		next := j.bothFailing()
+		next.Message += fmt.Sprintf(" The attempt to start %s failed: %s.", j.Baseline, failed.Value.Error)
+		return next
+	case a.BothFailing || j.bothCrash():
+		return j.bothFailing()
+	case a.Undecided:
+		j.Phase, j.Checks = service.PhaseComplete, maxChecks // another check would be no more conclusive
+		return j.suspected(j.doubt())
+	}
+	return j.explain(service.ReasonWatching, "The comparison with %s found no regression, so %s gets its traffic back.", j.Baseline, j.Revision)
+}
+
+// suspected explains a regression that cannot be confirmed, and why.
+func (j *judge) suspected(obstacle string) service.Rollout {
+	figures := "error rate " + errorRateText(j.Analysis.Revision)
+	if j.Analysis.Revision.P50 > 0 {
+		figures += ", latency " + latencyText(j.Analysis.Revision)
+	}
+	return j.explain(service.ReasonSuspected, "%s may have regressed (%s), but is not rolled back: %s. To undo it, run `fairlead rollback %s`.",
+		j.Revision, figures, obstacle, j.s.Service)
+}
+
+// doubt says why the comparison is undecided.
+func (j *judge) doubt() string {
+	switch a := j.Analysis; {
+	case a.Rejecting:
+		return fmt.Sprintf("it answers far more requests with 4xx than %s (%d of %d), which may be intended", j.Baseline, a.Revision.ClientErrors, a.Revision.Requests)
+	case a.BaselineUnfit || j.BaselineUnfit:
+		return j.Baseline + " would be no better, because it answers 4xx to requests that " + j.Revision + " accepts"
+	case a.Dissenter != "":
+		return "the caller " + a.Dissenter + " reports a regression, but no other caller confirms it"
+	}
+	return "there are signs of a regression, but too few to be certain"
+}
