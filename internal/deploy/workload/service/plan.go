@@ -354,6 +354,12 @@ func (p planner) planScale() Work {
 }
 
 func (p planner) planRestart() Work {
+	// A restart that a deploy overtook resumes only if the rollout fails. It may hang on the old revision.
+	if r := p.snapshot.Catalog.Value.Rollout; r.Phase == PhaseProgressing || r.Phase == PhaseConfirming {
+		if p.snapshot.Revision(r.Revision).Value.RestartGeneration >= p.snapshot.Desired.Value.RestartGeneration {
+			return Work{}
+		}
+	}
 	for _, r := range p.snapshot.ActiveRevisions() {
 		if r.Value.RestartGeneration < p.snapshot.Desired.Value.RestartGeneration && !p.hasWaitingSaga(WorkRestart) {
 			return Work{Kind: WorkRestart, Reason: "a restart was requested"}

@@ -31,6 +31,9 @@ func (s *Snapshot) AtRest(cs *ClusterState) bool {
 			if k < len(r.Slots) && (len(processes) == 0 || cs.Lost(slot.Host) || cs.DrainReason(slot.Host) != "") {
 				return false
 			}
+			if slices.ContainsFunc(processes, func(i fleet.Instance) bool { return i.RestartGeneration != processes[0].RestartGeneration }) {
+				return false // an interrupted restart is ended once the host is reachable
+			}
 			for p := range processes {
 				if processes[p].State != fleet.InstanceLive && cs.Failures.Blames(*r, slot.Host) {
 					return false // it moves as soon as another host has room
