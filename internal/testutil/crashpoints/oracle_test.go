@@ -27,10 +27,21 @@ type checkedHosts struct {
 }
 
 func (g *checkedHosts) Stop(ctx context.Context, e view.Epoch, host string, s service.Stop) error {
+	g.check(s)
+	return g.Sim.Stop(ctx, e, host, s)
+}
+
+func (g *checkedHosts) Assign(ctx context.Context, e view.Epoch, host string, a service.Assignment) error {
+	for _, s := range a.Replaces {
+		g.check(s)
+	}
+	return g.Sim.Assign(ctx, e, host, a)
+}
+
+func (g *checkedHosts) check(s service.Stop) {
 	if problem := g.w.checkStop(s); problem != "" {
 		fmt.Fprintf(&g.w.violations, "at %s slot %s was stopped (%s): %s\n", time.Now().Format(time.StampMilli), s.Slot, s.Reason, problem)
 	}
-	return g.Sim.Stop(ctx, e, host, s)
 }
 
 // checkStop returns a problem if the stop removes the last live instance of a revision that a gateway
@@ -39,7 +50,8 @@ func (w *cluster) checkStop(stop service.Stop) string {
 	revision, live := "", 0
 	running := w.hosts.Running()
 	for _, i := range running {
-		if i.Slot == stop.Slot && i.RevisionUID == stop.RevisionUID {
+		crashing := i.State == fleet.InstanceStarting && i.Restarts > 0
+		if i.Slot == stop.Slot && i.RevisionUID == stop.RevisionUID && !crashing {
 			revision = i.Revision
 		}
 	}
