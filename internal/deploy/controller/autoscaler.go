@@ -253,6 +253,6 @@ func (r *resizer) stopLeaving(ctx context.Context, rev service.Revision) error {
 		return err
 	}
 	doc.Value = doc.Value.RemoveLeaving(service.SlotsExcept(rev.Leaving, left.Leaving))
-	_, saveErr := r.op.commit(ctx, useReservedSpace{}, putRevision(doc))
+	_, saveErr := r.op.commit(ctx, putRevision(doc))
 	return errors.Join(err, saveErr)
 }

@@ -152,8 +152,7 @@ func (w *rolloutWriter) advance(ctx context.Context, s *service.Snapshot) error 
 		return nil
 	}
 	c, r, old := s.Catalog, d.Rollout, s.Catalog.Value.Rollout
-	// A rollback must be recorded even when disk space is low.
-	staged := []any{useReservedSpace{}}
+	var staged []any
 	addEvent := func(revision string, a alert.Alert) {
 		staged = append(staged, w.writer.eventWrite(s.Service, saga.Record{Generation: s.Desired.Value.Generation, Subject: revision}, "rollout", a))
 	}

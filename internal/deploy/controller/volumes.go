@@ -29,7 +29,7 @@ func (w *writer) bindVolumes(ctx context.Context, t service.Template, host strin
 	if len(writes) == 0 {
 		return nil
 	}
-	_, err := w.commit(ctx, append(writes, useReservedSpace{})...)
+	_, err := w.commit(ctx, writes...)
 	return err
 }
 

@@ -28,7 +28,7 @@ type writer struct {
 }
 
 // commit applies items in one transaction and returns its sequence number. Each item is a
-// store.Write, []store.Write, store.Check or useReservedSpace. On a conflict, commit waits for the
+// store.Write, []store.Write or store.Check. On a conflict, commit waits for the
 // cache to catch up and returns saga.ErrStale.
 func (w *writer) commit(ctx context.Context, items ...any) (uint64, error) {
 	// Recovery may need any operation, so all may use the space that the store reserves for a full disk.
@@ -42,8 +42,6 @@ func (w *writer) commit(ctx context.Context, items ...any) (uint64, error) {
 			tx.Writes = append(tx.Writes, x...)
 		case store.Check:
 			tx.Checks = append(tx.Checks, x)
-		case useReservedSpace:
-			tx.Essential = true
 		default:
 			panic(fmt.Sprintf("controller: cannot stage a %T", x))
 		}
@@ -70,10 +68,6 @@ func (w *writer) eventWrite(serviceName string, r saga.Record, kind string, mess
 func (w *writer) serviceEventWrite(serviceName, kind string, message alert.Alert) store.Write {
 	return w.eventWrite(serviceName, saga.Record{Generation: w.cache.snapshot(serviceName).Desired.Value.Generation}, kind, message)
 }
-
-// useReservedSpace, when passed to writer.commit, lets the transaction use the disk space that the
-// store reserves for recovery.
-type useReservedSpace struct{}
 
 // put returns a write that stores v as JSON if the record is still at expectedVersion. Zero requires
 // that the record does not exist.
