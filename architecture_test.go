@@ -142,7 +142,7 @@ func TestClientIsPortable(t *testing.T) {
 		t.Fatalf("cannot list the client's files: %v", err)
 	}
 	systemCall := regexp.MustCompile(`"golang.org/x/sys/unix"|\bsyscall\.\w+`)
-	portable := regexp.MustCompile(`^syscall\.(E[A-Z]+|Errno|SIGHUP|SIGINT|SIGTERM)$`)
+	portable := regexp.MustCompile(`^syscall\.(E[A-Z]+|Errno|RawConn|SIGHUP|SIGINT|SIGTERM)$`)
 	for line := range strings.Lines(string(out)) {
 		file := strings.TrimSpace(line)
 		for _, use := range systemCall.FindAllString(readFile(t, file), -1) {

@@ -80,9 +80,9 @@ func (p *Pick) Host() string {
 	case p.endpoint == nil || !p.endpoint.IsActivator():
 		return ""
 	case p.tag == "":
-		return p.balancer.service
+		return naming.InternalHost(p.balancer.service)
 	}
-	return p.tag + naming.TagSeparator + p.balancer.service
+	return naming.InternalHost(p.tag + naming.TagSeparator + p.balancer.service)
 }
 
 var defaultFailureCodes view.FailureCodes

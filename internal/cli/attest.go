@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"os"
 	"path/filepath"
 	"sync"
 	"time"
@@ -124,13 +125,23 @@ func (cmd *identityAttestCmd) watch(c *invocation, cfg attest.Config) error {
 	return nil
 }
 
-// envoyBootstrap is like bootstrap.Envoy. An attested certificate expires within hours, so it also
-// adds the file that makes Envoy reload one to the identity directory.
+// envoyBootstrap is like bootstrap.Envoy. A certificate from attestation or a host expires within hours,
+// so it also writes the file that makes Envoy reload one.
 func envoyBootstrap(cfg bootstrap.Config) ([]byte, error) {
-	if cfg.IdentityDir == "" || !isAttested(cfg.IdentityDir) {
+	dir := cfg.IdentityDir
+	if dir == "" {
 		return bootstrap.Envoy(cfg)
 	}
-	cfg.SecretFile = filepath.Join(cfg.IdentityDir, "envoy-secret.yaml")
+	if !isAttested(dir) {
+		if creds, err := credential.Open(dir); err != nil || !creds.Managed() {
+			return bootstrap.Envoy(cfg)
+		}
+		var err error
+		if dir, err = os.MkdirTemp("", "fairlead-envoy-"); err != nil { // only the host can write to its directory
+			return nil, fmt.Errorf("cannot configure Envoy to reload its certificate: %w", err)
+		}
+	}
+	cfg.SecretFile = filepath.Join(dir, "envoy-secret.yaml")
 	secret, err := bootstrap.EnvoySecret(cfg)
 	if err == nil {
 		err = fsutil.WriteFile(cfg.SecretFile, secret)

@@ -26,6 +26,8 @@ func (p *fakeServer) Register(_ context.Context, r lease.Registration) (string, 
 		p.put(history.KindInstance, id, registry.Instance{ID: id, NumericID: 1, Service: r.Service, Source: registry.Lease, Scope: r.Registrant, Address: r.Address}))
 }
 
+func (p *fakeServer) ServiceOf(id string) string { return strings.TrimPrefix(id, "lease-of-") }
+
 func (p *fakeServer) Renew(string, string, fleet.SelfReport) error { return nil }
 
 func (p *fakeServer) Deregister(_, id string) error {

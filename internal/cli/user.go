@@ -33,16 +33,17 @@ type grantFlags struct {
 	Role     string   `name:"role" required:"" placeholder:"ROLE" help:"One of viewer, deployer, operator and admin."`
 	Services []string `name:"service" sep:"none" placeholder:"PATTERN" help:"Limit the role to these services, such as 'payments-*'. Repeatable."`
 	Owners   []string `name:"owner" sep:"none" placeholder:"OWNER" help:"Limit the role to the services of this owner. Repeatable."`
+	Domains  []string `name:"domain" sep:"none" placeholder:"DOMAIN" help:"Limit new host names to this domain, and keep other limited roles out of it. Repeatable."`
 }
 
 func (f grantFlags) grants() []*pb.RoleGrant {
-	return []*pb.RoleGrant{{Role: f.Role, Services: f.Services, Owners: f.Owners}}
+	return []*pb.RoleGrant{{Role: f.Role, Services: f.Services, Owners: f.Owners, Domains: f.Domains}}
 }
 
 func grantsText(grants []*pb.RoleGrant) string {
 	var parts []string
 	for _, g := range grants {
-		parts = append(parts, rbac.Grant{Role: rbac.Role(g.GetRole()), Services: g.GetServices(), Owners: g.GetOwners()}.String())
+		parts = append(parts, rbac.Grant{Role: rbac.Role(g.GetRole()), Services: g.GetServices(), Owners: g.GetOwners(), Domains: g.GetDomains()}.String())
 	}
 	return orDash(strings.Join(parts, "; "))
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/agent"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/xds"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
@@ -206,7 +207,8 @@ func (a *agentRole) identity() string {
 func (a *agentRole) serve(ctx context.Context) {
 	errorLog := slog.NewLogLogger(a.p.log.Handler(), slog.LevelDebug)
 	serveHTTP := func(s *http.Server, l net.Listener) {
-		s.ReadHeaderTimeout, s.ErrorLog = 10*time.Second, errorLog
+		s.ReadHeaderTimeout, s.ReadTimeout, s.ErrorLog = 10*time.Second, rpcauth.ReadTimeout, errorLog
+		s.IdleTimeout = -1 // local clients keep their connections
 		a.servers = append(a.servers, s)
 		a.tasks = append(a.tasks, startTask(ctx, func(context.Context) error { return serveError("the agent", s.Serve(l)) }))
 	}

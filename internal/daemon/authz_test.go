@@ -59,7 +59,7 @@ var rpcAccess = []struct {
 	{methods: "SetOIDCProvider GetOIDCProvider DeleteOIDCProvider SetOIDCGroup", control: "operator"},
 	{methods: "GetLoginParameters Login", control: "anonymous"},
 	{methods: "ReportSelf WithdrawSelf", control: "service"},
-	{methods: "Renew", control: "operator host prober " + subscriberRoles},
+	{methods: "Renew", control: "operator host prober gateway relay agent caller"},
 	{methods: "WatchRevocations", control: "gateway relay"},
 	{methods: "IssueService FetchArtifact FetchSecret SendLog Attach", control: "host"},
 	{methods: "LeaseJobTask FinishJobTask SettleAndLease ReleaseLeases Enqueue", control: "host"},
@@ -84,10 +84,10 @@ func (c *authzCluster) deployWeb() {
 	run(c.t, hostRunner(joining), tempDataDir(c.t)).waitFor("host is up")
 	c.client("operator/admin").call("control", "Deploy",
 		`{"service": "web", "instances": 1, "template": {"command": ["sleep", "1800"], "drain": "1s", "readyTimeout": "600s"}}`) // it never becomes ready
-	host, caller := c.client("host/h1"), c.client("caller/batch")
+	caller := c.client("caller/batch")
 	c.await("web is assigned and discovery has started", func() bool {
-		return host.call("control", "IssueService", `{"service": "web"}`) != codes.PermissionDenied &&
-			caller.call("control", "RenewLease", `{}`) == codes.NotFound
+		_, instances, _ := fairlead(c.t, c.data, "instances", "web")
+		return strings.Contains(instances, "web-00001.0") && caller.call("control", "RenewLease", `{}`) == codes.NotFound
 	})
 }
 
@@ -217,8 +217,10 @@ func TestAuthorization_Objects(t *testing.T) {
 
 		// Fields that are oversized or not canonical.
 		{"caller/batch", "control", "Register", register("revision", "v1.2+build"), codes.OK},
-		{"caller/batch", "control", "Register", register("revision", huge), invalid},
-		{"operator/admin", "control", "Register", register("revision", huge), invalid},
+		{"caller/batch", "control", "Register", register("revision", huge[:1000]), invalid},
+		{"caller/batch", "control", "Register", register("revision", huge), codes.ResourceExhausted},
+		{"operator/admin", "control", "Register", register("revision", huge[:1000]), invalid},
+		{"operator/admin", "control", "Register", register("revision", huge), codes.ResourceExhausted},
 		{"caller/batch", "control", "Register", register("zone", "a\nb"), invalid},
 		{"caller/batch", "control", "Register", register("address", "10.0.0.1:080"), invalid},
 		{"caller/batch", "control", "Register", register("address", "DB.example:80"), invalid},

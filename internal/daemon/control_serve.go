@@ -64,10 +64,10 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	auditor := api.Auditor{Recorder: c.audit}
 	guard := rpcauth.Guard{Socket: rpcauth.SocketControl, Revoked: c.revoked, OnDenied: auditor.OnRejected}
 	guard.Authenticate = c.api.Users.Authenticator.Authenticate
-	c.grpc = grpc.NewServer(append(slices.Concat(routestream.ServerOptions(), viewstream.ServerOptions()),
+	c.grpc = grpc.NewServer(append(slices.Concat(routestream.ServerOptions(), viewstream.ServerOptions(), guard.ServerOptions(viewstream.Codec())),
 		grpc.Creds(c.keys.ServerCredentials(c.revoked)),
-		grpc.ChainUnaryInterceptor(guard.Unary, auditor.Unary, validate.Unary),
-		grpc.ChainStreamInterceptor(guard.Stream, auditor.Stream, validate.Stream))...)
+		grpc.ChainUnaryInterceptor(auditor.Unary, validate.Unary),
+		grpc.ChainStreamInterceptor(auditor.Stream, validate.Stream))...)
 	c.hosts.Register(c.grpc)
 	c.gateways.Register(c.grpc)
 	c.views.Register(c.grpc)
@@ -79,13 +79,12 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	})
 	fairleadv1.RegisterIdentityServiceServer(c.grpc, c.api.IdentityServer())
 	c.leaderProxy.Register(c.grpc, c.api.Registry, c.api.Resolver, c.api.Workloads)
-	handler := c.leaderProxy.Wrap(c.api.Handler())
+	handler := new(rpcauth.Limiter).HTTP(c.leaderProxy.Wrap(c.api.Handler()))
 	c.actAs = func(p identity.Peer, h http.Header) http.Handler { return guard.OnBehalfOf(p, h, handler) }
-	errorLog := slog.NewLogLogger(c.p.log.Handler(), slog.LevelDebug)
-	c.tlsServer = &http.Server{Handler: guard.HTTP(handler), ReadHeaderTimeout: 10 * time.Second, ErrorLog: errorLog}
+	c.tlsServer = c.newAPIServer(guard.HTTP(handler))
 	c.tlsServer.ConnState = c.keys.HTTPConnState()
 	c.startRotation(ctx)
-	c.socketServer = &http.Server{Handler: rpcauth.LocalMiddleware(c.ca.TrustDomain(), operatorName(), handler), ReadHeaderTimeout: 10 * time.Second, ErrorLog: errorLog}
+	c.socketServer = c.newAPIServer(rpcauth.LocalMiddleware(c.ca.TrustDomain(), operatorName(), handler))
 	c.auditTask = startTask(ctx, c.audit.Run)
 	c.serveTask = startTask(ctx, func(context.Context) error { return serveAll(c, roles, others) })
 	// Start the election last, so that everything is ready when hosts and gateways connect.
@@ -96,6 +95,13 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	c.maintenanceTask = startTask(ctx, func(ctx context.Context) error { return c.runMaintenance(ctx, apiAddr) })
 	c.revocationTask = startTask(ctx, c.syncRevocations)
 	return nil
+}
+
+func (c *controlRole) newAPIServer(handler http.Handler) *http.Server {
+	return &http.Server{
+		Handler: handler, ErrorLog: slog.NewLogLogger(c.p.log.Handler(), slog.LevelDebug), MaxHeaderBytes: 64 << 10,
+		ReadHeaderTimeout: 10 * time.Second, ReadTimeout: rpcauth.ReadTimeout, IdleTimeout: 2 * time.Minute,
+	}
 }
 
 // serveOps starts the health and metrics server, which also serves the web console. It returns the bound address.
@@ -182,6 +188,9 @@ func (c *controlRole) runMaintenance(ctx context.Context, apiAddr string) error 
 		}
 		if err := c.api.Users.DeleteExpiredSessions(ctx); err != nil {
 			c.p.log.Warn("cannot delete expired OIDC sessions", "error", err)
+		}
+		if err := c.api.Enrollment.ForgetDeletedWorkloads(ctx); err != nil {
+			c.p.log.Warn("cannot remove the revocations of deleted workloads", "error", err)
 		}
 		if err := c.api.Enrollment.ReleaseExpiredNames(ctx); err != nil {
 			c.p.log.Warn("cannot release the names of stopped workloads", "error", err)

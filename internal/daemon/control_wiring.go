@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/netip"
 	"os"
 	"runtime/pprof"
@@ -45,6 +44,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
+	"github.com/fairlead-platform/fairlead/internal/platform/egress"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
@@ -364,7 +364,7 @@ func (c *controlRole) proberHooks() ingest.ProbeConfig {
 
 // checkTCPConnect returns an error unless address accepts a TCP connection.
 func checkTCPConnect(ctx context.Context, address string) error {
-	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+	conn, err := egress.Dialer{}.DialContext(ctx, "tcp", address)
 	if err != nil {
 		return err
 	}

@@ -105,10 +105,8 @@ func openGateway(p *process, cfg gatewayConfig) (_ *gatewayRole, err error) {
 		Regions:     crossregion.Config{State: &g.federation, Credential: g.keys},
 		MTLS:        identity.ServiceClient{Credential: g.keys, Revoked: revoked},
 		ServerCreds: g.keys.TLSServerCredentials(identity.ServerOptions{Revoked: revoked}),
-		ServerOptions: []grpc.ServerOption{
-			grpc.ChainUnaryInterceptor(guard.Unary, validate.Unary),
-			grpc.ChainStreamInterceptor(guard.Stream, validate.Stream),
-		},
+		ServerOptions: append(guard.ServerOptions(nil),
+			grpc.ChainUnaryInterceptor(validate.Unary), grpc.ChainStreamInterceptor(validate.Stream)),
 		BodyTimeout: cfg.proxy.BodyTimeout, TrustedProxies: cfg.proxy.TrustedProxies,
 		MaxUpgrades: cfg.proxy.MaxUpgrades, AccessLog: g.accessLog.logger,
 		Tracer: p.traces.Tracer(), TraceLimit: cfg.proxy.TraceLimit,

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"os"
+	"slices"
 	"strings"
 
 	"google.golang.org/grpc"
@@ -14,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/dns"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/xds"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/xds/bootstrap"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
 )
@@ -81,7 +83,7 @@ func openOutputs(p *process, hub *downstream.Hub, cfg outputsConfig) (*outputs, 
 	o := &outputs{p: p, hub: hub}
 	if len(cfg.XDS) > 0 {
 		cfg.xds.Hub, cfg.xds.Metrics, cfg.xds.Log = hub, p.ops.Registry(), p.log.With("component", "xds")
-		o.grpc = grpc.NewServer(append(xds.ServerOptions(), cfg.serverOptions...)...)
+		o.grpc = grpc.NewServer(append(slices.Concat(xds.ServerOptions(), cfg.serverOptions), rpcauth.RefuseCompression())...)
 		xds.New(cfg.xds).Register(o.grpc)
 	}
 	for _, address := range cfg.XDS {

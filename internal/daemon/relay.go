@@ -92,10 +92,8 @@ func (r *relayRole) openOutputs(o options.Relay) (err error) {
 	r.outputs, err = openOutputs(r.p, r.relay.NewHub(), outputsConfig{
 		Outputs:     o.Outputs,
 		dnsIdentity: downstream.Identity{Caller: authz.Caller{Role: "dns", Name: o.Name}, Anonymous: true},
-		serverOptions: []grpc.ServerOption{
-			grpc.Creds(r.keys.TLSServerCredentials(identity.ServerOptions{Revoked: r.revoked, ThirdParty: true})),
-			grpc.StreamInterceptor(guard.Stream),
-		},
+		serverOptions: append(guard.ServerOptions(nil),
+			grpc.Creds(r.keys.TLSServerCredentials(identity.ServerOptions{Revoked: r.revoked, ThirdParty: true}))),
 		xds: xds.Config{
 			Remote: true,
 			Authenticate: func(ctx context.Context, _ string) (downstream.Identity, error) {
@@ -120,10 +118,10 @@ func (r *relayRole) checkReady() error {
 
 func (r *relayRole) serve(ctx context.Context) {
 	guard := rpcauth.Guard{Socket: rpcauth.SocketRelay, Revoked: r.revoked}
-	r.grpc = grpc.NewServer(append(slices.Concat(routestream.ServerOptions(), viewstream.ServerOptions()),
+	r.grpc = grpc.NewServer(append(slices.Concat(routestream.ServerOptions(), viewstream.ServerOptions(), guard.ServerOptions(viewstream.Codec())),
 		grpc.Creds(r.keys.TLSServerCredentials(identity.ServerOptions{Revoked: r.revoked})),
-		grpc.ChainUnaryInterceptor(guard.Unary, validate.Unary),
-		grpc.ChainStreamInterceptor(guard.Stream, validate.Stream))...)
+		grpc.ChainUnaryInterceptor(validate.Unary),
+		grpc.ChainStreamInterceptor(validate.Stream))...)
 	r.relay.Register(r.grpc)
 	r.revocationTask = startTask(ctx, r.revocations.run)
 	r.upstreamTask = startTask(ctx, r.relay.Run)

@@ -83,8 +83,8 @@ func TestFailover_UsesStandbyOnlyIfGatewaysAreUnreachable(t *testing.T) {
 	f.want(r, "/", "instance")
 	f.publish(0)
 	f.await(r, true)
-	f.want(r, "/fail", "gateway for web")
-	f.want(r, "/", "gateway for web")
+	f.want(r, "/fail", "gateway for web.fairlead.internal")
+	f.want(r, "/", "gateway for web.fairlead.internal")
 	if got, _ := r.Resolve("web"); len(got.Ejected) > 0 || got.NackReason != "" {
 		t.Errorf("ejected = %v and NACK reason = %q, want none", got.Ejected, got.NackReason)
 	}
@@ -112,7 +112,7 @@ func TestFailover_FollowsSignalWithoutControlPlane(t *testing.T) {
 	f.control.Stop()
 	f.regionOff.Store(true)
 	f.await(r, true)
-	f.want(r, "/", "gateway for web")
+	f.want(r, "/", "gateway for web.fairlead.internal")
 	_ = r.Close()
 
 	r = open()

@@ -364,9 +364,11 @@ func (x *IssueCallerResponse) GetBundlePem() []byte {
 }
 
 type IssueServiceRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	CsrPem        []byte                 `protobuf:"bytes,2,opt,name=csr_pem,json=csrPem,proto3" json:"csr_pem,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	CsrPem  []byte                 `protobuf:"bytes,2,opt,name=csr_pem,json=csrPem,proto3" json:"csr_pem,omitempty"`
+	// The unique ID of the revision or run whose instances receive the certificate.
+	RevisionUid   string `protobuf:"bytes,3,opt,name=revision_uid,json=revisionUid,proto3" json:"revision_uid,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -413,6 +415,13 @@ func (x *IssueServiceRequest) GetCsrPem() []byte {
 		return x.CsrPem
 	}
 	return nil
+}
+
+func (x *IssueServiceRequest) GetRevisionUid() string {
+	if x != nil {
+		return x.RevisionUid
+	}
+	return ""
 }
 
 type IssueServiceResponse struct {
@@ -974,10 +983,11 @@ const file_fairlead_v1_identity_proto_rawDesc = "" +
 	"\x13IssueCallerResponse\x12'\n" +
 	"\x0fcertificate_pem\x18\x01 \x01(\fR\x0ecertificatePem\x12\x1d\n" +
 	"\n" +
-	"bundle_pem\x18\x02 \x01(\fR\tbundlePem\"H\n" +
+	"bundle_pem\x18\x02 \x01(\fR\tbundlePem\"k\n" +
 	"\x13IssueServiceRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x17\n" +
-	"\acsr_pem\x18\x02 \x01(\fR\x06csrPem\"^\n" +
+	"\acsr_pem\x18\x02 \x01(\fR\x06csrPem\x12!\n" +
+	"\frevision_uid\x18\x03 \x01(\tR\vrevisionUid\"^\n" +
 	"\x14IssueServiceResponse\x12'\n" +
 	"\x0fcertificate_pem\x18\x01 \x01(\fR\x0ecertificatePem\x12\x1d\n" +
 	"\n" +

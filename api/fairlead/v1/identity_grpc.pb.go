@@ -38,6 +38,7 @@ type IdentityServiceClient interface {
 	// Join exchanges a single-use token for a certificate. It requires no client certificate.
 	Join(ctx context.Context, in *JoinRequest, opts ...grpc.CallOption) (*JoinResponse, error)
 	// Renew issues a new certificate for the caller's identity, even if the old one has expired.
+	// A service cannot call it; its host calls IssueService.
 	Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*RenewResponse, error)
 	// IssueCaller lets an operator obtain spiffe://<trust domain>/caller/NAME for a client that does
 	// not run on a Fairlead host. It rejects revoked names and, unless reissue is set, names already
@@ -163,6 +164,7 @@ type IdentityServiceServer interface {
 	// Join exchanges a single-use token for a certificate. It requires no client certificate.
 	Join(context.Context, *JoinRequest) (*JoinResponse, error)
 	// Renew issues a new certificate for the caller's identity, even if the old one has expired.
+	// A service cannot call it; its host calls IssueService.
 	Renew(context.Context, *RenewRequest) (*RenewResponse, error)
 	// IssueCaller lets an operator obtain spiffe://<trust domain>/caller/NAME for a client that does
 	// not run on a Fairlead host. It rejects revoked names and, unless reissue is set, names already

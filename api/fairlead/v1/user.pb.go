@@ -135,9 +135,12 @@ func (WhoAmIResponse_Method) EnumDescriptor() ([]byte, []int) {
 type RoleGrant struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One of viewer, deployer, operator and admin.
-	Role          string   `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"`
-	Services      []string `protobuf:"bytes,2,rep,name=services,proto3" json:"services,omitempty"`
-	Owners        []string `protobuf:"bytes,3,rep,name=owners,proto3" json:"owners,omitempty"`
+	Role     string   `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"`
+	Services []string `protobuf:"bytes,2,rep,name=services,proto3" json:"services,omitempty"`
+	Owners   []string `protobuf:"bytes,3,rep,name=owners,proto3" json:"owners,omitempty"`
+	// Limits the host names that a scoped grant may add to these domains, and reserves the domains
+	// against other scoped grants.
+	Domains       []string `protobuf:"bytes,4,rep,name=domains,proto3" json:"domains,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -189,6 +192,13 @@ func (x *RoleGrant) GetServices() []string {
 func (x *RoleGrant) GetOwners() []string {
 	if x != nil {
 		return x.Owners
+	}
+	return nil
+}
+
+func (x *RoleGrant) GetDomains() []string {
+	if x != nil {
+		return x.Domains
 	}
 	return nil
 }
@@ -1984,11 +1994,12 @@ var File_fairlead_v1_user_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_user_proto_rawDesc = "" +
 	"\n" +
-	"\x16fairlead/v1/user.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"S\n" +
+	"\x16fairlead/v1/user.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"m\n" +
 	"\tRoleGrant\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x1a\n" +
 	"\bservices\x18\x02 \x03(\tR\bservices\x12\x16\n" +
-	"\x06owners\x18\x03 \x03(\tR\x06owners\"\x92\x01\n" +
+	"\x06owners\x18\x03 \x03(\tR\x06owners\x12\x18\n" +
+	"\adomains\x18\x04 \x03(\tR\adomains\"\x92\x01\n" +
 	"\x04User\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
 	"\x06grants\x18\x02 \x03(\v2\x16.fairlead.v1.RoleGrantR\x06grants\x12.\n" +

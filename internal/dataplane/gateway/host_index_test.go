@@ -113,7 +113,7 @@ func TestHostIndex_ContestedNames(t *testing.T) {
 		{Service: "old", Sequence: 2, Hosts: []string{"a.test", "new.localhost", "gone.localhost", "new"}},
 		{Service: "new", Sequence: 3, Hosts: []string{"a.test"}},
 	}))
-	for host, want := range map[string]string{"a.test": "old", "new.localhost": "new", "gone.localhost": "old", "new": "old"} {
+	for host, want := range map[string]string{"a.test": "old", "new.localhost": "new", "gone.localhost": "old", "new": "new"} {
 		if to, _ := rt.index.public.find(host); to.svc.name != want {
 			t.Errorf("%s selects %s, want %s", host, to.svc.name, want)
 		}

@@ -151,8 +151,8 @@ type claimKind uint8
 const (
 	internalName claimKind = iota // NAME.fairlead.internal
 	defaultName                   // NAME.localhost of a live service
+	bareName                      // NAME, which gRPC clients of xDS send to an activator
 	declaredName                  // listed in the route, or NAME.localhost of a deleted service
-	bareName                      // NAME, which clients that call instances directly send to an activator
 )
 
 // compareClaims orders the claims on one name: by kind, then live services first, then older routes.

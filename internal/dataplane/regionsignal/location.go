@@ -17,6 +17,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/s3"
+	"github.com/fairlead-platform/fairlead/internal/platform/egress"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
@@ -90,6 +91,7 @@ func newHTTPClient() *http.Client {
 	return &http.Client{
 		Transport: &http.Transport{
 			Proxy: http.ProxyFromEnvironment, Protocols: protocols, IdleConnTimeout: 10 * time.Second, TLSHandshakeTimeout: 10 * time.Second,
+			DialContext:         egress.Dialer{}.DialContext,
 			MaxIdleConnsPerHost: maxRegions,
 			DisableCompression:  true, // it would make ETags weak
 		},

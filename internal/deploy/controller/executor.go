@@ -67,7 +67,7 @@ func (c *Controller) newExecutor(t *leaderTerm, serviceName string, work service
 			op: op, readiness: readiness, publisher: publisher, stopper: stopper, starter: starter,
 			handover: handover,
 		},
-		teardown: &teardownSaga{op: op, publisher: publisher, stopper: stopper},
+		teardown: &teardownSaga{op: op, publisher: publisher, stopper: stopper, store: cfg.Store},
 		collect:  &revisionCleanupSaga{op: op, stopper: stopper},
 		repair: &repairer{
 			op: op, recovery: t.recovery, publisher: publisher, stopper: stopper, starter: starter,

@@ -8,15 +8,13 @@ import (
 // FailoverGateways returns the listeners through which the service's direct clients may reach other
 // regions. They follow the rules for activators. If there are none, cause explains why.
 func (s State) FailoverGateways(service string, gateways routing.GatewayListeners) (addresses []string, cause string) {
-	access, owner := s.cache.activatorAccess(service)
+	access := s.cache.activatorAccess(service)
 	addresses = activators(access.Visibility, gateways)
 	switch {
 	case s.cache.snapshot(service).UsesMTLS():
 		return nil, "The service requires mTLS, and clients would call gateways in plaintext."
 	case access.Visibility == routetable.Hidden:
 		return nil, access.Condition().Message
-	case owner != "" && owner != service:
-		return nil, "Its name is a host name of service " + owner + "."
 	case len(addresses) > 0:
 		return addresses, ""
 	case access.Visibility == routetable.Internal:
@@ -41,6 +39,5 @@ func (s State) InstanceCounts(service, revision string) (desired, reached int, o
 
 // IsHidden reports whether gateways refuse the service's requests on every listener.
 func (s State) IsHidden(service string) bool {
-	access, _ := s.cache.activatorAccess(service)
-	return access.Visibility == routetable.Hidden
+	return s.cache.activatorAccess(service).Visibility == routetable.Hidden
 }

@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -49,8 +48,6 @@ func (r *staleRoutes) addRecord(k store.Key) {
 	switch k.Kind {
 	case exposure.Kind, exposure.KindPolicy:
 		r.add(k.Name)
-	case service.KindHostName: // a service cannot fail over if its name is another's host name
-		r.discovery.add(k.Name)
 	case authz.KindMode:
 		r.addAll()
 	}

@@ -141,7 +141,7 @@ func (c *cluster) activatorCheck(gateways []service.KnownGateway) func(string) (
 		problem := func(format string, args ...any) (alert.Alert, bool) {
 			return alert.New(service.ReasonNoActivator, format, args...), true
 		}
-		access, owner := c.cache.activatorAccess(name)
+		access := c.cache.activatorAccess(name)
 		switch {
 		case access.Reason == exposure.ReasonCallerRestricted:
 			return problem("its policy restricts callers, which gateways cannot enforce; to admit every client of a gateway, run `fairlead expose {service}`", name)
@@ -149,8 +149,6 @@ func (c *cluster) activatorCheck(gateways []service.KnownGateway) func(string) (
 			return problem("the region denies by default; to admit every client of an internal listener, run `fairlead expose {service} --visibility cluster-local`", name)
 		case access.Visibility == routetable.Hidden:
 			return problem("gateways do not serve it")
-		case owner != "" && owner != name:
-			return problem("its name is a host name of service {owner}", owner)
 		case termAge-time.Duration(c.gatewaySeen.Load()) >= gatewayGracePeriod:
 			return problem("no gateway is reachable")
 		case len(gateways) == 0 || len(activators(access.Visibility, service.GatewayListeners(gateways))) > 0:
@@ -162,11 +160,10 @@ func (c *cluster) activatorCheck(gateways []service.KnownGateway) func(string) (
 	}
 }
 
-// activatorAccess returns how gateways serve the service, and which service, if any, has claimed its
-// bare name as a host name.
-func (sc *storeCache) activatorAccess(name string) (access exposure.Access, owner string) {
+// activatorAccess returns how gateways serve the service.
+func (sc *storeCache) activatorAccess(name string) exposure.Access {
 	s := sc.snapshot(name)
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
-	return sc.access.Access(s), sc.claims[name]
+	return sc.access.Access(s)
 }

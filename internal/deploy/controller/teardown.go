@@ -27,6 +27,7 @@ type teardownSaga struct {
 	op        *operation
 	publisher *publisher
 	stopper   *stopper
+	store     store.Store
 }
 
 func (t *teardownSaga) definition() saga.Definition {
@@ -171,9 +172,16 @@ func (t *teardownSaga) pendingDeletes(keepSagaID string) []any {
 	return out
 }
 
-// removeTombstone deletes the service's overrides and tombstone, and frees its host names. It keeps
-// the last two if the service has been deployed again in the meantime.
-func (t *teardownSaga) removeTombstone(_ context.Context, r *saga.Run) error {
+// removeTombstone revokes the service's certificates, deletes its overrides and tombstone, and frees
+// its host names. It keeps the last two if the service has been deployed again in the meantime.
+func (t *teardownSaga) removeTombstone(ctx context.Context, r *saga.Run) error {
+	revocation, err := ownership.RetireUID(ctx, t.store, t.op.service, time.Now())
+	if err != nil {
+		return err
+	}
+	for _, w := range revocation {
+		r.Stage(w)
+	}
 	s := t.op.snapshot()
 	// A later service with this name reuses the slot names, and must not inherit their overrides.
 	r.Stage(store.Write{Key: key(override.Kind, t.op.service), Delete: true, Unconditional: true})

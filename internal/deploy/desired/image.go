@@ -5,6 +5,9 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
 // pinImage sets the digest of t's image, unless it has one, so that every host and every later rollback
@@ -21,5 +24,12 @@ func (w *Writer) pinImage(ctx context.Context, t *service.Template) (err error) 
 		}
 	}
 	c.Digest, err = w.Registry.Resolve(ctx, c.Image, creds)
+	if p := identity.PeerFromContext(ctx); errcode.HasReason(err, image.ReasonUnreachable) && p.User != nil && !p.Grants().Allow(rbac.OperateCluster, rbac.Object{}) {
+		// The cause would tell open ports from closed ones on the control plane's network.
+		return &errcode.Error{
+			Code: errcode.Unavailable, Reason: image.ReasonUnreachable, Message: "cannot resolve image " + c.Image + ": its registry is unreachable",
+			Hint: "check the registry's address and certificate; an operator who runs this command is shown the cause",
+		}
+	}
 	return err
 }

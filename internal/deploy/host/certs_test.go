@@ -28,14 +28,14 @@ type fakeIssuer struct {
 	requests int
 }
 
-func (i *fakeIssuer) issue(_ context.Context, service string, csr []byte) (cert, bundle []byte, err error) {
+func (i *fakeIssuer) issue(_ context.Context, holder certs.Holder, csr []byte) (cert, bundle []byte, err error) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	i.requests++
 	if i.down {
 		return nil, nil, errors.New("the control plane is unavailable")
 	}
-	cert, err = i.ca.Sign(csr, identity.ID{TrustDomain: i.ca.TrustDomain(), Role: identity.Service, Name: service}, identity.ForHost("alpha"))
+	cert, err = i.ca.Sign(csr, identity.ID{TrustDomain: i.ca.TrustDomain(), Role: identity.Service, Name: holder.Service}, identity.ForHost("alpha"))
 	return cert, i.ca.Bundle(), err
 }
 
@@ -139,15 +139,33 @@ func TestCerts_ReachInstanceThatWasStartingWhenIssued(t *testing.T) {
 		Connected: func() bool { return false },
 		Renewed:   func(context.Context, certs.Instance) error { copies++; return nil },
 	}
-	inst := certs.Instance{ID: "one", Service: "hello", Dir: t.TempDir()}
+	inst := certs.Instance{ID: "one", Holder: certs.Holder{Service: "hello"}, Dir: t.TempDir()}
 	m.Install(t.Context(), inst)
 	for _, running := range [][]certs.Instance{nil, {inst}, {inst}} {
-		m.Refresh(t.Context(), map[string][]certs.Instance{"hello": running})
+		m.Refresh(t.Context(), map[certs.Holder][]certs.Instance{inst.Holder: running})
 	}
 	if _, err := credential.Load(inst.CertDir()); err != nil || copies != 1 {
 		t.Errorf("Load = %v after %d copies, want one valid copy", err, copies)
 	}
 	if info, err := os.Stat(inst.CertDir()); err != nil || info.Mode().Perm() != 0o711 {
 		t.Errorf("Stat = %v, %v; want a directory that the instance's user can traverse", info, err)
+	}
+}
+
+func TestCerts_DeletedServiceDoesNotGetItsSuccessorsKey(t *testing.T) {
+	server := &fakeIssuer{ca: newCA(t, 0)}
+	old := certs.Instance{ID: "old", Holder: certs.Holder{Service: "hello", RevisionUID: "A"}, Dir: t.TempDir()}
+	successor := certs.Instance{ID: "new", Holder: certs.Holder{Service: "hello", RevisionUID: "B"}, Dir: t.TempDir()}
+	m := &certs.Manager{
+		Issuer: certs.Issuer{Issue: server.issue}, Dir: t.TempDir(), Log: slog.New(slog.DiscardHandler),
+		Connected: func() bool { return true }, Renewed: func(context.Context, certs.Instance) error { return nil },
+	}
+	m.Install(t.Context(), old)
+	m.Install(t.Context(), successor)
+	m.Refresh(t.Context(), map[certs.Holder][]certs.Instance{old.Holder: {old}, successor.Holder: {successor}})
+	a, errA := credential.Load(old.CertDir())
+	b, errB := credential.Load(successor.CertDir())
+	if errA != nil || errB != nil || string(a.Key) == string(b.Key) {
+		t.Errorf("the instances share a key, or have none: %v, %v", errA, errB)
 	}
 }

@@ -38,10 +38,11 @@ func (h *Host) newContainerDriver() (*container.Driver, error) {
 // and before any instance starts.
 func (h *Host) releaseContainerIDs() {
 	services, _ := h.supervisor.resourcesInUse()
-	err := users.Allocator{Dir: h.launcher.containers.BlockDir}.Release(func(name string) bool {
-		_, used := services[name]
-		return used
-	})
+	used := map[string]bool{}
+	for holder := range services {
+		used[holder.Service] = true
+	}
+	err := users.Allocator{Dir: h.launcher.containers.BlockDir}.Release(func(name string) bool { return used[name] })
 	if err != nil {
 		h.log.Warn("cannot release the user IDs of former containers", "error", err)
 	}

@@ -106,5 +106,9 @@ func loadHostID(dir *statedir.Dir) (string, error) {
 func newID(now time.Time) string { return ulid.MustNew(ulid.Timestamp(now), rand.Reader).String() }
 
 func (r *instanceRecord) certRecipient() certs.Instance {
-	return certs.Instance{ID: r.ID, Service: r.Assignment.Service, Dir: r.Dir, User: r.User}
+	return certs.Instance{ID: r.ID, Holder: certHolder(r.Assignment), Dir: r.Dir, User: r.User}
+}
+
+func certHolder(a service.Assignment) certs.Holder {
+	return certs.Holder{Service: a.Service, RevisionUID: a.RevisionUID}
 }

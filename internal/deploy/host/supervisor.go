@@ -126,21 +126,21 @@ func (sv *supervisor) instanceLogs() map[string]logs.InstanceLog {
 	return sources
 }
 
-// resourcesInUse returns the running instances by service name, and the templates of all slots and
+// resourcesInUse returns the running instances by certificate, and the templates of all slots and
 // instances.
-func (sv *supervisor) resourcesInUse() (services map[string][]certs.Instance, templates []service.Template) {
+func (sv *supervisor) resourcesInUse() (services map[certs.Holder][]certs.Instance, templates []service.Template) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	services = map[string][]certs.Instance{}
+	services = map[certs.Holder][]certs.Instance{}
 	for _, s := range sv.slots {
-		services[s.rec.Assignment.Service] = nil
+		services[certHolder(s.rec.Assignment)] = nil
 		templates = append(templates, s.rec.Assignment.Template)
 	}
 	for _, inst := range sv.instances {
 		a := &inst.rec.Assignment
 		templates = append(templates, a.Template)
 		if inst.running() {
-			services[a.Service] = append(services[a.Service], inst.rec.certRecipient())
+			services[certHolder(*a)] = append(services[certHolder(*a)], inst.rec.certRecipient())
 		}
 	}
 	return services, templates

@@ -9,8 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"net/netip"
-	"net/url"
 	"runtime"
 	"slices"
 	"strings"
@@ -21,6 +19,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"github.com/google/go-containerregistry/pkg/v1/remote/transport"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/egress"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -29,6 +28,7 @@ const (
 	ReasonNotFound      = "ImageNotFound"
 	ReasonAccessDenied  = "RegistryAccessDenied"
 	ReasonUnreachable   = "RegistryUnreachable"
+	ReasonAddressDenied = "RegistryAddressDenied"
 	ReasonWrongPlatform = "ImagePlatformMismatch"
 	ReasonCorrupt       = "ImageCorrupt"
 	ReasonTooLarge      = "ImageTooLarge"
@@ -44,8 +44,8 @@ const (
 
 // Client accesses registries. The zero value is ready to use.
 type Client struct {
-	// Insecure lists the registries, as HOST[:PORT], that may use plain HTTP. Loopback addresses
-	// always may.
+	// Insecure lists the registries, as HOST[:PORT], that may use plain HTTP and resolve to loopback or
+	// link-local addresses. See also [Client.LocalRegistry].
 	Insecure []string
 	// SharedLogins lists the registries, as HOST[:PORT], for which requests without credentials use the
 	// Docker or Podman login of the current user.
@@ -143,7 +143,7 @@ func (c Client) get(ctx context.Context, reference string, creds Credentials) (*
 		return nil, err
 	}
 	desc, err := remote.Get(ref, remote.WithContext(ctx), remote.WithAuth(auth), remote.WithPlatform(localPlatform),
-		remote.WithTransport(limitManifests{requireTLS{c}}), remote.WithUserAgent("fairlead"))
+		remote.WithTransport(limitManifests{policyTransport{c, c.LocalRegistry(reference) != ""}}), remote.WithUserAgent("fairlead"))
 	if err != nil {
 		return nil, classify(err)
 	}
@@ -163,25 +163,6 @@ func Corrupt(code errcode.Code, format string, args ...any) error {
 	return err
 }
 
-func (c Client) allowsHTTP(hostPort string) bool {
-	host := (&url.URL{Host: hostPort}).Hostname()
-	ip, _ := netip.ParseAddr(host)
-	return ip.IsLoopback() || strings.EqualFold(host, "localhost") || slices.Contains(c.Insecure, hostPort)
-}
-
-var errPlainHTTP = errors.New("plain HTTP is not allowed")
-
-// requireTLS enforces [Client.Insecure]. On its own, the registry library falls back to plain HTTP
-// for every private address.
-type requireTLS struct{ client Client }
-
-func (t requireTLS) RoundTrip(req *http.Request) (*http.Response, error) {
-	if req.URL.Scheme != "https" && !t.client.allowsHTTP(req.URL.Host) {
-		return nil, errPlainHTTP
-	}
-	return remote.DefaultTransport.RoundTrip(req)
-}
-
 // limitManifests enforces maxManifestBytes. The library's own limit lets one response use gigabytes of
 // memory once it is decoded.
 type limitManifests struct{ http.RoundTripper }
@@ -199,6 +180,13 @@ func classify(err error) error {
 	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
 		return &errcode.Error{
 			Code: errcode.Invalid, Reason: ReasonTooLarge, Message: fmt.Sprintf("its manifest is larger than %d MiB", maxManifestBytes>>20),
+		}
+	}
+	if errors.Is(err, egress.ErrDenied) {
+		return &errcode.Error{
+			Code: errcode.Invalid, Reason: ReasonAddressDenied, Message: err.Error(),
+			Hint: "the registry, its redirects and its token server must have routable addresses, " +
+				"unless the control plane and hosts list them under --insecure-registry",
 		}
 	}
 	status := 0

@@ -125,7 +125,12 @@ func (t *term) deleteJob(ctx context.Context, s *snapshot) error {
 	if err := t.Queues.Delete(ctx, taskqueue.Ref{Name: job.SharedQueueName(s.name)}); err != nil {
 		return err
 	}
+	revocation, err := ownership.RetireUID(ctx, t.leadership.Reader(), s.name, time.Now())
+	if err != nil {
+		return err
+	}
 	var tx records.Tx
+	tx.Add(revocation...)
 	tx.Delete(job.KindJob, s.name, s.job.Version)
 	if s.status.Exists() {
 		tx.Delete(job.KindStatus, s.name, s.status.Version)

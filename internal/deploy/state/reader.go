@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
@@ -71,18 +72,19 @@ func (rd *Reader) Sagas(ctx context.Context, name string) ([]saga.Record, error)
 	return all, err
 }
 
-// CheckAssigned returns an error unless the host is assigned an instance of the named service.
-func (rd *Reader) CheckAssigned(ctx context.Context, host, name string) error {
+// CheckAssigned returns an error unless the host is assigned an instance of the named service's
+// revision or run with the given unique ID.
+func (rd *Reader) CheckAssigned(ctx context.Context, host, name, revisionUID string) error {
 	all, err := workload.Revisions(ctx, rd.Store, name)
 	if err != nil {
 		return err
 	}
 	for _, r := range all {
-		if r.Service == name && slices.ContainsFunc(r.ActiveSlots(), func(s service.Slot) bool { return s.Host == host }) {
+		if r.Service == name && r.UID == revisionUID && slices.ContainsFunc(r.ActiveSlots(), func(s service.Slot) bool { return s.Host == host }) {
 			return nil
 		}
 	}
-	return errcode.New(errcode.Forbidden, "", "host %s has no assigned instance of service %q", host, name)
+	return errcode.New(errcode.Forbidden, "", "host %s has no assigned instance of that revision of service %q", host, name)
 }
 
 // GatewayWithOrphanedRoute names a gateway that has a cached route for the service although the store
@@ -131,8 +133,11 @@ func (rd *Reader) NotFound(ctx context.Context, name string) error {
 		return err
 	}
 	names := make([]string, 0, len(docs))
+	p := identity.PeerFromContext(ctx)
 	for _, d := range docs {
-		names = append(names, d.Name)
+		if p.User == nil || p.Grants().Allow(rbac.ReadServices, rbac.Object{Name: d.Name}) { // a suggestion reveals the name
+			names = append(names, d.Name)
+		}
 	}
 	hint := "run `fairlead deploy` to create it"
 	if near := spelling.Closest(name, names); near != "" {

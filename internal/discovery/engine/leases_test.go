@@ -256,6 +256,23 @@ func TestLease_OwnerRepeatsItsRegistration(t *testing.T) {
 	})
 }
 
+func TestLease_EndsWhenAHostReusesItsAddress(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		l := r.startLeader()
+		defer l.stop()
+		time.Sleep(3 * time.Second)
+		id, err := l.Register(context.Background(), lease.Registration{Service: "m", Address: "127.0.0.1:1", Registrant: ann})
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.hosts.run(1)
+		time.Sleep(3 * time.Second)
+		if err := l.Renew(ann, id, fleet.SelfReport{}); errcode.CodeOf(err) != errcode.NotFound {
+			t.Errorf("Renew = %v, want NotFound", err)
+		}
+	})
+}
+
 func (r *fixture) declareStatic(name string, endpoints ...static.Endpoint) {
 	r.t.Helper()
 	body, err := json.Marshal(static.Service{Service: name, Endpoints: endpoints})

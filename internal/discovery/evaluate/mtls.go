@@ -26,12 +26,13 @@ func (e *Evaluator) SetRevoked(identities []string) {
 func (s *service) usesMTLS() bool { return s.mtlsPolicy || s.hadMTLSInstance }
 
 // revokedFor returns the revoked identities that may hold a certificate of the service: the service
-// itself, and hosts if it is deployed.
+// itself, deleted workloads that had its name, and hosts if it is deployed.
 func (e *Evaluator) revokedFor(s *service) []string {
 	if !s.usesMTLS() {
 		return nil
 	}
 	return slices.DeleteFunc(slices.Clone(e.revoked), func(id string) bool {
-		return id != "service/"+s.name && !(s.policyAttrs.Deployed && strings.HasPrefix(id, "host/"))
+		return id != "service/"+s.name && !strings.HasPrefix(id, "deleted/"+s.name+".") &&
+			!(s.policyAttrs.Deployed && strings.HasPrefix(id, "host/"))
 	})
 }

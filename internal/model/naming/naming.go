@@ -17,6 +17,7 @@ const (
 	WildcardPrefix = "*."
 	LocalDomain    = "localhost"
 	InternalDomain = "fairlead.internal" // the zone of the DNS server
+	protocolDomain = "fairlead.invalid"  // has the names under which Fairlead's components call each other
 	punycodePrefix = "xn--"
 )
 
@@ -78,7 +79,8 @@ func IsDNSLabel(s string) bool {
 }
 
 // NormalizeHostName returns name in lower case without a trailing dot. It returns an error if the
-// name is invalid, or is reserved for a tag or another service. The first label may be "*".
+// name is invalid, or is reserved for a tag or another service, as every single label is. The first
+// label may be "*".
 func NormalizeHostName(service, name string) (string, error) {
 	const hint = "use a DNS name without a scheme, port or path, e.g. shop.example.com or *.example.com"
 	n := strings.TrimSuffix(strings.ToLower(name), ".")
@@ -100,6 +102,12 @@ func NormalizeHostName(service, name string) (string, error) {
 	}
 	if _, _, tagged := CutTag(n); tagged {
 		return "", Invalidf("use --tag to give a revision its own host name", "host name %q has the form TAG---NAME, which is reserved for tags", name)
+	}
+	if len(labels) < 2 {
+		return "", Invalidf("use a name with a domain, e.g. "+n+".example.com", "host name %q has no domain; such names are reserved for services", name)
+	}
+	if n == InternalDomain || domain == protocolDomain || strings.HasSuffix(domain, "."+protocolDomain) {
+		return "", Invalidf("name a domain of your own, e.g. shop.example.com", "host name %q is reserved for Fairlead", name)
 	}
 	for _, reserved := range []string{LocalDomain, InternalDomain} {
 		if owner := labelBefore(domain, reserved); owner != "" && owner != service {

@@ -17,6 +17,7 @@ func TestPunycode_IsNotATag(t *testing.T) {
 
 func TestNormalizeHostName_ReservedDomains(t *testing.T) {
 	for host, valid := range map[string]bool{
+		"payments": false, "web.": false, "signal.fairlead.invalid": false, "*.fairlead.invalid": false,
 		"web.localhost": true, "a.web.localhost": true, "db.localhost": false, "*.db.localhost": false,
 		"web.fairlead.internal": true, "*.web.fairlead.internal": true, "db.corp.internal": true,
 		"DB.fairlead.internal.": false, "web.db.fairlead.internal": false, "*.fairlead.internal": false,

@@ -26,6 +26,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+	"github.com/fairlead-platform/fairlead/internal/platform/egress"
 )
 
 const (
@@ -53,7 +54,7 @@ type Dial func(ctx context.Context, network, address string) (net.Conn, error)
 
 // DefaultDial is a Dial for short-lived connections.
 func DefaultDial(ctx context.Context, network, address string) (net.Conn, error) {
-	return (&net.Dialer{KeepAlive: -1}).DialContext(ctx, network, address)
+	return egress.Dialer{KeepAlive: -1}.DialContext(ctx, network, address)
 }
 
 // Target is an instance to probe. It is safe for concurrent use.

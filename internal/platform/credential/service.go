@@ -3,6 +3,7 @@ package credential
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/asn1"
 	"errors"
 	"fmt"
 	"net"
@@ -33,6 +34,20 @@ func ServiceTLS(s Source, service string, check func(leaf *x509.Certificate) err
 		return check(leaf)
 	}
 	return cfg
+}
+
+// OIDUniqueID is the subject attribute (UID) in which a host-issued certificate carries its workload's
+// unique ID.
+var OIDUniqueID = asn1.ObjectIdentifier{0, 9, 2342, 19200300, 100, 1, 1}
+
+// WorkloadUID returns the unique ID of the service, pool or job that leaf was issued for, or "".
+func WorkloadUID(leaf *x509.Certificate) string {
+	for _, attribute := range leaf.Subject.Names {
+		if uid, ok := attribute.Value.(string); ok && attribute.Type.Equal(OIDUniqueID) {
+			return uid
+		}
+	}
+	return ""
 }
 
 // certificateAlerts are the TLS alerts with which a server rejects a client's certificate, from

@@ -119,6 +119,12 @@ const ReasonRevoked = "IdentityRevoked"
 // ReasonPermissionDenied is the Reason of a Forbidden error when a user's roles lack a permission.
 const ReasonPermissionDenied = "PermissionDenied"
 
+// ReasonRequestTooLarge means that a request has too many bytes or elements for its procedure.
+const ReasonRequestTooLarge = "RequestTooLarge"
+
+// ReasonRateLimited means that too many anonymous calls have come from the client's address.
+const ReasonRateLimited = "RateLimited"
+
 // HasReason reports whether a local or remote error has the given Reason.
 func HasReason(err error, reason string) bool { return err != nil && asError(err).Reason == reason }
 

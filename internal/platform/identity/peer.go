@@ -20,6 +20,7 @@ type Peer struct {
 	CAVersion uint64 // of the certificate; see credential.CAVersion
 	Local     bool   // authenticated by the permissions of a Unix socket
 	Host      string // for a service identity, the host to which it was issued
+	UID       string // for a service identity that a host holds, the workload's unique ID
 	Address   string // the client's HOST:PORT or "local", also if a standby forwarded the call
 
 	Attestation Attestation
@@ -97,6 +98,7 @@ func peerOfCert(leaf *x509.Certificate, now time.Time) (Peer, error) {
 		ID:        id,
 		Host:      host,
 		Expired:   now.After(leaf.NotAfter) || now.Before(leaf.NotBefore),
+		UID:       credential.WorkloadUID(leaf),
 		NotAfter:  leaf.NotAfter,
 		CAVersion: credential.CAVersion(leaf),
 		Serial:    leaf.SerialNumber.Text(16),

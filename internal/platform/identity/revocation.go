@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
@@ -16,16 +17,28 @@ import (
 // ErrRevoked reports that an identity is revoked.
 var ErrRevoked = credential.ErrRevoked
 
-// RevocationList is one process's set of revoked identities, as ROLE/NAME. Entries are never removed,
-// so lists can be merged in any order and restoring a backup cannot undo a revocation. The zero value
-// is an empty set that is not persisted. It is safe for concurrent use.
+// Deleted takes the place of a role in the revocation of a deleted workload. No peer has it.
+const Deleted Role = "deleted"
+
+// DeletedRetention is how long the revocation of a deleted workload is kept. Its certificates expire
+// well before that.
+const DeletedRetention = 4 * WorkloadLifetime
+
+// DeletedID returns the entry that revokes the certificates of one workload, but not those of a later
+// one with the same name.
+func DeletedID(name, uid string) ID { return ID{Role: Deleted, Name: name + "." + uid} }
+
+// RevocationList is one process's set of revoked identities, as ROLE/NAME. Lists can be merged in any
+// order, and restoring a backup cannot undo a revocation, because no entry is removed. The exception is
+// that of a deleted workload, once it has not been added again for [DeletedRetention]. The zero value is
+// an empty set that is not persisted. It is safe for concurrent use.
 type RevocationList struct {
 	path   string     // empty if the set is not persisted
 	saveMu sync.Mutex // serializes writes of the file
-	saved  int        // number of entries in the file
+	saved  []string   // the entries in the file
 
 	mu       sync.Mutex
-	revoked  map[string]bool
+	revoked  map[string]time.Time        // when each entry was last added
 	watchers map[string]map[*func()]bool // callbacks by ROLE/NAME
 	changed  notify.Broadcast
 }
@@ -44,7 +57,7 @@ func OpenRevocationList(path string) (*RevocationList, error) {
 	}
 	r := &RevocationList{path: path}
 	r.insert(subjects)
-	r.saved = len(r.revoked)
+	r.saved, _ = r.List()
 	return r, nil
 }
 
@@ -58,7 +71,8 @@ func (r *RevocationList) Contains(id ID) bool {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.revoked[id.revocationKey()]
+	_, revoked := r.revoked[id.revocationKey()]
+	return revoked
 }
 
 // Add revokes subjects, each given as ROLE/NAME, and closes their open connections and requests. An
@@ -70,7 +84,7 @@ func (r *RevocationList) Add(subjects []string) error {
 	r.saveMu.Lock()
 	defer r.saveMu.Unlock()
 	all, _ := r.List()
-	if r.path == "" || len(all) == r.saved {
+	if r.path == "" || slices.Equal(all, r.saved) {
 		return nil
 	}
 	content, err := json.Marshal(all)
@@ -80,7 +94,7 @@ func (r *RevocationList) Add(subjects []string) error {
 	if err := fsutil.WriteFile(r.path, content); err != nil {
 		return err
 	}
-	r.saved = len(all)
+	r.saved = all
 	return nil
 }
 
@@ -89,18 +103,27 @@ func (r *RevocationList) insert(subjects []string) (callbacks []*func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.revoked == nil {
-		r.revoked = map[string]bool{}
+		r.revoked = map[string]time.Time{}
 	}
+	now := time.Now()
 	for _, subject := range subjects {
-		if r.revoked[subject] {
-			continue
+		if _, known := r.revoked[subject]; !known {
+			callbacks = slices.AppendSeq(callbacks, maps.Keys(r.watchers[subject]))
+			r.changed.Notify()
 		}
-		r.revoked[subject] = true
-		callbacks = slices.AppendSeq(callbacks, maps.Keys(r.watchers[subject]))
-		r.changed.Notify()
+		r.revoked[subject] = now
+	}
+	for subject, added := range r.revoked {
+		if now.Sub(added) > DeletedRetention && IsDeleted(subject) {
+			delete(r.revoked, subject)
+			r.changed.Notify()
+		}
 	}
 	return callbacks
 }
+
+// IsDeleted reports whether an entry of a revocation list is that of a deleted workload.
+func IsDeleted(subject string) bool { return strings.HasPrefix(subject, string(Deleted)+"/") }
 
 // UnrevokedName returns the first of name, name-2, name-3, ... that is not revoked for the role.
 func (r *RevocationList) UnrevokedName(role Role, name string) string {
@@ -148,14 +171,16 @@ func (r *RevocationList) OnRevoke(p Peer, disconnect func()) (stop func()) {
 }
 
 // RevocableIDs returns the identities whose revocation would lock the peer out. For a service they
-// include its host, because the host holds the service's private key. For an attested peer they
-// include its binding.
+// include its host, because the host holds the service's private key, and its unique ID. For an attested
+// peer they include its binding.
 func (p Peer) RevocableIDs() []ID {
 	switch {
 	case p.Anonymous():
 		return nil
 	case p.Attestation.Binding != "":
 		return []ID{p.ID, {TrustDomain: p.ID.TrustDomain, Role: Binding, Name: p.Attestation.Binding}}
+	case p.UID != "":
+		return []ID{p.ID, {TrustDomain: p.ID.TrustDomain, Role: Host, Name: p.Host}, DeletedID(p.ID.Name, p.UID)}
 	case p.Host != "":
 		return []ID{p.ID, {TrustDomain: p.ID.TrustDomain, Role: Host, Name: p.Host}}
 	default:

@@ -19,12 +19,23 @@ type SignOption func(*signOptions)
 type signOptions struct {
 	altNames    []string // DNS names and IP addresses to include in the certificate
 	serviceHost string   // the host to which a service identity is issued
+	workloadUID string
 	attestation Attestation
 }
 
 // ForHost records in a service's certificate which host it was issued to.
 func ForHost(host string) SignOption {
 	return func(s *signOptions) { s.serviceHost = host }
+}
+
+// WorkloadLifetime is the validity period of a certificate that a host obtains for a workload. Renewal
+// starts after a third of it, so the certificate outlasts an outage of nearly eight hours.
+const WorkloadLifetime = 12 * time.Hour
+
+// ForWorkload records the unique ID of a service, pool or job in its certificate, and limits that to
+// [WorkloadLifetime].
+func ForWorkload(uid string) SignOption {
+	return func(s *signOptions) { s.workloadUID = uid }
 }
 
 // WithAltNames adds DNS names and IP addresses for clients that verify them, such as curl and browsers.
@@ -85,6 +96,10 @@ func (ca *CA) certificateTemplate(roots *Roots, id ID, opts []SignOption) (*x509
 	}
 	if s.serviceHost != "" {
 		t.Subject.OrganizationalUnit = []string{s.serviceHost}
+	}
+	if s.workloadUID != "" {
+		t.Subject.ExtraNames = []pkix.AttributeTypeAndValue{{Type: credential.OIDUniqueID, Value: s.workloadUID}}
+		t.NotAfter = slices.MinFunc([]time.Time{t.NotAfter, now.Add(WorkloadLifetime)}, time.Time.Compare)
 	}
 	if t.Subject.Organization = s.attestation.Fields(); s.attestation.Binding != "" {
 		t.NotAfter = slices.MinFunc([]time.Time{t.NotAfter, now.Add(AttestedLifetime)}, time.Time.Compare)

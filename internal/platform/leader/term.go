@@ -40,6 +40,9 @@ type Term struct {
 // Done returns a channel that is closed when this period of leadership ends.
 func (t *Term) Done() <-chan struct{} { return t.done }
 
+// Reader gives access to records that are not in the cache. Write with [Term.Apply] instead.
+func (t *Term) Reader() store.Store { return t.cfg.Store }
+
 // LastChange returns a commit sequence number that grows when a document of these kinds changes.
 func (t *Term) LastChange(kinds ...string) uint64 { return t.cache.LastChange(kinds...) }
 

@@ -43,7 +43,7 @@ func NewOps(log *slog.Logger) *Ops {
 	log = cmp.Or(log, slog.Default())
 	o := &Ops{log: log, registry: prometheus.NewRegistry(), acceptErrors: newAcceptErrorCounter()}
 	o.registry.MustRegister(o.acceptErrors, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	o.server = &http.Server{Handler: &o.mux, ReadHeaderTimeout: 5 * time.Second}
+	o.server = &http.Server{Handler: &o.mux, ReadHeaderTimeout: 5 * time.Second, ReadTimeout: 30 * time.Second, IdleTimeout: 5 * time.Minute}
 	return o
 }
 

@@ -18,6 +18,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/platform/egress"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -108,7 +109,7 @@ func (r *receiver) connect() (*pb.AlertReceiverSpec, *http.Client, error) {
 	if transport == nil {
 		transport = &http.Transport{
 			Proxy: http.ProxyFromEnvironment, TLSClientConfig: &tls.Config{RootCAs: certPool(spec.GetCa())},
-			IdleConnTimeout: 90 * time.Second, MaxResponseHeaderBytes: 64 << 10,
+			DialContext: egress.Dialer{}.DialContext, IdleConnTimeout: 90 * time.Second, MaxResponseHeaderBytes: 64 << 10,
 		}
 	}
 	r.spec, r.client = spec, &http.Client{

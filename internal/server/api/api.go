@@ -278,7 +278,7 @@ func New(c Config) *API {
 	if c.OnDenied == nil {
 		c.OnDenied = func(error) {}
 	}
-	a := &API{authorizer: authorizer{c.Store}, log: cmp.Or(c.Log, slog.New(slog.DiscardHandler))}
+	a := &API{authorizer: authorizer{c.Store, c.ImageRegistry}, log: cmp.Or(c.Log, slog.New(slog.DiscardHandler))}
 	reader := &state.Reader{
 		Store: c.Store, Hosts: c.Hosts, Gateways: c.Gateways, Revocations: c.Revocations,
 		StaleCallers: c.Views.StaleCallers, AssessHosts: c.Leader.AssessHosts,
@@ -360,15 +360,10 @@ func New(c Config) *API {
 	return a
 }
 
-// Handler serves all services. The caller must wrap it in authentication and access control.
+// Handler serves all services. The caller must wrap it in an rpcauth.Limiter and an rpcauth.Guard.
 func (a *API) Handler() http.Handler {
 	mux := http.NewServeMux()
-	opts := []connect.HandlerOption{
-		connect.WithInterceptors(a.auditor, interceptor{log: a.log}, a.authorizer),
-		connect.WithReadMaxBytes(8 << 20),
-		connect.WithCodec(strictJSON{"json"}),
-		connect.WithCodec(strictJSON{"json; charset=utf-8"}),
-	}
+	opts := []connect.HandlerOption{newGate(a.auditor).options(), connect.WithInterceptors(a.auditor, interceptor{log: a.log}, a.authorizer)}
 	mux.Handle(fairleadv1connect.NewServiceAPIServiceHandler(a.services, opts...))
 	mux.Handle(fairleadv1connect.NewJobAPIServiceHandler(a.jobs, opts...))
 	mux.Handle(fairleadv1connect.NewSecretAPIServiceHandler(a.secrets, opts...))
@@ -404,9 +399,9 @@ func (a *API) Handler() http.Handler {
 	}
 	attestations := &attestationAPI{attestation: a.Attestation, ca: a.Enrollment.CA}
 	mux.Handle(fairleadv1connect.NewBindingAPIServiceHandler(attestations, opts...))
-	mux.Handle(fairleadv1connect.NewAttestationServiceHandler(attestations, append(opts, connect.WithReadMaxBytes(64<<10))...))
+	mux.Handle(fairleadv1connect.NewAttestationServiceHandler(attestations, opts...))
 	mux.Handle(fairleadv1connect.NewUserAPIServiceHandler(a.users, opts...))
-	mux.Handle(fairleadv1connect.NewLoginServiceHandler(a.users, append(opts, connect.WithReadMaxBytes(64<<10))...))
+	mux.Handle(fairleadv1connect.NewLoginServiceHandler(a.users, opts...))
 	mux.Handle(fairleadv1connect.NewWorkloadServiceHandler(a.Workloads, opts...))
 	return rejectUnknownMethods(mux)
 }

@@ -22,7 +22,7 @@ type auditAPI struct {
 
 // ListAuditRecords returns one page of the records that the caller may read.
 func (a *auditAPI) ListAuditRecords(ctx context.Context, req *connect.Request[fairleadv1.ListAuditRecordsRequest]) (*connect.Response[fairleadv1.ListAuditRecordsResponse], error) {
-	m, user := req.Msg, newPermissions(ctx, a.store)
+	m, user := req.Msg, authorizer{store: a.store}.permissions(ctx)
 	var lookupErr error
 	page, err := a.log.List(ctx, auditlog.Query{
 		Service: m.GetService(), Actor: m.GetActor(), Since: timeOrZero(m.GetSince()), Limit: int(m.GetLimit()), PageToken: m.GetPageToken(),

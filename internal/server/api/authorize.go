@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
@@ -24,17 +25,22 @@ import (
 // streamRecheckInterval limits how long a stream continues after its service gets another owner.
 const streamRecheckInterval = time.Second
 
-// authorizer is an interceptor that enforces the rules of package rbac on users. Other peers are
-// administrators or are limited to the RPCs of their role, so it lets their calls through.
-type authorizer struct{ store store.Store }
+// authorizer is an interceptor that enforces the rules of package rbac on users. Any other peer
+// must have a role to which package rpcauth gives the procedure.
+type authorizer struct {
+	store    store.Store
+	registry image.Client
+}
 
 func (a authorizer) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
-		rule, ok := rbac.RuleFor(req.Spec().Procedure)
-		if !ok || identity.PeerFromContext(ctx).User == nil {
+		rule, isUser, err := userRule(identity.PeerFromContext(ctx), req.Spec().Procedure)
+		if err != nil {
+			return nil, err
+		} else if !isUser {
 			return next(ctx, req)
 		}
-		user := newPermissions(ctx, a.store)
+		user := a.permissions(ctx)
 		if err := user.authorize(ctx, rule, req.Any()); err != nil {
 			return nil, err
 		}
@@ -48,15 +54,17 @@ func (a authorizer) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 
 func (a authorizer) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
 	return func(ctx context.Context, conn connect.StreamingHandlerConn) error {
-		rule, ok := rbac.RuleFor(conn.Spec().Procedure)
-		if !ok || identity.PeerFromContext(ctx).User == nil {
+		rule, isUser, err := userRule(identity.PeerFromContext(ctx), conn.Spec().Procedure)
+		if err != nil {
+			return err
+		} else if !isUser {
 			return next(ctx, conn)
 		}
-		if err := newPermissions(ctx, a.store).checkRole(rule.Permission); err != nil {
+		if err := a.permissions(ctx).checkRole(rule.Permission); err != nil {
 			return err
 		}
 		return next(ctx, &authorizedStream{StreamingHandlerConn: conn, authorize: func(request any) error {
-			return newPermissions(ctx, a.store).authorize(ctx, rule, request)
+			return a.permissions(ctx).authorize(ctx, rule, request)
 		}})
 	}
 }
@@ -93,15 +101,15 @@ func (s *authorizedStream) Send(m any) error {
 
 // permissions evaluates one caller's grants during one request. It is not safe for concurrent use.
 type permissions struct {
-	store  store.Store
+	authorizer
 	name   string
 	grants rbac.Grants
 	owners map[string]string // by service; filled on demand
 }
 
-func newPermissions(ctx context.Context, st store.Store) *permissions {
+func (a authorizer) permissions(ctx context.Context) *permissions {
 	peer := identity.PeerFromContext(ctx)
-	return &permissions{store: st, name: peer.ID.Name, grants: peer.Grants(), owners: map[string]string{}}
+	return &permissions{authorizer: a, name: peer.ID.Name, grants: peer.Grants(), owners: map[string]string{}}
 }
 
 // authorize returns an [errcode.Forbidden] error unless the caller may send the request.
@@ -140,15 +148,20 @@ func (p *permissions) allows(ctx context.Context, permission rbac.Permission, na
 	if !p.grants.AllowByOwner(permission) || (store.Key{Kind: engine.KindPolicy, Name: name}).Validate() != nil {
 		return false, nil
 	}
-	owner, ok := p.owners[name]
-	if !ok {
-		policy, _, _, err := records.Get[struct{ Owner string }](ctx, p.store, engine.KindPolicy, name)
-		if err != nil {
-			return false, err
-		}
-		owner, p.owners[name] = policy.Owner, policy.Owner
+	owner, err := p.owner(ctx, name)
+	return err == nil && p.grants.Allow(permission, rbac.Object{Name: name, Owner: owner}), err
+}
+
+// owner returns the owner in the named service's policy, or "".
+func (p *permissions) owner(ctx context.Context, name string) (string, error) {
+	if owner, ok := p.owners[name]; ok {
+		return owner, nil
 	}
-	return p.grants.Allow(permission, rbac.Object{Name: name, Owner: owner}), nil
+	policy, _, _, err := records.Get[struct{ Owner string }](ctx, p.store, engine.KindPolicy, name)
+	if err == nil {
+		p.owners[name] = policy.Owner
+	}
+	return policy.Owner, err
 }
 
 func (p *permissions) check(ctx context.Context, permission rbac.Permission, name string) error {

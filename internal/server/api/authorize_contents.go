@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
@@ -25,12 +24,12 @@ func (p *permissions) checkContents(ctx context.Context, request any) error {
 		if err := p.checkCreate(m.GetJob(), m.GetExpectedGeneration() == 0); err != nil {
 			return err
 		}
-		return p.checkTemplate(ctx, m.GetSpec().GetTemplate(), func() ([]service.Attachment, error) {
+		return p.checkTemplate(ctx, m.GetSpec().GetTemplate(), func() (service.Desired, error) {
 			j, _, _, err := records.Get[job.Job](ctx, p.store, job.KindJob, m.GetJob())
 			if j.Generation < m.GetExpectedGeneration() {
-				return nil, err
+				return service.Desired{}, err
 			}
-			return j.Spec.Template.Attachments(), err
+			return service.Desired{Template: j.Spec.Template, Attachments: j.Spec.Template.Attachments()}, err
 		})
 	case *fairleadv1.RunJobRequest:
 		if len(m.GetEnv()) == 0 {
@@ -63,12 +62,12 @@ func (p *permissions) checkDeploy(ctx context.Context, m *fairleadv1.DeployReque
 	// The deploy can succeed only at its expected generation, which must not be a later one than d.
 	replaces := found && !d.Deleted && d.Generation >= m.GetExpectedGeneration() && m.GetExpectedGeneration() != 0
 	if !replaces {
-		d.Attachments = nil
+		d = service.Desired{}
 	}
 	return cmp.Or(
 		p.checkCreate(m.GetService(), !replaces),
 		p.checkHostNames(ctx, m.GetService(), m.GetHostNames()),
-		p.checkTemplate(ctx, m.GetTemplate(), func() ([]service.Attachment, error) { return d.Attachments, nil }),
+		p.checkTemplate(ctx, m.GetTemplate(), func() (service.Desired, error) { return d, nil }),
 	)
 }
 
@@ -81,46 +80,27 @@ func (p *permissions) checkCreate(name string, creates bool) error {
 	return nil
 }
 
-// checkHostNames requires a permission for each service from whose wildcard a new host name would take
-// requests.
-func (p *permissions) checkHostNames(ctx context.Context, name string, hosts []string) error {
-	hosts, err := service.NormalizeHostNames(name, hosts)
-	if err != nil {
-		return err
-	}
-	for _, host := range hosts {
-		candidates := []string{host}
-		for _, domain, _ := strings.Cut(host, "."); domain != ""; _, domain, _ = strings.Cut(domain, ".") {
-			candidates = append(candidates, naming.WildcardPrefix+domain)
-		}
-		for _, candidate := range candidates {
-			claim, _, found, err := records.Get[service.HostNameClaim](ctx, p.store, service.KindHostName, candidate)
-			if err != nil {
-				return err
-			} else if !found {
-				continue
-			}
-			if err := p.check(ctx, rbac.DeployServices, claim.Service); err != nil {
-				return fmt.Errorf("cannot use host name %s, because another service has %s: %w", host, candidate, err)
-			}
-			break // the most specific name receives the requests
-		}
-	}
-	return nil
-}
-
 var attachmentPermissions = map[string]rbac.Permission{
 	service.AttachedSecret: rbac.ReadSecrets, service.AttachedPullSecret: rbac.ReadSecrets,
 	service.AttachedVolume: rbac.DeployServices, service.AttachedQueue: rbac.WriteQueues,
 }
 
 // checkTemplate authorizes what a workload would have access to. The caller needs no permission for
-// the attachments of the previous deploy, which loadCurrent returns. That lets an administrator share
-// a secret with another team's service.
-func (p *permissions) checkTemplate(ctx context.Context, m *fairleadv1.Template, loadCurrent func() ([]service.Attachment, error)) error {
+// the attachments and registry of the previous deploy, which loadCurrent returns. That lets an
+// administrator share a secret with another team's service.
+func (p *permissions) checkTemplate(ctx context.Context, m *fairleadv1.Template, loadCurrent func() (service.Desired, error)) error {
 	t := servicepb.TemplateFromProto(m)
 	if err := p.checkAccount(t); err != nil {
 		return err
+	}
+	if registry := p.registry.LocalRegistry(t.Container.Image); registry != "" && !p.grants.Allow(rbac.OperateCluster, rbac.Object{}) {
+		if current, err := loadCurrent(); err != nil {
+			return err
+		} else if p.registry.LocalRegistry(current.Template.Container.Image) != registry {
+			err := p.denied(rbac.OperateCluster, "to use the loopback registry "+registry)
+			err.Hint = "use another registry, or ask an administrator to start the control plane and hosts with --insecure-registry " + registry
+			return err
+		}
 	}
 	for _, a := range t.Attachments() {
 		denial := p.check(ctx, attachmentPermissions[a.Kind], a.Name)
@@ -129,7 +109,7 @@ func (p *permissions) checkTemplate(ctx context.Context, m *fairleadv1.Template,
 		}
 		if current, err := loadCurrent(); err != nil {
 			return err
-		} else if !slices.Contains(current, a) {
+		} else if !slices.Contains(current.Attachments, a) {
 			return fmt.Errorf("cannot use %s %s: %w", a.Kind, a.Name, denial)
 		}
 	}

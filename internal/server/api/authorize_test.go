@@ -57,6 +57,13 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 	w.put(service.KindHostName, "*.shop.example.com", service.HostNameClaim{Service: "web"})
 	w.put(service.KindHostName, "pay.shop.example.com", service.HostNameClaim{Service: "pay-api"})
 	w.put(job.KindJob, "pay-root", job.Job{Spec: job.Spec{Template: service.Template{User: "root"}}})
+	w.put(service.KindHostName, "login.corp.example.com", service.HostNameClaim{Service: "web"})
+	w.put(service.KindHostName, "old.bank.example.com", service.HostNameClaim{Service: "pay-api"})
+	w.put(service.KindDesired, "pay-local", service.Desired{Generation: 1, Template: service.Template{Container: service.Container{Image: "localhost:5000/a"}}})
+	bankDeployer := rbac.Grant{Role: rbac.Deployer, Services: []string{"bank-*"}, Domains: []string{"bank.example.com"}}
+	if _, err := w.api.Users.Create(w.ctx, "bank", rbac.Grants{bankDeployer}, 0); err != nil {
+		t.Fatal(err)
+	}
 	w.setSource("report-00007", ownership.Job)
 	w.setSource("web", ownership.Host)
 	w.setOwner("index", "search")
@@ -94,6 +101,24 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 		{payDeployer, "Expose", `{"service": "pay-new", "hostNames": ["a.b.shop.example.com"]}`, denied},
 		{payDeployer, "Deploy", `{"service": "pay-api", "hostNames": ["pay.shop.example.com", "shop.example.com"]}`, allowed},
 
+		{payDeployer, "Deploy", `{"service": "pay-new", "hostNames": ["*.corp.example.com"]}`, denied},
+
+		// Domains.
+		{payDeployer, "Deploy", `{"service": "pay-new", "hostNames": ["www.bank.example.com"]}`, denied},
+		{payDeployer, "Expose", `{"service": "pay-new", "hostNames": ["bank.example.com"]}`, denied},
+		{payDeployer, "Deploy", `{"service": "pay-new", "hostNames": ["*.example.com"]}`, denied},
+		{payDeployer, "Deploy", `{"service": "pay-api", "hostNames": ["old.bank.example.com", "mybank.example.com"]}`, allowed},
+		{bankDeployer, "Deploy", `{"service": "bank-web", "hostNames": ["bank.example.com", "*.eu.bank.example.com", "a.bank-web.localhost"]}`, allowed},
+		{bankDeployer, "Deploy", `{"service": "bank-web", "hostNames": ["www.example.org"]}`, denied},
+		{rbac.Grant{Role: rbac.Deployer}, "Deploy", `{"service": "web", "hostNames": ["www.bank.example.com"]}`, allowed},
+
+		// Registries on the machine itself.
+		{payDeployer, "Deploy", deploy("pay-new", "0", `{"container": {"image": "127.0.0.1:22/a"}}`), denied},
+		{payDeployer, "DeployJob", `{"job": "pay-job", "spec": {"template": {"container": {"image": "localhost:22/a", "digest": "x"}}}}`, denied},
+		{payDeployer, "Deploy", deploy("pay-local", "1", `{"container": {"image": "localhost:5000/a:v2"}}`), allowed},
+		{payDeployer, "Deploy", deploy("pay-local", "1", `{"container": {"image": "localhost:5001/a"}}`), denied},
+		{rbac.Grant{Role: rbac.Operator}, "Deploy", deploy("pay-new", "0", `{"container": {"image": "127.0.0.1:5000/a"}}`), allowed},
+
 		// Accounts on the host.
 		{rbac.Grant{Role: rbac.Operator}, "Deploy", deploy("pay-api", "3", `{"user": "root"}`), denied},
 		{rbac.Grant{Role: rbac.Admin}, "Deploy", deploy("pay-api", "3", `{"user": "root"}`), allowed},
@@ -125,7 +150,7 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 	} {
 		rule, request := parseRequest(t, tc.method, tc.request)
 		ctx := asUser(w.ctx, tc.grant)
-		err := newPermissions(ctx, w.st).authorize(ctx, rule, request)
+		err := w.api.authorizer.permissions(ctx).authorize(ctx, rule, request)
 		if tc.want && err != nil || !tc.want && !errcode.HasReason(err, errcode.ReasonPermissionDenied) {
 			t.Errorf("%s: %s %s: error %v, want allowed = %v", tc.grant, tc.method, tc.request, err, tc.want)
 		}
@@ -159,7 +184,7 @@ func TestDeploy_RecordsAttachmentsAndDropsFormerOwner(t *testing.T) {
 		Command: []string{"sleep"}, Secrets: []*fairleadv1.SecretRef{{Name: "db", Env: "DB", Optional: true}},
 	}})
 	ctx := asUser(w.ctx, searchDeployer)
-	if allowed, err := newPermissions(ctx, w.st).allows(ctx, rbac.ReadServices, "index"); allowed || err != nil {
+	if allowed, err := w.api.authorizer.permissions(ctx).allows(ctx, rbac.ReadServices, "index"); allowed || err != nil {
 		t.Errorf("access of the former owner: %v, %v", allowed, err)
 	}
 	if d, _, err := w.api.services.state.Desired(w.ctx, "index"); err != nil || len(d.Attachments) != 1 {
@@ -203,6 +228,22 @@ func TestAuthorize_ListsAreFiltered(t *testing.T) {
 	}
 }
 
+func TestAuthorize_ScopeAppliesToLeasesAndSuggestions(t *testing.T) {
+	w := newFixture(t, memory.Open(memory.Options{}))
+	w.configure(func(c *Config) { c.Registry = &fakeRegistry{} })
+	ctx := asUser(w.ctx, payDeployer)
+	for name, allowed := range map[string]bool{"pay-api": true, "web": false} {
+		_, err := w.api.Registry.RenewLease(ctx, connect.NewRequest(&fairleadv1.RenewLeaseRequest{Instance: name}))
+		if errcode.HasReason(err, errcode.ReasonPermissionDenied) == allowed {
+			t.Errorf("renewing a lease of %s: %v, want allowed = %t", name, err, allowed)
+		}
+	}
+	w.mustDeploy(&fairleadv1.DeployRequest{Service: "reports"})
+	if _, _, err := w.api.services.state.Desired(ctx, "report"); strings.Contains(errcode.HintOf(err), "reports") {
+		t.Errorf("the hint names a service outside the scope: %s", errcode.HintOf(err))
+	}
+}
+
 // logStream is a request for the logs of the service "index".
 type logStream struct{ connect.StreamingHandlerConn }
 
@@ -222,7 +263,7 @@ func TestAuthorize_StreamEndsWhenOwnerChanges(t *testing.T) {
 		w := &fixture{t: t, ctx: t.Context(), st: memory.Open(memory.Options{})}
 		defer w.st.Close()
 		w.setOwner("index", "search")
-		err := authorizer{w.st}.WrapStreamingHandler(func(_ context.Context, conn connect.StreamingHandlerConn) error {
+		err := authorizer{store: w.st}.WrapStreamingHandler(func(_ context.Context, conn connect.StreamingHandlerConn) error {
 			err := conn.Receive(&fairleadv1.StreamLogsRequest{})
 			time.Sleep(time.Minute)
 			if err := errors.Join(err, conn.Send(nil)); err != nil {

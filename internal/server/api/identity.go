@@ -48,7 +48,7 @@ func (i identityConnect) IssueCaller(ctx context.Context, req *connect.Request[f
 
 // IssueService signs a service's certificate for a host that runs the service.
 func (a *identityAPI) IssueService(ctx context.Context, m *fairleadv1.IssueServiceRequest) (*fairleadv1.IssueServiceResponse, error) {
-	cert, err := a.enrollment.IssueService(ctx, m.GetService(), m.GetCsrPem())
+	cert, err := a.enrollment.IssueService(ctx, m.GetService(), m.GetRevisionUid(), m.GetCsrPem())
 	if err != nil {
 		return nil, err
 	}

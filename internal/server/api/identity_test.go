@@ -5,8 +5,10 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -14,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -120,14 +123,59 @@ func TestIssueService_OnlyForAssignedServices(t *testing.T) {
 				if got.ID.String() != "spiffe://fairlead/service/"+c.service || got.Host != c.name {
 					t.Errorf("%s %s for %s: issued %s on host %q", c.role, c.name, c.service, got, got.Host)
 				}
-				again, err := w.api.identity.Renew(identity.ContextWithPeer(w.ctx, got), &fairleadv1.RenewRequest{CsrPem: csr})
-				if err != nil || peerOfPEM(t, again.GetCertificatePem()).Host != c.name {
-					t.Errorf("renewal did not preserve the host: %v", err)
+				if got.UID == "" || time.Until(got.NotAfter) > identity.WorkloadLifetime {
+					t.Errorf("the certificate of %s has the unique ID %q and expires at %s", c.service, got.UID, got.NotAfter)
 				}
-				if _, err := w.api.identity.Renew(identity.ContextWithPeer(w.ctx, identity.Peer{ID: got.ID, Host: "h3"}), &fairleadv1.RenewRequest{CsrPem: csr}); !errors.Is(err, errcode.Forbidden) {
-					t.Errorf("renewing %s on an unassigned host = %v, want Forbidden", c.service, err)
+				if _, err := w.api.identity.Renew(identity.ContextWithPeer(w.ctx, got), &fairleadv1.RenewRequest{CsrPem: csr}); !errors.Is(err, errcode.Forbidden) {
+					t.Errorf("%s renewing its own certificate = %v, want Forbidden", c.service, err)
 				}
 			}
+		}
+	})
+}
+
+func TestIssueService_DeletionRevokesOnlyThatWorkload(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.put(service.KindRevision, "web-00001", service.Revision{Name: "web-00001", Service: "web", UID: "B", Slots: []service.Slot{{Host: "h1"}}})
+		host := identity.ContextWithPeer(w.ctx, identity.Peer{ID: identity.ID{Role: identity.Host, Name: "h1"}})
+		check := func(err error) {
+			t.Helper()
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		csr, err := w.keystore().NewCSR()
+		check(err)
+		e := w.api.Enrollment
+		issue := func() identity.Peer {
+			cert, err := e.IssueService(host, "web", "B", csr)
+			check(err)
+			return peerOfPEM(t, cert)
+		}
+		revoked := func(p identity.Peer) bool { return slices.ContainsFunc(p.RevocableIDs(), e.Revocations.Contains) }
+		if _, err := e.IssueService(host, "web", "A", csr); !errors.Is(err, errcode.Forbidden) {
+			t.Errorf("for a revision of an earlier service: %v, want Forbidden", err)
+		}
+		first, renewed := issue(), issue()
+		writes, err := ownership.RetireUID(w.ctx, w.st, "web", time.Now())
+		check(err)
+		_, err = w.st.Apply(w.ctx, store.Transaction{ID: "delete", Writes: writes})
+		check(errors.Join(err, e.ForgetDeletedWorkloads(w.ctx), e.SyncRevocations(w.ctx)))
+		if successor := issue(); !revoked(first) || !revoked(renewed) || revoked(successor) {
+			t.Errorf("revoked: first %t, renewed %t, successor %t", revoked(first), revoked(renewed), revoked(successor))
+		}
+
+		_, err = w.st.Apply(w.ctx, store.Transaction{ID: "restore", Writes: []store.Write{
+			{Key: writes[0].Key, Unconditional: true, Body: writes[1].Body},
+		}})
+		check(err)
+		if revoked(issue()) {
+			t.Error("a restored service got a revoked certificate")
+		}
+		e.Now = func() time.Time { return time.Now().Add(identity.DeletedRetention + time.Hour) }
+		check(errors.Join(e.ForgetDeletedWorkloads(w.ctx), e.SyncRevocations(w.ctx)))
+		if _, err := w.st.Get(w.ctx, writes[1].Key); !errors.Is(err, store.ErrNotFound) {
+			t.Errorf("the revocation outlives the certificates: %v", err)
 		}
 	})
 }

@@ -88,6 +88,9 @@ func (s strictJSON) Unmarshal(text []byte, message any) error {
 	if len(text) == 0 {
 		return errors.New("request body is empty; send {} for a request with no fields")
 	}
+	if err := validate.JSONElements(text, rpcauth.MaxElements); err != nil {
+		return err
+	}
 	return protojson.Unmarshal(text, m)
 }
 

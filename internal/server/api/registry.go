@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"net"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -13,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
@@ -33,27 +35,31 @@ type Registry interface {
 	// Resume renews the registrant's identical registration and returns its ID, or "" if there is none.
 	Resume(lease.Registration) (instanceID string)
 	Register(ctx context.Context, r lease.Registration) (instanceID string, err error)
+	// ServiceOf returns the service of an instance's lease, or "" if there is no such lease.
+	ServiceOf(instanceID string) string
 	Renew(registrant, instanceID string, report fleet.SelfReport) error
 	Deregister(registrant, instanceID string) error
 }
 
 // Register adds an instance in two calls. The first returns a challenge for the instance to serve at
 // its address, as proof of ownership. The second verifies it and grants a lease. A caller that
-// repeats its own registration gets that lease at once.
+// repeats its own registration gets that lease at once. A DNS name is resolved once, and the instance
+// keeps that IP address.
 func (a *RegistryAPI) Register(ctx context.Context, req *connect.Request[fairleadv1.RegisterRequest]) (*connect.Response[fairleadv1.RegisterResponse], error) {
 	m := req.Msg
-	caller := identity.PeerFromContext(ctx).ID
+	peer := identity.PeerFromContext(ctx)
+	caller := peer.ID
 	r := lease.Registration{Service: m.GetService(), Address: m.GetAddress(), Zone: m.GetZone(), Revision: m.GetRevision(), Registrant: caller.String(), AllowedService: allowedService(caller)}
 	if err := naming.CheckServiceName(r.Service); err != nil {
 		return nil, err
 	}
-	if err := a.challenges.CheckAddress(caller, r.Address); err != nil {
+	if err := a.challenges.CheckAddress(peer, r.Address); err != nil {
 		return nil, errcode.Wrap(errcode.Invalid, "use the HOST:PORT at which clients reach the instance", err)
 	}
 	if err := a.registry.CheckRegistration(r); err != nil {
 		return nil, err
 	}
-	if id := a.registry.Resume(r); id != "" {
+	if id := a.resume(ctx, r); id != "" {
 		return connect.NewResponse(&fairleadv1.RegisterResponse{Instance: id, Lease: durationpb.New(lease.TTL)}), nil
 	}
 	// Fail before the challenge if the name is taken. The registry commits the actual claim.
@@ -65,11 +71,28 @@ func (a *RegistryAPI) Register(ctx context.Context, req *connect.Request[fairlea
 		token, path, content := a.challenges.Issue(r)
 		return connect.NewResponse(&fairleadv1.RegisterResponse{Challenge: token, Path: path, Content: content}), nil
 	}
-	if err := a.challenges.Verify(ctx, caller, m.GetChallenge(), r); err != nil {
+	var err error
+	if r.Address, err = a.challenges.Verify(ctx, peer, m.GetChallenge(), r); err != nil {
+		return nil, err
+	}
+	if err := a.registry.CheckRegistration(r); err != nil { // again, now that a DNS name is resolved
 		return nil, err
 	}
 	id, err := a.registry.Register(ctx, r)
 	return respond(&fairleadv1.RegisterResponse{Instance: id, Lease: durationpb.New(lease.TTL)}, err)
+}
+
+// resume renews the caller's lease on r.Address or on an IP address that it resolves to, if there is one.
+func (a *RegistryAPI) resume(ctx context.Context, r lease.Registration) (id string) {
+	host, port, _ := net.SplitHostPort(r.Address)              // CheckAddress has parsed it
+	ips, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host) // the challenge reports a failure
+	for _, ip := range ips {
+		r.Address = net.JoinHostPort(ip.Unmap().String(), port)
+		if id := a.registry.Resume(r); id != "" {
+			return id
+		}
+	}
+	return ""
 }
 
 // allowedService returns the service for which id may register instances, or "" for any service.
@@ -82,8 +105,15 @@ func allowedService(id identity.ID) string {
 
 // RenewLease extends an instance's registration and records the health it reports for itself.
 func (a *RegistryAPI) RenewLease(ctx context.Context, req *connect.Request[fairleadv1.RenewLeaseRequest]) (*connect.Response[fairleadv1.RenewLeaseResponse], error) {
-	caller := identity.PeerFromContext(ctx).ID
-	err := a.registry.Renew(caller.String(), req.Msg.GetInstance(), wire.SelfReport(req.Msg.GetSelfReport()))
+	peer := identity.PeerFromContext(ctx)
+	if peer.User != nil { // the user's scope, or the service's owner, may have changed
+		if name := a.registry.ServiceOf(req.Msg.GetInstance()); name != "" {
+			if err := (authorizer{store: a.store}).permissions(ctx).check(ctx, rbac.DeployServices, name); err != nil {
+				return nil, err
+			}
+		}
+	}
+	err := a.registry.Renew(peer.ID.String(), req.Msg.GetInstance(), wire.SelfReport(req.Msg.GetSelfReport()))
 	return respond(&fairleadv1.RenewLeaseResponse{Lease: durationpb.New(lease.TTL)}, err)
 }
 

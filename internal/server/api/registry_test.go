@@ -35,6 +35,7 @@ func (l *fakeRegistry) Register(_ context.Context, r lease.Registration) (string
 	l.registered = append(l.registered, r)
 	return "i1", nil
 }
+func (l *fakeRegistry) ServiceOf(id string) string                   { return id }
 func (l *fakeRegistry) Renew(string, string, fleet.SelfReport) error { return nil }
 func (l *fakeRegistry) Deregister(string, string) error              { return nil }
 
@@ -104,6 +105,19 @@ func TestRegister_RequiresChallenge(t *testing.T) {
 		}
 		if _, err := register("m", address, m.GetChallenge()); errcode.CodeOf(err) != errcode.Invalid {
 			t.Errorf("reused challenge: %v, want Invalid", err)
+		}
+		// The owner of a name could point it elsewhere, and could route it through a shared proxy.
+		byName := strings.Replace(address, "127.0.0.1", "localhost", 1)
+		if m, err = register("m", byName, ""); err != nil {
+			t.Fatal(err)
+		}
+		handler = func(rw http.ResponseWriter, r *http.Request) {
+			if r.Host == address {
+				_, _ = io.WriteString(rw, m.GetContent())
+			}
+		}
+		if _, err := register("m", byName, m.GetChallenge()); err != nil || l.registered[1].Address != address {
+			t.Errorf("registering %s: %v, %+v; want the address %s", byName, err, l.registered, address)
 		}
 		for _, no := range []string{"nowhere", "a:0", ":80", "a.example/path?x:80", "user@a.example:80", "a b:80"} {
 			if m, err := register("m", no, ""); errcode.CodeOf(err) != errcode.Invalid {

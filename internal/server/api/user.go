@@ -165,14 +165,14 @@ func userTokenProto(user string, t users.Token) *pb.UserToken {
 
 func grantsFromProto(grants []*pb.RoleGrant) (out rbac.Grants) {
 	for _, g := range grants {
-		out = append(out, rbac.Grant{Role: rbac.Role(g.GetRole()), Services: g.GetServices(), Owners: g.GetOwners()})
+		out = append(out, rbac.Grant{Role: rbac.Role(g.GetRole()), Services: g.GetServices(), Owners: g.GetOwners(), Domains: g.GetDomains()})
 	}
 	return out
 }
 
 func grantsProto(grants rbac.Grants) (out []*pb.RoleGrant) {
 	for _, g := range grants {
-		out = append(out, &pb.RoleGrant{Role: string(g.Role), Services: g.Services, Owners: g.Owners})
+		out = append(out, &pb.RoleGrant{Role: string(g.Role), Services: g.Services, Owners: g.Owners, Domains: g.Domains})
 	}
 	return out
 }

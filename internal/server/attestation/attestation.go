@@ -29,7 +29,7 @@ const (
 	ReasonNotBound      = "NotBound"      // no binding matches the account
 	ReasonProofRejected = "ProofRejected" // the token or signature is invalid
 	ReasonWrongIdentity = "WrongIdentity" // the binding does not allow the requested role or name
-	ReasonRateLimited   = "RateLimited"
+	ReasonRateLimited   = errcode.ReasonRateLimited
 )
 
 // verifyTimeout limits a request to a Kubernetes API server or to STS.
@@ -44,7 +44,7 @@ type Service struct {
 	source     SourceFunc
 	log        *slog.Logger
 	sts        func() (stsEndpoint, error)
-	limiter    limiter
+	limiter    *limiter
 	results    *prometheus.CounterVec
 	// faults holds the error of each verifier whose latest request failed.
 	faults sync.Map
@@ -52,9 +52,11 @@ type Service struct {
 
 // New returns a Service that uses e's store and CA.
 func New(e *enrollment.Service, source SourceFunc) *Service {
-	return &Service{enrollment: e, source: source, log: e.Log, sts: sync.OnceValues(loadSTSEndpoint), results: prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "fairlead_control_attestations_total", Help: "Requests for a certificate by attestation, by result: ok, a reason or an error code.",
-	}, []string{"result"})}
+	return &Service{
+		limiter: newLimiter(), enrollment: e, source: source, log: e.Log, sts: sync.OnceValues(loadSTSEndpoint), results: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "fairlead_control_attestations_total", Help: "Requests for a certificate by attestation, by result: ok, a reason or an error code.",
+		}, []string{"result"}),
+	}
 }
 
 // Collector returns the service's metrics.

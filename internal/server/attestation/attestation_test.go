@@ -59,7 +59,7 @@ func newFixture(t *testing.T) *fixture {
 		Store: memory.Open(memory.Options{}), CA: ca, Revocations: &identity.RevocationList{}, Log: slog.New(slog.DiscardHandler),
 		Now:           func() time.Time { return f.now },
 		Subscribed:    func(identity.Role, string) bool { return false },
-		CheckAssigned: func(context.Context, string, string) error { return nil },
+		CheckAssigned: func(context.Context, string, string, string) error { return nil },
 	}, func(_ context.Context, name string) (*pb.SourceSpec, error) {
 		if name == "missing" {
 			return nil, errcode.NotFound
@@ -329,7 +329,7 @@ func TestAttest_AWSProofCannotBeReplayed(t *testing.T) {
 
 func TestLimiter_OneClientCannotExhaustAVerifier(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var l limiter
+		l := newLimiter()
 		reviews := 0
 		for range 60_000 {
 			time.Sleep(time.Millisecond)

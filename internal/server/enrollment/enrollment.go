@@ -43,8 +43,8 @@ type Service struct {
 	Revocations *identity.RevocationList
 	// Subscribed reports whether an identity is subscribed to endpoint updates.
 	Subscribed func(role identity.Role, name string) bool
-	// CheckAssigned returns an error unless the host runs the service.
-	CheckAssigned func(ctx context.Context, host, service string) error
+	// CheckAssigned returns an error unless the host runs that revision of the service.
+	CheckAssigned func(ctx context.Context, host, service, revisionUID string) error
 	// IsControlPlaneHost, if set, reports whether clients verify the control plane by this host name.
 	IsControlPlaneHost func(host string) bool
 	Now                func() time.Time
@@ -58,7 +58,7 @@ type Service struct {
 func peerName(ctx context.Context) string { return identity.PeerFromContext(ctx).ID.Name }
 
 // Renew issues a new certificate for the caller's identity, even if the current one has expired.
-// Renewing a service's certificate requires that the host named in it still runs the service.
+// A service cannot renew its own, so a copy of its key is useful only until it expires.
 // A relay may request a hostName for its certificate.
 func (s *Service) Renew(ctx context.Context, csr []byte, hostName string) ([]byte, error) {
 	p := identity.PeerFromContext(ctx)
@@ -72,11 +72,9 @@ func (s *Service) Renew(ctx context.Context, csr []byte, hostName string) ([]byt
 		return nil, errcode.New(errcode.Forbidden, "use --attest, or `fairlead identity attest DIR --watch`", "the certificate of %s is renewed only by attesting again", p.ID)
 	}
 	if p.ID.Role == identity.Service {
-		if err := s.CheckAssigned(ctx, p.Host, p.ID.Name); err != nil {
-			return nil, err
-		}
+		return nil, errcode.New(errcode.Forbidden, "read the renewed files in $FAIRLEAD_IDENTITY", "the certificate of %s is renewed only by its host", p.ID)
 	}
-	opts := []identity.SignOption{identity.ForHost(p.Host)}
+	var opts []identity.SignOption
 	if hostName != "" {
 		if err := s.checkHostName(p.ID.Role, hostName); err != nil {
 			return nil, err
@@ -135,8 +133,8 @@ func (s *Service) IssueCaller(ctx context.Context, name string, csr []byte, reis
 	return cert, nil
 }
 
-// IssueService issues a service's certificate to a host that runs the service.
-func (s *Service) IssueService(ctx context.Context, name string, csr []byte) ([]byte, error) {
+// IssueService issues a service's certificate to a host that runs the given revision of it.
+func (s *Service) IssueService(ctx context.Context, name, revisionUID string, csr []byte) ([]byte, error) {
 	p := identity.PeerFromContext(ctx)
 	if p.ID.Role != identity.Host {
 		return nil, errcode.New(errcode.Forbidden, "", "only hosts can request service identities")
@@ -144,14 +142,22 @@ func (s *Service) IssueService(ctx context.Context, name string, csr []byte) ([]
 	if err := naming.CheckServiceName(name); err != nil {
 		return nil, err
 	}
-	if err := s.CheckAssigned(ctx, p.ID.Name, name); err != nil {
+	if err := s.CheckAssigned(ctx, p.ID.Name, name, revisionUID); err != nil {
 		return nil, err
 	}
 	if err := s.checkNotRevoked(ctx, identity.Service, name); err != nil {
 		return nil, err
 	}
+	uid, err := s.workloadUID(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	// If the service was deleted meanwhile, uid may be the one that its successor will have.
+	if err := s.CheckAssigned(ctx, p.ID.Name, name, revisionUID); err != nil {
+		return nil, err
+	}
 	id := identity.ID{TrustDomain: s.CA.TrustDomain(), Role: identity.Service, Name: name}
-	cert, _, err := s.sign(ctx, csr, id, identity.ForHost(p.ID.Name))
+	cert, _, err := s.sign(ctx, csr, id, identity.ForHost(p.ID.Name), identity.ForWorkload(uid))
 	return cert, err
 }
 

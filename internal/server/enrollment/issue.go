@@ -47,8 +47,8 @@ func (s *Service) recordRenewal(ctx context.Context, p identity.Peer, leaf *x509
 	if version != p.CAVersion {
 		s.Log.Info("certificate renewed for a CA rotation", "identity", p.ID.String(), "serial", p.Serial, "version", version)
 	}
-	if p.ID.Role == identity.Service || p.ID.Role == identity.Operator {
-		return nil // they have no record
+	if p.ID.Role == identity.Operator {
+		return nil // it has no record
 	}
 	err := s.updateRecord(ctx, p.ID, func(rec *IssuedIdentity) {
 		if p.ID.Role == identity.Caller && rec.CAVersion == version && !rec.Expires.IsZero() {

@@ -99,9 +99,13 @@ func (s *Service) SyncRevocations(ctx context.Context) error {
 	for _, d := range docs {
 		stored[strings.Replace(d.Name, ".", "/", 1)] = true // the key, in case the body is corrupt
 	}
-	err = s.Revocations.Add(slices.Collect(maps.Keys(stored)))
+	deleted, listErr := s.deletedSubjects(ctx)
+	err = s.Revocations.Add(slices.AppendSeq(deleted, maps.Keys(stored)))
+	if listErr != nil {
+		return listErr
+	}
 	for _, subject := range local {
-		if stored[subject] {
+		if stored[subject] || identity.IsDeleted(subject) {
 			continue
 		}
 		_, restoreErr := s.Revoke(ctx, subject, "missing from the store; recovered from the replica's local copy")

@@ -83,7 +83,7 @@ func serveOrForward[Req, Resp any](ctx context.Context, w *Proxy, m *Req, localH
 		defer cancel()
 	}
 	req.Header().Set(forwardedHeader, w.cfg.Name)
-	rpcauth.SetPrincipal(req.Header(), identity.PeerFromContext(ctx))
+	rpcauth.SetPrincipal(req.Header(), nil, identity.PeerFromContext(ctx))
 	client := connect.NewClient[Req, Resp](&http.Client{Transport: w.transport}, "https://"+leader.Address+procedure)
 	resp, err := client.CallUnary(ctx, req)
 	if err != nil {

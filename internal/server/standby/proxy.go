@@ -179,7 +179,7 @@ var leaderOnlyProcedures = map[string]bool{
 func (px *Proxy) Wrap(localHandler http.Handler) http.Handler {
 	return http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		streaming, leaderOnly := leaderOnlyProcedures[r.URL.Path]
-		if !leaderOnly && r.Header.Get(rpcauth.LeaderRequiredHeader) != "" {
+		if r.URL.Path == fairleadv1connect.ServiceAPIServiceDeployProcedure && r.Header.Get(rpcauth.LeaderRequiredHeader) != "" {
 			streaming, leaderOnly = true, true // a deploy may wait for an image registry
 		}
 		if !leaderOnly || !px.cfg.IsStandby() {
@@ -209,10 +209,14 @@ func (px *Proxy) reverseProxyTo(address string) *httputil.ReverseProxy {
 		Rewrite: func(p *httputil.ProxyRequest) {
 			p.SetURL(&url.URL{Scheme: "https", Host: address})
 			p.Out.Header.Set(forwardedHeader, px.cfg.Name)
-			rpcauth.SetPrincipal(p.Out.Header, identity.PeerFromContext(p.In.Context()))
+			rpcauth.SetPrincipal(p.Out.Header, p.In.Header, identity.PeerFromContext(p.In.Context()))
 		},
 		Transport: px.transport, FlushInterval: -1,
 		ErrorHandler: func(rw http.ResponseWriter, r *http.Request, err error) {
+			if refused, ok := errors.AsType[*connect.Error](err); ok { // the body exceeded a limit
+				_ = px.errorWriter.Write(rw, r, refused) // fails only if the client has disconnected
+				return
+			}
 			px.writeLeaderRequiredError(rw, r, fmt.Errorf("cannot reach the leader at %s: %w", address, err))
 		},
 	}

@@ -212,6 +212,26 @@ func (s *Service) List(ctx context.Context, name string) ([]User, error) {
 	return all, err
 }
 
+// ReservedDomains returns the domains in the grants of all users and OIDC groups, in no order.
+func ReservedDomains(ctx context.Context, st store.Store) (domains []string, _ error) {
+	all, err := records.List[User](ctx, st, kind, userPrefix)
+	if err != nil {
+		return nil, err
+	}
+	config, _, _, err := records.Get[OIDC](ctx, st, kind, oidcRecord)
+	var grants rbac.Grants
+	for _, u := range all {
+		grants = append(grants, u.Grants...)
+	}
+	for _, group := range config.Groups {
+		grants = append(grants, group...)
+	}
+	for _, g := range grants {
+		domains = append(domains, g.Domains...)
+	}
+	return domains, err
+}
+
 // CreateToken creates another token for a local user. A zero ttl selects the default.
 func (s *Service) CreateToken(ctx context.Context, name, description string, ttl time.Duration) (Issued, error) {
 	if IsOIDC(name) {
@@ -347,7 +367,7 @@ func mergeGrants(old, grants rbac.Grants, add bool) rbac.Grants {
 }
 
 func equalGrant(a, b rbac.Grant) bool {
-	return a.Role == b.Role && slices.Equal(a.Services, b.Services) && slices.Equal(a.Owners, b.Owners)
+	return a.Role == b.Role && slices.Equal(a.Services, b.Services) && slices.Equal(a.Owners, b.Owners) && slices.Equal(a.Domains, b.Domains)
 }
 
 func checkGrants(grants rbac.Grants) error {
@@ -359,7 +379,7 @@ func checkGrants(grants rbac.Grants) error {
 		if err := g.Validate(); err != nil {
 			return errcode.Wrap(errcode.Invalid, "", err)
 		}
-		scopes += max(1, len(g.Services)+len(g.Owners))
+		scopes += max(1, len(g.Services)+len(g.Owners)+len(g.Domains))
 	}
 	if scopes > maxGrantScopes {
 		return errcode.New(errcode.Invalid, "use a pattern such as payments-*, or an owner", "%d scopes exceed the limit of %d", scopes, maxGrantScopes)

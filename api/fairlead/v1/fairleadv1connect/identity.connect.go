@@ -62,6 +62,7 @@ type IdentityServiceClient interface {
 	// Join exchanges a single-use token for a certificate. It requires no client certificate.
 	Join(context.Context, *connect.Request[v1.JoinRequest]) (*connect.Response[v1.JoinResponse], error)
 	// Renew issues a new certificate for the caller's identity, even if the old one has expired.
+	// A service cannot call it; its host calls IssueService.
 	Renew(context.Context, *connect.Request[v1.RenewRequest]) (*connect.Response[v1.RenewResponse], error)
 	// IssueCaller lets an operator obtain spiffe://<trust domain>/caller/NAME for a client that does
 	// not run on a Fairlead host. It rejects revoked names and, unless reissue is set, names already
@@ -200,6 +201,7 @@ type IdentityServiceHandler interface {
 	// Join exchanges a single-use token for a certificate. It requires no client certificate.
 	Join(context.Context, *connect.Request[v1.JoinRequest]) (*connect.Response[v1.JoinResponse], error)
 	// Renew issues a new certificate for the caller's identity, even if the old one has expired.
+	// A service cannot call it; its host calls IssueService.
 	Renew(context.Context, *connect.Request[v1.RenewRequest]) (*connect.Response[v1.RenewResponse], error)
 	// IssueCaller lets an operator obtain spiffe://<trust domain>/caller/NAME for a client that does
 	// not run on a Fairlead host. It rejects revoked names and, unless reissue is set, names already

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+	"github.com/fairlead-platform/fairlead/internal/platform/egress"
 )
 
 // ErrNoHTTP2 means that the instance accepted a connection but closed it during the HTTP/2 handshake.
@@ -74,7 +75,7 @@ type conn struct {
 }
 
 func dialConn(ctx context.Context, p *Pool, http2 bool) (*conn, error) {
-	tcp, err := new(net.Dialer).DialContext(ctx, "tcp", p.address)
+	tcp, err := egress.Dialer{}.DialContext(ctx, "tcp", p.address)
 	if err != nil {
 		return nil, err
 	}

@@ -93,7 +93,10 @@ func (a *Agent) TokenHandler() http.Handler {
 // handler serves the API over Connect and gRPC, and as plain JSON under /v1/.
 func (a *Agent) handler(authenticate func(*http.Request) (string, error)) http.Handler {
 	mux := http.NewServeMux()
-	opts := []connect.HandlerOption{connect.WithInterceptors(connect.UnaryInterceptorFunc(a.errorInterceptor)), connect.WithReadMaxBytes(8 << 20)}
+	opts := []connect.HandlerOption{
+		connect.WithInterceptors(connect.UnaryInterceptorFunc(a.errorInterceptor)),
+		connect.WithReadMaxBytes(maxBodyBytes), connect.WithCompression("gzip", nil, nil), // a small request must stay small
+	}
 	mux.Handle(fairleadv1connect.NewAgentServiceHandler(a, opts...))
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(a, opts...))
 	mux.HandleFunc("GET /v1/resolve/{service}", a.getResolve)

@@ -18,13 +18,16 @@ const windowSize = 1 << 20
 // suit its other services too.
 func ServerOptions() []grpc.ServerOption {
 	return []grpc.ServerOption{
-		grpc.ForceServerCodecV2(codec{encoding.GetCodecV2(grpcproto.Name)}),
+		grpc.ForceServerCodecV2(Codec()),
 		// To size the windows dynamically, gRPC would answer nearly every acknowledgement with a ping.
 		grpc.StaticStreamWindowSize(windowSize), grpc.StaticConnWindowSize(windowSize),
 		// Every connection keeps this buffer, and TLS has one of its own.
 		grpc.ReadBufferSize(2 << 10),
 	}
 }
+
+// Codec returns the codec that [ServerOptions] sets. A server that replaces it must call this one.
+func Codec() encoding.CodecV2 { return codec{encoding.GetCodecV2(grpcproto.Name)} }
 
 // codec is the protobuf codec with shortcuts for the two most frequent messages.
 type codec struct{ encoding.CodecV2 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/xds/bootstrap"
 	"github.com/fairlead-platform/fairlead/internal/model/balance"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -131,7 +132,7 @@ func (b *assignmentBuilder) add(e *view.Endpoint, priority, weight uint32, healt
 	b.listed[address] = true
 	key, hostname := localityKey{e.Region, e.Zone, e.Revision, e.Weight, priority}, ""
 	if e.IsActivator() { // the gateway reports these requests, so they count towards no revision here
-		key.revision, hostname = "", b.out.GetClusterName()
+		key.revision, hostname = "", naming.InternalHost(b.out.GetClusterName())
 	}
 	if e.Revision == view.FailoverRevision { // standby instances may have no revision
 		key.revision = e.Revision

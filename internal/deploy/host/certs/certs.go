@@ -28,9 +28,9 @@ import (
 
 // Issuer provides workload certificates to a host.
 type Issuer struct {
-	// Issue signs a certificate request for a service assigned to this host. If nil, instances get no
+	// Issue signs a certificate request for a revision assigned to this host. If nil, instances get no
 	// certificates.
-	Issue func(ctx context.Context, service string, csrPEM []byte) (certPEM, bundlePEM []byte, err error)
+	Issue func(ctx context.Context, holder Holder, csrPEM []byte) (certPEM, bundlePEM []byte, err error)
 	// Bundle returns the CAs that the host trusts, in PEM. Certificates issued with a different bundle
 	// are replaced. If nil, that check is skipped.
 	Bundle func() ([]byte, error)
@@ -46,17 +46,24 @@ const (
 	verifyInterval    = 5 * time.Minute // limits how long a damaged file goes unnoticed
 )
 
+// Holder identifies the instances that share a key: those of one revision or run. A name alone would
+// also match the remaining instances of a deleted service.
+type Holder struct{ Service, RevisionUID string }
+
+func (h Holder) dirName() string { return h.Service + "." + h.RevisionUID }
+
 // Instance identifies a process on this host that needs a copy of its service's certificate.
 type Instance struct {
-	ID, Service string
-	Dir         string       // the instance's own directory; empty if it has none
-	User        *driver.User // nil means the host's user
+	ID string
+	Holder
+	Dir  string       // the instance's own directory; empty if it has none
+	User *driver.User // nil means the host's user
 }
 
 // CertDir returns the directory that holds the instance's copy of the certificate.
 func (inst Instance) CertDir() string { return filepath.Join(inst.Dir, "identity") }
 
-// Manager caches one certificate per service on disk, so that instances started during a
+// Manager caches one certificate per [Holder] on disk, so that instances started during a
 // control-plane outage have one too. A missing certificate never prevents a start.
 type Manager struct {
 	Issuer    Issuer
@@ -72,20 +79,20 @@ type Manager struct {
 	rotationOutage logthrottle.Throttle // used only by AdvanceRotation
 
 	// Refresh uses these to skip unchanged certificates, since verifying one is expensive.
-	verifiedUntil map[string]time.Time // by service
-	verifiedWith  []byte               // the trusted CA bundle
+	verifiedUntil map[Holder]time.Time
+	verifiedWith  []byte // the trusted CA bundle
 	refreshedAt   time.Time
 }
 
-func (m *Manager) serviceDir(service string) string { return filepath.Join(m.Dir, service) }
+func (m *Manager) cacheDir(h Holder) string { return filepath.Join(m.Dir, h.dirName()) }
 
 // Enabled reports whether instances get certificates. If not, no other method may be called.
 func (m *Manager) Enabled() bool { return m.Issuer.Issue != nil }
 
 // Install gives a new instance its service's certificate, if one is available.
 func (m *Manager) Install(ctx context.Context, inst Instance) {
-	if cached, err := credential.Exists(m.serviceDir(inst.Service)); err == nil && !cached && m.Connected() {
-		m.renew(ctx, inst.Service, firstIssueTimeout)
+	if cached, err := credential.Exists(m.cacheDir(inst.Holder)); err == nil && !cached && m.Connected() {
+		m.renew(ctx, inst.Holder, firstIssueTimeout)
 	}
 	err := cmp.Or(fsutil.MkdirExact(inst.CertDir(), 0o711), m.copyToInstance(inst))
 	if err != nil && !errors.Is(err, credential.ErrNotFound) { // the instance may watch the empty directory
@@ -95,7 +102,7 @@ func (m *Manager) Install(ctx context.Context, inst Instance) {
 
 // copyToInstance writes the service's cached certificate and key into the instance's directory.
 func (m *Manager) copyToInstance(inst Instance) error {
-	files, err := credential.Load(m.serviceDir(inst.Service))
+	files, err := credential.Load(m.cacheDir(inst.Holder))
 	if err != nil || inst.Dir == "" {
 		return err
 	}
@@ -107,20 +114,19 @@ func (m *Manager) copyToInstance(inst Instance) error {
 }
 
 // Refresh renews missing or expiring certificates and updates the instances' copies. services lists
-// the instances by service name. The certificates of all other services are deleted. Calls must not
-// overlap.
-func (m *Manager) Refresh(ctx context.Context, services map[string][]Instance) {
+// the instances by holder. All other certificates are deleted. Calls must not overlap.
+func (m *Manager) Refresh(ctx context.Context, services map[Holder][]Instance) {
 	// Certificates follow the wall clock, which can be set back, and which counts a suspension.
 	trusted, now := m.trustedBundle(), time.Now().Round(0)
 	if m.verifiedUntil == nil || !bytes.Equal(trusted, m.verifiedWith) || now.Before(m.refreshedAt) {
-		m.verifiedUntil, m.verifiedWith = map[string]time.Time{}, trusted
+		m.verifiedUntil, m.verifiedWith = map[Holder]time.Time{}, trusted
 	}
 	m.refreshedAt = now
-	for service, instances := range services {
-		if !now.Before(m.verifiedUntil[service]) {
-			m.verifiedUntil[service] = now.Add(min(m.untilRenewal(service, trusted), verifyInterval))
+	for holder, instances := range services {
+		if !now.Before(m.verifiedUntil[holder]) {
+			m.verifiedUntil[holder] = now.Add(min(m.untilRenewal(holder, trusted), verifyInterval))
 		}
-		renewed := !now.Before(m.verifiedUntil[service]) && m.renew(ctx, service, issueTimeout)
+		renewed := !now.Before(m.verifiedUntil[holder]) && m.renew(ctx, holder, issueTimeout)
 		for _, inst := range instances {
 			if !renewed && !m.missedRenewal(inst) {
 				continue
@@ -132,24 +138,25 @@ func (m *Manager) Refresh(ctx context.Context, services map[string][]Instance) {
 	}
 	entries, _ := os.ReadDir(m.Dir) // missing until the first certificate is issued
 	for _, e := range entries {
-		if _, used := services[e.Name()]; !used && !strings.HasPrefix(e.Name(), ".") {
-			delete(m.verifiedUntil, e.Name())
-			if err := os.RemoveAll(m.serviceDir(e.Name())); err != nil {
-				m.Log.Warn("cannot delete an unused certificate", "service", e.Name(), "error", err)
+		service, uid, _ := strings.Cut(e.Name(), ".")
+		if _, used := services[Holder{service, uid}]; !used && service != "" {
+			delete(m.verifiedUntil, Holder{service, uid})
+			if err := os.RemoveAll(filepath.Join(m.Dir, e.Name())); err != nil {
+				m.Log.Warn("cannot delete an unused certificate", "service", service, "error", err)
 			}
 		}
 	}
 }
 
 // AdvanceRotation does the host's part of a CA rotation. Call it after [Manager.Refresh].
-func (m *Manager) AdvanceRotation(ctx context.Context, services map[string][]Instance, assignments Assignments) {
+func (m *Manager) AdvanceRotation(ctx context.Context, services map[Holder][]Instance, assignments Assignments) {
 	if m.Issuer.Rotation == nil {
 		return
 	}
 	err := m.Issuer.Rotation.Advance(ctx, assignments, func(bundle []byte) bool {
-		for service, instances := range services {
+		for holder, instances := range services {
 			// A service without a certificate does not depend on the old root.
-			files, err := credential.Load(m.serviceDir(service))
+			files, err := credential.Load(m.cacheDir(holder))
 			if err == nil && (!issuedWith(files, bundle) || slices.ContainsFunc(instances, m.missedRenewal)) {
 				return false
 			}
@@ -166,7 +173,7 @@ func (m *Manager) AdvanceRotation(ctx context.Context, services map[string][]Ins
 // missedRenewal reports whether the instance's copy differs from the cached certificate, as when
 // that was issued while the instance was starting, or just before the host crashed.
 func (m *Manager) missedRenewal(inst Instance) bool {
-	cached, err := os.ReadFile(filepath.Join(m.serviceDir(inst.Service), credential.FileCert))
+	cached, err := os.ReadFile(filepath.Join(m.cacheDir(inst.Holder), credential.FileCert))
 	if err != nil || inst.Dir == "" {
 		return false
 	}
@@ -180,12 +187,12 @@ func (m *Manager) missedRenewal(inst Instance) bool {
 
 // untilRenewal returns the time until the service's certificate is past a third of its lifetime. It
 // returns zero if the certificate is missing, not yet valid, or from a CA bundle other than trusted.
-func (m *Manager) untilRenewal(service string, trusted []byte) time.Duration {
-	cert, err := credential.Open(m.serviceDir(service))
+func (m *Manager) untilRenewal(holder Holder, trusted []byte) time.Duration {
+	cert, err := credential.Open(m.cacheDir(holder))
 	if err != nil {
 		return 0
 	}
-	files, err := credential.Load(m.serviceDir(service))
+	files, err := credential.Load(m.cacheDir(holder))
 	if err == nil && trusted != nil && !issuedWith(files, trusted) {
 		return 0
 	}
@@ -213,27 +220,27 @@ func (m *Manager) trustedBundle() []byte {
 }
 
 // renew requests a certificate if the service still needs one, and reports whether it got one.
-func (m *Manager) renew(ctx context.Context, service string, timeout time.Duration) bool {
+func (m *Manager) renew(ctx context.Context, holder Holder, timeout time.Duration) bool {
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.untilRenewal(service, m.trustedBundle()) > 0 {
+	if m.untilRenewal(holder, m.trustedBundle()) > 0 {
 		return false // renewed by a concurrent call
 	}
-	err := m.issue(limited, service)
+	err := m.issue(limited, holder)
 	switch {
 	case err == nil:
 		m.outage.RecordSuccess(time.Now())
 		return true
 	case ctx.Err() == nil && m.outage.RecordFailure(time.Now()):
-		m.Log.Warn("cannot obtain a workload certificate; instances keep running", "service", service, "error", err, "for", m.outage.Downtime(time.Now()).Round(time.Second))
+		m.Log.Warn("cannot obtain a workload certificate; instances keep running", "service", holder.Service, "error", err, "for", m.outage.Downtime(time.Now()).Round(time.Second))
 	}
 	return false
 }
 
 // issue obtains a certificate for a new key and caches both on disk.
-func (m *Manager) issue(ctx context.Context, service string) error {
+func (m *Manager) issue(ctx context.Context, holder Holder) error {
 	key, err := credential.NewKey()
 	if err != nil {
 		return err
@@ -242,19 +249,19 @@ func (m *Manager) issue(ctx context.Context, service string) error {
 	if err != nil {
 		return err
 	}
-	cert, bundle, err := m.Issuer.Issue(ctx, service, csr)
+	cert, bundle, err := m.Issuer.Issue(ctx, holder, csr)
 	if err != nil {
 		return err
 	}
 	// The new key is written first. A crash then leaves a mismatched pair, which triggers renewal.
-	return credential.Files{Key: key.PEM, Cert: cert, Bundle: bundle}.Write(m.serviceDir(service))
+	return credential.Files{Key: key.PEM, Cert: cert, Bundle: bundle}.Write(m.cacheDir(holder))
 }
 
 // RemoteIssuer requests certificates from the first control-plane replica that answers.
 func RemoteIssuer(keys *identity.Keystore, servers []string) Issuer {
-	return Issuer{Bundle: keys.Bundle, Credential: keys, Rotation: remoteRotation(keys, servers), Issue: func(ctx context.Context, service string, csr []byte) (cert, bundle []byte, err error) {
+	return Issuer{Bundle: keys.Bundle, Credential: keys, Rotation: remoteRotation(keys, servers), Issue: func(ctx context.Context, holder Holder, csr []byte) (cert, bundle []byte, err error) {
 		for _, address := range servers {
-			if cert, bundle, err = issueAt(ctx, keys, address, service, csr); err == nil || errors.Is(err, errcode.Forbidden) {
+			if cert, bundle, err = issueAt(ctx, keys, address, holder, csr); err == nil || errors.Is(err, errcode.Forbidden) {
 				return cert, bundle, err
 			}
 		}
@@ -263,13 +270,13 @@ func RemoteIssuer(keys *identity.Keystore, servers []string) Issuer {
 }
 
 // issueAt asks the control-plane replica at address to sign a service's certificate request.
-func issueAt(ctx context.Context, keys *identity.Keystore, address, service string, csr []byte) (cert, bundle []byte, err error) {
+func issueAt(ctx context.Context, keys *identity.Keystore, address string, holder Holder, csr []byte) (cert, bundle []byte, err error) {
 	conn, err := grpc.NewClient(address, grpc.WithTransportCredentials(identity.ClientCredentials(keys, identity.Control)))
 	if err != nil {
 		return nil, nil, fmt.Errorf("cannot connect to the control plane: %w", err)
 	}
 	defer func() { err = errors.Join(err, conn.Close()) }()
-	m, err := pb.NewIdentityServiceClient(conn).IssueService(ctx, &pb.IssueServiceRequest{Service: service, CsrPem: csr})
+	m, err := pb.NewIdentityServiceClient(conn).IssueService(ctx, &pb.IssueServiceRequest{Service: holder.Service, RevisionUid: holder.RevisionUID, CsrPem: csr})
 	if err != nil {
 		return nil, nil, errcode.FromGRPC(err)
 	}

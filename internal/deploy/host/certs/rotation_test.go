@@ -36,8 +36,8 @@ func TestAdvanceRotation_ReportsOnlyWhenNothingUsesOldRoot(t *testing.T) {
 	var issueErr, renewErr error
 	m := &Manager{Dir: t.TempDir(), Log: slog.New(slog.DiscardHandler), Issuer: Issuer{
 		Bundle: keys.Bundle,
-		Issue: func(_ context.Context, service string, csr []byte) ([]byte, []byte, error) {
-			cert, _ := ca.Sign(csr, identity.ID{TrustDomain: ca.TrustDomain(), Role: identity.Service, Name: service})
+		Issue: func(_ context.Context, holder Holder, csr []byte) ([]byte, []byte, error) {
+			cert, _ := ca.Sign(csr, identity.ID{TrustDomain: ca.TrustDomain(), Role: identity.Service, Name: holder.Service})
 			return cert, ca.Bundle(), issueErr
 		},
 		Rotation: &Rotation{Keys: keys, Renew: func(_ context.Context, req *pb.RenewAssignmentsRequest) (*pb.RenewAssignmentsResponse, error) {
@@ -48,7 +48,7 @@ func TestAdvanceRotation_ReportsOnlyWhenNothingUsesOldRoot(t *testing.T) {
 			return &pb.RenewAssignmentsResponse{Tokens: []string{token}}, renewErr
 		}},
 	}}
-	slot, services := &oneToken{}, map[string][]Instance{"web": nil}
+	slot, services := &oneToken{}, map[Holder][]Instance{{Service: "web"}: nil}
 	for _, step := range []struct {
 		version, want      uint64
 		issueErr, renewErr error

@@ -28,6 +28,7 @@ func (s *Source) expireLeases(isTick bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.tick++
+	s.dropDisplaced()
 	balance := map[string]int{} // expired minus current leases, by service
 	for _, l := range s.leases {
 		if s.tick-l.renewedTick > TTLTicks {
@@ -50,6 +51,27 @@ func (s *Source) expireLeases(isTick bool) {
 			l.Expired = true
 			s.reportToSink(l)
 			s.cfg.Logger.Info("lease expired", "service", l.Service, "instance", l.ID, "address", l.Address)
+		}
+	}
+}
+
+// dropDisplaced ends the leases whose address a host has given to a deployed instance. Otherwise a
+// registrant could free a port and keep renewing, and its service would lead to whatever runs there next.
+func (s *Source) dropDisplaced() {
+	if len(s.leases) == 0 {
+		return
+	}
+	addresses := make(map[string]bool, len(s.leases))
+	for _, l := range s.leases {
+		addresses[l.Address] = true
+	}
+	taken := s.sink.Deployed(addresses)
+	for _, l := range s.leases {
+		if taken[l.Address] && !l.pending {
+			l.Gone, l.refusals = true, refusalsToRemove // so that the removal needs no confirmation
+			s.reportToSink(l)
+			s.cfg.Logger.Warn("removed an instance: a deployed instance now has its address",
+				"service", l.Service, "instance", l.ID, "address", l.Address)
 		}
 	}
 }

@@ -224,6 +224,16 @@ func (s *Source) ownedLease(registrant, id string) (*lease, error) {
 	return l, nil
 }
 
+// ServiceOf returns the service of an instance's lease, or "" if there is no such lease.
+func (s *Source) ServiceOf(id string) string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if l := s.leases[id]; l != nil {
+		return l.Service
+	}
+	return ""
+}
+
 // Renew restarts a lease's TTL and submits the instance's self-report.
 func (s *Source) Renew(registrant, id string, report fleet.SelfReport) error {
 	s.mu.Lock()

@@ -3,10 +3,12 @@
 package static
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/netip"
 	"net/url"
 	"slices"
 	"strings"
@@ -16,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/platform/egress"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -134,7 +137,7 @@ func Declare(ctx context.Context, st store.Store, name string, endpoints []Endpo
 		return next, err
 	}
 	for _, x := range endpoints {
-		if err := checkEndpoint(x.Address); err != nil {
+		if err := cmp.Or(checkEndpoint(x.Address), checkNotMetadata(x.Address)); err != nil {
 			return next, err
 		}
 		same := func(y Endpoint) bool { return x.Address == y.Address && x.Zone == y.Zone }
@@ -170,4 +173,13 @@ func checkEndpoint(address string) error {
 		return nil
 	}
 	return errcode.New(errcode.Invalid, "use HOST:PORT, or an http or https URL; omit any trailing dot, and write an IP address in its shortest form", "invalid endpoint %q", address)
+}
+
+// checkNotMetadata refuses an IP address to which gateways would not connect.
+func checkNotMetadata(address string) error {
+	if u, err := url.Parse(address); err == nil && u.Host != "" {
+		address = u.Host
+	}
+	ip, _ := netip.ParseAddr((&url.URL{Host: address}).Hostname())
+	return errcode.Wrap(errcode.Invalid, "use another endpoint", egress.Dialer{}.Check(netip.AddrPortFrom(ip, 0)))
 }

@@ -87,9 +87,15 @@ type Grant struct {
 	Services []string `json:"services,omitempty"`
 	// Owners are compared with the owner in a service's policy.
 	Owners []string `json:"owners,omitempty"`
+	// Domains, such as "pay.example.com", limit the host names that a scoped grant may add. See
+	// [Grants.AllowHostName].
+	Domains []string `json:"domains,omitempty"`
 }
 
-var servicePattern = regexp.MustCompile(`^[a-z0-9*][a-z0-9*._-]{0,127}$`)
+var (
+	servicePattern = regexp.MustCompile(`^[a-z0-9*][a-z0-9*._-]{0,127}$`)
+	domainPattern  = regexp.MustCompile(`^[a-z0-9][a-z0-9-]*(\.[a-z0-9][a-z0-9-]*)*$`)
+)
 
 // Validate returns an error if g has an unknown role or a malformed scope.
 func (g Grant) Validate() error {
@@ -102,6 +108,14 @@ func (g Grant) Validate() error {
 	for _, pattern := range g.Services {
 		if !servicePattern.MatchString(pattern) {
 			return fmt.Errorf("invalid service pattern %q: use a name in which * matches any characters, such as payments-*", pattern)
+		}
+	}
+	if len(g.Domains) > 0 && (!g.Scoped() || !g.Role.Has(DeployServices)) {
+		return errors.New("domains apply only to a deployer or operator role that is limited to some services or owners")
+	}
+	for _, domain := range g.Domains {
+		if !domainPattern.MatchString(domain) {
+			return fmt.Errorf("invalid domain %q: use a lower-case DNS name such as pay.example.com, which includes the names under it", domain)
 		}
 	}
 	if slices.Contains(g.Owners, "") {
@@ -121,6 +135,9 @@ func (g Grant) String() string {
 	scopes := slices.Clone(g.Services)
 	for _, owner := range g.Owners {
 		scopes = append(scopes, "owner "+owner)
+	}
+	for _, domain := range g.Domains {
+		scopes = append(scopes, "domain "+domain)
 	}
 	return string(g.Role) + " for " + strings.Join(scopes, ", ")
 }
@@ -144,6 +161,27 @@ type Grants []Grant
 // Allow reports whether a grant gives p for o.
 func (gs Grants) Allow(p Permission, o Object) bool {
 	return slices.ContainsFunc(gs, func(g Grant) bool { return g.Role.Has(p) && g.covers(o) })
+}
+
+// AllowHostName reports whether a grant lets the service o take a host name or wildcard. reserved lists
+// the domains of all grants in the cluster. A scoped grant must list the closest of them that contains
+// the name, and those that a wildcard matches. If there are none, it must list no domains at all.
+func (gs Grants) AllowHostName(o Object, host string, reserved []string) bool {
+	parent, wildcard := strings.CutPrefix(host, "*.")
+	var closest string
+	var matched []string
+	for _, domain := range reserved {
+		if strings.HasSuffix("."+host, "."+domain) && len(domain) > len(closest) {
+			closest = domain
+		} else if _, rest, _ := strings.Cut(domain, "."); wildcard && rest == parent {
+			matched = append(matched, domain)
+		}
+	}
+	return slices.ContainsFunc(gs, func(g Grant) bool {
+		lacks := func(domain string) bool { return !slices.Contains(g.Domains, domain) }
+		inScope := (!lacks(closest) || closest == "" && len(g.Domains) == 0) && !slices.ContainsFunc(matched, lacks)
+		return g.Role.Has(DeployServices) && g.covers(o) && (!g.Scoped() || inScope)
+	})
 }
 
 // AllowAny reports whether a grant gives p, regardless of its scope.

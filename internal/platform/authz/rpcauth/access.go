@@ -64,7 +64,11 @@ const (
 )
 
 // Rules returns the access table. Any call that it does not list is denied.
-func Rules() []Rule {
+func Rules() []Rule { return slices.Clone(rules) }
+
+var rules = accessTable()
+
+func accessTable() []Rule {
 	xds := []string{
 		"envoy.service.discovery.v3.AggregatedDiscoveryService/*", "envoy.service.load_stats.v3.LoadReportingService/*",
 		"envoy.service.accesslog.v3.AccessLogService/*",
@@ -78,7 +82,7 @@ func Rules() []Rule {
 		{Subject(identity.Prober), SocketControl, []string{"fairlead.v1.ProbeService/*", procRenew}},
 		{Subject(identity.Agent), SocketControl, []string{procSubscribe, procReport, procResolve, procRenew}},
 		{Subject(identity.Caller), SocketControl, []string{procSubscribe, procReport, procResolve, procRegister, procRenew}},
-		{Subject(identity.Service), SocketControl, []string{procSubscribe, procReport, procResolve, procRegister, procWorkload, procRenew}},
+		{Subject(identity.Service), SocketControl, []string{procSubscribe, procReport, procResolve, procRegister, procWorkload}},
 		{Subject(identity.Operator), SocketControl, []string{procRenew, UserAPI}},
 		{Subject(identity.User), SocketControl, []string{UserAPI}},
 		{Subject(identity.Operator), SocketLocal, []string{UserAPI}},
@@ -123,10 +127,11 @@ func (e *ForbiddenError) Hint() string {
 	}
 }
 
-// subjectOf classifies a peer for the access rules: as Anonymous, as Expired, or by its role.
+// subjectOf classifies a peer for the access rules: as Anonymous, as Expired, or by its role. A user is
+// known only by a verified token, and a token gives no other role.
 func subjectOf(p identity.Peer) Subject {
 	switch {
-	case p.Anonymous():
+	case p.Anonymous(), (p.ID.Role == identity.User) != (p.User != nil):
 		return Anonymous
 	case p.Expired:
 		return Expired
@@ -142,7 +147,7 @@ func Authorize(socket Socket, procedure string, peer identity.Peer) error {
 	subject := subjectOf(peer)
 	// Local peers are valid only on the Unix socket, which accepts no other peers.
 	if peer.Local == (socket == SocketLocal) {
-		for _, r := range Rules() {
+		for _, r := range rules {
 			if r.Subject == subject && r.Socket == socket && r.matchesProcedure(procedure) {
 				return nil
 			}
@@ -154,14 +159,14 @@ func Authorize(socket Socket, procedure string, peer identity.Peer) error {
 // hasRule reports whether the access table lists the RPC method for any peer or socket.
 func hasRule(procedure string) bool {
 	procedure = strings.TrimPrefix(procedure, "/")
-	return slices.ContainsFunc(Rules(), func(r Rule) bool { return r.matchesProcedure(procedure) })
+	return slices.ContainsFunc(rules, func(r Rule) bool { return r.matchesProcedure(procedure) })
 }
 
 // allowedPathsHint returns an error hint listing the RPC paths that subject may call on socket. It
 // lists each method of the service that the unknown procedure names.
 func allowedPathsHint(socket Socket, subject Subject, unknown string) string {
 	var paths []string
-	for _, r := range Rules() {
+	for _, r := range rules {
 		if r.Subject != subject || r.Socket != socket {
 			continue
 		}

@@ -60,13 +60,17 @@ const attestationHeader = "Fairlead-Attestation"
 // They are ignored unless a control-plane replica sent them.
 const addressHeader, serialHeader = "Fairlead-Client-Address", "Fairlead-Client-Serial"
 
-// SetPrincipal makes a forwarded request act as p. It replaces any values that the client sent. A
-// user's request must keep its Authorization header, because the leader verifies the token itself.
-func SetPrincipal(h http.Header, p identity.Peer) {
-	if p.User == nil {
+// SetPrincipal makes a forwarded request, whose header is h, act as p. It replaces any values that the
+// client sent. The leader verifies a user's token itself, so that is copied from the original header:
+// a proxy drops it from h if the client lists it under Connection.
+func SetPrincipal(h, original http.Header, p identity.Peer) {
+	if p.User != nil {
+		h.Set("Authorization", original.Get("Authorization"))
+		h.Del(PrincipalHeader)
+	} else {
 		h.Del("Authorization") // the local socket ignores tokens, so the leader must too
+		h.Set(PrincipalHeader, p.ID.String())
 	}
-	h.Set(PrincipalHeader, p.ID.String())
 	h.Set(addressHeader, p.Address)
 	h.Set(serialHeader, p.Serial)
 	h[attestationHeader] = p.Attestation.Fields()
@@ -241,8 +245,11 @@ func (g Guard) authorize(procedure string, p identity.Peer) error {
 	for _, id := range p.RevocableIDs() {
 		if g.Revoked.Contains(id) {
 			hint := "a revoked identity cannot be restored: create one with a new name; see `fairlead identity list`"
-			if id.Role == identity.Binding {
+			switch id.Role {
+			case identity.Binding:
 				hint = "the binding was changed or deleted: attest again; see `fairlead identity bindings`"
+			case identity.Deleted:
+				id, hint = p.ID, "the workload that this certificate was issued for has been deleted; a new one with its name has other certificates"
 			}
 			err := errcode.New(errcode.Forbidden, hint, "%w: %s", identity.ErrRevoked, id)
 			err.Reason = errcode.ReasonRevoked

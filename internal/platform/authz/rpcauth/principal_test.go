@@ -51,7 +51,7 @@ func TestGuard_OnlyControlMayForwardAWorkload(t *testing.T) {
 		r := httptest.NewRequest(http.MethodPost, "/fairlead.v1.WorkloadService/ReportSelf", nil)
 		r.TLS = &tls.ConnectionState{PeerCertificates: []*x509.Certificate{leafOf(t, newRole(t, ca, role, "web", time.Now))}}
 		r.Header.Add(attestationHeader, "workload=forged")
-		SetPrincipal(r.Header, sibling)
+		SetPrincipal(r.Header, nil, sibling)
 		got := identity.Attestation{Workload: "not called"}
 		handler := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { got = identity.PeerFromContext(r.Context()).Attestation })
 		Guard{Socket: SocketControl}.HTTP(handler).ServeHTTP(httptest.NewRecorder(), r)

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/coreos/go-oidc/v3/oidc"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/egress"
 )
 
 const (
@@ -48,7 +50,7 @@ func (p Provider) Check(ctx context.Context) error {
 
 // discover fetches the discovery document. The returned client trusts the provider's CA.
 func (p Provider) discover(ctx context.Context) (*oidc.Provider, metadata, *http.Client, error) {
-	transport := &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true}
+	transport := &http.Transport{Proxy: http.ProxyFromEnvironment, DialContext: egress.Dialer{}.DialContext, DisableKeepAlives: true}
 	if p.CA != "" {
 		roots := x509.NewCertPool()
 		if len(p.CA) > maxCABytes || !roots.AppendCertsFromPEM([]byte(p.CA)) {

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/sink"
+	"github.com/fairlead-platform/fairlead/internal/platform/egress"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/remote"
 )
@@ -62,11 +63,11 @@ func (d *Driver) Validate() error {
 func (d *Driver) run(ctx context.Context, commands ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
-	network, address := "tcp", d.Address
+	dial, network, address := egress.Dialer{}.DialContext, "tcp", d.Address
 	if path, ok := strings.CutPrefix(address, "unix:"); ok {
-		network, address = "unix", path
+		dial, network, address = new(net.Dialer).DialContext, "unix", path
 	}
-	conn, err := new(net.Dialer).DialContext(ctx, network, address)
+	conn, err := dial(ctx, network, address)
 	var response []byte
 	if err == nil {
 		defer conn.Close()

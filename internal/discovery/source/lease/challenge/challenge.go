@@ -17,10 +17,11 @@ import (
 	"net/netip"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/platform/egress"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
@@ -74,20 +75,23 @@ func (v *Verifier) Issue(r lease.Registration) (token, path, content string) {
 	return token, challengePath + token, c.content
 }
 
-// Verify consumes a challenge and checks that the registration's address serves its content.
-func (v *Verifier) Verify(ctx context.Context, registrant identity.ID, token string, r lease.Registration) error {
+// Verify consumes a challenge and checks that the registration's address serves its content. It
+// returns the IP:PORT that did. Only that address may be registered, because the owner of a DNS name can
+// point it elsewhere later.
+func (v *Verifier) Verify(ctx context.Context, registrant identity.Peer, token string, r lease.Registration) (string, error) {
 	c, err := v.consume(token, r)
 	if err != nil {
-		return err
+		return "", err
 	}
-	if err := v.verifyServed(ctx, registrant, token, c); err != nil {
+	verified, err := v.verifyServed(ctx, registrant, token, c)
+	if err != nil {
 		// Returning the cause would let a workload scan ports from the control plane's network.
 		v.Log.Info("registration challenge failed", "address", r.Address, "registrant", r.Registrant, "error", err)
-		return errcode.New(errcode.Invalid,
+		return "", errcode.New(errcode.Invalid,
 			"serve the challenge content at its path and register again; the control plane's log has the cause",
 			"cannot verify ownership of address %s", r.Address)
 	}
-	return nil
+	return verified, nil
 }
 
 // evict drops the oldest challenge of the registrant with the most open challenges.
@@ -119,55 +123,68 @@ func (v *Verifier) consume(token string, r lease.Registration) (challenge, error
 }
 
 // CheckAddress rejects addresses that the control plane must not dial on the registrant's behalf.
-func (v *Verifier) CheckAddress(registrant identity.ID, address string) error {
+func (v *Verifier) CheckAddress(registrant identity.Peer, address string) error {
 	if err := validate.Address(address); err != nil {
 		return err
 	}
 	if host, port, _ := strings.Cut(address, ":"); strings.HasSuffix("."+host, ".localhost") {
 		address = "127.0.0.1:" + port
 	}
-	target, _ := netip.ParseAddrPort(address)
-	switch ip := target.Addr(); {
-	case !target.IsValid():
-		return nil // a DNS name; verifyServed checks the addresses that it resolves to
-	case ip.IsLoopback() && !v.AllowLoopback && registrant.Role != identity.Operator:
-		return errors.New("only an operator may register a loopback address")
-	case !ip.IsLoopback() && !ip.IsGlobalUnicast():
-		return fmt.Errorf("%s is not a routable unicast address", ip)
-	case v.IsOwnAddress != nil && v.IsOwnAddress(target):
-		return fmt.Errorf("%s belongs to the control plane", address)
+	if target, err := netip.ParseAddrPort(address); err == nil {
+		return v.dialer(registrant).Check(target)
 	}
-	return nil
+	return nil // a DNS name; the dialer checks the addresses that it resolves to
 }
 
-// verifyServed checks over HTTP that c.registration.Address serves c.content at the token's path.
-func (v *Verifier) verifyServed(ctx context.Context, registrant identity.ID, token string, c challenge) error {
+func (v *Verifier) dialer(registrant identity.Peer) egress.Dialer {
+	operator := registrant.Grants().Allow(rbac.OperateCluster, rbac.Object{})
+	return egress.Dialer{Deny: func(target netip.AddrPort) error {
+		switch ip := target.Addr(); {
+		case ip.IsLoopback() && !v.AllowLoopback && !operator:
+			return errors.New("only an operator may register a loopback address")
+		case !ip.IsLoopback() && !ip.IsGlobalUnicast():
+			return fmt.Errorf("%s is not a routable unicast address", ip)
+		case v.IsOwnAddress != nil && v.IsOwnAddress(target):
+			return fmt.Errorf("%s belongs to the control plane", target)
+		}
+		return nil
+	}}
+}
+
+// verifyServed checks over HTTP that c.registration.Address serves c.content at the token's path, and
+// returns the IP:PORT that it resolved to.
+func (v *Verifier) verifyServed(ctx context.Context, registrant identity.Peer, token string, c challenge) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+c.registration.Address+challengePath+token, nil)
+	conn, err := v.dialer(registrant).DialContext(ctx, "tcp", c.registration.Address)
 	if err != nil {
-		return err
+		return "", err
+	}
+	defer conn.Close()
+	// The request names the IP address too. Otherwise a shared proxy could route it to the registrant.
+	address := conn.RemoteAddr().String()
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address+challengePath+token, nil)
+	if err != nil {
+		return "", err
 	}
 	req.Header.Set("User-Agent", "fairlead-registry")
-	dialer := net.Dialer{Control: func(_, resolved string, _ syscall.RawConn) error {
-		return v.CheckAddress(registrant, resolved)
-	}}
 	transport := &http.Transport{
-		DisableKeepAlives: true, DialContext: dialer.DialContext, MaxResponseHeaderBytes: 16 << 10,
+		DisableKeepAlives: true, MaxResponseHeaderBytes: 16 << 10,
+		DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil },
 	}
 	resp, err := transport.RoundTrip(req) // redirects are not followed
 	if err != nil {
-		return err
+		return "", err
 	}
 	defer resp.Body.Close()
 	body, err := io.ReadAll(io.LimitReader(resp.Body, 1024))
 	switch {
 	case err != nil:
-		return err
+		return "", err
 	case resp.StatusCode != http.StatusOK:
-		return fmt.Errorf("unexpected status %d", resp.StatusCode)
+		return "", fmt.Errorf("unexpected status %d", resp.StatusCode)
 	case subtle.ConstantTimeCompare(bytes.TrimRight(body, "\r\n"), []byte(c.content)) != 1:
-		return errors.New("the response does not match the challenge")
+		return "", errors.New("the response does not match the challenge")
 	}
-	return nil
+	return address, nil
 }

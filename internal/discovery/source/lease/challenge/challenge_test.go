@@ -26,8 +26,8 @@ func TestFetch_RejectsNameThatResolvesToLoopback(t *testing.T) {
 	server := httptest.NewServer(http.NotFoundHandler())
 	defer server.Close()
 	address := strings.Replace(server.Listener.Addr().String(), "127.0.0.1", "localhost", 1)
-	caller := identity.ID{Role: identity.Caller, Name: "m"}
-	err := new(Verifier).verifyServed(t.Context(), caller, "token", challenge{registration: lease.Registration{Address: address}})
+	caller := identity.Peer{ID: identity.ID{Role: identity.Caller, Name: "m"}}
+	_, err := new(Verifier).verifyServed(t.Context(), caller, "token", challenge{registration: lease.Registration{Address: address}})
 	var dialErr *net.OpError
 	if !errors.As(err, &dialErr) {
 		t.Errorf("got %v, want a dial error", err)

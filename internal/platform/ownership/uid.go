@@ -1,0 +1,44 @@
+package ownership
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+// Kinds of documents that hold a [UID].
+const (
+	KindUID        = "workload-uid" // of an existing service, pool or job, keyed by its name
+	KindDeletedUID = "deleted-uid"  // of a deleted one, keyed by NAME.UID
+)
+
+// UID distinguishes a workload from others that have had its name. Its certificates carry the value.
+// It is created together with the first of them.
+type UID struct {
+	Value     string    `json:"value"`
+	DeletedAt time.Time `json:"deletedAt,omitzero"`
+}
+
+// RetireUID returns the store writes that revoke the certificates of a deleted workload, if it has had
+// any. Commit them after its last assignment has been removed, and no later than the release of its name.
+func RetireUID(ctx context.Context, st store.Store, name string, now time.Time) ([]store.Write, error) {
+	uid, version, found, err := records.Get[UID](ctx, st, KindUID, name)
+	key := store.Key{Kind: KindUID, Name: name}
+	if errors.Is(err, errcode.NeedsOperator) { // a corrupt record must not prevent the deletion
+		return []store.Write{{Key: key, Unconditional: true, Delete: true}}, nil
+	}
+	if err != nil || !found {
+		return nil, err
+	}
+	uid.DeletedAt = now
+	body, err := json.Marshal(uid)
+	return []store.Write{
+		{Key: key, Expect: version, Delete: true},
+		{Key: store.Key{Kind: KindDeletedUID, Name: name + "." + uid.Value}, Unconditional: true, Body: body},
+	}, err
+}
