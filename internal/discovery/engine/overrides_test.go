@@ -22,7 +22,7 @@ func (r *fixture) override(d time.Duration, slots ...int) {
 	r.t.Helper()
 	record := override.Record{Service: "s"}
 	for _, slot := range slots {
-		record.Put(override.Override{Target: fmt.Sprint("s-00001.", slot), Reason: "bad disk", ExpiresAt: time.Now().Add(d)})
+		record.Put(override.Override{Target: fmt.Sprint("s-00001.", slot), Reason: "bad disk", Duration: d, ExpiresAt: time.Now().Add(d)})
 	}
 	var tx records.Tx
 	tx.Put(override.Kind, "s", 0, record)
