@@ -15,7 +15,7 @@ func TestBadHost_WorkIsRetriedElsewhere(t *testing.T) {
 	w.must("pool", "deploy", "workers", "--instances", "2",
 		"--startup-probe", "exec.command=test -e ready", "--", "sh", "-c", works+" && touch ready && exec sleep 1000")
 	w.must("deploy", "web", "--instances", "2", "--", "sh", "-c", works+" && exec "+testapp)
-	for _, command := range [][]string{{"alerts"}, {"hosts"}, {"explain", "web"}} {
+	for _, command := range [][]string{{"alerts"}, {"hosts"}, {"explain", "web"}, {"explain", "many"}} {
 		eventually(t, command[0]+" names the host", func() bool {
 			return strings.Contains(w.run(append(command, "-o", "json")...).stdout, "HostUnhealthy")
 		})

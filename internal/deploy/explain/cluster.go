@@ -111,7 +111,6 @@ func (e *explainer) describeProcesses() (out alert.List) {
 			out = append(out, e.describeSlot(r, slot, i >= len(r.Slots))...)
 		}
 	}
-	out = append(out, e.cluster.Failures.Alerts(e.stored.Service)...)
 	slots := e.stored.SlotFinder()
 	for _, i := range e.cluster.InstancesOf(e.stored.Service) {
 		if i.State != fleet.InstanceExited && !slots.HasSlot(i) {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
@@ -65,7 +66,12 @@ func (c *Controller) GetJob(ctx context.Context, name string) (JobStatus, error)
 	if err != nil {
 		return JobStatus{}, err
 	}
-	return t.jobStatus(ctx, s), nil
+	status := t.jobStatus(ctx, s)
+	err = t.Placer.Place(ctx, func(cs *service.ClusterState) error {
+		status.Conditions = slices.Concat(status.Conditions, cs.Failures.Alerts(name))
+		return nil
+	})
+	return status, err
 }
 
 // ListJobs returns all jobs, sorted by name.
