@@ -224,6 +224,10 @@ func (s *State) decideStarting(c *Params, f ForcedEjection, a *assessment, faili
 	}
 	switch {
 	case passed:
+		if s.Rule == NoProbePassed { // as after any other ejection, expired failures must not count again
+			s.dropOldOutcomes(nowTick)
+			*a = s.assess(c, nowTick)
+		}
 		return s.decideInRotation(c, a, nowTick)
 	case s.Rule == NoProbePassed, c.Profile.Probe && overdue && (waited || s.Probes.At != 0):
 		// The check may be what is wrong, so the fraction guard must know about the instance.
