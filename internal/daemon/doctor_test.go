@@ -67,7 +67,9 @@ func TestDoctor_ChecksClusterAndHostMachine(t *testing.T) {
 	before := modificationTimes(t, data)
 	socket := []string{"--api", filepath.Join(data, options.SocketName)} // the default port may be in use
 	wantFindings(t, data, socket, cli.ExitFailed, "api failed Unreachable", "cluster skipped NoAPI", "certificates ok Valid", "disk ok PermissionsCorrect")
-	if !maps.Equal(before, modificationTimes(t, data)) {
+	after, hostDir := modificationTimes(t, data), filepath.Join(data, "host")
+	after[hostDir] = before[hostDir] // the check of image mounts creates and removes a subdirectory
+	if !maps.Equal(before, after) {
 		t.Error("the data directory changed")
 	}
 }

@@ -23,18 +23,18 @@ func TestRefresh_RecoversWhenClockIsCorrected(t *testing.T) {
 		Dir: t.TempDir(), Connected: func() bool { return true }, Log: slog.New(slog.DiscardHandler),
 		Renewed: func(context.Context, Instance) error { updates++; return nil },
 	}
-	m.Issuer.Issue = func(_ context.Context, service string, csr []byte) (cert, bundle []byte, err error) {
-		cert, err = ca.Sign(csr, identity.ID{TrustDomain: ca.TrustDomain(), Role: identity.Service, Name: service})
+	m.Issuer.Issue = func(_ context.Context, holder Holder, csr []byte) (cert, bundle []byte, err error) {
+		cert, err = ca.Sign(csr, identity.ID{TrustDomain: ca.TrustDomain(), Role: identity.Service, Name: holder.Service})
 		return cert, ca.Bundle(), err
 	}
-	inst := Instance{ID: "i", Service: "web", Dir: t.TempDir()}
+	inst := Instance{ID: "i", Holder: Holder{Service: "web"}, Dir: t.TempDir()}
 	m.Install(t.Context(), inst)
 	ahead := time.Now().Add(offset)
 	offset = 0
 	for range 2 {
-		m.Refresh(t.Context(), map[string][]Instance{"web": {inst}})
+		m.Refresh(t.Context(), map[Holder][]Instance{inst.Holder: {inst}})
 		// The time of a file says nothing about which copy is newer.
-		if err := os.Chtimes(filepath.Join(m.serviceDir("web"), credential.FileCert), ahead, ahead); err != nil {
+		if err := os.Chtimes(filepath.Join(m.cacheDir(inst.Holder), credential.FileCert), ahead, ahead); err != nil {
 			t.Fatal(err)
 		}
 	}
