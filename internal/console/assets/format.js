@@ -36,6 +36,8 @@ export const dateTime = (time) => new Date(time).toLocaleString("sv-SE"); // as 
 
 // errorRatio returns the share of failed requests in a RequestRates message, or null without requests.
 export const errorRatio = (r) => (r?.requestsPerSecond ? (r.errorsPerSecond ?? 0) / r.requestsPerSecond : null);
+// clientErrorRatio is the same for 4xx responses.
+export const clientErrorRatio = (r) => (r?.requestsPerSecond ? (r.clientErrorsPerSecond ?? 0) / r.requestsPerSecond : null);
 
 // enumName turns a value such as RUN_STATE_FAILED into "failed".
 export const enumName = (value) => value?.replace(/^[A-Z]+_STATE_/, "").toLowerCase() ?? "unknown";

@@ -74,6 +74,7 @@ export function Overview() {
             ["Latest release", (s) => (release(s) ? html`<${Badge} state=${release(s)} />` : fmt.none), "wide"],
             ["Req/s", (s) => fmt.rate(s.requests?.requestsPerSecond), "number"],
             ["Errors", (s) => html`<span class=${errorTone(fmt.errorRatio(s.requests))}>${fmt.percent(fmt.errorRatio(s.requests))}</span>`, "number"],
+            ["4xx", (s) => fmt.percent(fmt.clientErrorRatio(s.requests)), "number wide"],
             ["p50", (s) => fmt.duration(s.requests?.p50), "number wide"],
             ["p99", (s) => fmt.duration(s.requests?.p99), "number wide"],
           ]} />`)}

@@ -112,6 +112,7 @@ function Rollout({ rollout }) {
         <${Table} label="New revision against baseline" rows=${rows} columns=${[
           ["Revision", (r) => html`${r.name} <span class="muted">${r.role.toLowerCase()}</span>`],
           ["Errors", (r) => fmt.percent((r.errors ?? 0) / r.requests), "number"],
+          ["4xx", (r) => fmt.percent((r.clientErrors ?? 0) / r.requests), "number"],
           ["p50", (r) => fmt.duration(r.p50), "number"],
           ["p95", (r) => fmt.duration(r.p95), "number"],
           ["Requests", (r) => fmt.count(r.requests), "number"],
@@ -139,6 +140,7 @@ function Traffic({ service, url }) {
       <div class="charts">
         <${Chart} ...${shared} label="Requests per second" series=${series((r) => r?.requestsPerSecond ?? 0)} format=${fmt.rate} minTop=${1} />
         <${Chart} ...${shared} label="Errors" series=${series(fmt.errorRatio)} format=${fmt.percent} minTop=${0.02} />
+        <${Chart} ...${shared} label="4xx responses" series=${series(fmt.clientErrorRatio)} format=${fmt.percent} minTop=${0.02} />
         <${Chart} ...${shared} label="Latency, p99" series=${series((r) => fmt.seconds(r?.p99))} format=${fmt.duration} />
       </div>`;
   };
