@@ -141,7 +141,10 @@ func TestSources_ServiceSpansTwoClustersAndECS(t *testing.T) {
 	awaitAlert := func(reason string, want bool) {
 		t.Helper()
 		eventually(t, fmt.Sprintf("alert %s is %t", reason, want), func() bool {
-			return strings.Contains(c.run("explain", "web", "-o", "json").stdout, `"`+reason+`"`) == want
+			lists := func(command string) bool {
+				return strings.Contains(c.run(command, "web", "-o", "json").stdout, `"`+reason+`"`)
+			}
+			return lists("explain") == want && lists("alerts") == want
 		})
 	}
 

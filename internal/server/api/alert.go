@@ -2,10 +2,12 @@ package api
 
 import (
 	"context"
+	"slices"
 
 	"connectrpc.com/connect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/server/alerting"
@@ -15,11 +17,19 @@ import (
 type alertAPI struct {
 	alerts *alerting.Manager
 	health *healthReader
+	leader Leader
 }
 
 func (a *alertAPI) ListAlerts(ctx context.Context, req *connect.Request[fairleadv1.ListAlertsRequest]) (*connect.Response[fairleadv1.ListAlertsResponse], error) {
 	name := req.Msg.GetService()
-	all, err := a.alerts.List(ctx, name)
+	all, err := a.alerts.List(ctx, "")
+	if name != "" {
+		affecting := a.leader.ServiceAlerts(name) // includes alerts of the cluster, such as an unreadable source
+		all = slices.DeleteFunc(all, func(s alerting.Status) bool {
+			isSame := func(x alert.Alert) bool { return x.Reason == s.Reason && x.Message == s.Message }
+			return s.Service != name && (s.Service != "" || !slices.ContainsFunc(affecting, isSame))
+		})
+	}
 	if err == nil && len(all) == 0 && name != "" { // a misspelled name must not look healthy
 		if err := a.health.checkServiceExists(ctx, name); errcode.CodeOf(err) == errcode.NotFound {
 			return nil, err

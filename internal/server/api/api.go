@@ -320,7 +320,7 @@ func New(c Config) *API {
 	a.peering = c.Peering
 	a.signals = &signalAPI{c.Signals}
 	a.Overrides = overrides.New(c.Store, reader, c.Discovery)
-	a.alerts = &alertAPI{c.Alerts, health}
+	a.alerts = &alertAPI{c.Alerts, health, c.Leader}
 	if c.AuditLog == nil {
 		c.AuditLog = auditlog.New(auditlog.Config{Store: c.Store, Bucket: c.Bucket, Recorder: c.Audit})
 	}
