@@ -26,7 +26,8 @@ func (h *Host) newContainerDriver() (*container.Driver, error) {
 		},
 	})
 	d := &container.Driver{
-		Images: images, IDs: ids, BlockDir: h.dir.Path(dirImages, "users"), PullSecret: h.control.pullCredentials, Volumes: h.cfg.Volumes,
+		Images: images, IDs: ids, BlockDir: h.dir.Path(dirImages, "users"), MachineDir: h.cfg.PortDir,
+		PullSecret: h.control.pullCredentials, Volumes: h.cfg.Volumes,
 	}
 	if h.cfg.Metrics == nil {
 		return d, nil

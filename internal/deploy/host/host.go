@@ -90,6 +90,11 @@ func (h *Host) assemble(cfg Config) error {
 	if err := fsutil.IgnoreNotExist(userDir.Check()); err != nil && cfg.UIDFirst != 0 {
 		return err
 	}
+	for _, dir := range []string{h.dir.Path(dirUsers), h.dir.Path(dirImages, "users")} {
+		if err := (users.Allocator{Dir: dir, MachineDir: cfg.PortDir}).Announce(); err != nil {
+			return err
+		}
+	}
 	session := newID(cfg.Now())
 
 	l := &launcher{cfg: cfg, dir: h.dir, userDir: userDir, relays: &relayList{dir: h.dir, servers: cfg.ViewServers}}

@@ -44,7 +44,7 @@ func newSandbox(cfg Config, usersDir string) *sandbox {
 		cfg.Metrics.MustRegister(s.oomKills)
 	}
 	if cfg.UIDFirst != 0 {
-		s.users = &users.Allocator{Dir: usersDir, First: cfg.UIDFirst, Last: cfg.UIDLast}
+		s.users = &users.Allocator{Dir: usersDir, MachineDir: cfg.PortDir, First: cfg.UIDFirst, Last: cfg.UIDLast}
 	}
 	var err error
 	if s.cgroups, err = cgroup.Detect(); err != nil {

@@ -59,6 +59,8 @@ type Driver struct {
 	IDs userns.Mapping
 	// BlockDir records the [userns.Block] of each workload. A rootless host does not use it.
 	BlockDir string
+	// MachineDir keeps the blocks of hosts on one machine apart; see [users.Allocator].
+	MachineDir string
 	// PullSecret returns the Docker config.json file that the named secret holds.
 	PullSecret func(ctx context.Context, name string) ([]byte, error)
 	// Volumes is the result of [ResolveVolumes].
@@ -148,7 +150,8 @@ func (d *Driver) blockOf(workload string) (userns.Block, error) {
 	if err != nil {
 		return 0, err
 	}
-	id, err := users.Allocator{Dir: d.BlockDir, First: first, Last: last, Size: userns.BlockSize}.FirstID(workload)
+	blocks := users.Allocator{Dir: d.BlockDir, MachineDir: d.MachineDir, First: first, Last: last, Size: userns.BlockSize}
+	id, err := blocks.FirstID(workload)
 	if errors.Is(err, errcode.Exhausted) {
 		err = fmt.Errorf("%w; restart the host to release those of former workloads", err)
 	}

@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/user"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"syscall"
 
@@ -25,6 +26,9 @@ import (
 type Allocator struct {
 	// Dir records each assigned ID as a symbolic link to the service's name.
 	Dir string
+	// MachineDir is shared by the hosts of one machine, which also share its IDs. It has a link to the
+	// Dir of each. If it is empty, other hosts are ignored.
+	MachineDir string
 	// First and Last are the inclusive bounds of the range.
 	First, Last uint32
 	// Size is the number of consecutive IDs that each service gets. The default is 1.
@@ -46,13 +50,22 @@ func (a Allocator) FirstID(name string) (uint32, error) {
 	if err := os.MkdirAll(a.Dir, 0o700); err != nil {
 		return 0, fmt.Errorf("cannot assign a user ID: %w", err)
 	}
+	peers, unlock, err := a.lockMachine()
+	if err != nil {
+		return 0, fmt.Errorf("cannot assign a user ID: %w", err)
+	}
+	defer unlock()
 	hash := fnv.New32a()
 	hash.Write([]byte(name))
 	size := cmp.Or(a.Size, 1)
 	count := (uint64(a.Last-a.First) + 1) / uint64(size)
 	for i := range count {
 		id := a.First + size*uint32((uint64(hash.Sum32())+i)%count)
-		claimed, err := a.claim(strconv.FormatUint(uint64(id), 10), name)
+		text := strconv.FormatUint(uint64(id), 10)
+		if slices.ContainsFunc(peers, func(dir string) bool { return assignedToOther(dir, text, name) }) {
+			continue
+		}
+		claimed, err := a.claim(text, name)
 		if err != nil {
 			return 0, fmt.Errorf("cannot assign a user ID: %w", err)
 		}

@@ -47,3 +47,28 @@ func TestFirstID_BlocksAreDisjointUntilReleased(t *testing.T) {
 		t.Errorf("after the release, FirstID = %d, %v, %v; want %d", id, releaseErr, err, gone)
 	}
 }
+
+func TestFirstID_HostsOnOneMachineNeverShareAnID(t *testing.T) {
+	newHost := func(machineDir string) Allocator {
+		return Allocator{Dir: t.TempDir(), MachineDir: machineDir, First: 2_000_000_000, Last: 2_000_000_003}
+	}
+	id := func(a Allocator, name string) uint32 {
+		id, err := a.FirstID(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return id
+	}
+	machineDir := t.TempDir()
+	one, two := newHost(machineDir), newHost(machineDir)
+	victim := id(one, "a")
+	if id(two, "e") == victim || id(two, "a") != victim { // the hashes of a, e and i collide
+		t.Errorf("a has ID %d on one host; the other gives it %d, and e %d", victim, id(two, "a"), id(two, "e"))
+	}
+
+	// After a reboot, a host assigns an ID before the one that has it starts.
+	one.MachineDir = t.TempDir()
+	if early := id(newHost(one.MachineDir), "i"); id(one, "a") == early {
+		t.Errorf("a and i both have ID %d", early)
+	}
+}
