@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -38,6 +39,11 @@ func (p *permissions) checkContents(ctx context.Context, request any) error {
 		// Variables such as LD_PRELOAD choose the code that a program runs.
 		j, _, _, err := records.Get[job.Job](ctx, p.store, job.KindJob, m.GetJob())
 		return cmp.Or(err, p.checkAccount(j.Spec.Template))
+	case *fairleadv1.SetTrafficRequest:
+		targets := slices.AppendSeq(revisionNames(m.GetTraffic()), maps.Values(m.GetTags()))
+		return p.checkRevisions(ctx, m.GetService(), targets)
+	case *fairleadv1.RollbackServiceRequest:
+		return p.checkRevisions(ctx, m.GetService(), []string{cmp.Or(m.GetTo(), anyRevision)})
 	case *fairleadv1.ExposeRequest:
 		return p.checkHostNames(ctx, m.GetService(), m.GetHostNames())
 	case *fairleadv1.SetPolicyRequest:
@@ -67,6 +73,7 @@ func (p *permissions) checkDeploy(ctx context.Context, m *fairleadv1.DeployReque
 	return cmp.Or(
 		p.checkCreate(m.GetService(), !replaces),
 		p.checkHostNames(ctx, m.GetService(), m.GetHostNames()),
+		p.checkRevisions(ctx, m.GetService(), revisionNames(m.GetTraffic())),
 		p.checkTemplate(ctx, m.GetTemplate(), func() (service.Desired, error) { return d, nil }),
 	)
 }
@@ -125,4 +132,40 @@ func (p *permissions) checkAccount(t service.Template) error {
 	err := p.denied(rbac.RunAsRoot, "to run a process as the user "+t.User)
 	err.Hint = "let the host choose the user with --user '', or ask an administrator to make this change"
 	return err
+}
+
+// anyRevision stands for a revision that is chosen after the request has been authorized.
+const anyRevision = "*"
+
+func revisionNames(traffic []*fairleadv1.TrafficTarget) []string {
+	return convertAll(traffic, (*fairleadv1.TrafficTarget).GetRevision)
+}
+
+// checkRevisions requires RunAsRoot to send traffic to a revision that runs under an account which the
+// service no longer has. Otherwise a deployer could undo an administrator's removal of that account.
+func (p *permissions) checkRevisions(ctx context.Context, name string, targets []string) error {
+	if len(targets) == 0 || p.grants.AllowAny(rbac.RunAsRoot) || naming.CheckServiceName(name) != nil {
+		return nil
+	}
+	revisions, err := records.List[service.Revision](ctx, p.store, service.KindRevision, name+"-")
+	if err != nil {
+		return err
+	}
+	revisions = slices.DeleteFunc(revisions, func(r service.Revision) bool { return r.Service != name })
+	for _, r := range revisions {
+		selects := func(t string) bool { return t == anyRevision || service.ResolveAlias(revisions, t) == r.Name }
+		if p.checkAccount(r.Template) == nil || !slices.ContainsFunc(targets, selects) {
+			continue
+		}
+		d, _, _, err := records.Get[service.Desired](ctx, p.store, service.KindDesired, name)
+		if err != nil {
+			return err
+		}
+		if d.Template.IsContainer() || d.Template.User != r.Template.User {
+			err := p.denied(rbac.RunAsRoot, "to return to "+r.Name+", which runs as the user "+r.Template.User)
+			err.Hint = "name another revision (with rollback, use --to), or delete that one"
+			return err
+		}
+	}
+	return nil
 }

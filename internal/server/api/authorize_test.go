@@ -56,6 +56,9 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 	w.put(service.KindDesired, "pay-rolled-back", service.Desired{Generation: 3, Template: shared})
 	w.put(service.KindHostName, "*.shop.example.com", service.HostNameClaim{Service: "web"})
 	w.put(service.KindHostName, "pay.shop.example.com", service.HostNameClaim{Service: "pay-api"})
+	for name, user := range map[string]string{"pay-api-00001": "root", "pay-api-00002": ""} {
+		w.put(service.KindRevision, name, service.Revision{Service: "pay-api", Name: name, Template: service.Template{User: user}})
+	}
 	w.put(job.KindJob, "pay-root", job.Job{Spec: job.Spec{Template: service.Template{User: "root"}}})
 	w.put(service.KindHostName, "login.corp.example.com", service.HostNameClaim{Service: "web"})
 	w.put(service.KindHostName, "old.bank.example.com", service.HostNameClaim{Service: "pay-api"})
@@ -124,6 +127,12 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 		{rbac.Grant{Role: rbac.Admin}, "Deploy", deploy("pay-api", "3", `{"user": "root"}`), allowed},
 		{payDeployer, "Deploy", deploy("pay-api", "3", `{"user": "1000", "container": {"image": "a"}}`), allowed},
 		{payDeployer, "DeployJob", `{"job": "pay-job", "spec": {"template": {"user": "postgres"}}}`, denied},
+		{payDeployer, "RollbackService", `{"service": "pay-api"}`, denied},
+		{payDeployer, "RollbackService", `{"service": "pay-api", "to": "pay-api-00001"}`, denied},
+		{payDeployer, "RollbackService", `{"service": "pay-api", "to": "pay-api-00002"}`, allowed},
+		{payDeployer, "SetTraffic", `{"service": "pay-api", "traffic": [{"revision": "pay-api-00001"}]}`, denied},
+		{payDeployer, "SetTraffic", `{"service": "pay-api", "tags": {"old": "pay-api-00001"}}`, denied},
+		{payDeployer, "Deploy", `{"service": "pay-api", "traffic": [{"revision": "pay-api-00001"}]}`, denied},
 		{payDeployer, "RunJob", `{"job": "pay-root"}`, allowed},
 		{payDeployer, "RunJob", `{"job": "pay-root", "env": {"BASH_ENV": "/tmp/x"}}`, denied},
 
