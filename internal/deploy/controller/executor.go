@@ -87,6 +87,8 @@ func (e *executor) execute(ctx context.Context, s *service.Snapshot, work servic
 		return e.repair.repairRoutes(ctx, work)
 	case service.WorkRepairSlots:
 		return e.repair.repairSlots(ctx, work)
+	case service.WorkRenumberSlots:
+		return e.repair.renumberSlots(ctx, work)
 	case service.WorkEndRestart:
 		return e.restart.endInterrupted(ctx, work.Revision)
 	case service.WorkMarkApplied:

@@ -67,6 +67,20 @@ func (rp *repairer) repairSlots(ctx context.Context, work service.Work) error {
 	return ignoreError(err, errWaitTimeout)
 }
 
+// renumberSlots stores slot IDs for work.Revision that no running instance uses, so that it can start
+// beside the instances of a service that was recreated after the restored backup.
+func (rp *repairer) renumberSlots(ctx context.Context, work service.Work) error {
+	if err := rp.recovery.withholdRestoredRoutes(ctx, rp.op.snapshot()); err != nil {
+		return err
+	}
+	rev, changed := rp.op.snapshot().Revision(work.Revision), false
+	if rev.Value, changed = rev.Value.RenumberSlots(rp.op.clusterState()); !changed {
+		return nil
+	}
+	_, err := rp.op.commit(ctx, putRevision(rev), rp.op.serviceEventWrite("repair", alert.New("SlotsMoved", "{cause}; chose other slot IDs", work.Reason)))
+	return err
+}
+
 // restartMissing restarts instances that are missing on their hosts. If the service forbids
 // overlapping revisions, it first stops any other revision that is running.
 func (rp *repairer) restartMissing(ctx context.Context, rev service.Revision, missing []service.Slot, reason string) error {

@@ -295,3 +295,78 @@ func TestRestore_StrayOfExclusiveServiceStopsPromptly(t *testing.T) {
 		r.within(10*time.Second, "the stray stops", func() bool { return r.liveCount("hello-00002") == 0 })
 	})
 }
+
+// A service that was deleted and deployed again after the backup has the restored revision's name
+// and slot IDs, but another UID.
+func TestRestore_RecreatedService(t *testing.T) {
+	for name, tc := range map[string]struct {
+		exclusive bool
+		// Instance counts: in the backup, of the recreated service, and requested just before the backup.
+		before, after, requested int
+	}{
+		"same slots":       {before: 2, after: 2, requested: 2},
+		"fewer slots":      {before: 3, after: 1, requested: 3},
+		"unfinished scale": {before: 1, after: 4, requested: 3},
+		"exclusive":        {exclusive: true, before: 2, after: 2, requested: 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 2, func(base *fixture) {
+				r := &restoreFixture{fixture: base, client: &cachingClient{Tracker: acks.New(new(viewwatch.Watch), acks.Config{})}}
+				r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+					return hosttest.Behaviour{ReadyAfter: 15 * time.Second}
+				})
+				create := func(command string, instances int) (uid string) {
+					r.write("hello", func(d *service.Desired) {
+						d.Template.Command, d.Instances = []string{command}, instances
+						if tc.exclusive {
+							d.Template.Handover = service.HandoverExclusive
+						}
+					})
+					r.awaitServing(time.Minute, "hello", "hello-00001")
+					time.Sleep(5 * time.Second)
+					return r.revision("hello-00001").UID
+				}
+				r.startLeader()
+				restored := create("one", tc.before)
+				r.write("hello", func(d *service.Desired) { d.Instances = tc.requested })
+				time.Sleep(time.Second)
+				backup := r.backup()
+				r.delete("hello")
+				r.within(5*time.Minute, "the service is deleted", func() bool { return r.recordCount("hello")+len(r.hosts.Running()) == 0 })
+				recreated := create("two", tc.after)
+				r.leader.stop()
+				r.disk, r.store = backup, backup.Open()
+				r.startLeader()
+
+				live := func(uid string) int {
+					return len(slices.DeleteFunc(r.withUID(uid), func(i fleet.Instance) bool { return i.State != fleet.InstanceLive }))
+				}
+				switchedAt := time.Now()
+				r.within(5*time.Minute, "only the restored revision runs", func() bool {
+					old := len(r.withUID(recreated))
+					if tc.exclusive && old > 0 && len(r.withUID(restored)) > 0 {
+						r.t.Fatal("both revisions are running")
+					}
+					for _, g := range []string{"g1", "g2"} {
+						route, _ := r.gateways.Gateway(g).Table().Route("hello")
+						switched := route.Splits[0].Allows("hello-00001", restored) && live(restored) > 0
+						if !tc.exclusive && !switched && (live(recreated) < tc.after || !route.Splits[0].Allows("hello-00001", recreated)) {
+							r.t.Fatalf("%s lost instances before the restored revision was ready: %+v", g, r.hosts.Running())
+						}
+					}
+					if route, _ := r.gateways.Gateway("g1").Table().Route("hello"); !route.Splits[0].Allows("hello-00001", restored) {
+						switchedAt = time.Now()
+					}
+					for _, e := range r.client.cached.Load().Endpoints {
+						stale := slices.ContainsFunc(r.withUID(recreated), func(i fleet.Instance) bool { return i.ID == e.ID })
+						if stale && time.Since(switchedAt) > 10*time.Second {
+							r.t.Fatalf("the view still names %+v of the recreated service", e)
+						}
+					}
+					return old == 0 && live(restored) == tc.requested
+				})
+				r.awaitServing(time.Minute, "hello", "hello-00001")
+			})
+		})
+	}
+}

@@ -193,6 +193,12 @@ func (st *starter) handOver(ctx context.Context, r *saga.Run, rev service.Revisi
 
 // sendAssignments assigns the slots, whatever else is running. edit, if not nil, changes each command.
 func (st *starter) sendAssignments(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot, edit func(*service.Assignment)) error {
+	cs := st.op.clusterState()
+	for _, s := range slots {
+		if rev.SlotTaken(s, cs) { // its host has reported since this work was planned
+			return fmt.Errorf("cannot assign instance %s to host %s yet: an instance that is newer than the restored backup has that ID", s.ID, s.Host)
+		}
+	}
 	sleep := st.op.snapshot().Catalog.Value.Sleep.Wake()
 	var hostNames []string
 	if rev.Template.HasPort() {

@@ -21,6 +21,7 @@ const (
 	WorkCollect          = "collect"        // stop unused instances and retire unused revisions
 	WorkRepairRoutes     = "repair-routes"  // republish the last successfully applied routes
 	WorkRepairSlots      = "repair-slots"   // reassign slots that are missing on their hosts
+	WorkRenumberSlots    = "renumber-slots" // give up slot IDs that a revision newer than the backup uses
 	WorkEndRestart       = "end-restart"    // stop the extra processes of an interrupted restart
 	WorkReplaceLost      = "replace-lost"   // replace some of the instances on lost hosts
 	WorkMoveFailing      = "move-failing"   // replace instances that fail because of their host
@@ -92,6 +93,9 @@ func (p planner) nextWork() Work {
 	}
 	if !p.snapshot.Desired.Exists() {
 		return p.planLeftovers()
+	}
+	if work := p.planRenumberSlots(); work.Kind != WorkNone {
+		return work
 	}
 	if work, blocking := p.planResumeSaga(); blocking {
 		return work

@@ -64,6 +64,51 @@ func (f strayFinder) unroutedInstances() []fleet.Instance {
 	})
 }
 
+// yieldsSlotTo reports whether r must leave process i its slot, because a host replaces the process of
+// a slot that is assigned again. That is so if i is of a later revision with r's name: the service was
+// recreated after the restored backup, and i serves until r is ready. An exclusive r stops i first.
+func (r *Revision) yieldsSlotTo(i *fleet.Instance) bool {
+	return i.Revision == r.Name && i.RevisionUID > r.UID &&
+		i.State != fleet.InstanceExited && i.State != fleet.InstanceDraining && !r.Exclusive()
+}
+
+// SlotTaken reports whether assigning the slot would stop an instance that was deployed after the
+// restored backup. See [Revision.RenumberSlots].
+func (r Revision) SlotTaken(slot Slot, cs *ClusterState) bool {
+	return cs.Reports != nil && slices.ContainsFunc(cs.Reports(r.Service).BySlot[slot.ID], func(i fleet.Instance) bool {
+		return i.Host == slot.Host && r.yieldsSlotTo(&i)
+	})
+}
+
+// RenumberSlots returns r with new IDs for its taken slots, and with a NextIndex that keeps future slots
+// from being taken. The slots stay on their hosts. changed is false if r needs neither.
+func (r Revision) RenumberSlots(cs *ClusterState) (_ Revision, changed bool) {
+	before, shared, instances := r.NextIndex, false, cs.InstancesOf(r.Service)
+	for k := range instances {
+		if i := &instances[k]; r.yieldsSlotTo(i) {
+			index, _ := routetable.SlotIndex(r.Name, i.Slot)
+			r.NextIndex, shared = max(r.NextIndex, index+1), true
+		}
+	}
+	if shared {
+		leaving := r.Leaving // r has no process to stop in a taken slot
+		r = r.ReplaceSlots(filter(r.Slots, func(s Slot) bool { return r.SlotTaken(s, cs) }))
+		r.Leaving = leaving
+	}
+	return r, r.NextIndex != before
+}
+
+// planRenumberSlots plans to make room for a restored revision beside a later one with the same name.
+// It precedes all work that assigns slots.
+func (p planner) planRenumberSlots() Work {
+	for _, doc := range p.snapshot.Revisions {
+		if _, changed := doc.Value.RenumberSlots(p.cluster); changed {
+			return Work{Kind: WorkRenumberSlots, Revision: doc.Value.Name, Reason: "instances that are newer than the backup use the name " + doc.Value.Name}
+		}
+	}
+	return Work{}
+}
+
 // RestoreProgress describes which hosts and instances are back after a restore from backup.
 type RestoreProgress struct {
 	// Elapsed is the time since the leader took over.
