@@ -274,6 +274,10 @@ func (ds *deploySaga) publishRoutes(ctx context.Context, r *saga.Run) error {
 	}
 	others := slices.DeleteFunc(slices.Clone(shares), func(p service.TrafficShare) bool { return p.Revision == r.Record.Subject })
 	if _, err := ds.provisioner.ensureCapacity(ctx, r, others); err != nil {
+		if f, ok := errors.AsType[*saga.Failure](err); ok && service.IsReleaseFailure(f.Code) { // but not of this release
+			return newFailure(service.FailureTrafficConflict, "%v; remove that revision's tags, if any, and run `fairlead traffic %s %s=100`",
+				err, s.Service, service.LatestRevision)
+		}
 		return err
 	}
 	if err := ds.publisher.publish(ctx, r, route); err != nil {

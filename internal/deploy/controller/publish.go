@@ -38,13 +38,14 @@ func (p *publisher) routesWrite(s *service.Snapshot, route routetable.Route, sag
 }
 
 // publish commits route together with the saga's record, unless it is already published. It fails if
-// route would send requests to a revision with no live instance.
+// route would send more requests to a revision with no live instance.
 func (p *publisher) publish(ctx context.Context, r *saga.Run, route routetable.Route) error {
 	s := p.op.snapshot()
 	if !s.Routes.Value.Withheld && s.Publishes(route) {
 		return nil
 	}
-	if rev := s.UnavailableRevision(route, p.op.clusterState()); rev != "" {
+	gains := func(revision string) bool { return s.GainsTraffic(route, revision) }
+	if rev := s.UnavailableRevision(route, p.op.clusterState(), gains); rev != "" {
 		return fmt.Errorf("cannot publish the routes: %s has no live instances", rev)
 	}
 	r.SetEffect("published", service.RouteText(route))

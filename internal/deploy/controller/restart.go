@@ -41,7 +41,12 @@ func (rs *restartSaga) replaceAllProcesses(ctx context.Context, r *saga.Run) err
 	}
 	s := rs.op.snapshot()
 	restartGen, n, note := s.Desired.Value.RestartGeneration, 0, ""
-	for _, rev := range s.ActiveRevisions() {
+	// The largest share goes first, so that a dead revision with little or no traffic does not hold it up.
+	revisions, traffic := s.ActiveRevisions(), s.Catalog.Value.Traffic
+	slices.SortStableFunc(revisions, func(a, b service.Doc[service.Revision]) int {
+		return service.PercentOf(traffic, b.Value.Name) - service.PercentOf(traffic, a.Value.Name)
+	})
+	for _, rev := range revisions {
 		if rev.Value.Exclusive() {
 			if err := rs.restartExclusive(ctx, r, rev, restartGen); err != nil {
 				return err

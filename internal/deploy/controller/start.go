@@ -267,10 +267,19 @@ type provisioner struct {
 	handover  *handover
 }
 
-// ensureCapacity starts each revision in shares that has too few instances to take its traffic, and
+// gaining returns the shares of the revisions to which a change to shares adds traffic.
+func (pr *provisioner) gaining(shares []service.TrafficShare) []service.TrafficShare {
+	s := pr.op.snapshot()
+	route := s.BuildRoute(shares, nil)
+	return slices.DeleteFunc(slices.Clone(shares), func(p service.TrafficShare) bool {
+		return !s.GainsTraffic(route, p.Revision)
+	})
+}
+
+// ensureCapacity starts each revision in shares that gains traffic and has too few instances for it, and
 // waits until it is ready. It returns the number of revisions started.
 func (pr *provisioner) ensureCapacity(ctx context.Context, r *saga.Run, shares []service.TrafficShare) (started int, err error) {
-	for _, p := range shares {
+	for _, p := range pr.gaining(shares) {
 		if pr.readiness.hasCapacity(p) {
 			continue
 		}

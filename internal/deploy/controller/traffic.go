@@ -59,11 +59,11 @@ func (t *trafficSaga) ensureCapacity(ctx context.Context, r *saga.Run) error {
 	return nil
 }
 
-// verifyCapacity reports whether each target revision has enough live instances for its traffic.
+// verifyCapacity reports whether each revision that gains traffic has enough live instances for it.
 func (t *trafficSaga) verifyCapacity(context.Context, *saga.Run) (bool, error) {
 	s := t.op.snapshot()
 	shares, _, err := desiredRoutes(s, s.EffectiveLatestRevision())
-	return err == nil && !slices.ContainsFunc(shares, func(p service.TrafficShare) bool { return !t.readiness.hasCapacity(p) }), err
+	return err == nil && !slices.ContainsFunc(t.provisioner.gaining(shares), func(p service.TrafficShare) bool { return !t.readiness.hasCapacity(p) }), err
 }
 
 func (t *trafficSaga) publishTraffic(ctx context.Context, r *saga.Run) error {

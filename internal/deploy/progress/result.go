@@ -183,11 +183,20 @@ func (wt *watcher) newResult(outcome string, r saga.Record, reason string) *Resu
 	return e
 }
 
-// pinnedTrafficHint returns advice if the new revision got no traffic because all of it is assigned
-// to other revisions by name. Otherwise it returns "".
+// pinnedTrafficHint returns advice if the new revision did not get all traffic, because some of it is
+// assigned to other revisions by name. Otherwise it returns "".
 func (wt *watcher) pinnedTrafficHint(r saga.Record) string {
 	pinned := wt.desired.value.PinnedTrafficText()
-	if r.Kind != service.WorkDeploy || wt.watchesPauseResumeOrAbort() && wt.kind != kindResume || pinned == "" || wt.catalog.value.Serves(wt.catalog.value.Latest) {
+	if r.Kind != service.WorkDeploy || wt.watchesPauseResumeOrAbort() && wt.kind != kindResume {
+		return ""
+	}
+	if latest := wt.catalog.value.Latest; pinned == "" || wt.catalog.value.Serves(latest) {
+		for _, t := range wt.desired.value.Traffic {
+			if t.Percent > 0 && t.Revision != "" && t.Revision != latest {
+				return fmt.Sprintf("%d%% of the traffic stays pinned to %s; to send all traffic to the latest revision: fairlead traffic %s %s=100",
+					t.Percent, t.Revision, wt.service, service.LatestRevision)
+			}
+		}
 		return ""
 	}
 	return fmt.Sprintf("%s receives 0%% because traffic is pinned (%s); to send all traffic to the latest revision: fairlead traffic %s %s=100",

@@ -185,6 +185,9 @@ func (j *judge) decide() service.Rollout {
 			return j.Rollout // the operator's rollback has yet to move the traffic, and may be aborted
 		}
 		return j.enter(service.PhaseCanceled, service.ReasonAborted, "The rollout of %s was canceled by a rollback.", j.Revision)
+	case j.Overruled():
+		return j.enter(service.PhaseCanceled, service.ReasonAborted, "%s could not be rolled back to %s, and has the share that an operator set.",
+			j.Revision, j.Baseline)
 	case j.Phase == service.PhaseRollingBack:
 		return j.continueRollback()
 	case j.s.Desired.Value.AbortedRollout == j.Revision:
@@ -221,7 +224,7 @@ func (j *judge) bothFailing() service.Rollout {
 }
 
 func (j *judge) rollBack(reason alert.Reason, cause string) service.Rollout {
-	j.RolledBackAt, j.Cause = j.Serving(j.Revision), cause
+	j.RolledBackAt, j.Cause, j.RollbackGeneration = j.Serving(j.Revision), cause, j.s.Desired.Value.Generation
 	if j.Phase == service.PhaseConfirming {
 		j.RolledBackAt = j.CheckedAt
 	}
@@ -239,7 +242,8 @@ func (j *judge) continueRollback() service.Rollout {
 				j.Revision, j.Baseline, failed.Value.Error)
 		}
 		j.waiting = true
-		return j.explain(j.Reason, "%s should be rolled back (%s), but %s failed too: %s. Run `fairlead retry %s`, or deploy a fix.",
+		return j.explain(j.Reason, "%s should be rolled back (%s), but %s failed too: %s. Run `fairlead retry %s`, or deploy a fix. "+
+			"To keep %[1]s, run `fairlead traffic %[5]s %[1]s=100`.",
 			j.Revision, j.Cause, j.Baseline, failed.Value.Error, j.s.Service)
 	}
 	switch {

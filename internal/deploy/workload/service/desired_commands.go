@@ -36,6 +36,9 @@ func SetTraffic(d Desired, split []Target, tags map[string]string, revs []Revisi
 	}
 	next := d.nextGenerationSameRollout(Author{})
 	next.Traffic, next.TrafficGeneration = list, next.Generation
+	if len(split) > 0 {
+		next.withdrawAbort(revs)
+	}
 	if err := next.checkRevisionConflicts(revs); err != nil {
 		return Desired{}, err
 	}
@@ -357,6 +360,7 @@ func Rollback(d Desired, c Catalog, choice RollbackChoice, revs []Revision) Desi
 	next := d.nextGeneration(Author{})
 	next.Paused, next.AbortedGeneration, next.PreviousSettings = false, 0, d.settings()
 	next.Traffic = []Target{{Revision: choice.Revision, Percent: 100}}
+	next.TrafficGeneration, next.AbortedRollout = next.Generation, ""
 	for _, t := range pinAliases(d.Traffic, revs) {
 		if t.Tag != "" {
 			next.Traffic = addTag(next.Traffic, t.Tag, t.Revision)

@@ -104,6 +104,14 @@ func (s *Snapshot) SlotsToAwait(r Revision, cs *ClusterState) []Slot {
 	if s.CurrentRollout().surrenders(r.Name) && len(r.SlotsOnDrainingHosts(cs)) == 0 {
 		return nil
 	}
+	failing := func(slot Slot) bool {
+		return r.slotDown(slot, cs) && slices.ContainsFunc(r.Processes(slot.ID, cs), func(i fleet.Instance) bool {
+			return i.State == fleet.InstanceUnhealthy || i.Restarts > 0
+		})
+	}
+	if !s.Catalog.Value.Serves(r.Name) && !r.hasLiveInstance(cs) && slices.ContainsFunc(r.Slots, failing) {
+		return nil // a dead revision without a share must not hold up the others
+	}
 	staying, skip := r.SlotsStayingInPlace(cs), r.SlotsOnPartitionedHosts(cs)
 	losesCapacity := slices.ContainsFunc(r.slotsAwaitingReplacement(), func(slot Slot) bool {
 		return cs.Hosts[slot.Host].Reachable() && !r.slotDown(slot, cs)
@@ -111,11 +119,7 @@ func (s *Snapshot) SlotsToAwait(r Revision, cs *ClusterState) []Slot {
 	if !losesCapacity && !r.Exclusive() {
 		// Added slots come last. This count may be too high, which only waits for more.
 		added := len(r.Slots) - len(staying) + len(r.AwaitingReplacement) + max(len(staying)-s.Catalog.Value.Instances, 0)
-		skip = append(skip, filter(staying[:max(len(staying)-added, 0)], func(slot Slot) bool {
-			return r.slotDown(slot, cs) && slices.ContainsFunc(r.Processes(slot.ID, cs), func(i fleet.Instance) bool {
-				return i.State == fleet.InstanceUnhealthy || i.Restarts > 0
-			})
-		})...)
+		skip = append(skip, filter(staying[:max(len(staying)-added, 0)], failing)...)
 	}
 	return SlotsExcept(staying, skip)
 }

@@ -28,7 +28,7 @@ const (
 	FailureHostUnreachable saga.Code = "HostUnreachable"
 	FailureHostError       saga.Code = "HostError"          // for example, a full disk or no free port
 	FailureOverridden      saga.Code = "InstanceOverridden" // an exclusive drain or restart waits for an override to end
-	FailureTrafficConflict saga.Code = "TrafficConflict"    // traffic targets revisions that cannot run together
+	FailureTrafficConflict saga.Code = "TrafficConflict"    // traffic targets another revision, which cannot run
 )
 
 // IsReleaseFailure reports whether code blames the program or its settings, not the platform.
@@ -83,7 +83,7 @@ func (s *Snapshot) IsFailedRelease(revision string) bool {
 // or zero. It ignores failures from before the last deploy, rollback, retry or abort.
 func (s *Snapshot) failedGeneration() (generation int32) {
 	for _, r := range s.Sagas {
-		if s.Desired.Value.failedAndNotRetried(r.Value) {
+		if s.Desired.Value.failedAndNotRetried(r.Value) && !(r.Value.Kind == WorkTraffic && s.CurrentRollout().yieldsToFix()) {
 			generation = max(generation, r.Value.Generation)
 		}
 	}

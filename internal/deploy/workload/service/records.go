@@ -78,7 +78,7 @@ type Desired struct {
 	// RequestedGeneration is the generation of the last deploy, rollback, retry or abort. Scaling,
 	// restarts and traffic changes do not advance it. Zero means the current generation.
 	RequestedGeneration int32 `json:"requestedGeneration,omitempty"`
-	// TrafficGeneration is the generation of the last traffic command.
+	// TrafficGeneration is the generation of the last traffic or rollback command.
 	TrafficGeneration int32 `json:"trafficGeneration,omitempty"`
 	// PreviousSettings holds the [Settings] as they were before the requested deploy.
 	// The old values apply until the deploy finishes, and an abort restores them. Nil means unchanged.

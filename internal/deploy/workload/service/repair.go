@@ -87,25 +87,25 @@ func (s *Snapshot) RoutesMayBeCorrupt(cs *ClusterState) bool {
 }
 
 // RepairedRoutes returns the last successfully applied routes, set to queue requests if one of their
-// revisions has no live instance.
+// revisions has a share of the traffic and no live instance.
 func (s *Snapshot) RepairedRoutes(cs *ClusterState) routetable.Route {
 	want := s.AppliedRoute()
-	if s.UnavailableRevision(want, cs) != "" {
+	if s.UnavailableRevision(want, cs, s.Catalog.Value.Serves) != "" {
 		return WithQueueing(want)
 	}
 	return want
 }
 
 // UnavailableRevision returns a revision that r dispatches to but that has no live instance. It
-// returns "" if there is none or if no instances are desired.
-func (s *Snapshot) UnavailableRevision(r routetable.Route, cs *ClusterState) string {
+// considers those for which matters is true, and returns "" if there is none or if no instances are desired.
+func (s *Snapshot) UnavailableRevision(r routetable.Route, cs *ClusterState, matters func(revision string) bool) string {
 	if r.Deleted || s.Desired.Value.Instances == 0 {
 		return ""
 	}
 	for _, split := range r.Splits {
 		rev := s.Revision(split.Revision).Value
 		// Instances in an unknown state may be serving, so do not queue their requests.
-		if !split.Hold && !rev.hasLiveInstance(cs) && len(rev.SlotsOnPartitionedHosts(cs)) == 0 && !rev.awaitingReports(cs) {
+		if !split.Hold && matters(split.Revision) && !rev.hasLiveInstance(cs) && len(rev.SlotsOnPartitionedHosts(cs)) == 0 && !rev.awaitingReports(cs) {
 			return split.Revision
 		}
 	}

@@ -17,7 +17,7 @@ const (
 	PhaseRollingBack Phase = "RollingBack"
 	PhaseRolledBack  Phase = "RolledBack"
 	PhaseComplete    Phase = "Complete"
-	PhaseCanceled    Phase = "Canceled" // an operator rolled back, or deployed during a rollback that failed
+	PhaseCanceled    Phase = "Canceled" // an operator rolled back, or overruled a rollback that failed
 )
 
 // Reason codes of a rollout. A rollback may also have the code of a [canary.Regression] or of a release
@@ -67,6 +67,8 @@ type Rollout struct {
 	// RolledBackAt is the share at which a rollback began, and Cause says why.
 	RolledBackAt int    `json:"rolledBackAt,omitempty"`
 	Cause        string `json:"cause,omitempty"`
+	// RollbackGeneration is the generation of the desired state when a rollback began.
+	RollbackGeneration int32 `json:"rollbackGeneration,omitempty"`
 	// EndGeneration is the generation of the desired state when a rollback finished.
 	EndGeneration int32 `json:"endGeneration,omitempty"`
 	// Checks counts the times that the rollout entered [PhaseConfirming], and CheckedAt is the share that

@@ -121,6 +121,18 @@ func (d Desired) abortRollout(c Catalog, revs []Revision) (_ Desired, ok bool, _
 	return next, true, next.Validate()
 }
 
+// withdrawAbort requests the release of an aborted rollout again, if d's split keeps it although the abort has not
+// finished. Otherwise the baseline's template, which the abort restored, would be deployed as a new revision.
+func (d *Desired) withdrawAbort(revs []Revision) {
+	aborted, ok := findRevision(revs, d.AbortedRollout)
+	kept := slices.ContainsFunc(d.Traffic, func(t Target) bool { return t.Percent > 0 && cmp.Or(t.Revision, aborted.Name) == aborted.Name })
+	if ok && kept && aborted.Name == newestRevisionInState(revs, RevisionServing).Name && slices.ContainsFunc(revs, func(r Revision) bool {
+		return r.Number < aborted.Number && r.Force == d.Force && r.Template.Equal(d.Template)
+	}) {
+		d.Template, d.Force, d.AbortedRollout = aborted.Template.clone(), aborted.Force, ""
+	}
+}
+
 // RollbackRecords are the records that a finished rollback changes. They leave the service as a failed
 // deploy does, so the release is not retried, and the next deploy inherits the baseline's settings.
 type RollbackRecords struct {

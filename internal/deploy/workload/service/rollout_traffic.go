@@ -161,10 +161,31 @@ func (v RolloutView) Serving(revision string) int {
 }
 
 // InEffect reports whether Percent limits the revision's share. A split that an operator requests
-// replaces the steps, but does not stop a rollback.
+// replaces the steps, but stops a rollback only if that has failed.
 func (v RolloutView) InEffect() bool {
-	return v.Phase == PhaseRollingBack || v.Phase == PhaseProgressing && v.Requested() == 100 ||
+	return v.Phase == PhaseRollingBack && !v.Overruled() || v.Phase == PhaseProgressing && v.Requested() == 100 ||
 		v.Phase == PhaseConfirming && v.Requested() == v.CheckedAt
+}
+
+// rollbackFailed reports whether the rollout is being rolled back, and its baseline has failed to take the traffic.
+func (v RolloutView) rollbackFailed() bool {
+	return v.Phase == PhaseRollingBack && slices.ContainsFunc(v.s.Sagas, func(d Doc[saga.Record]) bool {
+		r := d.Value
+		return r.Kind == WorkTraffic && r.State == saga.Failed && IsReleaseFailure(r.Code) && r.Generation >= v.RollbackGeneration
+	})
+}
+
+// Overruled reports whether the rollback has failed, and an operator has set a split that keeps the revision since
+// it began.
+func (v RolloutView) Overruled() bool {
+	d := &v.s.Desired.Value
+	return v.rollbackFailed() && d.TrafficGeneration > v.RollbackGeneration && v.Requested() > 0 &&
+		slices.ContainsFunc(d.Traffic, func(t Target) bool { return t.Revision != "" && t.Percent > 0 })
+}
+
+// yieldsToFix reports whether the rollback has failed, and another release is requested. Its deploy then goes first.
+func (v RolloutView) yieldsToFix() bool {
+	return v.rollbackFailed() && !v.s.IsDesired(v.Baseline) && !v.s.IsDesired(v.s.EffectiveLatestRevision())
 }
 
 // startedTrafficChange reports whether the rollout, and not an operator, is the cause of any difference

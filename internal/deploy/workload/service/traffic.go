@@ -106,6 +106,32 @@ func (s *Snapshot) UpdatedCatalog(shares []TrafficShare, latest string, now time
 	return c
 }
 
+// GainsTraffic reports whether route sends the revision requests that it does not get now: a larger share, or
+// its first ones by a tag. An operation waits only for such revisions, since it makes the others no worse off.
+func (s *Snapshot) GainsTraffic(route routetable.Route, revision string) bool {
+	applied := s.AppliedRoute()
+	if RoutesTo(route, revision) && !RoutesTo(applied, revision) {
+		return true
+	}
+	now := forwardedPercent(applied, revision)
+	if s.Routes.Value.Withheld {
+		now = 0
+	} else if !s.IsPool() {
+		now = min(now, forwardedPercent(s.Routes.Value.Current, revision))
+	}
+	return forwardedPercent(route, revision) > now
+}
+
+// forwardedPercent returns the share of requests that r sends to the revision without queueing them.
+func forwardedPercent(r routetable.Route, revision string) (percent int) {
+	for _, split := range r.Splits {
+		if split.Revision == revision && !split.Hold {
+			percent += split.Percent
+		}
+	}
+	return percent
+}
+
 // Primary returns the revision with the largest traffic share, or "" if none has traffic.
 func Primary(shares []TrafficShare) string {
 	primary, highest := "", 0
