@@ -54,10 +54,23 @@ func (h *handover) evictOldRevisions(ctx context.Context, r *saga.Run, newRevisi
 		return nil
 	}
 	r.SetEffect(service.EffectQueueUntil, time.Now().Add(h.stopper.stopTimeout(newRevision)).UTC().Format(time.RFC3339))
+	for _, old := range h.stopper.otherRevisions(newRevision) {
+		if err := h.op.snapshot().CheckRoutesSaved(old, h.op.clusterState()); err != nil {
+			return reportFailure(ctx, r, fmt.Errorf("cannot start the exclusive handover: %w", err))
+		}
+	}
 	if err := h.queueRequests(ctx, r, newRevision, route); err != nil {
-		return err
+		return reportFailure(ctx, r, err)
 	}
 	return h.stopper.evictOtherRevisions(ctx, r, newRevision)
+}
+
+// reportFailure returns err after saving the saga if it is new, because only a saved saga shows in status.
+func reportFailure(ctx context.Context, r *saga.Run, err error) error {
+	if r.Version() > 0 {
+		return err
+	}
+	return errors.Join(err, r.Checkpoint(ctx))
 }
 
 // queueRequests makes every gateway queue the requests for route instead of forwarding them. It first

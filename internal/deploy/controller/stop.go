@@ -188,8 +188,12 @@ func (st *stopper) stopIfUnused(ctx context.Context, r *saga.Run, revision, reas
 func (st *stopper) evictWhenUnrouted(ctx context.Context, r *saga.Run, revision string) error {
 	blocker := ""
 	err := st.op.await(ctx, r, publishTimeout, func() (bool, time.Duration, error) {
+		s, cs := st.op.snapshot(), st.op.clusterState()
+		if err := s.CheckRoutesSaved(revision, cs); err != nil && s.Routes.Value.Queueing() {
+			return false, 0, fmt.Errorf("cannot stop %s: %w", revision, err) // waiting would prolong an outage
+		}
 		var reached bool
-		blocker, reached = st.op.snapshot().Reachability(st.op.clusterState()).MayRouteToRevision(revision)
+		blocker, reached = s.Reachability(cs).MayRouteToRevision(revision)
 		return !reached, pollInterval, nil
 	})
 	if errors.Is(err, errWaitTimeout) {

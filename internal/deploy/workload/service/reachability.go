@@ -153,6 +153,26 @@ func (s *Snapshot) Reachability(cs *ClusterState) Reachability {
 	return reach
 }
 
+// CheckRoutesSaved returns an error if a gateway cannot save its routes, and those on its disk may lead to
+// the revision. The gateway would use them after a restart, so queueing requests cannot free the revision.
+func (s *Snapshot) CheckRoutesSaved(revision string, cs *ClusterState) error {
+	for _, g := range cs.Gateways {
+		if g.State == nil || g.State.PersistError == "" || s.IsPool() {
+			continue
+		}
+		reach := Reachability{gatewayByRevision: map[string]string{}}
+		floor, unknown := g.oldestTableFor(s.Service, cs)
+		for _, route := range append(cachedRouteFinder{s, cs}.routesSince(floor), s.Routes.Value.Current) {
+			reach.addRoute(route, g.Name)
+		}
+		if _, reached := reach.MayRouteToRevision(revision); reached || unknown {
+			return fmt.Errorf("gateway %s cannot save its routes (%s) and would route to %s after a restart; "+
+				"repair its disk, or stop it and run `fairlead gateways retire %[1]s`", g.Name, g.State.PersistError, revision)
+		}
+	}
+	return nil
+}
+
 // cachedRouteFinder determines which earlier routes gateways and clients may still use.
 type cachedRouteFinder struct {
 	snapshot *Snapshot
