@@ -189,7 +189,11 @@ func (p *printer) printDeployment(d *fairleadv1.DeploymentStatus) {
 	if d.GetRevision() != "" {
 		text += " of " + d.GetRevision()
 	}
-	text += fmt.Sprintf(", attempt %d: %s", d.GetAttempt(), d.GetState())
+	if d.GetAttempt() == 0 && d.GetState() == "waiting" {
+		text += fmt.Sprintf(" of generation %d: pending", d.GetGeneration())
+	} else {
+		text += fmt.Sprintf(", attempt %d: %s", d.GetAttempt(), d.GetState())
+	}
 	if d.GetStep() != "" {
 		text += " at " + d.GetStep()
 	}

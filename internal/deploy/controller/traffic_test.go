@@ -329,7 +329,7 @@ func TestRollback_SupersedesDeployAndPinsTraffic(t *testing.T) {
 		r.deploy("hello", "three")
 		r.within(2*time.Minute, "the deploy waits for a retry", func() bool { return r.deploySaga("hello").State == saga.Waiting })
 		stop := r.forbidOutage("hello", "g1")
-		if _, err := r.rollback("hello", ""); err != nil {
+		if _, err := r.rollback("hello", "hello-00001"); err != nil {
 			t.Fatal(err)
 		}
 		r.awaitPrimary(20*time.Second, "hello", "hello-00001")

@@ -99,6 +99,9 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 		sagas[i].RetryAt = progress.NextRetry(sagas[i], a.leader)
 	}
 	out.Deployment = deploymentProto(sagas)
+	if kinds := d.PendingChanges(catalog, revisions, sagas); len(kinds) > 0 { // waiting for its first attempt
+		out.Deployment = &fairleadv1.DeploymentStatus{Kind: kinds[0], State: string(saga.Waiting), Generation: d.Generation}
+	}
 	if i := slices.IndexFunc(sagas, d.BlockedBy); i >= 0 {
 		out.FailedRelease = deploymentProto(sagas[i : i+1])
 	}

@@ -120,7 +120,13 @@ func recoveryCommands() []recoveryCommand {
 		return func(r *recovery) string { r.deploy("fix", s, exclusive); return "fix" }
 	}
 	return []recoveryCommand{
-		{name: "rollback", run: func(r *recovery) string { rollback(r.cluster); return r.snapshot().desired.Template.Command[0] }},
+		{name: "rollback", run: func(r *recovery) string {
+			release := func() string { return r.snapshot().desired.Template.Command[0] }
+			if rollback(r.cluster); r.mayStayHeld && release() == "two" {
+				rollback(r.cluster) // the first only cancelled a deploy, and left the broken release
+			}
+			return release()
+		}},
 		{name: "abort", run: func(r *recovery) string {
 			err := r.tryCommand(service.Abort)
 			if _, nothingToAbort := errors.AsType[*naming.InputError](err); err != nil && !nothingToAbort {
@@ -177,8 +183,8 @@ func runRecovery(t *testing.T, state degradedState, c recoveryCommand, exclusive
 	if c.name == "deploy exclusively" && r.hostLost {
 		r.retireHost()
 	}
-	switch deleted := r.snapshot().desired == nil || r.snapshot().desired.Deleted; {
-	case deleted:
+	switch d := r.snapshot().desired; {
+	case d == nil || d.Deleted:
 		r.must("while degraded", r.converge(recoveryTime+time.Minute, func() string { return r.checkRoutesOnlyTo("") }))
 	case release != "" && !(release == "two" && state.broken):
 		r.must("while degraded", r.converge(recoveryTime, func() string { return r.checkRoutesOnlyTo(release) }))

@@ -72,7 +72,7 @@ function Summary({ service, status, instances }) {
     ${status?.pinned && html`<${Notice} tone="info">Traffic is pinned, so new revisions get none. To end that, run <code>${unpinCommand(service)}</code>.<//>`}
     ${["running", "waiting", "failed"].includes(deployment?.state) && html`
       <${Notice} tone=${toneOf(deployment.state)}>
-        <b>${fmt.sentence(`${operations[deployment.kind] ?? deployment.kind} of ${deployment.revision ?? service} ${failed ? "failed" : `is in progress (step: ${deployment.step})`}`)}</b>${" "}
+        <b>${fmt.sentence(`${operations[deployment.kind] ?? deployment.kind} of ${deployment.revision ?? service} ${failed ? "failed" : deployment.attempt ? `is in progress (step: ${deployment.step})` : "is pending"}`)}</b>${" "}
         ${deployment.error !== status.rollout?.message && html`<${Prose} text=${deployment.error} />`} <${Prose} text=${deployment.held} />
         ${status.failedRelease && html`<p>Read its <a href="${href("services", service, "logs")}?revision=${deployment.revision}">logs</a>, then deploy a fix, retry or discard the release.</p>`}
       <//>`}

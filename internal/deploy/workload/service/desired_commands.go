@@ -255,7 +255,7 @@ type RollbackChoice struct {
 
 // ChooseRollback selects the revision to roll back to. If target names one, it validates that choice.
 // Otherwise it picks the older revision with the most traffic or, if none has any, the one that most
-// recently had the largest share.
+// recently had the largest share. While a deploy has yet to take any traffic, it picks the serving revision.
 func ChooseRollback(d Desired, c Catalog, revs []Revision, target string) (RollbackChoice, error) {
 	if err := d.checkExists(); err != nil {
 		return RollbackChoice{}, err
@@ -272,6 +272,10 @@ func ChooseRollback(d Desired, c Catalog, revs []Revision, target string) (Rollb
 		reason := fmt.Sprintf("it still serves %s of traffic alongside %s", percentText(percent), current.Name)
 		return RollbackChoice{Revision: older.Name, Code: "StillServing", Reason: reason, Warm: older.isWarm(d)}, nil
 	}
+	if d.deployUnfinished(c, revs) && c.Rollout.Phase != PhaseRollingBack {
+		const reason = "it served before the deploy in progress, which the rollback cancels"
+		return RollbackChoice{Revision: current.Name, Code: "StillServing", Reason: reason, Warm: current.isWarm(d)}, nil
+	}
 	for _, e := range c.PastPrimaries {
 		r, ok := findRevision(revs, e.Revision)
 		if !ok || r.Number >= current.Number || r.State == RevisionFailed || r.State == RevisionPending {
@@ -282,6 +286,15 @@ func ChooseRollback(d Desired, c Catalog, revs []Revision, target string) (Rollb
 	}
 	return RollbackChoice{}, naming.Invalidf("choose a revision with --to; to list them, run: fairlead rollout history "+d.Service,
 		"cannot roll back: found no revision that served before %s", current.Name)
+}
+
+// deployUnfinished reports whether d asks for a new revision that has neither been deployed nor failed for good.
+func (d Desired) deployUnfinished(c Catalog, revs []Revision) bool {
+	return d.rolloutPending(c, revs) && !slices.ContainsFunc(revs, func(r Revision) bool {
+		failed := IsReleaseFailure(saga.Code(r.Code)) && r.Generation >= d.RolloutGeneration()
+		restored := d.pinsAllTrafficTo(r.Name) && r.State != RevisionPending // by a rollback
+		return (failed || restored) && r.Force == d.Force && r.Template.Equal(d.Template)
+	})
 }
 
 // chooseNamedRollback validates a rollback to target, a revision that the user named.
@@ -372,9 +385,35 @@ func Rollback(d Desired, c Catalog, choice RollbackChoice, revs []Revision) Desi
 	return next
 }
 
-// Abort returns a desired state that cancels the sagas in progress and discards a failed deploy. The
-// sagas are undone and not retried. The settings that they were changing are reset to their last
-// applied values.
+// PendingChanges returns the kinds of saga, such as [WorkDeploy], that d requires and the controller has
+// not started, in the order in which it will. It returns nil if a requested change is under way or has failed.
+func (d Desired) PendingChanges(c Catalog, revs []Revision, sagas []saga.Record) []string {
+	started := func(r saga.Record) bool { return r.Open() && r.Kind != WorkCollect || d.BlockedBy(r) }
+	if d.Deleted || c.Latest == "" || c.ObservedGeneration >= d.Generation || slices.ContainsFunc(sagas, started) {
+		return nil
+	}
+	var kinds []string
+	add := func(kind string, required bool) {
+		ended := func(r saga.Record) bool {
+			return r.Kind == kind && r.Generation >= d.Generation && r.State != saga.Superseded
+		}
+		if required && !slices.ContainsFunc(sagas, ended) {
+			kinds = append(kinds, kind)
+		}
+	}
+	if d.deployUnfinished(c, revs) {
+		add(WorkDeploy, true)
+		return kinds // the other settings are part of the deploy
+	}
+	add(WorkTraffic, d.rolloutPending(c, revs) || d.TrafficGeneration > max(c.ObservedGeneration, d.AbortedGeneration))
+	add(WorkScale, d.Instances != c.Instances || d.Autoscaling != c.Autoscaling)
+	add(WorkRestart, d.RestartGeneration > c.RestartGeneration)
+	return kinds
+}
+
+// Abort returns a desired state that cancels the changes that are pending or in progress, and discards a
+// failed deploy. Their sagas are undone and not retried. The settings that they were changing are reset to
+// their last applied values.
 func Abort(d Desired, c Catalog, revs []Revision, sagas []saga.Record) (Desired, error) {
 	if err := d.checkExists(); err != nil {
 		return Desired{}, err
@@ -392,6 +431,13 @@ func Abort(d Desired, c Catalog, revs []Revision, sagas []saga.Record) (Desired,
 			aborting = true
 		default:
 			kinds[r.Kind] = true
+		}
+	}
+	// A change may be waiting for an aborted saga to be undone.
+	notAborted := slices.DeleteFunc(slices.Clone(sagas), func(r saga.Record) bool { return r.Generation <= d.AbortedGeneration })
+	if len(kinds) == 0 && (d.AbortedGeneration == 0 || d.Generation > d.AbortedGeneration+1) {
+		for _, kind := range d.PendingChanges(c, revs, notAborted) {
+			kinds[kind] = true
 		}
 	}
 	if len(kinds) == 0 {

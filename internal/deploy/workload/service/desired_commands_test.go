@@ -175,10 +175,11 @@ func TestRollback_PinsTrafficAndRestoresTemplate(t *testing.T) {
 
 func TestAbort_RestoresServingState(t *testing.T) {
 	d, c, revs := fiveRevisions()
-	d.Template, d.Paused = revs[4].Template, true
+	c.Instances = d.Instances
 	if _, err := Abort(d, c, revs, nil); !strings.Contains(inputErrorText(err), "no operation in progress") {
 		t.Errorf("nothing in progress: %v", err)
 	}
+	d.Template, d.Paused = revs[4].Template, true
 	ended := []saga.Record{{Kind: WorkDeploy, State: saga.Done, Generation: 7}, {Kind: WorkCollect, State: saga.Running, Generation: 7}}
 	if _, err := Abort(d, c, revs, ended); !strings.Contains(inputErrorText(err), "no operation in progress") {
 		t.Errorf("no abortable operation: %v", err)
@@ -195,6 +196,37 @@ func TestAbort_RestoresServingState(t *testing.T) {
 	next, err = Abort(d, c, revs, []saga.Record{{Kind: WorkTraffic, State: saga.Running, Generation: 7}})
 	if err != nil || next.Traffic != nil || next.Template.Command[0] != "r3" {
 		t.Errorf("a change of traffic: %+v, %v", next, err)
+	}
+}
+
+func TestAbort_CancelsPendingChanges(t *testing.T) {
+	cleanup := []saga.Record{{Kind: WorkCollect, State: saga.Running, Generation: 6}}
+	for name, tc := range map[string]struct {
+		kind string
+		edit func(d *Desired, revs []Revision)
+	}{
+		"deploy":  {WorkDeploy, func(d *Desired, _ []Revision) { d.Template.Command = []string{"new"} }},
+		"scale":   {WorkScale, func(d *Desired, _ []Revision) { d.Instances = 3 }},
+		"restart": {WorkRestart, func(d *Desired, _ []Revision) { d.RestartGeneration++ }},
+		"traffic": {WorkTraffic, func(d *Desired, _ []Revision) {
+			d.Traffic, d.TrafficGeneration = []Target{{Revision: "s-00002", Percent: 100}}, d.Generation
+		}},
+		"rollback": {WorkTraffic, func(d *Desired, revs []Revision) {
+			d.Traffic, d.Template = []Target{{Revision: "s-00002", Percent: 100}}, revs[1].Template
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			d, c, revs := fiveRevisions()
+			c.Instances, c.ObservedGeneration = 1, 6
+			tc.edit(&d, revs)
+			if got := d.PendingChanges(c, revs, cleanup); len(got) != 1 || got[0] != tc.kind {
+				t.Errorf("pending changes = %v, want %s", got, tc.kind)
+			}
+			next, err := Abort(d, c, revs, cleanup)
+			if err != nil || next.Traffic != nil || next.PendingChanges(c, revs, cleanup) != nil {
+				t.Errorf("%+v, %v; want nothing pending", next, err)
+			}
+		})
 	}
 }
 
