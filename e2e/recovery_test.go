@@ -104,7 +104,7 @@ func rollbackDuringBackoff(t *testing.T, p *cluster, f *faults, name string) {
 	p.mustFail("injected failure", p.deployArgs(name, "--env", "A=c")...)
 	p.assertServing(name, rev2(name))
 	c.expect(rev1(name), rev2(name))
-	p.must("rollback", name)
+	p.must("rollback", name, "--to", rev1(name))
 	p.waitServing(name, rev1(name))
 	c.expect(rev1(name))
 	p.assertStable(name, rev1(name), 40*time.Second)
