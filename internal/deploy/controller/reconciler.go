@@ -166,8 +166,9 @@ func (r *reconciler) startWorker(ctx context.Context, name string) {
 // runWorker plans and executes the service's work until none is left or an operation fails. It
 // returns the snapshot that the last plan was based on.
 func (r *reconciler) runWorker(ctx context.Context, name string) *service.Snapshot {
+	const maxConflicts = 3
 	var last service.Work
-	for {
+	for conflicts := 0; ; {
 		s := r.cache.snapshot(name)
 		work := r.planWork(s, r.cluster.observe())
 		if work.Kind == service.WorkNone || ctx.Err() != nil {
@@ -179,7 +180,13 @@ func (r *reconciler) runWorker(ctx context.Context, name string) *service.Snapsh
 			return s
 		}
 		last = work
-		if err := r.newExecutor(name, work).execute(ctx, s, work); err != nil {
+		err := r.newExecutor(name, work).execute(ctx, s, work)
+		if errors.Is(err, saga.ErrStale) && conflicts < maxConflicts {
+			// Another writer, such as the rollout's, came first. That is no reason to delay the work.
+			conflicts, last = conflicts+1, service.Work{}
+			continue
+		}
+		if err != nil {
 			if ctx.Err() == nil && !errors.Is(err, leader.ErrDeposed) {
 				r.backOff(r.cache.snapshot(name), fmt.Sprintf("%s: %v", work.Kind, err))
 				r.log.Warn("operation failed", "service", name, "work", work.Kind, "error", err)
