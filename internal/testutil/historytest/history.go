@@ -79,6 +79,7 @@ func (h *history) checkEvent(e event.Event) error {
 		}
 	case "RolloutProgressing", "RolloutWatching", "RolloutConfirming", "RolloutRollingBack", "RolloutComplete", "RolloutCanceled":
 	case "ChangeRequested", "RevisionDeleted", "SlotsReassigned", "SlotsMoved", "RoutesRestored",
+		"RetryingElsewhere", "FallbackChanged",
 		"StoreRestored", "GatewayRouteDrift", "InstanceExited", "GracePeriodExpired", "ScaledToZero", "WokeUp":
 	// Valid at any time.
 	default:
