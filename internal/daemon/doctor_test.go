@@ -3,7 +3,6 @@ package daemon
 import (
 	"encoding/json"
 	"io/fs"
-	"maps"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -67,9 +66,14 @@ func TestDoctor_ChecksClusterAndHostMachine(t *testing.T) {
 	before := modificationTimes(t, data)
 	socket := []string{"--api", filepath.Join(data, options.SocketName)} // the default port may be in use
 	wantFindings(t, data, socket, cli.ExitFailed, "api failed Unreachable", "cluster skipped NoAPI", "certificates ok Valid", "disk ok PermissionsCorrect")
-	after, hostDir := modificationTimes(t, data), filepath.Join(data, "host")
-	after[hostDir] = before[hostDir] // the check of image mounts creates and removes a subdirectory
-	if !maps.Equal(before, after) {
-		t.Error("the data directory changed")
+	after := modificationTimes(t, data)
+	for path, at := range after {
+		// The check of image mounts creates and removes a subdirectory of a host's directory.
+		if old, existed := before[path]; !existed || old != at && path != filepath.Join(data, "host", "host-default") {
+			t.Errorf("%s changed", path)
+		}
+	}
+	if len(after) != len(before) {
+		t.Errorf("the data directory had %d files, and now has %d", len(before), len(after))
 	}
 }
