@@ -188,6 +188,8 @@ func (w *rolloutWriter) advance(ctx context.Context, s *service.Snapshot) error 
 			desired = put(key(service.KindDesired, s.Service), d.Version, d.Value)
 		}
 	}
+	// A saga that has published since the snapshot freezes the rollout.
+	staged = append(staged, requireUnchanged(service.KindRoutes, s.Service, s.Routes))
 	if _, err := w.writer.commit(ctx, append(staged, desired, putCatalog(c))...); err != nil || !moved {
 		return err
 	}

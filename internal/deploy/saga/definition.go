@@ -44,8 +44,8 @@ type StepDefinition struct {
 }
 
 var (
-	// ErrStale indicates that a save wrote nothing because of a conflicting write. The step is retried,
-	// so a Journal must return it only once that write is visible to readers.
+	// ErrStale indicates that a save wrote nothing because of a conflicting write. The step or its
+	// Undo is retried, so a Journal must return it only once that write is visible to readers.
 	ErrStale = errors.New("a record was modified concurrently")
 	// ErrParked indicates that a saga needs an operator, typically because this build does not support
 	// its kind or version. Nothing was changed.

@@ -59,7 +59,9 @@ func (e *Engine) runAttempt(ctx context.Context, d Definition, r *Run) (Record, 
 		return e.failAttempt(ctx, d, r, err)
 	}
 	if r.version > 0 {
-		if err := e.resume(ctx, d, r); err != nil {
+		if err := e.resume(ctx, d, r); errors.Is(err, ErrStale) {
+			return r.Record, err // nothing failed, so the caller may resume the stored record again
+		} else if err != nil {
 			return e.failAttempt(ctx, d, r, err)
 		}
 	} else {
@@ -72,7 +74,7 @@ func (e *Engine) runAttempt(ctx context.Context, d Definition, r *Run) (Record, 
 		if paused, err := e.checkPaused(ctx, r); paused || err != nil {
 			return r.Record, err
 		}
-		if err := e.runStep(ctx, d, r); err != nil {
+		if err := r.repeatIfStale(func() error { return e.runStep(ctx, d, r) }); err != nil {
 			return e.failAttempt(ctx, d, r, err)
 		}
 	}
@@ -96,15 +98,14 @@ func (e *Engine) checkPaused(ctx context.Context, r *Run) (bool, error) {
 	return true, nil
 }
 
-// maxStaleAttempts is how many times a step is tried if its writes keep conflicting (ErrStale).
-const maxStaleAttempts = 5
+// maxStaleAttempts is how many times an action is tried if its writes keep conflicting (ErrStale).
+const maxStaleAttempts = 10
 
-// runStep runs the current step, then records its completion and the start of the next step in one
-// commit.
-func (e *Engine) runStep(ctx context.Context, d Definition, r *Run) error {
+// repeatIfStale calls action again, without the writes that it staged, while it loses to another writer.
+func (r *Run) repeatIfStale(action func() error) error {
 	var err error
 	for range maxStaleAttempts {
-		if err = e.runStepOnce(ctx, d, r); !errors.Is(err, ErrStale) {
+		if err = action(); !errors.Is(err, ErrStale) {
 			return err
 		}
 		r.staged = nil
@@ -112,7 +113,9 @@ func (e *Engine) runStep(ctx context.Context, d Definition, r *Run) error {
 	return err
 }
 
-func (e *Engine) runStepOnce(ctx context.Context, d Definition, r *Run) error {
+// runStep runs the current step, then records its completion and the start of the next step in one
+// commit.
+func (e *Engine) runStep(ctx context.Context, d Definition, r *Run) error {
 	if err := r.Interrupted(); err != nil {
 		return err
 	}

@@ -351,6 +351,20 @@ func TestDrive_RepeatsStepAfterStaleSave(t *testing.T) {
 	}
 }
 
+func TestDrive_RepeatsUndoAfterConflict(t *testing.T) {
+	d, undos := newFakeSteps().definition(), 0
+	d.Steps[2].Do = func(context.Context, *Run) error { return ErrSuperseded }
+	d.Steps[1].Undo = func(context.Context, *Run) error {
+		if undos++; undos < 3 {
+			return fmt.Errorf("catalog: %w", ErrStale)
+		}
+		return nil
+	}
+	if r := drive(t, newEngine(&fakeJournal{}), d, newRecord(d), 0); r.State != Superseded || undos != 3 {
+		t.Errorf("state = %s after %d calls of Undo; want superseded after 3", r.State, undos)
+	}
+}
+
 func TestIdentity_String(t *testing.T) {
 	a := Identity{Owner: "hello", Kind: "deploy", Subject: "hello-00001", UID: "01A"}
 	b := a

@@ -84,7 +84,7 @@ func (e *Engine) undoSteps(ctx context.Context, d Definition, r *Run) error {
 			continue
 		}
 		r.step = i
-		if err := s.Undo(ctx, r); err != nil {
+		if err := r.repeatIfStale(func() error { return s.Undo(ctx, r) }); err != nil {
 			return fmt.Errorf("cannot undo step %s: %w", s.Name, err)
 		}
 	}
