@@ -74,6 +74,39 @@ func TestAccess_ScopedDeployer(t *testing.T) {
 	})
 }
 
+func TestAccess_OwnershipEndsWithTheService(t *testing.T) {
+	t.Parallel()
+	w := newFixture(t)
+	w.up("--min-ready", "100ms")
+	token := strings.TrimSpace(w.must("user", "add", "ann", "--role", "deployer", "--owner", "search", "--quiet").stdout)
+	policy := filepath.Join(t.TempDir(), "policy.yaml")
+	if err := os.WriteFile(policy, []byte("owner: search\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	mayUse := func(name string) bool {
+		cmd := exec.Command(fairlead, "queue", "create", name)
+		cmd.Env = append(w.env(), "FAIRLEAD_DATA=", "FAIRLEAD_API=https://"+w.api, "FAIRLEAD_TOKEN="+token)
+		out, _ := cmd.CombinedOutput()
+		return !strings.Contains(string(out), "does not have the permission")
+	}
+	for name, commands := range map[string][2][]string{
+		"deployed": {{"deploy", "deployed", "--", "sh", "-c", "echo first-tenant; exec " + testapp}, {"delete", "deployed"}},
+		"static":   {{"source", "static", "set", "static", "--endpoint", "127.0.0.1:1"}, {"source", "static", "delete", "static"}},
+	} {
+		w.must(commands[0]...)
+		eventually(t, "the policy is set", func() bool { return w.run("policy", "set", name, "-f", policy).code == 0 })
+		before := mayUse(name)
+		w.must(commands[1]...)
+		if after := mayUse(name); !before || after {
+			t.Errorf("%s: the owner has access before the deletion: %v, and after: %v", name, before, after)
+		}
+	}
+	w.must("deploy", "deployed", "--", testapp)
+	if out := w.must("logs", "deployed").stdout; strings.Contains(out, "first-tenant") {
+		t.Errorf("the logs of the deleted service passed to its successor:\n%s", out)
+	}
+}
+
 func TestAccess_DeletedServiceKeyStopsWorking(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t)

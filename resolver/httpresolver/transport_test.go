@@ -429,10 +429,10 @@ func TestTransport_AcceptsSuccessorInSameSlot(t *testing.T) {
 
 func TestLatency_ExcludesResponseBody(t *testing.T) {
 	w := newFixture(t)
-	w.addInstance("i1", echo)
+	w.addInstance("i1", func(rw http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(rw, "x") })
 	w.publish()
 	start := time.Now()
-	resp, err := w.client.Post("http://payments/", "text/plain", strings.NewReader("x"))
+	resp, err := w.client.Get("http://payments/") // with a body, a response that overtakes it would have no latency
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -77,6 +77,17 @@ func TestAutoRollback_ReturnsToTheLastVerifiedRevision(t *testing.T) {
 			r.awaitShare(15*time.Second, rev3, 100)
 			r.set(rolloutHealth{bad: r.releaseAndServe("four")})
 		}, rev3},
+		"never to an account that was given up": {func(r *rolloutFixture) {
+			for _, user := range []string{"root", ""} {
+				r.awaitStatus(watchPeriod+10*time.Second, service.PhaseComplete, service.ReasonVerified)
+				r.update("hello", func(d service.Desired) (service.Desired, error) {
+					d.Generation, d.Template.User = d.Generation+1, user
+					return d, nil
+				})
+				r.awaitStatus(15*time.Second, service.PhaseWatching, service.ReasonWatching)
+			}
+			r.set(rolloutHealth{bad: r.releaseAndServe("five")})
+		}, "hello-00004"},
 		"a bad canary returns to the serving revision": {func(r *rolloutFixture) {
 			r.release("three", canaryAt(10))
 			r.awaitShare(15*time.Second, rev3, 10)

@@ -190,7 +190,11 @@ func (t *teardownSaga) removeTombstone(ctx context.Context, r *saga.Run) error {
 		return nil
 	}
 	if s.Desired.Exists() {
-		r.Stage(deleteDoc(key(service.KindDesired, t.op.service), s.Desired.Version), ownership.Release(t.op.service))
+		disown, err := ownership.DropPolicyOwner(ctx, t.store, t.op.service)
+		if err != nil {
+			return err
+		}
+		r.Stage(deleteDoc(key(service.KindDesired, t.op.service), s.Desired.Version), ownership.Release(t.op.service), disown)
 	}
 	for _, c := range s.Claims {
 		r.Stage(deleteDoc(key(service.KindHostName, c.Value), c.Version))

@@ -19,6 +19,10 @@ func (w *Writer) DeployJob(ctx context.Context, r Request, spec job.Spec) (versi
 	if err := cmp.Or(naming.CheckServiceName(r.Service), spec.Validate()); err != nil {
 		return 0, false, err
 	}
+	if job.IsRunName(r.Service) {
+		return 0, false, naming.Invalidf("choose a name that does not end in a hyphen and five or more digits, or a time",
+			"the name %s is reserved for a run of the job %s", r.Service, job.JobOf(r.Service))
+	}
 	if err := w.pinImage(ctx, &spec.Template); err != nil {
 		return 0, false, err
 	}

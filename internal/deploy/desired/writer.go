@@ -14,7 +14,6 @@ import (
 	"github.com/oklog/ulid/v2"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
-	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
@@ -110,14 +109,8 @@ func (w *Writer) commit(ctx context.Context, c *change) error {
 // be deleted together with the new workload.
 func (w *Writer) clearOwner(ctx context.Context, name string, tx *records.Tx) error {
 	tx.Add(store.Write{Key: ownership.RegisteredSettingsKey(name), Unconditional: true, Delete: true})
-	policy, version, _, err := records.Get[map[string]json.RawMessage](ctx, w.Store, exposure.KindPolicy, name)
-	if errcode.CodeOf(err) == errcode.NeedsOperator { // an unreadable policy grants nothing
-		return nil
-	}
-	if policy["owner"] != nil {
-		delete(policy, "owner")
-		tx.Put(exposure.KindPolicy, name, version, policy)
-	}
+	writes, err := ownership.DropPolicyOwner(ctx, w.Store, name)
+	tx.Add(writes...)
 	return err
 }
 

@@ -8,11 +8,12 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // KindPolicy is the store kind of a service's policy, which discovery owns.
-const KindPolicy = "policy"
+const KindPolicy = ownership.KindPolicy
 
 // policy holds the fields of a stored policy that this package reads.
 type policy struct {

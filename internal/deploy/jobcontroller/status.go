@@ -40,7 +40,7 @@ func (t *term) findJob(name string) (*snapshot, error) {
 
 // findRuns returns the run with the given name or, if a job has that name, all of its runs.
 func (t *term) findRuns(name string) (*snapshot, []runDoc, error) {
-	if !t.index.get(name).empty() {
+	if !job.IsRunName(name) {
 		s, err := t.findJob(name)
 		if err != nil {
 			return nil, nil, err

@@ -41,6 +41,8 @@ type Record struct {
 	Action     string `json:"action"`
 	// Service is a service, job, queue or secret. It decides which users may read the record.
 	Service string `json:"service,omitempty"`
+	// Owner is the service's owner at the time of the call, whose users may also read the record.
+	Owner string `json:"owner,omitempty"`
 	// Object is anything else that the call names, such as a host.
 	Object string `json:"object,omitempty"`
 	// Request is the result of [Redact].

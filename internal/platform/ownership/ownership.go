@@ -96,6 +96,25 @@ func DeleteExport(service string) store.Write {
 	return store.Write{Key: store.Key{Kind: KindExport, Name: service}, Unconditional: true, Delete: true}
 }
 
+// KindPolicy is the document kind of a service's policy, which discovery owns, keyed by service name.
+const KindPolicy = "policy"
+
+// DropPolicyOwner returns the store write, if one is needed, that removes the owner from a service's policy.
+// Commit it with the deletion of the service: the policy outlives it for a while, and would give that owner's
+// users access to whatever takes the name next.
+func DropPolicyOwner(ctx context.Context, st store.Store, service string) ([]store.Write, error) {
+	policy, version, _, err := records.Get[map[string]json.RawMessage](ctx, st, KindPolicy, service)
+	if errors.Is(err, errcode.NeedsOperator) { // an unreadable policy grants nothing
+		return nil, nil
+	}
+	if err != nil || policy["owner"] == nil {
+		return nil, err
+	}
+	delete(policy, "owner")
+	body, err := json.Marshal(policy)
+	return []store.Write{{Key: store.Key{Kind: KindPolicy, Name: service}, Expect: version, Body: body}}, err
+}
+
 // RegisteredSettingsKey names an empty record that exists if a service was configured while its
 // instances registered themselves. Such a service is never deleted: it only has no instances for a
 // while. Its policy and health contract are kept, although its name is released.

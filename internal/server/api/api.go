@@ -324,7 +324,7 @@ func New(c Config) *API {
 	if c.AuditLog == nil {
 		c.AuditLog = auditlog.New(auditlog.Config{Store: c.Store, Bucket: c.Bucket, Recorder: c.Audit})
 	}
-	a.auditor, a.audit = Auditor{c.Audit}, &auditAPI{log: c.AuditLog, store: c.Store}
+	a.auditor, a.audit = Auditor{c.Audit, c.Store}, &auditAPI{log: c.AuditLog}
 	a.services = &serviceAPI{
 		store: c.Store, state: reader, writer: writer, artifacts: a.Artifacts, secrets: c.Secrets,
 		gateways: c.Gateways, logs: c.Logs, leader: c.Leader, discovery: c.Discovery,

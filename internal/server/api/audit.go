@@ -1,8 +1,8 @@
 package api
 
 import (
-	"cmp"
 	"context"
+	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -10,26 +10,21 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
 )
 
 // auditAPI implements AuditAPIService.
-type auditAPI struct {
-	log   *auditlog.Log
-	store store.Store
-}
+type auditAPI struct{ log *auditlog.Log }
 
 // ListAuditRecords returns one page of the records that the caller may read.
 func (a *auditAPI) ListAuditRecords(ctx context.Context, req *connect.Request[fairleadv1.ListAuditRecordsRequest]) (*connect.Response[fairleadv1.ListAuditRecordsResponse], error) {
-	m, user := req.Msg, authorizer{store: a.store}.permissions(ctx)
-	var lookupErr error
+	m, grants := req.Msg, identity.PeerFromContext(ctx).Grants()
 	page, err := a.log.List(ctx, auditlog.Query{
 		Service: m.GetService(), Actor: m.GetActor(), Since: timeOrZero(m.GetSince()), Limit: int(m.GetLimit()), PageToken: m.GetPageToken(),
-		Visible: func(service string) bool {
-			ok, err := user.allows(ctx, rbac.ReadAudit, service)
-			lookupErr = cmp.Or(lookupErr, err)
-			return ok
+		Visible: func(service, owner string) bool {
+			service, _, _ = strings.Cut(service, "/") // a job's queues are named JOB/NAME
+			return grants.Allow(rbac.ReadAudit, rbac.Object{Name: service, Owner: owner})
 		},
 	})
 	out := &fairleadv1.ListAuditRecordsResponse{NextPageToken: page.NextToken}
@@ -43,7 +38,7 @@ func (a *auditAPI) ListAuditRecords(ctx context.Context, req *connect.Request[fa
 			Result: r.Result, Reason: r.Reason, Committed: r.Committed, Count: int32(r.Count),
 		})
 	}
-	return respond(out, cmp.Or(err, lookupErr))
+	return respond(out, err)
 }
 
 // VerifyAuditLog checks the segments in the bucket. Damage is reported in the response.

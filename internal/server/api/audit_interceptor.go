@@ -11,12 +11,12 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 // internalAuditRules lists the audited RPCs that users cannot call. Renewals and other heartbeats are
@@ -37,7 +37,11 @@ func auditRule(procedure string) rbac.Rule {
 
 // Auditor records the calls that have an audit level, and counts the denials of all others. It is a
 // Connect interceptor, and its Unary and Stream methods are gRPC interceptors.
-type Auditor struct{ Recorder *audit.Recorder }
+type Auditor struct {
+	Recorder *audit.Recorder
+	// Store, if set, provides the owners of services.
+	Store store.Store
+}
 
 // OnRejected counts a call that rpcauth.Guard rejected.
 func (a Auditor) OnRejected(p identity.Peer, procedure string, err error) {
@@ -66,26 +70,30 @@ func (a Auditor) intercept(ctx context.Context, procedure string, call func(ctx 
 		err := call(ctx, func(m any) { request = m })
 		if audit.IsDenial(err) {
 			r := audit.NewRecord(identity.PeerFromContext(ctx), path.Base(procedure))
-			r.Service = stringField(request, cmp.Or(rule.Field, "service"))
+			r.Service = objectOf(rule, request)
 			a.Recorder.Deny(r, err)
 		}
 		return err
 	}
 	r := audit.NewRecord(identity.PeerFromContext(ctx), path.Base(procedure))
 	ctx, end := a.Recorder.Begin(ctx, r, rule.Audit == rbac.AuditAttempts)
-	err := call(ctx, func(m any) { describeRequest(ctx, rule, m.(proto.Message)) })
+	err := call(ctx, func(m any) { a.describeRequest(ctx, rule, m.(proto.Message)) })
 	end(err)
 	return err
 }
 
-func describeRequest(ctx context.Context, rule rbac.Rule, m proto.Message) {
+func (a Auditor) describeRequest(ctx context.Context, rule rbac.Rule, m proto.Message) {
 	if dry, ok := m.(interface{ GetDryRun() bool }); ok && dry.GetDryRun() {
 		audit.Skip(ctx)
 	}
+	name, owner := objectOf(rule, m), ""
+	if a.Store != nil {
+		owner, _ = policyOwner(ctx, a.Store, name) // without it, fewer users may read the record
+	}
 	audit.Annotate(ctx, func(r *audit.Record) {
-		r.Request, r.Service = audit.Redact(m), stringField(m, cmp.Or(rule.Field, "service"))
-		if rule.Field == "run" && job.IsRunName(r.Service) {
-			r.Service, r.Object = job.JobOf(r.Service), r.Service
+		r.Request, r.Service, r.Owner = audit.Redact(m), name, owner
+		if run := stringField(m, "run"); rule.Field == "run" && run != name {
+			r.Object = run
 		}
 		for _, field := range []string{"instance", "override", "name", "id", "user", "group"} {
 			if field != rule.Field {

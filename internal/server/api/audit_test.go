@@ -115,7 +115,9 @@ func TestAudit_RecordsCallsAndFiltersByScope(t *testing.T) {
 	_, _ = bob.RestartService(w.ctx, connect.NewRequest(&fairleadv1.RestartServiceRequest{Service: "pay-old"}))
 	_, _ = w.admin.CreateToken(w.ctx, connect.NewRequest(&fairleadv1.CreateTokenRequest{Role: "host"}))
 
-	w.setOwner("index", "search")
+	w.setOwner("index", "search") // its earlier records may be those of another service with the name
+	_, _ = bob.RestartService(w.ctx, connect.NewRequest(&fairleadv1.RestartServiceRequest{Service: "index"}))
+	_, _ = fairleadv1connect.NewJobAPIServiceClient(server.Client(), server.URL).GetRun(w.ctx, connect.NewRequest(&fairleadv1.GetRunRequest{Run: "pay-00001"}))
 	list := func(url string) (got []string) {
 		client := fairleadv1connect.NewAuditAPIServiceClient(server.Client(), url)
 		for req := (&fairleadv1.ListAuditRecordsRequest{Limit: 2}); len(got) == 0 || req.PageToken != ""; {
@@ -133,6 +135,8 @@ func TestAudit_RecordsCallsAndFiltersByScope(t *testing.T) {
 		return got
 	}
 	all := []string{
+		"user/bob GetRun pay forbidden PermissionDenied false 1",
+		"user/bob RestartService index ok true 0",
 		"operator/ann local CreateToken ok true 0",
 		"user/bob RestartService pay-old not_found false 0",
 		"user/bob GetService web forbidden PermissionDenied false 3",
@@ -145,7 +149,7 @@ func TestAudit_RecordsCallsAndFiltersByScope(t *testing.T) {
 	if got := list(w.url); !slices.Equal(got, all) {
 		t.Errorf("an administrator sees:\n%s", strings.Join(got, "\n"))
 	}
-	if got := list(server.URL); !slices.Equal(got, []string{all[1], all[5], all[7]}) {
+	if got := list(server.URL); !slices.Equal(got, []string{all[1], all[3], all[7]}) {
 		t.Errorf("a scoped operator sees:\n%s", strings.Join(got, "\n"))
 	}
 }

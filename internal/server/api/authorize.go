@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -122,7 +123,7 @@ func (p *permissions) authorize(ctx context.Context, rule rbac.Rule, request any
 	case rule.Scope != rbac.ObjectScope && name == "":
 		err = p.checkRole(rule.Permission)
 	case rule.Field == "run":
-		err = p.checkRun(ctx, rule.Permission, name)
+		err = p.check(ctx, rule.Permission, objectOf(rule, request))
 	default:
 		err = p.check(ctx, rule.Permission, name)
 	}
@@ -145,7 +146,7 @@ func (p *permissions) allows(ctx context.Context, permission rbac.Permission, na
 	if p.grants.Allow(permission, rbac.Object{Name: name}) {
 		return true, nil
 	}
-	if !p.grants.AllowByOwner(permission) || (store.Key{Kind: engine.KindPolicy, Name: name}).Validate() != nil {
+	if !p.grants.AllowByOwner(permission) {
 		return false, nil
 	}
 	owner, err := p.owner(ctx, name)
@@ -157,10 +158,18 @@ func (p *permissions) owner(ctx context.Context, name string) (string, error) {
 	if owner, ok := p.owners[name]; ok {
 		return owner, nil
 	}
-	policy, _, _, err := records.Get[struct{ Owner string }](ctx, p.store, engine.KindPolicy, name)
+	owner, err := policyOwner(ctx, p.store, name)
 	if err == nil {
-		p.owners[name] = policy.Owner
+		p.owners[name] = owner
 	}
+	return owner, err
+}
+
+func policyOwner(ctx context.Context, st store.Store, name string) (string, error) {
+	if (store.Key{Kind: engine.KindPolicy, Name: name}).Validate() != nil {
+		return "", nil
+	}
+	policy, _, _, err := records.Get[struct{ Owner string }](ctx, st, engine.KindPolicy, name)
 	return policy.Owner, err
 }
 
@@ -182,19 +191,13 @@ func (p *permissions) checkRole(permission rbac.Permission) error {
 	return p.denied(permission, "for any service")
 }
 
-// checkRun checks the job to which name refers. The name may be that of a job or of a run.
-func (p *permissions) checkRun(ctx context.Context, permission rbac.Permission, name string) error {
-	if !job.IsRunName(name) {
-		return p.check(ctx, permission, name)
+// objectOf returns the service, job, queue or secret that a request concerns. A run belongs to its job.
+func objectOf(rule rbac.Rule, request any) string {
+	name := stringField(request, cmp.Or(rule.Field, "service"))
+	if rule.Field == "run" && job.IsRunName(name) {
+		return job.JobOf(name)
 	}
-	if err := p.check(ctx, permission, job.JobOf(name)); err != nil {
-		return err
-	}
-	// A job with this name takes precedence over the run.
-	if source, err := ownership.Owner(ctx, p.store, name); err != nil || source != ownership.Job {
-		return err
-	}
-	return p.check(ctx, permission, name)
+	return name
 }
 
 func (p *permissions) denied(permission rbac.Permission, scope string) *errcode.Error {

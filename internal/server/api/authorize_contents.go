@@ -44,6 +44,17 @@ func (p *permissions) checkContents(ctx context.Context, request any) error {
 		return p.checkRevisions(ctx, m.GetService(), targets)
 	case *fairleadv1.RollbackServiceRequest:
 		return p.checkRevisions(ctx, m.GetService(), []string{cmp.Or(m.GetTo(), anyRevision)})
+	case *fairleadv1.AbortServiceRequest:
+		if naming.CheckServiceName(m.GetService()) != nil || p.grants.AllowAny(rbac.RunAsRoot) {
+			return nil
+		}
+		// An abort restores the template of the rollout's baseline, or else of the latest revision.
+		c, _, _, err := records.Get[service.Catalog](ctx, p.store, service.KindCatalog, m.GetService())
+		targets := []string{c.Latest}
+		if c.Rollout.SetsTraffic() {
+			targets = append(targets, c.Rollout.Baseline)
+		}
+		return cmp.Or(err, p.checkRevisions(ctx, m.GetService(), targets))
 	case *fairleadv1.ExposeRequest:
 		return p.checkHostNames(ctx, m.GetService(), m.GetHostNames())
 	case *fairleadv1.SetPolicyRequest:
@@ -126,7 +137,7 @@ func (p *permissions) checkTemplate(ctx context.Context, m *fairleadv1.Template,
 // checkAccount requires RunAsRoot for a process that runs under a chosen account. Only the host knows
 // what that account can do, so every account is treated like root.
 func (p *permissions) checkAccount(t service.Template) error {
-	if t.IsContainer() || t.User == "" || p.grants.AllowAny(rbac.RunAsRoot) {
+	if t.Account() == "" || p.grants.AllowAny(rbac.RunAsRoot) {
 		return nil
 	}
 	err := p.denied(rbac.RunAsRoot, "to run a process as the user "+t.User)
@@ -161,9 +172,9 @@ func (p *permissions) checkRevisions(ctx context.Context, name string, targets [
 		if err != nil {
 			return err
 		}
-		if d.Template.IsContainer() || d.Template.User != r.Template.User {
+		if d.Template.Account() != r.Template.Account() {
 			err := p.denied(rbac.RunAsRoot, "to return to "+r.Name+", which runs as the user "+r.Template.User)
-			err.Hint = "name another revision (with rollback, use --to), or delete that one"
+			err.Hint = "name another revision (with rollback, use --to), deploy a new one, or ask an administrator"
 			return err
 		}
 	}

@@ -67,7 +67,7 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 	if _, err := w.api.Users.Create(w.ctx, "bank", rbac.Grants{bankDeployer}, 0); err != nil {
 		t.Fatal(err)
 	}
-	w.setSource("report-00007", ownership.Job)
+	w.put(service.KindCatalog, "pay-api", service.Catalog{Latest: "pay-api-00001"})
 	w.setSource("web", ownership.Host)
 	w.setOwner("index", "search")
 
@@ -133,6 +133,8 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 		{payDeployer, "SetTraffic", `{"service": "pay-api", "traffic": [{"revision": "pay-api-00001"}]}`, denied},
 		{payDeployer, "SetTraffic", `{"service": "pay-api", "tags": {"old": "pay-api-00001"}}`, denied},
 		{payDeployer, "Deploy", `{"service": "pay-api", "traffic": [{"revision": "pay-api-00001"}]}`, denied},
+		{payDeployer, "AbortService", `{"service": "pay-api"}`, denied},
+		{payDeployer, "AbortService", `{"service": "pay-local"}`, allowed},
 		{payDeployer, "RunJob", `{"job": "pay-root"}`, allowed},
 		{payDeployer, "RunJob", `{"job": "pay-root", "env": {"BASH_ENV": "/tmp/x"}}`, denied},
 
@@ -140,8 +142,7 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 		{payDeployer, "CancelRun", `{"run": "report-00001"}`, allowed},
 		{payDeployer, "CancelRun", `{"run": "report-20260102t030405"}`, allowed},
 		{payDeployer, "CancelRun", `{"run": "report-daily"}`, denied},
-		{payDeployer, "CancelRun", `{"run": "report-00007"}`, denied}, // another job
-		{payDeployer, "CancelRun", `{"run": "pay-00001"}`, denied},    // a run of the job "pay"
+		{payDeployer, "CancelRun", `{"run": "pay-00001"}`, denied}, // a run of the job "pay"
 		{payDeployer, "GetQueue", `{"name": "report/shared"}`, allowed},
 		{payDeployer, "GetQueue", `{"name": "pay/pay-00001"}`, denied},
 
@@ -198,6 +199,17 @@ func TestDeploy_RecordsAttachmentsAndDropsFormerOwner(t *testing.T) {
 	}
 	if d, _, err := w.api.services.state.Desired(w.ctx, "index"); err != nil || len(d.Attachments) != 1 {
 		t.Errorf("attachments: %v, %v", d.Attachments, err)
+	}
+}
+
+func TestDeployJob_RefusesTheNameOfARun(t *testing.T) {
+	w := newFixture(t, memory.Open(memory.Options{}))
+	spec := &fairleadv1.JobSpec{Template: &fairleadv1.Template{Command: []string{"true"}}}
+	for _, name := range []string{"dev-00002", "dev-20260102t030405"} {
+		_, err := w.api.jobs.DeployJob(w.ctx, connect.NewRequest(&fairleadv1.DeployJobRequest{Job: name, Spec: spec}))
+		if source, _ := ownership.Owner(w.ctx, w.api.authorizer.store, name); !errors.Is(err, errcode.Invalid) || source != "" {
+			t.Errorf("%s: error %v, and the name belongs to %q", name, err, source)
+		}
 	}
 }
 

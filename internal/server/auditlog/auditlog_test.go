@@ -209,7 +209,7 @@ func TestList_PagesReadOnlyNeededSegments(t *testing.T) {
 			{Query{Service: "rare"}, only("rare"), 115},
 			{Query{Actor: "db-owner"}, only("db"), 115},
 			{Query{Actor: "user/db-owner"}, only("db"), 115},
-			{Query{Visible: func(s string) bool { return s == "web" }, Limit: 50}, only("web"), 120},
+			{Query{Visible: func(s, _ string) bool { return s == "web" }, Limit: 50}, only("web"), 120},
 			{Query{Since: time.Now().Add(-11 * time.Minute)}, f.added[:5], 2},
 		} {
 			f.bucket.reads.Store(0)

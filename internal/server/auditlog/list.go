@@ -28,9 +28,9 @@ type Query struct {
 	Service string
 	Actor   string // NAME or ROLE/NAME
 	Since   time.Time
-	// Visible, if set, reports whether the reader may see a service's records. The empty name stands for
-	// the cluster as a whole.
-	Visible   func(service string) bool
+	// Visible, if set, reports whether the reader may see the records of a service under an owner. The empty
+	// name stands for the cluster as a whole.
+	Visible   func(service, owner string) bool
 	Limit     int
 	PageToken string
 }
@@ -87,7 +87,7 @@ func (s *search) matches(r audit.Record) bool {
 	return s.first <= r.ID && r.ID <= s.last &&
 		(s.Service == "" || s.Service == r.Service) &&
 		(s.Actor == "" || s.Actor == r.Actor || s.Actor == name) &&
-		(s.Visible == nil || s.Visible(r.Service))
+		(s.Visible == nil || s.Visible(r.Service, r.Owner))
 }
 
 func (s *search) addDocuments(docs []store.Document) {

@@ -171,6 +171,7 @@ type verifiedLogin struct {
 	groups  []string
 	idToken openid.IDToken
 	config  *OIDC
+	refusal error // if set, the groups are stored, but no session starts
 }
 
 // verifyLogin checks an ID token without reading the store.
@@ -197,11 +198,15 @@ func (s *Service) verifyLogin(ctx context.Context, rawIDToken string) (login ver
 	}
 	audit.Annotate(ctx, func(r *audit.Record) { r.Actor = audit.Actor(identity.User, login.user) })
 	login.groups = stringsOf(login.idToken.Claims[login.config.GroupsClaim])
+	known := s.Authenticator.cache.user(login.user)
+	// A user who has lost all roles is refused only once the sessions have lost them too.
 	if u := (&User{Name: login.user, Groups: login.groups}); len(login.config.grantsOf(u)) == 0 {
-		return verifiedLogin{}, noGrantsError(u)
+		if login.refusal = noGrantsError(u); known == nil || len(login.config.grantsOf(known)) == 0 {
+			return verifiedLogin{}, login.refusal
+		}
 	}
-	if u := s.Authenticator.cache.user(login.user); u != nil {
-		return login, u.checkUnused(login.idToken)
+	if known != nil {
+		return login, known.checkUnused(login.idToken)
 	}
 	return login, nil
 }
@@ -228,10 +233,15 @@ func (s *Service) startSession(ctx context.Context, login verifiedLogin) (Issued
 			active[0].Revoked = true
 		}
 		u.Groups = login.groups
-		u.addToken(issued.Token)
+		if login.refusal == nil {
+			u.addToken(issued.Token)
+		}
 		return u, nil
 	})
-	return issued, err
+	if err = cmp.Or(err, login.refusal); err != nil {
+		return Issued{}, err
+	}
+	return issued, nil
 }
 
 func (u *User) checkUnused(t openid.IDToken) error {

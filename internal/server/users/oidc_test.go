@@ -190,6 +190,14 @@ func TestLogin_SessionsFollowTheConfiguration(t *testing.T) {
 	wantDenied(t, "provider removed", f.authenticate(f.a, session.Secret.Reveal()), ReasonTokenRevoked)
 }
 
+func TestLogin_WithoutGroupsEndsEarlierSessions(t *testing.T) {
+	f := newOIDCFixture(t)
+	session := f.login()
+	_, err := f.a.Login(t.Context(), f.idToken(map[string]any{"groups": []string{}}))
+	wantDenied(t, "login", err, ReasonNoGrants)
+	wantDenied(t, "earlier session", f.authenticate(f.a, session.Secret.Reveal()), ReasonNoGrants)
+}
+
 func TestLogin_BoundsSessions(t *testing.T) {
 	f := newOIDCFixture(t)
 	first, second := f.login(), f.login()

@@ -116,10 +116,11 @@ func (s *Snapshot) AwaitsVerification(revision string) bool {
 
 // Fallback returns the revision that a new one would be rolled back to: the last verified one while the serving
 // revision awaits verification. Otherwise it is the serving revision, which is verified, is the service's first,
-// or was chosen by an operator.
+// or was chosen by an operator. A later release never brings back an account that the serving one gave up.
 func (s *Snapshot) Fallback() string {
 	c := s.Catalog.Value
-	if s.AwaitsVerification(c.baseline()) {
+	account := s.Revision(c.Verified).Value.Template.Account()
+	if s.AwaitsVerification(c.baseline()) && (account == "" || account == s.Revision(c.baseline()).Value.Template.Account()) {
 		return c.Verified
 	}
 	return c.baseline()

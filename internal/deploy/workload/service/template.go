@@ -125,6 +125,15 @@ type Probes struct {
 	Liveness fleet.Probe `json:"liveness,omitzero"`
 }
 
+// Account returns the host's account that a process is set to run as. It is "" if the host chooses one, and for a
+// container, whose users exist only inside it.
+func (t Template) Account() string {
+	if t.IsContainer() {
+		return ""
+	}
+	return t.User
+}
+
 // IsContainer reports whether instances run from a container image.
 func (t Template) IsContainer() bool { return t.Container.Image != "" }
 

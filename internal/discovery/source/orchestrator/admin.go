@@ -143,6 +143,13 @@ func (m *Manager) SetServiceSources(ctx context.Context, service string, sources
 	var tx records.Tx
 	tx.Put(kindClaim, service, version, next)
 	tx.Add(owner)
+	if next.isReleased() {
+		disown, err := ownership.DropPolicyOwner(ctx, m.cfg.Store, service)
+		if err != nil {
+			return "", err
+		}
+		tx.Add(disown...)
+	}
 	return result, m.commit(ctx, &tx)
 }
 

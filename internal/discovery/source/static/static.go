@@ -157,7 +157,12 @@ func Declare(ctx context.Context, st store.Store, name string, endpoints []Endpo
 		tx.Put(Kind, name, version, next)
 		tx.Add(claim)
 	case found:
+		disown, err := ownership.DropPolicyOwner(ctx, st, name)
+		if err != nil {
+			return next, err
+		}
 		tx.Delete(Kind, name, version)
+		tx.Add(disown...)
 		tx.Add(ownership.Release(name), ownership.DeleteExport(name))
 	default:
 		return next, errcode.New(errcode.NotFound, listHint, "static service %s does not exist", name)
