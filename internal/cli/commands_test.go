@@ -244,7 +244,7 @@ func TestDeploy_WarnsAboutShortWait(t *testing.T) {
 	}{
 		{"--wait 59s", true},
 		{"--wait 1m --env A=1", false},
-		{"--wait 59s --env A=2 --no-wait", false},
+		{"--env A=2 --no-wait", false},
 		{"--wait 59s --env A=3 --ready-timeout 10s", false},
 		{"--wait 59s --env A=4 --ready-timeout 2m", true},
 		{"--env A=5 --ready-timeout 10m", false},

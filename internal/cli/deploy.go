@@ -100,7 +100,7 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	if resp.Msg.GetUnchanged() && !resp.Msg.GetInProgress() {
 		return c.reportUnchanged(cl, op, resp.Msg)
 	}
-	if attempt := readyTimeout(req.GetTemplate()); !cmd.NoWait && cmd.Wait != 0 && cmd.Wait < attempt {
+	if attempt := readyTimeout(req.GetTemplate()); cmd.Wait != 0 && cmd.Wait < attempt {
 		fmt.Fprintf(c.env.Stderr, "warning: --wait %s is shorter than the ready timeout (%s); this command may exit before the deploy finishes\n",
 			shortDuration(cmd.Wait), shortDuration(attempt))
 	}

@@ -21,8 +21,8 @@ import (
 )
 
 type waitFlags struct {
-	Wait   time.Duration `name:"wait" placeholder:"DURATION" help:"How long to wait for the operation to finish. It continues after a timeout. Default: 2m, or longer if the service's ready timeout requires it."`
-	NoWait bool          `name:"no-wait" help:"Return without waiting for the operation to finish."`
+	Wait   time.Duration `name:"wait" xor:"wait" placeholder:"DURATION" help:"How long to wait for the operation to finish. It continues after a timeout. Default: 2m, or longer if the service's ready timeout requires it."`
+	NoWait bool          `name:"no-wait" xor:"wait" help:"Return without waiting for the operation to finish."`
 }
 
 // operation identifies a submitted change that a command waits for.

@@ -103,12 +103,18 @@ func (o *rolloutObserver) status(s *service.Snapshot, cluster func() *service.Cl
 	return d
 }
 
-// alerts returns the alerts of the service's rollout.
+// alerts returns the alerts of the service's rollout, and one for a wake-up that fails. Discovery cannot tell
+// that from sleep, because gateways stand in for the instances until one is ready.
 func (o *rolloutObserver) alerts(s *service.Snapshot, cluster func() *service.ClusterState) []alert.Alert {
 	if s.Desired.Value.Deleted {
 		return nil
 	}
-	return o.status(s, cluster).Alerts(s)
+	out := alert.List(o.status(s, cluster).Alerts(s))
+	if primary := service.Primary(s.Catalog.Value.Traffic); s.MaySleep() && rollout.Overdue(s, primary, cluster(), o) {
+		out.Add("NoHealthyInstances", "No instance of {revision} has become ready since it was started. Run `fairlead instances {service}`.",
+			primary, s.Service)
+	}
+	return out
 }
 
 // rolloutWriter evaluates rollouts and stores the decisions, which traffic sagas then apply. It runs beside the

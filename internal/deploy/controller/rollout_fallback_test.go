@@ -179,6 +179,58 @@ func TestAutoRollback_FirstRequestsAfterTheWindow(t *testing.T) {
 	})
 }
 
+// Requests for a revision without instances reach none, so no client reports their failure.
+func TestAutoRollback_InstancesThatDoNotStartAgain(t *testing.T) {
+	never, slowly := hosttest.Behaviour{NeverListens: true}, hosttest.Behaviour{ReadyAfter: 40 * time.Second}
+	for name, tc := range map[string]struct {
+		strategy service.Strategy
+		after    time.Duration
+		restart  hosttest.Behaviour
+		shared   bool // the baseline does not start either
+		want     string
+	}{
+		"watched":                  {restart: never, want: rev1},
+		"canary":                   {strategy: canaryAt(50), restart: never, want: rev1},
+		"at the end of the window": {after: watchPeriod - 20*time.Second, restart: never, want: rev1},
+		"slow to start":            {restart: slowly, want: rev2},
+		"both revisions":           {restart: never, shared: true, want: rev2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withRollout(t, 2, nil, func(r *rolloutFixture) {
+				r.release("two", tc.strategy)
+				r.within(time.Minute, "the release has traffic", func() bool { return r.share(rev2) > 0 })
+				r.set(rolloutHealth{idle: true})
+				time.Sleep(tc.after + time.Second)
+				victims := r.live(rev2)
+				if r.breakRelease("two", tc.restart); tc.shared {
+					r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return tc.restart })
+					victims = append(victims, r.live(rev1)...)
+				}
+				for _, i := range victims {
+					r.hosts.Kill(i.ID)
+				}
+				time.Sleep(80 * time.Second)
+				r.awaitShare(0, tc.want, 100)
+				r.wantAlert("ReleaseRolledBack", tc.want == rev1)
+				r.wantAlert(service.ReasonBothFailing, tc.shared)
+			})
+		})
+	}
+}
+
+func TestAlerts_ServiceThatMaySleepDoesNotStart(t *testing.T) {
+	withRollout(t, 1, func(d *service.Desired) { d.Autoscaling = service.Autoscaling{Max: 3, IdleTimeout: time.Hour} }, func(r *rolloutFixture) {
+		r.breakRelease("one", hosttest.Behaviour{NeverListens: true})
+		r.hosts.Kill(r.live(rev1)[0].ID)
+		for range 11 { // as the alert manager does, within the ready timeout
+			time.Sleep(5 * time.Second)
+			r.wantAlert("NoHealthyInstances", false)
+		}
+		time.Sleep(11 * time.Second)
+		r.wantAlert("NoHealthyInstances", true)
+	})
+}
+
 func TestAutoRollback_DuringAnotherOperation(t *testing.T) {
 	slowToStart := func(r *rolloutFixture, release string) {
 		r.breakRelease(release, hosttest.Behaviour{ReadyAfter: 50 * time.Second})

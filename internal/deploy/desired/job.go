@@ -20,7 +20,7 @@ func (w *Writer) DeployJob(ctx context.Context, r Request, spec job.Spec) (versi
 		return 0, false, err
 	}
 	if job.IsRunName(r.Service) {
-		return 0, false, naming.Invalidf("choose a name that does not end in a hyphen and five or more digits, or a time",
+		return 0, false, errcode.New(errcode.Invalid, "choose a name that does not end in a hyphen and five or more digits, or a time",
 			"the name %s is reserved for a run of the job %s", r.Service, job.JobOf(r.Service))
 	}
 	if err := w.pinImage(ctx, &spec.Template); err != nil {

@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/canary"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 // A revision is in a crash loop if it has had minCrashes exits, and a third of its instances have had two.
@@ -83,6 +84,9 @@ func (j *judge) failure() (reason alert.Reason, cause string) {
 			cause += ". Last exit: " + j.crashes.last
 		}
 		return alert.Reason(service.FailureCrashLoop), cause
+	case j.overdue && !j.baselineCrashes.down && !j.bothCrash():
+		return alert.Reason(service.FailureNotReady),
+			fmt.Sprintf("none of its instances became ready again within %s", j.revision(j.Revision).Template.EffectiveReadyTimeout())
 	case a.Regression == canary.ErrorRate:
 		cause = fmt.Sprintf("error rate %s against %s on %s (%d requests)",
 			errorRateText(a.Revision), errorRateText(a.Baseline), j.Baseline, a.Revision.Requests)
@@ -125,6 +129,7 @@ type crashCount struct {
 	last         string        // describes one of the exits
 	// working is set if some instance is live and healthy, and dead if each is known not to be.
 	working, dead bool
+	down          bool // see [isDown]
 }
 
 func (c crashCount) looping() bool { return c.exits >= minCrashes && 3*c.repeated >= c.slots }
@@ -136,7 +141,7 @@ func (c crashCount) recovering(period time.Duration) bool {
 
 func (j *judge) countCrashes(revision string) crashCount {
 	r := j.revision(revision)
-	c := crashCount{slots: len(r.Slots), dead: isDead(r, j.cs)}
+	c := crashCount{slots: len(r.Slots), dead: isDead(r, j.cs), down: isDown(j.s, r, j.cs)}
 	for _, slot := range r.Slots {
 		c.working = c.working || slotHealth(r, slot, j.cs) == service.InstanceHealthy
 		exits, liveFor, last := r.SlotExits(slot, j.cs)
@@ -175,6 +180,26 @@ func isDead(r service.Revision, cs *service.ClusterState) bool {
 		h := slotHealth(r, s, cs)
 		return h != service.InstanceCrashing && h != service.InstanceUnhealthy
 	})
+}
+
+// isDown reports whether r should be running, but its hosts report that no instance has started up. Its requests
+// then wait in gateways, and reach no instance whose outcomes would show the failure.
+func isDown(s *service.Snapshot, r service.Revision, cs *service.ClusterState) bool {
+	started := func(i fleet.Instance) bool {
+		return i.State == fleet.InstanceLive || i.State == fleet.InstanceUnhealthy
+	}
+	return len(r.Slots) > 0 && !s.Catalog.Value.Sleep.Asleep() && !slices.ContainsFunc(r.Slots, func(slot service.Slot) bool {
+		return !cs.Hosts[slot.Host].Reachable() || slices.ContainsFunc(r.Processes(slot.ID, cs), started)
+	})
+}
+
+// Overdue reports whether a revision with traffic has been down for longer than its instances may take to start.
+// Call it regularly: the time counts from the first call that finds the revision down.
+func Overdue(s *service.Snapshot, revision string, cs *service.ClusterState, o Observer) bool {
+	r := s.Revision(revision).Value
+	down := s.Catalog.Value.Serves(revision) && !s.Routes.Value.Queueing() && isDown(s, r, cs)
+	elapsed, _ := o.Progress(s.Service, revision+" down", fmt.Sprint(r.UID, down), 0)
+	return down && elapsed > r.Template.EffectiveReadyTimeout()
 }
 
 // exitsBySlot returns the unexpected exits so far of both revisions' slots, omitting zeros.

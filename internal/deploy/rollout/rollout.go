@@ -161,6 +161,7 @@ type judge struct {
 	// background is set if the rollout is not the stored one. It then must not start a comparison.
 	background               bool
 	crashes, baselineCrashes crashCount
+	overdue                  bool // see [Overdue]
 
 	verified  string // the service's last verified revision
 	suspicion canary.Regression
@@ -171,6 +172,7 @@ type judge struct {
 func newJudge(s *service.Snapshot, r service.Rollout, cs *service.ClusterState, o Observer) *judge {
 	j := &judge{RolloutView: s.ViewRollout(r), s: s, cs: cs, observer: o, watchPeriod: o.WatchPeriod(), verified: s.Catalog.Value.Verified}
 	j.crashes, j.baselineCrashes = j.countCrashes(r.Revision), j.countCrashes(r.Baseline)
+	j.overdue = Overdue(s, r.Revision, cs, o)
 	return j
 }
 

@@ -132,6 +132,8 @@ func (j *judge) judgeStep(elapsed time.Duration, requests uint64) (_ service.Rol
 	case a.BothFailing || j.bothCrash():
 		j.waiting = elapsed >= timeout
 		return j.bothFailing(), false
+	case j.crashes.down:
+		return j.explain(service.ReasonAnalyzing, "%s has %d%% of the traffic, but none of its instances is ready.", j.Revision, j.Percent), false
 	case a.Undecided:
 		lack, timeout = j.doubt(), max(timeout, st.WarmUp+afterWarmUp)
 	case requests < uint64(st.MinRequests):

@@ -65,7 +65,7 @@ func (j *judge) watch() service.Rollout {
 	if !late {
 		j.watchLeft = j.watchPeriod - elapsed
 	}
-	over := j.watchLeft <= 0
+	over := j.watchLeft <= 0 && (late || !j.crashes.down) // a revision is not verified while it is down
 	var past canary.Summary
 	split := requested < 100 && j.Serving(j.Baseline) > 0 && j.Checks == 0 && !late && !j.background
 	if split {
@@ -97,7 +97,7 @@ func (j *judge) watch() service.Rollout {
 	switch {
 	case next.Reason == service.ReasonVerified:
 		j.markVerified()
-	case !calm:
+	case !calm, j.crashes.down:
 	case over && (a.Requests > 0 || past.Requests == 0 || !mayAct):
 		// Without this, a service with few or unreported requests would fall back to its first revision forever.
 		j.markVerified()
@@ -136,7 +136,7 @@ func (j *judge) obstacleToCheck(elapsed time.Duration, mayAct bool) string {
 func (j *judge) watchResult(obstacle string, split, over bool) service.Rollout {
 	a := j.Analysis
 	switch {
-	case j.bothCrash() || a.BothFailing || obstacle != "" && j.Reason == service.ReasonBothFailing:
+	case j.bothCrash() || j.overdue && j.baselineCrashes.down || a.BothFailing || obstacle != "" && j.Reason == service.ReasonBothFailing:
 		return j.bothFailing()
 	case obstacle != "":
 		return j.suspected(obstacle)
@@ -149,8 +149,8 @@ func (j *judge) watchResult(obstacle string, split, over bool) service.Rollout {
 			j.Revision, j.Baseline, latencyText(a.Revision), j.s.Service)
 	case !over:
 		return j.explain(service.ReasonWatching, "%s is rolled back to %s if it crashes or fails requests in the next %s.",
-			j.Revision, j.Baseline, j.watchLeft.Round(time.Second))
-	case a.Compared < service.DefaultMinRequests:
+			j.Revision, j.Baseline, max(j.watchLeft, time.Second).Round(time.Second))
+	case a.Compared < service.DefaultMinRequests || j.crashes.down:
 		return j.explain(service.ReasonInconclusive, "%s did not crash repeatedly, but its %d requests are too few to rule out a regression. "+
 			"It is still rolled back if its next ones fail.", j.Revision, a.Revision.Requests)
 	}

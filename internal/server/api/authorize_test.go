@@ -18,6 +18,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -204,10 +205,10 @@ func TestDeploy_RecordsAttachmentsAndDropsFormerOwner(t *testing.T) {
 
 func TestDeployJob_RefusesTheNameOfARun(t *testing.T) {
 	w := newFixture(t, memory.Open(memory.Options{}))
-	spec := &fairleadv1.JobSpec{Template: &fairleadv1.Template{Command: []string{"true"}}}
-	for _, name := range []string{"dev-00002", "dev-20260102t030405"} {
-		_, err := w.api.jobs.DeployJob(w.ctx, connect.NewRequest(&fairleadv1.DeployJobRequest{Job: name, Spec: spec}))
-		if source, _ := ownership.Owner(w.ctx, w.api.authorizer.store, name); !errors.Is(err, errcode.Invalid) || source != "" {
+	spec := job.Spec{Template: service.Template{Command: []string{"true"}}}
+	for name, want := range map[string]string{"dev-00002": "", "dev-20260102t030405": "", "dev-2": ownership.Job} {
+		_, _, err := w.api.jobs.writer.DeployJob(w.ctx, desired.Request{Service: name}, spec)
+		if source, _ := ownership.Owner(w.ctx, w.api.authorizer.store, name); (errcode.CodeOf(err) == errcode.Invalid) != (want == "") || source != want {
 			t.Errorf("%s: error %v, and the name belongs to %q", name, err, source)
 		}
 	}
