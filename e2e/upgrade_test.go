@@ -133,7 +133,8 @@ func TestUpgrade_LoadsDataOfEarlierReleases(t *testing.T) {
 			from, w := extract(t).data, newFixture(t)
 			w.must("restore", filepath.Join(from, "backup"), "--passphrase-file", filepath.Join(from, "passphrase"))
 			w.startControl()
-			w.checkRecordedAnswers(from)
+			w.must("queue", "requeue", "mail") // the restore suspended its task, and lastError says so
+			w.checkRecordedAnswers(from, "lastError")
 		})
 	}
 }
@@ -208,8 +209,8 @@ func (w *fixture) startRecordedAgent(flags ...string) *process {
 	return p
 }
 
-// checkRecordedAnswers repeats the queries that were recorded in dir.
-func (w *fixture) checkRecordedAnswers(dir string) {
+// checkRecordedAnswers repeats the queries that were recorded in dir. It ignores the named fields.
+func (w *fixture) checkRecordedAnswers(dir string, ignored ...string) {
 	w.t.Helper()
 	var answers map[string]any
 	text, err := os.ReadFile(filepath.Join(dir, "answers.json"))
@@ -221,7 +222,7 @@ func (w *fixture) checkRecordedAnswers(dir string) {
 		if err := json.Unmarshal([]byte(w.must(strings.Fields(query+" -o json")...).stdout), &got); err != nil {
 			w.t.Fatal(err)
 		}
-		checkContains(w.t, query+": ", got, want)
+		checkContains(w.t, query+": ", got, want, slices.Concat(volatileFields, ignored))
 	}
 }
 
@@ -229,14 +230,14 @@ func (w *fixture) checkRecordedAnswers(dir string) {
 var volatileFields = []string{"url", "active", "tokens"}
 
 // checkContains compares JSON values, but allows got to have additional fields.
-func checkContains(t *testing.T, path string, got, want any) {
+func checkContains(t *testing.T, path string, got, want any, ignored []string) {
 	t.Helper()
 	switch want := want.(type) {
 	case map[string]any:
 		object, _ := got.(map[string]any)
 		for key := range want {
-			if !slices.Contains(volatileFields, key) {
-				checkContains(t, path+"."+key, object[key], want[key])
+			if !slices.Contains(ignored, key) {
+				checkContains(t, path+"."+key, object[key], want[key], ignored)
 			}
 		}
 	case []any:
@@ -246,7 +247,7 @@ func checkContains(t *testing.T, path string, got, want any) {
 			return
 		}
 		for i := range want {
-			checkContains(t, fmt.Sprintf("%s[%d]", path, i), list[i], want[i])
+			checkContains(t, fmt.Sprintf("%s[%d]", path, i), list[i], want[i], ignored)
 		}
 	default:
 		if got != want {

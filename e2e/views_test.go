@@ -196,15 +196,15 @@ func TestHealth_SlowStartAndFractionGuard(t *testing.T) {
 	})
 
 	// With all three suspended, the fraction guard keeps them in rotation, so they serve as soon as
-	// they resume.
+	// they resume. Probes and readiness both fail, so each has a weight of 1%.
 	signal(syscall.SIGSTOP, all...)
 	eventually(t, "all instances are ineligible but in rotation", func() bool {
-		for _, s := range w.instances("hello") {
-			if s.Verdict != "ineligible" {
+		for id, s := range w.instances("hello") {
+			if s.Verdict != "ineligible" || w.weight("hello", id) != 0.01 {
 				return false
 			}
 		}
-		return w.weight("hello", all[0].ID) == 1
+		return true
 	})
 
 	signal(syscall.SIGCONT, all...)
