@@ -65,7 +65,7 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	guard := rpcauth.Guard{Socket: rpcauth.SocketControl, Revoked: c.revoked, OnDenied: auditor.OnRejected}
 	guard.Authenticate = c.api.Users.Authenticator.Authenticate
 	c.grpc = grpc.NewServer(append(slices.Concat(routestream.ServerOptions(), viewstream.ServerOptions(), guard.ServerOptions(viewstream.Codec())),
-		grpc.Creds(c.keys.ServerCredentials(c.revoked)),
+		grpc.Creds(rpcauth.LimitIncompleteMessages(c.keys.ServerCredentials(c.revoked))),
 		grpc.ChainUnaryInterceptor(auditor.Unary, validate.Unary),
 		grpc.ChainStreamInterceptor(auditor.Stream, validate.Stream))...)
 	c.hosts.Register(c.grpc)

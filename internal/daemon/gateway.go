@@ -104,7 +104,7 @@ func openGateway(p *process, cfg gatewayConfig) (_ *gatewayRole, err error) {
 		Listeners:   listeners,
 		Regions:     crossregion.Config{State: &g.federation, Credential: g.keys},
 		MTLS:        identity.ServiceClient{Credential: g.keys, Revoked: revoked},
-		ServerCreds: g.keys.TLSServerCredentials(identity.ServerOptions{Revoked: revoked}),
+		ServerCreds: rpcauth.LimitIncompleteMessages(g.keys.TLSServerCredentials(identity.ServerOptions{Revoked: revoked})),
 		ServerOptions: append(guard.ServerOptions(nil),
 			grpc.ChainUnaryInterceptor(validate.Unary), grpc.ChainStreamInterceptor(validate.Stream)),
 		BodyTimeout: cfg.proxy.BodyTimeout, TrustedProxies: cfg.proxy.TrustedProxies,

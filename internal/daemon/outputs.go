@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/downstream"
@@ -83,7 +84,8 @@ func openOutputs(p *process, hub *downstream.Hub, cfg outputsConfig) (*outputs, 
 	o := &outputs{p: p, hub: hub}
 	if len(cfg.XDS) > 0 {
 		cfg.xds.Hub, cfg.xds.Metrics, cfg.xds.Log = hub, p.ops.Registry(), p.log.With("component", "xds")
-		o.grpc = grpc.NewServer(append(slices.Concat(xds.ServerOptions(), cfg.serverOptions), rpcauth.RefuseCompression())...)
+		limits := []grpc.ServerOption{rpcauth.RefuseCompression(), grpc.Creds(rpcauth.LimitIncompleteMessages(insecure.NewCredentials()))}
+		o.grpc = grpc.NewServer(slices.Concat(xds.ServerOptions(), limits, cfg.serverOptions)...)
 		xds.New(cfg.xds).Register(o.grpc)
 	}
 	for _, address := range cfg.XDS {

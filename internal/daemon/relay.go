@@ -93,7 +93,7 @@ func (r *relayRole) openOutputs(o options.Relay) (err error) {
 		Outputs:     o.Outputs,
 		dnsIdentity: downstream.Identity{Caller: authz.Caller{Role: "dns", Name: o.Name}, Anonymous: true},
 		serverOptions: append(guard.ServerOptions(nil),
-			grpc.Creds(r.keys.TLSServerCredentials(identity.ServerOptions{Revoked: r.revoked, ThirdParty: true}))),
+			grpc.Creds(rpcauth.LimitIncompleteMessages(r.keys.TLSServerCredentials(identity.ServerOptions{Revoked: r.revoked, ThirdParty: true})))),
 		xds: xds.Config{
 			Remote: true,
 			Authenticate: func(ctx context.Context, _ string) (downstream.Identity, error) {
@@ -119,7 +119,7 @@ func (r *relayRole) checkReady() error {
 func (r *relayRole) serve(ctx context.Context) {
 	guard := rpcauth.Guard{Socket: rpcauth.SocketRelay, Revoked: r.revoked}
 	r.grpc = grpc.NewServer(append(slices.Concat(routestream.ServerOptions(), viewstream.ServerOptions(), guard.ServerOptions(viewstream.Codec())),
-		grpc.Creds(r.keys.TLSServerCredentials(identity.ServerOptions{Revoked: r.revoked})),
+		grpc.Creds(rpcauth.LimitIncompleteMessages(r.keys.TLSServerCredentials(identity.ServerOptions{Revoked: r.revoked}))),
 		grpc.ChainUnaryInterceptor(validate.Unary),
 		grpc.ChainStreamInterceptor(validate.Stream))...)
 	r.relay.Register(r.grpc)

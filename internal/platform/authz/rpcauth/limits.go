@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/semaphore"
@@ -96,7 +97,8 @@ type Limiter struct {
 // budget is one principal's share of memory, in bytes.
 type budget struct {
 	*semaphore.Weighted
-	users int // guarded by Limiter.mu
+	users   int          // guarded by Limiter.mu
+	waiting atomic.Int64 // bytes of the messages that wait for the semaphore
 }
 
 // open returns the budget of p. Call done after releasing all that was taken from it.

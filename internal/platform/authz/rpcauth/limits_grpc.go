@@ -208,7 +208,8 @@ func (s *limitedStream) admit(data mem.BufferSlice) error {
 	ctx, cancel := context.WithTimeout(s.Context(), ReadTimeout)
 	defer cancel()
 	budget, done := s.limiter.open(p)
-	if budget.Acquire(ctx, size) != nil {
+	defer budget.waiting.Add(-int64(data.Len()))
+	if budget.waiting.Add(int64(data.Len())) > principalBytes || budget.Acquire(ctx, size) != nil {
 		done()
 		return errTooManyBytes()
 	}

@@ -1,7 +1,9 @@
 package rpcauth
 
 import (
+	"bytes"
 	"context"
+	"errors"
 	"io"
 	"net"
 	"net/http"
@@ -13,7 +15,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"golang.org/x/net/http2"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/encoding/gzip"
 	"google.golang.org/grpc/mem"
@@ -192,5 +196,57 @@ func TestServerOptions_DecodeOnlyAuthorizedAndBoundedMessages(t *testing.T) {
 		if got := decoded.Load(); got != tc.want || got == 0 && err == nil {
 			t.Errorf("case %d: decoded %d messages, want %d; error: %v", i, got, tc.want, err)
 		}
+	}
+}
+
+// receivedConn is a connection on which the given bytes arrive.
+type receivedConn struct {
+	net.Conn
+	data io.Reader
+}
+
+func (c receivedConn) Read(p []byte) (int, error) { return c.data.Read(p) }
+
+func TestLimitIncompleteMessages_BoundsEachPrincipal(t *testing.T) {
+	const size, limit = 1 << 20, principalBytes >> 20
+	creds := LimitIncompleteMessages(insecure.NewCredentials())
+	// send writes a message without its last byte to each of n streams, followed by end.
+	send := func(n int, end func(f *http2.Framer, stream uint32) error) (net.Conn, error) {
+		wire := bytes.NewBufferString(http2.ClientPreface)
+		f, message := http2.NewFramer(wire, nil), append([]byte{0, 0, size >> 16, 0, 0}, make([]byte, size-1)...)
+		for id := uint32(1); id < 2*uint32(n); id += 2 {
+			// Data before the headers must not hide the real message's length.
+			err := errors.Join(f.WriteData(id, false, []byte{0, 0, 0, 0, 5}), f.WriteHeaders(http2.HeadersFrameParam{StreamID: id}),
+				f.WriteDataPadded(id, false, message[:3], make([]byte, 9)), f.WriteData(id, false, message[3:]), end(f, id))
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		pipe, _ := net.Pipe()
+		conn, _, _ := creds.ServerHandshake(receivedConn{pipe, wire})
+		_, err := io.CopyBuffer(struct{ io.Writer }{io.Discard}, conn, make([]byte, 1001))
+		return conn, err
+	}
+	stall := func(*http2.Framer, uint32) error { return nil }
+	first, err := send(limit/2, stall)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, tc := range map[string]struct {
+		end     func(*http2.Framer, uint32) error
+		refused bool
+	}{
+		"completed":  {end: func(f *http2.Framer, id uint32) error { return f.WriteData(id, false, []byte{0}) }},
+		"canceled":   {end: func(f *http2.Framer, id uint32) error { return f.WriteRSTStream(id, http2.ErrCodeCancel) }},
+		"incomplete": {end: stall, refused: true},
+	} {
+		conn, err := send(limit/2+1, tc.end)
+		if conn.Close(); errcode.HasReason(err, ReasonTooManyBytes) != tc.refused {
+			t.Errorf("%s messages: error = %v", name, err)
+		}
+	}
+	first.Close()
+	if _, err := send(limit-1, stall); err != nil {
+		t.Errorf("closed connections are still counted: %v", err)
 	}
 }
