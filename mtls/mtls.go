@@ -29,7 +29,9 @@ const envIdentity = "FAIRLEAD_IDENTITY"
 //
 // allowed lists the accepted clients as ROLE/NAME or ROLE/*, such as "gateway/*" and "service/web". If
 // it is empty, all are accepted. For HTTP and gRPC probes to pass, include "host/*" and "prober/*".
-// Clients are not checked for revocation.
+//
+// On a Fairlead host, a handshake also fails if the client is revoked, or is a workload that has been
+// deleted, even if another now has its name. That takes effect within seconds, for new connections.
 func ServerConfig(allowed ...string) (*tls.Config, error) {
 	for _, pattern := range allowed {
 		if role, name, _ := strings.Cut(pattern, "/"); role == "" || name == "" || strings.Contains(name, "/") ||
@@ -65,8 +67,8 @@ func ServerConfig(allowed ...string) (*tls.Config, error) {
 	}, nil
 }
 
-func verifyClient(source credential.Source, cs *tls.ConnectionState, allowed []string) error {
-	c, err := source.Current()
+func verifyClient(dir *credential.Dir, cs *tls.ConnectionState, allowed []string) error {
+	c, err := dir.Current()
 	if err != nil {
 		return err
 	}
@@ -82,7 +84,7 @@ func verifyClient(source credential.Source, cs *tls.ConnectionState, allowed []s
 	if len(allowed) > 0 && !slices.Contains(allowed, client) && !slices.Contains(allowed, role+"/*") {
 		return fmt.Errorf("client %s is not allowed", client)
 	}
-	return nil
+	return dir.CheckRevoked(cs.PeerCertificates[0])
 }
 
 // Client returns the identity, as ROLE/NAME, of the client of a connection that [ServerConfig]

@@ -49,13 +49,22 @@ func TestServerConfig_AcceptsOnlyAllowedClients(t *testing.T) {
 	ca := mtlstest.NewCA(t, identity.CAOptions{Now: func() time.Time { return now }})
 	expired := ca.Issue("gateway/old")
 	now = time.Now()
-	address := serve(t, ca.Dir("service/web"), "gateway/*", "service/front")
+	dir := ca.Dir("service/web")
+	address := serve(t, dir, "gateway/*", "service/front")
+	revoked := credential.EncodeRevoked("deleted/front.old", "gateway/stolen", "host/stolen")
+	if err := os.WriteFile(filepath.Join(dir, credential.FileRevoked), revoked, 0o600); err != nil {
+		t.Fatal(err)
+	}
 	for name, tc := range map[string]struct {
 		client *tls.Config
 		want   string
 	}{
 		"role":           {presenting(ca.Issue("gateway/g1")), "gateway/g1"},
 		"name":           {presenting(ca.Issue("service/front")), "service/front"},
+		"successor":      {presenting(ca.Issue("service/front", identity.ForWorkload("new"))), "service/front"},
+		"deleted":        {presenting(ca.Issue("service/front", identity.ForWorkload("old"))), ""},
+		"revoked":        {presenting(ca.Issue("gateway/stolen")), ""},
+		"revoked host":   {presenting(ca.Issue("service/front", identity.ForHost("stolen"))), ""},
 		"other name":     {presenting(ca.Issue("service/other")), ""},
 		"other role":     {presenting(ca.Issue("caller/front")), ""},
 		"expired":        {presenting(expired), ""},

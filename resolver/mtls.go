@@ -48,11 +48,7 @@ func (r *Resolver) ClientTLS(service string) *tls.Config {
 		if v == nil {
 			return nil
 		}
-		holders := []string{"service/" + service, "deleted/" + service + "." + credential.WorkloadUID(leaf)}
-		for _, host := range leaf.Subject.OrganizationalUnit { // the host to which it was issued
-			holders = append(holders, "host/"+host)
-		}
-		for _, id := range holders {
+		for _, id := range credential.RevocationEntries(leaf) {
 			if slices.Contains(v.Revoked, id) {
 				return fmt.Errorf("%w: %s", ErrRevoked, id)
 			}

@@ -27,6 +27,9 @@ type hostRole struct {
 	enroller  *enroll.Enroller
 	runTask   *task
 	renewTask *task
+
+	revocations    revocationWatcher
+	revocationTask *task
 }
 
 type hostConfig struct {
@@ -47,9 +50,14 @@ func openHost(p *process, cfg hostConfig) (*hostRole, error) {
 	if h.keys, err = openKeys(p, dir, identity.Host, cfg.CreateToken != nil); err != nil {
 		return nil, err
 	}
+	issuer := certs.RemoteIssuer(h.keys, cfg.Servers)
+	if issuer.Revoked, err = loadRevocations(dir); err != nil {
+		return nil, err
+	}
+	h.revocations = revocationWatcher{list: issuer.Revoked, keys: h.keys, servers: cfg.Servers, log: p.log, quiet: true}
 	h.host, err = host.New(host.Config{
 		Name: cfg.Name, Zone: cfg.zone, Dir: dir, Control: cfg.Servers, DialControl: dialOptions(h.keys, identity.Control),
-		Identities: certs.RemoteIssuer(h.keys, cfg.Servers), ViewServers: cfg.Servers,
+		Identities: issuer, ViewServers: cfg.Servers,
 		Images:   host.ImageConfig{Registry: image.Client{Insecure: cfg.insecureRegistries, SharedLogins: cfg.sharedLogins}, CacheBytes: cfg.ImageCacheBytes},
 		UIDFirst: cfg.UIDs.First, UIDLast: cfg.UIDs.Last, MemoryBytes: cfg.MemoryBytes, InstanceDir: cfg.InstanceDir,
 		PortFirst: int(cfg.Ports.First), PortLast: int(cfg.Ports.Last), Volumes: cfg.Volumes,
@@ -71,6 +79,7 @@ func openHost(p *process, cfg hostConfig) (*hostRole, error) {
 func (h *hostRole) serve(ctx context.Context) {
 	h.runTask = startTask(ctx, h.host.Run)
 	h.renewTask = startTask(ctx, h.enroller.Run)
+	h.revocationTask = startTask(ctx, h.revocations.run)
 }
 
 // stop shuts down the host and, unless keepInstances is set or the process is restarting, its instances.
@@ -78,7 +87,7 @@ func (h *hostRole) stop() error {
 	if h.p.restarting.Load() {
 		h.host.KeepInstances()
 	}
-	return errors.Join(h.runTask.stop(), h.renewTask.stop())
+	return errors.Join(h.runTask.stop(), h.renewTask.stop(), h.revocationTask.stop())
 }
 
 // Host runs a host until ctx is done.

@@ -19,13 +19,22 @@ import (
 
 const revocationsFile = "revoked.json"
 
-// openRevocations loads a role's copy of the revocation list. A corrupt file prevents startup,
+// loadRevocations loads a role's copy of the revocation list. A corrupt file prevents startup,
 // because ignoring it would readmit revoked identities.
-func (p *process) openRevocations(role identity.Role, dir string) (*identity.RevocationList, error) {
+func loadRevocations(dir string) (*identity.RevocationList, error) {
 	list, err := identity.OpenRevocationList(filepath.Join(dir, revocationsFile))
 	if err != nil {
 		const hint = "remove the file; it is rebuilt once the control plane is reachable"
 		return nil, errcode.Wrap(errcode.NeedsOperator, hint, err)
+	}
+	return list, nil
+}
+
+// openRevocations is like loadRevocations, and also exports the list's size.
+func (p *process) openRevocations(role identity.Role, dir string) (*identity.RevocationList, error) {
+	list, err := loadRevocations(dir)
+	if err != nil {
+		return nil, err
 	}
 	p.ops.Registry().MustRegister(telemetry.GaugeFunc(prometheus.GaugeOpts{
 		Namespace: "fairlead", Name: "revoked_identities",
@@ -38,12 +47,14 @@ func (p *process) openRevocations(role identity.Role, dir string) (*identity.Rev
 	return list, nil
 }
 
-// revocationWatcher keeps the revocation list of a gateway or relay up to date.
+// revocationWatcher keeps the revocation list of a gateway, relay or host up to date.
 type revocationWatcher struct {
 	list    *identity.RevocationList
 	keys    *identity.Keystore
 	servers []string
 	log     *slog.Logger
+	// quiet omits the list from requests. After a restore, each host would otherwise raise the same alert.
+	quiet bool
 	// evictHost, if set, is called for every revoked host after each update.
 	evictHost func(name string)
 }
@@ -71,8 +82,10 @@ func (w revocationWatcher) watch(ctx context.Context, address string) error {
 		return err
 	}
 	defer conn.Close()
-	enforced, _ := w.list.List()
-	request := &fairleadv1.WatchRevocationsRequest{Enforced: enforced}
+	request := new(fairleadv1.WatchRevocationsRequest)
+	if !w.quiet {
+		request.Enforced, _ = w.list.List()
+	}
 	stream, err := fairleadv1.NewIdentityServiceClient(conn).WatchRevocations(ctx, request)
 	if err != nil {
 		return err

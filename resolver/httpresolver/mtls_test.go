@@ -61,17 +61,18 @@ func TestMTLS(t *testing.T) {
 		}
 	}
 	web := func(endpoints ...view.Endpoint) view.Service {
-		return view.Service{Name: "web", Endpoints: endpoints, Attributes: view.Attributes{Revoked: []string{"host/stolen"}}}
+		return view.Service{Name: "web", Endpoints: endpoints, Attributes: view.Attributes{Revoked: []string{"host/stolen", "deleted/web.old"}}}
 	}
-	good := endpoint("good", mtlstest.ServerTLS(ca.Issue("service/web")))
+	good := endpoint("good", mtlstest.ServerTLS(ca.Issue("service/web", identity.ForWorkload("new"))))
 
 	for name, tc := range map[string]struct {
 		server *tls.Config
 		want   error
 	}{
-		"other service": {mtlstest.ServerTLS(ca.Issue("service/other")), resolver.ErrWrongIdentity},
-		"revoked host":  {mtlstest.ServerTLS(ca.Issue("service/web", identity.ForHost("stolen"))), resolver.ErrRevoked},
-		"plaintext":     {},
+		"other service":   {mtlstest.ServerTLS(ca.Issue("service/other")), resolver.ErrWrongIdentity},
+		"revoked host":    {mtlstest.ServerTLS(ca.Issue("service/web", identity.ForHost("stolen"))), resolver.ErrRevoked},
+		"deleted service": {mtlstest.ServerTLS(ca.Issue("service/web", identity.ForWorkload("old"))), resolver.ErrRevoked},
+		"plaintext":       {},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bad := endpoint("bad", tc.server)

@@ -106,7 +106,7 @@ func loadHostID(dir *statedir.Dir) (string, error) {
 func newID(now time.Time) string { return ulid.MustNew(ulid.Timestamp(now), rand.Reader).String() }
 
 func (r *instanceRecord) certRecipient() certs.Instance {
-	return certs.Instance{ID: r.ID, Holder: certHolder(r.Assignment), Dir: r.Dir, User: r.User}
+	return certs.Instance{ID: r.ID, Holder: certHolder(r.Assignment), Dir: r.Dir, User: r.User, Serves: r.Port != 0}
 }
 
 func certHolder(a service.Assignment) certs.Holder {

@@ -144,7 +144,7 @@ func (i identityConnect) ListIdentities(ctx context.Context, _ *connect.Request[
 	return connect.NewResponse(resp), nil
 }
 
-// WatchRevocations streams the revocation list to a relay or gateway.
+// WatchRevocations streams the revocation list to a relay, gateway or host.
 func (i identityGRPC) WatchRevocations(m *fairleadv1.WatchRevocationsRequest, s grpc.ServerStreamingServer[fairleadv1.WatchRevocationsResponse]) error {
 	defer i.api.enrollment.TrackPeerRevocations(identity.PeerFromContext(s.Context()), m.GetEnforced())()
 	for {

@@ -78,7 +78,7 @@ type IdentityServiceClient interface {
 	RevokeIdentity(context.Context, *connect.Request[v1.RevokeIdentityRequest]) (*connect.Response[v1.RevokeIdentityResponse], error)
 	// ListIdentities lists the identities that joined, were issued to callers, or were revoked.
 	ListIdentities(context.Context, *connect.Request[v1.ListIdentitiesRequest]) (*connect.Response[v1.ListIdentitiesResponse], error)
-	// WatchRevocations sends a relay or gateway the whole revocation list, now and on every change.
+	// WatchRevocations sends a relay, gateway or host the whole revocation list, now and on every change.
 	WatchRevocations(context.Context, *connect.Request[v1.WatchRevocationsRequest]) (*connect.ServerStreamForClient[v1.WatchRevocationsResponse], error)
 }
 
@@ -217,7 +217,7 @@ type IdentityServiceHandler interface {
 	RevokeIdentity(context.Context, *connect.Request[v1.RevokeIdentityRequest]) (*connect.Response[v1.RevokeIdentityResponse], error)
 	// ListIdentities lists the identities that joined, were issued to callers, or were revoked.
 	ListIdentities(context.Context, *connect.Request[v1.ListIdentitiesRequest]) (*connect.Response[v1.ListIdentitiesResponse], error)
-	// WatchRevocations sends a relay or gateway the whole revocation list, now and on every change.
+	// WatchRevocations sends a relay, gateway or host the whole revocation list, now and on every change.
 	WatchRevocations(context.Context, *connect.Request[v1.WatchRevocationsRequest], *connect.ServerStream[v1.WatchRevocationsResponse]) error
 }
 

@@ -65,7 +65,7 @@ var allowed = map[Socket]map[Subject]string{
 		Subject(identity.Caller):   "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService IdentityService/Renew",
 		Subject(identity.Service):  "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService WorkloadService",
 		Subject(identity.Gateway):  "RouteService ACMEStorageService IdentityService/WatchRevocations SubscriptionService EvidenceService/ReportOutcomes IdentityService/Renew",
-		Subject(identity.Host):     "HostControlService QueueWorkerService IdentityService/IssueService IdentityService/RenewAssignments IdentityService/Renew",
+		Subject(identity.Host):     "HostControlService QueueWorkerService IdentityService/WatchRevocations IdentityService/IssueService IdentityService/RenewAssignments IdentityService/Renew",
 		Subject(identity.Operator): "ServiceAPIService JobAPIService SecretAPIService QueueAPIService AdminAPIService DiscoveryAPIService ExposureAPIService OverrideAPIService SourceAPIService SinkAPIService AlertAPIService RegistryService ResolveService BindingAPIService UserAPIService IdentityService/IssueCaller IdentityService/RevokeIdentity IdentityService/ListIdentities IdentityService/Renew",
 	},
 	SocketGatewayHost: {
