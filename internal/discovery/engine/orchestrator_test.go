@@ -20,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
@@ -250,6 +251,17 @@ func TestOrchestrator(t *testing.T) {
 			f.expect(instant, "a4")
 			if a.listings != 1 {
 				t.Errorf("explained exits caused %d listings", a.listings-1)
+			}
+		},
+		"PodEndsTheLeaseOfItsAddress": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			id, err := f.leader.Register(t.Context(), lease.Registration{Service: "m", Address: "a5:80", Registrant: ann})
+			if err != nil {
+				t.Fatal(err)
+			}
+			a.declare("a1 a2 a3 a4 a5")
+			time.Sleep(settle)
+			if err := f.leader.Renew(ann, id, fleet.SelfReport{}); errcode.CodeOf(err) != errcode.NotFound {
+				t.Errorf("Renew = %v, want NotFound", err)
 			}
 		},
 		"ReadinessGoesThroughTheGuard": func(t *testing.T, f *clusterFixture, a *fakeCluster) {

@@ -165,12 +165,12 @@ func (s *sourceSink) Conflict(address string) error {
 	return s.checkAddressConflictLocked(address)
 }
 
-// Deployed returns those of the addresses at which an instance on a Fairlead host listens.
+// Deployed returns those of the addresses at which an instance on a Fairlead host, a pod or a task listens.
 func (s *sourceSink) Deployed(addresses map[string]bool) map[string]bool {
 	defer s.lock().Unlock()
 	taken := map[string]bool{}
 	for x := range s.inv.reg.All() {
-		if x.Source == registry.Host && x.Listening && !x.Gone && addresses[x.Address] {
+		if (x.Source == registry.Host || x.Ephemeral) && x.Listening && !x.Gone && addresses[x.Address] {
 			taken[x.Address] = true
 		}
 	}

@@ -71,7 +71,7 @@ type Sink interface {
 type Registrar interface {
 	// Conflict returns an error if the address belongs to another source.
 	Conflict(address string) error
-	// Deployed returns those of the addresses at which an instance on a Fairlead host listens.
+	// Deployed returns those of the addresses at which an instance on a Fairlead host, a pod or a task listens.
 	Deployed(addresses map[string]bool) map[string]bool
 	// Create durably adds an instance and claims its service name. It fails if another source has the
 	// name or the address.

@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/server/attestation"
 )
 
 // checkContents authorizes the parts of a request that reach beyond the object that it names.
@@ -22,7 +23,7 @@ func (p *permissions) checkContents(ctx context.Context, request any) error {
 	case *fairleadv1.DeployRequest:
 		return p.checkDeploy(ctx, m)
 	case *fairleadv1.DeployJobRequest:
-		if err := p.checkCreate(m.GetJob(), m.GetExpectedGeneration() == 0); err != nil {
+		if err := p.checkCreate(ctx, m.GetJob(), m.GetExpectedGeneration() == 0); err != nil {
 			return err
 		}
 		return p.checkTemplate(ctx, m.GetSpec().GetTemplate(), func() (service.Desired, error) {
@@ -82,7 +83,7 @@ func (p *permissions) checkDeploy(ctx context.Context, m *fairleadv1.DeployReque
 		d = service.Desired{}
 	}
 	return cmp.Or(
-		p.checkCreate(m.GetService(), !replaces),
+		p.checkCreate(ctx, m.GetService(), !replaces),
 		p.checkHostNames(ctx, m.GetService(), m.GetHostNames()),
 		p.checkRevisions(ctx, m.GetService(), revisionNames(m.GetTraffic())),
 		p.checkTemplate(ctx, m.GetTemplate(), func() (service.Desired, error) { return d, nil }),
@@ -91,11 +92,20 @@ func (p *permissions) checkDeploy(ctx context.Context, m *fairleadv1.DeployReque
 
 // checkCreate requires a grant for the name of a new workload. An owner's grant is not enough, because
 // a new workload has no owner.
-func (p *permissions) checkCreate(name string, creates bool) error {
+func (p *permissions) checkCreate(ctx context.Context, name string, creates bool) error {
 	if creates && !p.grants.Allow(rbac.DeployServices, rbac.Object{Name: name}) {
 		return p.denied(rbac.DeployServices, "to create "+name)
 	}
-	return nil
+	if !creates || p.grants.Allow(rbac.OperateCluster, rbac.Object{}) {
+		return nil
+	}
+	// The workload would share an identity, and so all its access, with the binding's pods or tasks.
+	if bound, err := attestation.IsBound(ctx, p.store, name); err != nil || !bound {
+		return err
+	}
+	err := p.denied(rbac.OperateCluster, "to create "+name+", whose identity is bound to another workload")
+	err.Hint = "choose another name, or ask an administrator to create the workload or delete the identity binding"
+	return err
 }
 
 var attachmentPermissions = map[string]rbac.Permission{

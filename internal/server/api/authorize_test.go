@@ -69,6 +69,7 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.put(service.KindCatalog, "pay-api", service.Catalog{Latest: "pay-api-00001"})
+	w.put("binding", "b", map[string]string{"role": "service", "identity": "pay-pods"})
 	w.setSource("web", ownership.Host)
 	w.setOwner("index", "search")
 
@@ -85,6 +86,8 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 		{payDeployer, "Deploy", deploy("pay-new", "0", `{"secrets": [{"name": "db", "key": "user"}]}`), denied},
 		{payDeployer, "Deploy", deploy("pay-new", "0", `{"container": {"image": "a", "pullSecret": "registry"}}`), denied},
 		{payDeployer, "Deploy", deploy("pay-new", "0", `{"container": {"image": "a", "volumes": [{"name": "media"}]}}`), denied},
+		{payDeployer, "Deploy", deploy("pay-pods", "0", `{}`), denied},
+		{payDeployer, "DeployJob", `{"job": "pay-pods"}`, denied},
 		{payDeployer, "Deploy", deploy("pay-new", "0", `{"queue": "orders"}`), denied},
 		{payDeployer, "DeployJob", `{"job": "pay-job", "spec": {"template": {"secrets": [{"name": "db"}]}}}`, denied},
 

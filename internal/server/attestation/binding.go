@@ -254,3 +254,9 @@ func (s *Service) faultOf(ctx context.Context, b binding) error {
 	err, _ := fault.(error)
 	return err
 }
+
+// IsBound reports whether a binding gives an account the identity of the named service.
+func IsBound(ctx context.Context, st store.Store, service string) (bool, error) {
+	bindings, err := records.List[binding](ctx, st, kindBinding, "")
+	return slices.ContainsFunc(bindings, func(b binding) bool { return b.Role == identity.Service && b.Identity == service }), err
+}

@@ -55,7 +55,7 @@ func (s *Source) expireLeases(isTick bool) {
 	}
 }
 
-// dropDisplaced ends the leases whose address a host has given to a deployed instance. Otherwise a
+// dropDisplaced ends the leases whose address now belongs to a deployed instance or a pod. Otherwise a
 // registrant could free a port and keep renewing, and its service would lead to whatever runs there next.
 func (s *Source) dropDisplaced() {
 	if len(s.leases) == 0 {
@@ -70,7 +70,7 @@ func (s *Source) dropDisplaced() {
 		if taken[l.Address] && !l.pending {
 			l.Gone, l.refusals = true, refusalsToRemove // so that the removal needs no confirmation
 			s.reportToSink(l)
-			s.cfg.Logger.Warn("removed an instance: a deployed instance now has its address",
+			s.cfg.Logger.Warn("removed an instance: a deployed instance or a pod now has its address",
 				"service", l.Service, "instance", l.ID, "address", l.Address)
 		}
 	}
