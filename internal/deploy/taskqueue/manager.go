@@ -309,7 +309,11 @@ func (m *Manager) Publish(ctx context.Context, ref Ref, b Batch) (Receipt, error
 		}
 		digest = hex.EncodeToString(h.Sum(nil)[:16])
 	}
-	return query(ctx, m, ref, func(s *state, now time.Time) (Receipt, error) { return s.publish(b, digest, now) })
+	receipt, err := query(ctx, m, ref, func(s *state, now time.Time) (Receipt, error) { return s.publish(b, digest, now) })
+	if b.Publisher != "" && errcode.HasReason(err, ReasonQueueNotFound) {
+		err = publisherDeniedError(b.Publisher, ref.Name)
+	}
+	return receipt, err
 }
 
 // compactPayloads validates payloads and returns compact copies of them.

@@ -431,8 +431,7 @@ func (s *state) appendSegment(g *segment) {
 func (s *state) publish(b Batch, digest string, now time.Time) (Receipt, error) {
 	spec := s.head.Spec
 	if b.Publisher != "" && len(spec.Publishers) > 0 && !slices.Contains(spec.Publishers, b.Publisher) {
-		return Receipt{}, reject(errcode.Forbidden, ReasonPublisherDenied, "add it with `fairlead queue update "+s.name+" --publisher`",
-			"%s may not publish to queue %s", b.Publisher, s.name)
+		return Receipt{}, publisherDeniedError(b.Publisher, s.name)
 	}
 	// Keys are scoped to their publisher, so that one workload cannot suppress another's tasks.
 	key := fmt.Sprintf("%s/%x", b.Publisher, b.Key)

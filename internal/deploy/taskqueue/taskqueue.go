@@ -122,6 +122,13 @@ func CheckUserQueue(name string) error {
 	return nil
 }
 
+// publisherDeniedError does not tell a workload whether the queue exists.
+func publisherDeniedError(workload, queue string) error {
+	return reject(errcode.Forbidden, ReasonPublisherDenied,
+		"create it with `fairlead queue create "+queue+"`, or add the workload with `fairlead queue update "+queue+" --publisher`",
+		"queue %s does not exist, or %s may not publish to it", queue, workload)
+}
+
 // WrongQueueError is the error for a workload that tries to work on a queue other than its own.
 func WrongQueueError(workload, queue string) error {
 	return reject(errcode.Forbidden, ReasonWrongQueue, "deploy a worker pool with `fairlead pool deploy NAME --queue "+queue+"`",

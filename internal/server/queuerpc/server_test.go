@@ -142,6 +142,7 @@ func TestServer_DeniesUnauthorizedCallers(t *testing.T) {
 			{"a task on its job's queue", f.caller("h1", "resize-00001", jobQueue), all, taskqueue.ReasonJobQueue},
 			{"a task on a user's queue", f.caller("h1", "resize-00001", "mail"), "lease", ""},
 			{"a service", f.caller("h1", "shop-00001", "orders"), "lease", ""},
+			{"a missing queue", f.caller("h1", "web-00001", "missing"), "publish", taskqueue.ReasonPublisherDenied},
 			{"an unlisted publisher", f.caller("h1", "web-00001", "orders"), "publish", taskqueue.ReasonPublisherDenied},
 		} {
 			for call := range strings.FieldsSeq(c.calls) {
