@@ -295,6 +295,11 @@ func (c converter) unusedFields() {
 func (c converter) security() {
 	const path = containerPath + ".securityContext"
 	pod, own := c.pod.SecurityContext, c.container.SecurityContext
+	if shared := c.pod.HostUsers; shared != nil && *shared && c.t.IsContainer() {
+		c.add(NoEffect, podPath+".hostUsers", "has no effect: a container always has a user namespace of its own")
+	} else if shared != nil && !*shared && !c.t.IsContainer() {
+		c.add(Unsupported, podPath+".hostUsers", "cannot be enforced without an image")
+	}
 	if !c.t.IsContainer() {
 		for _, p := range []string{podPath + ".securityContext", path} {
 			if c.lines[p] != 0 {

@@ -78,7 +78,7 @@ type revisionSpec struct {
 	ImagePullSecrets     []objectName `yaml:"imagePullSecrets" doc:"Only the first is used."`
 	SecurityContext      podSecurity  `yaml:"securityContext"`
 	ServiceAccount       string       `yaml:"serviceAccountName" doc:"Has no effect, and causes a warning."`
-	HostUsers            *bool        `yaml:"hostUsers" enum:"true"`
+	HostUsers            *bool        `yaml:"hostUsers" doc:"A container always has a user namespace of its own, and a process never has."`
 }
 
 func (revisionSpec) foreign() foreignFields {

@@ -135,7 +135,7 @@ func TestParse_ReportsProblemsByField(t *testing.T) {
 		{replace("template: {", "template: {metadata: {name: web-00002}, "), Invalid, "template.metadata.name"},
 		{inPod("initContainers: [{image: a}]"), Unsupported, "initContainers"},
 		{inPod("runtimeClassName: gvisor"), Unsupported, "runtimeClassName"},
-		{inPod("hostUsers: false"), Unsupported, "hostUsers"},
+		{inPod("hostUsers: true"), NoEffect, "hostUsers"},
 		{inPod("volumes: [{name: a, hostPath: {path: /b}}]"), Unsupported, "hostPath"},
 		{mounting("csi: {driver: other}", ""), Unsupported, "driver"},
 		{mounting(bucketWith("only-dir=../a"), ""), Invalid, "volumeMounts[0]"},

@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"syscall"
 
@@ -113,7 +114,12 @@ func openVolume(dir string, v service.VolumeMount) (*os.File, error) {
 		_ = root.Chmod(name, fs.FileMode(parent.Mode).Perm())
 		_ = root.Lchown(name, int(parent.Uid), int(parent.Gid))
 	}
-	return root.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK, 0) // a FIFO must not block the start
+	f, err := root.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK, 0) // a FIFO must not block the start
+	// A link out of dir has no error number. Unlike failing storage, these are not faults of the host.
+	if errno, _ := errors.AsType[syscall.Errno](err); err != nil && slices.Contains([]syscall.Errno{0, unix.ENOENT, unix.ENOTDIR, unix.ELOOP}, errno) {
+		return nil, errcode.New(errcode.Invalid, "", "subPath %s must exist, and must not lead out of the volume: %w", name, errors.Unwrap(err))
+	}
+	return f, err
 }
 
 // bindVolume mounts source at a new mount point. It uses the descriptor, because another container

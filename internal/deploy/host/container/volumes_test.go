@@ -44,8 +44,8 @@ func TestDriver_Volumes(t *testing.T) {
 	} {
 		spec := newContainer(t, d, tmpl, httpd...).spec
 		spec.Template.Container.Volumes = []service.VolumeMount{v}
-		if _, err := d.Start(t.Context(), spec); err == nil {
-			t.Errorf("%+v was mounted", v)
+		if _, err := d.Start(t.Context(), spec); !errors.Is(err, errcode.Invalid) { // anything else would be retried
+			t.Errorf("mounting %+v: error = %v, want Invalid", v, err)
 		}
 	}
 

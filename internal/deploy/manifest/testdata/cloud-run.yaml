@@ -17,7 +17,7 @@ spec:
     spec:
       containerConcurrency: 80
       serviceAccountName: shop
-      hostUsers: true
+      hostUsers: false
       hostNetwork: false
       imagePullSecrets: [{name: registry}]
       securityContext: {runAsUser: 1, runAsGroup: 2, runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}

@@ -23,3 +23,14 @@ func TestTemplate_RefusesMountsOverRuntimeDirectories(t *testing.T) {
 		}
 	}
 }
+
+func TestCheckVolumeName_RefusesPaths(t *testing.T) {
+	for name, allowed := range map[string]bool{
+		"data": true, "a..b": true, "nfs:/": true, "nfs:/a/b": true,
+		"a/../b": false, "a/../..": false, "a/./b": false, "a//b": false, "a/": false, "nfs:/a/../b": false, "a/../b:/": false,
+	} {
+		if err := CheckVolumeName(name); (err == nil) != allowed {
+			t.Errorf("%s: error = %v", name, err)
+		}
+	}
+}

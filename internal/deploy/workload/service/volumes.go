@@ -119,6 +119,10 @@ func CheckVolumeName(name string) error {
 	if len(name) > 253 || !volumeName.MatchString(name) {
 		return naming.Invalidf("use 1 to 253 letters, digits and characters from _.:/-", "invalid volume name %q", name)
 	}
+	if p := strings.TrimSuffix(name, ":/"); path.Clean(p) != p { // SERVER:/ is a whole NFS export
+		return naming.Invalidf("use the name that hosts declare with --volume; a manifest's subPath selects a directory in it",
+			"invalid volume name %q: it is not a path", name)
+	}
 	return nil
 }
 
