@@ -1697,7 +1697,11 @@ type AssignCommand struct {
 	// Slots of this host to stop. The assigned slot starts once their processes have exited.
 	Replaces []*StopCommand `protobuf:"bytes,61,rep,name=replaces,proto3" json:"replaces,omitempty"`
 	// Ends a restart early: the host keeps this process of the slot, and stops the others.
-	KeepInstance  string `protobuf:"bytes,62,opt,name=keep_instance,json=keepInstance,proto3" json:"keep_instance,omitempty"`
+	KeepInstance string `protobuf:"bytes,62,opt,name=keep_instance,json=keepInstance,proto3" json:"keep_instance,omitempty"`
+	// Selects the user IDs of the slot's processes. No other workload of the cluster has it.
+	UserNumber uint32 `protobuf:"varint,70,opt,name=user_number,json=userNumber,proto3" json:"user_number,omitempty"`
+	// Tells apart the clusters whose hosts share a machine, and so its user IDs.
+	UserCluster   string `protobuf:"bytes,71,opt,name=user_cluster,json=userCluster,proto3" json:"user_cluster,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1826,6 +1830,20 @@ func (x *AssignCommand) GetReplaces() []*StopCommand {
 func (x *AssignCommand) GetKeepInstance() string {
 	if x != nil {
 		return x.KeepInstance
+	}
+	return ""
+}
+
+func (x *AssignCommand) GetUserNumber() uint32 {
+	if x != nil {
+		return x.UserNumber
+	}
+	return 0
+}
+
+func (x *AssignCommand) GetUserCluster() string {
+	if x != nil {
+		return x.UserCluster
 	}
 	return ""
 }
@@ -2905,7 +2923,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\acommand\"_\n" +
 	"\x0ePrepareCommand\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x121\n" +
-	"\btemplate\x18\x02 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\"\xb6\x04\n" +
+	"\btemplate\x18\x02 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\"\xfa\x04\n" +
 	"\rAssignCommand\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\tR\x04slot\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1a\n" +
@@ -2920,7 +2938,10 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x05tasks\x18- \x01(\v2\x17.fairlead.v1.TaskSourceR\x05tasks\x12)\n" +
 	"\x10sleep_generation\x18< \x01(\x04R\x0fsleepGeneration\x124\n" +
 	"\breplaces\x18= \x03(\v2\x18.fairlead.v1.StopCommandR\breplaces\x12#\n" +
-	"\rkeep_instance\x18> \x01(\tR\fkeepInstance\"\xaf\x01\n" +
+	"\rkeep_instance\x18> \x01(\tR\fkeepInstance\x12\x1f\n" +
+	"\vuser_number\x18F \x01(\rR\n" +
+	"userNumber\x12!\n" +
+	"\fuser_cluster\x18G \x01(\tR\vuserCluster\"\xaf\x01\n" +
 	"\n" +
 	"TaskSource\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x19\n" +

@@ -65,6 +65,9 @@ func (w *Writer) tryDeployJob(ctx context.Context, r Request, spec job.Spec) (ve
 		if err := cmp.Or(w.requireNotExposed(ctx, r.Service, &tx), w.clearOwner(ctx, r.Service, &tx)); err != nil {
 			return 0, false, err
 		}
+		if old.UserNumber, err = w.allocateUserNumber(ctx, &tx, r.Service, r.Author.By); err != nil {
+			return 0, false, err
+		}
 	}
 	old.Name = r.Service
 	tx.Put(job.KindJob, r.Service, version, old.WithSpec(spec, r.Author))

@@ -66,7 +66,18 @@ type change struct {
 func (w *Writer) commit(ctx context.Context, c *change) error {
 	name := c.newState.Service
 	c.Essential = c.newState.Deleted || c.oldState != nil && !c.oldState.Deleted // any change may be a recovery
-	c.Put(service.KindDesired, name, c.version, c.newState)
+	created := !c.newState.Deleted && (c.oldState == nil || c.oldState.Deleted)
+	var allocation records.Tx
+	if created {
+		var err error
+		if c.newState.UserNumber, err = w.allocateUserNumber(ctx, &allocation, name, c.newState.By); err != nil {
+			return err
+		}
+	} else if c.oldState != nil {
+		c.newState.UserNumber = c.oldState.UserNumber
+	}
+	c.Put(service.KindDesired, name, c.version, c.newState) // first, so that its conflict is the one reported
+	c.Add(allocation.Writes...)
 	if c.oldState == nil {
 		claim, err := ownership.Claim(ctx, w.Store, name, ownership.Host)
 		if err != nil {
@@ -77,7 +88,7 @@ func (w *Writer) commit(ctx context.Context, c *change) error {
 			return err
 		}
 	}
-	if !c.newState.Deleted && (c.oldState == nil || c.oldState.Deleted) {
+	if created {
 		if err := w.clearOwner(ctx, name, &c.Tx); err != nil {
 			return err
 		}

@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/ports"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -114,6 +115,10 @@ func (c Config) withDefaults() (Config, error) {
 	}
 	if c.UIDFirst != 0 && os.Geteuid() != 0 {
 		return c, errcode.New(errcode.Invalid, "run as root, or omit --isolate", "cannot run services as separate users without root")
+	}
+	if c.UIDFirst != 0 && c.UIDLast-c.UIDFirst < service.UserNumbers-1 {
+		return c, errcode.New(errcode.Invalid, "choose a larger --uid-range",
+			"the range of user IDs must have at least %d, one for each workload that a region can have", service.UserNumbers)
 	}
 	if c.UIDFirst <= userns.LastBlockID && c.UIDLast >= userns.FirstBlockID {
 		return c, errcode.New(errcode.Invalid, "choose another --uid-range",

@@ -9,7 +9,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/container"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/container/imagecache"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/container/userns"
-	"github.com/fairlead-platform/fairlead/internal/deploy/host/users"
 )
 
 // containerIdentityDir is where a container finds its service's certificate.
@@ -33,20 +32,6 @@ func (h *Host) newContainerDriver() (*container.Driver, error) {
 		return d, nil
 	}
 	return d, images.Register(prometheus.WrapRegistererWith(prometheus.Labels{"host": h.cfg.Name}, h.cfg.Metrics))
-}
-
-// releaseContainerIDs frees the user IDs of workloads that have left the host. Call it after adoption,
-// and before any instance starts.
-func (h *Host) releaseContainerIDs() {
-	services, _ := h.supervisor.resourcesInUse()
-	used := map[string]bool{}
-	for holder := range services {
-		used[holder.Service] = true
-	}
-	err := users.Allocator{Dir: h.launcher.containers.BlockDir}.Release(func(name string) bool { return used[name] })
-	if err != nil {
-		h.log.Warn("cannot release the user IDs of former containers", "error", err)
-	}
 }
 
 // identityDir returns the path at which the instance sees its service's certificate.

@@ -109,7 +109,10 @@ func (w testLog) Write(b []byte) (int, error) {
 
 func assignment(t service.Template) service.Assignment {
 	t.GracePeriod = cmp.Or(t.GracePeriod, 500*time.Millisecond)
-	return service.Assignment{Slot: "hello-00001.0", Service: "hello", Revision: "hello-00001", Group: "hello-00001", Template: t}
+	return service.Assignment{
+		Slot: "hello-00001.0", Service: "hello", Revision: "hello-00001", Group: "hello-00001", Template: t,
+		UserNumber: service.UserNumber{Cluster: "test"},
+	}
 }
 
 func (r *fixture) assign(t *testing.T, tmpl service.Template) {

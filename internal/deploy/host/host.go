@@ -130,7 +130,7 @@ func (h *Host) assemble(cfg Config) error {
 	sv.tasks = h.control
 	l.artifacts = newArtifactCache(h.dir.Path(dirArtifacts), h.control.fetchArtifact, h.log)
 	l.secrets = &secrets.Cache{Dir: h.dir.Path(dirSecrets), Fetch: h.control.fetchSecret}
-	l.processes = &process.Driver{Path: cfg.Path, Artifact: l.artifacts.get}
+	l.processes = &process.Driver{Path: cfg.Path, Isolated: cfg.UIDFirst != 0, Artifact: l.artifacts.get}
 	l.certs = &certs.Manager{Issuer: cfg.Identities, Dir: h.dir.Path(dirIdentities), Connected: h.control.connected, Renewed: l.certRenewed, Log: h.log}
 	if l.containers, err = h.newContainerDriver(); err != nil {
 		return err
@@ -168,7 +168,6 @@ func (h *Host) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	h.releaseContainerIDs()
 	h.credits.Start()
 	h.workers.Go(h.control.run)
 	h.workers.Go(func() { h.launcher.instanceAPI.Serve(h.ctx) })

@@ -133,7 +133,7 @@ func (l *launcher) start(ctx context.Context, inst *instance) (err error) {
 	inst.redactor = l.secrets.Redactor(inst.rec.Assignment.Template) // Load may have fetched more values
 	spec := driver.Spec{
 		Ref: l.ref(inst.rec), Env: l.environment(inst.rec, secretValues.Env), User: inst.rec.User, Cgroups: inst.rec.Cgroup,
-		Workload: inst.rec.Assignment.Service, LogPath: inst.output.Path, MaxLogSize: l.cfg.MaxLogSize,
+		UserNumber: inst.rec.Assignment.UserNumber, LogPath: inst.output.Path, MaxLogSize: l.cfg.MaxLogSize,
 	}
 	if spec.Record, err = json.Marshal(inst.rec); err != nil {
 		return err

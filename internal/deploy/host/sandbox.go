@@ -76,7 +76,7 @@ func (s *sandbox) confine(r *instanceRecord) (err error) {
 	switch {
 	case t.IsContainer(): // the user is one of the image's accounts
 	case s.assignsUser(t):
-		r.User, err = s.users.ForService(r.Assignment.Service)
+		r.User, err = s.users.ForService(r.Assignment.Service, r.Assignment.UserNumber)
 	default:
 		r.User, err = process.LookupUser(t.User)
 	}

@@ -4,6 +4,7 @@ package host_test
 
 import (
 	"errors"
+	"fmt"
 	"net"
 	"os"
 	"path/filepath"
@@ -12,6 +13,8 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
@@ -91,9 +94,34 @@ func TestInstanceDir_UnsuitableAncestorIsRefused(t *testing.T) {
 			t.Fatal(err)
 		}
 		cfg := config(filepath.Join(t.TempDir(), "host"))
-		cfg.InstanceDir, cfg.UIDFirst, cfg.UIDLast = filepath.Join(ancestor, "instances"), 5000, 5001
+		cfg.InstanceDir, cfg.UIDFirst, cfg.UIDLast = filepath.Join(ancestor, "instances"), 5000, 50000
 		if _, err := host.New(cfg); !errors.Is(err, errcode.Invalid) {
 			t.Errorf("%s: New = %v, want Invalid", name, err)
+		}
+	}
+}
+
+func TestUser_ErrorsDoNotRevealPrivatePaths(t *testing.T) {
+	private := filepath.Join(hosttest.InstanceDir(t), "private")
+	if err := errors.Join(os.Mkdir(private, 0o750), os.Mkdir(private+"/there", 0o755), os.Symlink("/bin/true", private+"/there/run")); err != nil {
+		t.Fatal(err)
+	}
+	d := &process.Driver{Path: "/usr/bin:/bin", Isolated: true}
+	for name, template := range map[string]func(dir string) service.Template{
+		"directory": func(dir string) service.Template { return service.Template{Command: []string{"true"}, Dir: dir} },
+		"command":   func(dir string) service.Template { return service.Template{Command: []string{dir + "/run"}} },
+		"PATH": func(dir string) service.Template {
+			return service.Template{Command: []string{"run"}, Env: map[string]string{"PATH": dir}}
+		},
+	} {
+		outcome := func(dir string) string {
+			spec := driver.Spec{Ref: driver.Ref{Template: template(dir), Dir: hosttest.InstanceDir(t)}, Env: template(dir).Env}
+			spec.User = &driver.User{Credential: &syscall.Credential{Uid: 5000, Gid: 5000}}
+			_, err := d.Start(t.Context(), spec)
+			return strings.ReplaceAll(fmt.Sprint(d.Prepare(t.Context(), spec.Template), err), dir, "DIR")
+		}
+		if there, missing := outcome(private+"/there"), outcome(private+"/missing"); there != missing {
+			t.Errorf("%s: %q, but %q if it is missing", name, there, missing)
 		}
 	}
 }

@@ -83,6 +83,7 @@ func (c *Controller) Run(ctx context.Context, name string, req RunRequest) (crea
 		status := s.status.Value
 		status.LastNumber++
 		r := job.NewRun(name, spec, status.LastNumber, ulid.Make().String(), time.Time{}, req.Author.At)
+		r.UserNumber = s.job.Value.UserNumber
 		r.RequestID, r.By = req.ID, req.Author.By
 		created.Run = r
 		tx.RequireVersion(job.KindJob, name, s.job.Version)

@@ -67,6 +67,7 @@ func (t *term) followSchedule(ctx context.Context, s *snapshot, j job.Job) (time
 	for _, at := range decision.Start {
 		status.LastNumber++
 		r := job.NewRun(j.Name, j.Spec, status.LastNumber, ulid.Make().String(), at, now)
+		r.UserNumber = j.UserNumber
 		tx.Put(job.KindRun, r.Key(), 0, r)
 		if decision.Replace {
 			cancelRuns(&tx, s.runs, alert.New("Replaced", "The run was cancelled to make way for {run}.", r.Name))

@@ -57,7 +57,7 @@ type Driver struct {
 	Images *imagecache.Cache
 	// IDs must be the mapping with which the images were unpacked.
 	IDs userns.Mapping
-	// BlockDir records the [userns.Block] of each workload. A rootless host does not use it.
+	// BlockDir records each [userns.Block] that has been used. A rootless host does not use it.
 	BlockDir string
 	// MachineDir keeps the blocks of hosts on one machine apart; see [users.Allocator].
 	MachineDir string
@@ -120,7 +120,7 @@ func (d *Driver) Start(ctx context.Context, spec driver.Spec) (driver.Instance, 
 func (d *Driver) newBundle(spec driver.Spec, img imagecache.Image) (bundle, error) {
 	c := spec.Template.Container
 	net := chooseNetwork(c, img.Config, spec.Addr)
-	block, err := d.blockOf(spec.Workload)
+	block, err := d.blockOf(spec.UserNumber)
 	if err != nil {
 		return bundle{}, err
 	}
@@ -142,7 +142,7 @@ func (d *Driver) newBundle(spec driver.Spec, img imagecache.Image) (bundle, erro
 }
 
 // blockOf returns the IDs that a workload's containers have on the host.
-func (d *Driver) blockOf(workload string) (userns.Block, error) {
+func (d *Driver) blockOf(n service.UserNumber) (userns.Block, error) {
 	if d.IDs.Rootless {
 		return 0, nil
 	}
@@ -151,10 +151,7 @@ func (d *Driver) blockOf(workload string) (userns.Block, error) {
 		return 0, err
 	}
 	blocks := users.Allocator{Dir: d.BlockDir, MachineDir: d.MachineDir, First: first, Last: last, Size: userns.BlockSize}
-	id, err := blocks.FirstID(workload)
-	if errors.Is(err, errcode.Exhausted) {
-		err = fmt.Errorf("%w; restart the host to release those of former workloads", err)
-	}
+	id, err := blocks.FirstID(n)
 	return userns.Block(id), err
 }
 

@@ -107,7 +107,7 @@ func TestVolume_StaysWritableAcrossDeploys(t *testing.T) {
 		return
 	}
 	d, tmpl := newDriver(t, imagetest.Image(t, imagetest.Config{}, imagetest.Busybox(t)))
-	for storage, workloads := range map[string][]string{"disk": {"a", "a", "b"}, "ramfs": {"a", "a"}} {
+	for storage, workloads := range map[string][]uint32{"disk": {1, 1, 2}, "ramfs": {1, 1}} {
 		for _, uid := range []int{0, 101} {
 			dir := t.TempDir()
 			if storage == "ramfs" {
@@ -119,7 +119,7 @@ func TestVolume_StaysWritableAcrossDeploys(t *testing.T) {
 			tmpl.Container.Volumes = []service.VolumeMount{{Name: "data", Path: "/data"}}
 			for _, workload := range workloads {
 				c := newContainer(t, d, tmpl, "sh", "-ec", "echo >>/data/file; test -O /data/file")
-				c.spec.Workload = workload
+				c.spec.UserNumber.Index = workload
 				c.start().wantExit(0, 0)
 			}
 			var file syscall.Stat_t

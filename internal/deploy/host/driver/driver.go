@@ -62,8 +62,8 @@ type Ref struct {
 // Spec describes an instance to start. The caller creates Dir and StateDir.
 type Spec struct {
 	Ref
-	// Workload is the name of the service, job or pool. Its instances may share user IDs.
-	Workload string
+	// UserNumber selects a container's user IDs on a root host.
+	UserNumber service.UserNumber
 	// Env is the environment, including the template's. The driver adds defaults such as PATH and HOME,
 	// and expands $(VAR) in the command. Values may be secret and must not be written to disk.
 	Env map[string]string

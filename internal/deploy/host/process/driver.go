@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/shim"
@@ -25,28 +26,49 @@ var errEmptyCommand = errcode.New(errcode.Invalid, "", "cannot run an empty comm
 type Driver struct {
 	// Path is the default value of $PATH.
 	Path string
+	// Isolated is set if instances run as other users even when their template names none.
+	Isolated bool
 	// Artifact returns the path of the executable with the given digest, downloading it if necessary.
 	Artifact func(ctx context.Context, digest string) (string, error)
 }
 
 // Prepare implements [driver.Driver].
 func (d *Driver) Prepare(ctx context.Context, t service.Template) (err error) {
-	switch {
-	case len(t.Command) == 0:
+	if len(t.Command) == 0 {
 		return errEmptyCommand
+	}
+	var user *syscall.Credential
+	if d.Isolated && t.User == "" {
+		user = nobody // the service's own user is not known yet
+	}
+	var dirErr error
+	if t.Dir != "" && t.Source == "" {
+		dirErr = asUser(user, func() error { return checkWorkDir(t.Dir) })
+	}
+	switch {
 	case t.Artifact != "":
 		_, err = d.Artifact(ctx, t.Artifact)
-	case t.SourceCommand() == "": // the control plane checks a command in the source directory
-		_, err = FindCommand(t.Command[0], t.Dir, cmp.Or(t.Env["PATH"], d.Path), nil)
+	case t.SourceCommand() != "": // the control plane checks a command in the source directory
+	case t.Env["PATH"] == "" && !strings.Contains(t.Command[0], "/"):
+		_, err = FindCommand(t.Command[0], t.Dir, d.Path, nil)
+	case user == nil || strings.Contains(t.Command[0], "/"):
+		err = asUser(user, func() error {
+			_, err := FindCommand(t.Command[0], t.Dir, t.Env["PATH"], nil)
+			return err
+		})
 	}
-	if t.Dir != "" && t.Source == "" {
-		return cmp.Or(checkWorkDir(t.Dir), err)
+	for _, err := range []error{dirErr, err} {
+		if err != nil && (user == nil || !errors.Is(err, syscall.EACCES)) { // Start decides that
+			return err
+		}
 	}
-	return err
+	return nil
 }
 
 func checkWorkDir(dir string) error {
-	if st, err := os.Stat(dir); err != nil || !st.IsDir() || !filepath.IsAbs(dir) {
+	if st, err := os.Stat(dir); errors.Is(err, syscall.EACCES) {
+		return errcode.New(errcode.Invalid, "", "cannot enter the working directory %s: %w", dir, syscall.EACCES)
+	} else if err != nil || !st.IsDir() || !filepath.IsAbs(dir) {
 		return errcode.New(errcode.Invalid, "", "working directory %s does not exist", dir)
 	}
 	return nil
@@ -73,7 +95,7 @@ func (d *Driver) command(ctx context.Context, spec driver.Spec) (cmd shim.Comman
 	}
 	work, temp := filepath.Join(spec.Dir, "dir"), filepath.Join(spec.Dir, "tmp")
 	cmd = shim.Command{Dir: cmp.Or(spec.WorkDir, t.Dir, work), Cgroups: spec.Cgroups}
-	if err := cmp.Or(makeDir(work, spec.User), makeDir(temp, spec.User), checkWorkDir(cmd.Dir)); err != nil {
+	if err := cmp.Or(makeDir(work, spec.User), makeDir(temp, spec.User)); err != nil {
 		return cmd, err
 	}
 	env := map[string]string{"PATH": d.Path, "HOME": work, "TMPDIR": temp, "LANG": cmp.Or(os.Getenv("LANG"), "C.UTF-8")}
@@ -81,6 +103,9 @@ func (d *Driver) command(ctx context.Context, spec driver.Spec) (cmd shim.Comman
 		cmd.Credential, env["HOME"] = spec.User.Credential, cmp.Or(spec.User.Home, work)
 		env["USER"], env["LOGNAME"] = spec.User.Name, spec.User.Name
 		cmd.PrivateTemp = temp
+	}
+	if err := asUser(cmd.Credential, func() error { return checkWorkDir(cmd.Dir) }); err != nil {
+		return cmd, err
 	}
 	maps.Copy(env, spec.Env)
 	cmd.Env = FormatEnv(env)
@@ -91,7 +116,14 @@ func (d *Driver) command(ctx context.Context, spec driver.Spec) (cmd shim.Comman
 		cmd.Path, err = d.installArtifact(ctx, spec)
 	} else {
 		// The name is not expanded, because errors quote it and variables may be secret.
-		cmd.Path, err = FindCommand(t.Command[0], cmd.Dir, env["PATH"], cmd.Credential)
+		searcher := cmd.Credential
+		if env["PATH"] == d.Path && !strings.Contains(t.Command[0], "/") {
+			searcher = nil // the host chose these directories, so errors may say what is in them
+		}
+		err = asUser(searcher, func() (err error) {
+			cmd.Path, err = FindCommand(t.Command[0], cmd.Dir, env["PATH"], cmd.Credential)
+			return err
+		})
 	}
 	if err == nil && cmd.PrivateTemp != "" {
 		err = cmp.Or(checkNotHidden(cmd.Dir), checkNotHidden(cmd.Path))

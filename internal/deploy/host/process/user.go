@@ -1,12 +1,16 @@
 package process
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
 	"os/user"
+	"runtime"
 	"strconv"
 	"syscall"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -48,4 +52,39 @@ func LookupUser(name string) (*driver.User, error) {
 		return nil, fmt.Errorf("cannot read user %q: %w", name, err)
 	}
 	return &driver.User{Name: u.Username, Home: u.HomeDir, Credential: cred}, nil
+}
+
+// nobody can reach only the files that every user can.
+var nobody = &syscall.Credential{Uid: 65534, Gid: 65534}
+
+// asUser calls f with the file permissions of user, so that an error about a path that a deployer chose
+// does not reveal the host's private files. A nil user is the host's own. f must not start goroutines.
+func asUser(user *syscall.Credential, f func() error) error {
+	if user == nil || os.Geteuid() != 0 {
+		return f()
+	}
+	ownGroups, err := unix.Getgroups()
+	if err != nil {
+		return err
+	}
+	var groups []int
+	for _, g := range user.Groups {
+		groups = append(groups, int(g))
+	}
+	// These calls, unlike those of package syscall, affect only the current thread.
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	if err := unix.Setgroups(groups); err != nil {
+		return fmt.Errorf("cannot check paths as user %d: %w", user.Uid, err)
+	}
+	setEffective := func(call uintptr, id uint32) error {
+		if _, _, errno := unix.RawSyscall(call, ^uintptr(0), uintptr(id), ^uintptr(0)); errno != 0 {
+			return fmt.Errorf("cannot check paths as user %d: %w", user.Uid, errno)
+		}
+		return nil
+	}
+	if err = cmp.Or(setEffective(unix.SYS_SETRESGID, user.Gid), setEffective(unix.SYS_SETRESUID, user.Uid)); err == nil {
+		err = f()
+	}
+	return cmp.Or(setEffective(unix.SYS_SETRESUID, 0), setEffective(unix.SYS_SETRESGID, uint32(os.Getgid())), unix.Setgroups(ownGroups), err)
 }

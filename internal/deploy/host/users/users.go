@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"hash/fnv"
 	"io/fs"
 	"os"
 	"os/user"
@@ -16,15 +15,19 @@ import (
 	"syscall"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
-// Allocator assigns IDs from a range. A service's ID is derived from its name, so it is the same on
-// all hosts unless two names collide. Until it is released, an ID is not given to another service,
-// because files that it owns may remain. An Allocator is safe for concurrent use.
+// maxSpares limits the search for free IDs.
+const maxSpares = 8
+
+// Allocator maps the numbers that the control plane gives workloads to IDs in a range. A number has the
+// same IDs on all hosts with that range, unless another cluster or an account on the machine has them.
+// It then gets spare IDs, to which no other number maps. An Allocator is safe for concurrent use.
 type Allocator struct {
-	// Dir records each assigned ID as a symbolic link to the service's name.
+	// Dir records each assigned ID as a symbolic link to the ID of its cluster.
 	Dir string
 	// MachineDir is shared by the hosts of one machine, which also share its IDs. It has a link to the
 	// Dir of each. If it is empty, other hosts are ignored.
@@ -35,18 +38,21 @@ type Allocator struct {
 	Size uint32
 }
 
-// ForService returns the service's user, whose only group has the same number. It returns
-// [errcode.Exhausted] if all IDs are taken.
-func (a Allocator) ForService(name string) (*driver.User, error) {
-	id, err := a.FirstID(name)
+// ForService returns the service's user, whose only group has the same number.
+func (a Allocator) ForService(name string, n service.UserNumber) (*driver.User, error) {
+	id, err := a.FirstID(n)
 	if err != nil {
-		return nil, errcode.Wrap(errcode.CodeOf(err), "if all IDs are in use, start the host with a larger --uid-range", err)
+		return nil, err
 	}
 	return &driver.User{Name: name, Credential: &syscall.Credential{Uid: id, Gid: id}}, nil
 }
 
-// FirstID returns the first of the service's IDs. It returns [errcode.Exhausted] if all are taken.
-func (a Allocator) FirstID(name string) (uint32, error) {
+// FirstID returns the first of a workload's IDs. It returns [errcode.Exhausted] if they and all their
+// spares are taken or outside the range.
+func (a Allocator) FirstID(n service.UserNumber) (uint32, error) {
+	if n.Cluster == "" || n.Index >= service.UserNumbers {
+		return 0, errcode.New(errcode.Invalid, "delete the workload and deploy it again", "the workload has no user IDs")
+	}
 	if err := os.MkdirAll(a.Dir, 0o700); err != nil {
 		return 0, fmt.Errorf("cannot assign a user ID: %w", err)
 	}
@@ -55,54 +61,47 @@ func (a Allocator) FirstID(name string) (uint32, error) {
 		return 0, fmt.Errorf("cannot assign a user ID: %w", err)
 	}
 	defer unlock()
-	hash := fnv.New32a()
-	hash.Write([]byte(name))
-	size := cmp.Or(a.Size, 1)
-	count := (uint64(a.Last-a.First) + 1) / uint64(size)
-	for i := range count {
-		id := a.First + size*uint32((uint64(hash.Sum32())+i)%count)
-		text := strconv.FormatUint(uint64(id), 10)
-		if slices.ContainsFunc(peers, func(dir string) bool { return assignedToOther(dir, text, name) }) {
+	size := uint64(cmp.Or(a.Size, 1))
+	var ids []uint64
+	for id := uint64(a.First) + size*uint64(n.Index); id+size-1 <= uint64(a.Last) && len(ids) <= maxSpares; id += size * service.UserNumbers {
+		// IDs that this host has used come first: whatever made it choose a spare may have gone.
+		if owner, _ := os.Readlink(filepath.Join(a.Dir, strconv.FormatUint(id, 10))); owner == n.Cluster {
+			ids = slices.Insert(ids, 0, id)
+		} else {
+			ids = append(ids, id)
+		}
+	}
+	for _, id := range ids {
+		text := strconv.FormatUint(id, 10)
+		if slices.ContainsFunc(peers, func(dir string) bool { return assignedToOther(dir, text, n.Cluster) }) {
 			continue
 		}
-		claimed, err := a.claim(text, name)
+		claimed, err := a.claim(text, n.Cluster)
 		if err != nil {
 			return 0, fmt.Errorf("cannot assign a user ID: %w", err)
 		}
 		if claimed {
-			return id, nil
+			return uint32(id), nil
 		}
 	}
-	return 0, errcode.New(errcode.Exhausted, "", "cannot assign a user ID: all of %d-%d are in use", a.First, a.Last)
+	return 0, errcode.New(errcode.Exhausted, "deploy the workload under another name", "cannot assign a user ID: the workload's IDs "+
+		"are outside %d-%d, or belong to other clusters or accounts on this machine", a.First, a.Last)
 }
 
-// Release frees the IDs of the services for which inUse returns false. No instance may be starting.
-func (a Allocator) Release(inUse func(service string) bool) error {
-	entries, err := os.ReadDir(a.Dir)
-	err = fsutil.IgnoreNotExist(err)
-	for _, e := range entries {
-		link := filepath.Join(a.Dir, e.Name())
-		if owner, linkErr := os.Readlink(link); linkErr == nil && !inUse(owner) {
-			err = errors.Join(err, os.Remove(link))
-		}
-	}
-	return err
-}
-
-// claim assigns id to the service if it is free, and reports whether the service has it.
-func (a Allocator) claim(id, service string) (bool, error) {
+// claim assigns id to the cluster if it is free, and reports whether the cluster has it.
+func (a Allocator) claim(id, cluster string) (bool, error) {
 	link := filepath.Join(a.Dir, id)
 	if owner, err := os.Readlink(link); !errors.Is(err, fs.ErrNotExist) {
-		return owner == service, err
+		return owner == cluster, err
 	}
 	_, userErr := user.LookupId(id)
 	_, groupErr := user.LookupGroupId(id)
 	if userErr == nil || groupErr == nil {
 		return false, nil // one of the machine's own accounts
 	}
-	err := os.Symlink(service, link)
+	err := os.Symlink(cluster, link)
 	if errors.Is(err, fs.ErrExist) {
-		return a.claim(id, service) // a concurrent call claimed it
+		return a.claim(id, cluster) // a concurrent call claimed it
 	}
 	return err == nil, cmp.Or(err, fsutil.SyncDir(a.Dir))
 }

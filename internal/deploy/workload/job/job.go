@@ -41,6 +41,8 @@ type Job struct {
 	Name       string `json:"name"`
 	Generation int32  `json:"generation"`
 	Spec       Spec   `json:"spec"`
+	// UserNumber never changes until the job is deleted.
+	UserNumber service.UserNumber `json:"userNumber,omitzero"`
 	// ScheduleSince is when the schedule's times last changed or it was resumed. Earlier times create no
 	// runs.
 	ScheduleSince time.Time `json:"scheduleSince,omitzero"`

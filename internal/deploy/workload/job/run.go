@@ -52,6 +52,8 @@ type Run struct {
 	RequestID string `json:"requestID,omitempty"`
 	By        string `json:"by,omitempty"`
 
+	UserNumber service.UserNumber `json:"userNumber,omitzero"` // of the job
+
 	ScheduledFor time.Time `json:"scheduledFor,omitzero"`
 	CreatedAt    time.Time `json:"createdAt"`
 	StartedAt    time.Time `json:"startedAt,omitzero"`
@@ -189,8 +191,8 @@ func (r Run) Close(result Result, cause alert.Alert) Run {
 func (r Run) Revision() service.Revision {
 	return service.Revision{
 		Name: r.Name, Service: r.Job, UID: r.UID, State: service.RevisionServing, Template: r.Spec.Template,
-		Digest: r.Spec.Template.Digest(""),
-		Slots:  r.Workers.Slots, Leaving: r.Workers.Leaving, NextIndex: r.Workers.NextIndex,
+		Digest: r.Spec.Template.Digest(""), UserNumber: r.UserNumber,
+		Slots: r.Workers.Slots, Leaving: r.Workers.Leaving, NextIndex: r.Workers.NextIndex,
 	}
 }
 

@@ -39,6 +39,8 @@ type Assignment struct {
 	RevisionUID string   `json:"revisionUID,omitempty"`
 	Group       string   `json:"group"` // request group
 	Template    Template `json:"template"`
+	// UserNumber selects the user IDs of the slot's processes, if the host isolates them.
+	UserNumber UserNumber `json:"userNumber,omitzero"`
 	// RestartGeneration makes the host replace the process when it increases.
 	RestartGeneration int32 `json:"restartGeneration"`
 	// MinReady is how long a replacement must be live before the old process stops taking traffic.
@@ -57,6 +59,15 @@ type Assignment struct {
 	Token string `json:"token,omitempty"`
 	// Tasks is set if the slot is a worker of a job's run, which Service and Revision then name.
 	Tasks TaskSource `json:"tasks,omitzero"`
+}
+
+// UserNumbers is how many values a [UserNumber] can have in one cluster.
+const UserNumbers = 9216
+
+// UserNumber selects a workload's user IDs on every host. It is allocated when the workload is created.
+type UserNumber struct {
+	Cluster string `json:"cluster"` // tells apart the clusters that share a machine
+	Index   uint32 `json:"index"`   // below UserNumbers, and unique in the cluster
 }
 
 // Supersedes reports whether a replaces the slot of other, which must then never start again.

@@ -41,6 +41,8 @@ type Desired struct {
 	// record unless it has changed meanwhile.
 	Deleted  bool     `json:"deleted,omitempty"`
 	Template Template `json:"template"`
+	// UserNumber never changes until the service is deleted.
+	UserNumber UserNumber `json:"userNumber,omitzero"`
 	// Attachments are those of the last deploy. A rollback does not change them, so it cannot restore a
 	// user's permission to deploy with a secret that has been detached.
 	Attachments []Attachment `json:"attachments,omitempty"`
@@ -129,6 +131,8 @@ type Revision struct {
 	// Generation is the generation of the desired state that created the revision.
 	Generation int32    `json:"generation"`
 	Template   Template `json:"template"`
+	// UserNumber is that of the workload.
+	UserNumber UserNumber `json:"userNumber,omitzero"`
 	// Strategy is how the revision takes over the traffic. It is fixed when the revision is created.
 	Strategy Strategy `json:"strategy,omitzero"`
 	// Slots assigns the revision's instances to hosts.

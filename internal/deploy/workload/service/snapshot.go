@@ -254,7 +254,7 @@ func (r Revision) RequestGroup() string {
 func (r Revision) Assignment(slot string, minReady time.Duration) Assignment {
 	return Assignment{
 		Slot: slot, Service: r.Service, Revision: r.Name, RevisionUID: r.UID, Group: r.RequestGroup(),
-		Template: r.Template, RestartGeneration: r.RestartGeneration, MinReady: minReady,
+		Template: r.Template, UserNumber: r.UserNumber, RestartGeneration: r.RestartGeneration, MinReady: minReady,
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 )
 
 // patience bounds waits that end quickly unless the test fails.
@@ -34,8 +35,8 @@ func newFixture(t *testing.T, cfg Config) *fixture {
 			ID: id, Template: cfg.Template, Addr: netip.MustParseAddrPort("127.0.0.1:0"),
 			Dir: t.TempDir(), StateDir: t.TempDir(),
 		},
-		Env:      map[string]string{driver.EnvInstance: id},
-		Workload: "app", LogPath: filepath.Join(t.TempDir(), "log"), MaxLogSize: 1 << 20,
+		Env:        map[string]string{driver.EnvInstance: id},
+		UserNumber: service.UserNumber{Cluster: "test"}, LogPath: filepath.Join(t.TempDir(), "log"), MaxLogSize: 1 << 20,
 	}}
 	f.spec.Template.GracePeriod = time.Hour
 	t.Cleanup(func() {
