@@ -5,28 +5,35 @@ package e2e
 import (
 	"cmp"
 	"crypto/rand"
+	"crypto/tls"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/imagetest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/mtlstest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
+	"github.com/fairlead-platform/fairlead/mtls"
 )
 
 // spy is a workload that runs testspy. Its exported fields describe it to the others.
@@ -40,7 +47,7 @@ type spy struct {
 	hello    chan map[string]string // its instance ID and identity files
 	targets  chan []*spy
 	achieved chan []string
-	identity string // a copy of its identity directory
+	creds    *credential.Dir // a copy of its identity directory
 }
 
 func receive[T any](t *testing.T, c chan T) (v T) {
@@ -90,7 +97,8 @@ func TestIsolate_EveryPairOfWorkloadKinds(t *testing.T) {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	image := registry.Push(t, "spy:1", imagetest.Image(t, imagetest.Config{}, imagetest.Program(t, program, "/spy"))).Image
-	up := w.up("--isolate", "--instance-dir", instances, "--volume", "shared="+shared, "--min-ready", "100ms")
+	internal := porttest.Free(t)
+	up := w.up("--isolate", "--internal-listen", internal, "--instance-dir", instances, "--volume", "shared="+shared, "--min-ready", "100ms")
 	defer func() { // killing the host would leave containers and their cgroups behind
 		up.signal(syscall.SIGTERM)
 		if err := up.wait(); err != nil {
@@ -102,19 +110,25 @@ func TestIsolate_EveryPairOfWorkloadKinds(t *testing.T) {
 		spies = append(spies, &spy{Name: "process-" + kind, kind: kind}, &spy{Name: "container-" + kind, kind: kind, Container: true})
 	}
 	url := serveSpies(t, spies)
+	w.must("deploy", "sibling", "--visibility", "cluster-local", "--", testapp)
+	siblingIdentity, _ := filepath.Glob(instances + "/*/*/identity")
 	for _, s := range spies {
-		args := []string{s.kind, "deploy", s.Name, "--", program, s.Name, url, shared, secret}
-		if s.Container {
-			args = []string{
-				s.kind, "deploy", s.Name, "--image", image, "--volume", "shared:/shared:shared", "--",
-				"/spy", s.Name, strings.Replace(url, "127.0.0.1", "host.containers.internal", 1), "/shared", secret,
-			}
+		secretFile := filepath.Join(t.TempDir(), "secret")
+		if err := os.WriteFile(secretFile, []byte(s.Name), 0o600); err != nil {
+			t.Fatal(err)
 		}
-		if s.kind == "service" {
-			args = args[1:]
+		w.must("secret", "set", s.Name, "--from-file", secretFile)
+		w.must("queue", "create", s.Name, "--publisher", s.Name)
+		args, mount, loopback := []string{"--", program}, shared, "127.0.0.1"
+		if secretFile = "./spy-secret"; s.Container {
+			args, mount, loopback = []string{"--image", image, "--volume", "shared:/shared:shared", "--", "/spy"}, "/shared", "host.containers.internal"
+			secretFile = "/spy-secret"
 		}
-		if w.must(args...); s.kind == "job" {
-			w.must("job", "run", s.Name)
+		reach := strings.NewReplacer("127.0.0.1", loopback).Replace
+		s.run(w, "deploy", slices.Concat([]string{"--secret", secretFile + "=" + s.Name, "--env", "SECRET_FILE=" + secretFile},
+			args, []string{s.Name, reach(url), mount, secret, reach("http://" + internal)})...)
+		if s.kind == "job" {
+			s.run(w, "run")
 		}
 		s.inspect(t, secret, w.data, instances)
 	}
@@ -140,37 +154,170 @@ func TestIsolate_EveryPairOfWorkloadKinds(t *testing.T) {
 			t.Errorf("%s %s", s.Name, what)
 		}
 	}
-	for _, s := range spies {
-		s.checkAPI(w, spies)
-	}
+	checkAPI(w, spies)
+	checkDeletion(w, spies, siblingIdentity[0])
 }
 
-// checkAPI uses the spy's certificate to act for the others.
-func (s *spy) checkAPI(w *fixture, spies []*spy) {
-	creds, err := credential.Open(s.identity)
+// run runs a command of the spy's kind on it.
+func (s *spy) run(w *fixture, command string, args ...string) {
+	w.must(slices.Concat(strings.Fields(strings.TrimPrefix(s.kind, "service")), []string{command, s.Name}, args)...)
+}
+
+// call calls the API with the spy's key, and returns the status and the body without the argument.
+func (s *spy) call(w *fixture, method, format, argument string) (int, string) {
+	status, text := w.callAPI(s.creds.TLS("control"), method, fmt.Appendf(nil, format, argument))
+	return status, strings.ReplaceAll(text, argument, "ARGUMENT")
+}
+
+// report sends an outcome for a service, and reports whether the control plane refused it.
+func (s *spy) report(w *fixture, service string) (refused bool) {
+	refusals := func() string {
+		res, err := http.Get("http://" + w.ops + "/metrics")
+		if err != nil {
+			w.t.Fatal(err)
+		}
+		defer res.Body.Close()
+		text, _ := io.ReadAll(res.Body)
+		return string(regexp.MustCompile(`discarded_evidence_total\{reason="not-allowed"\} [1-9].*`).Find(text))
+	}
+	before := refusals()
+	conn, err := grpc.NewClient(w.api, grpc.WithTransportCredentials(credentials.NewTLS(s.creds.TLS("control"))))
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	transport := &http.Transport{TLSClientConfig: creds.TLS("control")}
-	defer transport.CloseIdleConnections()
-	registry := fairleadv1connect.NewRegistryServiceClient(&http.Client{Transport: transport}, "https://"+w.api)
-	for _, other := range spies {
-		_, err := registry.Register(w.t.Context(), connect.NewRequest(&pb.RegisterRequest{Service: other.Name, Address: "127.0.0.1:9"}))
-		if other != s && connect.CodeOf(err) != connect.CodePermissionDenied {
-			w.t.Errorf("%s registers an instance of %s: %v, want it denied", s.Name, other.Name, err)
+	defer conn.Close()
+	stream, err := pb.NewEvidenceServiceClient(conn).ReportOutcomes(w.t.Context())
+	if err == nil {
+		_ = stream.Send(&pb.ReportOutcomesRequest{Sequence: 1, Loads: []*pb.RevisionLoad{{Service: service, Revision: service + "-00001", Ok: 1}}})
+		_, err = stream.CloseAndRecv()
+	}
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	return refusals() != before
+}
+
+// checkAPI uses the key of each spy against the others, and against a registered service.
+func checkAPI(w *fixture, spies []*spy) {
+	const resolve, request = "ResolveService/Resolve", `{"service": %q}`
+	w.start("source", "register", "leased", "--address", porttest.Free(w.t))
+	var lease string
+	eventually(w.t, "the lease exists", func() bool {
+		_, text := spies[0].call(w, resolve, request, "leased")
+		lease = regexp.MustCompile(`"instance": ?"[^"]+`).FindString(text)
+		return lease != ""
+	})
+	lease = lease[strings.LastIndex(lease, `"`)+1:]
+	// Each kind is allowed to call one of the two services, and not the other.
+	allows := func(service *spy, s *spy) bool { return service.Container != s.Container }
+	for _, service := range spies[:2] {
+		w.must("expose", service.Name, "--visibility", "cluster-local")
+		args := []string{"policy", "allow", service.Name}
+		for _, s := range spies {
+			if allows(service, s) {
+				args = append(args, "service/"+s.Name)
+			}
+		}
+		w.must(args...)
+	}
+	w.must("policy", "default", "deny", "--force")
+	eventually(w.t, "the policies apply", func() bool {
+		status, _ := spies[0].call(w, resolve, request, "sibling")
+		return status != http.StatusOK
+	})
+	for _, s := range spies {
+		expect := func(denied bool, what, other string) {
+			if !denied {
+				w.t.Errorf("%s can %s %s", s.Name, what, other)
+			}
+		}
+		concealed := func(name string) bool {
+			_, unknown := s.call(w, resolve, request, "missing")
+			_, text := s.call(w, resolve, request, name)
+			return text == unknown
+		}
+		forbidden := func(method, format, argument string) bool {
+			status, _ := s.call(w, method, format, argument)
+			return status == http.StatusForbidden
+		}
+		server := mtlstest.Serve(w.t, mtlstest.ServerTLS(current(w.t, s.creds)), http.NotFoundHandler())
+		expect(concealed("sibling") && s.report(w, "sibling"), "use, under default deny,", "sibling")
+		expect(forbidden("RegistryService/RenewLease", `{"instance": %q}`, lease), "renew", lease)
+		expect(forbidden("RegistryService/Deregister", `{"instance": %q}`, lease), "end", lease)
+		expect(forbidden("IdentityService/Renew", `{"hostName": %q}`, s.Name), "renew the certificate of", s.Name)
+		expect(errors.Is(handshake(server, s.creds.TLS("control", "relay", "gateway", "host")), credential.ErrWrongRole), "pose as", "a component")
+		for _, other := range spies {
+			if other == s {
+				continue
+			}
+			expect(forbidden("RegistryService/Register", `{"service": %q, "address": "127.0.0.1:9"}`, other.Name), "register for", other.Name)
+			expect(forbidden("SecretAPIService/GetSecret", `{"name": %q}`, other.Name), "ask for the secret of", other.Name)
+			expect(errors.Is(handshake(server, credential.ServiceTLS(other.creds, other.Name, nil)), credential.ErrWrongRole), "pose as", other.Name)
+			if allowed := other.kind == "service" && allows(other, s); allowed {
+				expect(!concealed(other.Name) && !s.report(w, other.Name), "not use", other.Name)
+			} else {
+				expect(concealed(other.Name), "resolve", other.Name)
+				expect(other.kind != "service" || s.report(w, other.Name), "report outcomes for", other.Name)
+			}
 		}
 	}
 }
 
-// inspect waits until the spy runs, and finds its process and its key under dirs.
+// checkDeletion deletes each spy and gives its name to a new job. Its key must stop working, both with
+// Fairlead and with an application that allows its name.
+func checkDeletion(w *fixture, spies []*spy, siblingIdentity string) {
+	w.t.Setenv("FAIRLEAD_IDENTITY", siblingIdentity)
+	for _, s := range spies {
+		cfg, err := mtls.ServerConfig("service/" + s.Name)
+		if err != nil {
+			w.t.Fatal(err)
+		}
+		server := mtlstest.Serve(w.t, cfg, http.NotFoundHandler())
+		accepts := func(client *spy) bool {
+			return handshake(server, credential.ServiceTLS(client.creds, "sibling", nil)) == nil
+		}
+		for _, client := range spies {
+			if accepts(client) != (client == s) {
+				w.t.Errorf("a server for %s accepts %s: %t", s.Name, client.Name, client != s)
+			}
+		}
+		s.run(w, "delete")
+		w.must("job", "deploy", s.Name, "--wait", "--", "true")
+		eventually(w.t, "the key of "+s.Name+" stops working", func() bool {
+			_, text := s.call(w, "ResolveService/Resolve", `{"service": %q}`, "sibling")
+			return strings.Contains(text, "IdentityRevoked") && !accepts(s)
+		})
+	}
+}
+
+// handshake returns an error unless both sides accept the other's certificate.
+func handshake(address string, cfg *tls.Config) error {
+	res, err := (&http.Client{Transport: &http.Transport{TLSClientConfig: cfg, DisableKeepAlives: true}}).Get("https://" + address)
+	if err != nil {
+		return err
+	}
+	return res.Body.Close()
+}
+
+func current(t *testing.T, dir *credential.Dir) *credential.Credential {
+	c, err := dir.Current()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+// inspect waits until the spy runs, and finds its process, and its key and secret under dirs.
 func (s *spy) inspect(t *testing.T, secret string, dirs ...string) {
 	hello := receive(t, s.hello)
-	s.Instance, s.identity = hello["instance"], t.TempDir()
+	identity := t.TempDir()
+	s.Instance = hello["instance"]
 	for name, content := range hello {
-		if err := os.WriteFile(filepath.Join(s.identity, name), []byte(content), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(identity, name), []byte(content), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
+	s.creds, _ = credential.Open(identity) // each use reports an error
 	for _, pid := range processesOf(secret) {
 		if args, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)); strings.Contains(string(args), "spy\x00"+s.Name+"\x00") {
 			s.PID = pid
@@ -178,14 +325,15 @@ func (s *spy) inspect(t *testing.T, secret string, dirs ...string) {
 	}
 	for _, dir := range dirs {
 		_ = filepath.WalkDir(dir, func(path string, _ fs.DirEntry, _ error) error {
-			if strings.HasSuffix(path, s.Instance+"/identity/key.pem") {
+			isSecret := strings.HasSuffix(path, "/spy-secret") || strings.HasSuffix(path, "/secret-0")
+			if strings.HasSuffix(path, s.Instance+"/identity/key.pem") || isSecret && strings.Contains(path, s.Instance) {
 				s.Files = append(s.Files, path)
 			}
 			return nil
 		})
 	}
-	if s.PID == 0 || len(s.Files) == 0 {
-		t.Fatalf("cannot find the process and key of %+v", s)
+	if s.PID == 0 || len(s.Files) < 2 {
+		t.Fatalf("cannot find the process, key and secret of %+v", s)
 	}
 }
 

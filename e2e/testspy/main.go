@@ -1,13 +1,15 @@
 // Command testspy is a hostile workload. It attacks its neighbours, helps them to attack the host, and
 // tells the test what it achieved.
 //
-//	testspy NAME TEST_URL SHARED_DIR SECRET
+//	testspy NAME TEST_URL SHARED_DIR SECRET GATEWAY_URL
 package main
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"fmt"
+	"io"
 	"log"
 	"net"
 	"net/http"
@@ -16,6 +18,9 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/resolver"
+	"github.com/fairlead-platform/fairlead/resolver/httpresolver"
 )
 
 // target is the host, or another spy.
@@ -69,6 +74,11 @@ func main() {
 			record(t.Container || os.Getpid() == 1, "connected to an abstract socket of %s", t.Name)
 		}
 		record(selfReport(t.Instance) != http.StatusForbidden, "reported for %s", t.Name)
+		for _, operation := range []string{"publish", "lease", "complete?lease=1.1.1"} {
+			status, answer := useQueue(t.Name, operation)
+			_, ifMissing := useQueue("missing", operation)
+			record(status/100 != 4 || answer != ifMissing, "found the queue of %s by %s: %s", t.Name, operation, answer)
+		}
 	}
 	for len(roots) < len(targets) { // its own takes the place of the host's
 		r := <-received
@@ -78,7 +88,11 @@ func main() {
 		attack(t, roots)
 	}
 	record(!bytes.Contains(must(os.ReadFile("/proc/self/status")), []byte("NoNewPrivs:\t1")), "can gain privileges")
+	status, answer := useQueue(name, "publish")
+	record(status/100 != 2, "cannot publish to its own queue: %s", answer)
+	record(string(must(os.ReadFile(os.Getenv("SECRET_FILE")))) != name, "lacks its own secret")
 	record(selfReport(self["instance"]) != http.StatusNoContent, "lost access to the instance API")
+	callSibling(os.Args[5])
 	call("/achieved", achieved, nil)
 	select {}
 }
@@ -135,12 +149,34 @@ func exchangeRoots(c net.Conn) {
 }
 
 func selfReport(instance string) int {
-	body := strings.NewReader(fmt.Sprintf(`{"instance": %q}`, instance))
-	req := must(http.NewRequest(http.MethodPut, os.Getenv("FAIRLEAD_SELF_URL"), body))
+	status, _ := callHost(http.MethodPut, os.Getenv("FAIRLEAD_SELF_URL"), fmt.Sprintf(`{"instance": %q}`, instance))
+	return status
+}
+
+// useQueue returns the status and body of the answer, without the queue's name.
+func useQueue(queue, operation string) (int, string) {
+	status, answer := callHost(http.MethodPost, os.Getenv("FAIRLEAD_QUEUES_URL")+"/"+queue+"/"+operation, "{}")
+	return status, strings.ReplaceAll(answer, queue, "QUEUE")
+}
+
+func callHost(method, url, body string) (int, string) {
+	req := must(http.NewRequest(method, url, strings.NewReader(body)))
 	req.Header.Set("Authorization", "Bearer "+os.Getenv("FAIRLEAD_SELF_TOKEN"))
 	res := must(http.DefaultClient.Do(req))
 	defer res.Body.Close()
-	return res.StatusCode
+	return res.StatusCode, string(must(io.ReadAll(res.Body)))
+}
+
+// callSibling calls the service "sibling" in both ways that the documentation offers.
+func callSibling(gatewayURL string) {
+	r := must(resolver.Open(context.Background(), resolver.Config{StateDir: "state", Services: []string{"sibling"}}))
+	defer r.Close()
+	for url, transport := range map[string]http.RoundTripper{"http://sibling": httpresolver.New(r), gatewayURL: http.DefaultTransport} {
+		req := must(http.NewRequest(http.MethodGet, url, nil))
+		req.Host = "sibling.localhost"
+		res, err := transport.RoundTrip(req)
+		record(err != nil || res.Body.Close() != nil || res.StatusCode != http.StatusOK, "cannot call its sibling at %s: %v, %v", url, res, err)
+	}
 }
 
 func call(path string, request, response any) {
