@@ -45,6 +45,10 @@ func (p *picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
 	options := slices.Clip(p.target.options)
 	if attempts != nil {
 		if retryOpts := attempts.retryOptions(); retryOpts != nil {
+			// This delays only the one call: grpc-go holds no shared lock while it picks.
+			if !p.target.r.AwaitRetry(info.Ctx, p.target.service, attempts.drops()) {
+				return balancer.PickResult{}, status.Errorf(codes.Unavailable, "cannot retry the failed call: it may crash the last instance of %s", p.target.service)
+			}
 			return p.pickForRetry(attempts, unary, append(options, retryOpts...))
 		}
 	}
@@ -155,7 +159,7 @@ func newPickResult(c *connection, pick resolver.Pick, attempts *rpcAttempts, una
 	}
 	return balancer.PickResult{SubConn: c.sub, Metadata: authority, Done: func(d balancer.DoneInfo) {
 		if attempts != nil && d.Err != nil && d.BytesSent {
-			attempts.recordFailure(&pick)
+			attempts.recordFailure(&pick, id != "" && !d.BytesReceived)
 		}
 		pick.DoneWith(classifyRPC(d, id, pick.FailureCodes()), resolver.Measurement{Busy: time.Since(start), ClientError: d.Err != nil})
 	}}

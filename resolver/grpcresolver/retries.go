@@ -24,7 +24,8 @@ type Retries struct {
 
 // WithRetries is like [Option], but retries idempotent calls on another instance if they fail with
 // Unavailable before any response arrives. If the service's [resolver.RetryBudget] is exhausted, the
-// call fails with Unavailable.
+// call fails with Unavailable. A call whose connection was lost is retried only as
+// [resolver.Resolver.AwaitRetry] allows.
 //
 //	grpc.NewClient("fairlead:///payments", append(grpcresolver.WithRetries(r, retries), credentials)...)
 func WithRetries(r *resolver.Resolver, retries Retries, options ...resolver.Option) []grpc.DialOption {
@@ -79,13 +80,23 @@ type rpcAttemptsKey struct{} // context key for an RPC's *rpcAttempts
 type rpcAttempts struct {
 	mu         sync.Mutex
 	exclusions []resolver.Option // excludes the endpoints that failed
+	droppedBy  []string          // IDs of the instances that failed without answering
 }
 
 // recordFailure excludes the picked endpoint from later attempts.
-func (a *rpcAttempts) recordFailure(pick *resolver.Pick) {
+func (a *rpcAttempts) recordFailure(pick *resolver.Pick, dropped bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.exclusions = append(a.exclusions, pick.Exclude())
+	if dropped {
+		a.droppedBy = append(a.droppedBy, pick.ID())
+	}
+}
+
+func (a *rpcAttempts) drops() []string {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.droppedBy
 }
 
 // retryOptions returns the pick options for the next attempt, or nil if no attempt has failed. The

@@ -2,7 +2,9 @@ package grpcresolver_test
 
 import (
 	"context"
+	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"google.golang.org/grpc"
@@ -19,6 +21,11 @@ import (
 // newRetryFixture returns a fixture that retries the given methods.
 func newRetryFixture(t *testing.T, budget resolver.RetryBudget, methods ...string) *fixture {
 	t.Helper()
+	return newFixtureWithRetries(t, budget, grpcresolver.Retries{Idempotent: methods})
+}
+
+func newFixtureWithRetries(t *testing.T, budget resolver.RetryBudget, retries grpcresolver.Retries) *fixture {
+	t.Helper()
 	w := &fixture{t: t, server: resolvertest.New(t)}
 	cfg := w.server.Config(t.TempDir(), "payments")
 	cfg.InitialFetchTimeout, cfg.Ejection.Disabled, cfg.Retry = -1, true, budget
@@ -26,7 +33,7 @@ func newRetryFixture(t *testing.T, budget resolver.RetryBudget, methods ...strin
 	if w.r, err = resolver.Open(t.Context(), cfg); err != nil {
 		t.Fatal(err)
 	}
-	options := grpcresolver.WithRetries(w.r, grpcresolver.Retries{Idempotent: methods})
+	options := grpcresolver.WithRetries(w.r, retries)
 	conn, err := grpc.NewClient("fairlead:///payments", append(options, grpc.WithTransportCredentials(insecure.NewCredentials()))...)
 	if err != nil {
 		t.Fatal(err)
@@ -96,5 +103,27 @@ func TestRetries_LimitedByBudget(t *testing.T) {
 	}
 	if !mentioned {
 		t.Error("no error mentions the exhausted retry budget")
+	}
+}
+
+func TestRetries_SpareTheLastInstance(t *testing.T) {
+	var poisoned atomic.Bool
+	var crashed atomic.Int32
+	instances := make([]*instance, 3)
+	for i := range instances {
+		instances[i] = start(t, fmt.Sprint("i", i), func(ctx context.Context) error {
+			if poisoned.Load() {
+				crashed.Add(1)
+				go instances[i].server.Stop()
+				<-ctx.Done()
+			}
+			return nil
+		})
+	}
+	w := newFixtureWithRetries(t, resolver.RetryBudget{MinPerSecond: 1000}, grpcresolver.Retries{Idempotent: []string{"grpc.health.v1.Health/"}, Attempts: 5})
+	w.connect(instances...)
+	poisoned.Store(true)
+	if err := w.call(); status.Code(err) != codes.Unavailable || crashed.Load() != 2 {
+		t.Errorf("the call crashed %d of 3 instances, want 2; error: %v", crashed.Load(), err)
 	}
 }

@@ -33,6 +33,7 @@ type attempt struct {
 	timedOut  bool             // the attempt timeout expired before the response header
 	cancel    context.CancelFunc
 	connected atomic.Bool // a verified connection was obtained; tracked only with mTLS
+	written   atomic.Bool // the request was written to some connection
 
 	start time.Time
 }
@@ -56,7 +57,10 @@ func (a *attempt) send(out *http.Request) {
 	if out.Body == nil || out.Body == http.NoBody {
 		wait.Sent() // in case the base transport does not trace, or cannot connect
 	}
-	trace := &httptrace.ClientTrace{WroteRequest: func(httptrace.WroteRequestInfo) { wait.Sent() }}
+	trace := &httptrace.ClientTrace{WroteRequest: func(httptrace.WroteRequestInfo) {
+		a.written.Store(true)
+		wait.Sent()
+	}}
 	transport := a.exchange.transport.base
 	if a.pick.MTLS() {
 		transport, out.URL.Scheme = a.exchange.transport.mtlsTransport(a.exchange.service), "https"
@@ -97,6 +101,12 @@ func (a *attempt) classify() {
 	default:
 		a.outcome = resolver.Failed
 	}
+}
+
+// dropped reports whether an instance may have received the request, and then closed the connection. If that
+// happens on a reused connection, net/http connects again, and reports only that this was refused.
+func (a *attempt) dropped() bool {
+	return a.err != nil && a.pick.ID() != "" && !a.timedOut && (a.outcome == resolver.Failed && !a.unsent || a.outcome == resolver.Refused && a.written.Load())
 }
 
 // isResourceExhausted reports whether the client ran out of file descriptors or ports.

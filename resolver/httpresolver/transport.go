@@ -79,8 +79,8 @@ func Idempotent(f func(*http.Request) bool) Option { return func(x *Transport) {
 //
 // After a transport error or status 502, 503 or 504, a request is retried if it is idempotent or was
 // never sent, its body can be replayed, its context is not done, and the retry budget allows it. It
-// is never retried once a response has been returned, nor on the last instance once two others have
-// dropped it, in case it crashed them.
+// is never retried once a response has been returned. A request that an instance dropped is retried
+// only as [resolver.Resolver.AwaitRetry] allows.
 //
 // Transport errors, truncated responses, timeouts and the failure codes of the service's health
 // contract (by default 429 and 5xx) count as endpoint failures. The codes do not affect which requests
@@ -145,7 +145,7 @@ type exchange struct {
 	body            *replayableBody
 	exclusions      []resolver.Option // excludes the instances already tried
 	countedAttempts int               // attempts that count toward the transport's maxAttempts
-	droppedBy       []string          // addresses of the instances that closed the connection instead of responding
+	droppedBy       []string          // IDs of the instances that closed the connection instead of responding
 }
 
 // run sends the request to the picked instance, and retries failures on others while allowed.
@@ -171,8 +171,8 @@ func (x *exchange) pickRetry(failed *attempt) (resolver.Pick, bool) {
 	if !retryable || !x.body.canReplay() || x.req.Context().Err() != nil || len(x.exclusions) >= maxCandidates || !free && x.countedAttempts >= x.transport.maxAttempts {
 		return resolver.Pick{}, false
 	}
-	if failed.err != nil && !free && !failed.timedOut {
-		if x.droppedBy = append(x.droppedBy, failed.pick.Address()); x.endangersLastInstance() {
+	if failed.dropped() {
+		if x.droppedBy = append(x.droppedBy, failed.pick.ID()); !x.transport.r.AwaitRetry(x.req.Context(), x.service, x.droppedBy) {
 			return resolver.Pick{}, false
 		}
 	}
@@ -182,24 +182,6 @@ func (x *exchange) pickRetry(failed *attempt) (resolver.Pick, bool) {
 	}
 	pick, err := x.transport.r.Pick(x.service, options...)
 	return pick, err == nil
-}
-
-// endangersLastInstance reports whether the request may have crashed two instances, and only one other is left.
-func (x *exchange) endangersLastInstance() bool {
-	if len(x.droppedBy) < 2 {
-		return false
-	}
-	resolution, err := x.transport.r.Resolve(x.service)
-	if err != nil || resolution.View == nil {
-		return false
-	}
-	others := 0
-	for _, e := range resolution.View.Endpoints {
-		if !slices.Contains(x.droppedBy, e.Address) {
-			others++
-		}
-	}
-	return others < 2
 }
 
 // attempt sends the request to one instance.

@@ -182,12 +182,13 @@ func TestRetry_IdempotentRequestUsesAnotherInstance(t *testing.T) {
 			w.addInstance("bad", func(rw http.ResponseWriter, r *http.Request) { bad.Add(1); h(rw, r) })
 			w.addInstance("good", echo)
 			w.publish()
-			for range 20 {
+			requests := 0
+			for ; bad.Load() == 0; requests++ {
 				if code, body, err := w.do("PUT", "money"); err != nil || code != 200 || !strings.HasSuffix(body, "money") {
 					t.Fatalf("got %d %q: %v", code, body, err)
 				}
 			}
-			w.wantOutcomes(map[string]string{"good": "20/0/0", "bad": fmt.Sprintf("0/%d/0", bad.Load())})
+			w.wantOutcomes(map[string]string{"good": fmt.Sprintf("%d/0/0", requests), "bad": "0/1/0"})
 		})
 	}
 }
@@ -253,6 +254,24 @@ func TestRetry_SparesTheLastInstance(t *testing.T) {
 		if _, _, err := w.do("GET", ""); err == nil || dropped.Load() != want {
 			t.Errorf("%d of %d instances received the request, want %d; error: %v", dropped.Load(), instances, want, err)
 		}
+	}
+}
+
+func TestRetry_WaitsBeforeItReachesTheLastInstance(t *testing.T) {
+	w := newFixture(t)
+	var firstDrop atomic.Pointer[time.Time]
+	for _, id := range []string{"i1", "i2"} {
+		w.addInstance(id, func(rw http.ResponseWriter, r *http.Request) {
+			if firstDrop.CompareAndSwap(nil, new(time.Now())) {
+				broken(rw, r)
+			} else if waited := time.Since(*firstDrop.Load()); waited < time.Second {
+				t.Errorf("the retry came after %v, without a replacement", waited)
+			}
+		})
+	}
+	w.publish()
+	if code, _, err := w.do("GET", ""); err != nil || code != 200 {
+		t.Errorf("got %d: %v", code, err)
 	}
 }
 

@@ -75,9 +75,7 @@ func WithoutCapped(targets []Target) []Target {
 func LastResorts(v *view.Service, tag string) (targets []Target) {
 	revisions := v.TaggedRevisions(tag)
 	for i := range v.Endpoints {
-		e := &v.Endpoints[i]
-		inSplit := func(s view.Share) bool { return s.Percent > 0 && slices.Contains(s.Revisions, e.Revision) }
-		if e.IsLastResort() && (slices.Contains(revisions, e.Revision) || tag == "" && (len(v.Shares) == 0 || slices.ContainsFunc(v.Shares, inSplit))) {
+		if e := &v.Endpoints[i]; e.IsLastResort() && isSelected(v, e, tag, revisions) {
 			targets = append(targets, Target{Endpoint: e, Standby: true, Share: 1})
 		}
 	}
@@ -268,4 +266,25 @@ func HostPort(address string) (host string, port uint16, ok bool) {
 	}
 	n, err := strconv.ParseUint(portText, 10, 16)
 	return strings.ToLower(host), uint16(n), err == nil && n > 0 && host != ""
+}
+
+// CountUsable counts the instances that could get a request for a tag or, if it is empty, for the
+// traffic split. It leaves out those with the given IDs, and stops at limit. v may be nil.
+func CountUsable(v *view.Service, tag string, limit int, except ...string) (n int) {
+	if v == nil {
+		return 0
+	}
+	revisions := v.TaggedRevisions(tag)
+	for i := 0; i < len(v.Endpoints) && n < limit; i++ {
+		if e := &v.Endpoints[i]; e.InRotation() && isSelected(v, e, tag, revisions) && !slices.Contains(except, e.ID) {
+			n++
+		}
+	}
+	return n
+}
+
+// isSelected reports whether e belongs to a tag, which has the given revisions, or to the traffic split.
+func isSelected(v *view.Service, e *view.Endpoint, tag string, tagged []string) bool {
+	inSplit := func(s view.Share) bool { return s.Percent > 0 && slices.Contains(s.Revisions, e.Revision) }
+	return slices.Contains(tagged, e.Revision) || tag == "" && (len(v.Shares) == 0 || slices.ContainsFunc(v.Shares, inSplit))
 }

@@ -53,6 +53,12 @@ func loggingRouter() *routerv3.Router {
 			Value: &corev3.RuntimeUInt32{DefaultValue: uint32(overdueAfter.Milliseconds() * 3 / 2), RuntimeKey: "fairlead.first_log_period_ms"},
 		}},
 	}}
+	due := &accesslogv3.AccessLogFilter{FilterSpecifier: &accesslogv3.AccessLogFilter_OrFilter{
+		OrFilter: &accesslogv3.OrFilter{Filters: []*accesslogv3.AccessLogFilter{ended, firstPeriod}},
+	}}
+	toInstance := &accesslogv3.AccessLogFilter{FilterSpecifier: &accesslogv3.AccessLogFilter_HeaderFilter{
+		HeaderFilter: &accesslogv3.HeaderFilter{Header: hasHeader(loopHeader, false)},
+	}}
 	logger := &grpclogv3.HttpGrpcAccessLogConfig{
 		CommonConfig: &grpclogv3.CommonGrpcAccessLogConfig{
 			LogName: "fairlead", TransportApiVersion: corev3.ApiVersion_V3,
@@ -67,8 +73,8 @@ func loggingRouter() *routerv3.Router {
 		UpstreamLogOptions: &routerv3.Router_UpstreamAccessLogOptions{UpstreamLogFlushInterval: durationpb.New(overdueAfter)},
 		UpstreamLog: []*accesslogv3.AccessLog{{
 			Name: "envoy.access_loggers.http_grpc", ConfigType: &accesslogv3.AccessLog_TypedConfig{TypedConfig: pack(logger)},
-			Filter: &accesslogv3.AccessLogFilter{FilterSpecifier: &accesslogv3.AccessLogFilter_OrFilter{
-				OrFilter: &accesslogv3.OrFilter{Filters: []*accesslogv3.AccessLogFilter{ended, firstPeriod}},
+			Filter: &accesslogv3.AccessLogFilter{FilterSpecifier: &accesslogv3.AccessLogFilter_AndFilter{
+				AndFilter: &accesslogv3.AndFilter{Filters: []*accesslogv3.AccessLogFilter{due, toInstance}},
 			}},
 		}},
 	}

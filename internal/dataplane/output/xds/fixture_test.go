@@ -339,7 +339,9 @@ func (u *update) add(t *testing.T, body *anypb.Any, version string) {
 		return
 	}
 	name := m.ProtoReflect().Get(m.ProtoReflect().Descriptor().Fields().ByNumber(1)).String()
-	u.resources[name], u.versions[name] = m, version
+	if u.kind != "CDS" || name != listenerName { // the loop cluster is tested with a real Envoy
+		u.resources[name], u.versions[name] = m, version
+	}
 }
 
 // send sends m, or its state-of-the-world equivalent.
@@ -456,7 +458,7 @@ func (x *client) healthy(cluster string) (addresses []string) {
 func (x *client) route(domain string) *routev3.Route {
 	for _, h := range x.resources["RDS"][listenerName].(*routev3.RouteConfiguration).GetVirtualHosts() {
 		if slices.Contains(h.GetDomains(), domain) {
-			return h.GetRoutes()[0]
+			return h.GetRoutes()[len(h.GetRoutes())-1] // for all methods
 		}
 	}
 	return nil

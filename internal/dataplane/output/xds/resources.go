@@ -18,10 +18,7 @@ import (
 	routerv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/router/v3"
 	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
 	tcpproxyv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/tcp_proxy/v3"
-	previoushostsv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/retry/host/previous_hosts/v3"
-	previousprioritiesv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/retry/priority/previous_priorities/v3"
 	upstreamv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/upstreams/http/v3"
-	matcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
 	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
@@ -88,6 +85,13 @@ func adsSource() *corev3.ConfigSource {
 // noLimit replaces the clients' default limits of 1,024 connections and requests.
 const noLimit = 1 << 30
 
+func circuitBreakers() *clusterv3.CircuitBreakers {
+	return &clusterv3.CircuitBreakers{Thresholds: []*clusterv3.CircuitBreakers_Thresholds{{
+		MaxConnections: wrapperspb.UInt32(noLimit), MaxPendingRequests: wrapperspb.UInt32(noLimit), MaxRequests: wrapperspb.UInt32(noLimit),
+		RetryBudget: &clusterv3.CircuitBreakers_Thresholds_RetryBudget{MinRetryConcurrency: wrapperspb.UInt32(100)},
+	}}}
+}
+
 // upstreamIdleTimeout is how long Envoy keeps a connection without requests. It does not close those to
 // an unhealthy endpoint by itself, and a host waits for them before it stops a surplus instance. The
 // value is below the common server timeout of 5 s, so that the two ends do not close at once.
@@ -106,11 +110,8 @@ func cluster(t target, protocol view.Protocol, failures view.FailureCodes) *clus
 			UpdateMergeWindow:     durationpb.New(0), // otherwise new weights apply up to a second after the ACK
 		},
 		OutlierDetection: outlierDetection(),
-		CircuitBreakers: &clusterv3.CircuitBreakers{Thresholds: []*clusterv3.CircuitBreakers_Thresholds{{
-			MaxConnections: wrapperspb.UInt32(noLimit), MaxPendingRequests: wrapperspb.UInt32(noLimit), MaxRequests: wrapperspb.UInt32(noLimit),
-			RetryBudget: &clusterv3.CircuitBreakers_Thresholds_RetryBudget{MinRetryConcurrency: wrapperspb.UInt32(100)},
-		}}},
-		LrsServer: &corev3.ConfigSource{ConfigSourceSpecifier: &corev3.ConfigSource_Self{Self: &corev3.SelfConfigSource{}}},
+		CircuitBreakers:  circuitBreakers(),
+		LrsServer:        &corev3.ConfigSource{ConfigSourceSpecifier: &corev3.ConfigSource_Self{Self: &corev3.SelfConfigSource{}}},
 	}
 	if protocol == view.TCP {
 		return c
@@ -161,7 +162,7 @@ type proxyListener struct {
 	targets []target
 }
 
-// name returns the name of the listener and of its route configuration.
+// name returns the name of the listener, of its route configuration and of its loop cluster.
 func (l proxyListener) name() string { return "listener/" + l.address.String() }
 
 func (l proxyListener) services() (names []string) {
@@ -186,6 +187,7 @@ func (l proxyListener) http() *listenerv3.Listener {
 	m := connectionManager(l.name(), loggingRouter())
 	m.StripPortMode = &hcmv3.HttpConnectionManager_StripAnyHostPort{StripAnyHostPort: true}
 	m.StripTrailingHostDot = true
+	m.LocalReplyConfig = markDrops()
 	m.HttpProtocolOptions = &corev3.Http1ProtocolOptions{AcceptHttp_10: true, DefaultHostForHttp_10: "localhost"} // nginx's default
 	m.StreamIdleTimeout = durationpb.New(0)                                                                       // streams may be idle indefinitely, as at the gateway
 	m.UpgradeConfigs = []*hcmv3.HttpConnectionManager_UpgradeConfig{{UpgradeType: "websocket"}}
@@ -223,35 +225,6 @@ func forward(t target) *routev3.Route {
 	return &routev3.Route{Match: matchAll(), Action: &routev3.Route_Route{Route: &routev3.RouteAction{
 		ClusterSpecifier: &routev3.RouteAction_Cluster{Cluster: t.String()}, Timeout: durationpb.New(0),
 	}}}
-}
-
-// forwardWithRetries returns Envoy's routes to a target. A request is retried on another instance if it
-// was never sent, or if it is safe to repeat and got no response.
-func forwardWithRetries(t target) []*routev3.Route {
-	route := func(retryOn string) *routev3.Route {
-		r := forward(t)
-		// This affects only activators, because no other endpoint has a host name.
-		r.GetRoute().HostRewriteSpecifier = &routev3.RouteAction_AutoHostRewrite{AutoHostRewrite: wrapperspb.Bool(true)}
-		r.GetRoute().RetryPolicy = &routev3.RetryPolicy{
-			RetryOn: "connect-failure,refused-stream," + retryOn, NumRetries: wrapperspb.UInt32(maxAttempts - 1),
-			HostSelectionRetryMaxAttempts: 5,
-			// The last attempt goes to another zone, in case all instances in the client's zone are down.
-			RetryPriority: &routev3.RetryPolicy_RetryPriority{
-				Name:       "envoy.retry_priorities.previous_priorities",
-				ConfigType: &routev3.RetryPolicy_RetryPriority_TypedConfig{TypedConfig: pack(&previousprioritiesv3.PreviousPrioritiesConfig{UpdateFrequency: maxAttempts - 1})},
-			},
-			RetryHostPredicate: []*routev3.RetryPolicy_RetryHostPredicate{{
-				Name:       "envoy.retry_host_predicates.previous_hosts",
-				ConfigType: &routev3.RetryPolicy_RetryHostPredicate_TypedConfig{TypedConfig: pack(&previoushostsv3.PreviousHostsPredicate{})},
-			}},
-		}
-		return r
-	}
-	safe := route("reset")
-	safe.Match.Headers = []*routev3.HeaderMatcher{{Name: ":method", HeaderMatchSpecifier: &routev3.HeaderMatcher_StringMatch{
-		StringMatch: &matcherv3.StringMatcher{MatchPattern: &matcherv3.StringMatcher_SafeRegex{SafeRegex: &matcherv3.RegexMatcher{Regex: "GET|HEAD|OPTIONS"}}},
-	}}}
-	return []*routev3.Route{safe, route("reset-before-request")}
 }
 
 // reject returns routes with which Envoy answers all requests itself.

@@ -165,6 +165,7 @@ func TestSubscriber_PlannedStopWaitsForAck(t *testing.T) {
 				if r, _ := c.leader.Acks.Propagation("a"); r.Latency[slo.Removal].Count() != subscribers {
 					t.Errorf("measured %d acknowledgements, want %d", r.Latency[slo.Removal].Count(), subscribers)
 				}
+				x.expect("RDS " + listenerName) // two instances get other retries than three
 
 				c.publish("a", plain, endpoint(3))
 				x.reject(x.next(), "bad\nendpoint")

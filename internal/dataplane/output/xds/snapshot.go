@@ -55,8 +55,9 @@ func sameRoutes(a, b *view.Service) bool {
 	if a == nil || b == nil {
 		return a == b
 	}
+	sameRetries := func(tag string) bool { return countForRetries(a, tag) == countForRetries(b, tag) }
 	return a.Protocol == b.Protocol && a.Deleted == b.Deleted && viewdiff.EqualFailureCodes(&a.FailureCodes, &b.FailureCodes) &&
-		slices.EqualFunc(a.Tags, b.Tags, func(x, y view.Tag) bool { return x.Name == y.Name })
+		slices.EqualFunc(a.Tags, b.Tags, func(x, y view.Tag) bool { return x.Name == y.Name && sameRetries(x.Name) }) && sameRetries("")
 }
 
 // anyIn reports whether some service is in the given state.
@@ -119,7 +120,7 @@ func (s *snapshot) routes(w *watch) map[string]*resource {
 			config.VirtualHosts = s.virtualHosts(l)
 			out[name] = newResource(config, l.services()...)
 		case s.node.isEnvoy:
-			config.VirtualHosts = append(config.VirtualHosts, defaultHost(s.proxyRoutes(t)))
+			config.VirtualHosts = append(config.VirtualHosts, defaultHost(s.proxyRoutes(t, "")))
 			out[name] = newResource(config, t.service)
 		case s.services[t.service].known():
 			config.VirtualHosts = append(config.VirtualHosts, defaultHost([]*routev3.Route{forward(t)}))
@@ -134,7 +135,7 @@ func (s *snapshot) routes(w *watch) map[string]*resource {
 func (s *snapshot) virtualHosts(l proxyListener) (hosts []*routev3.VirtualHost) {
 	for i, t := range s.withTags(l) {
 		var aliases []string
-		routes := s.proxyRoutes(t)
+		routes := s.proxyRoutes(t, l.name())
 		if i == 0 && len(l.targets) == 1 { // clients can simply connect to the port
 			aliases = []string{"localhost", "127.0.0.1", "[::1]", l.address.Addr().String()}
 		} else if s.services[t.service].protocol() == view.TCP {
@@ -146,15 +147,16 @@ func (s *snapshot) virtualHosts(l proxyListener) (hosts []*routev3.VirtualHost) 
 }
 
 // proxyRoutes returns Envoy's routes for a target. Without a view, they still lead to the cluster,
-// which Envoy may have from an earlier stream.
-func (s *snapshot) proxyRoutes(t target) []*routev3.Route {
-	switch svc := s.services[t.service]; {
+// which Envoy may have from an earlier stream. See forwardWithRetries for loop.
+func (s *snapshot) proxyRoutes(t target, loop string) []*routev3.Route {
+	svc := s.services[t.service]
+	switch {
 	case svc.state == downstream.Denied:
 		return reject(http.StatusForbidden, "service %s does not allow %s; run `fairlead policy get %s` to see the allowed callers", t.service, s.node.identity, t.service)
 	case svc.view != nil && svc.view.Deleted:
 		return reject(http.StatusNotFound, "service %s was deleted", t.service)
 	}
-	return forwardWithRetries(t)
+	return forwardWithRetries(t, countForRetries(svc.view, t.tag), loop)
 }
 
 // clusters returns the clusters that w names. A wildcard also covers those that routes can lead to.
@@ -177,6 +179,7 @@ func (s *snapshot) clusters(w, routes *watch) map[string]*resource {
 		add(t)
 	}
 	for _, l := range s.node.listeners {
+		out[l.name()] = newResource(l.loopCluster(), l.services()...)
 		for _, t := range s.withTags(l) {
 			add(t)
 		}
