@@ -68,7 +68,7 @@ func (ls *leaderState) analyzeRevisions() {
 		var slow view.SlowThreshold
 		if s.monitor.Active() {
 			if v := ls.eval.View(name); v != nil {
-				slow = v.Slow
+				slow, s.monitor.HTTP = v.Slow, v.Protocol != view.GRPC && v.Protocol != view.TCP
 			}
 		}
 		s.monitor.Tick(slow)

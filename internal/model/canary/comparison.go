@@ -107,7 +107,7 @@ func (g *groupComparison) baselineUnfit() bool { return g.mix.baselineUnfit() ==
 // none while the baseline may be unable to serve the same requests.
 func (g *groupComparison) finding() (Regression, *pair) {
 	switch {
-	case g.mix.baselineUnfit() > none:
+	case g.mix.baselineUnfit() > none, g.mix.baselineUnproven():
 	case g.errors.level == conclusive:
 		return ErrorRate, &g.errors.period
 	case g.silent != "":
@@ -180,7 +180,7 @@ func (c *comparison) add(revision string, name Group, counts Counts) {
 	}
 }
 
-func (c *comparison) tick(firstSlow int) {
+func (c *comparison) tick(firstSlow int, http bool) {
 	if c.result.Regression != "" {
 		return
 	}
@@ -192,6 +192,7 @@ func (c *comparison) tick(firstSlow int) {
 		g.worksForOthers = works && name != Gateways
 		g.silence.worked = g.silence.worked || g.worksForOthers
 		g.allowSlower = c.options.AllowSlower
+		g.mix.hidesRejections = http && name != Gateways && g.total.baseline.timed+g.total.baseline.clientErrors == 0
 		g.tick(latencyTest{firstSlow, c.options.WarmingUp})
 		fresh = fresh || g.fresh
 	}

@@ -14,6 +14,8 @@ const (
 	rejectionMargin, historicalRejectionMargin = 0.1, 0.25
 	// minRejected is the number of requests that a baseline must reject to be known to serve nothing.
 	minRejected = 10
+	// A revision that serves a lower share of its requests than minServed is no better than any baseline.
+	minServed = 0.1
 )
 
 // statuses counts one revision's responses by class: 2xx and 3xx, 4xx, and failures.
@@ -40,7 +42,12 @@ func (s statuses) shares() statuses {
 
 // mix holds the recent status classes of both revisions. If they differ, the revisions do not serve the same
 // requests, as when one of them has an endpoint that the other lacks.
-type mix struct{ revision, baseline statuses }
+type mix struct {
+	revision, baseline statuses
+	// hidesRejections is set if the baseline's 4xx responses may be counted as served, as in Envoy's load
+	// reports. A client that tells them apart reports either those or the latencies of the others.
+	hidesRejections bool
+}
 
 // fade discounts the counts so far, after a window with this many requests to each revision.
 func (m *mix) fade(requests uint64) {
@@ -94,6 +101,12 @@ func (m *mix) baselineUnfit() level {
 		return min(evidence, hinted)
 	}
 	return evidence
+}
+
+// baselineUnproven reports whether the baseline could be rejecting, unseen, what the revision fails, while
+// the revision is still of use.
+func (m *mix) baselineUnproven() bool {
+	return m.hidesRejections && m.revision.shares().served >= minServed
 }
 
 // revisionRejects reports whether the revision's share of 4xx responses exceeds the baseline's by margin.

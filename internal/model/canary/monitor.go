@@ -28,6 +28,9 @@ type history struct {
 // Monitor analyzes the revisions of one service. Without a rollout, it only sums recent requests. The zero
 // value is ready to use. It is not safe for concurrent use.
 type Monitor struct {
+	// HTTP is set if the service answers with HTTP statuses, which some clients do not report in full.
+	HTTP bool
+
 	past  map[string]groups[history] // by revision
 	ticks int
 
@@ -86,7 +89,7 @@ func (m *Monitor) Tick(slow view.SlowThreshold) {
 	}
 	maps.DeleteFunc(m.watches, func(_ string, w *watch) bool { return m.ticks-w.askedAt > maxIdleTicks })
 	if m.comparison != nil {
-		m.comparison.tick(firstSlowBucket(slow))
+		m.comparison.tick(firstSlowBucket(slow), m.HTTP)
 	}
 	for _, w := range m.watches {
 		w.tick(m.past[w.baseline], firstSlowBucket(slow))

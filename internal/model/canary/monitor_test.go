@@ -436,3 +436,22 @@ func TestCompare_Options(t *testing.T) {
 		t.Errorf("a hung revision: got %+v", r)
 	}
 }
+
+func TestCompare_CallersThatCannotSee4xx(t *testing.T) {
+	untimed, partly := Counts{Requests: 20}, Counts{Requests: 20, Errors: 12}
+	for name, c := range map[string]struct {
+		http               bool
+		revision, baseline Counts
+		want               Regression
+	}{
+		"the baseline may answer 404": {true, partly, untimed, ""},
+		"the revision serves nothing": {true, broken, untimed, ErrorRate},
+		"statuses are reported":       {true, partly, good, ErrorRate},
+		"gRPC counts every status":    {false, partly, untimed, ErrorRate},
+	} {
+		r := traffic{"caller/shop": {c.revision, c.baseline}}.compare(&Monitor{HTTP: c.http}, 60)
+		if r.Regression != c.want || c.want == "" && !r.Undecided {
+			t.Errorf("%s: result = %+v, want the regression %q", name, r, c.want)
+		}
+	}
+}
