@@ -127,7 +127,7 @@ func TestSleep_RestrictedServiceStaysAwake(t *testing.T) {
 	c.setPolicy("web", "allowedCallers: [caller/batch]\n")
 	eventually(t, "the service is awake and says why", func() bool {
 		s := query[pb.GetStatusResponse](c.fixture, "status", "web")
-		return s.GetHealth().GetHealthy() == 1 && slices.ContainsFunc(s.GetAlerts(), func(a *pb.Condition) bool { return a.GetReason() == "NoActivator" })
+		return s.GetHealth().GetHealthy() == 1 && slices.ContainsFunc(s.GetNotes(), func(a *pb.Condition) bool { return a.GetReason() == "NoActivator" })
 	})
 }
 

@@ -21,7 +21,7 @@ type alertsCmd struct {
 }
 
 type alertsListCmd struct {
-	Service string `arg:"" optional:"" help:"Show only the alerts of this service."`
+	Service string `arg:"" optional:"" help:"Show only the alerts of this service, and the cluster's that can affect it."`
 }
 
 func (cmd *alertsListCmd) Run(c *invocation, cl *client) error {

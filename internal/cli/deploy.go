@@ -35,6 +35,7 @@ type deployCmd struct {
 	HostName   []string `name:"host-name" group:"Service" sep:"none" placeholder:"HOST" help:"Additional host name to route to the service. May be repeated. Replaces the current list; an empty value clears it."`
 	Visibility *string  `name:"visibility" group:"Service" enum:"public,cluster-local" placeholder:"MODE" help:"Either public, or cluster-local to hide the service from the gateways' public listeners. Default: public."`
 	Label      []string `name:"label" group:"Service" sep:"none" placeholder:"K=V" help:"Set a label of the service; K- removes it. May be repeated."`
+	Readiness  *string  `name:"readiness" group:"Service" enum:"evidence,follow" placeholder:"MODE" help:"Set the readiness in the service's policy. Use follow for a primary with standbys: one ready instance is enough, and the handover is exclusive unless --handover is given."`
 
 	Autoscaling autoscalingFlags `embed:"" group:"Autoscaling"`
 	Requests    requestFlags     `embed:"" group:"Requests"`
@@ -69,6 +70,9 @@ func (cmd *deployCmd) Run(c *invocation) error {
 		return err
 	}
 	defer cl.close()
+	if cmd.Readiness != nil && *cmd.Readiness == "follow" && cmd.Replacement.Handover == nil {
+		cmd.Replacement.Handover = new(service.HandoverExclusive) // the old primary must make way
+	}
 	var notice strings.Builder // printed only if the deploy is accepted
 	base, err := c.baseSettings(cl, cmd.Name, &notice)
 	if err != nil {
@@ -88,6 +92,11 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	resp, err := cl.Deploy(c.ctx, newDeployRequest(req))
 	if err != nil {
 		return apiError(err)
+	}
+	if cmd.Readiness != nil { // a new service can have a policy only now
+		if _, err := cl.SetPolicy(c.ctx, connect.NewRequest(readinessRequest(cmd.Name, *cmd.Readiness))); err != nil {
+			return fmt.Errorf("the deploy has started, but its readiness cannot be set: %w", apiError(err))
+		}
 	}
 	fmt.Fprint(c.env.Stderr, notice.String())
 	if resp.Msg.GetMessage() != "" {

@@ -45,15 +45,19 @@ func (cmd *policyGetCmd) Run(c *invocation, cl *client) error {
 }
 
 type policySetCmd struct {
-	Name           string `arg:"" noun:"service" help:"Name of the service."`
-	File           string `short:"f" name:"file" required:"" xor:"input" placeholder:"FILE|-" help:"YAML policy file, or - for standard input. Omitted fields use their defaults."`
-	MaxUnavailable string `name:"max-unavailable" required:"" xor:"input" placeholder:"N|N%" help:"Change only the disruption budget: how many instances may be unavailable after an override. Default: 25%."`
-	Force          bool   `name:"force" help:"Apply the policy even if it is unsafe."`
+	Name           string  `arg:"" noun:"service" help:"Name of the service."`
+	File           string  `short:"f" name:"file" required:"" xor:"input" placeholder:"FILE|-" help:"YAML policy file, or - for standard input. Omitted fields use their defaults."`
+	MaxUnavailable string  `name:"max-unavailable" required:"" xor:"input" placeholder:"N|N%" help:"Change only the disruption budget: how many instances may be unavailable after an override. Default: 25%."`
+	Readiness      *string `name:"readiness" required:"" xor:"input" enum:"evidence,follow" placeholder:"MODE" help:"Change only the readiness setting. With follow, an instance that is not ready is a standby; with evidence, it is failing."`
+	Force          bool    `name:"force" help:"Apply the policy even if it is unsafe."`
 }
 
 func (cmd *policySetCmd) Run(c *invocation) error {
 	if cmd.MaxUnavailable != "" {
 		return cmd.setDisruptionBudget(c)
+	}
+	if cmd.Readiness != nil {
+		return cmd.setReadiness(c)
 	}
 	m := &fairleadv1.ServicePolicy{}
 	if err := c.readYAML(cmd.File, "policy", "see docs/reference/service-policy.md for the supported fields", m); err != nil {
@@ -76,6 +80,21 @@ func (cmd *policySetCmd) Run(c *invocation) error {
 		fmt.Fprintln(c.env.Stderr, "note:", line.GetMessage())
 	}
 	return c.out.printConfig(resp.Msg, resp.Msg.GetPolicy(), true)
+}
+
+func (cmd *policySetCmd) setReadiness(c *invocation) error {
+	cl, err := c.dial()
+	if err != nil {
+		return err
+	}
+	defer cl.close()
+	return callAndPrint(c, cl.SetPolicy, readinessRequest(cmd.Name, *cmd.Readiness), func(*fairleadv1.SetPolicyResponse) {
+		c.out.line("The readiness setting of %s is %s.", cmd.Name, *cmd.Readiness)
+	})
+}
+
+func readinessRequest(service, mode string) *fairleadv1.SetPolicyRequest {
+	return &fairleadv1.SetPolicyRequest{Service: service, Policy: &fairleadv1.ServicePolicy{Readiness: mode}, OnlyReadiness: true}
 }
 
 func (cmd *policySetCmd) setDisruptionBudget(c *invocation) error {

@@ -390,7 +390,7 @@ func (inv *invocation) warnOfListeners(cl *client, name string) {
 	if err != nil {
 		return // the deploy has succeeded
 	}
-	for _, a := range status.Msg.GetAlerts() {
+	for _, a := range status.Msg.GetNotes() {
 		if a.GetReason() == service.ReasonListensOnAllAddresses {
 			fmt.Fprintln(inv.env.Stderr, "warning:", sanitize(a.GetMessage()))
 		}

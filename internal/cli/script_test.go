@@ -41,6 +41,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/override"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
@@ -53,6 +54,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/internal/server/alerting"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
@@ -188,6 +190,7 @@ func newFakeServer(work string) (*fakeServer, error) {
 	p.views = viewstream.New(viewstream.Config{})
 	p.views.Views.BeginTerm(p.Epoch())
 	p.config = api.Config{
+		Alerts:  alerting.New(alerting.Config{Observe: p.observeAlerts}),
 		Secrets: &secret.Store{Records: p.store, Keyring: &keyring.Keyring{Path: filepath.Join(p.data, "secret.key"), Store: p.store}},
 		Store:   p.store, Bucket: p.bucket, Hosts: fakeHosts{p}, Gateways: fakeGateways{}, Logs: p, Leader: p, CA: p.ca, Discovery: p, Diagnostics: p, Registry: p, Views: viewStatus{p.views.Inspector, p.views.Acks},
 	}
@@ -311,6 +314,17 @@ func (p *fakeServer) InstanceStatuses(name string) (out []engine.InstanceStatus,
 	return out, true
 }
 
+func (p *fakeServer) SourceSettings(string) engine.SourceSettings { return engine.SourceSettings{} }
+
+// observeAlerts returns the alerts about a service's overrides.
+func (p *fakeServer) observeAlerts(name string) (out []alerting.Alert, ok bool) {
+	r, _, _, _ := records.Get[override.Record](context.Background(), p.store, override.Kind, name)
+	for _, o := range r.Current(time.Now()) {
+		out = append(out, alerting.Alert{Alert: o.Describe(name), Service: name})
+	}
+	return out, true
+}
+
 func (p *fakeServer) SignalMismatches(string) []engine.SignalMismatch { return nil }
 
 func (p *fakeServer) OverridesChanged() {}
@@ -358,7 +372,6 @@ func (p *fakeServer) Epoch() view.Epoch {
 	return view.Epoch{Incarnation: p.store.Incarnation(), Number: 1}
 }
 func (p *fakeServer) Alerts() []alert.Alert                                       { return nil }
-func (p *fakeServer) ServiceAlerts(string) []alert.Alert                          { return nil }
 func (p *fakeServer) ScalingReasons(string) []alert.Alert                         { return nil }
 func (p *fakeServer) PendingStops(string) []service.PendingStop                   { return nil }
 func (p *fakeServer) RetryAt(string) time.Time                                    { return time.Time{} }

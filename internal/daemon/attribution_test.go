@@ -36,7 +36,7 @@ func TestOutcomes_FailingClientZoneRaisesAlert(t *testing.T) {
 	call := time.NewTicker(5 * time.Millisecond)
 	defer call.Stop()
 	text := ""
-	for end, n := time.Now().Add(time.Minute), 0; !strings.Contains(text, `fairlead_discovery_alerts{alert="ClientsFailing",service="pay"} 1`); n++ {
+	for end, n := time.Now().Add(time.Minute), 0; !strings.Contains(text, `fairlead_alerts_active{alert="ClientsFailing",service="pay",severity="warning"} 1`); n++ {
 		if time.Now().After(end) {
 			t.Fatal("timed out waiting for the ClientsFailing alert")
 		}

@@ -191,7 +191,9 @@ func (c *controlRole) wireComponents() {
 	leaderStatus.Peering = c.peering
 	c.alerts = alerting.New(alerting.Config{
 		Store: c.store, Keyring: c.keyring, Region: c.opts.Region, Log: c.p.log.With("component", "alerts"),
-		Observe: func() ([]alerting.Alert, bool) { return leaderStatus.Observe(c.api.Enrollment.Alerts()...) },
+		Observe: func(service string) ([]alerting.Alert, bool) {
+			return leaderStatus.Observe(service, c.api.Enrollment.Alerts()...)
+		},
 	})
 	c.p.ops.Registry().MustRegister(c.alerts.Collector())
 	c.api = api.New(api.Config{
@@ -376,7 +378,7 @@ type verdictAdapter struct{ *engine.Engine }
 
 func (v verdictAdapter) Lookup(service, instance string) controller.Verdict {
 	r := v.Readiness(service, instance)
-	return controller.Verdict{Ready: r.Ready, WasReady: r.EverReady, NoEvidence: r.HealthUnknown, Overridden: r.Overridden, Reason: r.Reason}
+	return controller.Verdict{Ready: r.Ready, WasReady: r.EverReady, NoEvidence: r.HealthUnknown, Overridden: r.Overridden, Standby: r.Standby, Reason: r.Reason}
 }
 
 // newSecretFetchCounter registers the metric for hosts' requests for secrets, and returns a function

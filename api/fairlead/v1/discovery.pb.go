@@ -5777,7 +5777,9 @@ type SetPolicyRequest struct {
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	Policy  *ServicePolicy         `protobuf:"bytes,2,opt,name=policy,proto3" json:"policy,omitempty"`
 	// Accepts an unsafe policy. An invalid policy is still rejected.
-	Force         bool `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"`
+	Force bool `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"`
+	// Changes only the policy's readiness, and keeps its other fields.
+	OnlyReadiness bool `protobuf:"varint,4,opt,name=only_readiness,json=onlyReadiness,proto3" json:"only_readiness,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5829,6 +5831,13 @@ func (x *SetPolicyRequest) GetPolicy() *ServicePolicy {
 func (x *SetPolicyRequest) GetForce() bool {
 	if x != nil {
 		return x.Force
+	}
+	return false
+}
+
+func (x *SetPolicyRequest) GetOnlyReadiness() bool {
+	if x != nil {
+		return x.OnlyReadiness
 	}
 	return false
 }
@@ -7273,11 +7282,12 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x122\n" +
 	"\x06policy\x18\x02 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\x12\x1a\n" +
 	"\bdeclared\x18\x03 \x01(\bR\bdeclared\x12%\n" +
-	"\x0edefault_access\x18x \x01(\tR\rdefaultAccess\"v\n" +
+	"\x0edefault_access\x18x \x01(\tR\rdefaultAccess\"\x9d\x01\n" +
 	"\x10SetPolicyRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x122\n" +
 	"\x06policy\x18\x02 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\x12\x14\n" +
-	"\x05force\x18\x03 \x01(\bR\x05force\"z\n" +
+	"\x05force\x18\x03 \x01(\bR\x05force\x12%\n" +
+	"\x0eonly_readiness\x18\x04 \x01(\bR\ronlyReadiness\"z\n" +
 	"\x11SetPolicyResponse\x122\n" +
 	"\x06policy\x18\x01 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\x121\n" +
 	"\aregions\x18\xa0\x01 \x03(\v2\x16.fairlead.v1.ConditionR\aregions\"\x9d\x04\n" +

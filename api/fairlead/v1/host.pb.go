@@ -607,8 +607,10 @@ type InstanceReport struct {
 	Mtls bool `protobuf:"varint,130,opt,name=mtls,proto3" json:"mtls,omitempty"`
 	// An address such as 0.0.0.0:80, if a process listens on all of its host's addresses.
 	WildcardListener string `protobuf:"bytes,140,opt,name=wildcard_listener,json=wildcardListener,proto3" json:"wildcard_listener,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// Set if the instance listens, and only its readiness probe keeps it from being live.
+	AwaitsReadiness bool `protobuf:"varint,150,opt,name=awaits_readiness,json=awaitsReadiness,proto3" json:"awaits_readiness,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *InstanceReport) Reset() {
@@ -828,6 +830,13 @@ func (x *InstanceReport) GetWildcardListener() string {
 		return x.WildcardListener
 	}
 	return ""
+}
+
+func (x *InstanceReport) GetAwaitsReadiness() bool {
+	if x != nil {
+		return x.AwaitsReadiness
+	}
+	return false
 }
 
 // InstanceStrandedCredits counts an instance's credits held by an unreachable gateway.
@@ -2837,7 +2846,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x04full\x18\x01 \x01(\bR\x04full\x129\n" +
 	"\tinstances\x18\x02 \x03(\v2\x1b.fairlead.v1.InstanceReportR\tinstances\x12\x18\n" +
 	"\aremoved\x18\x03 \x03(\tR\aremoved\x12\x14\n" +
-	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xa5\a\n" +
+	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xd1\a\n" +
 	"\x0eInstanceReport\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\tR\x04slot\x12\x18\n" +
@@ -2872,7 +2881,8 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x04task\x18- \x01(\bR\x04task\x12)\n" +
 	"\x10sleep_generation\x18< \x01(\x04R\x0fsleepGeneration\x12\x13\n" +
 	"\x04mtls\x18\x82\x01 \x01(\bR\x04mtls\x12,\n" +
-	"\x11wildcard_listener\x18\x8c\x01 \x01(\tR\x10wildcardListener\"M\n" +
+	"\x11wildcard_listener\x18\x8c\x01 \x01(\tR\x10wildcardListener\x12*\n" +
+	"\x10awaits_readiness\x18\x96\x01 \x01(\bR\x0fawaitsReadiness\"M\n" +
 	"\x17InstanceStrandedCredits\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x18\n" +
 	"\acredits\x18\x02 \x01(\x05R\acredits\"\x85\x01\n" +

@@ -50,30 +50,31 @@ func (c *Controller) Alerts() []alert.Alert {
 	return out
 }
 
-// ServiceAlerts returns the active alerts of one service.
-func (c *Controller) ServiceAlerts(name string) (out []alert.Alert) {
-	if message := c.NeedsOperator(name); message != "" {
-		out = []alert.Alert{{Reason: ReasonNeedsOperator, Message: message, Details: details{"service": name}}}
-	}
-	if t := c.currentTerm(); t != nil && t.cache.snapshot(name).IsPool() {
-		out = append(out, t.cache.snapshot(name).PoolAlerts(t.cluster.clusterState())...)
-	}
+// QueueOf returns the name of the queue from which a pool leases tasks, or "".
+func (c *Controller) QueueOf(name string) string {
 	if t := c.currentTerm(); t != nil {
-		out = append(out, t.cluster.rollouts.alerts(t.cache.snapshot(name), t.cluster.clusterState)...)
+		return t.cache.snapshot(name).Desired.Value.Template.Queue
 	}
-	return append(out, c.scalingAlerts(name)...)
+	return ""
 }
 
-// AllServiceAlerts returns an entry for every deployed service, with the alerts that follow from its
-// records and the state of the hosts. It also returns the known gateways.
-func (c *Controller) AllServiceAlerts() (map[string][]alert.Alert, []service.KnownGateway) {
+// AllServiceAlerts returns an entry for every deployed service or, if only is not empty, for that one. It
+// has the alerts that follow from the service's records and the state of the hosts. It also returns the
+// known gateways.
+func (c *Controller) AllServiceAlerts(only string) (map[string][]alert.Alert, []service.KnownGateway) {
 	t := c.currentTerm()
 	if t == nil {
 		return nil, nil
 	}
 	out, w := map[string][]alert.Alert{}, t.cluster.observe()
-	t.alertFree.prune()
-	for _, s := range t.cache.serviceSnapshots() {
+	var snapshots []*service.Snapshot
+	if only == "" {
+		t.alertFree.prune()
+		snapshots = t.cache.serviceSnapshots()
+	} else if s := t.cache.snapshot(only); !s.Empty() {
+		snapshots = append(snapshots, s)
+	}
+	for _, s := range snapshots {
 		var alerts []alert.Alert
 		if !t.alertFree.has(s, w) {
 			if alerts = s.Alerts(w.ClusterState); len(alerts) == 0 {

@@ -94,7 +94,7 @@ func (c *cluster) stateAndTable() (*service.ClusterState, *hostTable) {
 	}
 	w.Ejected = func(service, instance string) bool {
 		v := c.verdicts.Lookup(service, instance)
-		return v.WasReady && !v.Ready || v.Overridden
+		return v.WasReady && !v.Ready && !v.Standby || v.Overridden
 	}
 	w.Overridden = func(service, instance string) bool { return c.verdicts.Lookup(service, instance).Overridden }
 	w.Unverified = func(service, instance string) bool {

@@ -14,7 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
-// watchFailures records in the failure log where instances keep exiting or never start, and where the
+// watchFailures records in the failure log where instances keep exiting or stay unready, and where the
 // same revisions run well.
 func (c *cluster) watchFailures(ctx context.Context) {
 	starting := map[string]time.Time{} // when each instance was first seen to be starting
@@ -25,7 +25,7 @@ func (c *cluster) watchFailures(ctx context.Context) {
 		for _, h := range cs.Hosts {
 			for k := range h.Instances {
 				i := &h.Instances[k]
-				if !h.Reachable() || i.State != fleet.InstanceStarting && i.State != fleet.InstanceExited {
+				if !h.Reachable() || !i.State.Unready() && i.State != fleet.InstanceExited {
 					continue
 				}
 				since, seen := before[i.ID]
@@ -51,12 +51,40 @@ func (c *cluster) recordIfFailing(i fleet.Instance, downFor time.Duration, cs *s
 	case !rev.Owns(i) || rev.State != service.RevisionServing || i.Sleep.Asleep():
 	case i.CrashLooping():
 		cause = "instances keep exiting"
-	case i.State == fleet.InstanceStarting && downFor > rev.Template.EffectiveReadyTimeout():
+	case !i.State.Unready() || downFor <= rev.Template.EffectiveReadyTimeout() || isStandby(i, c.verdicts):
+	case i.State == fleet.InstanceStarting:
 		cause = "instances do not become ready"
+	case !failsElsewhere(rev, i.Host, cs): // otherwise, a dependency is the likely cause
+		cause = "instances stop being ready"
 	}
 	liveThere := func(o fleet.Instance) bool { return o.Host == i.Host && rev.Owns(o) && o.State == fleet.InstanceLive }
 	if cause != "" && !slices.ContainsFunc(cs.InstancesOf(i.Service), liveThere) {
 		c.failures.Fail(rev, i.Host, cause, cs.Now)
+	}
+}
+
+// failsElsewhere reports whether rev has instances on other hosts than the given one, and none is live.
+func failsElsewhere(rev service.Revision, host string, cs *service.ClusterState) (fails bool) {
+	for _, i := range cs.InstancesOf(rev.Service) {
+		if i.Host != host && rev.Owns(i) && i.State.HasProcess() {
+			if fails = i.State != fleet.InstanceLive; !fails {
+				break
+			}
+		}
+	}
+	return fails
+}
+
+// recallFailures adds to the failure log the hosts that earlier leaders moved instances off.
+func (c *cluster) recallFailures(now time.Time) {
+	for _, s := range c.cache.serviceSnapshots() {
+		for _, rev := range s.Revisions {
+			for host, at := range rev.Value.FailedHosts {
+				if age := now.Sub(at); age >= 0 && age < service.FailureMemory {
+					c.failures.Fail(rev.Value, host, "instances failed there and were moved", at)
+				}
+			}
+		}
 	}
 }
 
@@ -97,6 +125,9 @@ func (rd *readiness) blameSlots(err error, slots []service.Slot, t *readyTracker
 		i, reported := newestInstance(t.rev.Processes(s.ID, cs))
 		exiting := i.State == fleet.InstanceExited || i.Restarts > t.initialRestarts[s.ID]
 		if problem := t.diagnoseSlot(s, cs, ""); problem == nil || problem.Code == saga.CodePlatformError || !reported || t.unreachableHosts[s.Host] {
+			continue
+		}
+		if _, standby := t.findStandby(s, cs); standby {
 			continue
 		}
 		if failed.timedOut || exiting || t.checkCrashLoop(s, cs) != nil {

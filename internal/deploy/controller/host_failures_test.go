@@ -121,3 +121,54 @@ func TestBadProgram_FlagsNoHostAndStopsMoving(t *testing.T) {
 		})
 	}
 }
+
+func TestBadHost_UnreadyInstanceMoves(t *testing.T) {
+	for name, tc := range map[string]struct {
+		instances      int
+		unreadyOn      []string
+		standby, moves bool
+	}{
+		"the only instance": {instances: 1, unreadyOn: []string{"a"}, moves: true},
+		"one of two":        {instances: 2, unreadyOn: []string{"a"}, moves: true},
+		"on every host":     {instances: 2, unreadyOn: []string{"a", "b"}},
+		"a standby":         {instances: 2, unreadyOn: []string{"a"}, standby: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 1, func(r *fixture) {
+				verdicts := newFakeVerdicts()
+				c := r.start(options{edit: func(c *controller.Config) { c.Verdicts = verdicts }})
+				r.write("hello", func(d *service.Desired) { d.Instances = tc.instances })
+				time.Sleep(time.Minute)
+				for _, i := range r.hosts.Running() {
+					if slices.Contains(tc.unreadyOn, i.Host) {
+						verdicts.set(i.ID, controller.Verdict{WasReady: true, Standby: tc.standby})
+						r.hosts.FailReadiness(i)
+					}
+				}
+				time.Sleep(3 * time.Minute)
+				moved := !r.revision("hello-00001").AssignedTo("a") && len(r.live("hello-00001")) == tc.instances
+				if moved != tc.moves || c.hasAlert(controller.ReasonHostUnhealthy, "host", "a") != tc.moves {
+					t.Errorf("moved = %t, want %t; alerts: %v\n%s", moved, tc.moves, c.Alerts(), r.dump())
+				}
+			})
+		})
+	}
+}
+
+// An exclusive deploy has no time to try a second host.
+func TestBadHost_NewLeaderAvoidsIt(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		c := r.start(options{})
+		r.breakHosts(hostFaults["hangs"], "a")
+		r.deploy("hello", "one")
+		r.awaitServing(2*time.Minute, "hello", "hello-00001")
+		c.stop()
+		c = r.start(options{})
+		r.within(time.Minute, "host a is flagged", func() bool { return c.hasAlert(controller.ReasonHostUnhealthy, "host", "a") })
+		r.write("hello", func(d *service.Desired) { d.Template.Handover = service.HandoverExclusive })
+		r.awaitServing(20*time.Second, "hello", "hello-00002")
+		if time.Sleep(service.FailureMemory); c.hasAlert(controller.ReasonHostUnhealthy) {
+			t.Errorf("alerts = %v long after the failure", c.Alerts())
+		}
+	})
+}

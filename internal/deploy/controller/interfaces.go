@@ -64,7 +64,9 @@ type Verdict struct {
 	// Overridden is true if an operator keeps the instance out of rotation. Ready is then false, but
 	// that says nothing about its health, so no operation waits for it or fails because of it.
 	Overridden bool
-	Reason     string // why the instance is not known to be ready
+	// Standby is true if the instance is not ready, and its service's policy says that this is no failure.
+	Standby bool
+	Reason  string // why the instance is not known to be ready
 }
 
 // noopVerdicts treats every instance as ready.

@@ -22,8 +22,9 @@ type readiness struct {
 }
 
 // readyTracker tracks which of a revision's slots are ready. A slot is ready once its process has
-// been live for minReady without interruption.
+// been live for minReady without interruption, or has stood by for that long.
 type readyTracker struct {
+	verdicts          Verdicts
 	minReady          time.Duration
 	rev               service.Revision
 	restartGeneration int32
@@ -54,9 +55,9 @@ type liveInstance struct {
 
 // newReadyTracker returns a tracker for rev's instances. It ignores processes that predate restart
 // request number minRestartGen, because they are being replaced.
-func newReadyTracker(minReady time.Duration, rev service.Revision, minRestartGen int32) *readyTracker {
+func (rd *readiness) newReadyTracker(minReady time.Duration, rev service.Revision, minRestartGen int32) *readyTracker {
 	return &readyTracker{
-		minReady: minReady, rev: rev, restartGeneration: minRestartGen,
+		verdicts: rd.verdicts, minReady: minReady, rev: rev, restartGeneration: minRestartGen,
 		liveInstances: map[string]liveInstance{}, lastOutput: map[string][]string{}, unreachableHosts: map[string]bool{},
 		initialRestarts: map[string]int{}, exitedAt: map[string]time.Time{},
 	}
@@ -66,7 +67,7 @@ func newReadyTracker(minReady time.Duration, rev service.Revision, minRestartGen
 // passes its health checks. With acceptWasReady, having passed them earlier is enough. Processes that
 // predate restart request number minRestartGen are ignored.
 func (rd *readiness) newHealthTracker(rev service.Revision, minRestartGen int32, acceptWasReady bool) *readyTracker {
-	w := newReadyTracker(rd.minReady, rev, minRestartGen)
+	w := rd.newReadyTracker(rd.minReady, rev, minRestartGen)
 	if !rev.Template.HasPort() {
 		return w // discovery does not track it, so its host's checks decide
 	}
@@ -105,11 +106,15 @@ func (t *readyTracker) countReady(slots []service.Slot, cs *service.ClusterState
 			t.unreachableHosts[s.Host] = true
 		}
 		live, ok := findLive(processes, s.Host, t.restartGeneration)
+		if ok {
+			live.LiveFor = cs.LiveFor(live)
+		} else if i, found := t.findStandby(s, cs); found && t.hasPrimary(cs) {
+			live, ok = i, true
+		}
 		if !ok || !reachable {
 			delete(t.liveInstances, s.ID)
 			continue
 		}
-		live.LiveFor = cs.LiveFor(live)
 		seen, known := t.liveInstances[s.ID]
 		if !known || seen.id != live.ID {
 			seen = liveInstance{id: live.ID, since: time.Now().Add(-live.LiveFor)}
@@ -117,7 +122,7 @@ func (t *readyTracker) countReady(slots []service.Slot, cs *service.ClusterState
 		}
 		left := t.minReady - max(time.Since(seen.since), live.LiveFor)
 		if left <= 0 {
-			if left += t.healthTimeout; t.checkHealth(s, live) || t.healthTimeout > 0 && left <= 0 {
+			if left += t.healthTimeout; t.checkHealth(s, live, cs) || t.healthTimeout > 0 && left <= 0 {
 				n++
 				continue
 			}
@@ -130,16 +135,41 @@ func (t *readyTracker) countReady(slots []service.Slot, cs *service.ClusterState
 }
 
 // checkHealth reports whether the instance may receive traffic, and records the reason if not.
-func (t *readyTracker) checkHealth(s service.Slot, i fleet.Instance) bool {
+func (t *readyTracker) checkHealth(s service.Slot, i fleet.Instance, cs *service.ClusterState) bool {
 	if t.isHealthy == nil {
 		return true
 	}
 	ok, reason := t.isHealthy(i.ID)
+	if !ok && isStandby(i, t.verdicts) {
+		ok = t.hasPrimary(cs)
+	}
 	t.unhealthyReasons[s.ID] = reason
 	if ok {
 		delete(t.unhealthyReasons, s.ID)
 	}
 	return ok
+}
+
+// isStandby reports whether i has started, and is not ready in a service that follows readiness.
+func isStandby(i fleet.Instance, verdicts Verdicts) bool {
+	return (i.AwaitsReadiness || i.State == fleet.InstanceLive) && verdicts.Lookup(i.Service, i.ID).Standby
+}
+
+// findStandby returns the slot's current process, if that is a standby.
+func (t *readyTracker) findStandby(s service.Slot, cs *service.ClusterState) (fleet.Instance, bool) {
+	for _, i := range t.rev.Processes(s.ID, cs) {
+		if i.Host == s.Host && i.RestartGeneration >= t.restartGeneration && isStandby(i, t.verdicts) {
+			return i, true
+		}
+	}
+	return fleet.Instance{}, false
+}
+
+// hasPrimary reports whether an instance of the revision can serve, so that its standbys need not.
+func (t *readyTracker) hasPrimary(cs *service.ClusterState) bool {
+	return slices.ContainsFunc(cs.InstancesOf(t.rev.Service), func(i fleet.Instance) bool {
+		return t.rev.Owns(i) && i.State == fleet.InstanceLive && t.verdicts.Lookup(i.Service, i.ID).Ready
+	})
 }
 
 // findLive returns a live instance on host whose RestartGeneration is at least minRestartGen.
@@ -257,6 +287,10 @@ func (t *readyTracker) notReadyError(slots []service.Slot, cs *service.ClusterSt
 // diagnoseSlot explains why the slot's instance is not ready, or returns nil if it is ready.
 func (t *readyTracker) diagnoseSlot(s service.Slot, cs *service.ClusterState, messagePrefix string) *saga.Failure {
 	code := service.FailureNotReady
+	if i, ok := t.findStandby(s, cs); ok && !t.hasPrimary(cs) {
+		return newFailure(code, "%s: no instance became the primary (%s); if the old revision must stop first, "+
+			"deploy with --handover exclusive", messagePrefix, describeInstance(s, i))
+	}
 	if seen, ok := t.liveInstances[s.ID]; ok && time.Since(seen.since) >= t.minReady {
 		if t.unhealthyReasons[s.ID] == "" {
 			return nil
@@ -329,6 +363,6 @@ func (rd *readiness) hasCapacity(share service.TrafficShare) bool {
 			return true
 		}
 	}
-	live, _ := newReadyTracker(0, rev, 0).countReady(rev.Slots, w)
+	live, _ := rd.newReadyTracker(0, rev, 0).countReady(rev.Slots, w)
 	return live >= n
 }

@@ -12,7 +12,7 @@ import (
 
 func TestReadyTracker_KeepsOutputAcrossRestarts(t *testing.T) {
 	slots := []service.Slot{{ID: "s.0", Host: "a"}}
-	w := newReadyTracker(defaultMinReady, service.Revision{}, 0)
+	w := (&readiness{verdicts: noopVerdicts{}}).newReadyTracker(defaultMinReady, service.Revision{}, 0)
 	seen := func(state fleet.InstanceState, lines ...string) *service.ClusterState {
 		return &service.ClusterState{
 			Hosts: map[string]fleet.HostState{"a": {Connected: true}},

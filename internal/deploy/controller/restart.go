@@ -192,6 +192,9 @@ func (rs *restartSaga) replaceSlot(ctx context.Context, r *saga.Run, rev service
 	if err := rs.readiness.awaitReady(ctx, r, one, w, rev.Template.EffectiveReadyTimeout()); err != nil {
 		return err
 	}
+	if _, next, ok := rev.RestartingProcesses(slot, rs.op.clusterState()); ok && next.AwaitsReadiness {
+		return rs.keepOneProcess(ctx, r, rev, slot) // the host would wait for the standby to become live
+	}
 	if err := rs.stopper.withdraw(ctx, r, outdatedProcesses(rev, slot, rs.op.clusterState()), "restart requested"); err != nil {
 		return err
 	}

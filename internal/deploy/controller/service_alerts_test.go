@@ -15,7 +15,7 @@ func TestAllServiceAlerts_ReportsCrashLoopButNotDeploy(t *testing.T) {
 			r.write("hello", func(d *service.Desired) { d.Template.Command, d.Instances = []string{[]string{"zero", "one"}[i]}, 1 })
 			for range 100 {
 				time.Sleep(100 * time.Millisecond)
-				if all, _ := c.AllServiceAlerts(); len(all["hello"]) > 0 {
+				if all, _ := c.AllServiceAlerts(""); len(all["hello"]) > 0 {
 					t.Fatalf("alerts during a deploy = %v", all)
 				}
 			}
@@ -24,7 +24,7 @@ func TestAllServiceAlerts_ReportsCrashLoopButNotDeploy(t *testing.T) {
 		r.breakRelease("one", hosttest.Behaviour{ExitAfter: time.Second, EarlyExits: 5})
 		r.hosts.Kill(r.live("hello-00002")[0].ID)
 		r.within(2*time.Minute, "the service has an alert", func() bool {
-			all, _ := c.AllServiceAlerts()
+			all, _ := c.AllServiceAlerts("")
 			return len(all["hello"]) == 1 && all["hello"][0].Reason == "NoHealthyInstances"
 		})
 	})

@@ -110,6 +110,7 @@ func (t *leaderTerm) Load(documents []store.Document, sequence uint64) {
 	t.cache.load(documents, sequence)
 	if t.cluster.termStart.IsZero() { // hosts and gateways cannot connect before the first load
 		t.cluster.termStart = time.Now()
+		t.cluster.recallFailures(t.cluster.termStart)
 	}
 	t.pending = storeChanges{reloaded: true, routes: true, gateways: true}
 }

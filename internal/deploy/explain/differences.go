@@ -25,8 +25,8 @@ func (e *explainer) nextStepLines() (out alert.List) {
 		out.Add("AwaitingResume", "Next: wait for the rollout to be resumed.")
 	case e.stored.Routes.Value.Withheld:
 		out.Add("AwaitingRestore", "Next: publish the restored routes when their instances are ready.")
-	case len(e.ServiceAlerts) > 0:
-		out.Add("AwaitingOperator", "Next: resolve the alerts listed under \"actions\" below.")
+	case len(e.blockers) > 0:
+		out.Add("AwaitingOperator", "Next: resolve the problems listed below.")
 	case len(e.differences()) == 0:
 		out.Add("Idle", "The running state matches the desired state.")
 	}
@@ -88,7 +88,7 @@ func (e *explainer) routeDifferences() (out alert.List) {
 		differ("RoutesChanging", "A rollout is in progress; they are reverted if it fails.")
 	case e.nextWork.Kind == service.WorkRepairRoutes:
 		differ("RoutesRepairPending", "That rollout's routes will be republished.")
-	case len(e.ServiceAlerts) == 0:
+	case len(e.blockers) == 0:
 		differ("RoutesUnverified", "Nothing changes until all hosts have reported their instances.")
 	default:
 		differ("RoutesConflict", "The current routes stay, because that rollout's revision is not serving.")

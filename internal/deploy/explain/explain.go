@@ -14,19 +14,20 @@ import (
 
 // Input is the stored and live state of a service, from which Explain builds its report.
 type Input struct {
-	Snapshot      *service.Snapshot
-	Cluster       *service.ClusterState // live state of hosts, instances and gateways
-	Health        service.Health
-	Verdicts      map[string]service.InstanceHealth // by instance ID
-	Slow          map[string]bool                   // IDs of the instances that were ejected for their latency
-	Rollout       service.RolloutStatus
-	IsLeader      bool                  // whether hosts and gateways report to this replica
-	PendingStops  []service.PendingStop // instance stops that are waiting for clients
-	Scaling       alert.List            // the reasons for autoscaled instance counts
-	ServiceAlerts alert.List            // most severe first
-	ClientAlerts  alert.List            // clients that are denied or that rejected an update
-	OtherAlerts   alert.List            // alerts about instance health and the whole cluster
-	Now           time.Time
+	Snapshot     *service.Snapshot
+	Cluster      *service.ClusterState // live state of hosts, instances and gateways
+	Health       service.Health
+	Verdicts     map[string]service.InstanceHealth // by instance ID
+	Slow         map[string]bool                   // IDs of the instances that were ejected for their latency
+	Rollout      service.RolloutStatus
+	IsLeader     bool                  // whether hosts and gateways report to this replica
+	PendingStops []service.PendingStop // instance stops that are waiting for clients
+	Scaling      alert.List            // the reasons for autoscaled instance counts
+	Alerts       alert.List            // of the service and the cluster
+	Problems     alert.List            // those of Alerts that are the service's own and need attention, most severe first
+	ClientAlerts alert.List            // clients that are denied or that rejected an update
+	Advice       alert.List            // findings about instances and secrets, which are not alerts
+	Now          time.Time
 }
 
 // Report explains the state of a service.
@@ -57,7 +58,8 @@ func Explain(input Input) Report {
 		{"sleep", e.describeSleep()},
 		{"differences", append(e.differences(), e.nextStepLines()...)},
 		{"revisions", e.describeRevisions()},
-		{"actions", slices.Concat(e.ServiceAlerts, e.handshakeAlerts(), e.saturation(), e.actions(), e.lastingWarnings(), e.OtherAlerts)},
+		{"alerts", e.Alerts},
+		{"actions", slices.Concat(e.needsOperator, e.actions(), e.lastingWarnings(), e.Advice)},
 	}, func(s Section) bool { return len(s.Lines) == 0 })}
 }
 
@@ -70,7 +72,12 @@ type explainer struct {
 	reach           service.Reachability      // revisions that may still receive requests
 	openSagas       []saga.Record             // unfinished sagas
 	strandedCredits []service.StrandedCredits // credits held by disconnected gateways
+	needsOperator   alert.List                // why no work can be planned, unless an alert says so
+	blockers        alert.List                // the problems that are not symptoms, or else needsOperator
 }
+
+// symptoms are the alerts that an operation in progress explains better, and that do not hold it up.
+var symptoms = []alert.Reason{"MTLSHandshakeFailed", "PlacementBlocked", "ConcurrencySaturated", "UpgradesSaturated", "InstancesUnsupervised"}
 
 func newExplainer(input Input) *explainer {
 	w := *input.Cluster
@@ -101,8 +108,10 @@ func newExplainer(input Input) *explainer {
 	}
 	e.strandedCredits = service.FindStrandedCredits(w.InstancesOf(e.stored.Service), revisions, e.cluster)
 	e.nextWork, e.reach = service.Plan(e.stored, e.cluster), e.stored.Reachability(e.cluster)
-	if cause := e.nextWork.NeedsOperator; cause != "" && len(e.ServiceAlerts) == 0 {
-		e.ServiceAlerts = alert.List{alert.New("NeedsOperator", "{cause}", cause)}
+	e.blockers = slices.DeleteFunc(slices.Clone(e.Problems), func(a alert.Alert) bool { return slices.Contains(symptoms, a.Reason) })
+	if cause := e.nextWork.NeedsOperator; cause != "" && len(e.blockers) == 0 {
+		e.needsOperator.Add("NeedsOperator", "{cause}", cause)
+		e.blockers = e.needsOperator
 	}
 	return e
 }
@@ -124,8 +133,8 @@ func (e *explainer) summary() alert.Alert {
 	behind := slices.IndexFunc(e.cluster.Gateways, service.KnownGateway.Stale)
 	a := e.idleSummary()
 	switch {
-	case len(e.ServiceAlerts) > 0:
-		return e.ServiceAlerts[0]
+	case len(e.blockers) > 0:
+		return e.blockers[0]
 	case e.regressionSuspected():
 		return Release(e.Rollout)[0]
 	case !e.stored.Desired.Exists() && len(e.orphanedRouteAlerts()) > 0:
@@ -138,10 +147,8 @@ func (e *explainer) summary() alert.Alert {
 		return e.describeRequestQueues()[0].Append(" {cause}", e.queueCauses()[0].Message)
 	case busy:
 		a = describeSagaState(r)
-	case len(e.handshakeAlerts()) > 0:
-		return e.handshakeAlerts()[0]
-	case len(e.saturation()) > 0:
-		return e.saturation()[0]
+	case len(e.Problems) > 0:
+		return e.Problems[0]
 	case blocked:
 		a = describeSagaState(failed)
 	case behind >= 0:

@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 )
 
 // wantLines checks that a section has each wanted line, written as "Reason key=value ...".
@@ -179,6 +180,17 @@ func TestExplain_DoesNotRepeatRollbackReason(t *testing.T) {
 		}
 		if strings.Count(text, message) != want || strings.Contains(text, message+".") {
 			t.Errorf("phase %q: want the reason %d times, with one full stop:\n%s", phase, want, text)
+		}
+	}
+}
+
+func TestSaturationAlerts(t *testing.T) {
+	for want, s := range map[alert.Reason]routing.Saturation{"ConcurrencySaturated": {Requests: true}, "UpgradesSaturated": {Upgrades: true}} {
+		f := inSyncFacts()
+		f.Cluster.Gateways[0].State.Saturated = map[string]routing.Saturation{"shop": s, "other": {Requests: true, Upgrades: true}}
+		f.Problems = SaturationAlerts("shop", f.Cluster.Gateways)
+		if len(f.Problems) != 1 || Explain(f).Summary.Reason != want {
+			t.Errorf("alerts = %v, want %s as the summary", f.Problems, want)
 		}
 	}
 }

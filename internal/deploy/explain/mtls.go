@@ -30,7 +30,3 @@ func HandshakeAlerts(name string, gateways []service.KnownGateway) (out alert.Li
 	}
 	return out
 }
-
-func (e *explainer) handshakeAlerts() alert.List {
-	return HandshakeAlerts(e.stored.Service, e.cluster.Gateways)
-}

@@ -41,12 +41,6 @@ func saturationAlerts(name string, gateways []service.KnownGateway, scale, confi
 	return out
 }
 
-// saturation reports a lack of capacity on hosts or in instances.
-func (e *explainer) saturation() alert.List {
-	name := e.stored.Service
-	return append(e.cluster.ShortageAlerts(name), SaturationAlerts(name, e.cluster.Gateways)...)
-}
-
 // lastingWarnings are never the report's summary: they can last forever, and would hide other problems.
 func (e *explainer) lastingWarnings() (out alert.List) {
 	for _, r := range e.stored.ActiveRevisions() {

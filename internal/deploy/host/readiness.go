@@ -119,8 +119,8 @@ func (sv *supervisor) markLiveLocked(inst *instance) {
 
 // markUnreadyLocked records why an instance is not ready. lines is the end of its log, or nil.
 func (sv *supervisor) markUnreadyLocked(inst *instance, status probes.Status, lines []string) {
-	changed := status.Restart != inst.failedCheck
-	inst.failedCheck = status.Restart
+	changed := status.Restart != inst.failedCheck || status.AwaitsReadiness != inst.awaitsReadiness
+	inst.failedCheck, inst.awaitsReadiness = status.Restart, status.AwaitsReadiness
 	if inst.wasLive && inst.state != fleet.InstanceUnhealthy {
 		inst.lastLiveFor = inst.liveFor()
 		inst.state, inst.liveSince, changed = fleet.InstanceUnhealthy, time.Time{}, true

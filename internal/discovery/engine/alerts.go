@@ -180,12 +180,6 @@ func (ls *leaderState) recordEvent(name string, a alert.Alert) {
 	}
 }
 
-// ServiceAlerts returns the active alerts of a service, most severe first.
-func (e *Engine) ServiceAlerts(name string) (out []alert.Alert) {
-	e.withLeaderState(func(t *leaderState) { out = t.serviceAlerts(name) })
-	return out
-}
-
 // Alerts returns the active alerts about discovery as a whole.
 func (e *Engine) Alerts() (out []alert.Alert) {
 	e.withLeaderState(func(t *leaderState) {

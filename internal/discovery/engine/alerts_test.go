@@ -10,15 +10,15 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
-	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// alertReasons returns the reasons of the active alerts and checks that the metric agrees.
+// alertReasons returns the reasons of the active alerts.
 func (l *runningEngine) alertReasons(t *testing.T) string {
 	t.Helper()
 	synctest.Wait()
@@ -28,21 +28,6 @@ func (l *runningEngine) alertReasons(t *testing.T) string {
 		if a.Message == "" || a.Since.IsZero() {
 			t.Errorf("alert has no message or start time: %+v", a)
 		}
-	}
-	reg := prometheus.NewRegistry()
-	reg.MustRegister(newStateCollector(l.Engine))
-	families, err := reg.Gather()
-	if err != nil {
-		t.Fatal(err)
-	}
-	shown := 0
-	for _, f := range families {
-		if f.GetName() == "fairlead_discovery_alerts" {
-			shown = len(f.GetMetric())
-		}
-	}
-	if shown != len(out) {
-		t.Errorf("metric has %d alerts, want %d", shown, len(out))
 	}
 	return strings.Join(out, " ")
 }
@@ -235,4 +220,10 @@ func TestAlerts_RemovalUnconfirmed(t *testing.T) {
 			t.Error(d)
 		}
 	})
+}
+
+// ServiceAlerts returns the active alerts of one service.
+func (e *Engine) ServiceAlerts(name string) []alert.Alert {
+	all, _ := e.AllServiceAlerts(name)
+	return all[name]
 }

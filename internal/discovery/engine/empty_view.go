@@ -61,14 +61,14 @@ func (ls *leaderState) noHealthyInstancesAlert(name string) alert.Alert {
 }
 
 // noInstancesAlert returns an alert if a service has no instances, although it is exposed or an
-// orchestrator lists it. Whether its owner meant to scale it to zero is not known.
+// orchestrator lists it. There is none if the orchestrator says that it was scaled to zero.
 func (ls *leaderState) noInstancesAlert(name string) (_ alert.Alert, ok bool) {
 	if ls.reg.CountInService(name) > 0 || ls.leader.HasService(name) || ls.failover.services[name] || ls.isSettling() {
 		return alert.Alert{}, false
 	}
 	a := alert.New(ReasonNoInstances, "Service {service} has no instances, so requests to it fail.", name)
-	if slices.Contains(ls.inventory.EmptyServices(), name) {
-		return a.Append(" Check that its orchestrator runs and selects some."), true
+	if scaledToZero, listed := ls.inventory.EmptyServices()[name]; listed {
+		return a.Append(" Check that its orchestrator runs and selects some."), !scaledToZero
 	}
 	return a.Append(" Register one, or run `fairlead unexpose {service}`."), ls.services[name] != nil && ls.leader.IsExposed(name)
 }

@@ -436,7 +436,9 @@ type Readiness struct {
 	// Overridden is true if an operator keeps the instance out of rotation, so that it has no verdict
 	// on its health.
 	Overridden bool
-	Reason     string // set unless Ready
+	// Standby is true if the instance is not ready, and the service follows readiness.
+	Standby bool
+	Reason  string // set unless Ready
 }
 
 // Readiness returns an instance's readiness. An instance in rotation stays ready if its evidence
@@ -464,7 +466,7 @@ func (e *Engine) Readiness(service, instance string) Readiness {
 		return Readiness{Ready: true, EverReady: everReady, HealthUnknown: s.Verdict == eligibility.Unknown}
 	}
 	status, _ := t.eval.Status(row.NumericID) // last, because the explanation is expensive
-	return Readiness{EverReady: everReady, Reason: string(status.Verdict) + ": " + t.describeVerdict(status)}
+	return Readiness{EverReady: everReady, Standby: s.Rule == eligibility.Standby, Reason: string(status.Verdict) + ": " + t.describeVerdict(status)}
 }
 
 // Changed returns a channel that is closed at the next verdict change, published route change or

@@ -117,13 +117,17 @@ func (ls *leaderState) serviceAlerts(name string) (out []alert.Alert) {
 	return out
 }
 
-// AllServiceAlerts returns the active alerts of all services, by service. It returns false if this
-// replica is not the leader or is still loading its state.
-func (e *Engine) AllServiceAlerts() (out map[string][]alert.Alert, ok bool) {
+// AllServiceAlerts returns the active alerts of all services or, if only is not empty, of that one. They
+// are keyed by service. It returns false if this replica is not the leader or is still loading its state.
+func (e *Engine) AllServiceAlerts(only string) (out map[string][]alert.Alert, ok bool) {
 	out = map[string][]alert.Alert{}
 	ok = e.withLeaderState(func(t *leaderState) {
-		names := slices.AppendSeq(t.inventory.EmptyServices(), maps.Keys(t.services))
-		for _, name := range slices.AppendSeq(names, maps.Keys(t.historyAlerts.removals)) {
+		names := []string{only}
+		if only == "" {
+			names = slices.AppendSeq(slices.Collect(maps.Keys(t.inventory.EmptyServices())), maps.Keys(t.services))
+			names = slices.AppendSeq(names, maps.Keys(t.historyAlerts.removals))
+		}
+		for _, name := range names {
 			if alerts := t.serviceAlerts(name); len(alerts) > 0 {
 				out[name] = alerts
 			}

@@ -13,7 +13,7 @@ import (
 func (l *runningEngine) expectAllAlerts(t *testing.T, want string) {
 	t.Helper()
 	synctest.Wait()
-	all, _ := l.AllServiceAlerts()
+	all, _ := l.AllServiceAlerts("")
 	got := ""
 	for name, alerts := range all {
 		for _, a := range alerts {

@@ -178,7 +178,6 @@ func newStateCollector(e *Engine) prometheus.Collector {
 	evidenceBytesDesc := c.Desc("evidence_bytes", "Size of the health data in the bucket, as of the last cleanup.")
 	evidenceAgeDesc := c.Desc("evidence_retained_seconds", "Period that the health data in the bucket covers, as of the last cleanup.")
 	shortenedDesc := c.Desc("evidence_retention_shortened", "1 if the size limit has deleted health data that is within the retention period.")
-	alertsDesc := c.Desc("alerts", "1 for each active alert of a service.", "service", "alert")
 	quarantinedDesc := c.Desc("quarantined_instances", "Instances kept out of rotation because their health is flapping.", "service")
 	overridesDesc := c.Desc("overrides", "Operators' overrides by state: active, or pending approval.", "service", "state")
 	c.Scrape = scrapeIfLeader(e, func(t *leaderState, out telemetry.Samples) {
@@ -209,9 +208,6 @@ func newStateCollector(e *Engine) prometheus.Collector {
 		out.Gauge(unavailableDesc, outage.Seconds())
 		t.forEachService(func(name string, _ *serviceState) {
 			changes, quarantined := t.eval.Flapping(name)
-			for _, a := range t.alerts.forService(name) {
-				out.Gauge(alertsDesc, 1, name, string(a.Reason))
-			}
 			out.Gauge(changesDesc, float64(changes), name)
 			out.Gauge(quarantinedDesc, float64(quarantined), name)
 		})

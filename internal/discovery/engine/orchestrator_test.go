@@ -180,7 +180,7 @@ func (f *clusterFixture) expectProblems(want string) {
 func (f *clusterFixture) expectAlerts(want string) {
 	f.t.Helper()
 	var got []string
-	all, _ := f.leader.AllServiceAlerts()
+	all, _ := f.leader.AllServiceAlerts("")
 	for _, a := range all["web"] {
 		got = append(got, string(a.Reason))
 	}

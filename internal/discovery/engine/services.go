@@ -22,7 +22,7 @@ type serviceState struct {
 	source       registry.Source // of the latest instance
 	emptyTicks   int             // consecutive ticks in which it should have had an endpoint in rotation, but had none
 	unconfirmed  bool            // the source of some ephemeral instances cannot be read
-	protocol     view.Protocol   // declared by the instances' sources, or empty
+	declared     SourceSettings
 	errors       errorRate
 	avoided      map[string]avoidance // by instance ID
 	traffic      serviceTraffic
@@ -45,6 +45,7 @@ func (m serviceMap) get(name string) *serviceState {
 // applySettings passes a service's contract and policy to the evaluator.
 func (ls *leaderState) applySettings(name string) {
 	ls.services[name] = ls.services.get(name)
+	ls.services[name].declared = ls.sourceSettings(name)
 	ls.eval.SetService(name, ls.settings.effectiveContract(name), ls.settings.policy(name).Guard.Policy())
 	ls.eval.SetMTLSPolicy(name, ls.settings.policy(name).MTLS)
 	ls.applyAttributes(name)
@@ -70,21 +71,39 @@ func (ls *leaderState) protocol(name string) view.Protocol {
 	if p := ls.settings.policy(name).Protocol; p != view.HTTP {
 		return p
 	}
-	return cmp.Or(ls.services.get(name).protocol, view.HTTP)
+	return cmp.Or(ls.services.get(name).declared.Protocol, view.HTTP)
 }
 
-// declaredProtocol returns the protocol that a service's running instances declare. If they disagree, it is
-// the first in alphabetical order, so that every leader makes the same choice.
-func (ls *leaderState) declaredProtocol(name string) (p view.Protocol, anyRunning bool) {
+// SourceSettings are what the sources of a service's instances declare. Its policy can override them.
+type SourceSettings struct {
+	Protocol        view.Protocol // may be empty
+	FollowReadiness bool
+}
+
+// SourceSettings returns the settings that a service's sources declare. The result is zero if this replica
+// is not the leader.
+func (e *Engine) SourceSettings(service string) (s SourceSettings) {
+	e.withLeaderState(func(t *leaderState) { s = t.services.get(service).declared })
+	return s
+}
+
+// sourceSettings returns what a service's running instances declare or, if there are none, what the last
+// ones did. If their protocols differ, every leader chooses the first in alphabetical order.
+func (ls *leaderState) sourceSettings(name string) (s SourceSettings) {
+	anyRunning := false
 	for x := range ls.reg.InService(name) {
 		if x.Gone || x.Terminating {
 			continue
 		}
 		if anyRunning = true; x.Protocol != "" {
-			p = min(cmp.Or(p, x.Protocol), x.Protocol)
+			s.Protocol = min(cmp.Or(s.Protocol, x.Protocol), x.Protocol)
 		}
+		s.FollowReadiness = s.FollowReadiness || x.FollowReadiness
 	}
-	return p, anyRunning
+	if !anyRunning {
+		return ls.services.get(name).declared
+	}
+	return s
 }
 
 // checkSources withdraws the addresses that unreadable sources may have reassigned, and tells clients
@@ -200,11 +219,10 @@ func (ls *leaderState) forgetIfUnused(name string) {
 
 // routeExternalServices creates routes for services that Fairlead does not deploy, such as those with
 // self-registered or static endpoints. Each route covers all of the service's instances. It also adopts the
-// protocol that they declare.
+// settings that they declare.
 func (ls *leaderState) routeExternalServices() {
 	for name, revisions := range ls.inventory.TakeExternalRevisions() {
-		if p, ok := ls.declaredProtocol(name); ok && ls.services[name] != nil && ls.services[name].protocol != p {
-			ls.services[name].protocol = p
+		if s := ls.services[name]; s != nil && s.declared != ls.sourceSettings(name) {
 			ls.reconfigure(name)
 		}
 		if s := ls.services[name]; s != nil && !slices.Equal(s.revisions, revisions) {

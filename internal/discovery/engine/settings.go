@@ -21,7 +21,8 @@ type settings struct {
 
 	outcomesOnly func(service string) bool // whether request results are the only health signal
 	orchestrated func(service string) bool // whether another system starts and stops the instances
-	canProbe     func() bool               // whether any prober is registered
+	declared     func(service string) SourceSettings
+	canProbe     func() bool // whether any prober is registered
 }
 
 // reloadSettings reads the health contracts and policies if they have changed. It returns false if
@@ -126,13 +127,14 @@ func (s *settings) effectiveContract(service string) eligibility.Contract {
 func (s *settings) adjustContract(service string, c eligibility.Contract) eligibility.Contract {
 	c = s.withSupportedSignals(service, c)
 	c.Orchestrated = s.orchestrated(service)
-	if s.policy(service).Readiness == policy.FollowReadiness && !s.outcomesOnly(service) {
+	p := s.policy(service)
+	if (p.Readiness == policy.FollowReadiness || p.Readiness == "" && s.declared(service).FollowReadiness) && !s.outcomesOnly(service) {
 		c.FollowReadiness, c.Profile.Self, c.Ramp = true, true, 0
 	}
 	if c.Profile.Self && !s.canProbe() {
 		c.Profile.Probe, c.Check = false, nil
 	}
-	if r := s.policy(service).Ramp; r != nil {
+	if r := p.Ramp; r != nil && !c.FollowReadiness {
 		c.Ramp, c.Steps = r.Seconds, nil
 		for _, x := range r.Steps {
 			c.Steps = append(c.Steps, eligibility.Permille(x*1000+0.5))

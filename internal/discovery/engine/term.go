@@ -227,6 +227,7 @@ func (ls *leaderState) rebuild(ctx context.Context, stored storedState) bool {
 	ls.inventory = ls.newInventory(sources, stored.numericIDs)
 	ls.settings.outcomesOnly, ls.settings.canProbe = ls.inventory.OutcomesOnly, ls.probes.HasProbers
 	ls.settings.orchestrated = ls.inventory.Orchestrated
+	ls.settings.declared = func(service string) SourceSettings { return ls.services.get(service).declared }
 	ls.guards = &fractionGuardTracker{
 		eval: ls.eval, policy: ls.settings.policy, records: ls.records, now: ls.engine.cfg.Now, log: ls.log,
 		services: map[string]serviceGuards{},

@@ -403,19 +403,22 @@ func (inv *Inventory) Orchestrated(service string) bool {
 	})
 }
 
-// EmptyServices returns the services that some orchestrator lists without instances, in no particular order.
-func (inv *Inventory) EmptyServices() (names []string) {
+// EmptyServices returns the services that some orchestrator lists without instances. A value is true if
+// all of those have scaled the service to zero on purpose.
+func (inv *Inventory) EmptyServices() (scaledToZero map[string]bool) {
+	scaledToZero = map[string]bool{}
 	for _, s := range inv.sinks {
 		if !s.traits.Orchestrated() {
 			continue
 		}
 		for name, sc := range s.scopes {
 			if _, service, ok := strings.Cut(name, "/"); ok && len(sc.instances()) == 0 {
-				names = append(names, service)
+				others, seen := scaledToZero[service]
+				scaledToZero[service] = sc.listing.ScaledToZero && (others || !seen)
 			}
 		}
 	}
-	return names
+	return scaledToZero
 }
 
 // TakeExternalRevisions returns the sorted revisions of the services that Fairlead does not deploy. It

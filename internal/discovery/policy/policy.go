@@ -43,7 +43,7 @@ type Policy struct {
 	MTLS      bool              `json:"mtls,omitempty"` // instances that Fairlead does not deploy serve mutual TLS
 	Zones     ZonePolicy        `json:"zonePolicy"`
 	Guard     FractionGuard     `json:"guard"`               // protects against ejecting too many instances
-	Readiness Readiness         `json:"readiness,omitempty"` // empty means ReadinessIsEvidence
+	Readiness Readiness         `json:"readiness,omitempty"` // empty leaves it to the service's sources
 	// Ramp, if set, overrides the health contract's slow start.
 	Ramp *Ramp `json:"ramp,omitempty"`
 	// AllowedCallers lists "role/name", "role/*" or "agent/name/workload" patterns, or "*" for

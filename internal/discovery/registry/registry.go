@@ -44,6 +44,8 @@ type Instance struct {
 	Source  Source `json:"source"`
 	// Protocol is the one that its source declares, or empty.
 	Protocol view.Protocol `json:"protocol,omitempty"`
+	// FollowReadiness is true if its source declares that unready instances of the service are standbys.
+	FollowReadiness bool `json:"followReadiness,omitempty"`
 	// MTLS is true if the instance belongs to a deployed revision that serves mutual TLS.
 	MTLS bool `json:"mtls,omitempty"`
 	// Scope groups the instances of a source: by host, by lease owner or by static service.

@@ -117,6 +117,8 @@ type Listing struct {
 	Instances []Instance
 	// Partial means that the list is incomplete. Only its instances with Gone set are applied.
 	Partial bool
+	// ScaledToZero means that the list is empty on purpose.
+	ScaledToZero bool
 	// Serial changes whenever the source fetches the whole list again.
 	Serial uint64
 	// Watching means that the source is notified of every change to the list.

@@ -41,8 +41,9 @@ type Config struct {
 	Store   store.Store
 	Keyring *keyring.Keyring
 	Region  string
-	// Observe returns all conditions that hold. ok is false if they are not known yet.
-	Observe   func() (alerts []Alert, ok bool)
+	// Observe returns the conditions that hold: all, or those that concern a service. ok is false if
+	// some are not known yet.
+	Observe   func(service string) (alerts []Alert, ok bool)
 	Transport http.RoundTripper // optional, for tests
 	Log       *slog.Logger      // optional
 }
@@ -111,28 +112,34 @@ func (m *Manager) leading(ctx context.Context) (t *term, err error) {
 	return t, err
 }
 
-// List returns the alerts of a service, or all alerts if service is empty, most severe first.
-func (m *Manager) List(ctx context.Context, service string) ([]Status, error) {
-	t, err := m.leading(ctx)
-	if err != nil {
+// List is like Current, but waits briefly for a complete result, and fails without one.
+func (m *Manager) List(ctx context.Context, service string) (out []Status, err error) {
+	if _, err := m.leading(ctx); err != nil {
 		return nil, err
 	}
-	if out, tracking := t.statuses(service); tracking {
-		return out, nil
+	err = await(ctx, func() (complete bool) { out, complete = m.Current(service); return complete })
+	return out, err
+}
+
+// Current returns all alerts or, if service is not empty, its own and those of the cluster that can affect
+// it. The most severe come first. Everything that shows alerts calls it, so that they all agree. complete
+// is false unless this replica leads and has loaded its state.
+func (m *Manager) Current(service string) (out []Status, complete bool) {
+	observed, complete := m.cfg.Observe(service)
+	current, now := tracker{}, time.Now()
+	current.observe(observed, now)
+	if t := m.term.Load(); t != nil {
+		if out, tracking := t.statuses(current, service); tracking {
+			return out, true
+		}
 	}
-	var observed []Alert
-	if err := await(ctx, func() (ok bool) { observed, ok = m.cfg.Observe(); return ok }); err != nil {
-		return nil, err
-	}
-	once, now := tracker{}, time.Now()
-	once.observe(observed, now)
-	out := once.statuses(service)
+	out = current.statuses()
 	for i := range out {
 		if s := &out[i]; s.Since.Equal(now) { // its component does not record when it began
 			s.Since, s.Firing = time.Time{}, true
 		}
 	}
-	return out, nil
+	return out, complete
 }
 
 // term tracks and delivers alerts during one period of leadership.
@@ -268,7 +275,7 @@ func (t *term) step() {
 
 func (t *term) evaluate() {
 	now := time.Now()
-	observed, ok := t.cfg.Observe()
+	observed, ok := t.cfg.Observe("")
 	if !ok || t.ctx.Err() != nil { // components report nothing once the term has ended
 		return
 	}
@@ -357,19 +364,33 @@ func (t *term) receivers() (out []ReceiverStatus) {
 	return out
 }
 
-// statuses returns the tracked alerts with their deliveries, or false if alerts are not being tracked.
-func (t *term) statuses(service string) ([]Status, bool) {
+// statuses returns the current alerts with their tracked states and deliveries, and the service's alerts
+// that are not resolved yet. It returns false if alerts are not being tracked.
+func (t *term) statuses(current tracker, service string) ([]Status, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	if !t.tracking && len(t.tracker) == 0 {
+		return nil, false
+	}
+	for _, c := range current {
+		c.firing = false // until the next evaluation
+	}
+	for key, x := range t.tracker {
+		if c := current[key]; c != nil {
+			c.Since, c.firing = x.Since, x.firing
+		} else if x.firing && (service == "" || x.Service == service) {
+			current[key] = x
+		}
+	}
 	deliveries := map[string][]Delivery{}
 	for _, name := range slices.Sorted(maps.Keys(t.outboxes)) {
 		t.outboxes[name].addDeliveries(deliveries)
 	}
-	out := t.tracker.statuses(service)
+	out := current.statuses()
 	for i := range out {
 		out[i].Deliveries = deliveries[out[i].ID()]
 	}
-	return out, t.tracking || len(t.tracker) > 0
+	return out, true
 }
 
 func failingAlerts(receivers []ReceiverStatus) (out alert.List) {

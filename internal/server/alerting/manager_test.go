@@ -79,7 +79,7 @@ func (f *fixture) locked(change func()) {
 	change()
 }
 
-func (f *fixture) observe() (out []Alert, ok bool) {
+func (f *fixture) observe(string) (out []Alert, ok bool) {
 	f.locked(func() { out = slices.Clone(f.conditions); f.observations++ })
 	return out, true
 }
@@ -217,9 +217,9 @@ func TestDelivery(t *testing.T) {
 		"BriefConditionsAndNotesAreNotSent": func(f *fixture) {
 			f.add("all", webhook("a"))
 			for range 10 {
-				f.hold(20*time.Second, "GuardTripped/pay", "NoActivator/pay")
-				f.expectList("GuardTripped critical false []; NoActivator info true []")
-				f.hold(10*time.Second, "NoActivator/pay")
+				f.hold(20*time.Second, "GuardTripped/pay", "EvidenceLimitReached/pay")
+				f.expectList("GuardTripped critical false []; EvidenceLimitReached info true []")
+				f.hold(10*time.Second, "EvidenceLimitReached/pay")
 			}
 			f.expect("a", "")
 		},

@@ -8,9 +8,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
 )
 
-// Collector returns the metrics of alert delivery. Only a leader that has receivers exports them.
+// Collector returns the metrics of alerts. Only the leader exports them, and those of delivery only if it has
+// receivers.
 func (m *Manager) Collector() prometheus.Collector {
 	c := &telemetry.Collector{Prefix: "fairlead_alerts_"}
+	active := c.Desc("active", "Alerts that `fairlead alerts` lists. The service is empty for those of the cluster.", "service", "alert", "severity")
 	firing := c.Desc("firing", "Firing alerts, by severity.", "severity")
 	unrouted := c.Desc("unrouted", "Firing alerts of severity critical or warning that match no receiver.")
 	evaluation := c.Desc("evaluation_seconds", "Duration of the latest evaluation of all alerts.")
@@ -20,6 +22,20 @@ func (m *Manager) Collector() prometheus.Collector {
 	failing := c.Desc("receiver_failing_seconds", "How long requests to one of a receiver's URLs have been failing, or 0.", "receiver")
 	c.Scrape = func(out telemetry.Samples) {
 		t := m.term.Load()
+		if t == nil {
+			return
+		}
+		all, _ := m.Current("")
+		counts, firingCounts := map[[3]string]float64{}, map[Severity]float64{}
+		for _, s := range all {
+			counts[[3]string{s.Service, string(s.Reason), string(s.Severity())}]++
+			if s.Firing {
+				firingCounts[s.Severity()]++
+			}
+		}
+		for labels, n := range counts {
+			out.Gauge(active, n, labels[:]...)
+		}
 		receivers := t.receivers()
 		if len(receivers) == 0 {
 			return
@@ -39,14 +55,8 @@ func (m *Manager) Collector() prometheus.Collector {
 		}
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		counts := map[Severity]float64{}
-		for _, x := range t.tracker {
-			if x.firing {
-				counts[x.Severity()]++
-			}
-		}
 		for _, s := range severityOrder {
-			out.Gauge(firing, counts[s], string(s))
+			out.Gauge(firing, firingCounts[s], string(s))
 		}
 		out.Gauge(unrouted, float64(t.unrouted))
 		out.Gauge(evaluation, t.evaluationTime.Seconds())

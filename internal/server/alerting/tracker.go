@@ -115,12 +115,10 @@ type Status struct {
 	Deliveries []Delivery
 }
 
-// statuses returns the alerts of a service, or all if it is empty, most severe first.
-func (t tracker) statuses(service string) (out []Status) {
+// statuses returns the alerts, most severe first.
+func (t tracker) statuses() (out []Status) {
 	for _, key := range slices.Sorted(maps.Keys(t)) {
-		if x := t[key]; service == "" || x.Service == service {
-			out = append(out, Status{Alert: x.Alert, Firing: x.firing})
-		}
+		out = append(out, Status{Alert: t[key].Alert, Firing: t[key].firing})
 	}
 	slices.SortStableFunc(out, func(a, b Status) int {
 		return cmp.Or(slices.Index(severityOrder, a.Severity())-slices.Index(severityOrder, b.Severity()), cmp.Compare(a.Service, b.Service))

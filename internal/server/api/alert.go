@@ -7,7 +7,6 @@ import (
 	"connectrpc.com/connect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/server/alerting"
@@ -17,20 +16,13 @@ import (
 type alertAPI struct {
 	alerts *alerting.Manager
 	health *healthReader
-	leader Leader
 }
 
 func (a *alertAPI) ListAlerts(ctx context.Context, req *connect.Request[fairleadv1.ListAlertsRequest]) (*connect.Response[fairleadv1.ListAlertsResponse], error) {
 	name := req.Msg.GetService()
-	all, err := a.alerts.List(ctx, "")
-	if name != "" {
-		affecting := a.leader.ServiceAlerts(name) // includes alerts of the cluster, such as an unreadable source
-		all = slices.DeleteFunc(all, func(s alerting.Status) bool {
-			isSame := func(x alert.Alert) bool { return x.Reason == s.Reason && x.Message == s.Message }
-			return s.Service != name && (s.Service != "" || !slices.ContainsFunc(affecting, isSame))
-		})
-	}
-	if err == nil && len(all) == 0 && name != "" { // a misspelled name must not look healthy
+	all, err := a.alerts.List(ctx, name)
+	own := func(s alerting.Status) bool { return s.Service == name }
+	if err == nil && name != "" && !slices.ContainsFunc(all, own) { // a misspelled name must not look healthy
 		if err := a.health.checkServiceExists(ctx, name); errcode.CodeOf(err) == errcode.NotFound {
 			return nil, err
 		}

@@ -71,7 +71,6 @@ type Leader interface {
 	Epoch() view.Epoch
 	// Alerts returns the alerts that concern the whole cluster.
 	Alerts() []alert.Alert
-	ServiceAlerts(service string) []alert.Alert
 	// RetryAt returns when a saga will next be retried, or zero if no retry is scheduled. Retry timers
 	// restart when the leader changes.
 	RetryAt(saga string) time.Time
@@ -183,6 +182,8 @@ type Discovery interface {
 	OverridesChanged()
 	// SignalMismatches compares the health signals that a service declares with those received.
 	SignalMismatches(service string) []engine.SignalMismatch
+	// SourceSettings returns what the sources of a service's instances declare about it.
+	SourceSettings(service string) engine.SourceSettings
 	// Traffic returns the recent traffic of a service's revisions.
 	Traffic(service string) []engine.RevisionTraffic
 	// Probers returns all probers, and the number of instances that no prober checks. observing is
@@ -320,7 +321,7 @@ func New(c Config) *API {
 	a.peering = c.Peering
 	a.signals = &signalAPI{c.Signals}
 	a.Overrides = overrides.New(c.Store, reader, c.Discovery)
-	a.alerts = &alertAPI{c.Alerts, health, c.Leader}
+	a.alerts = &alertAPI{c.Alerts, health}
 	if c.AuditLog == nil {
 		c.AuditLog = auditlog.New(auditlog.Config{Store: c.Store, Bucket: c.Bucket, Recorder: c.Audit})
 	}
@@ -329,7 +330,7 @@ func New(c Config) *API {
 		store: c.Store, state: reader, writer: writer, artifacts: a.Artifacts, secrets: c.Secrets,
 		gateways: c.Gateways, logs: c.Logs, leader: c.Leader, discovery: c.Discovery,
 		views: c.Views, health: health, access: access, sinks: c.Sinks, defaults: a.DefaultAccess,
-		overrides: a.Overrides, failover: failover, diagnostics: c.Diagnostics, cachedServices: c.CachedServices,
+		alerts: c.Alerts, failover: failover, diagnostics: c.Diagnostics, cachedServices: c.CachedServices,
 	}
 	a.jobs = &jobAPI{jobs: c.Jobs, writer: writer, secrets: c.Secrets, logs: c.Logs}
 	a.secrets = &secretAPI{secrets: c.Secrets, log: a.log}

@@ -60,7 +60,7 @@ func (p *permissions) checkContents(ctx context.Context, request any) error {
 		return p.checkHostNames(ctx, m.GetService(), m.GetHostNames())
 	case *fairleadv1.SetPolicyRequest:
 		owner := m.GetPolicy().GetOwner()
-		if !p.grants.Allow(rbac.DeployServices, rbac.Object{Name: m.GetService(), Owner: owner}) {
+		if !m.GetOnlyReadiness() && !p.grants.Allow(rbac.DeployServices, rbac.Object{Name: m.GetService(), Owner: owner}) {
 			err := p.denied(rbac.DeployServices, fmt.Sprintf("for the owner %q", owner))
 			err.Hint = "keep the current owner in the policy, or ask an administrator to change it"
 			return err

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -17,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // GetContract returns a service's health contract.
@@ -88,6 +90,9 @@ func (a *discoveryAPI) GetPolicy(ctx context.Context, req *connect.Request[fairl
 }
 
 func (a *discoveryAPI) SetPolicy(ctx context.Context, req *connect.Request[fairleadv1.SetPolicyRequest]) (*connect.Response[fairleadv1.SetPolicyResponse], error) {
+	if req.Msg.GetOnlyReadiness() {
+		return a.setReadiness(ctx, req.Msg.GetService(), policy.Readiness(req.Msg.GetPolicy().GetReadiness()))
+	}
 	p := policy.DefaultPolicy()
 	if err := protoToStruct(req.Msg.GetPolicy(), &p); err != nil {
 		return nil, errcode.New(errcode.Invalid, settings.PolicyHint, "invalid policy: %w", err)
@@ -118,6 +123,15 @@ func (a *discoveryAPI) SetPolicy(ctx context.Context, req *connect.Request[fairl
 	return respond(&fairleadv1.SetPolicyResponse{Policy: out, Regions: a.failover.conditions(ctx, r.Service)}, structToProto(effective, out))
 }
 
+// setReadiness changes one field of a service's policy. The response has only that field.
+func (a *discoveryAPI) setReadiness(ctx context.Context, name string, mode policy.Readiness) (*connect.Response[fairleadv1.SetPolicyResponse], error) {
+	r, err := a.newChangeRequest(ctx, name)
+	if err == nil {
+		err = a.settings.EditPolicy(ctx, r, func(p *policy.Policy) error { p.Readiness = mode; return nil })
+	}
+	return respond(&fairleadv1.SetPolicyResponse{Policy: &fairleadv1.ServicePolicy{Readiness: string(mode)}}, err)
+}
+
 func (a *discoveryAPI) SetDisruptionBudget(ctx context.Context, req *connect.Request[fairleadv1.SetDisruptionBudgetRequest]) (*connect.Response[fairleadv1.SetDisruptionBudgetResponse], error) {
 	m := req.Msg
 	var budget override.Budget
@@ -133,9 +147,17 @@ func (a *discoveryAPI) SetDisruptionBudget(ctx context.Context, req *connect.Req
 }
 
 // withDeployedFields returns p with the protocol, labels and mTLS setting of the service, if it is deployed.
+// Otherwise it fills in the settings that p leaves to the sources.
 func (a *discoveryAPI) withDeployedFields(ctx context.Context, name string, p policy.Policy) (_ policy.Policy, deployed bool, err error) {
 	s, ix, err := a.state.AccessRecords(ctx, name)
 	if err != nil || !s.Deployed() {
+		declared := a.discovery.SourceSettings(name)
+		if p.Protocol == view.HTTP {
+			p.Protocol = cmp.Or(declared.Protocol, p.Protocol)
+		}
+		if declared.FollowReadiness {
+			p.Readiness = cmp.Or(p.Readiness, policy.FollowReadiness)
+		}
 		return p, false, err
 	}
 	p.Protocol, p.Labels, p.MTLS = s.Protocol(), ix.Labels(s), s.UsesMTLS()

@@ -56,6 +56,7 @@ func (b *fakeDiscovery) Probers() ([]scheduler.ProberState, int, bool) {
 	return b.probers, 4, b.observing
 }
 
+func (b *fakeDiscovery) SourceSettings(string) engine.SourceSettings        { return engine.SourceSettings{} }
 func (b *fakeDiscovery) SignalMismatches(string) []engine.SignalMismatch    { return b.mismatches }
 func (b *fakeDiscovery) OverridesChanged()                                  {}
 func (b *fakeDiscovery) Traffic(string) []engine.RevisionTraffic            { return b.traffic }

@@ -36,6 +36,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/sqlite"
+	"github.com/fairlead-platform/fairlead/internal/server/alerting"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -88,8 +89,8 @@ func newFixture(t *testing.T, st store.Store) *fixture {
 	w.config = Config{
 		Secrets: &secret.Store{Records: st},
 		Store:   st, Bucket: w.bucket, Hosts: hostReader{w}, Gateways: gatewayReader{w}, Logs: w, Leader: w, CA: ca,
-		MaxArtifactSize: 1 << 20,
-		Discovery:       &fakeDiscovery{}, Diagnostics: &fakeDiscovery{}, Views: noViews{},
+		MaxArtifactSize: 1 << 20, Alerts: alerting.New(alerting.Config{Observe: w.observeAlerts}),
+		Discovery: &fakeDiscovery{}, Diagnostics: &fakeDiscovery{}, Views: noViews{},
 	}
 	w.configure(func(*Config) {})
 	srv := httptest.NewServer(rpcauth.LocalMiddleware(identity.DefaultTrustDomain, "ann", w))
@@ -146,7 +147,14 @@ func (w *fixture) Rollout(string) (service.RolloutStatus, bool) {
 
 func (w *fixture) PendingStops(string) []service.PendingStop { return w.stops }
 func (w *fixture) Alerts() []alert.Alert                     { return []alert.Alert{{Reason: "StoreFull"}} }
-func (w *fixture) ServiceAlerts(string) []alert.Alert        { return w.alerts }
+
+func (w *fixture) observeAlerts(name string) ([]alerting.Alert, bool) {
+	out := []alerting.Alert{{Alert: w.Alerts()[0]}}
+	for _, a := range w.alerts {
+		out = append(out, alerting.Alert{Alert: a, Service: name})
+	}
+	return out, true
+}
 
 func (w *fixture) RetireGateway(_ context.Context, name string, _ ...store.Write) error {
 	w.retired = append(w.retired, name)

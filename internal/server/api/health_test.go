@@ -118,7 +118,6 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 					Slots: []service.Slot{{ID: "a", Host: "h1"}, {ID: "b", Host: "h1"}},
 				})
 				w.hosts = []fleet.HostState{hostWithSlots(true, 0, "a", "b")}
-				otherAlerts := len(w.status().GetAlerts())
 				tc.change(w)
 
 				status := w.status()
@@ -126,9 +125,6 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 				if h.GetState() != tc.state || h.GetReasonCode() != string(tc.reason) ||
 					h.GetHealthy() != tc.healthy || h.GetDesired() != 2 {
 					t.Errorf("health = %v, want %v %s %d/2", h, tc.state, tc.reason, tc.healthy)
-				}
-				if (len(status.GetAlerts()) > otherAlerts) != (tc.reason == service.ReasonHostUnreachable) {
-					t.Errorf("alerts = %q", status.GetAlerts())
 				}
 				explained, err := w.services.ExplainService(w.ctx,
 					connect.NewRequest(&fairleadv1.ExplainServiceRequest{Service: "hello"}))

@@ -12,6 +12,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
@@ -119,40 +120,11 @@ func TestStatus_ReportsQueuedRequests(t *testing.T) {
 	})
 }
 
-func TestStatus_ReportsSaturation(t *testing.T) {
+func TestExplain_SummaryOfExposedServiceIsItsOwnAlert(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
-		w.seedServing()
-		for reason, s := range map[string]routing.Saturation{
-			"ConcurrencySaturated": {Requests: true}, "UpgradesSaturated": {Upgrades: true},
-		} {
-			g := w.gatewayAt("gw-a", 1)
-			g.Saturated = map[string]routing.Saturation{"hello": s, "other": {Requests: true, Upgrades: true}}
-			w.gateways = []routing.GatewayState{g}
-			if got := w.status().Alerts; len(got) == 0 || got[len(got)-1].GetReason() != reason {
-				t.Errorf("alerts = %v, want %s", got, reason)
-			}
-		}
-	})
-}
-
-func TestExplain_ReportsSaturationOfExposedService(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *fixture) {
-		w.seedServing()
-		var tx records.Tx
-		tx.Put(exposure.Kind, "legacy", 0, exposure.Exposure{Service: "legacy", External: true})
-		if err := tx.Commit(w.ctx, w.st); err != nil {
-			t.Fatal(err)
-		}
-		g := w.gatewayAt("gw-a", 1)
-		g.Saturated = map[string]routing.Saturation{"legacy": {Requests: true}}
-		w.gateways = []routing.GatewayState{g}
-		resp, err := w.services.ExplainService(w.ctx, connect.NewRequest(&fairleadv1.ExplainServiceRequest{Service: "legacy"}))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if got := resp.Msg.Sections; len(got) == 0 || got[0].Lines[0].GetReason() != "ConcurrencySaturated" {
-			t.Errorf("sections = %v, want ConcurrencySaturated", got)
-		}
+		w.put(exposure.Kind, "legacy", exposure.Exposure{Service: "legacy", External: true})
+		w.alerts = []alert.Alert{{Reason: "InstanceOverridden"}, {Reason: "ConcurrencySaturated"}}
+		w.wantExplanation("legacy", "ConcurrencySaturated\nalerts: StoreFull", "alerts: ConcurrencySaturated", "alerts: InstanceOverridden")
 	})
 }
 
@@ -177,8 +149,8 @@ func TestExplain_UnenforcedLimitsAreNotTheSummary(t *testing.T) {
 		if unenforced(resp.Msg.Summary) || !slices.ContainsFunc(actions, unenforced) {
 			t.Errorf("report = %v, want LimitsNotEnforced only among the actions", resp.Msg)
 		}
-		if got := w.status().Alerts; !slices.ContainsFunc(got, unenforced) {
-			t.Errorf("alerts = %v, want LimitsNotEnforced", got)
+		if got := w.status(); !slices.ContainsFunc(got.Notes, unenforced) || slices.ContainsFunc(got.Alerts, unenforced) {
+			t.Errorf("status = %v, want LimitsNotEnforced as a note", got)
 		}
 	})
 }

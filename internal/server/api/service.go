@@ -31,8 +31,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/server/alerting"
 	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
-	"github.com/fairlead-platform/fairlead/internal/server/overrides"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 )
 
@@ -57,7 +57,7 @@ type serviceAPI struct {
 	health    *healthReader
 	access    *accessReader
 	sinks     *sinks.Manager
-	overrides *overrides.Manager
+	alerts    *alerting.Manager
 }
 
 // GetService returns a service's desired state, even if the service is being deleted.

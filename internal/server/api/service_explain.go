@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"math"
-	"slices"
 	"time"
 
 	"connectrpc.com/connect"
@@ -29,22 +28,22 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 		return nil, err
 	}
 	if s.Empty() && a.state.GatewayWithOrphanedRoute(name) == "" {
-		return respond(a.explainExternal(ctx, name, w.Gateways))
+		return respond(a.explainExternal(ctx, name))
 	}
 	for i := range s.Sagas {
 		s.Sagas[i].Value.RetryAt = progress.NextRetry(s.Sagas[i].Value, a.leader)
 	}
 	health := a.health.snapshotHealth(s, w)
 	release := rolloutStatus(a.leader, name, s.Catalog.Value)
+	alerts, problems := a.alertsOf(name)
 	r := explain.Explain(explain.Input{
 		Snapshot: s, Cluster: w, Health: health, IsLeader: a.leader.Leading(), PendingStops: a.leader.PendingStops(name), Now: time.Now(),
-		Verdicts:      a.health.verdicts(name),
-		Slow:          a.health.ejectedAsSlow(name),
-		Rollout:       release,
-		Scaling:       a.leader.ScalingReasons(name),
-		ServiceAlerts: a.serviceAlerts(name, s.Catalog.Value), ClientAlerts: a.clientAlerts(ctx, name),
-		OtherAlerts: slices.Concat(health.Alerts(), a.overrides.Conditions(ctx, name), a.healthFindings(name, w.InstancesOf(name)),
-			a.secrets.Alerts(ctx, s.Desired.Value), a.clusterAlerts(s.Desired.Value)),
+		Verdicts: a.health.verdicts(name),
+		Slow:     a.health.ejectedAsSlow(name),
+		Rollout:  release,
+		Scaling:  a.leader.ScalingReasons(name),
+		Alerts:   alerts, Problems: problems, ClientAlerts: a.clientAlerts(ctx, name),
+		Advice: append(a.healthFindings(name, w.InstancesOf(name)), a.secrets.Alerts(ctx, s.Desired.Value)...),
 	})
 	out := &fairleadv1.ExplainServiceResponse{Service: r.Service, Summary: conditionProto(r.Summary), Health: healthProto(health)}
 	if lines := explain.Release(release); lines != nil {
@@ -64,7 +63,7 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 }
 
 // explainExternal reports the reachability and health of a service that Fairlead does not deploy.
-func (a *serviceAPI) explainExternal(ctx context.Context, name string, gateways []service.KnownGateway) (*fairleadv1.ExplainServiceResponse, error) {
+func (a *serviceAPI) explainExternal(ctx context.Context, name string) (*fairleadv1.ExplainServiceResponse, error) {
 	if err := a.health.checkServiceExists(ctx, name); err != nil {
 		return nil, err
 	}
@@ -73,15 +72,14 @@ func (a *serviceAPI) explainExternal(ctx context.Context, name string, gateways 
 		return nil, err
 	}
 	health := a.health.registeredHealth(name)
-	// The section "alerts" has only what status.Reader.Observe also reports.
-	alerts := slices.Concat(a.leader.ServiceAlerts(name), explain.ExternalSaturationAlerts(name, gateways), explain.HandshakeAlerts(name, gateways))
+	alerts, problems := a.alertsOf(name)
 	summary := describeExternalHealth(health)
-	if len(alerts) > 0 {
-		summary = alerts[0]
+	if len(problems) > 0 {
+		summary = problems[0]
 	}
 	out := &fairleadv1.ExplainServiceResponse{Service: name, Summary: conditionProto(summary), Health: healthProto(health)}
 	for _, s := range []explain.Section{
-		{Title: "alerts", Lines: append(alerts, a.overrides.Conditions(ctx, name)...)},
+		{Title: "alerts", Lines: alerts},
 		{Title: "instances", Lines: a.healthFindings(name, nil)},
 		{Title: "clients", Lines: a.clientAlerts(ctx, name)},
 		{Title: "access", Lines: alert.List{access.Condition()}},
@@ -193,11 +191,4 @@ func (a *serviceAPI) instanceFindings(service string, processes []fleet.Instance
 		lines.Add("InstancesOnStandby", "Standby instances: {count}. The policy follows readiness, so they get traffic as soon as they are ready.", standby)
 	}
 	return lines
-}
-
-// clusterAlerts returns the cluster's alerts, except those about jobs and other workloads' queues.
-func (a *serviceAPI) clusterAlerts(d service.Desired) []alert.Alert {
-	return slices.DeleteFunc(a.leader.Alerts(), func(x alert.Alert) bool {
-		return x.Details["job"] != "" || x.Details["queue"] != "" && x.Details["queue"] != d.Template.Queue
-	})
 }

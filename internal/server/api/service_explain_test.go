@@ -65,7 +65,7 @@ func TestExplain_CombinesStoredAndObservedState(t *testing.T) {
 			"desired: DesiredState", "by:ann", "applied: Applied map[generation:2", "traffic:hello-00002=100",
 			"gateways: GatewayRoutes map[gateway:gw-1", "gateways: GatewayUnreachable map[gateway:gw-2]",
 			"processes: Process map[host:h1 pid:42 slot:hello-00002.0 state:live]", "revisions: Warm map[revision:hello-00001",
-			"actions: RetireGateway map[gateway:gw-2]", "actions: StoreFull",
+			"actions: RetireGateway map[gateway:gw-2]", "alerts: StoreFull",
 		)
 	})
 }

@@ -12,7 +12,6 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/explain"
 	"github.com/fairlead-platform/fairlead/internal/deploy/progress"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -21,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/server/alerting"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -67,24 +67,20 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 	if !d.IsPool() {
 		out.Routes = a.routesStatus(name, routes, routesVersion, cluster)
 	}
-	health := a.health.deployedHealth(catalog, routes, revisions, cluster)
-	out.Health = healthProto(health)
-	out.Alerts = conditionsProto(health.Alerts(), a.clusterAlerts(d), a.serviceAlerts(name, catalog), a.overrides.Conditions(ctx, name))
-	https := a.access.https(name)
-	out.Alerts, out.Certificates = append(out.Alerts, conditionsProto(https.Alerts)...), conditionsProto(https.States)
+	out.Health = healthProto(a.health.deployedHealth(catalog, routes, revisions, cluster))
+	alerts, _ := a.alertsOf(name)
+	out.Alerts, out.Certificates = conditionsProto(alerts), conditionsProto(a.access.https(name).States)
 	out.Revisions = revisionsProto(revisions, catalog)
-	limits := slices.Concat(cluster.ShortageAlerts(name), explain.SaturationAlerts(name, cluster.Gateways),
-		explain.HandshakeAlerts(name, cluster.Gateways))
+	out.Notes = placementWarnings(revisions, map[string]service.Catalog{name: catalog}, cluster)
 	for _, r := range revisions {
 		if catalog.Serves(r.Name) {
 			out.Queue = r.Template.Queue
 		}
 		if catalog.Referenced(r.Name) {
-			limits = append(limits, service.LimitWarnings(r, cluster)...)
+			out.Notes = append(out.Notes, conditionsProto(service.LimitWarnings(r, cluster))...)
 		}
 	}
-	out.Alerts = append(out.Alerts, conditionsProto(limits, d.SleepWarnings(cluster), d.ListenerWarnings(catalog, cluster))...)
-	out.Notes = placementWarnings(revisions, map[string]service.Catalog{name: catalog}, cluster)
+	out.Notes = append(out.Notes, conditionsProto(d.SleepWarnings(cluster), d.ListenerWarnings(catalog, cluster))...)
 	if !req.Msg.GetOmitInstances() {
 		out.Instances = a.instanceStatuses(name, revisions, cluster)
 	}
@@ -113,14 +109,17 @@ func strandedCreditsProto(m service.StrandedCredits) *fairleadv1.StrandedCredits
 	return &fairleadv1.StrandedCredits{Gateway: m.Gateway, Credits: int32(m.Credits), Total: int32(m.Total), GatewayConnected: m.Reachable}
 }
 
-// serviceAlerts returns a service's alerts from the leader and its catalog.
-func (a *serviceAPI) serviceAlerts(name string, c service.Catalog) alert.List {
-	const reason = "NeedsOperator"
-	out := a.leader.ServiceAlerts(name)
-	if c.NeedsOperator != "" && !slices.ContainsFunc(out, func(x alert.Alert) bool { return x.Reason == reason }) {
-		out = append(out, alert.Alert{Reason: reason, Message: c.NeedsOperator, Details: map[string]string{"service": name}})
+// alertsOf returns what `fairlead alerts` lists for a service. problems has those of them that are the
+// service's own, or about its source, and are not merely informational.
+func (a *serviceAPI) alertsOf(name string) (all, problems alert.List) {
+	current, _ := a.alerts.Current(name)
+	for _, s := range current {
+		all = append(all, s.Alert.Alert)
+		if (s.Service == name || s.Details["source"] != "") && s.Severity() != alerting.Info {
+			problems = append(problems, s.Alert.Alert)
+		}
 	}
-	return out
+	return all, problems
 }
 
 func revisionsProto(revisions []service.Revision, c service.Catalog) []*fairleadv1.RevisionStatus {

@@ -182,21 +182,6 @@ func (m *Manager) List(ctx context.Context, serviceName string) ([]override.Reco
 	return all, err
 }
 
-// maxConditions limits how many overrides status output lists.
-const maxConditions = 10
-
-// Conditions describes a service's overrides for status output. It returns nil if the store fails.
-func (m *Manager) Conditions(ctx context.Context, serviceName string) (out alert.List) {
-	r, _, _, _ := records.Get[override.Record](ctx, m.store, override.Kind, serviceName)
-	for _, o := range r.Current(time.Now()) {
-		out = append(out, o.Describe(serviceName))
-	}
-	if more := len(out) - maxConditions; more > 0 {
-		out = append(out[:maxConditions], alert.New("MoreOverrides", "{count} more overrides. Run `fairlead override list {service}`.", more, serviceName))
-	}
-	return out
-}
-
 func (m *Manager) count(action string, pending bool, err error) {
 	m.requests.WithLabelValues(action, resultLabel(pending, err)).Inc()
 }

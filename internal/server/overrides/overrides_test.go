@@ -172,7 +172,8 @@ func TestApprove_NeedsAnotherUser(t *testing.T) {
 		}
 		f.want("ann exceed i1", "pending")
 		time.Sleep(time.Hour - time.Second)
-		if got := New(f, f, f).Conditions(t.Context(), "web"); len(got) != 1 || got[0].Details["approved_by"] != "bob" {
+		r, _, _, _ := records.Get[override.Record](t.Context(), f, override.Kind, "web")
+		if got := r.Current(time.Now()); len(got) != 1 || got[0].Describe("web").Details["approved_by"] != "bob" {
 			t.Errorf("overrides = %v, want only the approved one, for an hour from its approval", got)
 		}
 		time.Sleep(time.Second)

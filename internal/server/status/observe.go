@@ -9,17 +9,19 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/alerting"
 )
 
-// Observe returns the alerts of all services with their owners, and those of the cluster, to which it
-// adds extra. It reads only memory. ok is false unless this replica leads and has loaded its state.
-func (r Reader) Observe(extra ...alert.Alert) (out []alerting.Alert, ok bool) {
-	byService, ok := r.Discovery.AllServiceAlerts()
-	if !ok || !r.Leading() {
-		return nil, false
-	}
+// Observe is the only source of alerts. It returns those of all services, with their owners, and those of
+// the cluster, to which it adds extra. If only is not empty, it returns just the alerts of that service and
+// those of the cluster that can affect it. It reads only memory. Unless this replica leads and has loaded
+// its state, ok is false and the result has only the replica's own alerts.
+func (r Reader) Observe(only string, extra ...alert.Alert) (out []alerting.Alert, ok bool) {
+	byService, ok := r.Discovery.AllServiceAlerts(only)
+	ok = ok && r.Leading()
 	add := func(service string, alerts ...alert.Alert) {
-		byService[service] = append(byService[service], alerts...)
+		if only == "" || service == only || service == "" {
+			byService[service] = append(byService[service], alerts...)
+		}
 	}
-	deployed, gateways := r.Controller.AllServiceAlerts()
+	deployed, gateways := r.Controller.AllServiceAlerts(only)
 	for name, alerts := range deployed {
 		add(name, alerts...)
 	}
@@ -52,24 +54,28 @@ func (r Reader) Observe(extra ...alert.Alert) (out []alerting.Alert, ok bool) {
 		add(name, explain.HandshakeAlerts(name, gateways)...)
 	}
 	for name := range certified {
-		add(name, explain.DescribeHTTPS(name, states, time.Now()).Alerts...)
+		if only == "" || name == only {
+			add(name, explain.DescribeHTTPS(name, states, time.Now()).Alerts...)
+		}
 	}
-	for _, a := range r.Sinks.ServiceAlerts("") {
+	for _, a := range r.Sinks.ServiceAlerts(only) {
 		add(a.Details["service"], a)
 	}
-	add("", slices.DeleteFunc(r.Alerts(), func(a alert.Alert) bool { return a.Details["sink"] != "" })...)
-	add("", extra...)
+	queue := r.Controller.QueueOf(only)
+	add("", slices.DeleteFunc(append(r.replicaAlerts(), extra...), func(a alert.Alert) bool {
+		otherWorkload := a.Details["job"] != "" || a.Details["queue"] != "" && a.Details["queue"] != queue
+		return only != "" && otherWorkload
+	})...)
+	add("", r.Sources.ServiceAlerts(only)...)
 	for name, alerts := range byService {
 		if len(alerts) == 0 {
 			continue
 		}
 		policy, leading := r.Discovery.Policy(name)
-		if !leading {
-			return nil, false
-		}
+		ok = ok && leading
 		for _, a := range alerts {
 			out = append(out, alerting.Alert{Alert: a, Service: name, Owner: policy.Owner})
 		}
 	}
-	return out, true
+	return out, ok
 }

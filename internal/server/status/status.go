@@ -43,16 +43,14 @@ type Reader struct {
 	GatewayStates func() []routing.GatewayState
 }
 
-// ServiceAlerts returns a service's deployment and discovery alerts.
-func (r Reader) ServiceAlerts(name string) []alert.Alert {
-	return slices.Concat(r.Controller.ServiceAlerts(name), r.Discovery.ServiceAlerts(name), r.Sources.ServiceAlerts(name), []alert.Alert(r.Sinks.ServiceAlerts(name)))
-}
-
 // Alerts returns the alerts that concern the whole cluster or this replica.
 func (r Reader) Alerts() []alert.Alert {
+	return slices.Concat(r.replicaAlerts(), r.Sources.Alerts(), r.Sinks.Alerts())
+}
+
+// replicaAlerts is like Alerts, without those about sources and sinks, which affect only some services.
+func (r Reader) replicaAlerts() []alert.Alert {
 	out := alert.List(append(r.Controller.Alerts(), r.Discovery.Alerts()...))
-	out = append(out, r.Sources.Alerts()...)
-	out = append(out, r.Sinks.Alerts()...)
 	out = append(out, r.Evacuations.Alerts()...)
 	out = append(out, r.Peering.Alerts()...)
 	out = append(out, r.Audit.Alerts()...)

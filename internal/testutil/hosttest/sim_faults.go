@@ -88,6 +88,19 @@ func (s *Sim) KilledOnRelease() []string {
 	return slices.Clone(s.killedOnRelease)
 }
 
+// FailReadiness makes a live instance fail its readiness probe from now on.
+func (s *Sim) FailReadiness(in fleet.Instance) {
+	s.updateHost(in.Host, func(h *simHost) {
+		for _, slot := range h.slots {
+			for _, p := range slot.procs {
+				if p.inst.ID == in.ID {
+					p.inst.State, p.inst.AwaitsReadiness = fleet.InstanceUnhealthy, true
+				}
+			}
+		}
+	})
+}
+
 func (s *Sim) finishShutdownLocked(h *simHost) {
 	s.killAllLocked(h)
 	h.saveLastReport()

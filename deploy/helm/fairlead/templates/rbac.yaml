@@ -28,6 +28,9 @@ rules:
 - apiGroups: [discovery.k8s.io]
   resources: [endpointslices]
   verbs: [list, watch]
+- apiGroups: [apps]
+  resources: [deployments, statefulsets]
+  verbs: [list]
 {{- range .Values.source.namespaces | default (list "") }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -65,10 +65,8 @@ function Summary({ service, status, instances }) {
   const deployment = status?.failedRelease ?? status?.deployment;
   const failed = deployment?.state === "failed";
   const troubled = instances.data?.instances?.filter((i) => i.verdict !== "eligible" && !i.terminating && !isStandby(i) && i.rule !== "exited") ?? [];
-  const otherAlerts = status?.alerts?.filter((c) => !alerts?.some((a) => a.reason === c.reason));
   return html`
     ${alerts && html`<${Card} title="Alerts"><${AlertList} alerts=${alerts} /><//>`}
-    <${Conditions} list=${otherAlerts} tone="warn" />
     ${status?.pinned && html`<${Notice} tone="info">Traffic is pinned, so new revisions get none. To end that, run <code>${unpinCommand(service)}</code>.<//>`}
     ${["running", "waiting", "failed"].includes(deployment?.state) && html`
       <${Notice} tone=${toneOf(deployment.state)}>

@@ -24,6 +24,8 @@ type Status struct {
 	Ready bool
 	// Detail explains why the instance is not ready. It is empty if the cause is not known yet.
 	Detail string
+	// AwaitsReadiness is set if only the readiness probe keeps the instance from being ready.
+	AwaitsReadiness bool
 	// Warning describes a doubt about the probes of an instance that is ready.
 	Warning string
 	// Restart is set if the instance must be replaced.
@@ -210,7 +212,7 @@ func (s *state) status(now time.Time) Status {
 	case !s.startup.passing:
 		return Status{Detail: s.startup.describeFailure()}
 	default: // no restart, which would not fix a broken dependency
-		return Status{Detail: s.readiness.describeFailure()}
+		return Status{Detail: s.readiness.describeFailure(), AwaitsReadiness: true}
 	}
 }
 

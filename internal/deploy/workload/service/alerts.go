@@ -6,28 +6,21 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 )
 
-// Alerts returns an alert if any of the service's instances are on unreachable hosts.
-func (h Health) Alerts() (out alert.List) {
-	if h.Unreachable > 0 {
-		out.Add("InstancesUnsupervised", "{unreachable} of {total} instances are on unreachable hosts. They may still be serving, but might not restart if they exit. Run `fairlead hosts`.",
-			h.Unreachable, h.Desired())
-	}
-	return out
-}
-
 // Alerts returns the service's alerts that need no verdicts from discovery.
 func (s *Snapshot) Alerts(cs *ClusterState) alert.List {
 	if !s.Desired.Exists() || s.Desired.Value.Deleted {
 		return nil
 	}
 	var revisions []Revision
-	var limits alert.List
 	for _, r := range s.ActiveRevisions() {
-		revisions, limits = append(revisions, r.Value), append(limits, LimitWarnings(r.Value, cs)...)
+		revisions = append(revisions, r.Value)
 	}
 	h := DeployedHealth(s.Catalog.Value, revisions, cs, nil, false)
-	out := slices.Concat(h.Alerts(), s.PoolAlerts(cs), cs.ShortageAlerts(s.Service), limits, s.Desired.Value.SleepWarnings(cs),
-		s.Desired.Value.ListenerWarnings(s.Catalog.Value, cs))
+	out := slices.Concat(s.PoolAlerts(cs), cs.ShortageAlerts(s.Service))
+	if h.Unreachable > 0 {
+		out.Add("InstancesUnsupervised", "{unreachable} of {total} instances are on unreachable hosts. They may still be serving, "+
+			"but might not restart if they exit. Run `fairlead hosts`.", h.Unreachable, h.Desired())
+	}
 	// Discovery raises this alert only for instances that have a process and have been ready.
 	if !s.IsPool() && h.Healthy+h.Unreachable == 0 && h.Unhealthy > 0 {
 		out.Add("NoHealthyInstances", "No healthy instances (0/{total}). Run `fairlead logs {service} --previous`.", h.Desired(), s.Service)

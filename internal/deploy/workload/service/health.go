@@ -211,9 +211,9 @@ func (r Revision) SlotHealth(slot Slot, cs *ClusterState, verdicts map[string]In
 		case fleet.InstanceStarting:
 			best = max(best, InstanceStarting)
 		case fleet.InstanceUnhealthy:
-			if best = max(best, InstanceUnhealthy); verdict == InstanceStandby {
-				best = max(best, verdict)
-			}
+			best = max(best, InstanceUnhealthy)
+		case InstanceOnStandby:
+			best = max(best, InstanceStandby)
 		case InstanceCrashLoop:
 			best = max(best, InstanceCrashing)
 		}
@@ -231,6 +231,7 @@ func (cs *ClusterState) HostUnreachable(host string) bool {
 // States that ProcessState returns in addition to those that hosts report.
 const (
 	InstanceCrashLoop       fleet.InstanceState = "crash-loop"
+	InstanceOnStandby       fleet.InstanceState = "standby"
 	InstanceHostUnreachable fleet.InstanceState = "host-unreachable"
 	InstanceHostRetired     fleet.InstanceState = "host-retired"
 	InstanceHostRevoked     fleet.InstanceState = "host-revoked"
@@ -250,6 +251,8 @@ func (cs *ClusterState) ProcessState(i fleet.Instance, verdict InstanceHealth) f
 	case i.State == fleet.InstanceDraining, i.State == fleet.InstanceDormant:
 	case cs.crashLooping(i):
 		return InstanceCrashLoop
+	case verdict == InstanceStandby && i.AwaitsReadiness:
+		return InstanceOnStandby
 	case verdict == InstanceUnhealthy:
 		return fleet.InstanceUnhealthy
 	}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
@@ -157,7 +158,17 @@ func (r Revision) MoveFailed(slots []Slot, cs *ClusterState) (_ Revision, moved 
 		added = append(added, Slot{ID: fleet.SlotID(r.Name, r.NextIndex), Host: h.Name, Zone: h.Zone})
 		r.NextIndex++
 	}
+	failed := map[string]time.Time{}
+	for host, at := range r.FailedHosts {
+		if cs.Now.Sub(at) < FailureMemory {
+			failed[host] = at
+		}
+	}
+	for _, s := range slots[:len(added)] {
+		failed[s.Host] = cs.Now
+	}
 	r = r.evict(slots[:len(added)])
+	r.FailedHosts = failed
 	r.Slots = append(r.Slots, added...)
 	return r, slots[:len(added)]
 }

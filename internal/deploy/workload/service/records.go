@@ -145,6 +145,9 @@ type Revision struct {
 	// AwaitingReplacement lists the IDs of leaving slots that may still receive requests, because
 	// the remaining slots are not ready yet.
 	AwaitingReplacement []string `json:"awaitingReplacement,omitempty"`
+	// FailedHosts holds when instances were moved off each host because they failed there, so that a new
+	// leader also avoids it.
+	FailedHosts map[string]time.Time `json:"failedHosts,omitempty"`
 	// NextIndex is the index of the next slot. Indexes are never reused.
 	NextIndex int `json:"nextIndex,omitempty"`
 	// RestartGeneration is the last Desired.RestartGeneration applied to the instances.

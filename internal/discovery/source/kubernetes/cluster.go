@@ -153,8 +153,9 @@ func (c *cluster) setService(key types.NamespacedName, s *service) {
 		c.listed[key] = true
 	}
 	if s.problem != nil && old != nil && old.name != "" {
-		s.name, s.port = old.name, old.port // an invalid edit removes nothing
+		s.name, s.port, s.followReadiness = old.name, old.port, old.followReadiness // an invalid edit removes nothing
 	}
+	s.scaledToZero = old != nil && old.scaledToZero && maps.Equal(old.selector, s.selector)
 	c.services[key] = s
 	if s.name == "" {
 		c.reporter.SetProblem(subject(key), s.problem)
@@ -236,6 +237,7 @@ func (c *cluster) build(g *group) (result orchestrator.Service, exists bool) {
 		}
 		c.reporter.SetProblem(subject(s.key), s.problem)
 		g.members[s.uid] = c.members(s, previous[s.uid])
+		s.scaledToZero = s.scaledToZero && !hasRunning(g.members[s.uid])
 		for _, m := range g.members[s.uid] {
 			if m.pod != "" && !slices.Contains(c.groupsOf[m.pod], g) {
 				c.groupsOf[m.pod] = append(c.groupsOf[m.pod], g)
@@ -250,6 +252,7 @@ func (c *cluster) build(g *group) (result orchestrator.Service, exists bool) {
 			}
 		}
 	}
+	result.ScaledToZero = !slices.ContainsFunc(g.services, func(s *service) bool { return !s.scaledToZero })
 	result.Instances = slices.AppendSeq(make([]orchestrator.Instance, 0, len(instances)), maps.Values(instances))
 	slices.SortFunc(result.Instances, func(a, b orchestrator.Instance) int { return strings.Compare(a.Key, b.Key) })
 	return result, true
@@ -290,7 +293,7 @@ func (c *cluster) members(s *service, previous []member) []member {
 func (c *cluster) instance(s *service, m member) (orchestrator.Instance, bool) {
 	in := orchestrator.Instance{
 		Namespace: s.key.Namespace, Address: netip.AddrPortFrom(m.ip, m.port).String(), Protocol: m.protocol,
-		Zone: m.zone.Value(), Ready: m.ready, Terminating: m.terminating,
+		Zone: m.zone.Value(), Ready: m.ready, Terminating: m.terminating, FollowReadiness: s.followReadiness,
 	}
 	if m.pod == "" {
 		in.Key, in.Name = string(s.uid)+"/"+in.Address, s.key.Namespace+"/"+m.ip.String()

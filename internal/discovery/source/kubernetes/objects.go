@@ -20,9 +20,10 @@ import (
 )
 
 const (
-	serviceAnnotation = "fairlead.dev/service"
-	portAnnotation    = "fairlead.dev/port"
-	noPort            = "?" // not a valid port name
+	serviceAnnotation   = "fairlead.dev/service"
+	portAnnotation      = "fairlead.dev/port"
+	readinessAnnotation = "fairlead.dev/readiness"
+	noPort              = "?" // not a valid port name
 )
 
 // change stores or deletes one object. It holds only the fields that discovery needs.
@@ -57,16 +58,18 @@ func changeFor(object runtime.Object, deleted bool) change {
 
 // service is an annotated Kubernetes Service.
 type service struct {
-	key            types.NamespacedName
-	uid            types.UID
-	created        time.Time
-	name           string            // the Fairlead service; empty if the annotation is invalid
-	port           string            // the name of the port, which may be empty
-	problem        error             // why name and port cannot be used
-	appProtocols   map[string]string // by port name
-	family         discoveryv1.AddressType
-	selector       map[string]string
-	publishUnready bool
+	key             types.NamespacedName
+	uid             types.UID
+	created         time.Time
+	name            string            // the Fairlead service; empty if the annotation is invalid
+	port            string            // the name of the port, which may be empty
+	problem         error             // why the annotations cannot be used
+	appProtocols    map[string]string // by port name
+	family          discoveryv1.AddressType
+	selector        map[string]string
+	publishUnready  bool
+	followReadiness bool
+	scaledToZero    bool // see findScaledToZero
 }
 
 // trimService returns nil if o has no annotation.
@@ -93,6 +96,11 @@ func trimService(o *corev1.Service) *service {
 	s.name = name
 	if s.port, s.problem = selectPort(o, s.key); s.problem != nil {
 		s.port = noPort
+	}
+	readiness := cmp.Or(o.Annotations[readinessAnnotation], "evidence")
+	if s.followReadiness = readiness == "follow"; !s.followReadiness && readiness != "evidence" && s.problem == nil {
+		s.problem = remote.Errorf(remote.Misconfigured, annotateCommand(s.key, readinessAnnotation+"=follow"),
+			"invalid annotation %s: %q is neither evidence nor follow", readinessAnnotation, readiness)
 	}
 	return s
 }

@@ -139,6 +139,20 @@ func (p *provider) listAndWatch(ctx context.Context, state *cluster, r orchestra
 			send(ctx, pings, streams[i%len(streams)].ping(ctx))
 		}
 	})
+	empty := make(chan map[string][]*service)
+	wg.Go(func() {
+		for {
+			select {
+			case all := <-empty:
+				for namespace, services := range all {
+					send(ctx, changes, findScaledToZero(ctx, streams[0].client, namespace, services))
+				}
+				retry.Sleep(ctx, replicasInterval)
+			case <-ctx.Done():
+				return
+			}
+		}
+	})
 	for {
 		select {
 		case apply := <-changes:
@@ -153,6 +167,12 @@ func (p *provider) listAndWatch(ctx context.Context, state *cluster, r orchestra
 			case err == nil:
 				r.Heartbeat()
 				healthy()
+				if all := state.emptyServices(); len(all) > 0 {
+					select {
+					case empty <- all:
+					default: // the last reading is recent
+					}
+				}
 			case apierrors.IsTooManyRequests(err):
 				r.Fail(classify(err)) // the watches still work, and a listing would add load
 			default:

@@ -54,6 +54,8 @@ type Service struct {
 	// by an event. Their omission from Instances needs no confirmation. So does that of an instance
 	// that was Terminating, or whose workload has a new instance.
 	Stopped []string
+	// ScaledToZero is set if the orchestrator is known to have been asked to run no instances.
+	ScaledToZero bool
 }
 
 // Instance is one port of a pod, task or virtual machine.
@@ -72,6 +74,8 @@ type Instance struct {
 	Zone     string
 	Revision string        // such as a pod template hash or a task definition; may be empty
 	Protocol view.Protocol // empty if the orchestrator declares none; see ProtocolOf
+	// FollowReadiness is set if the service is declared to have standbys, which are not ready.
+	FollowReadiness bool
 	// Ephemeral is set if Address passes to other workloads when the instance stops, as that of a pod does.
 	Ephemeral bool
 	// Ready is the orchestrator's opinion. It is health evidence, and never deregisters the instance.

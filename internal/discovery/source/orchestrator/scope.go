@@ -76,7 +76,8 @@ func (sc *scope) instancesOf(workload string) (out []Instance) {
 
 // set replaces the instances, and notes the exits that need no confirmation.
 func (sc *scope) set(next Service, declared bool) {
-	sc.report = Service{Instances: next.Instances, Namespaces: next.Namespaces}
+	sc.report = Service{Instances: next.Instances, Namespaces: next.Namespaces, ScaledToZero: next.ScaledToZero}
+	sc.dirty = sc.dirty || sc.listing.ScaledToZero != next.ScaledToZero
 	if slices.ContainsFunc(next.Instances, sc.isUnbound) {
 		next.Instances = slices.DeleteFunc(slices.Clone(next.Instances), sc.isUnbound)
 	}
@@ -147,6 +148,7 @@ func (sc *scope) update(allowed bool) (urgent bool) {
 	}
 	urgent, sc.urgent = sc.urgent || !sc.listed, false
 	sc.listed, sc.allowed, sc.dirty, sc.restored = true, allowed, false, 0
+	sc.listing.ScaledToZero = sc.report.ScaledToZero
 	if !allowed { // an operator has removed the source
 		sc.listing.Instances, sc.listing.ExitExpected = nil, func(registry.Instance) bool { return true }
 		return urgent
@@ -165,6 +167,7 @@ func (sc *scope) update(allowed bool) (urgent bool) {
 		sc.listing.Instances[k] = source.Instance{Readiness: readiness, Instance: registry.Instance{
 			ID: sc.id(i), Service: sc.service, Name: i.Name, Revision: i.Revision, Zone: i.Zone, Address: i.Address,
 			Listening: readiness.State == fleet.InstanceLive, Terminating: terminating, Ephemeral: i.Ephemeral, Protocol: i.Protocol,
+			FollowReadiness: i.FollowReadiness,
 		}}
 	}
 	return urgent
