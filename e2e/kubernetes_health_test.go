@@ -8,6 +8,7 @@ import (
 	"maps"
 	"net"
 	"net/http"
+	"os/exec"
 	"slices"
 	"strings"
 	"testing"
@@ -97,7 +98,7 @@ func TestKubernetes_HealthDecisions(t *testing.T) {
 
 	t.Log("a primary with standbys fails over and back")
 	c.must("contract", "set", "web", "-f", c.writeTemp("contract.yaml", "check: {kind: tcp}"))
-	c.must("policy", "set", "web", "-f", c.writeTemp("policy.yaml", "readiness: follow"))
+	k.Kubectl("annotate", "service", "web", "fairlead.dev/readiness=follow")
 	for _, primary := range []int{0, 1, 0, 1, 0, 1, 0} { // enough changes for a quarantine
 		for i, p := range pods {
 			p.SetReady(i == primary)
@@ -109,4 +110,89 @@ func TestKubernetes_HealthDecisions(t *testing.T) {
 		}
 	}
 	t.Log(c.must("explain", "web").stdout, c.must("instances", "web").stdout)
+
+	t.Log("the policy shows what the Service declares, and can override it")
+	policy := func() *pb.ServicePolicy {
+		return query[pb.GetPolicyResponse](c.fixture, "policy", "get", "web").GetPolicy()
+	}
+	k.Kubectl("patch", "service", "web", "--type", "json", "-p", `[{"op": "add", "path": "/spec/ports/0/appProtocol", "value": "grpc"}]`)
+	eventually(t, "the policy has both settings", func() bool { return policy().GetProtocol() == "grpc" && policy().GetReadiness() == "follow" })
+	c.must("policy", "set", "web", "--readiness", "evidence")
+	eventually(t, "there are no standbys", func() bool { return explain().GetHealth().GetStandby() == 0 })
+	k.Kubectl("patch", "service", "web", "--type", "json", "-p", `[{"op": "remove", "path": "/spec/ports/0/appProtocol"}]`)
+	eventually(t, "the protocol still follows the Service", func() bool { return policy().GetProtocol() == "http" })
+
+	t.Log("a Service without pods raises an alert, unless it was scaled to zero")
+	k.AddService("default", "idle", 8080)
+	k.Kubectl("annotate", "service", "idle", "fairlead.dev/service=idle")
+	eventually(t, "it has no Deployment", func() bool { return slices.Contains(alerts(), "NoInstances") })
+	k.Kubectl("create", "deployment", "idle", "--image", "none", "--replicas", "0")
+	eventually(t, "it has no replicas", func() bool { return !slices.Contains(alerts(), "NoInstances") })
+	k.Kubectl("scale", "deployment", "idle", "--replicas", "1")
+	eventually(t, "its pod is not scheduled", func() bool { return slices.Contains(alerts(), "NoInstances") })
+}
+
+func TestKubernetes_GuardIsGraduated(t *testing.T) {
+	if !netns.Enter(t) {
+		return
+	}
+	k, c := kubetest.Start(t), newXDSCluster(t)
+	c.must("source", "add", "kubernetes", "prod", "--kubeconfig", followKubernetesHowTo(t, k))
+	addService := func(name string, zones ...string) (pods []*kubetest.Pod) {
+		k.AddService("default", name, 8080)
+		for i, zone := range zones {
+			pods = append(pods, k.AddPod(kubetest.PodSpec{Name: fmt.Sprint(name, "-", i), App: name, Zone: zone}))
+		}
+		k.Kubectl("annotate", "service", name, "fairlead.dev/service="+name)
+		eventually(t, "the pods are healthy", func() bool { return strings.Contains(c.run("instances", name).stdout, "6/6 healthy") })
+		return pods
+	}
+	blackHole := func(pods []*kubetest.Pod) {
+		for _, p := range pods {
+			rule := "table ip test { chain in { type filter hook input priority 0; ip daddr " + p.IP + " drop; }; }"
+			if out, err := exec.Command("nft", rule).CombinedOutput(); err != nil {
+				t.Fatalf("nft: %v: %s", err, out)
+			}
+			p.SetReady(false)
+		}
+	}
+	// share returns the part of the published weight that the pods have.
+	share := func(service string, pods []*kubetest.Pod) float64 {
+		var theirs, total float64
+		for _, e := range query[pb.ResolveResponse](c.fixture, "resolve", service).GetEndpoints() {
+			if total += float64(e.GetWeight()); slices.ContainsFunc(pods, func(p *kubetest.Pod) bool { return p.Address() == e.GetAddress() }) {
+				theirs += float64(e.GetWeight())
+			}
+		}
+		return theirs / total
+	}
+	tripped := func(service string) bool { return strings.Contains(c.must("alerts", service).stdout, "GuardTripped") }
+	web := addService("web", "zone-b", "zone-b", "zone-b", "zone-b", "zone-b", "zone-b")
+	pay := addService("pay", "zone-a", "zone-a", "zone-a", "zone-b", "zone-b", "zone-b")
+	envoy := c.startClients([]clientKind{envoyDelta}, "--service=pay", "--workload", "shop")[0]
+
+	t.Log("four of six pods are black-holed")
+	load := envoy.route.startLoad(t)
+	blackHole(web[:4])
+	eventually(t, "they get almost no traffic", func() bool { return tripped("web") && share("web", web[:4]) < 0.05 })
+	load.stop()
+	load.wg.Wait()
+	t.Log(share("web", web[:4]), c.must("instances", "web").stdout)
+	load = envoy.route.startLoad(t)
+	load.waitMore(200)
+	load.finish()
+
+	t.Log("an evacuated zone is powered off, and the other trips the guard")
+	c.must("failover", "start", "--zone", "zone-a", "--reason", "test")
+	blackHole(pay[:3])
+	pay[3].SetReady(false)
+	pay[4].SetReady(false)
+	eventually(t, "the guard trips", func() bool { return tripped("pay") })
+	load = envoy.to("pay").startLoad(t)
+	for range 10 {
+		if load.waitMore(50); share("pay", pay[:3]) != 0 {
+			t.Fatalf("the evacuated zone has traffic:\n%s", c.must("instances", "pay").stdout)
+		}
+	}
+	t.Log(load.finish(), c.must("instances", "pay").stdout)
 }

@@ -68,8 +68,11 @@ type route struct{ address, host string }
 var routeClient = &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 16}, Timeout: hangTimeout}
 
 // send returns the response to one request, or status 0 and the error.
-func (r route) send(method string) (code int, body string) {
-	req, err := http.NewRequest(method, "http://"+r.address+"/", nil)
+func (r route) send(method string) (code int, body string) { return r.request(method, "/") }
+
+// request is like send, for any path.
+func (r route) request(method, path string) (code int, body string) {
+	req, err := http.NewRequest(method, "http://"+r.address+path, nil)
 	if err != nil {
 		return 0, err.Error()
 	}

@@ -135,6 +135,7 @@ func newHandler() http.Handler {
 		fmt.Fprintf(w, "%s %s %s\n", os.Getenv("FAIRLEAD_REVISION"), os.Getenv("FAIRLEAD_INSTANCE"), version)
 	})
 	mux.HandleFunc("/new", newFeatureHandler())
+	mux.HandleFunc("/primary", newPrimaryHandler())
 	mux.HandleFunc("/pid", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, os.Getpid()) })
 	mux.HandleFunc("/label", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, os.Getenv("LABEL")) })
 	mux.HandleFunc("/env", func(w http.ResponseWriter, r *http.Request) {
@@ -180,6 +181,18 @@ func newHandler() http.Handler {
 		}
 		mux.ServeHTTP(w, r)
 	})
+}
+
+// newPrimaryHandler returns an endpoint that succeeds only in the process that holds a lock on the file
+// $ELECTION.
+func newPrimaryHandler() http.HandlerFunc {
+	f, _ := os.OpenFile(os.Getenv("ELECTION"), os.O_RDWR|os.O_CREATE, 0o600)
+	return func(w http.ResponseWriter, _ *http.Request) {
+		if f == nil || syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) != nil {
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}
+		fmt.Fprintln(w, os.Getenv("FAIRLEAD_REVISION"), os.Getenv("FAIRLEAD_INSTANCE"))
+	}
 }
 
 // newFeatureHandler returns an endpoint that exists only if $FEATURE is set. It responds after that duration,
