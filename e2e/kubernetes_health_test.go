@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/testutil/kubetest"
@@ -176,7 +177,7 @@ func TestKubernetes_GuardIsGraduated(t *testing.T) {
 	blackHole(web[:4])
 	eventually(t, "they get almost no traffic", func() bool { return tripped("web") && share("web", web[:4]) < 0.05 })
 	load.stop()
-	load.wg.Wait()
+	time.Sleep(5 * time.Second) // until Envoy has closed its idle connections to them
 	t.Log(share("web", web[:4]), c.must("instances", "web").stdout)
 	load = envoy.route.startLoad(t)
 	load.waitMore(200)

@@ -109,6 +109,9 @@ func newExplainer(input Input) *explainer {
 	e.strandedCredits = service.FindStrandedCredits(w.InstancesOf(e.stored.Service), revisions, e.cluster)
 	e.nextWork, e.reach = service.Plan(e.stored, e.cluster), e.stored.Reachability(e.cluster)
 	e.blockers = slices.DeleteFunc(slices.Clone(e.Problems), func(a alert.Alert) bool { return slices.Contains(symptoms, a.Reason) })
+	if i := slices.IndexFunc(e.blockers, func(a alert.Alert) bool { return a.Reason == "NeedsOperator" }); i > 0 {
+		e.blockers = e.blockers[i:] // it is the likely cause of the more severe ones
+	}
 	if cause := e.nextWork.NeedsOperator; cause != "" && len(e.blockers) == 0 {
 		e.needsOperator.Add("NeedsOperator", "{cause}", cause)
 		e.blockers = e.needsOperator

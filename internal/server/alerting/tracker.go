@@ -115,13 +115,14 @@ type Status struct {
 	Deliveries []Delivery
 }
 
-// statuses returns the alerts, most severe first.
+// statuses returns the alerts, most severe first. Within a service, those with a shorter delay come first.
 func (t tracker) statuses() (out []Status) {
 	for _, key := range slices.Sorted(maps.Keys(t)) {
 		out = append(out, Status{Alert: t[key].Alert, Firing: t[key].firing})
 	}
 	slices.SortStableFunc(out, func(a, b Status) int {
-		return cmp.Or(slices.Index(severityOrder, a.Severity())-slices.Index(severityOrder, b.Severity()), cmp.Compare(a.Service, b.Service))
+		return cmp.Or(slices.Index(severityOrder, a.Severity())-slices.Index(severityOrder, b.Severity()), cmp.Compare(a.Service, b.Service),
+			cmp.Compare(classOf(a.Reason).delay, classOf(b.Reason).delay))
 	})
 	return out
 }
