@@ -22,7 +22,7 @@ type readiness struct {
 }
 
 // readyTracker tracks which of a revision's slots are ready. A slot is ready once its process has
-// been live for minReady without interruption, or has stood by for that long.
+// been live for minReady without interruption, or is a standby beside a primary.
 type readyTracker struct {
 	verdicts          Verdicts
 	minReady          time.Duration
@@ -110,6 +110,7 @@ func (t *readyTracker) countReady(slots []service.Slot, cs *service.ClusterState
 			live.LiveFor = cs.LiveFor(live)
 		} else if i, found := t.findStandby(s, cs); found && t.hasPrimary(cs) {
 			live, ok = i, true
+			live.LiveFor = t.minReady // hosts do not report for how long it has stood by
 		}
 		if !ok || !reachable {
 			delete(t.liveInstances, s.ID)
