@@ -190,14 +190,13 @@ func newFakeServer(work string) (*fakeServer, error) {
 	p.views = viewstream.New(viewstream.Config{})
 	p.views.Views.BeginTerm(p.Epoch())
 	p.config = api.Config{
-		Alerts:  alerting.New(alerting.Config{Observe: p.observeAlerts}),
 		Secrets: &secret.Store{Records: p.store, Keyring: &keyring.Keyring{Path: filepath.Join(p.data, "secret.key"), Store: p.store}},
 		Store:   p.store, Bucket: p.bucket, Hosts: fakeHosts{p}, Gateways: fakeGateways{}, Logs: p, Leader: p, CA: p.ca, Discovery: p, Diagnostics: p, Registry: p, Views: viewStatus{p.views.Inspector, p.views.Acks},
 	}
 	elector := leader.New(leader.Config{Store: memory.Open(memory.Options{}), ExclusiveStore: true})
 	p.config.Jobs = jobcontroller.New(elector, jobcontroller.Config{HostStates: fakeHosts{p}.States}) // it has no jobs
 	p.config.SourceSpec = orchestrator.Records{Store: p.config.Store}.Get
-	p.config.Alerts = alerting.New(alerting.Config{Store: p.store, Observe: func() ([]alerting.Alert, bool) { return nil, true }})
+	p.config.Alerts = alerting.New(alerting.Config{Store: p.store, Observe: p.observeAlerts})
 	p.api.Store(api.New(p.config).Handler())
 	ctx, cancel := context.WithCancel(context.Background())
 	go elector.Run(ctx, p.config.Jobs.Task(), leader.Task{Run: func(ctx context.Context, t *leader.Term) { p.config.Alerts.Run(ctx, t) }})
