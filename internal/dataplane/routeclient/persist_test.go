@@ -141,6 +141,18 @@ func TestTableFile_DirectoryAtPathIsNotFatal(t *testing.T) {
 	}
 }
 
+// fillDisk makes the next write of the table file at path fail with ENOSPC.
+func fillDisk(t *testing.T, path string, keepReserve bool) {
+	t.Helper()
+	err := os.Symlink("/dev/full", path+".tmp")
+	if err == nil && !keepReserve {
+		err = os.RemoveAll(path + "-reserve")
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
 func TestTableFile_FullDiskKeepsPreviousFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "routes")
 	c, err := Open(Config{Name: "g", Path: path, Servers: []string{"127.0.0.1:1"}})
@@ -153,9 +165,7 @@ func TestTableFile_FullDiskKeepsPreviousFile(t *testing.T) {
 		t.Fatal(c.persistErr)
 	}
 	c.latest = two
-	if err := os.Symlink("/dev/full", path+".tmp"); err != nil { // writing to it gives ENOSPC
-		t.Fatal(err)
-	}
+	fillDisk(t, path, false)
 	if c.persist() {
 		t.Fatal("persist succeeded on a full disk")
 	}

@@ -1,11 +1,13 @@
 package routeclient
 
 import (
+	"crypto/rand"
 	"errors"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/cachefile"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
@@ -38,6 +40,8 @@ type tableStorage struct {
 	path string
 	base *routetable.Table // on disk and synced; nil if there is none
 	tidy bool              // there are no other base files
+	// reserved is true once the reserve file has its full size.
+	reserved bool
 }
 
 func (s *tableStorage) basePath(digest string) string { return s.path + "-base-" + digest }
@@ -68,9 +72,26 @@ func (s *tableStorage) load() (routetable.Snapshot, cachefile.LoadResult) {
 	return record.Snapshot, result
 }
 
-// save makes cache durable. It writes a new base file once the differences from the current one exceed
-// the square root of the table's size, which about minimizes the total amount written.
+// reserveBytes is the disk space that is set aside, so that a full disk does not stop route changes.
+const reserveBytes = 1 << 20
+
+// save makes cache durable. On a full disk it uses the space of a reserve file, and then takes back what is left.
 func (s *tableStorage) save(cache *routetable.Cache) error {
+	err, reserve := s.write(cache), s.path+"-reserve"
+	if (errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)) && os.Remove(reserve) == nil {
+		err, s.reserved = s.write(cache), false
+	}
+	if !s.reserved {
+		filler := make([]byte, reserveBytes)
+		rand.Read(filler) // a file system may compress zeros
+		s.reserved = os.WriteFile(reserve, filler, 0o600) == nil
+	}
+	return err
+}
+
+// write writes a new base file once the differences from the current one exceed the square root of the
+// table's size, which about minimizes the total amount written.
+func (s *tableStorage) write(cache *routetable.Cache) error {
 	if s.base != nil {
 		if _, err := os.Stat(s.basePath(s.base.Digest.String())); err != nil {
 			s.base, s.tidy = nil, false // removed by something else

@@ -103,9 +103,7 @@ func TestStorage_FailureAfterNewBaseKeepsPreviousTable(t *testing.T) {
 	saved := f.cache
 	for range 2 {
 		f.change(storedServices)
-		if err := os.Symlink("/dev/full", f.storage.path+".tmp"); err != nil {
-			t.Fatal(err)
-		}
+		fillDisk(t, f.storage.path, false)
 		if f.storage.save(f.cache) == nil {
 			t.Fatal("save succeeded on a full disk")
 		}
@@ -113,6 +111,16 @@ func TestStorage_FailureAfterNewBaseKeepsPreviousTable(t *testing.T) {
 	}
 	f.save()
 	f.wantOnDisk(f.cache)
+}
+
+func TestStorage_FullDiskUsesTheReserveAndTakesItBack(t *testing.T) {
+	f := newStorageFixture(t)
+	for range 2 {
+		f.change(1)
+		fillDisk(t, f.storage.path, true)
+		f.save()
+		f.wantOnDisk(f.cache)
+	}
 }
 
 func TestStorage_TableWithoutItsBaseIsCorrupt(t *testing.T) {
