@@ -46,9 +46,10 @@ var hashSeed = maphash.MakeSeed()
 // Writer stores verdict changes (records), instances and other documents in the background. Records
 // are stored in order. It is safe for concurrent use.
 type Writer struct {
-	commit func(context.Context, []store.Write) error
-	names  *ownership.Tracker // which source owns each service name
-	log    *slog.Logger
+	diskFull func() bool
+	commit   func(context.Context, []store.Write) error
+	names    *ownership.Tracker // which source owns each service name
+	log      *slog.Logger
 
 	mu                sync.Mutex
 	pendingRecords    []*pendingRecord                 // verdict changes waiting to be stored
@@ -97,6 +98,8 @@ func NewWriter(st store.Store, commit func(context.Context, []store.Write) error
 		storedRecords: map[string][]recordRef{}, lastChanges: map[string]map[string]lastChange{}, pendingInstances: map[string]instanceWrite{},
 		instances: map[string]uint64{},
 	}
+	disk, ok := st.(interface{ DiskFull() bool })
+	r.diskFull = func() bool { return ok && disk.DiskFull() }
 	close(r.written)
 	return r
 }
@@ -210,6 +213,11 @@ func (wr *Writer) commitNextBatch(ctx context.Context) (morePending bool) {
 	writes := wr.nextBatch()
 	if len(writes) == 0 {
 		return wr.finishBatch(true)
+	}
+	if wr.diskFull() { // the store's reserve is for recovery; these writes can wait
+		wr.markLate(math.MaxUint64)
+		retry.Sleep(ctx, commitRetryDelay)
+		return wr.finishBatch(false)
 	}
 	err := wr.commit(ctx, writes)
 	if err != nil && ctx.Err() == nil {

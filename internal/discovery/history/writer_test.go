@@ -1,11 +1,17 @@
 package history
 
 import (
+	"context"
+	"log/slog"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 func TestWriter_ArchivesOldRecordsBelowSizeLimit(t *testing.T) {
@@ -25,4 +31,26 @@ func TestWriter_ArchivesOldRecordsBelowSizeLimit(t *testing.T) {
 	if d := cmp.Diff([]int64{20, 30}, names(ArchiveTriggerAgeSeconds+21)); d != "" { // excludes recent records and a live instance's last
 		t.Error(d)
 	}
+}
+
+type fullStore struct {
+	store.Store
+	full atomic.Bool
+}
+
+func (s *fullStore) DiskFull() bool { return s.full.Load() }
+
+func TestWriter_LeavesTheReserveOfAFullDiskAlone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		st, commits := &fullStore{}, new(atomic.Int32)
+		st.full.Store(true)
+		w := NewWriter(st, func(context.Context, []store.Write) error { commits.Add(1); return nil }, slog.Default())
+		go w.Run(t.Context())
+		w.Queue([]Record{{Service: "s", Instance: "i", Tick: 1}})
+		if time.Sleep(time.Minute); commits.Load() > 0 {
+			t.Error("history was written to a full disk")
+		}
+		st.full.Store(false)
+		<-w.Stored()
+	})
 }
