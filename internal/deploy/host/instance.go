@@ -202,6 +202,7 @@ func (inst *instance) instanceLog() logs.InstanceLog {
 	a := &inst.rec.Assignment
 	return logs.InstanceLog{
 		ID: inst.rec.ID, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID,
-		Token: inst.assignmentToken(), File: inst.output, Task: inst.rec.Task.Index, Attempt: inst.rec.Task.Attempt,
+		Token: inst.assignmentToken(), File: inst.output,
+		IsTask: a.RunsTasks(), Task: inst.rec.Task.Index, Attempt: inst.rec.Task.Attempt,
 	}
 }

@@ -29,9 +29,10 @@ type InstanceLog struct {
 	ID, Service, Revision, RevisionUID string
 	Token                              string // signed proof that this host may run the instance
 	File                               *File  `json:"-"`
-	Task, Attempt                      int    // for a job
-	Complete                           bool   `json:"-"` // no more lines will be written
-	Crashed                            bool   // the instance failed and has not been replaced yet
+	IsTask                             bool
+	Task, Attempt                      int  // for a job
+	Complete                           bool `json:"-"` // no more lines will be written
+	Crashed                            bool // the instance failed and has not been replaced yet
 }
 
 // Sender answers the control plane's log requests.
@@ -89,6 +90,9 @@ func (s Sender) matchingLogs(req *pb.LogRequest) ([]InstanceLog, error) {
 	}
 	var out []InstanceLog
 	for id, log := range all {
+		if uids := req.GetRetained(); log.IsTask && !slices.Contains(uids, log.RevisionUID) {
+			continue // after a restore, a run can have the name of one that is still running
+		}
 		if log.Service == req.GetService() && (req.GetInstance() == "" || req.GetInstance() == id) &&
 			(req.GetRevision() == "" || req.GetRevision() == log.Revision) && (req.Task == nil || int(req.GetTask()) == log.Task) {
 			out = append(out, log)

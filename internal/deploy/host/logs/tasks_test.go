@@ -143,3 +143,15 @@ func TestTaskArchive_FollowerSeesEachLineOnce(t *testing.T) {
 	expect("1")
 	expect("")
 }
+
+func TestSender_OmitsTasksOfAnotherRunWithTheSameName(t *testing.T) {
+	own, other := newTaskLog(t, "a1"), newTaskLog(t, "a2")
+	own.IsTask, other.IsTask, other.RevisionUID = true, true, "from before a restore"
+	sender := Sender{Archive: ArchiveDir(t.TempDir()), CurrentLogs: func() map[string]InstanceLog {
+		return map[string]InstanceLog{own.ID: own, other.ID: other}
+	}}
+	logs, err := sender.matchingLogs(&pb.LogRequest{Service: own.Service, Revision: own.Revision, Retained: testRun})
+	if err != nil || len(logs) != 1 || logs[0].ID != own.ID {
+		t.Errorf("logs = %v, %v; want only %s", logs, err, own.ID)
+	}
+}
