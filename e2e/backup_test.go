@@ -251,6 +251,7 @@ func TestBackup_RestoreRepeatsNothingAndKeepsNewerWorkloads(t *testing.T) {
 	touch("migrated")
 	p.awaitRun("migrate-00001", runSucceeded)
 	p.must("job", "delete", "tick")
+	deployJob("idle", "finish")
 	deployJob("newer", "finish")
 	p.must("job", "run", "newer")
 	p.must("pool", "deploy", "workers", "--", "sleep", "3600")
@@ -270,7 +271,7 @@ func TestBackup_RestoreRepeatsNothingAndKeepsNewerWorkloads(t *testing.T) {
 	p.control.start()
 
 	alerts := []string{"ScheduleRestored", "RunSuspended", "TasksSuspended", "OrphanedService"}
-	p.awaitAlerts(append(alerts, "OrphanedRun")...)
+	p.awaitAlerts(append(alerts, "OrphanedRun", "JobLost")...)
 	t.Log(p.run("alerts").stdout)
 	time.Sleep(service.StrayGracePeriod + 5*time.Second)
 	task, _ := strconv.Atoi(started("newer")[0])

@@ -120,6 +120,7 @@ var classes = map[alert.Reason]class{
 	"ScheduleRestored":     {Warning, 0, "job", "store-restored"},
 	"RunSuspended":         {Warning, 0, "run", "store-restored"},
 	"TasksSuspended":       {Warning, 0, "queue", "store-restored"},
+	"JobLost":              {Warning, 0, "job", "store-restored"},
 	"OrphanedRun":          {Warning, 0, "run", "store-restored"},
 	"RestorePending":       {Warning, 5 * time.Minute, "", "store-restored"},
 	"RevocationsMissing":   {Critical, time.Minute, "", "store-restored"},

@@ -11,6 +11,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -81,6 +82,7 @@ type Restore struct {
 	file      *backupfile.File
 	ca        *identity.ImportedCA
 	secretKey []byte
+	jobNames  map[string]bool
 	suspended []store.Document // restored in place of the backup's, like the staged records
 	malformed store.Key        // a document that is not JSON, if there is one
 
@@ -90,7 +92,7 @@ type Restore struct {
 // Verify reads a whole backup. It changes nothing.
 func Verify(ctx context.Context, file *backupfile.File) (_ *Restore, err error) {
 	r := &Restore{file: file, Staged: memory.Open(memory.Options{})}
-	stagedBytes, work := 0, suspender{statuses: map[string]job.Status{}}
+	stagedBytes, work := 0, suspender{statuses: map[string]job.Status{}, jobNames: map[string]bool{}}
 	r.Summary, err = file.Read(ctx, backupfile.Visitor{
 		Document: func(d backupfile.Document) error {
 			key, body := store.Key{Kind: d.Kind, Name: d.Name}, []byte(d.Body)
@@ -123,6 +125,7 @@ func Verify(ctx context.Context, file *backupfile.File) (_ *Restore, err error) 
 	if stored, err := region.Recorded(ctx, r.Staged); err != nil || stored != r.Region {
 		return nil, backupfile.Corrupt(errors.New("its manifest and its documents do not name the same region"))
 	}
+	r.jobNames = work.jobNames
 	if r.suspended, r.Suspended, err = work.suspend(time.Now().UTC()); err != nil {
 		return nil, fmt.Errorf("cannot suspend the backup's jobs and tasks: %w", err)
 	}
@@ -271,7 +274,7 @@ func (r *Restore) stage(ctx context.Context, t Target, attempt record) error {
 		return err
 	}
 	var lost records.Tx
-	lost.Put(service.KindRestore, service.RestoreName, 0, service.LostPeriod{From: r.ID, To: ulid.Make().String()})
+	lost.Put(service.KindRestore, service.RestoreName, 0, service.LostPeriod{From: r.ID, To: ulid.Make().String(), Jobs: r.lostJobs(ctx, t)})
 	lost.Writes[0].Unconditional = true
 	if err := lost.Commit(ctx, r.Staged); err != nil {
 		return err
@@ -292,6 +295,18 @@ func (r *Restore) stage(ctx context.Context, t Target, attempt record) error {
 	err := put(ctx, audit.Store{Store: r.Staged}, nameRestored, attempt)
 	end(err)
 	return err
+}
+
+// lostJobs returns the jobs that only the store that is being replaced has. An idle job leaves no other trace.
+func (r *Restore) lostJobs(ctx context.Context, t Target) []string {
+	old, ok := t.Store.(interface {
+		Names(ctx context.Context, kind string) ([]string, error)
+	})
+	if !ok {
+		return nil
+	}
+	names, _ := old.Names(ctx, job.KindJob) // a damaged store must not prevent its restore
+	return slices.DeleteFunc(names, func(name string) bool { return r.jobNames[name] })
 }
 
 // copyDocuments passes the staged documents to put, and all others from the backup.

@@ -18,6 +18,7 @@ import (
 // since: schedules, open runs and queued tasks. It skips corrupt records, which the leader reports.
 type suspender struct {
 	jobs     []job.Job // with an active schedule
+	jobNames map[string]bool
 	statuses map[string]job.Status
 	runs     []job.Run // open
 	queues   taskqueue.Suspender
@@ -26,6 +27,7 @@ type suspender struct {
 func (s *suspender) add(d store.Document) {
 	switch d.Kind {
 	case job.KindJob:
+		s.jobNames[d.Name] = true
 		var j job.Job
 		if json.Unmarshal(d.Body, &j) == nil && !j.Deleted && j.Spec.Schedule.Cron != "" && (!j.Spec.Schedule.Suspended || j.SuspendedByRestore) {
 			s.jobs = append(s.jobs, j)

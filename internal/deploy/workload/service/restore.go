@@ -17,6 +17,8 @@ const KindRestore, RestoreName = "restore", "latest"
 type LostPeriod struct {
 	From string `json:"from"`
 	To   string `json:"to"`
+	// Jobs lists the jobs that the replaced store had and the backup lacks.
+	Jobs []string `json:"jobs,omitempty"`
 }
 
 // Created reports whether the revision or run with the given UID was created in the period.

@@ -141,6 +141,14 @@ func (r *Restorer) Get(ctx context.Context, key store.Key) (store.Document, erro
 	return d, err
 }
 
+// Names returns the names of the documents of a kind that the store has before Replace.
+func (r *Restorer) Names(ctx context.Context, kind string) (names []string, err error) {
+	if r.initialized {
+		err = r.conn.QueryRow(ctx, r.db.queries.listNames, kind).Scan(&names)
+	}
+	return names, err
+}
+
 // Replace loads s in one transaction.
 func (r *Restorer) Replace(ctx context.Context, s store.Snapshot) error {
 	if err := r.db.createSchema(ctx, r.conn); err != nil {

@@ -45,7 +45,7 @@ CREATE TABLE {s}.changes (
 type queries struct {
 	schema                                                            string
 	createTables, insertMetadata, getMetadata                         string
-	getDocument, list, listAll, getLogBounds, readLog                 string
+	getDocument, list, listAll, listNames, getLogBounds, readLog      string
 	allocateSequences, findCommitted, getVersions, getBodies          string
 	insertCommits, insertChanges, deleteDocuments, putDocuments       string
 	findPrunableByAge, findPrunableBySize, pruneChanges, pruneCommits string
@@ -88,6 +88,7 @@ func (q *queries) templates() map[*string]string {
 
 		// Each read is a single statement, so that it sees a consistent snapshot.
 		&q.getDocument: `SELECT version, body FROM {s}.documents WHERE kind = $1 AND name = $2`,
+		&q.listNames:   `SELECT array_agg(name::text) FROM {s}.documents WHERE kind = $1`,
 		&q.list: `SELECT h.sequence, d.kind, d.name, d.version, d.body
 			FROM {s}.head h LEFT JOIN (SELECT * FROM {s}.documents
 				WHERE kind = $1 AND name >= $2 AND name < $3 ORDER BY name LIMIT nullif($4::bigint, 0)

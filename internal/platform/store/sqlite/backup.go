@@ -3,6 +3,7 @@ package sqlite
 import (
 	"context"
 	"database/sql"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -116,6 +117,19 @@ func (r *Restorer) Get(ctx context.Context, key store.Key) (store.Document, erro
 		err = fmt.Errorf("%s: %w", key, store.ErrNotFound)
 	}
 	return d, err
+}
+
+// Names returns the names of the documents of a kind that the store has before Replace.
+func (r *Restorer) Names(ctx context.Context, kind string) (names []string, err error) {
+	if r.old == nil {
+		return nil, nil
+	}
+	var list []byte
+	if err := r.old.QueryRowContext(ctx, `SELECT json_group_array(name) FROM documents WHERE kind = ?`, kind).Scan(&list); err != nil {
+		return nil, err
+	}
+	err = json.Unmarshal(list, &names)
+	return names, err
 }
 
 // Replace builds a new database and renames it into place.
