@@ -206,10 +206,10 @@ func (inv *invocation) baseSettings(cl *client, name string, notice io.Writer) (
 // buildRequest applies the flags to base, which is nil for a new service. source is the digest of
 // --source. It also returns the executable to upload, if any.
 func (cmd *deployCmd) buildRequest(base *fairleadv1.Service, source string) (*fairleadv1.DeployRequest, *artifact, error) {
-	generation := base.GetGeneration()
 	if base.GetDeleted() {
-		base = nil
+		base = nil // the deletion may finish before the request arrives
 	}
+	generation := base.GetGeneration()
 	t := servicepb.TemplateFromProto(base.GetTemplate())
 	executable, err := cmd.editTemplate(&t, source)
 	if err != nil {

@@ -110,3 +110,14 @@ func TestDeployFlags_EnvFileKeepsDollarSigns(t *testing.T) {
 		t.Errorf("A = %q, %v; want %q", got.Env["A"], err, value)
 	}
 }
+
+func TestDeploy_DoesNotDependOnTheRecordOfAServiceThatIsBeingDeleted(t *testing.T) {
+	var cmd deployCmd
+	if _, err := kong.Must(&cmd).Parse([]string{"web", "--image", "nginx"}); err != nil {
+		t.Fatal(err)
+	}
+	req, _, err := cmd.buildRequest(&fairleadv1.Service{Generation: 7, Deleted: true}, "")
+	if err != nil || req.GetExpectedGeneration() != 0 {
+		t.Errorf("expected generation = %d, %v; want 0, which allows the deletion to finish first", req.GetExpectedGeneration(), err)
+	}
+}

@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
 type jobDeployCmd struct {
@@ -41,6 +42,9 @@ type jobDeployCmd struct {
 	Wait         waitFlag `name:"wait" group:"Job" help:"Also start a run and wait for it; exit 1 unless it succeeds. A duration after the flag limits the wait."`
 }
 
+// jobDeletionWait limits how long a deploy waits for the deletion of a job with the same name.
+const jobDeletionWait = 2 * time.Minute
+
 // Run uploads the program and stores the job. The change is rejected if someone else has changed the
 // job since Run read its settings.
 func (cmd *jobDeployCmd) Run(c *invocation) error {
@@ -53,6 +57,12 @@ func (cmd *jobDeployCmd) Run(c *invocation) error {
 	}
 	defer cl.close()
 	base, err := c.findJob(cl, cmd.Name)
+	if base.GetDeleting() {
+		fmt.Fprintf(c.env.Stderr, "waiting for the deletion of job %s to finish\n", cmd.Name)
+	}
+	for end := time.Now().Add(jobDeletionWait); base.GetDeleting() && time.Now().Before(end) && retry.Sleep(c.ctx, time.Second/4); {
+		base, err = c.findJob(cl, cmd.Name)
+	}
 	if err != nil {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
@@ -215,7 +216,13 @@ func (f *rolloutFollower) readTraffic(result *fairleadv1.DeploymentResult) {
 	for _, t := range resp.Msg.GetTraffic() {
 		c.Traffic = append(c.Traffic, service.TrafficShare{Revision: t.GetRevision(), Percent: int(t.GetPercent())})
 	}
-	result.Serving, result.Traffic = c.TrafficSummary(), resp.Msg.GetTraffic()
+	available := map[string]bool{}
+	for _, i := range resp.Msg.GetInstances() {
+		if state := fleet.InstanceState(i.GetState()); state == fleet.InstanceLive || state == fleet.InstanceDormant || state == "host-unreachable" {
+			available[i.GetRevision()] = true
+		}
+	}
+	result.Serving, result.Traffic = c.ObservedTrafficSummary(available), resp.Msg.GetTraffic()
 	result.Url, result.Access = resp.Msg.GetUrl(), resp.Msg.GetAccess()
 }
 

@@ -110,6 +110,9 @@ func (w *Writer) commit(ctx context.Context, c *change) error {
 	}.WithAlert(alert.New(reason, "{change} requested by {by}", c.action, cmp.Or(c.newState.By, "unknown"))))
 	err := c.Commit(ctx, w.Store)
 	if conflict := store.AsConflict(err); conflict != nil && conflict.Key == (store.Key{Kind: service.KindDesired, Name: name}) {
+		if conflict.Current.Version == 0 && c.oldState.Deleted {
+			return err // the deletion has just finished, so the caller can try again
+		}
 		return conflictError(name, conflict.Current)
 	}
 	return err

@@ -78,6 +78,9 @@ func (s Service) Request(deployed *fairleadv1.GetServiceResponse, digest string,
 		Autoscaling: servicepb.AutoscalingProto(s.Autoscaling), Strategy: servicepb.StrategyProto(s.Strategy),
 	}
 	req.ZeroInstances = s.zeroInstances
+	if deployed.GetService().GetDeleted() {
+		req.ExpectedGeneration = 0 // the deletion may finish before the request arrives
+	}
 	for _, t := range s.Traffic {
 		req.Traffic = append(req.Traffic, &fairleadv1.TrafficTarget{
 			Revision: t.Revision, Percent: wire.ClampInt32(t.Percent), Tag: t.Tag,

@@ -16,6 +16,7 @@ type Result struct {
 	Reason   string
 	Hint     string
 	Serving  string // describes the current traffic split
+	Pool     bool   // the workload is a pool, which has no traffic
 	Deleted  bool   // the service is deleted or being deleted
 
 	// The remaining fields describe a failure.
@@ -177,6 +178,7 @@ func (wt *watcher) newResult(outcome string, r saga.Record, reason string) *Resu
 	c := wt.catalog.value
 	c.Service = wt.service
 	e := &Result{Outcome: outcome, Revision: r.Subject, Reason: reason, Serving: c.Summary(wt.desired.value.Template.Kind), Traffic: c.Traffic}
+	e.Pool = wt.isPool
 	if outcome == "done" {
 		e.Hint = wt.pinnedTrafficHint(r)
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/progress"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 )
 
@@ -67,6 +68,9 @@ func (a *serviceAPI) WatchDeployment(ctx context.Context, req *connect.Request[f
 				Outcome: e.Outcome, Revision: e.Revision, Reason: e.Reason, ReasonCode: e.ReasonCode,
 				Hint: e.Hint, Serving: e.Serving, Traffic: convertAll(e.Traffic, trafficShareProto), Step: e.Step, LastLines: e.LastLines,
 				RetryAt: timestampProto(e.RetryAt),
+			}
+			if e.Outcome != "done" && len(e.Traffic) > 0 && !e.Pool {
+				out.Result.Serving = a.observedTraffic(ctx, m.GetService(), e.Traffic)
 			}
 			if !e.Deleted {
 				out.Result.Url, out.Result.Access = a.access.lookup(ctx, m.GetService())
@@ -144,4 +148,17 @@ func (a *serviceAPI) DeleteService(ctx context.Context, req *connect.Request[fai
 func (a *serviceAPI) DeleteRevision(ctx context.Context, req *connect.Request[fairleadv1.DeleteRevisionRequest]) (*connect.Response[fairleadv1.DeleteRevisionResponse], error) {
 	err := a.writer.DeleteRevision(ctx, desiredStateRequest(ctx, req.Msg), req.Msg.GetRevision())
 	return respond(&fairleadv1.DeleteRevisionResponse{}, err)
+}
+
+// observedTraffic describes a traffic split, and which of its revisions have no live instance.
+func (a *serviceAPI) observedTraffic(ctx context.Context, name string, traffic []service.TrafficShare) string {
+	cluster, err := a.state.ClusterState(ctx)
+	if err != nil {
+		return "" // the result matters more than this note
+	}
+	available := map[string]bool{}
+	for _, i := range cluster.InstancesOf(name) {
+		available[i.Revision] = available[i.Revision] || i.State == fleet.InstanceLive || i.Sleep.Asleep()
+	}
+	return service.Catalog{Service: name, Traffic: traffic}.ObservedTrafficSummary(available)
 }

@@ -70,4 +70,24 @@ func (c Catalog) TrafficSummary() string {
 	return strings.Join(shares, ", ")
 }
 
+// ObservedTrafficSummary is like [Catalog.TrafficSummary], but says which revisions cannot serve their share.
+// available has the revisions with an instance that is live or can be woken.
+func (c Catalog) ObservedTrafficSummary(available map[string]bool) string {
+	var shares []string
+	down := false
+	for _, p := range c.Traffic {
+		switch {
+		case p.Percent == 0:
+		case available[p.Revision]:
+			shares = append(shares, p.Revision+" serves "+percentText(p.Percent))
+		default:
+			shares, down = append(shares, p.Revision+" has "+percentText(p.Percent)+" of the traffic but no live instance"), true
+		}
+	}
+	if !down {
+		return c.TrafficSummary()
+	}
+	return strings.Join(shares, ", ")
+}
+
 func percentText(n int) string { return strconv.Itoa(n) + "%" }

@@ -64,3 +64,12 @@ func TestSurge_WaitsForStoppedProcessesToExit(t *testing.T) {
 		}
 	}
 }
+
+func TestObservedTrafficSummary_DoesNotSayThatADeadRevisionServes(t *testing.T) {
+	c := Catalog{Traffic: []TrafficShare{{Revision: "web-00001", Percent: 100}}}
+	for _, live := range []bool{true, false} {
+		if got := c.ObservedTrafficSummary(map[string]bool{"web-00001": live}); (got == c.TrafficSummary()) != live {
+			t.Errorf("live = %v: %q", live, got)
+		}
+	}
+}
