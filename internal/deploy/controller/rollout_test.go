@@ -160,7 +160,7 @@ func (r *rolloutFixture) release(release string, s service.Strategy) {
 
 func (r *rolloutFixture) promote(full bool) {
 	r.update("hello", func(d service.Desired) (service.Desired, error) {
-		next, _, err := service.Promote(d, r.catalog("hello"), full)
+		next, _, err := service.Promote(d, r.catalog("hello"), nil, nil, full)
 		return next, err
 	})
 }
@@ -330,7 +330,7 @@ func TestCanary_Promote(t *testing.T) {
 		if got := stop().shares; !slices.Equal(got, []int{25, 100}) {
 			t.Errorf("shares = %v", got)
 		}
-		_, _, err := service.Promote(r.desired("hello"), r.catalog("hello"), false)
+		_, _, err := service.Promote(r.desired("hello"), r.catalog("hello"), nil, nil, false)
 		wantInputError(t, err, "no canary")
 	})
 }

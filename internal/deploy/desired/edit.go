@@ -69,7 +69,7 @@ func (w *Writer) Abort(ctx context.Context, r Request) (int32, error) {
 // returns the new generation, the promoted revision and its next share.
 func (w *Writer) Promote(ctx context.Context, r Request, full bool) (generation int32, revision string, percent int, err error) {
 	generation, err = w.updateRollout(ctx, r, "promote", func(c *change, s rolloutState) (next service.Desired, err error) {
-		next, percent, err = service.Promote(*c.oldState, s.catalog, full)
+		next, percent, err = service.Promote(*c.oldState, s.catalog, s.revisions, s.sagas, full)
 		revision = s.catalog.Rollout.Revision
 		c.action += fmt.Sprintf(" %s to %d%%", revision, percent)
 		return next, err

@@ -187,6 +187,9 @@ func (j *judge) decide() service.Rollout {
 			return j.Rollout // the operator's rollback has yet to move the traffic, and may be aborted
 		}
 		return j.enter(service.PhaseCanceled, service.ReasonAborted, "The rollout of %s was canceled by a rollback.", j.Revision)
+	case j.Overruled() && j.s.Desired.Value.Promotion == service.Promotion{Revision: j.Revision, Percent: 100} &&
+		j.Requested() == 100 && j.s.Desired.Value.AbortedRollout != j.Revision:
+		return j.watching()
 	case j.Overruled():
 		return j.enter(service.PhaseCanceled, service.ReasonAborted, "%s could not be rolled back to %s, and has the share that an operator set.",
 			j.Revision, j.Baseline)
@@ -245,7 +248,7 @@ func (j *judge) continueRollback() service.Rollout {
 		}
 		j.waiting = true
 		return j.explain(j.Reason, "%s should be rolled back (%s), but %s failed too: %s. Run `fairlead retry %s`, or deploy a fix. "+
-			"To keep %[1]s, run `fairlead traffic %[5]s %[1]s=100`.",
+			"To keep %[1]s, run `fairlead promote %[5]s`.",
 			j.Revision, j.Cause, j.Baseline, failed.Value.Error, j.s.Service)
 	}
 	switch {

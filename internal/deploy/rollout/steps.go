@@ -26,9 +26,10 @@ func StrategyAtHandover(s *service.Snapshot, revision string, requested service.
 	baseline := s.Revision(v.Baseline).Value
 	lost := len(baseline.SlotsOnLostHosts(cs)) == len(baseline.Slots)
 	isBaseline := func(name string) bool { return name == v.Baseline }
+	overdue := retried || s.Catalog.Value.Rollout.Phase == service.PhaseRollingBack
 	switch {
 	case v.Phase != service.PhaseProgressing:
-	case isDead(baseline, cs), lost, retried && s.UnavailableRevision(s.BuildRoute([]service.TrafficShare{{Revision: v.Baseline, Percent: 100}}, nil), cs, isBaseline) != "":
+	case isDead(baseline, cs), lost, overdue && s.UnavailableRevision(s.BuildRoute([]service.TrafficShare{{Revision: v.Baseline, Percent: 100}}, nil), cs, isBaseline) != "":
 		return own.WithoutSteps(), v.Baseline + " has no working instance"
 	case len(own.Canary) > 0 && len(requested.Canary) == 0:
 		return requested, "the deploy was repeated without them"

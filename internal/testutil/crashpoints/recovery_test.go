@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -398,4 +399,96 @@ func (r *recovery) checkSettled() string {
 		return "no request was answered"
 	}
 	return ""
+}
+
+// TestRecovery_FromStalledRollback aborts a canary whose baseline does not start. No way out may have to wait
+// for the baseline.
+func TestRecovery_FromStalledRollback(t *testing.T) {
+	const promptly = 20 * time.Second
+	baselines := map[string]struct {
+		behaviour hosttest.Behaviour
+		wait      time.Duration
+	}{
+		"waiting":   {neverReady, 5 * time.Second},
+		"timed out": {neverReady, 3 * time.Minute},
+		"crashing":  {hosttest.Behaviour{NeverListens: true, ExitAfter: 100 * time.Millisecond}, 30 * time.Second},
+	}
+	type command = func(service.Desired, service.Catalog, []service.Revision, []saga.Record) (service.Desired, error)
+	route := func(revision string) command {
+		return func(d service.Desired, _ service.Catalog, revs []service.Revision, _ []saga.Record) (service.Desired, error) {
+			return service.SetTraffic(d, []service.Target{{Revision: revision, Percent: 100}}, nil, revs)
+		}
+	}
+	commands := map[string]func(r *recovery) (release string){
+		"promote": func(r *recovery) string {
+			r.applyCommand(func(d service.Desired, c service.Catalog, revs []service.Revision, sagas []saga.Record) (service.Desired, error) {
+				next, _, err := service.Promote(d, c, revs, sagas, false)
+				return next, err
+			})
+			return "three"
+		},
+		"traffic": func(r *recovery) string { r.applyCommand(route(service.RevisionName(name, 3))); return "three" },
+		"rollback to an older revision": func(r *recovery) string {
+			r.applyCommand(func(d service.Desired, c service.Catalog, revs []service.Revision, _ []saga.Record) (service.Desired, error) {
+				choice, err := service.ChooseRollback(d, c, revs, service.RevisionName(name, 1))
+				return service.Rollback(d, c, choice, revs), err
+			})
+			return "one"
+		},
+		"deploy without traffic, then traffic": func(r *recovery) string {
+			r.applyCommand(func(d service.Desired, c service.Catalog, revs []service.Revision, _ []saga.Record) (service.Desired, error) {
+				e := service.DeployEdit{Template: d.Template, NoTraffic: true}
+				e.Template.Command = []string{"fix"}
+				return service.Deploy(&d, d.Service, e, c, revs)
+			})
+			r.must("the deploy", r.converge(promptly, func() string {
+				if f := r.snapshot(); f.release(f.catalog.Latest) != "fix" {
+					return "the fix is not deployed"
+				}
+				return ""
+			}))
+			r.applyCommand(route(service.LatestRevision))
+			return "fix"
+		},
+	}
+	for _, c := range recoveryCommands() {
+		if strings.HasPrefix(c.name, "deploy") {
+			commands[c.name] = c.run
+		}
+	}
+	for state, baseline := range baselines {
+		for commandName, run := range commands {
+			t.Run(state+"/"+commandName, func(t *testing.T) {
+				t.Parallel()
+				synctest.Test(t, func(t *testing.T) {
+					o := operation{discovery: true, unserved: true}
+					r := &recovery{cluster: newCluster(t, inMemory(t), crashpoints.New(nil), o)}
+					defer r.close()
+					r.mayStayHeld = true
+					r.prepare()
+					r.watch(o)
+					r.deploy("three", service.Strategy{Canary: []int{50}, StepDuration: time.Hour}, false)
+					time.Sleep(15 * time.Second)
+					r.breakRelease("two", baseline.behaviour)
+					r.forEachInstance("two", r.hosts.Kill)
+					synctest.Wait()
+					r.applyCommand(service.Abort)
+					time.Sleep(baseline.wait)
+
+					release, limit := run(r), promptly
+					if commandName == "deploy exclusively" {
+						limit = recoveryTime
+					}
+					r.sendRequests(-1)
+					r.must("while degraded", r.converge(limit, func() string { return r.checkRoutesOnlyTo(release) }))
+					r.must("while degraded", r.checkAnswers())
+					r.fault.Store(nil)
+					r.must("after the cure", r.converge(20*time.Minute, r.checkSettled))
+					time.Sleep(time.Minute)
+					r.must("a minute later", r.checkRoutesOnlyTo(release))
+					r.must("invariant violations", r.violations.String())
+				})
+			})
+		}
+	}
 }

@@ -264,6 +264,9 @@ func (s *Snapshot) SupersededReason(r saga.Record) string {
 		if recorded := r.Effects[EffectDesiredTraffic]; recorded != "" && recorded != s.DesiredTrafficKey() {
 			return fmt.Sprintf("generation %d requests different traffic settings", d.Generation)
 		}
+		if s.CurrentRollout().overtakes(r) {
+			return fmt.Sprintf("generation %d does not wait for the rollback", d.Generation)
+		}
 	case WorkScale, WorkRestart:
 		if d.Generation > r.Generation {
 			return fmt.Sprintf("generation %d changed the service", d.Generation)

@@ -36,7 +36,7 @@ func (d *Desired) applyStrategy(e DeployEdit, c Catalog, revs []Revision) error 
 	switch {
 	case d.IsPool() && !s.IsZero():
 		return naming.Invalidf("remove the rollout settings", "%s is a pool, which has no requests to compare or divide", d.Service)
-	case e.NoTraffic && c.Rollout.SetsTraffic():
+	case e.NoTraffic && c.Rollout.SetsTraffic() && c.Rollout.Phase != PhaseRollingBack:
 		return naming.Invalidf("wait for it to finish, or run: fairlead abort "+d.Service,
 			"cannot use --no-traffic during the rollout of %s: it would keep its share without being checked", c.Rollout.Revision)
 	case !s.gradual():
@@ -78,12 +78,23 @@ func unpinned(targets []Target, revision string) []Target {
 }
 
 // Promote returns a desired state that ends the current step of the service's rollout, or all steps if
-// full is set. It also returns the share that follows.
-func Promote(d Desired, c Catalog, full bool) (_ Desired, percent int, _ error) {
+// full is set. It also returns the share that follows. If a rollback is failing or waiting because its baseline
+// does not start, Promote ends it and gives the revision all traffic.
+func Promote(d Desired, c Catalog, revs []Revision, sagas []saga.Record, full bool) (_ Desired, percent int, _ error) {
 	if err := d.checkExists(); err != nil {
 		return Desired{}, 0, err
 	}
 	r := c.Rollout
+	if r.Phase == PhaseRollingBack && r.Latest == "" && c.Serves(r.Revision) && slices.ContainsFunc(sagas, func(s saga.Record) bool {
+		return s.Kind == WorkTraffic && d.BlockedBy(s) || s.Open() && RolloutView{Rollout: r}.awaitsBaseline(s)
+	}) {
+		next := d.nextGenerationSameRollout(Author{})
+		next.Paused, next.Promotion, next.TrafficGeneration = false, Promotion{r.Revision, 100}, next.Generation
+		next.Traffic = unpinned(next.Traffic, r.Baseline)
+		next.withdrawAbort(revs)
+		next.AbortedRollout = ""
+		return next, 100, nil
+	}
 	if r.Phase != PhaseProgressing || d.AbortedRollout == r.Revision {
 		return Desired{}, 0, naming.Invalidf("run `fairlead status "+d.Service+"` to see its rollout", "service %s has no canary in progress to promote", d.Service)
 	}
@@ -125,7 +136,7 @@ func (d Desired) abortRollout(c Catalog, revs []Revision) (_ Desired, ok bool, _
 // finished. Otherwise the baseline's template, which the abort restored, would be deployed as a new revision.
 func (d *Desired) withdrawAbort(revs []Revision) {
 	aborted, ok := findRevision(revs, d.AbortedRollout)
-	kept := slices.ContainsFunc(d.Traffic, func(t Target) bool { return t.Percent > 0 && cmp.Or(t.Revision, aborted.Name) == aborted.Name })
+	kept := len(d.Traffic) == 0 || slices.ContainsFunc(d.Traffic, func(t Target) bool { return t.Percent > 0 && cmp.Or(t.Revision, aborted.Name) == aborted.Name })
 	if ok && kept && aborted.Name == newestRevisionInState(revs, RevisionServing).Name && slices.ContainsFunc(revs, func(r Revision) bool {
 		return r.Number < aborted.Number && r.Force == d.Force && r.Template.Equal(d.Template)
 	}) {

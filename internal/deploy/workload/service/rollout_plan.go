@@ -12,7 +12,7 @@ import (
 
 // planRollout plans the traffic change for a check or a rollback, ahead of work that may take minutes.
 func (p planner) planRollout() Work {
-	if v := p.snapshot.CurrentRollout(); v.Phase == PhaseProgressing || !v.startedTrafficChange() || v.yieldsToFix() {
+	if v := p.snapshot.CurrentRollout(); v.Phase == PhaseProgressing || !v.startedTrafficChange() || v.yieldsToFix() && !v.baselineRecovered(p.cluster) {
 		return Work{}
 	}
 	return p.planTrafficChange()
@@ -73,7 +73,7 @@ func (s *Snapshot) rollingBack() bool {
 }
 
 // planRoomForDeploy returns the work that must precede a new deploy. If wait is true, the deploy must not
-// start yet. A rollback finishes or fails first. With a surge limit, unused revisions are removed first.
+// start yet. A rollback finishes or stalls first. With a surge limit, unused revisions are removed first.
 func (p planner) planRoomForDeploy() (_ Work, wait bool) {
 	s, c, d := p.snapshot, p.snapshot.Catalog.Value, p.snapshot.Desired.Value
 	if s.rollingBack() {

@@ -168,6 +168,28 @@ func (v RolloutView) InEffect() bool {
 		v.Phase == PhaseConfirming && v.Requested() == v.CheckedAt
 }
 
+// rollbackStalled reports whether the rollout is being rolled back, and its baseline has failed to take the
+// traffic, or had not become ready when an operator asked for something else.
+func (v RolloutView) rollbackStalled() bool {
+	return v.rollbackFailed() || v.Phase == PhaseRollingBack && slices.ContainsFunc(v.s.Sagas, func(d Doc[saga.Record]) bool {
+		return d.Value.State == saga.Superseded && v.awaitsBaseline(d.Value)
+	})
+}
+
+// awaitsBaseline reports whether r is a traffic change of the rollback that has not got past starting the baseline.
+func (v RolloutView) awaitsBaseline(r saga.Record) bool {
+	return v.Phase == PhaseRollingBack && r.Kind == WorkTraffic && r.Generation >= v.RollbackGeneration &&
+		!r.Started.Before(v.Since) && r.CurrentStep() == "capacity"
+}
+
+// overtakes reports whether saga r waits for the rollback's baseline, and an operator has since deployed a fix or
+// chosen to keep the revision. Neither must wait for the baseline's ready timeout.
+func (v RolloutView) overtakes(r saga.Record) bool {
+	d := &v.s.Desired.Value
+	return v.awaitsBaseline(r) && (d.TrafficGeneration > r.Generation && v.keptByOperator() ||
+		d.RolloutGeneration() > r.Generation && v.fixRequested())
+}
+
 // rollbackFailed reports whether the rollout is being rolled back, and its baseline has failed to take the traffic.
 func (v RolloutView) rollbackFailed() bool {
 	return v.Phase == PhaseRollingBack && slices.ContainsFunc(v.s.Sagas, func(d Doc[saga.Record]) bool {
@@ -176,17 +198,31 @@ func (v RolloutView) rollbackFailed() bool {
 	})
 }
 
-// Overruled reports whether the rollback has failed, and an operator has set a split that keeps the revision since
-// it began.
-func (v RolloutView) Overruled() bool {
+// Overruled reports whether the rollback has stalled, and an operator has chosen to keep the revision.
+func (v RolloutView) Overruled() bool { return v.rollbackStalled() && v.keptByOperator() }
+
+// keptByOperator reports whether an operator has promoted the revision, or set a split that keeps it, since the
+// rollback began.
+func (v RolloutView) keptByOperator() bool {
 	d := &v.s.Desired.Value
-	return v.rollbackFailed() && d.TrafficGeneration > v.RollbackGeneration && v.Requested() > 0 &&
-		slices.ContainsFunc(d.Traffic, func(t Target) bool { return t.Revision != "" && t.Percent > 0 })
+	return d.TrafficGeneration > v.RollbackGeneration && v.Requested() > 0 && (d.Promotion == Promotion{v.Revision, 100} ||
+		slices.ContainsFunc(d.Traffic, func(t Target) bool { return t.Revision != "" && t.Percent > 0 }))
 }
 
-// yieldsToFix reports whether the rollback has failed, and another release is requested. Its deploy then goes first.
-func (v RolloutView) yieldsToFix() bool {
-	return v.rollbackFailed() && !v.s.IsDesired(v.Baseline) && !v.s.IsDesired(v.s.EffectiveLatestRevision())
+// fixRequested reports whether the desired release is neither of the rollout's.
+func (v RolloutView) fixRequested() bool {
+	return !v.s.IsDesired(v.Baseline) && !v.s.IsDesired(v.s.EffectiveLatestRevision())
+}
+
+// yieldsToFix reports whether the rollback has stalled, and another release is requested. Its deploy then goes first.
+func (v RolloutView) yieldsToFix() bool { return v.rollbackStalled() && v.fixRequested() }
+
+// baselineRecovered reports whether a rollback that was overtaken can continue at once.
+func (v RolloutView) baselineRecovered(cs *ClusterState) bool {
+	r := v.s.Revision(v.Baseline).Value
+	return !v.rollbackFailed() && len(r.Slots) > 0 && !slices.ContainsFunc(r.Slots, func(s Slot) bool {
+		return !slices.ContainsFunc(r.Processes(s.ID, cs), func(i fleet.Instance) bool { return i.State == fleet.InstanceLive })
+	})
 }
 
 // startedTrafficChange reports whether the rollout, and not an operator, is the cause of any difference
