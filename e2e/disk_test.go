@@ -28,7 +28,7 @@ func TestFullDisk_KeepsServingAndAllowsDelete(t *testing.T) {
 	c.waitMore(50)
 	p.shell("dd if=/dev/zero of=" + p.data + "/filler bs=64k 2>/dev/null || true; sync")
 
-	r := p.run("deploy", "hello", "--env", "A=b", "--wait", "20s")
+	r := p.run(p.deployArgs("new", "--wait", "20s")...)
 	if r.code == 0 || !strings.Contains(r.all(), "full") {
 		t.Errorf("deploy: exit %d, want a disk-full error:\n%s", r.code, r.all())
 	}
@@ -63,6 +63,8 @@ func TestFullDisk_AllowsRecoveryCommands(t *testing.T) {
 	p := newCluster(t, clusterOptions{disk: "150m"})
 	p.deploy("hello")
 	p.deploy("hello", "--env", "A=b")
+	p.deploy("solo", "--handover", "exclusive")
+	p.deploy("solo", "--env", "A=b")
 	p.deploy("canary")
 	p.must(p.deployArgs("canary", "--env", "A=b", "--canary", "50", "--no-wait")...)
 	eventually(t, "the canary has traffic", func() bool { return p.servedBy("gw1", "canary") == rev2("canary") })
@@ -88,6 +90,8 @@ func TestFullDisk_AllowsRecoveryCommands(t *testing.T) {
 	wantOnly("canary", rev1("canary"))
 	p.must("rollback", "hello")
 	wantOnly("hello", rev1("hello"))
+	p.must("rollback", "solo") // needs a new instance, and that every gateway saves its routes
+	wantOnly("solo", rev1("solo"))
 	p.control.kill()
 	p.control.start()
 	p.must("traffic", "hello", rev2("hello")+"=100")

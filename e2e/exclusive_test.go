@@ -4,13 +4,18 @@ package e2e
 
 import (
 	"fmt"
+	"io"
+	"net/http"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
+	"github.com/fairlead-platform/fairlead/resolver"
+	"github.com/fairlead-platform/fairlead/resolver/httpresolver"
 )
 
 // executedBy returns the revisions in execution order, without consecutive repeats.
@@ -86,7 +91,7 @@ func TestExclusiveHandover_ServesWhileControlIsDown(t *testing.T) {
 		return append(p.deployArgs("solo", "--handover", "exclusive", "--env", fmt.Sprint("RELEASE=", n)), "-lock-file", lock, "-slow-start", "1s")
 	}
 	p.must(release(1)...)
-	c := p.call("solo", 4)
+	c, direct := p.call("solo", 4), p.resolverFor(t, "solo")
 	for i, step := range []struct {
 		fault    crashpoints.Fault
 		call     []string
@@ -109,12 +114,68 @@ func TestExclusiveHandover_ServesWhileControlIsDown(t *testing.T) {
 					t.Errorf("%s %s: %s answered %q, want %s", step.fault, step.call, g.gateway, got, want)
 				}
 			}
+			awaitDirectAnswer(t, direct, "solo", want)
 			c.waitMore(50)
 			p.control.start()
 		})
 		p.waitServing("solo", next)
 	}
 	c.finish()
+	if conflict, err := os.ReadFile(lock + ".conflict"); err == nil {
+		t.Errorf("%s", conflict)
+	}
+}
+
+// awaitDirectAnswer waits until the revision answers at an address in the resolver's view, with an instance ID
+// that the resolver accepts.
+func awaitDirectAnswer(t *testing.T, r *resolver.Resolver, service, revision string) {
+	t.Helper()
+	transport := httpresolver.New(r)
+	defer transport.CloseIdleConnections()
+	client := &http.Client{Transport: transport, Timeout: 10 * time.Second}
+	eventually(t, revision+" answers a client that bypasses the gateways", func() bool {
+		resp, err := client.Get("http://" + service + "/")
+		if err != nil {
+			return false
+		}
+		defer resp.Body.Close()
+		body, _ := io.ReadAll(resp.Body)
+		return strings.Contains(string(body), revision)
+	})
+}
+
+func TestExclusiveHandover_IsUndoneWhileControlIsDown(t *testing.T) {
+	t.Parallel()
+	p, f := newFaultyCluster(t, "--min-ready", "500ms")
+	lock := filepath.Join(p.data, "app.lock")
+	release := func(n int, args ...string) []string {
+		flags := p.deployArgs("solo", "--handover", "exclusive", "--ready-timeout", "15s", "--env", fmt.Sprint("RELEASE=", n))
+		return append(append(flags, "-lock-file", lock), args...)
+	}
+	p.must(release(0)...)
+	direct := p.resolverFor(t, "solo")
+	for i, fault := range [][]string{{"-slow-start", "1h"}, {"-slow-start", "1h", "-exit-after", "1ms"}} {
+		old := p.status("solo").Instances[0].Pid
+		f.injectOnce(t, crashpoints.CrashAfter, "event solo.", "StepDone deploy instances")
+		d := p.start(release(i+1, fault...)...)
+		p.waitCrash(p.control)
+		eventually(t, "the old process exits", func() bool { return !alive(old) })
+		awaitDirectAnswer(t, direct, "solo", "solo-00001")
+		for _, g := range p.gatewayAddrs() {
+			if got := p.servedBy(g.gateway, "solo"); got != "solo-00001" {
+				t.Errorf("%s answered %q, want solo-00001", g.gateway, got)
+			}
+		}
+		p.control.start()
+		if err := d.wait(); err == nil {
+			t.Errorf("the deploy succeeded:\n%s", d.out)
+		}
+		eventually(t, "only the old revision runs", func() bool {
+			s := p.status("solo")
+			return s.Deployment.State == "failed" && len(s.Instances) == 1 && s.Instances[0].Revision == "solo-00001"
+		})
+		p.waitServing("solo", "solo-00001")
+	}
 	if conflict, err := os.ReadFile(lock + ".conflict"); err == nil {
 		t.Errorf("%s", conflict)
 	}

@@ -120,7 +120,9 @@ func TestVolume_RedeployKeepsCommittedRows(t *testing.T) {
 	})
 	for _, command := range [][]string{{"deploy", "db", "--env", "V=2"}, {"rollback", "db"}, {"restart", "db"}} {
 		w.must(command...)
-		refresh()
+		if got, want := refresh(), (*addresses.Load())[0]; got != want {
+			t.Errorf("%s moved the server from %s to %s", command[0], want, got)
+		}
 		before := committed.Load()
 		eventually(t, "more rows", func() bool { return committed.Load() > before+5 })
 	}

@@ -141,13 +141,14 @@ func TestDeploy_UndoWaitsForCallers(t *testing.T) {
 	})
 }
 
+// The stop of the last instance does not wait, because its address passes to the successor.
 func TestExclusive_HandoverWaitsForCallers(t *testing.T) {
-	withCallers(t, 1, func(r *fixture, c *replica, p *fakeCallers) {
+	withCallers(t, 2, func(r *fixture, c *replica, p *fakeCallers) {
 		r.write("hello", func(d *service.Desired) {
 			d.Template.Command, d.Template.Handover = []string{"two"}, service.HandoverExclusive
 		})
 		r.within(10*time.Second, "a stop waits for the caller", func() bool { return pendingCallers(c) == webCaller })
-		if r.liveCount("hello-00001") != 1 {
+		if r.liveCount("hello-00001") != 2 {
 			t.Error("an instance stopped while a caller may still use it")
 		}
 		r.awaitServing(40*time.Second, "hello", "hello-00002")

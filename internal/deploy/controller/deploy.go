@@ -111,10 +111,9 @@ func (ds *deploySaga) placeAndPrepare(ctx context.Context, r *saga.Run, rev serv
 			}
 			usage := ds.op.cache.usage
 			usage.plan(rev.Service, nil)
-			w := ds.starter.excludeFullHosts(ds.op.clusterState())
-			n := ds.deployCount(rev, w)
+			n := ds.deployCount(rev, ds.starter.excludeFullHosts(ds.op.clusterState()))
 			var err error
-			placed, err = ds.op.place(rev.WithCount(ds.op.snapshot().Desired.Value, n), n, w)
+			placed, err = ds.starter.place(rev.WithCount(ds.op.snapshot().Desired.Value, n), n, ds.op.isExclusive(rev.Name))
 			usage.plan(rev.Service, slotsAdded(rev, placed))
 			return err == nil, 0, ignoreError(err, service.ErrNoHost)
 		})
@@ -206,7 +205,7 @@ func (ds *deploySaga) startInstances(ctx context.Context, r *saga.Run) error {
 // verifyInstances reports whether the connected hosts still have all their instances of the new
 // revision. If the service forbids overlapping revisions, all others must also have stopped.
 func (ds *deploySaga) verifyInstances(_ context.Context, r *saga.Run) (bool, error) {
-	if ds.op.isExclusive(r.Record.Subject) && len(ds.stopper.otherRevisions(r.Record.Subject)) > 0 {
+	if ds.op.isExclusive(r.Record.Subject) && len(ds.op.snapshot().OtherProcesses(r.Record.Subject, ds.op.clusterState())) > 0 {
 		return false, nil
 	}
 	return len(ds.op.targetRevision(r).Value.MissingSlots(ds.op.clusterState())) == 0, nil

@@ -288,13 +288,15 @@ func TestDeploy_AvoidsUnschedulableHosts(t *testing.T) {
 			t.Errorf("instances on host a = %d, want 2", n)
 		}
 		r.hosts.SetUnschedulable("a", "its disk is full, too")
-		r.deploy("hello", "two")
-		r.within(5*time.Second, "the deploy fails", func() bool { return r.deploySaga("hello").State == saga.Waiting })
-		if s := r.deploySaga("hello"); s.FailedStep != "install" || !strings.Contains(s.Error, "a: its disk is full, too; b: its disk is full") {
+		r.deploy("hello", "fix")
+		r.within(10*time.Second, "a fix starts on the service's own host", func() bool { return r.liveOn("a", "hello-00002") == 2 })
+		r.deploy("other", "one")
+		r.within(5*time.Second, "the deploy fails", func() bool { return r.deploySaga("other").State == saga.Waiting })
+		if s := r.deploySaga("other"); s.FailedStep != "install" || !strings.Contains(s.Error, "a: its disk is full, too; b: its disk is full") {
 			t.Errorf("error = %q at step %s, want each host's reason at install", s.Error, s.FailedStep)
 		}
 		r.hosts.SetUnschedulable("b", "")
-		r.within(time.Minute, "the deploy resumes on host b", func() bool { return r.liveOn("b", "hello-00002") == 2 })
+		r.within(time.Minute, "the deploy resumes on host b", func() bool { return r.liveOn("b", "other-00001") == 1 })
 	})
 }
 

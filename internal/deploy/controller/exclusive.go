@@ -176,8 +176,7 @@ func (h *handover) restartPrimary(ctx context.Context, primaryRevision, reason s
 	}
 	s = h.op.snapshot()
 	rev := s.Revision(primaryRevision)
-	n, w := s.InstanceCount(rev.Value), h.op.clusterState()
-	placed, err := s.GrowBesidePredecessor(evictDisconnected(rev.Value, w).ShrinkUnhealthyFirst(n, w), n, w)
+	placed, err := h.starter.place(rev.Value, s.InstanceCount(rev.Value), true)
 	if err != nil {
 		return none, err
 	}

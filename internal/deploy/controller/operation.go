@@ -131,9 +131,9 @@ func (o *operation) isExclusive(revision string) bool {
 }
 
 // place returns rev, which is about to start, with n slots on connected hosts.
-func (o *operation) place(rev service.Revision, n int, w *service.ClusterState) (service.Revision, error) {
+func (o *operation) place(rev service.Revision, n int, exclusive bool, w *service.ClusterState) (service.Revision, error) {
 	rev = evictDisconnected(rev, w).ShrinkUnhealthyFirst(n, w)
-	if o.isExclusive(rev.Name) {
+	if exclusive {
 		return o.snapshot().GrowBesidePredecessor(rev, n, w)
 	}
 	return rev.Grow(n, w)

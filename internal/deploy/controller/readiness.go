@@ -211,8 +211,7 @@ func newFailure(code saga.Code, format string, args ...any) *saga.Failure {
 	return &saga.Failure{Code: code, Reason: fmt.Sprintf(format, args...)}
 }
 
-// maxRestarts is how often an instance may be restarted during a rollout. One more exit fails it.
-const maxRestarts = 3
+const maxRestarts = service.MaxRestartsInRollout
 
 // crashLoopDelay is how long an instance must stay exited to count as crash-looping. Hosts delay a
 // restart this long only after more than maxRestarts consecutive exits.

@@ -167,6 +167,9 @@ func (st *starter) assignAll(ctx context.Context, r *saga.Run, rev service.Revis
 // handOver assigns the slots once the instances that rev replaces have exited. If a slot shares a host with
 // some of those, they stop last, by the command that assigns this slot. So whenever the leader fails,
 // either an old instance is running or a new one will start.
+//
+// If that slot is the only one of a new release, the host may also undo the handover. The old slot therefore
+// stays marked to stop, and the next handover or clean-up confirms the stop.
 func (st *starter) handOver(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot) error {
 	if err := st.stopper.awaitAllReports(ctx, r); err != nil {
 		return err
@@ -177,10 +180,21 @@ func (st *starter) handOver(ctx context.Context, r *saga.Run, rev service.Revisi
 		return err
 	}
 	if len(last) > 0 {
-		if err := st.sendAssignments(ctx, r, rev, []service.Slot{first}, func(a *service.Assignment) { a.Replaces = last }); err != nil {
-			return err
+		s := st.op.snapshot()
+		primary := s.Revision(service.Primary(s.Catalog.Value.Traffic)).Value
+		i := slices.IndexFunc(last, func(stop service.Stop) bool { return stop.RevisionUID == primary.UID })
+		onTrial := i >= 0 && len(rev.Slots) == 1 && rev.Name != primary.Name
+		if onTrial {
+			last[i].Reason = service.StopOnTrial
 		}
-		if err := st.stopper.recordStopped(ctx, first.Host); err != nil {
+		err := st.sendAssignments(ctx, r, rev, []service.Slot{first}, func(a *service.Assignment) { a.Replaces = last })
+		if errors.Is(err, errcode.Conflict) && onTrial {
+			return newFailure(service.FailureNotReady, "%v", err)
+		}
+		if err == nil && !onTrial {
+			err = st.stopper.recordStopped(ctx, first.Host)
+		}
+		if err != nil {
 			return err
 		}
 		if err := st.stopper.awaitPredecessorExit(ctx, r, rev, nil); err != nil {
@@ -236,6 +250,29 @@ func (st *starter) excludeFullHosts(w *service.ClusterState) *service.ClusterSta
 		w.Hosts[name] = h
 	}
 	return w
+}
+
+// place returns rev, which is about to take over from other revisions, with n slots. As a last resort it uses
+// the service's present hosts although they are low on disk space, which must not prevent a recovery.
+func (st *starter) place(rev service.Revision, n int, exclusive bool) (service.Revision, error) {
+	placed, err := st.op.place(rev, n, exclusive, st.excludeFullHosts(st.op.clusterState()))
+	if !errors.Is(err, service.ErrNoCapacity) {
+		return placed, err
+	}
+	w := st.op.clusterState()
+	w.Hosts = maps.Clone(w.Hosts)
+	for _, doc := range st.op.snapshot().Revisions {
+		for _, slot := range slices.Concat(doc.Value.Slots, doc.Value.Leaving) {
+			if h, known := w.Hosts[slot.Host]; known {
+				h.UnschedulableReason = ""
+				w.Hosts[slot.Host] = h
+			}
+		}
+	}
+	if lastResort, err := st.op.place(rev, n, exclusive, st.excludeFullHosts(w)); err == nil {
+		return lastResort, nil
+	}
+	return placed, err
 }
 
 func (st *starter) markDiskFull(host string, err error) {
@@ -311,7 +348,7 @@ func (pr *provisioner) restartRevision(ctx context.Context, r *saga.Run, name st
 		return fmt.Errorf("revision %s does not exist", name)
 	}
 	n := pr.op.countForTraffic(rev.Value, percent)
-	placed, err := pr.op.place(rev.Value.WithCount(s.EffectiveDesired(), n), n, pr.op.clusterState())
+	placed, err := pr.starter.place(rev.Value.WithCount(s.EffectiveDesired(), n), n, pr.op.isExclusive(name))
 	if err != nil {
 		return err
 	}

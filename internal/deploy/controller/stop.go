@@ -188,7 +188,8 @@ func (st *stopper) stopIfUnused(ctx context.Context, r *saga.Run, revision, reas
 func (st *stopper) evictWhenUnrouted(ctx context.Context, r *saga.Run, revision string) error {
 	blocker := ""
 	err := st.op.await(ctx, r, publishTimeout, func() (bool, time.Duration, error) {
-		s, cs := st.op.snapshot(), st.op.clusterState()
+		s := st.op.snapshot()
+		cs := s.Revision(revision).Value.IgnoreUnsavedRoutesIfDead(st.op.clusterState())
 		if err := s.CheckRoutesSaved(revision, cs); err != nil && s.Routes.Value.Queueing() {
 			return false, 0, fmt.Errorf("cannot stop %s: %w", revision, err) // waiting would prolong an outage
 		}
@@ -334,23 +335,26 @@ func (st *stopper) awaitAllReports(ctx context.Context, r *saga.Run) error {
 }
 
 // stopPredecessors stops the instances that rev replaces and waits for them to exit. It leaves out the
-// leaving and draining processes on lastHost, which may be "", and returns the commands that stop those.
+// leaving and draining slots on lastHost, which may be "", and returns the commands that stop those.
 func (st *stopper) stopPredecessors(ctx context.Context, r *saga.Run, rev service.Revision, lastHost string) (last []service.Stop, err error) {
 	reason := "replaced by " + rev.Name
+	spared := service.SlotSet{}
+	for _, i := range rev.Outgoing(st.op.clusterState()) {
+		old := st.op.snapshot().Revision(i.Revision).Value
+		isLeaving := slices.ContainsFunc(old.Leaving, func(s service.Slot) bool { return s.ID == i.Slot && s.Host == i.Host })
+		if i.Host == lastHost && old.Owns(i) && (isLeaving || i.State == fleet.InstanceDraining) && !spared.Has(i.Slot, i.Host) {
+			spared[i.Slot], last = i.Host, append(last, st.stopCommand(old, i.Slot, reason))
+		}
+	}
 	var leaving []fleet.Instance
 	for _, old := range st.op.snapshot().Revisions {
 		leaving = append(leaving, leavingProcesses(old.Value, st.op.clusterState())...)
 	}
+	if st.op.snapshot().Routes.Value.Queueing() { // clients keep the address that the successor takes over
+		leaving = slices.DeleteFunc(leaving, func(i fleet.Instance) bool { return spared.Has(i.Slot, i.Host) })
+	}
 	if err := st.withdraw(ctx, r, leaving, reason); err != nil {
 		return nil, err
-	}
-	spared := service.SlotSet{}
-	for _, i := range rev.Predecessors(st.op.clusterState()) {
-		old := st.op.snapshot().Revision(i.Revision).Value
-		isLeaving := slices.ContainsFunc(old.Leaving, func(s service.Slot) bool { return s.ID == i.Slot && s.Host == i.Host })
-		if i.Host == lastHost && old.Owns(i) && (isLeaving || i.State == fleet.InstanceDraining) {
-			spared[i.Slot], last = i.Host, append(last, st.stopCommand(old, i.Slot, reason))
-		}
 	}
 	for _, old := range st.op.snapshot().Revisions {
 		others := old.Value

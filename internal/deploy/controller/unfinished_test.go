@@ -58,6 +58,21 @@ func TestExclusive_GatewayThatCannotSaveRoutesCausesNoOutage(t *testing.T) {
 	}
 }
 
+func TestExclusive_DeadRevisionIsReplacedAlthoughAGatewayCannotSaveRoutes(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		r.startExclusive(1)
+		defer r.forbidOverlap(1)()
+		r.gateways.Gateway("g1").FailPersist(errors.New("no space left"))
+		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+			return hosttest.Behaviour{NeverListens: a.Revision == "solo-00001"}
+		})
+		r.hosts.Kill(r.live("solo-00001")[0].ID)
+		time.Sleep(5 * time.Second)
+		r.deployExclusive("solo", "fix")
+		r.awaitPrimary(20*time.Second, "solo", "solo-00002")
+	})
+}
+
 func TestUnfinishedDeploy_IsCancelledByAbortAndRollback(t *testing.T) {
 	commands := map[string]func(r *fixture) error{
 		"abort":    func(r *fixture) error { return r.abort("hello") },

@@ -15,7 +15,7 @@ func (sv *supervisor) adoptInstances(corruptSlots map[string]bool) (cleanUp func
 	if err != nil {
 		return nil, err
 	}
-	sv.addMissingSlots(inferSlots(found, corruptSlots))
+	sv.addMissingSlots(inferSlots(found, corruptSlots, sv.cfg.Name))
 	sv.restoreWakeUps(found)
 	known := map[string]bool{} // instance IDs
 	var finished []*instance

@@ -1,6 +1,7 @@
 package host
 
 import (
+	"errors"
 	"hash/maphash"
 	"reflect"
 	"sync"
@@ -21,25 +22,36 @@ func (sv *supervisor) assign(a service.Assignment) error {
 	if !statedir.SafeName.MatchString(a.Slot) || a.Service == "" || a.Revision == "" {
 		return errcode.New(errcode.Invalid, "", "cannot assign slot %q of revision %q: missing or invalid slot, service or revision name", a.Slot, a.Revision)
 	}
-	if len(a.Replaces) == 0 {
+	if len(a.Replaces) == 0 && !a.Template.Exclusive() {
 		sv.handoverMu.RLock()
 		defer sv.handoverMu.RUnlock()
 	} else {
 		sv.handoverMu.Lock()
 		defer sv.handoverMu.Unlock()
 	}
-	if sv.isReplaced(a) {
-		return nil // its successor's command overtook this one
+	switch successor := sv.successorOf(a); {
+	case successor == nil:
+		return sv.saveAssignment(a)
+	case a.Supersedes(*successor):
+		return errcode.New(errcode.Conflict, "", "instance %s did not become ready while the control plane was unreachable, "+
+			"so host %s started %s again", a.Slot, sv.cfg.Name, successor.Revision)
 	}
+	return nil // its successor's command overtook this one
+}
+
+// saveAssignment is the part of assign that needs handoverMu.
+func (sv *supervisor) saveAssignment(a service.Assignment) error {
+	initial := sv.inherit(a)
 	for _, st := range a.Replaces { // saved first, so that a reboot cannot start them beside their successor
-		if err := sv.stopSlot(st); err != nil {
+		if err := sv.saveStop(st); err != nil {
 			return err
 		}
+		sv.awaitLaunch(st.Slot)
 	}
 	lock := sv.slotFileLock(a.Slot)
 	lock.Lock()
 	defer lock.Unlock()
-	next, unchanged, err := sv.slotRecordFor(a)
+	next, unchanged, err := sv.slotRecordFor(initial)
 	if err != nil || unchanged {
 		return err
 	}
@@ -71,26 +83,28 @@ func (sv *supervisor) assign(a service.Assignment) error {
 	return nil
 }
 
-// isReplaced reports whether another slot has taken over from the assignment's slot.
-func (sv *supervisor) isReplaced(a service.Assignment) bool {
+// successorOf returns the assignment that has taken over from a's slot, or nil.
+func (sv *supervisor) successorOf(a service.Assignment) *service.Assignment {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	for _, s := range sv.slots {
 		if s.rec.Assignment.Supersedes(a) {
-			return true
+			return new(s.rec.Assignment)
 		}
 	}
-	return false
+	return nil
 }
 
-// slotRecordFor returns the record to save for an assignment. unchanged means that none is needed.
-func (sv *supervisor) slotRecordFor(a service.Assignment) (next slotRecord, unchanged bool, err error) {
+// slotRecordFor returns the record to save for an assignment, given the one for a slot that does not run it
+// yet. unchanged means that none is needed.
+func (sv *supervisor) slotRecordFor(initial slotRecord) (next slotRecord, unchanged bool, err error) {
+	a := initial.Assignment
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	if sv.closing {
 		return next, false, errcode.New(errcode.Unavailable, "", "host %q is shutting down", sv.cfg.Name)
 	}
-	next = slotRecord{Assignment: a}
+	next = initial
 	s := sv.slots[a.Slot]
 	if s == nil || s.rec.Stop != nil || !sameRevisionUID(a, s.rec.Assignment) {
 		return next, false, nil
@@ -109,7 +123,7 @@ func (sv *supervisor) slotRecordFor(a service.Assignment) (next slotRecord, unch
 	if a.RestartGeneration < s.rec.Assignment.RestartGeneration || equalAssignments(a, s.rec.Assignment) {
 		return next, true, nil
 	}
-	next.Port = s.rec.Port
+	next.Port, next.Inheritable, next.Fallback = s.rec.Port, s.rec.Inheritable, s.rec.Fallback
 	if a.RestartGeneration == s.rec.Assignment.RestartGeneration {
 		next.Restarts = s.rec.Restarts
 	}
@@ -120,6 +134,13 @@ func (sv *supervisor) slotRecordFor(a service.Assignment) (next slotRecord, unch
 // request for an unknown slot or for a revision that the slot does not run.
 func (sv *supervisor) stopSlot(st service.Stop) error {
 	defer sv.awaitLaunch(st.Slot)
+	sv.handoverMu.RLock()
+	defer sv.handoverMu.RUnlock()
+	return errors.Join(sv.dropFallback(st), sv.saveStop(st))
+}
+
+// saveStop is the part of stopSlot that concerns the slot itself. It needs handoverMu.
+func (sv *supervisor) saveStop(st service.Stop) error {
 	lock := sv.slotFileLock(st.Slot)
 	lock.Lock()
 	defer lock.Unlock()

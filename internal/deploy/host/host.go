@@ -127,7 +127,7 @@ func (h *Host) assemble(cfg Config) error {
 		slots: sv, capacity: l.capacity, prepare: l.prepare, setGateways: h.credits.SetGateways, setRelays: l.relays.update,
 		logs: logs.Sender{CurrentLogs: sv.instanceLogs, Archive: logs.ArchiveDir(h.dir.Path(dirFailedLogs)), Tasks: sv.taskLogs},
 	}
-	sv.tasks = h.control
+	sv.tasks, sv.hasLeader = h.control, h.control.connected
 	l.artifacts = newArtifactCache(h.dir.Path(dirArtifacts), h.control.fetchArtifact, h.log)
 	l.secrets = &secrets.Cache{Dir: h.dir.Path(dirSecrets), Fetch: h.control.fetchSecret}
 	l.processes = &process.Driver{Path: cfg.Path, Isolated: cfg.UIDFirst != 0, Artifact: l.artifacts.get}

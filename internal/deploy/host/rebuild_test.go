@@ -16,7 +16,7 @@ func TestRecovery_RebuildsSlotFromNewestInstance(t *testing.T) {
 		"newer UID that sorts first":                {found("z", 0), found("a", 0), found("a", 0)},
 		"same UID with a higher restart generation": {found("new", 2), found("new", 1), found("new", 2)},
 	} {
-		got := inferSlots([]foundInstance{c.older, c.newer}, map[string]bool{slot: true})[slot]
+		got := inferSlots([]foundInstance{c.older, c.newer}, map[string]bool{slot: true}, "h1")[slot]
 		if !equalAssignments(got.Assignment, c.want.rec.Assignment) {
 			t.Errorf("%s: rebuilt as %+v", name, got)
 		}

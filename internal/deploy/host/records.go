@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/queueproxy"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 // Entries of the state directory that this package owns.
@@ -48,6 +49,18 @@ type slotRecord struct {
 	Restarts int `json:"restarts"`
 	// Port is the port of the slot's latest process, which the next process reuses.
 	Port int `json:"port,omitempty"`
+	// Inheritable is set if the slot's processes have a [fleet.InheritableID].
+	Inheritable bool `json:"inheritable,omitempty"`
+	// Fallback is the replaced assignment, for as long as [service.StopOnTrial] allows its return.
+	Fallback *service.Assignment `json:"fallback,omitempty"`
+}
+
+// instanceID returns the ID for a process of the slot. See [fleet.InstanceID].
+func (r *slotRecord) instanceID(ulid, host string) string {
+	if r.Inheritable {
+		return fleet.InheritableID(ulid, host, r.Assignment.Service)
+	}
+	return fleet.InstanceID(ulid, host, r.Assignment.Slot, r.Assignment.RevisionUID)
 }
 
 // Check returns an error if the record does not match its file name.

@@ -10,6 +10,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
 // foundInstance is an instance that an earlier host process started.
@@ -71,7 +73,7 @@ func (l *launcher) restoreRecord(id, bootID string) (instanceRecord, error) {
 // inferSlots returns, by slot ID, the records that the slots' newest instances imply. An instance
 // shows that its slot is still assigned if the slot's record is corrupt, or if the instance is both
 // running and recorded. instances must be ordered oldest first.
-func inferSlots(instances []foundInstance, corruptSlots map[string]bool) map[string]slotRecord {
+func inferSlots(instances []foundInstance, corruptSlots map[string]bool, host string) map[string]slotRecord {
 	slots := map[string]slotRecord{}
 	for _, f := range instances {
 		a := f.rec.Assignment
@@ -79,7 +81,10 @@ func inferSlots(instances []foundInstance, corruptSlots map[string]bool) map[str
 			continue
 		}
 		if best := slots[a.Slot].Assignment; !sameRevisionUID(a, best) || a.RestartGeneration >= best.RestartGeneration {
-			slots[a.Slot] = slotRecord{Assignment: a, Restarts: f.rec.Restarts, Port: f.rec.Port}
+			slots[a.Slot] = slotRecord{
+				Assignment: a, Restarts: f.rec.Restarts, Port: f.rec.Port,
+				Inheritable: len(f.rec.ID) == naming.InstanceIDLength && f.rec.ID == fleet.InheritableID(f.rec.ID, host, a.Service),
+			}
 		}
 	}
 	return slots

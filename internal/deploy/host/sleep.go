@@ -70,7 +70,7 @@ func (sv *supervisor) updateSleepLocked(s *slot) {
 func (sv *supervisor) markDormantLocked(s *slot) {
 	a := s.rec.Assignment
 	if n := len(s.instances); n == 0 || !sameRevisionUID(a, s.instances[n-1].rec.Assignment) {
-		id := fleet.InstanceID(newID(sv.cfg.Now()), sv.cfg.Name, s.id(), a.RevisionUID)
+		id := s.rec.instanceID(newID(sv.cfg.Now()), sv.cfg.Name)
 		inst := sv.launcher.newInstance(instanceRecord{ID: id, Assignment: a, Restarts: s.rec.Restarts, Boot: sv.bootID})
 		close(inst.done)
 		sv.instances[id], s.instances = inst, append(s.instances, inst)

@@ -158,11 +158,12 @@ func (s *slot) keptInstanceLocked() *instance {
 	return nil
 }
 
-// awaitsPredecessorLocked reports whether a slot that s replaces still has a process.
+// awaitsPredecessorLocked reports whether a slot that s replaces still has a process or its port.
 func (sv *supervisor) awaitsPredecessorLocked(s *slot) bool {
 	return slices.ContainsFunc(s.rec.Assignment.Replaces, func(st service.Stop) bool {
 		old := sv.slots[st.Slot]
-		return old != nil && old != s && old.rec.Stop != nil && slices.ContainsFunc(old.instances, (*instance).running)
+		return old != nil && old != s && old.rec.Stop != nil &&
+			(old.releasePort != nil || slices.ContainsFunc(old.instances, (*instance).running))
 	})
 }
 
@@ -213,8 +214,11 @@ func drainTimeoutOrDefault(d time.Duration) time.Duration { return cmp.Or(max(d,
 // supervise starts, restarts and stops a slot's instances until it is deleted or the host stops.
 func (sv *supervisor) supervise(s *slot) {
 	sv.mu.Lock()
-	runsTasks := s.rec.Assignment.RunsTasks()
+	runsTasks, onTrial := s.rec.Assignment.RunsTasks(), s.rec.Fallback != nil
 	sv.mu.Unlock()
+	if onTrial {
+		sv.workers.Go(func() { sv.watchTrial(s) })
+	}
 	if runsTasks {
 		(&taskWorker{supervisor: sv, slot: s}).run()
 		return
@@ -239,6 +243,7 @@ func (sv *supervisor) supervise(s *slot) {
 		}
 		if action.deleteSlot && !sv.closing {
 			delete(sv.slots, s.id())
+			s.releaseReservedPortLocked()
 			sv.wakeSuccessorsLocked()
 		}
 		sv.mu.Unlock()

@@ -18,7 +18,7 @@ import (
 // with backoff.
 func (sv *supervisor) startInstance(s *slot) {
 	sv.mu.Lock()
-	id := fleet.InstanceID(newID(sv.cfg.Now()), sv.cfg.Name, s.id(), s.rec.Assignment.RevisionUID)
+	id := s.rec.instanceID(newID(sv.cfg.Now()), sv.cfg.Name)
 	r := instanceRecord{ID: id, Assignment: s.rec.Assignment, Restarts: s.rec.Restarts, Boot: sv.bootID}
 	previous := lastFailedInstance(s)
 	sv.mu.Unlock()
@@ -123,7 +123,11 @@ func (sv *supervisor) claimPort(s *slot, r instanceRecord) (int, error) {
 	})
 	sv.mu.Unlock()
 	if previous != 0 && !overlaps {
-		err := sv.ports.Reclaim(netip.AddrPortFrom(sv.cfg.Advertise, uint16(previous)), r.ID)
+		var predecessors []string
+		for _, st := range r.Assignment.Replaces {
+			predecessors = append(predecessors, fleet.InstanceID(r.ID, sv.cfg.Name, st.Slot, st.RevisionUID))
+		}
+		err := sv.ports.Reclaim(netip.AddrPortFrom(sv.cfg.Advertise, uint16(previous)), r.ID, predecessors...)
 		if err == nil {
 			return previous, nil
 		}

@@ -32,6 +32,8 @@ type supervisor struct {
 	taskLogs *logs.TaskArchive
 	bootID   string // the machine's boot ID
 
+	hasLeader func() bool
+
 	probeMetrics *probes.Metrics
 	wakeLatency  prometheus.Histogram
 
@@ -39,7 +41,7 @@ type supervisor struct {
 	slotWorkers sync.WaitGroup  // one goroutine per slot
 	workers     sync.WaitGroup  // goroutines of instances
 
-	// handoverMu orders an assignment that replaces slots with all other assignments.
+	// handoverMu orders exclusive assignments, and the undoing of a handover, with all other commands.
 	handoverMu    sync.RWMutex
 	slotFileLocks [64]sync.Mutex // order the writes of a slot's and its instances' records; taken before mu
 	seed          maphash.Seed   // hashes slot IDs to slotFileLocks
@@ -135,6 +137,9 @@ func (sv *supervisor) resourcesInUse() (services map[certs.Holder][]certs.Instan
 	for _, s := range sv.slots {
 		services[certHolder(s.rec.Assignment)] = nil
 		templates = append(templates, s.rec.Assignment.Template)
+		if a := s.rec.Fallback; a != nil {
+			services[certHolder(*a)], templates = nil, append(templates, a.Template)
+		}
 	}
 	for _, inst := range sv.instances {
 		a := &inst.rec.Assignment

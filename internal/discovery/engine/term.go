@@ -224,6 +224,9 @@ func (ls *leaderState) rebuild(ctx context.Context, stored storedState) bool {
 	ls.probes = ls.newScheduler(stored.probers)
 	ls.eval.ProberName = ls.probes.ProberName
 	ls.eval.InstanceCounts = ls.leader.InstanceCounts
+	ls.eval.MayHandOver = func(x registry.Instance) bool {
+		return !ls.inventory.StopPlanned(x.ID) && !ls.leader.IsHostExcluded(x.Host)
+	}
 	ls.inventory = ls.newInventory(sources, stored.numericIDs)
 	ls.settings.outcomesOnly, ls.settings.canProbe = ls.inventory.OutcomesOnly, ls.probes.HasProbers
 	ls.settings.orchestrated = ls.inventory.Orchestrated

@@ -32,6 +32,9 @@ type Evaluator struct {
 	Shedding bool
 	// InstanceCounts is used by HealthyPercent. It may be nil.
 	InstanceCounts InstanceCounts
+	// MayHandOver reports whether the address of an instance that stops during an exclusive handover may
+	// stay in the view. If it is nil, none does.
+	MayHandOver func(registry.Instance) bool
 
 	zoneLimits assemble.ZoneLimits
 

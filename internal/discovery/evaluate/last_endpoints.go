@@ -36,3 +36,31 @@ func (s *service) keepLastEndpoints(r *assemble.Result) {
 		s.keepsLastEndpoints = true
 	}
 }
+
+// keepHandedOverEndpoints keeps the published endpoints in r while an exclusive handover leaves nothing in
+// rotation. The successor takes over such an address, so a client that gets no further view still reaches it.
+func (e *Evaluator) keepHandedOverEndpoints(s *service, r *assemble.Result) {
+	previous := s.handedOver
+	s.handedOver = nil
+	if !s.route.Held() || s.published == nil || e.MayHandOver == nil || r.View.InRotation() > 0 {
+		return
+	}
+	var kept []view.Endpoint
+	for _, endpoint := range s.published.Endpoints {
+		record, known := previous[endpoint.ID]
+		if i := slices.IndexFunc(s.instances, func(x *instance) bool { return x.record.ID == endpoint.ID }); i >= 0 {
+			x := s.instances[i]
+			record, known = x.record, !x.overridden && (x.record.Terminating || x.record.Gone)
+		}
+		if !known || !endpoint.InRotation() || !e.MayHandOver(record) {
+			continue
+		}
+		if s.handedOver == nil {
+			s.handedOver = map[string]registry.Instance{}
+		}
+		s.handedOver[endpoint.ID], kept = record, append(kept, endpoint)
+	}
+	if len(kept) > 0 {
+		r.ReplaceEndpoints(kept)
+	}
+}

@@ -40,6 +40,7 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 		includeNonUrgent = true // an ejection and the return to an evacuated zone must be published together
 	}
 	s.keepLastEndpoints(&out.Result)
+	e.keepHandedOverEndpoints(s, &out.Result)
 	target := &out.Result.View
 	if s.params.FollowReadiness {
 		includeNonUrgent = true // a promotion is as urgent as a failure
@@ -248,6 +249,8 @@ type service struct {
 
 	capacity           capacity
 	keepsLastEndpoints bool // the view lists terminating instances, whose replacements are not ready
+	// handedOver has, by ID, the stopped instances that the view lists during an exclusive handover.
+	handedOver map[string]registry.Instance
 
 	mtlsPolicy      bool // the policy declares mutual TLS
 	hadMTLSInstance bool // a deployed instance has served mutual TLS in this term

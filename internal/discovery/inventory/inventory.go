@@ -353,6 +353,12 @@ func (inv *Inventory) PlanStop(service, id string) bool {
 	return inv.markTerminating(x)
 }
 
+// StopPlanned reports whether the instance with the given ID is withdrawn by [Inventory.PlanStop].
+func (inv *Inventory) StopPlanned(id string) bool {
+	_, planned := inv.plannedStops[id]
+	return planned
+}
+
 // ApplyRoute marks the instances that a new route bars from traffic as terminating, even if their
 // host is unreachable.
 func (inv *Inventory) ApplyRoute(route routetable.Route) {

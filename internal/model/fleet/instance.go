@@ -21,6 +21,10 @@ func InstanceID(ulid, host, slot, revisionUID string) string {
 	return ulid[:naming.InstanceIDLength-naming.SlotSuffixLength] + tag
 }
 
+// InheritableID is like [InstanceID] for a slot that may pass its address to another slot of the service
+// in an exclusive handover. Clients then take the successor for a restart of the same instance.
+func InheritableID(ulid, host, service string) string { return InstanceID(ulid, host, "", service) }
+
 // InstanceState is the lifecycle state of an instance's process.
 type InstanceState string
 

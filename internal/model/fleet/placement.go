@@ -45,7 +45,8 @@ func (verify TokenVerifier) VerifyPlacement(token, host, instance string) (Place
 		return Placement{}, err
 	case p.Host != host:
 		return Placement{}, fmt.Errorf("slot %s is assigned to another host", p.Slot)
-	case !instanceIDPattern.MatchString(instance) || instance != InstanceID(instance, host, p.Slot, p.RevisionUID):
+	case !instanceIDPattern.MatchString(instance),
+		instance != InstanceID(instance, host, p.Slot, p.RevisionUID) && instance != InheritableID(instance, host, p.Service):
 		return Placement{}, fmt.Errorf("the instance ID does not belong to slot %s", p.Slot)
 	}
 	return p, nil

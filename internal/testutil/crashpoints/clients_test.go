@@ -38,9 +38,12 @@ func newClients(w *cluster) *clients {
 }
 
 // OnWithdraw records a violation if a client can still pick the instance, unless the stop has already
-// waited the maximum time for a view to be published.
+// waited the maximum time for a view to be published, or a successor takes over its address.
 func (c *clients) OnWithdraw(instance string) {
 	c.Caller.OnWithdraw(instance)
+	if _, ok := c.w.handedOver.Load(instance); ok {
+		return
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if since, waits := c.waitingSince[instance]; waits && time.Since(since) >= slo.MaxBatchWindow+routing.AckGracePeriod {

@@ -44,6 +44,8 @@ const (
 // cluster simulates one service, two gateways and two hosts in virtual time. Crashed controllers are
 // replaced.
 type cluster struct {
+	handedOver sync.Map // has the IDs of instances whose host passes their address to a successor
+
 	t            *testing.T
 	store        store.Store
 	hosts        *hosttest.Sim

@@ -34,6 +34,11 @@ func (g *checkedHosts) Stop(ctx context.Context, e view.Epoch, host string, s se
 func (g *checkedHosts) Assign(ctx context.Context, e view.Epoch, host string, a service.Assignment) error {
 	for _, s := range a.Replaces {
 		g.check(s)
+		for _, i := range g.Running() {
+			if i.Slot == s.Slot && i.Host == host {
+				g.w.handedOver.Store(i.ID, true)
+			}
+		}
 	}
 	return g.Sim.Assign(ctx, e, host, a)
 }

@@ -270,11 +270,13 @@ func Reserve(addr netip.AddrPort) (release func(), err error) {
 	return release, nil
 }
 
-// Reclaim gives a restarted instance the port of the process that it replaces.
-func (r *Registry) Reclaim(addr netip.AddrPort, instance string) error {
+// Reclaim gives a restarted instance the port of the process that it replaces. That process must
+// have been in the same slot as the instance, or as one of the predecessors, which are instance IDs too.
+func (r *Registry) Reclaim(addr netip.AddrPort, instance string, predecessors ...string) error {
 	var unavailable error
 	transfer := func(e *portEntry) bool {
-		if own := e.Holder == r.Owner && naming.SameSlot(e.Instance, instance); !own && !r.isFree(*e) {
+		held := func(id string) bool { return naming.SameSlot(e.Instance, id) }
+		if own := e.Holder == r.Owner && (held(instance) || slices.ContainsFunc(predecessors, held)); !own && !r.isFree(*e) {
 			unavailable = errors.New("the port belongs to another slot")
 			return false
 		}

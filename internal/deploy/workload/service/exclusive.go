@@ -21,10 +21,14 @@ func (s *Snapshot) mustStayStopped(r Revision) bool {
 // Predecessors returns the service's running processes that are not in r's current slots. With
 // [HandoverExclusive], they must exit before r starts. It omits processes on retired hosts.
 func (r Revision) Predecessors(cs *ClusterState) []fleet.Instance {
+	return filter(r.Outgoing(cs), func(i fleet.Instance) bool { return i.State != fleet.InstanceExited })
+}
+
+// Outgoing is like [Revision.Predecessors], but includes exited processes, whose slots may have a port to
+// pass on.
+func (r Revision) Outgoing(cs *ClusterState) []fleet.Instance {
 	slots := NewSlotFinder(r)
-	return filter(cs.InstancesOf(r.Service), func(i fleet.Instance) bool {
-		return !slots.IsCurrent(i) && i.State != fleet.InstanceExited && !cs.IsRetired(i.Host)
-	})
+	return filter(cs.InstancesOf(r.Service), func(i fleet.Instance) bool { return !slots.IsCurrent(i) && !cs.IsRetired(i.Host) })
 }
 
 // exclusiveStrayGracePeriod is the delay before stopping a process that has no slot, in a service
@@ -89,8 +93,8 @@ func (s *Snapshot) HandoverRoute(route routetable.Route) routetable.Route {
 }
 
 // GrowBesidePredecessor is like [Revision.Grow] for a revision that takes over exclusively. It puts one
-// instance on a host of those that it replaces, unless other hosts are in better condition. That host can
-// then complete the handover without a leader.
+// instance on a host of those that it replaces, unless r fails there or the zone is evacuated. That host
+// can then complete the handover without a leader.
 func (s *Snapshot) GrowBesidePredecessor(r Revision, n int, cs *ClusterState) (Revision, error) {
 	outgoing := slices.Clone(r.Leaving)
 	for _, other := range s.Revisions {
@@ -105,7 +109,8 @@ func (s *Snapshot) GrowBesidePredecessor(r Revision, n int, cs *ClusterState) (R
 	}
 	f, last := newHostFilter(r, cs), &placed.Slots[len(placed.Slots)-1]
 	for _, old := range outgoing {
-		if h := cs.Hosts[old.Host]; h.Reachable() && f.rejection(old.Host, 0) == "" && f.penalty(old.Host) <= f.penalty(last.Host) {
+		h := cs.Hosts[old.Host]
+		if h.Reachable() && f.rejection(old.Host, 0) == "" && f.penalty(old.Host) <= max(f.penalty(last.Host), maxMinorPenalty) {
 			last.Host, last.Zone = old.Host, h.Zone
 			break
 		}
@@ -117,7 +122,7 @@ func (s *Snapshot) GrowBesidePredecessor(r Revision, n int, cs *ClusterState) (R
 // them by itself. It prefers a host on which one is live. It returns the zero Slot if no host has both.
 func (r Revision) HandoverSlot(slots []Slot, cs *ClusterState) (slot Slot) {
 	live := map[string]bool{} // by host with predecessors
-	for _, i := range r.Predecessors(cs) {
+	for _, i := range r.Outgoing(cs) {
 		if cs.Hosts[i.Host].Reachable() {
 			live[i.Host] = live[i.Host] || i.State == fleet.InstanceLive
 		}

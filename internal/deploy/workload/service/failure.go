@@ -31,6 +31,9 @@ const (
 	FailureTrafficConflict saga.Code = "TrafficConflict"    // traffic targets another revision, which cannot run
 )
 
+// MaxRestartsInRollout is how often an instance may be restarted during a rollout. One more exit fails it.
+const MaxRestartsInRollout = 3
+
 // IsReleaseFailure reports whether code blames the program or its settings, not the platform.
 func IsReleaseFailure(code saga.Code) bool {
 	switch code {

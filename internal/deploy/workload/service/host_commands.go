@@ -49,7 +49,7 @@ type Assignment struct {
 	// generation, and stops the slot's others. It has no effect once that process stops.
 	KeepInstance string `json:"keepInstance,omitempty"`
 	// Replaces lists slots of the same host that it must stop. It starts this slot once their processes
-	// have exited, without a further command.
+	// have exited, without a further command, and gives it the port of one of them.
 	Replaces []Stop `json:"replaces,omitempty"`
 	// Sleep makes the slot dormant while it is asleep. The host keeps the highest value.
 	Sleep fleet.SleepGeneration `json:"sleep,omitempty"`
@@ -104,13 +104,18 @@ type Stop struct {
 	Drain       time.Duration `json:"drain"` // zero means 30 s
 	// KeepLogs retains the end of the slot's logs after its processes are removed.
 	KeepLogs bool `json:"keepLogs,omitempty"`
-	// Reason appears in logs and status output. See also [StopScaledDown].
+	// Reason appears in logs and status output. See also [StopScaledDown] and [StopOnTrial].
 	Reason string `json:"reason,omitempty"`
 }
 
 // StopScaledDown is the reason for the autoscaler's stops. It makes the host also wait, within
 // Stop.Drain, for the connections of clients that bypass gateways.
 const StopScaledDown = "scaled down"
+
+// StopOnTrial is a reason for a stop in Assignment.Replaces. If the successor fails to become ready while the
+// host has no leader, the host stops it and starts the replaced slot again. An ordinary stop of either slot
+// ends that permission. The host then rejects the successor's assignment with errcode.Conflict.
+const StopOnTrial = "replaced, unless its successor fails"
 
 // ExitPermission allows a host that is shutting down to exit. Empty is true if the host has no
 // instances left. Otherwise, Reason explains why they cannot be moved first.

@@ -141,3 +141,13 @@ func TestPlacement_AvoidsUnhealthyHosts(t *testing.T) {
 		t.Errorf("Grow = %v, %v; want the unhealthy host as a last resort", r.Slots, err)
 	}
 }
+
+func TestGrowBesidePredecessor_StaysOnAHostThatIsOnlySuspect(t *testing.T) {
+	cs := parseCluster("a:solo+ b:")
+	cs.UnhealthyReason = func(host string) string { return map[string]string{"a": "its instances are ejected"}[host] }
+	s := &Snapshot{Revisions: []Doc[Revision]{{Value: Revision{Name: "solo-00001", Slots: []Slot{{ID: "solo-00001.0", Host: "a"}}}}}}
+	placed, err := s.GrowBesidePredecessor(Revision{Name: "solo-00002", Service: "solo"}, 1, cs)
+	if err != nil || placed.Slots[0].Host != "a" {
+		t.Errorf("slots = %v, %v; want one on host a", placed.Slots, err)
+	}
+}

@@ -156,7 +156,7 @@ func (s *Snapshot) Reachability(cs *ClusterState) Reachability {
 // CheckRoutesSaved returns an error if a gateway cannot save its routes, and those on its disk may lead to
 // the revision. The gateway would use them after a restart, so queueing requests cannot free the revision.
 func (s *Snapshot) CheckRoutesSaved(revision string, cs *ClusterState) error {
-	for _, g := range cs.Gateways {
+	for _, g := range s.Revision(revision).Value.IgnoreUnsavedRoutesIfDead(cs).Gateways {
 		if g.State == nil || g.State.PersistError == "" || s.IsPool() {
 			continue
 		}
@@ -171,6 +171,25 @@ func (s *Snapshot) CheckRoutesSaved(revision string, cs *ClusterState) error {
 		}
 	}
 	return nil
+}
+
+// IgnoreUnsavedRoutesIfDead returns cs as if gateways that cannot save their routes had saved them, if r has
+// no live instance. Stopping r then takes nothing from a gateway that restarts with older routes.
+func (r Revision) IgnoreUnsavedRoutesIfDead(cs *ClusterState) *ClusterState {
+	isLive := func(i fleet.Instance) bool { return r.Owns(i) && (i.State == fleet.InstanceLive || i.Sleep.Asleep()) }
+	if r.awaitingReports(cs) || slices.ContainsFunc(cs.InstancesOf(r.Service), isLive) {
+		return cs
+	}
+	out := *cs
+	out.Gateways = slices.Clone(cs.Gateways)
+	for i, g := range out.Gateways {
+		if g.State != nil && g.State.PersistError != "" {
+			state := *g.State
+			state.Persisted, state.PersistError = state.Serving, ""
+			out.Gateways[i].State = &state
+		}
+	}
+	return &out
 }
 
 // cachedRouteFinder determines which earlier routes gateways and clients may still use.

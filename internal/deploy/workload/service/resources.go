@@ -167,6 +167,9 @@ func (f hostFilter) memoryShortage(host string, n int) string {
 		FormatMemory(need), FormatMemory(max(free, 0)), FormatMemory(total))
 }
 
+// maxMinorPenalty is the highest penalty of a host that can run the revision, in a zone that is not evacuated.
+const maxMinorPenalty = 2
+
 // penalty ranks hosts for placement; the lowest is preferred. A host without a container runtime is
 // a new revision's last resort, so that the deploy fails with that host's own explanation.
 // Next come the hosts on which it fails. Otherwise, the limit on the host's zone outweighs the

@@ -1,0 +1,126 @@
+package host
+
+import (
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+)
+
+// trialInterval is how often a slot that has a fallback is checked.
+const trialInterval = 250 * time.Millisecond
+
+// inherit returns the first record of a's slot. It has the address of a slot that a replaces, so that
+// clients reach it with the view that they have.
+func (sv *supervisor) inherit(a service.Assignment) slotRecord {
+	r := slotRecord{Assignment: a}
+	if len(a.Replaces) == 0 && !a.Template.Exclusive() {
+		return r
+	}
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	r.Inheritable = true
+	for _, s := range sv.slots {
+		if old := &s.rec; old.Inheritable && old.Stop == nil && old.Assignment.Service == a.Service && !a.Supersedes(old.Assignment) {
+			r.Inheritable = false // gateways accept only one slot with such IDs
+		}
+	}
+	for _, st := range a.Replaces {
+		s := sv.slots[st.Slot]
+		if s == nil || !a.Supersedes(s.rec.Assignment) {
+			continue
+		}
+		if r.Port == 0 || s.rec.Inheritable {
+			r.Port = s.rec.Port
+		}
+		if st.Reason == service.StopOnTrial && s.rec.Stop == nil {
+			r.Fallback = new(s.rec.Assignment)
+		}
+	}
+	return r
+}
+
+// watchTrial undoes the handover to a slot that has a fallback, if the slot fails while the host has no
+// leader. It returns when the slot no longer has one.
+func (sv *supervisor) watchTrial(s *slot) {
+	var started time.Time
+	for {
+		select {
+		case <-time.After(trialInterval):
+		case <-sv.ctx.Done():
+			return
+		}
+		sv.mu.Lock()
+		r, passed := s.rec, s.asleep()
+		for _, inst := range s.instances {
+			passed = passed || max(inst.liveFor(), inst.lastLiveFor) > r.Assignment.MinReady
+		}
+		if started.IsZero() || sv.awaitsPredecessorLocked(s) {
+			started = time.Now()
+		}
+		over := r.Fallback == nil || r.Stop != nil || sv.closing
+		sv.mu.Unlock()
+		failed := r.Restarts > service.MaxRestartsInRollout || time.Since(started) >= r.Assignment.Template.EffectiveReadyTimeout()
+		var err error
+		switch {
+		case over:
+			return
+		case passed: // the leader may complete the handover
+			err = sv.stopSlot(service.Stop{Slot: r.Fallback.Slot, RevisionUID: r.Fallback.RevisionUID})
+		case failed && !sv.hasLeader():
+			err = sv.undoHandover(s)
+		}
+		if err != nil {
+			sv.log.Error("cannot finish or undo a handover", "slot", s.id(), "error", err)
+		}
+	}
+}
+
+// undoHandover hands the slot's address back to its fallback, which starts once the slot's processes have
+// exited. The leader starts no other instance before it has stopped both slots, so nothing can overlap.
+func (sv *supervisor) undoHandover(s *slot) error {
+	sv.handoverMu.Lock()
+	defer sv.handoverMu.Unlock()
+	sv.mu.Lock()
+	r := s.rec
+	sv.mu.Unlock()
+	if r.Fallback == nil || r.Stop != nil {
+		return nil
+	}
+	a := *r.Fallback
+	sv.log.Warn("the new instance is not ready and the control plane is unreachable; starting the previous one again",
+		"slot", s.id(), "previous", a.Slot)
+	a.Replaces = []service.Stop{{
+		Slot: s.id(), RevisionUID: r.Assignment.RevisionUID, Drain: failedProbeDrain, KeepLogs: true, Reason: "it did not become ready",
+	}}
+	return sv.saveAssignment(a)
+}
+
+// dropFallback saves that the slot which st stops must not be started again as a fallback.
+func (sv *supervisor) dropFallback(st service.Stop) error {
+	var heir *slot
+	sv.mu.Lock()
+	for _, s := range sv.slots {
+		if f := s.rec.Fallback; f != nil && f.Slot == st.Slot && f.RevisionUID == st.RevisionUID {
+			heir = s
+		}
+	}
+	sv.mu.Unlock()
+	if heir == nil {
+		return nil
+	}
+	lock := sv.slotFileLock(heir.id())
+	lock.Lock()
+	defer lock.Unlock()
+	sv.mu.Lock()
+	next := heir.rec
+	sv.mu.Unlock()
+	if next.Fallback = nil; next.Stop == nil { // otherwise its file may already have been removed
+		if err := sv.dir.Write(slotFile(heir.id()), next); err != nil {
+			return err
+		}
+	}
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	heir.rec.Fallback = nil
+	return nil
+}
