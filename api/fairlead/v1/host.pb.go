@@ -368,9 +368,12 @@ type HostCapacity struct {
 	// Set if runc is not installed.
 	NoContainerRuntime bool `protobuf:"varint,5,opt,name=no_container_runtime,json=noContainerRuntime,proto3" json:"no_container_runtime,omitempty"`
 	// The names of the volumes that containers can mount.
-	Volumes       []string `protobuf:"bytes,6,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Volumes []string `protobuf:"bytes,6,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	// Those of volumes whose data is on this host, because a single writer has started here.
+	WrittenVolumes []string        `protobuf:"bytes,7,rep,name=written_volumes,json=writtenVolumes,proto3" json:"written_volumes,omitempty"`
+	VolumeWriters  []*VolumeWriter `protobuf:"bytes,8,rep,name=volume_writers,json=volumeWriters,proto3" json:"volume_writers,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *HostCapacity) Reset() {
@@ -445,6 +448,114 @@ func (x *HostCapacity) GetVolumes() []string {
 	return nil
 }
 
+func (x *HostCapacity) GetWrittenVolumes() []string {
+	if x != nil {
+		return x.WrittenVolumes
+	}
+	return nil
+}
+
+func (x *HostCapacity) GetVolumeWriters() []*VolumeWriter {
+	if x != nil {
+		return x.VolumeWriters
+	}
+	return nil
+}
+
+// VolumeWriter is a writable mount of a slot that has a process or may start one.
+type VolumeWriter struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Volume      string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	SubPath     string                 `protobuf:"bytes,2,opt,name=sub_path,json=subPath,proto3" json:"sub_path,omitempty"`
+	Shared      bool                   `protobuf:"varint,3,opt,name=shared,proto3" json:"shared,omitempty"`
+	Service     string                 `protobuf:"bytes,4,opt,name=service,proto3" json:"service,omitempty"`
+	Revision    string                 `protobuf:"bytes,5,opt,name=revision,proto3" json:"revision,omitempty"`
+	RevisionUid string                 `protobuf:"bytes,6,opt,name=revision_uid,json=revisionUid,proto3" json:"revision_uid,omitempty"`
+	// Set if the slot is a worker of a job.
+	Task          bool `protobuf:"varint,7,opt,name=task,proto3" json:"task,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VolumeWriter) Reset() {
+	*x = VolumeWriter{}
+	mi := &file_fairlead_v1_host_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VolumeWriter) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VolumeWriter) ProtoMessage() {}
+
+func (x *VolumeWriter) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_host_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VolumeWriter.ProtoReflect.Descriptor instead.
+func (*VolumeWriter) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *VolumeWriter) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
+func (x *VolumeWriter) GetSubPath() string {
+	if x != nil {
+		return x.SubPath
+	}
+	return ""
+}
+
+func (x *VolumeWriter) GetShared() bool {
+	if x != nil {
+		return x.Shared
+	}
+	return false
+}
+
+func (x *VolumeWriter) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *VolumeWriter) GetRevision() string {
+	if x != nil {
+		return x.Revision
+	}
+	return ""
+}
+
+func (x *VolumeWriter) GetRevisionUid() string {
+	if x != nil {
+		return x.RevisionUid
+	}
+	return ""
+}
+
+func (x *VolumeWriter) GetTask() bool {
+	if x != nil {
+		return x.Task
+	}
+	return false
+}
+
 // HostLeaving announces a graceful shutdown. The control plane replies with a ReleaseCommand when
 // the host may exit.
 type HostLeaving struct {
@@ -457,7 +568,7 @@ type HostLeaving struct {
 
 func (x *HostLeaving) Reset() {
 	*x = HostLeaving{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[4]
+	mi := &file_fairlead_v1_host_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -469,7 +580,7 @@ func (x *HostLeaving) String() string {
 func (*HostLeaving) ProtoMessage() {}
 
 func (x *HostLeaving) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[4]
+	mi := &file_fairlead_v1_host_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -482,7 +593,7 @@ func (x *HostLeaving) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostLeaving.ProtoReflect.Descriptor instead.
 func (*HostLeaving) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{4}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *HostLeaving) GetStopped() bool {
@@ -508,7 +619,7 @@ type HostReport struct {
 
 func (x *HostReport) Reset() {
 	*x = HostReport{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[5]
+	mi := &file_fairlead_v1_host_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -520,7 +631,7 @@ func (x *HostReport) String() string {
 func (*HostReport) ProtoMessage() {}
 
 func (x *HostReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[5]
+	mi := &file_fairlead_v1_host_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -533,7 +644,7 @@ func (x *HostReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostReport.ProtoReflect.Descriptor instead.
 func (*HostReport) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *HostReport) GetFull() bool {
@@ -615,7 +726,7 @@ type InstanceReport struct {
 
 func (x *InstanceReport) Reset() {
 	*x = InstanceReport{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[6]
+	mi := &file_fairlead_v1_host_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -627,7 +738,7 @@ func (x *InstanceReport) String() string {
 func (*InstanceReport) ProtoMessage() {}
 
 func (x *InstanceReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[6]
+	mi := &file_fairlead_v1_host_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -640,7 +751,7 @@ func (x *InstanceReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceReport.ProtoReflect.Descriptor instead.
 func (*InstanceReport) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *InstanceReport) GetId() string {
@@ -850,7 +961,7 @@ type InstanceStrandedCredits struct {
 
 func (x *InstanceStrandedCredits) Reset() {
 	*x = InstanceStrandedCredits{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[7]
+	mi := &file_fairlead_v1_host_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -862,7 +973,7 @@ func (x *InstanceStrandedCredits) String() string {
 func (*InstanceStrandedCredits) ProtoMessage() {}
 
 func (x *InstanceStrandedCredits) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[7]
+	mi := &file_fairlead_v1_host_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -875,7 +986,7 @@ func (x *InstanceStrandedCredits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceStrandedCredits.ProtoReflect.Descriptor instead.
 func (*InstanceStrandedCredits) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *InstanceStrandedCredits) GetGateway() string {
@@ -905,7 +1016,7 @@ type SelfReport struct {
 
 func (x *SelfReport) Reset() {
 	*x = SelfReport{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[8]
+	mi := &file_fairlead_v1_host_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -917,7 +1028,7 @@ func (x *SelfReport) String() string {
 func (*SelfReport) ProtoMessage() {}
 
 func (x *SelfReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[8]
+	mi := &file_fairlead_v1_host_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -930,7 +1041,7 @@ func (x *SelfReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SelfReport.ProtoReflect.Descriptor instead.
 func (*SelfReport) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *SelfReport) GetUnready() bool {
@@ -966,7 +1077,7 @@ type DependencyReport struct {
 
 func (x *DependencyReport) Reset() {
 	*x = DependencyReport{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[9]
+	mi := &file_fairlead_v1_host_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -978,7 +1089,7 @@ func (x *DependencyReport) String() string {
 func (*DependencyReport) ProtoMessage() {}
 
 func (x *DependencyReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[9]
+	mi := &file_fairlead_v1_host_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -991,7 +1102,7 @@ func (x *DependencyReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DependencyReport.ProtoReflect.Descriptor instead.
 func (*DependencyReport) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DependencyReport) GetName() string {
@@ -1028,7 +1139,7 @@ type CommandResult struct {
 
 func (x *CommandResult) Reset() {
 	*x = CommandResult{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[10]
+	mi := &file_fairlead_v1_host_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1040,7 +1151,7 @@ func (x *CommandResult) String() string {
 func (*CommandResult) ProtoMessage() {}
 
 func (x *CommandResult) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[10]
+	mi := &file_fairlead_v1_host_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1053,7 +1164,7 @@ func (x *CommandResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandResult.ProtoReflect.Descriptor instead.
 func (*CommandResult) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CommandResult) GetId() string {
@@ -1090,7 +1201,7 @@ type HostHeartbeat struct {
 
 func (x *HostHeartbeat) Reset() {
 	*x = HostHeartbeat{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[11]
+	mi := &file_fairlead_v1_host_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1102,7 +1213,7 @@ func (x *HostHeartbeat) String() string {
 func (*HostHeartbeat) ProtoMessage() {}
 
 func (x *HostHeartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[11]
+	mi := &file_fairlead_v1_host_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1115,7 +1226,7 @@ func (x *HostHeartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostHeartbeat.ProtoReflect.Descriptor instead.
 func (*HostHeartbeat) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *HostHeartbeat) GetCapacity() *HostCapacity {
@@ -1149,7 +1260,7 @@ type AttachResponse struct {
 
 func (x *AttachResponse) Reset() {
 	*x = AttachResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[12]
+	mi := &file_fairlead_v1_host_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1161,7 +1272,7 @@ func (x *AttachResponse) String() string {
 func (*AttachResponse) ProtoMessage() {}
 
 func (x *AttachResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[12]
+	mi := &file_fairlead_v1_host_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1174,7 +1285,7 @@ func (x *AttachResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachResponse.ProtoReflect.Descriptor instead.
 func (*AttachResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *AttachResponse) GetMessage() isAttachResponse_Message {
@@ -1291,7 +1402,7 @@ type HostWelcome struct {
 
 func (x *HostWelcome) Reset() {
 	*x = HostWelcome{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[13]
+	mi := &file_fairlead_v1_host_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1303,7 +1414,7 @@ func (x *HostWelcome) String() string {
 func (*HostWelcome) ProtoMessage() {}
 
 func (x *HostWelcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[13]
+	mi := &file_fairlead_v1_host_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1316,7 +1427,7 @@ func (x *HostWelcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostWelcome.ProtoReflect.Descriptor instead.
 func (*HostWelcome) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *HostWelcome) GetEpoch() *Epoch {
@@ -1350,7 +1461,7 @@ type HostRejection struct {
 
 func (x *HostRejection) Reset() {
 	*x = HostRejection{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[14]
+	mi := &file_fairlead_v1_host_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1362,7 +1473,7 @@ func (x *HostRejection) String() string {
 func (*HostRejection) ProtoMessage() {}
 
 func (x *HostRejection) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[14]
+	mi := &file_fairlead_v1_host_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1375,7 +1486,7 @@ func (x *HostRejection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostRejection.ProtoReflect.Descriptor instead.
 func (*HostRejection) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *HostRejection) GetReason() string {
@@ -1403,7 +1514,7 @@ type GatewayList struct {
 
 func (x *GatewayList) Reset() {
 	*x = GatewayList{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[15]
+	mi := &file_fairlead_v1_host_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1415,7 +1526,7 @@ func (x *GatewayList) String() string {
 func (*GatewayList) ProtoMessage() {}
 
 func (x *GatewayList) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[15]
+	mi := &file_fairlead_v1_host_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1428,7 +1539,7 @@ func (x *GatewayList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayList.ProtoReflect.Descriptor instead.
 func (*GatewayList) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *GatewayList) GetEpoch() *Epoch {
@@ -1455,7 +1566,7 @@ type GatewayAddress struct {
 
 func (x *GatewayAddress) Reset() {
 	*x = GatewayAddress{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[16]
+	mi := &file_fairlead_v1_host_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1467,7 +1578,7 @@ func (x *GatewayAddress) String() string {
 func (*GatewayAddress) ProtoMessage() {}
 
 func (x *GatewayAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[16]
+	mi := &file_fairlead_v1_host_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1480,7 +1591,7 @@ func (x *GatewayAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayAddress.ProtoReflect.Descriptor instead.
 func (*GatewayAddress) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *GatewayAddress) GetName() string {
@@ -1515,7 +1626,7 @@ type HostCommand struct {
 
 func (x *HostCommand) Reset() {
 	*x = HostCommand{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[17]
+	mi := &file_fairlead_v1_host_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1527,7 +1638,7 @@ func (x *HostCommand) String() string {
 func (*HostCommand) ProtoMessage() {}
 
 func (x *HostCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[17]
+	mi := &file_fairlead_v1_host_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1540,7 +1651,7 @@ func (x *HostCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostCommand.ProtoReflect.Descriptor instead.
 func (*HostCommand) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *HostCommand) GetId() string {
@@ -1639,7 +1750,7 @@ type PrepareCommand struct {
 
 func (x *PrepareCommand) Reset() {
 	*x = PrepareCommand{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[18]
+	mi := &file_fairlead_v1_host_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1651,7 +1762,7 @@ func (x *PrepareCommand) String() string {
 func (*PrepareCommand) ProtoMessage() {}
 
 func (x *PrepareCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[18]
+	mi := &file_fairlead_v1_host_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1664,7 +1775,7 @@ func (x *PrepareCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareCommand.ProtoReflect.Descriptor instead.
 func (*PrepareCommand) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PrepareCommand) GetRevision() string {
@@ -1717,7 +1828,7 @@ type AssignCommand struct {
 
 func (x *AssignCommand) Reset() {
 	*x = AssignCommand{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[19]
+	mi := &file_fairlead_v1_host_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1729,7 +1840,7 @@ func (x *AssignCommand) String() string {
 func (*AssignCommand) ProtoMessage() {}
 
 func (x *AssignCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[19]
+	mi := &file_fairlead_v1_host_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1742,7 +1853,7 @@ func (x *AssignCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignCommand.ProtoReflect.Descriptor instead.
 func (*AssignCommand) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{19}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *AssignCommand) GetSlot() string {
@@ -1874,7 +1985,7 @@ type TaskSource struct {
 
 func (x *TaskSource) Reset() {
 	*x = TaskSource{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[20]
+	mi := &file_fairlead_v1_host_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1886,7 +1997,7 @@ func (x *TaskSource) String() string {
 func (*TaskSource) ProtoMessage() {}
 
 func (x *TaskSource) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[20]
+	mi := &file_fairlead_v1_host_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1899,7 +2010,7 @@ func (x *TaskSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskSource.ProtoReflect.Descriptor instead.
 func (*TaskSource) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{20}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TaskSource) GetQueue() string {
@@ -1947,7 +2058,7 @@ type LeaseJobTaskRequest struct {
 
 func (x *LeaseJobTaskRequest) Reset() {
 	*x = LeaseJobTaskRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[21]
+	mi := &file_fairlead_v1_host_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1959,7 +2070,7 @@ func (x *LeaseJobTaskRequest) String() string {
 func (*LeaseJobTaskRequest) ProtoMessage() {}
 
 func (x *LeaseJobTaskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[21]
+	mi := &file_fairlead_v1_host_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1972,7 +2083,7 @@ func (x *LeaseJobTaskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseJobTaskRequest.ProtoReflect.Descriptor instead.
 func (*LeaseJobTaskRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{21}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *LeaseJobTaskRequest) GetAssignmentToken() string {
@@ -1995,7 +2106,7 @@ type LeaseJobTaskResponse struct {
 
 func (x *LeaseJobTaskResponse) Reset() {
 	*x = LeaseJobTaskResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[22]
+	mi := &file_fairlead_v1_host_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2007,7 +2118,7 @@ func (x *LeaseJobTaskResponse) String() string {
 func (*LeaseJobTaskResponse) ProtoMessage() {}
 
 func (x *LeaseJobTaskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[22]
+	mi := &file_fairlead_v1_host_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2020,7 +2131,7 @@ func (x *LeaseJobTaskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseJobTaskResponse.ProtoReflect.Descriptor instead.
 func (*LeaseJobTaskResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{22}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *LeaseJobTaskResponse) GetLease() string {
@@ -2056,7 +2167,7 @@ type FinishJobTaskRequest struct {
 
 func (x *FinishJobTaskRequest) Reset() {
 	*x = FinishJobTaskRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[23]
+	mi := &file_fairlead_v1_host_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2068,7 +2179,7 @@ func (x *FinishJobTaskRequest) String() string {
 func (*FinishJobTaskRequest) ProtoMessage() {}
 
 func (x *FinishJobTaskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[23]
+	mi := &file_fairlead_v1_host_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2081,7 +2192,7 @@ func (x *FinishJobTaskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishJobTaskRequest.ProtoReflect.Descriptor instead.
 func (*FinishJobTaskRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{23}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *FinishJobTaskRequest) GetAssignmentToken() string {
@@ -2113,7 +2224,7 @@ type FinishJobTaskResponse struct {
 
 func (x *FinishJobTaskResponse) Reset() {
 	*x = FinishJobTaskResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[24]
+	mi := &file_fairlead_v1_host_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2125,7 +2236,7 @@ func (x *FinishJobTaskResponse) String() string {
 func (*FinishJobTaskResponse) ProtoMessage() {}
 
 func (x *FinishJobTaskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[24]
+	mi := &file_fairlead_v1_host_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2138,7 +2249,7 @@ func (x *FinishJobTaskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishJobTaskResponse.ProtoReflect.Descriptor instead.
 func (*FinishJobTaskResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{24}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{25}
 }
 
 // StopCommand withdraws and drains a slot's instance, then terminates it, by force if necessary.
@@ -2157,7 +2268,7 @@ type StopCommand struct {
 
 func (x *StopCommand) Reset() {
 	*x = StopCommand{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[25]
+	mi := &file_fairlead_v1_host_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2169,7 +2280,7 @@ func (x *StopCommand) String() string {
 func (*StopCommand) ProtoMessage() {}
 
 func (x *StopCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[25]
+	mi := &file_fairlead_v1_host_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2182,7 +2293,7 @@ func (x *StopCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopCommand.ProtoReflect.Descriptor instead.
 func (*StopCommand) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{25}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *StopCommand) GetSlot() string {
@@ -2233,7 +2344,7 @@ type ReleaseCommand struct {
 
 func (x *ReleaseCommand) Reset() {
 	*x = ReleaseCommand{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[26]
+	mi := &file_fairlead_v1_host_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2245,7 +2356,7 @@ func (x *ReleaseCommand) String() string {
 func (*ReleaseCommand) ProtoMessage() {}
 
 func (x *ReleaseCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[26]
+	mi := &file_fairlead_v1_host_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2258,7 +2369,7 @@ func (x *ReleaseCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseCommand.ProtoReflect.Descriptor instead.
 func (*ReleaseCommand) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{26}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ReleaseCommand) GetEmpty() bool {
@@ -2301,7 +2412,7 @@ type LogRequest struct {
 
 func (x *LogRequest) Reset() {
 	*x = LogRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[27]
+	mi := &file_fairlead_v1_host_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2313,7 +2424,7 @@ func (x *LogRequest) String() string {
 func (*LogRequest) ProtoMessage() {}
 
 func (x *LogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[27]
+	mi := &file_fairlead_v1_host_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2326,7 +2437,7 @@ func (x *LogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogRequest.ProtoReflect.Descriptor instead.
 func (*LogRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{27}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *LogRequest) GetId() string {
@@ -2419,7 +2530,7 @@ type SendLogRequest struct {
 
 func (x *SendLogRequest) Reset() {
 	*x = SendLogRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[28]
+	mi := &file_fairlead_v1_host_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2431,7 +2542,7 @@ func (x *SendLogRequest) String() string {
 func (*SendLogRequest) ProtoMessage() {}
 
 func (x *SendLogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[28]
+	mi := &file_fairlead_v1_host_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2444,7 +2555,7 @@ func (x *SendLogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendLogRequest.ProtoReflect.Descriptor instead.
 func (*SendLogRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{28}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SendLogRequest) GetId() string {
@@ -2492,7 +2603,7 @@ type LogLine struct {
 
 func (x *LogLine) Reset() {
 	*x = LogLine{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[29]
+	mi := &file_fairlead_v1_host_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2504,7 +2615,7 @@ func (x *LogLine) String() string {
 func (*LogLine) ProtoMessage() {}
 
 func (x *LogLine) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[29]
+	mi := &file_fairlead_v1_host_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2517,7 +2628,7 @@ func (x *LogLine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogLine.ProtoReflect.Descriptor instead.
 func (*LogLine) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{29}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *LogLine) GetInstance() string {
@@ -2577,7 +2688,7 @@ type SendLogResponse struct {
 
 func (x *SendLogResponse) Reset() {
 	*x = SendLogResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[30]
+	mi := &file_fairlead_v1_host_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2589,7 +2700,7 @@ func (x *SendLogResponse) String() string {
 func (*SendLogResponse) ProtoMessage() {}
 
 func (x *SendLogResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[30]
+	mi := &file_fairlead_v1_host_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2602,7 +2713,7 @@ func (x *SendLogResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendLogResponse.ProtoReflect.Descriptor instead.
 func (*SendLogResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{30}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{31}
 }
 
 type FetchSecretRequest struct {
@@ -2618,7 +2729,7 @@ type FetchSecretRequest struct {
 
 func (x *FetchSecretRequest) Reset() {
 	*x = FetchSecretRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[31]
+	mi := &file_fairlead_v1_host_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2630,7 +2741,7 @@ func (x *FetchSecretRequest) String() string {
 func (*FetchSecretRequest) ProtoMessage() {}
 
 func (x *FetchSecretRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[31]
+	mi := &file_fairlead_v1_host_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2643,7 +2754,7 @@ func (x *FetchSecretRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretRequest.ProtoReflect.Descriptor instead.
 func (*FetchSecretRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{31}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *FetchSecretRequest) GetName() string {
@@ -2676,7 +2787,7 @@ type FetchSecretResponse struct {
 
 func (x *FetchSecretResponse) Reset() {
 	*x = FetchSecretResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[32]
+	mi := &file_fairlead_v1_host_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2688,7 +2799,7 @@ func (x *FetchSecretResponse) String() string {
 func (*FetchSecretResponse) ProtoMessage() {}
 
 func (x *FetchSecretResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[32]
+	mi := &file_fairlead_v1_host_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2701,7 +2812,7 @@ func (x *FetchSecretResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretResponse.ProtoReflect.Descriptor instead.
 func (*FetchSecretResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{32}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *FetchSecretResponse) GetValues() map[string][]byte {
@@ -2720,7 +2831,7 @@ type FetchArtifactRequest struct {
 
 func (x *FetchArtifactRequest) Reset() {
 	*x = FetchArtifactRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[33]
+	mi := &file_fairlead_v1_host_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2732,7 +2843,7 @@ func (x *FetchArtifactRequest) String() string {
 func (*FetchArtifactRequest) ProtoMessage() {}
 
 func (x *FetchArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[33]
+	mi := &file_fairlead_v1_host_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2745,7 +2856,7 @@ func (x *FetchArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchArtifactRequest.ProtoReflect.Descriptor instead.
 func (*FetchArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{33}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *FetchArtifactRequest) GetDigest() string {
@@ -2764,7 +2875,7 @@ type FetchArtifactResponse struct {
 
 func (x *FetchArtifactResponse) Reset() {
 	*x = FetchArtifactResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[34]
+	mi := &file_fairlead_v1_host_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2776,7 +2887,7 @@ func (x *FetchArtifactResponse) String() string {
 func (*FetchArtifactResponse) ProtoMessage() {}
 
 func (x *FetchArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[34]
+	mi := &file_fairlead_v1_host_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2789,7 +2900,7 @@ func (x *FetchArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchArtifactResponse.ProtoReflect.Descriptor instead.
 func (*FetchArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *FetchArtifactResponse) GetChunk() []byte {
@@ -2830,7 +2941,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\tR\brevision\x12!\n" +
 	"\frevision_uid\x18\x04 \x01(\tR\vrevisionUid\x12\x18\n" +
-	"\arunning\x18\x05 \x01(\bR\arunning\"\xf9\x01\n" +
+	"\arunning\x18\x05 \x01(\bR\arunning\"\xe4\x02\n" +
 	"\fHostCapacity\x12\x1d\n" +
 	"\n" +
 	"free_bytes\x18\x01 \x01(\x03R\tfreeBytes\x121\n" +
@@ -2838,7 +2949,17 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\fmemory_bytes\x18\x03 \x01(\x03R\vmemoryBytes\x12(\n" +
 	"\x10no_limits_reason\x18\x04 \x01(\tR\x0enoLimitsReason\x120\n" +
 	"\x14no_container_runtime\x18\x05 \x01(\bR\x12noContainerRuntime\x12\x18\n" +
-	"\avolumes\x18\x06 \x03(\tR\avolumes\"'\n" +
+	"\avolumes\x18\x06 \x03(\tR\avolumes\x12'\n" +
+	"\x0fwritten_volumes\x18\a \x03(\tR\x0ewrittenVolumes\x12@\n" +
+	"\x0evolume_writers\x18\b \x03(\v2\x19.fairlead.v1.VolumeWriterR\rvolumeWriters\"\xc6\x01\n" +
+	"\fVolumeWriter\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x19\n" +
+	"\bsub_path\x18\x02 \x01(\tR\asubPath\x12\x16\n" +
+	"\x06shared\x18\x03 \x01(\bR\x06shared\x12\x18\n" +
+	"\aservice\x18\x04 \x01(\tR\aservice\x12\x1a\n" +
+	"\brevision\x18\x05 \x01(\tR\brevision\x12!\n" +
+	"\frevision_uid\x18\x06 \x01(\tR\vrevisionUid\x12\x12\n" +
+	"\x04task\x18\a \x01(\bR\x04task\"'\n" +
 	"\vHostLeaving\x12\x18\n" +
 	"\astopped\x18\x01 \x01(\bR\astopped\"\x8b\x01\n" +
 	"\n" +
@@ -3042,106 +3163,108 @@ func file_fairlead_v1_host_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_host_proto_rawDescData
 }
 
-var file_fairlead_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
+var file_fairlead_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
 var file_fairlead_v1_host_proto_goTypes = []any{
 	(*AttachRequest)(nil),           // 0: fairlead.v1.AttachRequest
 	(*HostHello)(nil),               // 1: fairlead.v1.HostHello
 	(*StoredSlot)(nil),              // 2: fairlead.v1.StoredSlot
 	(*HostCapacity)(nil),            // 3: fairlead.v1.HostCapacity
-	(*HostLeaving)(nil),             // 4: fairlead.v1.HostLeaving
-	(*HostReport)(nil),              // 5: fairlead.v1.HostReport
-	(*InstanceReport)(nil),          // 6: fairlead.v1.InstanceReport
-	(*InstanceStrandedCredits)(nil), // 7: fairlead.v1.InstanceStrandedCredits
-	(*SelfReport)(nil),              // 8: fairlead.v1.SelfReport
-	(*DependencyReport)(nil),        // 9: fairlead.v1.DependencyReport
-	(*CommandResult)(nil),           // 10: fairlead.v1.CommandResult
-	(*HostHeartbeat)(nil),           // 11: fairlead.v1.HostHeartbeat
-	(*AttachResponse)(nil),          // 12: fairlead.v1.AttachResponse
-	(*HostWelcome)(nil),             // 13: fairlead.v1.HostWelcome
-	(*HostRejection)(nil),           // 14: fairlead.v1.HostRejection
-	(*GatewayList)(nil),             // 15: fairlead.v1.GatewayList
-	(*GatewayAddress)(nil),          // 16: fairlead.v1.GatewayAddress
-	(*HostCommand)(nil),             // 17: fairlead.v1.HostCommand
-	(*PrepareCommand)(nil),          // 18: fairlead.v1.PrepareCommand
-	(*AssignCommand)(nil),           // 19: fairlead.v1.AssignCommand
-	(*TaskSource)(nil),              // 20: fairlead.v1.TaskSource
-	(*LeaseJobTaskRequest)(nil),     // 21: fairlead.v1.LeaseJobTaskRequest
-	(*LeaseJobTaskResponse)(nil),    // 22: fairlead.v1.LeaseJobTaskResponse
-	(*FinishJobTaskRequest)(nil),    // 23: fairlead.v1.FinishJobTaskRequest
-	(*FinishJobTaskResponse)(nil),   // 24: fairlead.v1.FinishJobTaskResponse
-	(*StopCommand)(nil),             // 25: fairlead.v1.StopCommand
-	(*ReleaseCommand)(nil),          // 26: fairlead.v1.ReleaseCommand
-	(*LogRequest)(nil),              // 27: fairlead.v1.LogRequest
-	(*SendLogRequest)(nil),          // 28: fairlead.v1.SendLogRequest
-	(*LogLine)(nil),                 // 29: fairlead.v1.LogLine
-	(*SendLogResponse)(nil),         // 30: fairlead.v1.SendLogResponse
-	(*FetchSecretRequest)(nil),      // 31: fairlead.v1.FetchSecretRequest
-	(*FetchSecretResponse)(nil),     // 32: fairlead.v1.FetchSecretResponse
-	(*FetchArtifactRequest)(nil),    // 33: fairlead.v1.FetchArtifactRequest
-	(*FetchArtifactResponse)(nil),   // 34: fairlead.v1.FetchArtifactResponse
-	nil,                             // 35: fairlead.v1.FetchSecretResponse.ValuesEntry
-	(*Epoch)(nil),                   // 36: fairlead.v1.Epoch
-	(*durationpb.Duration)(nil),     // 37: google.protobuf.Duration
-	(*Template)(nil),                // 38: fairlead.v1.Template
-	(*timestamppb.Timestamp)(nil),   // 39: google.protobuf.Timestamp
+	(*VolumeWriter)(nil),            // 4: fairlead.v1.VolumeWriter
+	(*HostLeaving)(nil),             // 5: fairlead.v1.HostLeaving
+	(*HostReport)(nil),              // 6: fairlead.v1.HostReport
+	(*InstanceReport)(nil),          // 7: fairlead.v1.InstanceReport
+	(*InstanceStrandedCredits)(nil), // 8: fairlead.v1.InstanceStrandedCredits
+	(*SelfReport)(nil),              // 9: fairlead.v1.SelfReport
+	(*DependencyReport)(nil),        // 10: fairlead.v1.DependencyReport
+	(*CommandResult)(nil),           // 11: fairlead.v1.CommandResult
+	(*HostHeartbeat)(nil),           // 12: fairlead.v1.HostHeartbeat
+	(*AttachResponse)(nil),          // 13: fairlead.v1.AttachResponse
+	(*HostWelcome)(nil),             // 14: fairlead.v1.HostWelcome
+	(*HostRejection)(nil),           // 15: fairlead.v1.HostRejection
+	(*GatewayList)(nil),             // 16: fairlead.v1.GatewayList
+	(*GatewayAddress)(nil),          // 17: fairlead.v1.GatewayAddress
+	(*HostCommand)(nil),             // 18: fairlead.v1.HostCommand
+	(*PrepareCommand)(nil),          // 19: fairlead.v1.PrepareCommand
+	(*AssignCommand)(nil),           // 20: fairlead.v1.AssignCommand
+	(*TaskSource)(nil),              // 21: fairlead.v1.TaskSource
+	(*LeaseJobTaskRequest)(nil),     // 22: fairlead.v1.LeaseJobTaskRequest
+	(*LeaseJobTaskResponse)(nil),    // 23: fairlead.v1.LeaseJobTaskResponse
+	(*FinishJobTaskRequest)(nil),    // 24: fairlead.v1.FinishJobTaskRequest
+	(*FinishJobTaskResponse)(nil),   // 25: fairlead.v1.FinishJobTaskResponse
+	(*StopCommand)(nil),             // 26: fairlead.v1.StopCommand
+	(*ReleaseCommand)(nil),          // 27: fairlead.v1.ReleaseCommand
+	(*LogRequest)(nil),              // 28: fairlead.v1.LogRequest
+	(*SendLogRequest)(nil),          // 29: fairlead.v1.SendLogRequest
+	(*LogLine)(nil),                 // 30: fairlead.v1.LogLine
+	(*SendLogResponse)(nil),         // 31: fairlead.v1.SendLogResponse
+	(*FetchSecretRequest)(nil),      // 32: fairlead.v1.FetchSecretRequest
+	(*FetchSecretResponse)(nil),     // 33: fairlead.v1.FetchSecretResponse
+	(*FetchArtifactRequest)(nil),    // 34: fairlead.v1.FetchArtifactRequest
+	(*FetchArtifactResponse)(nil),   // 35: fairlead.v1.FetchArtifactResponse
+	nil,                             // 36: fairlead.v1.FetchSecretResponse.ValuesEntry
+	(*Epoch)(nil),                   // 37: fairlead.v1.Epoch
+	(*durationpb.Duration)(nil),     // 38: google.protobuf.Duration
+	(*Template)(nil),                // 39: fairlead.v1.Template
+	(*timestamppb.Timestamp)(nil),   // 40: google.protobuf.Timestamp
 }
 var file_fairlead_v1_host_proto_depIdxs = []int32{
 	1,  // 0: fairlead.v1.AttachRequest.hello:type_name -> fairlead.v1.HostHello
-	5,  // 1: fairlead.v1.AttachRequest.report:type_name -> fairlead.v1.HostReport
-	10, // 2: fairlead.v1.AttachRequest.result:type_name -> fairlead.v1.CommandResult
-	11, // 3: fairlead.v1.AttachRequest.heartbeat:type_name -> fairlead.v1.HostHeartbeat
-	4,  // 4: fairlead.v1.AttachRequest.leaving:type_name -> fairlead.v1.HostLeaving
-	36, // 5: fairlead.v1.HostHello.epoch:type_name -> fairlead.v1.Epoch
+	6,  // 1: fairlead.v1.AttachRequest.report:type_name -> fairlead.v1.HostReport
+	11, // 2: fairlead.v1.AttachRequest.result:type_name -> fairlead.v1.CommandResult
+	12, // 3: fairlead.v1.AttachRequest.heartbeat:type_name -> fairlead.v1.HostHeartbeat
+	5,  // 4: fairlead.v1.AttachRequest.leaving:type_name -> fairlead.v1.HostLeaving
+	37, // 5: fairlead.v1.HostHello.epoch:type_name -> fairlead.v1.Epoch
 	3,  // 6: fairlead.v1.HostHello.capacity:type_name -> fairlead.v1.HostCapacity
 	2,  // 7: fairlead.v1.HostHello.stored_slots:type_name -> fairlead.v1.StoredSlot
-	6,  // 8: fairlead.v1.HostReport.instances:type_name -> fairlead.v1.InstanceReport
-	37, // 9: fairlead.v1.InstanceReport.live_for:type_name -> google.protobuf.Duration
-	7,  // 10: fairlead.v1.InstanceReport.stranded_credits:type_name -> fairlead.v1.InstanceStrandedCredits
-	8,  // 11: fairlead.v1.InstanceReport.self_report:type_name -> fairlead.v1.SelfReport
-	9,  // 12: fairlead.v1.SelfReport.dependencies:type_name -> fairlead.v1.DependencyReport
-	3,  // 13: fairlead.v1.HostHeartbeat.capacity:type_name -> fairlead.v1.HostCapacity
-	13, // 14: fairlead.v1.AttachResponse.welcome:type_name -> fairlead.v1.HostWelcome
-	17, // 15: fairlead.v1.AttachResponse.command:type_name -> fairlead.v1.HostCommand
-	15, // 16: fairlead.v1.AttachResponse.gateways:type_name -> fairlead.v1.GatewayList
-	27, // 17: fairlead.v1.AttachResponse.log:type_name -> fairlead.v1.LogRequest
-	11, // 18: fairlead.v1.AttachResponse.heartbeat:type_name -> fairlead.v1.HostHeartbeat
-	14, // 19: fairlead.v1.AttachResponse.rejection:type_name -> fairlead.v1.HostRejection
-	36, // 20: fairlead.v1.HostWelcome.epoch:type_name -> fairlead.v1.Epoch
-	36, // 21: fairlead.v1.GatewayList.epoch:type_name -> fairlead.v1.Epoch
-	16, // 22: fairlead.v1.GatewayList.gateways:type_name -> fairlead.v1.GatewayAddress
-	36, // 23: fairlead.v1.HostCommand.epoch:type_name -> fairlead.v1.Epoch
-	18, // 24: fairlead.v1.HostCommand.prepare:type_name -> fairlead.v1.PrepareCommand
-	19, // 25: fairlead.v1.HostCommand.assign:type_name -> fairlead.v1.AssignCommand
-	25, // 26: fairlead.v1.HostCommand.stop:type_name -> fairlead.v1.StopCommand
-	26, // 27: fairlead.v1.HostCommand.release:type_name -> fairlead.v1.ReleaseCommand
-	38, // 28: fairlead.v1.PrepareCommand.template:type_name -> fairlead.v1.Template
-	38, // 29: fairlead.v1.AssignCommand.template:type_name -> fairlead.v1.Template
-	37, // 30: fairlead.v1.AssignCommand.min_ready:type_name -> google.protobuf.Duration
-	20, // 31: fairlead.v1.AssignCommand.tasks:type_name -> fairlead.v1.TaskSource
-	25, // 32: fairlead.v1.AssignCommand.replaces:type_name -> fairlead.v1.StopCommand
-	37, // 33: fairlead.v1.TaskSource.timeout:type_name -> google.protobuf.Duration
-	37, // 34: fairlead.v1.StopCommand.drain:type_name -> google.protobuf.Duration
-	39, // 35: fairlead.v1.LogRequest.since:type_name -> google.protobuf.Timestamp
-	29, // 36: fairlead.v1.SendLogRequest.lines:type_name -> fairlead.v1.LogLine
-	39, // 37: fairlead.v1.LogLine.time:type_name -> google.protobuf.Timestamp
-	35, // 38: fairlead.v1.FetchSecretResponse.values:type_name -> fairlead.v1.FetchSecretResponse.ValuesEntry
-	0,  // 39: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
-	33, // 40: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
-	31, // 41: fairlead.v1.HostControlService.FetchSecret:input_type -> fairlead.v1.FetchSecretRequest
-	28, // 42: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
-	21, // 43: fairlead.v1.HostControlService.LeaseJobTask:input_type -> fairlead.v1.LeaseJobTaskRequest
-	23, // 44: fairlead.v1.HostControlService.FinishJobTask:input_type -> fairlead.v1.FinishJobTaskRequest
-	12, // 45: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
-	34, // 46: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
-	32, // 47: fairlead.v1.HostControlService.FetchSecret:output_type -> fairlead.v1.FetchSecretResponse
-	30, // 48: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
-	22, // 49: fairlead.v1.HostControlService.LeaseJobTask:output_type -> fairlead.v1.LeaseJobTaskResponse
-	24, // 50: fairlead.v1.HostControlService.FinishJobTask:output_type -> fairlead.v1.FinishJobTaskResponse
-	45, // [45:51] is the sub-list for method output_type
-	39, // [39:45] is the sub-list for method input_type
-	39, // [39:39] is the sub-list for extension type_name
-	39, // [39:39] is the sub-list for extension extendee
-	0,  // [0:39] is the sub-list for field type_name
+	4,  // 8: fairlead.v1.HostCapacity.volume_writers:type_name -> fairlead.v1.VolumeWriter
+	7,  // 9: fairlead.v1.HostReport.instances:type_name -> fairlead.v1.InstanceReport
+	38, // 10: fairlead.v1.InstanceReport.live_for:type_name -> google.protobuf.Duration
+	8,  // 11: fairlead.v1.InstanceReport.stranded_credits:type_name -> fairlead.v1.InstanceStrandedCredits
+	9,  // 12: fairlead.v1.InstanceReport.self_report:type_name -> fairlead.v1.SelfReport
+	10, // 13: fairlead.v1.SelfReport.dependencies:type_name -> fairlead.v1.DependencyReport
+	3,  // 14: fairlead.v1.HostHeartbeat.capacity:type_name -> fairlead.v1.HostCapacity
+	14, // 15: fairlead.v1.AttachResponse.welcome:type_name -> fairlead.v1.HostWelcome
+	18, // 16: fairlead.v1.AttachResponse.command:type_name -> fairlead.v1.HostCommand
+	16, // 17: fairlead.v1.AttachResponse.gateways:type_name -> fairlead.v1.GatewayList
+	28, // 18: fairlead.v1.AttachResponse.log:type_name -> fairlead.v1.LogRequest
+	12, // 19: fairlead.v1.AttachResponse.heartbeat:type_name -> fairlead.v1.HostHeartbeat
+	15, // 20: fairlead.v1.AttachResponse.rejection:type_name -> fairlead.v1.HostRejection
+	37, // 21: fairlead.v1.HostWelcome.epoch:type_name -> fairlead.v1.Epoch
+	37, // 22: fairlead.v1.GatewayList.epoch:type_name -> fairlead.v1.Epoch
+	17, // 23: fairlead.v1.GatewayList.gateways:type_name -> fairlead.v1.GatewayAddress
+	37, // 24: fairlead.v1.HostCommand.epoch:type_name -> fairlead.v1.Epoch
+	19, // 25: fairlead.v1.HostCommand.prepare:type_name -> fairlead.v1.PrepareCommand
+	20, // 26: fairlead.v1.HostCommand.assign:type_name -> fairlead.v1.AssignCommand
+	26, // 27: fairlead.v1.HostCommand.stop:type_name -> fairlead.v1.StopCommand
+	27, // 28: fairlead.v1.HostCommand.release:type_name -> fairlead.v1.ReleaseCommand
+	39, // 29: fairlead.v1.PrepareCommand.template:type_name -> fairlead.v1.Template
+	39, // 30: fairlead.v1.AssignCommand.template:type_name -> fairlead.v1.Template
+	38, // 31: fairlead.v1.AssignCommand.min_ready:type_name -> google.protobuf.Duration
+	21, // 32: fairlead.v1.AssignCommand.tasks:type_name -> fairlead.v1.TaskSource
+	26, // 33: fairlead.v1.AssignCommand.replaces:type_name -> fairlead.v1.StopCommand
+	38, // 34: fairlead.v1.TaskSource.timeout:type_name -> google.protobuf.Duration
+	38, // 35: fairlead.v1.StopCommand.drain:type_name -> google.protobuf.Duration
+	40, // 36: fairlead.v1.LogRequest.since:type_name -> google.protobuf.Timestamp
+	30, // 37: fairlead.v1.SendLogRequest.lines:type_name -> fairlead.v1.LogLine
+	40, // 38: fairlead.v1.LogLine.time:type_name -> google.protobuf.Timestamp
+	36, // 39: fairlead.v1.FetchSecretResponse.values:type_name -> fairlead.v1.FetchSecretResponse.ValuesEntry
+	0,  // 40: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
+	34, // 41: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
+	32, // 42: fairlead.v1.HostControlService.FetchSecret:input_type -> fairlead.v1.FetchSecretRequest
+	29, // 43: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
+	22, // 44: fairlead.v1.HostControlService.LeaseJobTask:input_type -> fairlead.v1.LeaseJobTaskRequest
+	24, // 45: fairlead.v1.HostControlService.FinishJobTask:input_type -> fairlead.v1.FinishJobTaskRequest
+	13, // 46: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
+	35, // 47: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
+	33, // 48: fairlead.v1.HostControlService.FetchSecret:output_type -> fairlead.v1.FetchSecretResponse
+	31, // 49: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
+	23, // 50: fairlead.v1.HostControlService.LeaseJobTask:output_type -> fairlead.v1.LeaseJobTaskResponse
+	25, // 51: fairlead.v1.HostControlService.FinishJobTask:output_type -> fairlead.v1.FinishJobTaskResponse
+	46, // [46:52] is the sub-list for method output_type
+	40, // [40:46] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_host_proto_init() }
@@ -3158,7 +3281,7 @@ func file_fairlead_v1_host_proto_init() {
 		(*AttachRequest_Heartbeat)(nil),
 		(*AttachRequest_Leaving)(nil),
 	}
-	file_fairlead_v1_host_proto_msgTypes[12].OneofWrappers = []any{
+	file_fairlead_v1_host_proto_msgTypes[13].OneofWrappers = []any{
 		(*AttachResponse_Welcome)(nil),
 		(*AttachResponse_Command)(nil),
 		(*AttachResponse_Gateways)(nil),
@@ -3166,20 +3289,20 @@ func file_fairlead_v1_host_proto_init() {
 		(*AttachResponse_Heartbeat)(nil),
 		(*AttachResponse_Rejection)(nil),
 	}
-	file_fairlead_v1_host_proto_msgTypes[17].OneofWrappers = []any{
+	file_fairlead_v1_host_proto_msgTypes[18].OneofWrappers = []any{
 		(*HostCommand_Prepare)(nil),
 		(*HostCommand_Assign)(nil),
 		(*HostCommand_Stop)(nil),
 		(*HostCommand_Release)(nil),
 	}
-	file_fairlead_v1_host_proto_msgTypes[27].OneofWrappers = []any{}
+	file_fairlead_v1_host_proto_msgTypes[28].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_host_proto_rawDesc), len(file_fairlead_v1_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   36,
+			NumMessages:   37,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"sync"
@@ -39,6 +40,8 @@ type cluster struct {
 	// gatewaySeen is the time from termStart until a gateway was last seen to be reachable.
 	gatewaySeen atomic.Int64
 	idle        idleClocks
+	// restoreDetected is set once a peer has shown this leader that the store has lost commits.
+	restoreDetected atomic.Bool
 }
 
 // clusterState returns the current runtime state of the cluster. It is cheap, because it shares the
@@ -73,7 +76,7 @@ func (c *cluster) stateAndTable() (*service.ClusterState, *hostTable) {
 			return c.timers.retryDue(r, c.cache.snapshot(saga.OwnerOf(r.ID)).Desired.Value.Generation)
 		},
 		Reservations:       sync.OnceValue(c.cache.usage.copyReservations),
-		VolumeHost:         func(name string) string { return c.cache.volume(name).Value.Host },
+		VolumeHost:         func(name string) string { return cmp.Or(c.cache.volume(name).Value.Host, table.writtenOn[name]) },
 		Failures:           &c.failures,
 		Demand:             c.demand.measure,
 		Busy:               c.demand.busy,
@@ -101,6 +104,7 @@ func (c *cluster) stateAndTable() (*service.ClusterState, *hostTable) {
 		v := c.verdicts.Lookup(service, instance)
 		return !v.Ready || v.NoEvidence
 	}
+	w.CheckReconciled = sync.OnceValue(func() error { return c.checkReconciled(w) })
 	w.Shortage = func(name string) error { return c.cache.snapshot(name).Shortage(w) }
 	w.IdleFor, w.ActivatorProblem = c.idleFor, c.activatorCheck(w.Gateways)
 	w.UnhealthyReason = func(host string) string { return c.hosts.unhealthyHosts(table, w)[host] }

@@ -102,6 +102,9 @@ func (ds *deploySaga) install(ctx context.Context, r *saga.Run) error {
 // placeAndPrepare chooses hosts for rev's instances and has them fetch and check the program. If a
 // host is full, unresponsive or cannot run it, it chooses again until the ready timeout expires.
 func (ds *deploySaga) placeAndPrepare(ctx context.Context, r *saga.Run, rev service.Revision) (service.Revision, error) {
+	if err := ds.starter.awaitVolumes(ctx, rev.Template, ""); err != nil { // they may decide the host
+		return rev, err
+	}
 	for {
 		limit := rev.Template.EffectiveReadyTimeout() - time.Since(ds.op.started)
 		var placed service.Revision

@@ -130,6 +130,9 @@ func (rd *readiness) blameSlots(err error, slots []service.Slot, t *readyTracker
 		if _, standby := t.findStandby(s, cs); standby {
 			continue
 		}
+		if hasExited(i) && i.ExitReason == fleet.ExitVolumeInUse {
+			continue // another host would not see the other writer
+		}
 		if failed.timedOut || exiting || t.checkCrashLoop(s, cs) != nil {
 			failed.slots = append(failed.slots, s)
 			cs.Failures.Fail(t.rev, s.Host, cause, cs.Now)

@@ -35,6 +35,7 @@ type hostTable struct {
 	gatewayByHost              map[string]string
 	expired, revoked, draining map[string]bool
 	retired                    map[string]bool
+	writtenOn                  map[string]string // the host that reports having each volume's data
 
 	massOutage bool
 
@@ -135,7 +136,7 @@ func (tr *hostTracker) buildLocked(recordVersion uint64) *hostTable {
 	t := &hostTable{
 		hosts: tr.index.copyHosts(), gatewayByHost: tr.cluster.timers.refreshHostContacts(tr.cluster.knownGateways()),
 		revoked: tr.cache.copyRevokedHosts(), draining: map[string]bool{}, retired: map[string]bool{},
-		builtAt: time.Now(), recordVersion: recordVersion,
+		writtenOn: map[string]string{}, builtAt: time.Now(), recordVersion: recordVersion,
 	}
 	if last := tr.table.builtAt; !last.IsZero() && t.builtAt.Sub(last) >= fleet.UnreachableAfter {
 		tr.resumedAt = t.builtAt // the leader normally builds a table every second
@@ -152,6 +153,9 @@ func (tr *hostTracker) buildLocked(recordVersion uint64) *hostTable {
 			tr.arrived[name], tr.lastArrival = true, t.builtAt
 		}
 		noteSilence(name, min(h.SinceLastSeen, termAge))
+		for _, volume := range h.WrittenVolumes {
+			t.writtenOn[volume] = max(t.writtenOn[volume], name)
+		}
 	}
 	t.reported = len(tr.arrived)
 	expected, reachable := 0, 0

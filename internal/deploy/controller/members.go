@@ -59,6 +59,7 @@ func (m *membership) admitGateway(ctx context.Context, g routing.GatewayState) (
 	m.recovery.detectRestoreByTable(g)
 	// An earlier leader can only have published a later commit if the store has lost it.
 	if v := g.Serving; v.Incarnation == m.leadership.Epoch().Incarnation && v.Epoch < m.leadership.FirstEpoch && v.Counter >= m.leadership.FirstCommit {
+		m.cluster.restoreDetected.Store(true)
 		if err := m.recovery.withholdRestoredRoutes(ctx, m.cache.serviceSnapshots()...); err != nil {
 			return view.Epoch{}, err
 		}
@@ -100,6 +101,7 @@ func (c *Controller) AdmitHost(ctx context.Context, h fleet.Host, peerEpoch view
 	for {
 		old := t.cache.hostRecord(h.Name)
 		h.Draining = old.Value.Draining
+		h.Reconciled = old.Value.Reconciled
 		h.Joined = cmp.Or(old.Value.Joined, time.Now())
 		if old.Version != 0 && h == old.Value {
 			return t.leadership.Epoch(), nil
@@ -220,6 +222,7 @@ func (m *membership) runPeriodicChecks(ctx context.Context) {
 		w := m.cluster.clusterState()
 		m.trackLostHosts(w)
 		m.updateClusterAlerts(w)
+		m.recovery.recordVolumes(ctx)
 		m.recovery.releaseRestoredRoutes(ctx)
 		m.recovery.resolveRestoreAlert(ctx)
 		last = now

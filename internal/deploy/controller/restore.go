@@ -209,6 +209,7 @@ func (r *recovery) detectRestoreByEpoch(ctx context.Context, peer string, peerEp
 		details{"peer": peer, "peer_epoch": fmt.Sprint(peerEpoch.Number), "epoch": fmt.Sprint(r.leadership.Epoch().Number)},
 		"The store appears to be restored from a backup: $peer has seen epoch $peer_epoch, but the store "+
 			"was at epoch $epoch. Recent changes may be lost. Run `fairlead get`."))
+	r.cluster.restoreDetected.Store(true)
 	if err := r.withholdRestoredRoutes(ctx, r.cache.serviceSnapshots()...); err != nil {
 		return err
 	}

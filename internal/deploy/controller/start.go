@@ -84,8 +84,12 @@ func sendEach[T any](ctx context.Context, op *operation, r *saga.Run, items []T,
 	return cmp.Or(interrupted, err)
 }
 
-// prepare has each of the revision's hosts fetch the artifact and check the command.
+// prepare has each of the revision's hosts fetch the artifact and check the command. It fails if the
+// revision's volumes are in use, so that no predecessor is stopped in vain.
 func (st *starter) prepare(ctx context.Context, r *saga.Run, rev service.Revision) error {
+	if err := st.awaitVolumes(ctx, rev.Template, ""); err != nil {
+		return err
+	}
 	timeout := prepareTimeout
 	if needsPull(rev.Template) {
 		timeout = pullTimeout
@@ -219,7 +223,10 @@ func (st *starter) sendAssignments(ctx context.Context, r *saga.Run, rev service
 		hostNames = st.op.snapshot().ProbeHostNames()
 	}
 	return sendEach(ctx, st.op, r, slots, func(ctx context.Context, s service.Slot) error {
-		if err := st.op.writer.bindVolumes(ctx, rev.Template, s.Host); err != nil {
+		if err := st.awaitVolumes(ctx, rev.Template, s.Host); err != nil {
+			return err
+		}
+		if err := st.op.writer.bindVolumes(ctx, rev.Template, s.Host, cs); err != nil {
 			return err
 		}
 		a := rev.Assignment(s.ID, st.minReady)

@@ -1,10 +1,18 @@
 package controller_test
 
 import (
+	"errors"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/oklog/ulid/v2"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -87,6 +95,215 @@ func TestVolume_HasOneWriterOnOneHost(t *testing.T) {
 				if host != tc.host {
 					t.Errorf("the writer is on %q, want %q\n%s", host, tc.host, r.dump())
 				}
+			})
+		})
+	}
+}
+
+// volumeFixture has two hosts that declare a local and a network volume.
+type volumeFixture struct {
+	*fixture
+	leader     *replica
+	backup     *memory.Backend
+	backupTime string // a ULID
+}
+
+const localVolume, networkVolume = "data", "nas:/data"
+
+func volumeTemplate(volume string) service.Template {
+	return service.Template{
+		Command:   []string{"run"},
+		Container: service.Container{Image: "db", Volumes: []service.VolumeMount{{Name: volume, Path: "/data"}}},
+	}
+}
+
+func (r *volumeFixture) mount(name, volume string) {
+	r.write(name, func(d *service.Desired) { d.Template = volumeTemplate(volume) })
+	time.Sleep(25 * time.Second)
+}
+
+// mountOnB deploys to the host that placement does not prefer.
+func (r *volumeFixture) mountOnB(name, volume string) {
+	r.hosts.SetUnschedulable("a", "busy")
+	r.mount(name, volume)
+	r.hosts.SetUnschedulable("a", "")
+}
+
+func (r *volumeFixture) remove(name string) {
+	r.write(name, func(d *service.Desired) { d.Deleted = true })
+	time.Sleep(time.Minute)
+}
+
+func (r *volumeFixture) saveBackup() {
+	r.backup, r.backupTime = (&restoreFixture{fixture: r.fixture}).backup(), ulid.Make().String()
+	time.Sleep(time.Second)
+}
+
+// restore starts a leader on the backup. The absent hosts do not connect to it.
+func (r *volumeFixture) restore(absent ...string) {
+	r.leader.stop()
+	r.disk, r.store = r.backup, r.backup.Open()
+	lost := service.LostPeriod{From: r.backupTime, To: ulid.Make().String()}
+	r.put(store.Key{Kind: service.KindRestore, Name: service.RestoreName}, 0, lost)
+	r.elect(absent...)
+}
+
+func (r *volumeFixture) elect(absent ...string) {
+	r.leader.stop()
+	for _, host := range absent {
+		r.forgetHost(host)
+	}
+	r.leader = r.start(options{})
+	time.Sleep(time.Minute)
+}
+
+func (r *volumeFixture) retire(host string) {
+	r.hosts.PowerOff(host)
+	time.Sleep(time.Minute)
+	if err := r.leader.RetireHost(r.t.Context(), host); err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+// expect checks the running instances, as a list of SERVICE@HOST.
+func (r *volumeFixture) expect(want string) {
+	r.t.Helper()
+	var got []string
+	for _, i := range r.hosts.Running() {
+		got = append(got, i.Service+"@"+i.Host)
+	}
+	if strings.Join(got, " ") != want {
+		r.t.Fatalf("running: %q, want %q\n%s", got, want, r.dump())
+	}
+}
+
+// expectRunRefused checks that a job cannot start a worker on host a, with the code if it is not "".
+func (r *volumeFixture) expectRunRefused(volume string, code saga.Code) {
+	r.t.Helper()
+	err := r.leader.BindVolumes(r.t.Context(), service.Revision{UID: "run", Template: volumeTemplate(volume)}, "a")
+	if f, ok := errors.AsType[*saga.Failure](err); err == nil || code != "" && (!ok || f.Code != code) {
+		r.t.Errorf("BindVolumes = %v, want a refusal with the code %q", err, code)
+	}
+}
+
+func TestVolume_SurvivesTheLossOfItsRecords(t *testing.T) {
+	replaceWriter := func(r *volumeFixture) {
+		r.mount("old", networkVolume)
+		r.saveBackup()
+		r.remove("old")
+		r.mountOnB("new", networkVolume)
+	}
+	for name, test := range map[string]func(r *volumeFixture){
+		"orphan is deployed again": func(r *volumeFixture) {
+			r.saveBackup()
+			r.mountOnB("db", localVolume)
+			r.restore()
+			r.expectRunRefused(localVolume, service.FailureVolumeInUse)
+			r.mount("db", localVolume)
+			r.awaitServing(time.Second, "db", "db-00002")
+			r.expect("db@b")
+		},
+		"orphan is deployed again at once": func(r *volumeFixture) {
+			r.saveBackup()
+			r.mountOnB("db", localVolume)
+			r.leader.stop()
+			r.disk, r.store = r.backup, r.backup.Open()
+			r.leader = r.start(options{})
+			r.mount("db", localVolume)
+			r.awaitServing(time.Second, "db", "db-00002")
+			r.expect("db@b")
+		},
+		"last writer is gone": func(r *volumeFixture) {
+			r.saveBackup()
+			r.mountOnB("db", localVolume)
+			r.remove("db")
+			r.restore()
+			r.expectRunRefused(localVolume, "")
+			r.mount("other", localVolume)
+			r.expect("other@b")
+		},
+		"host with the data is late": func(r *volumeFixture) {
+			r.saveBackup()
+			r.mountOnB("db", localVolume)
+			r.remove("db")
+			r.restore("b")
+			r.expectRunRefused(localVolume, service.FailureHostUnreachable)
+			r.mount("db", localVolume)
+			r.expect("")
+			r.hosts.Connect("b")
+			time.Sleep(5 * time.Minute)
+			r.expect("db@b")
+		},
+		"host with the data is retired after it has reported": func(r *volumeFixture) {
+			r.saveBackup()
+			r.mountOnB("db", localVolume)
+			r.restore()
+			r.elect("b")
+			r.retire("b")
+			r.mount("db", localVolume)
+			r.expect("")
+		},
+		"host that has reported is not awaited again": func(r *volumeFixture) {
+			r.saveBackup()
+			r.restore()
+			r.elect("b")
+			r.mount("db", networkVolume)
+			r.expect("db@a")
+		},
+		"another service mounts an orphan's volume": func(r *volumeFixture) {
+			r.saveBackup()
+			r.mountOnB("db", networkVolume)
+			r.restore()
+			r.mount("other", networkVolume)
+			r.expect("db@b")
+			if code := r.deploySaga("other").Code; code != service.FailureVolumeInUse {
+				r.t.Errorf("the deploy failed with %q", code)
+			}
+		},
+		"restored writer waits for the newer one": func(r *volumeFixture) {
+			replaceWriter(r)
+			r.restore()
+			r.expect("new@b")
+			if problem := r.leader.NeedsOperator("old"); !strings.Contains(problem, networkVolume) {
+				r.t.Errorf("the alert %q does not name the volume", problem)
+			}
+			r.elect("b")
+			r.expect("new@b")
+			r.hosts.Connect("b")
+			r.remove("new")
+			r.expect("old@a")
+		},
+		"host with the newer writer is late": func(r *volumeFixture) {
+			replaceWriter(r)
+			r.restore("b")
+			r.elect("b")
+			r.expect("new@b")
+			r.expectRunRefused(networkVolume, service.FailureHostUnreachable)
+			r.retire("b")
+			time.Sleep(time.Minute)
+			r.expect("old@a")
+		},
+		"a host's refusal moves nothing": func(r *volumeFixture) {
+			r.hosts.SetBehaviour(func(host string, _ service.Assignment) hosttest.Behaviour {
+				if host == "b" {
+					r.t.Error("the writer was moved")
+				}
+				return hosttest.Behaviour{ExitAfter: time.Millisecond, HostError: true, ExitReason: fleet.ExitVolumeInUse}
+			})
+			r.mount("db", networkVolume)
+			time.Sleep(10 * time.Minute)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 1, func(base *fixture) {
+				r := &volumeFixture{fixture: base, leader: base.start(options{})}
+				r.within(time.Second, "the replica is the leader", r.leader.Leading)
+				for _, host := range []string{"a", "b"} {
+					r.hosts.SetVolumes(host, localVolume, networkVolume)
+					r.admit(r.leader, host)
+				}
+				defer r.forbidOverlap(1)()
+				test(r)
 			})
 		})
 	}

@@ -15,8 +15,8 @@ import (
 const ReasonVolumeInUse = "VolumeInUse"
 
 // claimVolumes returns an error if the named workload, whose template changes from before to after,
-// would write to a volume that another workload writes. Otherwise it adds a write of each new volume's
-// record to tx, so that of two concurrent claims only one is committed.
+// would write to a volume that another workload writes, or whose host is retired. Otherwise it adds a
+// write of each new volume's record to tx, so that of two concurrent claims only one is committed.
 func (w *Writer) claimVolumes(ctx context.Context, tx *records.Tx, name string, before, after service.Template) error {
 	added := slices.DeleteFunc(slices.Clone(after.Container.Volumes), func(v service.VolumeMount) bool {
 		return v.ReadOnly || slices.Contains(before.Container.Volumes, v)
@@ -38,8 +38,9 @@ func (w *Writer) claimVolumes(ctx context.Context, tx *records.Tx, name string, 
 			if err != nil {
 				return err
 			}
-			if host.Retired { // its data is gone, so a new user of the name starts afresh
-				volume.Host = ""
+			if host.Retired {
+				return errcode.New(errcode.Invalid, service.RetiredVolumeHint,
+					"cannot write to volume %s: its data was on the retired host %s; nothing was changed", v.Name, volume.Host)
 			}
 		}
 		tx.Put(service.KindVolume, v.Name, version, volume)

@@ -109,6 +109,9 @@ func (h *Host) assemble(cfg Config) error {
 	for name, r := range slots {
 		sv.slots[name] = newSlot(r)
 	}
+	if err := sv.written.load(h.dir); err != nil {
+		return err
+	}
 	sv.credits, err = credits.Open(h.ctx, credits.Config{
 		Hello:       &pb.CreditHello{Host: cfg.Name, Zone: cfg.Zone, Session: session},
 		DialOptions: cfg.DialGateway, MaxRedialDelay: cfg.Timing.Redial, Dir: h.dir, Now: cfg.Now,
@@ -124,7 +127,7 @@ func (h *Host) assemble(cfg Config) error {
 	h.control = &controlClient{
 		cfg: cfg, log: h.log, ctx: h.ctx, sessionID: session, dir: h.dir,
 		fence: storedFence{dir: h.dir, fence: fence}, shutdown: newShutdownState(),
-		slots: sv, capacity: l.capacity, prepare: l.prepare, setGateways: h.credits.SetGateways, setRelays: l.relays.update,
+		slots: sv, capacity: sv.capacity, prepare: l.prepare, setGateways: h.credits.SetGateways, setRelays: l.relays.update,
 		logs: logs.Sender{CurrentLogs: sv.instanceLogs, Archive: logs.ArchiveDir(h.dir.Path(dirFailedLogs)), Tasks: sv.taskLogs},
 	}
 	sv.tasks, sv.hasLeader = h.control, h.control.connected

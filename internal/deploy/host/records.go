@@ -34,7 +34,8 @@ const (
 	dirIdentities = "identities"
 	fileFence     = "fence.json" // highest accepted leader epochs, for rejecting stale leaders
 	fileRelays    = "relays.json"
-	fileHostID    = "marker.json" // the state directory's random ID
+	fileVolumes   = "volumes.json" // see writtenVolumes
+	fileHostID    = "marker.json"  // the state directory's random ID
 )
 
 func openStateDir(root string, log *slog.Logger) (*statedir.Dir, error) {

@@ -44,6 +44,9 @@ func (sv *supervisor) startInstance(s *slot) {
 		close(inst.done)
 		sv.credits.RecordExit(r.ID, inst.rec.Port, false)
 		s.recordExitLocked(inst, 0, sv.cfg.Timing)
+		if errors.Is(err, errVolumeInUse) { // a crash loop would move the slot to a host that cannot refuse it
+			inst.exitReason, inst.earlyExits, s.earlyExits = fleet.ExitVolumeInUse, 0, 0
+		}
 		return
 	}
 	if inst.hasPort() {
@@ -91,6 +94,9 @@ func (sv *supervisor) launch(s *slot, r instanceRecord) (*instance, error) {
 		return failed(err)
 	}
 	if err := sv.claimVolumes(r); err != nil {
+		return failed(err)
+	}
+	if err := sv.written.add(sv.dir, t); err != nil {
 		return failed(err)
 	}
 	err := sv.launcher.sandbox.confine(&r)

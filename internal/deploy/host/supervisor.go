@@ -31,6 +31,7 @@ type supervisor struct {
 	tasks    taskQueue
 	taskLogs *logs.TaskArchive
 	bootID   string // the machine's boot ID
+	written  writtenVolumes
 
 	hasLeader func() bool
 

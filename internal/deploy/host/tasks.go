@@ -146,6 +146,9 @@ func (w *taskWorker) launchTask(attempt service.TaskAttempt) {
 	} else {
 		inst.state, inst.detail = fleet.InstanceExited, "cannot start: "+err.Error()
 		inst.exit.Unknown, inst.hostError = true, !errors.Is(err, errcode.Invalid)
+		if errors.Is(err, errVolumeInUse) {
+			inst.exitReason = fleet.ExitVolumeInUse
+		}
 		close(inst.done)
 		w.log.Error("cannot start a task", "run", a.Revision, "task", attempt.Index, "error", inst.redactor.Redact(err.Error()))
 	}
@@ -167,8 +170,8 @@ func (w *taskWorker) finish(inst *instance) bool {
 		return false
 	}
 	// A fault of this host is retried here for a while, so that it does not use up the attempts of one
-	// task after another.
-	retryLaunch := inst.hostError && w.launchBackoff < w.cfg.Timing.MaxBackoff
+	// task after another. A volume's other writer is awaited, because another host would not see it.
+	retryLaunch := inst.hostError && (w.launchBackoff < w.cfg.Timing.MaxBackoff || inst.exitReason == fleet.ExitVolumeInUse)
 	if !result.Interrupted && !retryLaunch && !w.deliver(inst, result) {
 		return false
 	}

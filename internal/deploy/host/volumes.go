@@ -1,14 +1,95 @@
 package host
 
 import (
+	"errors"
 	"fmt"
+	"maps"
 	"path/filepath"
 	"slices"
+	"sync"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 )
 
-// claimVolumes returns an error if the instance would write to a volume that has another writer on this
+var errVolumeInUse = errors.New("the volume allows one writer")
+
+// writtenVolumes remembers the local volumes whose data is on this host, because a store that is restored
+// from a backup may not. It is safe for concurrent use.
+type writtenVolumes struct {
+	mu    sync.Mutex
+	names []string
+}
+
+// volumesRecord is the saved form of [writtenVolumes].
+type volumesRecord struct {
+	Written []string `json:"written"`
+}
+
+// load reads the saved names. Call it before any other method.
+func (v *writtenVolumes) load(dir *statedir.Dir) error {
+	r, err := statedir.ReadOrReset[volumesRecord](dir, fileVolumes)
+	v.names = r.Written
+	return err
+}
+
+// add saves the names of t's local volumes. It must succeed before an instance of t starts.
+func (v *writtenVolumes) add(dir *statedir.Dir, t service.Template) error {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	added := slices.DeleteFunc(t.LocalVolumes(), func(name string) bool { return slices.Contains(v.names, name) })
+	if len(added) == 0 {
+		return nil
+	}
+	names := slices.Concat(v.names, added)
+	if err := dir.WriteWithBackup(fileVolumes, volumesRecord{Written: names}); err != nil {
+		return err
+	}
+	v.names = names
+	return nil
+}
+
+// among returns the written volumes that are in declared.
+func (v *writtenVolumes) among(declared map[string]string) []string {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(v.names), func(name string) bool { return declared[name] == "" })
+}
+
+// capacity returns the launcher's capacity, with the host's use of volumes. It lists slots rather than
+// instances, since a slot between two processes starts the next without asking the leader.
+func (sv *supervisor) capacity() *pb.HostCapacity {
+	c := sv.launcher.capacity()
+	if len(sv.cfg.Volumes) == 0 {
+		return c
+	}
+	c.WrittenVolumes = sv.written.among(sv.cfg.Volumes)
+	add := func(a service.Assignment) {
+		for _, w := range a.VolumeWriters() {
+			c.VolumeWriters = append(c.VolumeWriters, &pb.VolumeWriter{
+				Volume: w.Volume, SubPath: w.SubPath, Shared: w.Shared,
+				Service: w.Service, Revision: w.Revision, RevisionUid: w.RevisionUID, Task: w.Task,
+			})
+		}
+	}
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	for _, id := range slices.Sorted(maps.Keys(sv.slots)) {
+		s := sv.slots[id]
+		if s.rec.Stop == nil {
+			add(s.rec.Assignment)
+		}
+		for _, inst := range s.instances {
+			if inst.running() && (s.rec.Stop != nil || !sameRevisionUID(inst.rec.Assignment, s.rec.Assignment)) {
+				add(inst.rec.Assignment)
+			}
+		}
+	}
+	return c
+}
+
+// claimVolumes returns errVolumeInUse if the instance would write to a volume with another writer on this
 // host. The control plane avoids that too, but does not know when two names stand for one directory, and
 // its records can be outdated. The claim lasts until the instance is listed, and then while it runs.
 func (sv *supervisor) claimVolumes(r instanceRecord) error {
@@ -27,8 +108,8 @@ func (sv *supervisor) claimVolumes(r instanceRecord) error {
 	for _, other := range others {
 		for _, mount := range sv.hostMounts(other) {
 			if i := slices.IndexFunc(own, mount.ConflictsWith); i >= 0 {
-				return fmt.Errorf("cannot mount volume %s: instance %s is still writing to it",
-					r.Assignment.Template.Container.Volumes[i].Name, other.Assignment.Slot)
+				return fmt.Errorf("cannot mount volume %s: instance %s is still writing to it, and %w",
+					r.Assignment.Template.Container.Volumes[i].Name, other.Assignment.Slot, errVolumeInUse)
 			}
 		}
 	}

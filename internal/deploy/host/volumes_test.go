@@ -1,6 +1,8 @@
 package host
 
 import (
+	"log/slog"
+	"slices"
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -43,5 +45,25 @@ func TestClaimVolumes(t *testing.T) {
 				sv.listLocked(&slot{}, second)
 			}
 		})
+	}
+}
+
+func TestWrittenVolumes_SavesThoseWithALocalSingleWriter(t *testing.T) {
+	dir, err := openStateDir(t.TempDir(), slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer dir.Close()
+	var before, after writtenVolumes
+	for _, v := range []service.VolumeMount{
+		{Name: "data"}, {Name: "data"}, {Name: "removed"}, {Name: "nas:/a"}, {Name: "media", ReadOnly: true}, {Name: "media", Shared: true},
+	} {
+		if err := before.add(dir, service.Template{Container: service.Container{Volumes: []service.VolumeMount{v}}}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	err = after.load(dir)
+	if got := after.among(map[string]string{"data": "/a", "nas:/a": "/b", "media": "/c"}); err != nil || !slices.Equal(got, []string{"data"}) {
+		t.Errorf("after a restart, the written volumes are %q (error: %v), want only data", got, err)
 	}
 }

@@ -68,8 +68,9 @@ type Placer interface {
 	// Place calls place with the current state of the cluster. No other workload can reserve memory
 	// until place returns.
 	Place(ctx context.Context, place func(*service.ClusterState) error) error
-	// BindVolumes records that host has the data of t's local volumes. It fails if another host has.
-	BindVolumes(ctx context.Context, t service.Template, host string) error
+	// BindVolumes records that host has the data of the run's local volumes. It fails if another host has,
+	// or if a volume may have another writer.
+	BindVolumes(ctx context.Context, run service.Revision, host string) error
 }
 
 // Config configures a Controller. Logger and Metrics are optional.

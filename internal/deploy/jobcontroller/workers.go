@@ -195,14 +195,17 @@ func (m *workerManager) prepare(r job.Run, host string, c *hostCommands) {
 	ctx, cancel := context.WithTimeout(m.ctx, prepareTimeout)
 	defer cancel()
 	err := m.Hosts.Prepare(ctx, m.leadership.Epoch(), host, r.Name, r.Spec.Template)
-	if err == nil && r.Spec.Template.SingleWriter() {
-		err = m.Placer.BindVolumes(ctx, r.Spec.Template, host)
+	installed := err == nil
+	if installed && len(r.Spec.Template.Container.Volumes) > 0 {
+		err = m.Placer.BindVolumes(ctx, r.Revision(), host)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	c.preparing, c.prepared, c.prepareErr = false, err == nil, err
-	if c.prepareFailures++; err == nil {
+	if c.prepareFailures++; installed { // waiting for a volume is no failure of the host
 		c.prepareFailures = 0
+	}
+	if c.prepared {
 		m.startSendingLocked(r, host, c)
 	}
 }

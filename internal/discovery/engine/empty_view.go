@@ -3,6 +3,7 @@ package engine
 import (
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
@@ -44,7 +45,9 @@ func (ls *leaderState) expectsEndpoints(name string, route routetable.Route) boo
 		}
 	}
 	for x := range ls.reg.InService(name) {
-		if !x.Gone && !x.Terminating && !route.Deleted {
+		// A service that a restored store lacks has no view, but serves through the gateways' cached routes.
+		orphaned := x.Source == registry.Host && !ls.leader.HasService(name)
+		if !x.Gone && !x.Terminating && !route.Deleted && !orphaned {
 			return true
 		}
 	}

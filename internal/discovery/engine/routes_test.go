@@ -196,3 +196,18 @@ func TestFailover_PublishesWithdrawalOfLastInstance(t *testing.T) {
 		}
 	})
 }
+
+func TestAlerts_OrphanedServiceIsNotDown(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		p, l, end := r.startUnrouted(nil)
+		defer end()
+		l.fakeLeader.mu.Lock()
+		l.deleted = true // as if the store had never had it
+		l.fakeLeader.mu.Unlock()
+		r.hosts.start(newInstance("i1", "s-00001", fleet.InstanceLive))
+		time.Sleep(time.Minute)
+		if alerts := p.ServiceAlerts("s"); len(alerts) > 0 {
+			t.Errorf("alerts = %+v, want none", alerts)
+		}
+	})
+}

@@ -18,6 +18,9 @@ type Host struct {
 	Retired bool `json:"retired,omitempty"`
 	// Draining is set when an operator has asked to move all instances off the host.
 	Draining bool `json:"draining,omitempty"`
+	// Reconciled identifies the latest restore from a backup after which the store has accounted for
+	// all of the host's use of volumes.
+	Reconciled string `json:"reconciled,omitempty"`
 	// IP is the address of the host's instances.
 	IP string `json:"ip,omitempty"`
 	// IPConfirmed is true if the host's connection comes from IP. It is not stored.
@@ -58,6 +61,19 @@ type HostState struct {
 	NoContainerRuntime bool
 	// Volumes names the volumes that the host's containers can mount.
 	Volumes []string
+	// WrittenVolumes names those whose data is on the host, because a single writer has started there.
+	WrittenVolumes []string
+	// VolumeWriters may be a heartbeat older than Instances.
+	VolumeWriters []VolumeWriter
+}
+
+// VolumeWriter is a writable mount of a slot that has a process or may start one.
+type VolumeWriter struct {
+	Volume, SubPath string
+	Shared          bool // the mount allows other writers
+
+	Service, Revision, RevisionUID string
+	Task                           bool // Service and Revision name a job and its run
 }
 
 // livenessGrace is how long a host's instances are assumed to stay live after its last message. Hosts

@@ -52,6 +52,9 @@ const (
 	ExitLivenessProbe ExitReason = "LivenessProbeFailed"
 	ExitNotListening  ExitReason = "NotListening"
 	ExitOOMKilled     ExitReason = "OOMKilled"
+	// ExitVolumeInUse is a launch that the host refused, because a volume has another writer. It is the
+	// fault of neither the program nor the host.
+	ExitVolumeInUse ExitReason = "VolumeInUse"
 )
 
 const (

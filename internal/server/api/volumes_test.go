@@ -8,6 +8,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 )
 
@@ -36,6 +37,11 @@ func TestVolumes_RefusesASecondWriter(t *testing.T) {
 		return err
 	}
 	data, shared := mount{Name: "data", SubPath: "db"}, mount{Name: "data", SubPath: "db", Shared: true}
+	retired := func(w *fixture) error {
+		w.put(service.KindVolume, "lost", service.Volume{Host: "h1"})
+		w.put(service.KindHost, "h1", fleet.Host{Name: "h1", Retired: true})
+		return nil
+	}
 	two := func(m *fairleadv1.DeployRequest) { m.Instances = 2 }
 	for name, tc := range map[string]struct {
 		first, request func(*fixture) error
@@ -63,6 +69,7 @@ func TestVolumes_RefusesASecondWriter(t *testing.T) {
 		"shared by only one":  {request: deploy("other", shared, nil)},
 		"old revision serves": {first: deploy("db", mount{Name: "new"}, nil), request: deploy("other", data, nil)},
 		"pool":                {request: deploy("other", data, func(m *fairleadv1.DeployRequest) { m.Template.Kind = "pool" })},
+		"retired host":        {first: retired, request: deploy("other", mount{Name: "lost"}, nil)},
 		"reader":              {request: deploy("other", mount{Name: "data", ReadOnly: true}, two), ok: true},
 		"separate subpath":    {request: deploy("other", mount{Name: "data", SubPath: "db2"}, nil), ok: true},
 	} {

@@ -258,8 +258,19 @@ func (e *hostEntry) summary(now time.Time) fleet.HostState {
 		Leaving: e.leaving, Left: e.left, FreeBytes: capacity.GetFreeBytes(), UnschedulableReason: capacity.GetUnschedulableReason(),
 		MemoryBytes: capacity.GetMemoryBytes(), NoLimitsReason: capacity.GetNoLimitsReason(),
 		NoContainerRuntime: capacity.GetNoContainerRuntime(), Volumes: capacity.GetVolumes(),
+		WrittenVolumes: capacity.GetWrittenVolumes(), VolumeWriters: volumeWriters(capacity),
 		FullReports: e.fullReports,
 	}
+}
+
+func volumeWriters(capacity *pb.HostCapacity) (out []fleet.VolumeWriter) {
+	for _, w := range capacity.GetVolumeWriters() {
+		out = append(out, fleet.VolumeWriter{
+			Volume: w.GetVolume(), SubPath: w.GetSubPath(), Shared: w.GetShared(),
+			Service: w.GetService(), Revision: w.GetRevision(), RevisionUID: w.GetRevisionUid(), Task: w.GetTask(),
+		})
+	}
+	return out
 }
 
 func (e *hostEntry) state(now time.Time) fleet.HostState {

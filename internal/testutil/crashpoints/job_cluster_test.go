@@ -108,7 +108,7 @@ func (c *jobCluster) Place(_ context.Context, place func(*service.ClusterState) 
 	return place(cs)
 }
 
-func (*jobCluster) BindVolumes(context.Context, service.Template, string) error { return nil }
+func (*jobCluster) BindVolumes(context.Context, service.Revision, string) error { return nil }
 
 func (c *jobCluster) Prepare(_ context.Context, _ view.Epoch, _, _ string, t service.Template) error {
 	if t.Command[0] == "missing" {

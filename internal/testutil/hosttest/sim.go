@@ -36,6 +36,8 @@ type Behaviour struct {
 	EarlyExits int
 	// HostError reports each exit as a launch that failed because of the host.
 	HostError bool
+	// ExitReason is reported with each exit.
+	ExitReason fleet.ExitReason
 	// NeverListens keeps the instance in the starting state.
 	NeverListens bool
 	// WrongPort, if nonzero, is used instead of the assigned port.
@@ -96,6 +98,7 @@ type simHost struct {
 	unschedulableReason string
 	memoryBytes         int64
 	volumes             []string
+	writtenVolumes      []string
 }
 
 // NewSim returns a fleet of connected hosts with no instances.
@@ -163,7 +166,10 @@ func (s *Sim) ChangesSince(uint64) fleet.HostChanges {
 
 func (h *simHost) state() fleet.HostState {
 	st := fleet.HostState{Host: h.Host, Connected: h.connected, Reported: h.reported, Leaving: h.leaving, Left: h.left, UnschedulableReason: h.unschedulableReason}
-	st.MemoryBytes, st.Volumes = h.memoryBytes, h.volumes
+	st.MemoryBytes, st.Volumes, st.WrittenVolumes = h.memoryBytes, h.volumes, h.writtenVolumes
+	for _, slot := range h.slots {
+		st.VolumeWriters = append(st.VolumeWriters, slot.assignment.VolumeWriters()...)
+	}
 	if !h.connected || h.stalled {
 		st.SinceLastSeen = time.Since(h.lastSeen)
 		st.Instances = slices.Clone(h.lastReport)

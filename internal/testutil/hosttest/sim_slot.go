@@ -185,6 +185,7 @@ func (s *Sim) drainSlotLocked(h *simHost, slot *simSlot) {
 func (s *Sim) startProcessLocked(h *simHost, slot *simSlot) {
 	s.started++
 	a := slot.assignment
+	h.writtenVolumes = slices.Compact(slices.Concat(h.writtenVolumes, a.Template.LocalVolumes()))
 	port := 20000 + s.started%12000
 	p := &simProc{behaviour: s.behaviourFor(h.Name, a), template: a.Template, inst: fleet.Instance{
 		ID: fmt.Sprintf("SIM%010d", s.started), Slot: a.Slot, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID,
@@ -246,7 +247,7 @@ func (s *Sim) schedule(h *simHost, slot *simSlot, p *simProc, delay time.Duratio
 // exitLocked marks a process as exited, and schedules a restart if the exit was unexpected.
 func (s *Sim) exitLocked(h *simHost, slot *simSlot, p *simProc, status string) {
 	p.inst.State, p.inst.ExitStatus, p.inst.Detail = fleet.InstanceExited, status, status
-	p.inst.HostError = p.behaviour.HostError
+	p.inst.HostError, p.inst.ExitReason = p.behaviour.HostError, p.behaviour.ExitReason
 	for _, t := range p.timers {
 		t.Stop()
 	}

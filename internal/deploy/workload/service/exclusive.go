@@ -43,7 +43,7 @@ func (f strayFinder) gracePeriod(i fleet.Instance) time.Duration {
 		return 0 // requests are queued until the strays have stopped
 	case f.snapshot.Desired.Value.Deleted && f.cluster.LostPeriod.Created(i.RevisionUID):
 		return 0 // it would count as orphaned once the deletion has finished
-	case primary.Exclusive() && i.State != fleet.InstanceDraining:
+	case i.State != fleet.InstanceDraining && (primary.Exclusive() || primary.Name == "" && f.snapshot.Desired.Value.Template.Exclusive()):
 		return exclusiveStrayGracePeriod
 	case i.State == fleet.InstanceDraining && f.snapshot.Autoscaled(): // it may have been scaled down
 		t := f.snapshot.Revision(i.Revision).Value.Template

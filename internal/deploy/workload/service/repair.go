@@ -2,6 +2,7 @@ package service
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -217,6 +218,11 @@ func (p planner) planRepairSlots() Work {
 			continue
 		}
 		if lost := r.Value.MissingSlots(p.cluster); len(lost) > 0 {
+			if err := p.snapshot.CheckVolumes(r.Value.Template, "", p.cluster); errors.Is(err, ErrHostsReconnecting) {
+				continue
+			} else if err != nil {
+				return Work{NeedsOperator: fmt.Sprintf("instance %s is not started: %v", lost[0].ID, err)}
+			}
 			return Work{Kind: WorkRepairSlots, Revision: r.Value.Name, Reason: fmt.Sprintf("%s is assigned to host %s but is not running there", lost[0].ID, lost[0].Host)}
 		}
 	}

@@ -81,8 +81,12 @@ type ClusterState struct {
 	AssignedSlots func() map[string]int
 	// Reservations returns the memory reserved on hosts. It may be nil.
 	Reservations func() *Reservations
-	// VolumeHost returns the [Volume.Host] of the named volume. It may be nil.
+	// VolumeHost returns the [Volume.Host] of the named volume, or else a host that reports having its
+	// data. It may be nil.
 	VolumeHost func(name string) string
+	// CheckReconciled returns an error while a host's use of volumes is unknown, because it has not
+	// reported since the store was restored. It may be nil.
+	CheckReconciled func() error
 	// Shortage returns the [Snapshot.Shortage] of the named service. It may be nil.
 	Shortage func(service string) error
 	// Demand returns the service's current demand. It may be nil.

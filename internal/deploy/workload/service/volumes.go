@@ -1,6 +1,7 @@
 package service
 
 import (
+	"errors"
 	"fmt"
 	"path"
 	"path/filepath"
@@ -8,6 +9,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
@@ -28,7 +31,7 @@ type VolumeMount struct {
 // Volume is the record of a volume that a workload has asked to write. It outlives its workloads.
 type Volume struct {
 	// Host has the volume's data. It is set before the first single writer starts, except on network
-	// storage. All instances that mount the volume are then placed there.
+	// storage, and never changes. All instances that mount the volume are then placed there.
 	Host string `json:"host,omitempty"`
 }
 
@@ -180,14 +183,20 @@ func (c Container) checkMounts() error {
 	return nil
 }
 
+// RetiredVolumeHint tells the user what to do about a volume whose host was retired.
+const RetiredVolumeHint = "declare a volume with a new name, holding the restored data or empty to start afresh, and mount that"
+
 // missingVolume describes the first of the revision's volumes that a host lacks, or returns "".
 func (f hostFilter) missingVolume(host string) string {
 	for _, v := range f.template.Container.Volumes {
 		if home := f.cluster.HostOfVolume(v.Name); home != "" && home != host {
 			if f.cluster.IsRetired(home) {
-				return fmt.Sprintf("volume %s was on the retired host %s: restore its data, and mount it under a new name", v.Name, home)
+				return fmt.Sprintf("volume %s was on the retired host %s: %s", v.Name, home, RetiredVolumeHint)
 			}
 			return fmt.Sprintf("the data of volume %s is on host %s", v.Name, home)
+		}
+		if err := f.cluster.checkVolumeKnown(v); err != nil && !v.OnNetwork() {
+			return err.Error()
 		}
 		if !slices.Contains(f.cluster.Hosts[host].Volumes, v.Name) {
 			return fmt.Sprintf("missing volume: start the host with --volume %s=DIR", v.Name)
@@ -202,4 +211,80 @@ func (cs *ClusterState) HostOfVolume(name string) string {
 		return ""
 	}
 	return cs.VolumeHost(name)
+}
+
+// ErrHostsReconnecting is the error of a check that must wait until hosts have had time to connect.
+var ErrHostsReconnecting = errors.New("hosts are still reconnecting")
+
+// checkVolumeKnown returns an error if v needs a single writer, and a host that has not reported may
+// write to the volume or have its data.
+func (cs *ClusterState) checkVolumeKnown(v VolumeMount) error {
+	if cs.CheckReconciled == nil || !v.SingleWriter() || !v.OnNetwork() && cs.HostOfVolume(v.Name) != "" {
+		return nil // the host that has the data admits one writer
+	}
+	if err := cs.CheckReconciled(); err != nil {
+		return fmt.Errorf("cannot write to volume %s yet: %w", v.Name, err)
+	}
+	return nil
+}
+
+// VolumeWriters returns what a host reports about the writable mounts of a slot with this assignment.
+func (a Assignment) VolumeWriters() (out []fleet.VolumeWriter) {
+	for _, v := range a.Template.Container.Volumes {
+		if !v.ReadOnly {
+			out = append(out, fleet.VolumeWriter{
+				Volume: v.Name, SubPath: v.SubPath, Shared: v.Shared,
+				Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID, Task: a.RunsTasks(),
+			})
+		}
+	}
+	return out
+}
+
+// CheckVolumes returns an error if an instance of t could give a volume a second writer, or miss its
+// data. It relies on hosts' reports, because a restored store does not know every writer. It disregards
+// the writers for which isOwn is true. Another writer is a [saga.Failure] with [FailureVolumeInUse].
+func (cs *ClusterState) CheckVolumes(t Template, isOwn func(host string, w fleet.VolumeWriter) bool) error {
+	for _, v := range t.Container.Volumes {
+		if err := cs.checkVolumeKnown(v); err != nil {
+			return err
+		}
+		host, other := "", fleet.VolumeWriter{}
+		for name, h := range cs.Hosts {
+			for _, w := range h.VolumeWriters {
+				// A host that has shut down resumes only the slots that the store cannot judge.
+				gone := cs.IsRetired(name) || h.Left && !cs.LostPeriod.Created(w.RevisionUID)
+				conflicts := v.ConflictsWith(VolumeMount{Name: w.Volume, SubPath: w.SubPath, Shared: w.Shared})
+				if conflicts && !gone && !isOwn(name, w) && (host == "" || name < host) {
+					host, other = name, w
+				}
+			}
+		}
+		if host != "" {
+			return cs.volumeInUseError(host, other)
+		}
+	}
+	return nil
+}
+
+func (cs *ClusterState) volumeInUseError(host string, w fleet.VolumeWriter) error {
+	advice := fmt.Sprintf("run `fairlead delete %s`, or keep it and delete this workload", w.Service)
+	if !cs.Hosts[host].Connected {
+		advice = fmt.Sprintf("reconnect the host, or shut it down and run `fairlead hosts retire %s`", host)
+	} else if w.Task {
+		advice = "wait for its task to finish"
+	}
+	return &saga.Failure{
+		Code:   FailureVolumeInUse,
+		Reason: fmt.Sprintf("cannot write to volume %s: %s on host %s writes to it; %s", w.Volume, w.Revision, host, advice),
+	}
+}
+
+// CheckVolumes is [ClusterState.CheckVolumes] for an instance of the service that is to start on host
+// now. If host is "", the exclusive handover is still to come, and will stop the service's other writers.
+func (s *Snapshot) CheckVolumes(t Template, host string, cs *ClusterState) error {
+	return cs.CheckVolumes(t, func(writerHost string, w fleet.VolumeWriter) bool {
+		recorded := s.Revision(w.Revision).Value.UID == w.RevisionUID
+		return !w.Task && w.Service == s.Service && (recorded || t.Exclusive() && (host == "" || host == writerHost))
+	})
 }
