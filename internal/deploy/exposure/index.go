@@ -8,12 +8,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // KindPolicy is the store kind of a service's policy, which discovery owns.
-const KindPolicy = ownership.KindPolicy
+const KindPolicy = "policy"
 
 // policy holds the fields of a stored policy that this package reads.
 type policy struct {
