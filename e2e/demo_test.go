@@ -10,13 +10,26 @@ import (
 	"testing"
 )
 
+// startDemo runs a script as a terminal's foreground job, and waits for each of the given lines.
+func (w *fixture) startDemo(script string, lines ...string) *process {
+	w.t.Helper()
+	// Tests that run in the background ignore SIGINT. A shell that inherits that cannot trap it.
+	cmd := exec.Command("env", "--default-signal=INT", "../scripts/"+script)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.Env = []string{"PATH=" + filepath.Dir(fairlead) + ":" + os.Getenv("PATH"), "TMPDIR=" + w.data}
+	demo := w.startCommand(cmd)
+	// This runs first. The script's children hold its output open, so killing only it would hang.
+	w.t.Cleanup(func() { killStrays(w.t, w.data) })
+	for _, line := range lines {
+		demo.waitFor(line)
+	}
+	return demo
+}
+
 func TestDemo_InterruptLeavesNoProcesses(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t)
-	cmd := exec.Command("../scripts/demo.sh")
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // a terminal's foreground group
-	cmd.Env = []string{"PATH=" + filepath.Dir(fairlead) + ":" + os.Getenv("PATH"), "TMPDIR=" + w.data}
-	demo := w.startCommand(cmd)
+	demo := w.startDemo("demo.sh", "Start a single-process cluster", "fails half of its requests", "50 times slower")
 	link := demo.waitFor("/console/#")
 	var list struct {
 		Services []struct {
@@ -31,7 +44,7 @@ func TestDemo_InterruptLeavesNoProcesses(t *testing.T) {
 	if n := len(processesOf(w.data)); n < 3 {
 		t.Fatalf("%d processes are running, want at least the script, fairlead up and an instance", n)
 	}
-	if err := syscall.Kill(-cmd.Process.Pid, syscall.SIGINT); err != nil {
+	if err := syscall.Kill(-demo.cmd.Process.Pid, syscall.SIGINT); err != nil {
 		t.Fatal(err)
 	}
 	if err := demo.wait(); err != nil {
@@ -45,11 +58,8 @@ func TestDemo_InterruptLeavesNoProcesses(t *testing.T) {
 func TestDemo_RegionsFailsNoRequest(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t)
-	cmd := exec.Command("../scripts/demo-regions.sh")
-	cmd.Env = []string{"PATH=" + filepath.Dir(fairlead) + ":" + os.Getenv("PATH"), "TMPDIR=" + w.data}
-	demo := w.startCommand(cmd)
-	demo.waitFor("eu   0%")
-	demo.waitFor("The shift-back to region eu is complete")
+	demo := w.startDemo("demo-regions.sh", "Start three regions", "Send equal traffic", "eu   0%",
+		"The shift-back to region eu is complete")
 	if err := demo.wait(); err != nil {
 		t.Errorf("the demo failed: %v", err)
 	}
