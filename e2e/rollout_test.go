@@ -108,11 +108,12 @@ func (r *releasedService) await(phase, reason string, number int) {
 	var status struct {
 		Rollout struct{ Phase, ReasonCode, Message string }
 	}
+	stillWatched := func(got string) bool { return got == "Inconclusive" || got != reason && got == "RegressionSuspected" }
 	for deadline := time.Now().Add(10 * time.Minute); time.Now().Before(deadline); time.Sleep(2 * time.Second) {
 		if err := json.Unmarshal([]byte(r.must("status", r.service, "-o", "json").stdout), &status); err != nil {
 			r.t.Fatal(err)
 		}
-		if p := status.Rollout.Phase; p == "RolledBack" || p == "Complete" && status.Rollout.ReasonCode != "Inconclusive" {
+		if p := status.Rollout.Phase; p == "RolledBack" || p == "Complete" && !stillWatched(status.Rollout.ReasonCode) {
 			break
 		}
 	}

@@ -174,6 +174,8 @@ func TestAutoRollback_FirstRequestsAfterTheWindow(t *testing.T) {
 		r.releaseAndServe("two")
 		r.awaitStatus(watchPeriod+10*time.Second, service.PhaseComplete, service.ReasonInconclusive)
 		time.Sleep(time.Hour)
+		r.set(rolloutHealth{fewErrors: true})
+		r.awaitStatus(5*time.Second, service.PhaseComplete, service.ReasonSuspected)
 		r.set(rolloutHealth{bad: rev2})
 		r.awaitRollback(15*time.Second, "ErrorRateRegression", 1)
 	})

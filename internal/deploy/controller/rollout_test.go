@@ -33,6 +33,7 @@ type rolloutFixture struct {
 }
 
 type rolloutHealth struct {
+	fewErrors   bool   // too few for a suspicion
 	idle        bool   // no requests arrive
 	bad         string // the revisions that fail their requests
 	bothFailing bool
@@ -118,6 +119,9 @@ func (r *rolloutFixture) Suspect(_, revision, _ string, o canary.Options) canary
 		return canary.Suspicion{Kind: canary.ErrorRate, Revision: canary.Summary{Requests: n, Errors: n / 2}}
 	}
 	out := canary.Suspicion{Revision: canary.Summary{Requests: n}}
+	if h.fewErrors {
+		out.Revision = canary.Summary{Requests: 6, Errors: 6}
+	}
 	if h.slow == revision && !o.WarmingUp {
 		out.Kind = canary.Latency
 	}

@@ -92,7 +92,7 @@ func (j *judge) watch() service.Rollout {
 				j.Revision, share, j.Baseline)
 		}
 	}
-	next, a := j.watchResult(obstacle, split, over), j.Analysis.Revision
+	next, a := j.watchResult(obstacle, past, split, over), j.Analysis.Revision
 	calm := next.Reason != service.ReasonSuspected && next.Reason != service.ReasonBothFailing && 4*a.Errors <= a.Requests
 	switch {
 	case next.Reason == service.ReasonVerified:
@@ -132,8 +132,8 @@ func (j *judge) obstacleToCheck(elapsed time.Duration, mayAct bool) string {
 }
 
 // watchResult explains the state of a watch that changes no traffic. obstacle is set if a regression is
-// suspected, and split if the revision is being compared with its baseline.
-func (j *judge) watchResult(obstacle string, split, over bool) service.Rollout {
+// suspected, and split if the revision is being compared with its baseline. past is the baseline's earlier record.
+func (j *judge) watchResult(obstacle string, past canary.Summary, split, over bool) service.Rollout {
 	a := j.Analysis
 	switch {
 	case j.bothCrash() || j.overdue && j.baselineCrashes.down || a.BothFailing || obstacle != "" && j.Reason == service.ReasonBothFailing:
@@ -142,6 +142,8 @@ func (j *judge) watchResult(obstacle string, split, over bool) service.Rollout {
 		return j.suspected(obstacle)
 	case a.Rejecting, split && (a.Dissenter != "" || a.Undecided && (over || a.BaselineUnfit)):
 		return j.suspected(j.doubt())
+	case over && failsOften(a.Revision) && !split && j.Checks == 0 && !failsOften(past):
+		return j.suspected(j.doubt()) // nothing shows that the baseline fails too
 	case over && failsOften(a.Revision):
 		return j.bothFailing() // no worse than its baseline, but not to be called verified
 	case !over && a.Slower:

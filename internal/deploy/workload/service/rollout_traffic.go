@@ -183,11 +183,12 @@ func (v RolloutView) awaitsBaseline(r saga.Record) bool {
 }
 
 // overtakes reports whether saga r waits for the rollback's baseline, and an operator has since deployed a fix or
-// chosen to keep the revision. Neither must wait for the baseline's ready timeout.
+// chosen to keep the revision. Neither must wait for the baseline's ready timeout, unless the fix has a surge limit,
+// which three revisions at once would exceed.
 func (v RolloutView) overtakes(r saga.Record) bool {
 	d := &v.s.Desired.Value
 	return v.awaitsBaseline(r) && (d.TrafficGeneration > r.Generation && v.keptByOperator() ||
-		d.RolloutGeneration() > r.Generation && v.fixRequested())
+		d.RolloutGeneration() > r.Generation && v.fixRequested() && d.Strategy.With(d.StrategyOverride).MaxSurge == "")
 }
 
 // rollbackFailed reports whether the rollout is being rolled back, and its baseline has failed to take the traffic.
