@@ -101,6 +101,23 @@ func TestAccess_OwnershipEndsWithTheService(t *testing.T) {
 			t.Errorf("%s: the owner has access before the deletion: %v, and after: %v", name, before, after)
 		}
 	}
+	registration := w.start("source", "register", "registered", "--address", porttest.Free(t))
+	eventually(t, "the policy is set", func() bool { return w.run("policy", "set", "registered", "-f", policy).code == 0 })
+	_ = registration.cmd.Process.Signal(os.Interrupt)
+	eventually(t, "the service is deleted once it has no instances", func() bool {
+		return w.must("policy", "get", "registered").stdout != "" && w.run("delete", "registered").code == 0
+	})
+	if mayUse("registered") {
+		t.Error("the owner of a deleted registered service has access")
+	}
+
+	w.must("source", "static", "set", "public", "--endpoint", "127.0.0.1:1")
+	w.must("expose", "public")
+	w.must("source", "static", "delete", "public")
+	if r := w.run("source", "static", "set", "public", "--endpoint", "127.0.0.1:2"); r.code != 2 {
+		t.Errorf("a new static service with an exposed name: exit code %d, want 2", r.code)
+	}
+
 	w.must("deploy", "deployed", "--", testapp)
 	if out := w.must("logs", "deployed").stdout; strings.Contains(out, "first-tenant") {
 		t.Errorf("the logs of the deleted service passed to its successor:\n%s", out)

@@ -1820,8 +1820,8 @@ type AssignCommand struct {
 	KeepInstance string `protobuf:"bytes,62,opt,name=keep_instance,json=keepInstance,proto3" json:"keep_instance,omitempty"`
 	// Selects the user IDs of the slot's processes. No other workload of the cluster has it.
 	UserNumber uint32 `protobuf:"varint,70,opt,name=user_number,json=userNumber,proto3" json:"user_number,omitempty"`
-	// Tells apart the clusters whose hosts share a machine, and so its user IDs.
-	UserCluster   string `protobuf:"bytes,71,opt,name=user_cluster,json=userCluster,proto3" json:"user_cluster,omitempty"`
+	// Identifies whose number it is. A machine never gives one holder's user IDs to another.
+	UserHolder    string `protobuf:"bytes,71,opt,name=user_holder,json=userHolder,proto3" json:"user_holder,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1961,9 +1961,9 @@ func (x *AssignCommand) GetUserNumber() uint32 {
 	return 0
 }
 
-func (x *AssignCommand) GetUserCluster() string {
+func (x *AssignCommand) GetUserHolder() string {
 	if x != nil {
-		return x.UserCluster
+		return x.UserHolder
 	}
 	return ""
 }
@@ -3054,7 +3054,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\acommand\"_\n" +
 	"\x0ePrepareCommand\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x121\n" +
-	"\btemplate\x18\x02 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\"\xfa\x04\n" +
+	"\btemplate\x18\x02 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\"\xf8\x04\n" +
 	"\rAssignCommand\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\tR\x04slot\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1a\n" +
@@ -3071,8 +3071,9 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\breplaces\x18= \x03(\v2\x18.fairlead.v1.StopCommandR\breplaces\x12#\n" +
 	"\rkeep_instance\x18> \x01(\tR\fkeepInstance\x12\x1f\n" +
 	"\vuser_number\x18F \x01(\rR\n" +
-	"userNumber\x12!\n" +
-	"\fuser_cluster\x18G \x01(\tR\vuserCluster\"\xaf\x01\n" +
+	"userNumber\x12\x1f\n" +
+	"\vuser_holder\x18G \x01(\tR\n" +
+	"userHolder\"\xaf\x01\n" +
 	"\n" +
 	"TaskSource\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x19\n" +

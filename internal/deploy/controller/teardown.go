@@ -195,6 +195,7 @@ func (t *teardownSaga) removeTombstone(ctx context.Context, r *saga.Run) error {
 			return err
 		}
 		r.Stage(deleteDoc(key(service.KindDesired, t.op.service), s.Desired.Version), ownership.Release(t.op.service), disown)
+		r.Stage(store.Write{Key: ownership.RegisteredSettingsKey(t.op.service), Delete: true, Unconditional: true})
 	}
 	for _, c := range s.Claims {
 		r.Stage(deleteDoc(key(service.KindHostName, c.Value), c.Version))

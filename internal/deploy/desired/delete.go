@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
@@ -18,7 +19,7 @@ import (
 // only in a gateway's cached routes, so that the gateway learns of the removal.
 func (w *Writer) Delete(ctx context.Context, r Request) (int32, error) {
 	d, _, err := w.State.Desired(ctx, r.Service)
-	if action := w.orphanDeletion(r.Service, err); action != "" {
+	if action := w.orphanDeletion(ctx, r.Service, err); action != "" {
 		d = service.Desired{Service: r.Service, Generation: 1, Deleted: true, By: r.Author.By, At: r.Author.At}
 		if err := d.Validate(); err != nil {
 			return 0, err
@@ -34,8 +35,9 @@ func (w *Writer) Delete(ctx context.Context, r Request) (int32, error) {
 }
 
 // orphanDeletion describes the deletion of a workload that is not in the store, but that a gateway or
-// host still has. Otherwise it returns "". readErr is the result of reading its desired state.
-func (w *Writer) orphanDeletion(name string, readErr error) string {
+// host still has, or of what a registered service has left. Otherwise it returns "". readErr is the result
+// of reading its desired state.
+func (w *Writer) orphanDeletion(ctx context.Context, name string, readErr error) string {
 	if !errors.Is(readErr, errcode.NotFound) {
 		return ""
 	}
@@ -44,6 +46,9 @@ func (w *Writer) orphanDeletion(name string, readErr error) string {
 	}
 	if host := w.State.HostRunning(name); host != "" {
 		return "deletion of the orphaned instances on host " + host
+	}
+	if _, err := w.Store.Get(ctx, ownership.RegisteredSettingsKey(name)); err == nil {
+		return "deletion of the registered service's settings"
 	}
 	return ""
 }

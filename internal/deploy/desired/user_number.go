@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/binary"
+	"encoding/hex"
 	"errors"
 	"strconv"
 
@@ -17,31 +18,28 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// kindUserNumber holds a [numberHolder] under each number that was ever allocated, and the cluster's
-// random ID under keyCluster. They are never deleted, because files outlive their workloads.
-const kindUserNumber, keyCluster = "user-number", "cluster"
-
 // preferredNumbers are used first, because a host in a user namespace may lack the IDs for the others.
 const preferredNumbers = 4096
 
 type numberHolder struct {
 	Workload string `json:"workload"`
 	Creator  string `json:"creator"`
+	ID       string `json:"id"` // see [service.UserNumber.Holder]; it stays when the number is reused
 }
 
 // allocateUserNumber reserves a number for a new workload in tx. A creator who has used the name before
 // gets the same number again, and so the same files.
 func (w *Writer) allocateUserNumber(ctx context.Context, tx *records.Tx, name, creator string) (service.UserNumber, error) {
-	cluster, _, found, err := records.Get[struct{ ID string }](ctx, w.Store, kindUserNumber, keyCluster)
+	cluster, _, found, err := records.Get[struct{ ID string }](ctx, w.Store, service.KindUserNumber, service.UserNumberCluster)
 	if err != nil {
 		return service.UserNumber{}, err
 	} else if !found {
 		cluster.ID = rand.Text()
-		tx.Put(kindUserNumber, keyCluster, 0, cluster)
+		tx.Put(service.KindUserNumber, service.UserNumberCluster, 0, cluster)
 	}
 	// Unlike a counter, a hash gives a workload that a restore has lost its number again, and does not
 	// hand that number to the next one.
-	hash, want := sha256.Sum256([]byte(cluster.ID+"/"+name+"/"+creator)), numberHolder{name, creator}
+	hash := sha256.Sum256([]byte(cluster.ID + "/" + name + "/" + creator))
 	start := binary.BigEndian.Uint32(hash[:]) % preferredNumbers
 	isAdmin := identity.PeerFromContext(ctx).Grants().Allow(rbac.ManageUsers, rbac.Object{})
 	// Only if no number is unused does one pass from a deleted workload to another.
@@ -52,18 +50,19 @@ func (w *Writer) allocateUserNumber(ctx context.Context, tx *records.Tx, name, c
 	} {
 		for i := range uint32(service.UserNumbers) {
 			n := (start + i) % service.UserNumbers
-			holder, version, taken, err := records.Get[numberHolder](ctx, w.Store, kindUserNumber, strconv.Itoa(int(n)))
+			holder, version, taken, err := records.Get[numberHolder](ctx, w.Store, service.KindUserNumber, strconv.Itoa(int(n)))
 			if errors.Is(err, errcode.NeedsOperator) { // unreadable, so it may be anyone's
 				continue
 			}
+			want := numberHolder{name, creator, cmp.Or(holder.ID, hex.EncodeToString(hash[16:]))}
 			if err == nil && taken && holder != want && mayReuse(holder) {
 				var source string
 				source, err = ownership.Owner(ctx, w.Store, holder.Workload)
 				taken = source != ""
 			}
 			if err != nil || !taken || holder == want {
-				tx.Put(kindUserNumber, strconv.Itoa(int(n)), version, want)
-				return service.UserNumber{Cluster: cluster.ID, Index: n}, err
+				tx.Put(service.KindUserNumber, strconv.Itoa(int(n)), version, want)
+				return service.UserNumber{Holder: want.ID, Index: n}, err
 			}
 		}
 	}

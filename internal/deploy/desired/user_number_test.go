@@ -46,7 +46,9 @@ func TestUserNumber_NeverPassesToAnotherOwner(t *testing.T) {
 	commit(func(tx *records.Tx) { tx.Put(ownership.Kind, "live", 0, ownership.Record{Source: ownership.Host}) })
 	for n := range uint32(service.UserNumbers) {
 		if !used[n] {
-			commit(func(tx *records.Tx) { tx.Put(kindUserNumber, strconv.Itoa(int(n)), 0, numberHolder{"live", "eve"}) })
+			commit(func(tx *records.Tx) {
+				tx.Put(service.KindUserNumber, strconv.Itoa(int(n)), 0, numberHolder{"live", "eve", "x"})
+			})
 		}
 	}
 	if n, err := allocate(ctx, "new", "eve"); !errors.Is(err, errcode.Exhausted) {
@@ -57,5 +59,25 @@ func TestUserNumber_NeverPassesToAnotherOwner(t *testing.T) {
 	}
 	if n, err := allocate(identity.ContextWithPeer(ctx, identity.LocalOperator("x", "root")), "new", "root"); !used[n] || err != nil {
 		t.Errorf("an administrator got %d, %v; want that of a deleted workload", n, err)
+	}
+}
+
+func TestUserNumber_HolderTellsApartWorkloadsThatARestoreLost(t *testing.T) {
+	w := &Writer{Store: memory.Open(memory.Options{})}
+	defer w.Store.Close()
+	var first records.Tx
+	if _, err := w.allocateUserNumber(t.Context(), &first, "old", "ann"); err != nil || first.Commit(t.Context(), w.Store) != nil {
+		t.Fatal("cannot allocate the first number", err)
+	}
+	lost := func(name, creator string) service.UserNumber {
+		n, _ := w.allocateUserNumber(t.Context(), new(records.Tx), name, creator)
+		return n
+	}
+	victim := lost("pay", "ann")
+	if again := lost("pay", "ann"); again != victim || victim.Holder == "" {
+		t.Errorf("the workload got %v, and then %v", victim, again)
+	}
+	if lost("pay", "eve").Holder == victim.Holder || lost("dev", "ann").Holder == victim.Holder {
+		t.Error("another workload has the same holder")
 	}
 }

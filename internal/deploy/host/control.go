@@ -204,7 +204,7 @@ func assignmentFromProto(a *pb.AssignCommand) service.Assignment {
 		Template: servicepb.TemplateFromProto(a.GetTemplate()), RestartGeneration: a.GetRestartGeneration(), MinReady: a.GetMinReady().AsDuration(),
 		Token: a.GetAssignmentToken(), ProbeHostNames: a.GetProbeHostNames(), Sleep: fleet.SleepGeneration(a.GetSleepGeneration()),
 		Replaces: replaces, KeepInstance: a.GetKeepInstance(),
-		UserNumber: service.UserNumber{Cluster: a.GetUserCluster(), Index: a.GetUserNumber()},
+		UserNumber: service.UserNumber{Holder: a.GetUserHolder(), Index: a.GetUserNumber()},
 		Tasks: service.TaskSource{
 			Queue: a.GetTasks().GetQueue(), QueueID: a.GetTasks().GetQueueId(), Count: int(a.GetTasks().GetCount()),
 			Timeout: a.GetTasks().GetTimeout().AsDuration(), ScheduledTime: a.GetTasks().GetScheduledTime(),

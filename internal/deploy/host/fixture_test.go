@@ -111,7 +111,7 @@ func assignment(t service.Template) service.Assignment {
 	t.GracePeriod = cmp.Or(t.GracePeriod, 500*time.Millisecond)
 	return service.Assignment{
 		Slot: "hello-00001.0", Service: "hello", Revision: "hello-00001", Group: "hello-00001", Template: t,
-		UserNumber: service.UserNumber{Cluster: "test"},
+		UserNumber: service.UserNumber{Holder: "test"},
 	}
 }
 

@@ -116,8 +116,8 @@ func DropPolicyOwner(ctx context.Context, st store.Store, service string) ([]sto
 }
 
 // RegisteredSettingsKey names an empty record that exists if a service was configured while its
-// instances registered themselves. Such a service is never deleted: it only has no instances for a
-// while. Its policy and health contract are kept, although its name is released.
+// instances registered themselves. Such a service may have no instances for a while, so its policy and
+// health contract are kept until a user deletes it, although its name is released.
 func RegisteredSettingsKey(service string) store.Key {
 	return store.Key{Kind: "registered-settings", Name: service}
 }

@@ -46,16 +46,7 @@ func (p *permissions) checkContents(ctx context.Context, request any) error {
 	case *fairleadv1.RollbackServiceRequest:
 		return p.checkRevisions(ctx, m.GetService(), []string{cmp.Or(m.GetTo(), anyRevision)})
 	case *fairleadv1.AbortServiceRequest:
-		if naming.CheckServiceName(m.GetService()) != nil || p.grants.AllowAny(rbac.RunAsRoot) {
-			return nil
-		}
-		// An abort restores the template of the rollout's baseline, or else of the latest revision.
-		c, _, _, err := records.Get[service.Catalog](ctx, p.store, service.KindCatalog, m.GetService())
-		targets := []string{c.Latest}
-		if c.Rollout.SetsTraffic() {
-			targets = append(targets, c.Rollout.Baseline)
-		}
-		return cmp.Or(err, p.checkRevisions(ctx, m.GetService(), targets))
+		return p.checkInterruption(ctx, m.GetService(), true)
 	case *fairleadv1.ExposeRequest:
 		return p.checkHostNames(ctx, m.GetService(), m.GetHostNames())
 	case *fairleadv1.SetPolicyRequest:
@@ -86,6 +77,7 @@ func (p *permissions) checkDeploy(ctx context.Context, m *fairleadv1.DeployReque
 		p.checkCreate(ctx, m.GetService(), !replaces),
 		p.checkHostNames(ctx, m.GetService(), m.GetHostNames()),
 		p.checkRevisions(ctx, m.GetService(), revisionNames(m.GetTraffic())),
+		p.checkInterruption(ctx, m.GetService(), false),
 		p.checkTemplate(ctx, m.GetTemplate(), func() (service.Desired, error) { return d, nil }),
 	)
 }
@@ -162,6 +154,23 @@ func revisionNames(traffic []*fairleadv1.TrafficTarget) []string {
 	return convertAll(traffic, (*fairleadv1.TrafficTarget).GetRevision)
 }
 
+// checkInterruption checks the revisions that a deploy or an abort may give traffic back to: the baseline of a
+// rollout that is still taking steps and, for an abort, the latest revision, whose template it restores.
+func (p *permissions) checkInterruption(ctx context.Context, name string, abort bool) error {
+	if naming.CheckServiceName(name) != nil || p.grants.AllowAny(rbac.RunAsRoot) {
+		return nil
+	}
+	c, _, _, err := records.Get[service.Catalog](ctx, p.store, service.KindCatalog, name)
+	var targets []string
+	if abort {
+		targets = append(targets, c.Latest)
+	}
+	if c.Rollout.Phase == service.PhaseProgressing || abort && c.Rollout.SetsTraffic() {
+		targets = append(targets, c.Rollout.Baseline)
+	}
+	return cmp.Or(err, p.checkRevisions(ctx, name, targets))
+}
+
 // checkRevisions requires RunAsRoot to send traffic to a revision that runs under an account which the
 // service no longer has. Otherwise a deployer could undo an administrator's removal of that account.
 func (p *permissions) checkRevisions(ctx context.Context, name string, targets []string) error {
@@ -184,7 +193,7 @@ func (p *permissions) checkRevisions(ctx context.Context, name string, targets [
 		}
 		if d.Template.Account() != r.Template.Account() {
 			err := p.denied(rbac.RunAsRoot, "to return to "+r.Name+", which runs as the user "+r.Template.User)
-			err.Hint = "name another revision (with rollback, use --to), deploy a new one, or ask an administrator"
+			err.Hint = "name another revision (with rollback, use --to), wait for the rollout to finish, or ask an administrator"
 			return err
 		}
 	}

@@ -68,6 +68,8 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 	if _, err := w.api.Users.Create(w.ctx, "bank", rbac.Grants{bankDeployer}, 0); err != nil {
 		t.Fatal(err)
 	}
+	w.put(service.KindRevision, "pay-can-00001", service.Revision{Service: "pay-can", Name: "pay-can-00001", Template: service.Template{User: "root"}})
+	w.put(service.KindCatalog, "pay-can", service.Catalog{Rollout: service.Rollout{Phase: service.PhaseProgressing, Baseline: "pay-can-00001"}})
 	w.put(service.KindCatalog, "pay-api", service.Catalog{Latest: "pay-api-00001"})
 	w.put("binding", "b", map[string]string{"role": "service", "identity": "pay-pods"})
 	w.setSource("web", ownership.Host)
@@ -138,6 +140,8 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 		{payDeployer, "SetTraffic", `{"service": "pay-api", "tags": {"old": "pay-api-00001"}}`, denied},
 		{payDeployer, "Deploy", `{"service": "pay-api", "traffic": [{"revision": "pay-api-00001"}]}`, denied},
 		{payDeployer, "AbortService", `{"service": "pay-api"}`, denied},
+		{payDeployer, "AbortService", `{"service": "pay-can"}`, denied},
+		{payDeployer, "Deploy", `{"service": "pay-can"}`, denied},
 		{payDeployer, "AbortService", `{"service": "pay-local"}`, allowed},
 		{payDeployer, "RunJob", `{"job": "pay-root"}`, allowed},
 		{payDeployer, "RunJob", `{"job": "pay-root", "env": {"BASH_ENV": "/tmp/x"}}`, denied},

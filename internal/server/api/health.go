@@ -127,6 +127,9 @@ func (hr *healthReader) checkServiceExists(ctx context.Context, name string) err
 	if _, _, exposed, _ := records.Get[exposure.Exposure](ctx, hr.state.Store, exposure.Kind, name); exposed || hr.failsOver(ctx, name) {
 		return nil
 	}
+	if _, err := hr.state.Store.Get(ctx, ownership.RegisteredSettingsKey(name)); err == nil {
+		return nil
+	}
 	// Discovery sees a source's instances only after its next tick.
 	if owner, err := ownership.Owner(ctx, hr.state.Store, name); err != nil ||
 		owner == ownership.Orchestrator || owner == ownership.Static || owner == ownership.Lease {

@@ -282,6 +282,21 @@ func TestRestore_DoesNotReuseSecretVersions(t *testing.T) {
 	}
 }
 
+func TestRestore_KeepsLaterUserNumbersReserved(t *testing.T) {
+	t.Parallel()
+	d := dataDir(t.TempDir())
+	s, stop := d.open(t, "eu")
+	write(t, s.Store, service.KindUserNumber, service.UserNumberCluster, map[string]string{"ID": "a"})
+	file := create(t, s)
+	write(t, s.Store, service.KindUserNumber, "7", map[string]string{"workload": "pay"})
+	stop()
+	check(d.restore(t, file, replace))
+	s, _ = d.open(t, "eu")
+	if _, err := s.Store.Get(t.Context(), store.Key{Kind: service.KindUserNumber, Name: "7"}); err != nil {
+		t.Errorf("a number that was allocated after the backup: %v", err)
+	}
+}
+
 func TestVerify_ReportsTrustedRoots(t *testing.T) {
 	t.Parallel()
 	s, _ := dataDir(t.TempDir()).open(t, "eu")

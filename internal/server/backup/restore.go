@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/rand"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -83,19 +84,23 @@ type Restore struct {
 	ca        *identity.ImportedCA
 	secretKey []byte
 	jobNames  map[string]bool
-	suspended []store.Document // restored in place of the backup's, like the staged records
-	malformed store.Key        // a document that is not JSON, if there is one
+	numbers   map[string][sha256.Size]byte // digests of its documents of kind service.KindUserNumber
+	suspended []store.Document             // restored in place of the backup's, like the staged records
+	malformed store.Key                    // a document that is not JSON, if there is one
 
 	highestSecretVersion int
 }
 
 // Verify reads a whole backup. It changes nothing.
 func Verify(ctx context.Context, file *backupfile.File) (_ *Restore, err error) {
-	r := &Restore{file: file, Staged: memory.Open(memory.Options{})}
+	r := &Restore{file: file, Staged: memory.Open(memory.Options{}), numbers: map[string][sha256.Size]byte{}}
 	stagedBytes, work := 0, suspender{statuses: map[string]job.Status{}, jobNames: map[string]bool{}}
 	r.Summary, err = file.Read(ctx, backupfile.Visitor{
 		Document: func(d backupfile.Document) error {
 			key, body := store.Key{Kind: d.Kind, Name: d.Name}, []byte(d.Body)
+			if d.Kind == service.KindUserNumber && len(r.numbers) <= service.UserNumbers {
+				r.numbers[d.Name] = sha256.Sum256(body)
+			}
 			if key.Validate() != nil || len(body) > store.MaxBodyBytes {
 				return backupfile.Corrupt(fmt.Errorf("document %.100q has an invalid name or is too large", key))
 			}
@@ -276,6 +281,7 @@ func (r *Restore) stage(ctx context.Context, t Target, attempt record) error {
 	var lost records.Tx
 	lost.Put(service.KindRestore, service.RestoreName, 0, service.LostPeriod{From: r.ID, To: ulid.Make().String(), Jobs: r.lostJobs(ctx, t)})
 	lost.Writes[0].Unconditional = true
+	lost.Add(r.lostUserNumbers(ctx, t)...)
 	if err := lost.Commit(ctx, r.Staged); err != nil {
 		return err
 	}
@@ -297,16 +303,36 @@ func (r *Restore) stage(ctx context.Context, t Target, attempt record) error {
 	return err
 }
 
-// lostJobs returns the jobs that only the store that is being replaced has. An idle job leaves no other trace.
-func (r *Restore) lostJobs(ctx context.Context, t Target) []string {
+// replacedNames returns the names of a kind's documents in the store that is being replaced, if it is readable.
+func replacedNames(ctx context.Context, t Target, kind string) []string {
 	old, ok := t.Store.(interface {
 		Names(ctx context.Context, kind string) ([]string, error)
 	})
 	if !ok {
 		return nil
 	}
-	names, _ := old.Names(ctx, job.KindJob) // a damaged store must not prevent its restore
-	return slices.DeleteFunc(names, func(name string) bool { return r.jobNames[name] })
+	names, _ := old.Names(ctx, kind) // a damaged store must not prevent its restore
+	return names
+}
+
+// lostJobs returns the jobs that only the store that is being replaced has. An idle job leaves no other trace.
+func (r *Restore) lostJobs(ctx context.Context, t Target) []string {
+	return slices.DeleteFunc(replacedNames(ctx, t, job.KindJob), func(name string) bool { return r.jobNames[name] })
+}
+
+// lostUserNumbers returns the writes that keep the user IDs allocated since the backup from other workloads.
+func (r *Restore) lostUserNumbers(ctx context.Context, t Target) (writes []store.Write) {
+	for _, name := range replacedNames(ctx, t, service.KindUserNumber) {
+		d, err := t.Store.Get(ctx, store.Key{Kind: service.KindUserNumber, Name: name})
+		inBackup, found := r.numbers[name]
+		if found && name == service.UserNumberCluster && inBackup != sha256.Sum256(d.Body) {
+			return nil // another cluster is being replaced
+		}
+		if err == nil && !found && json.Valid(d.Body) {
+			writes = append(writes, store.Write{Key: store.Key{Kind: service.KindUserNumber, Name: name}, Unconditional: true, Body: d.Body})
+		}
+	}
+	return writes
 }
 
 // copyDocuments passes the staged documents to put, and all others from the backup.

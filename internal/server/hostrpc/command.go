@@ -41,7 +41,7 @@ func (s *Server) Assign(ctx context.Context, e view.Epoch, host string, a servic
 			Slot: a.Slot, Service: a.Service, Revision: a.Revision, RevisionUid: a.RevisionUID, Group: a.Group,
 			Template: servicepb.TemplateProto(a.Template), RestartGeneration: a.RestartGeneration, MinReady: durationpb.New(a.MinReady),
 			AssignmentToken: token, ProbeHostNames: a.ProbeHostNames, SleepGeneration: uint64(a.Sleep), Tasks: taskSourceProto(a),
-			Replaces: replaces, KeepInstance: a.KeepInstance, UserNumber: a.UserNumber.Index, UserCluster: a.UserNumber.Cluster,
+			Replaces: replaces, KeepInstance: a.KeepInstance, UserNumber: a.UserNumber.Index, UserHolder: a.UserNumber.Holder,
 		}},
 	})
 }

@@ -105,7 +105,7 @@ type fixture struct {
 func (f *fixture) assignment(p Program, slot string) service.Assignment {
 	return service.Assignment{
 		Slot: slot, Service: "hello", Revision: "hello-00001", Group: "hello-00001", Template: f.Template(p),
-		UserNumber: service.UserNumber{Cluster: "test", Index: 1},
+		UserNumber: service.UserNumber{Holder: "test", Index: 1},
 	}
 }
 

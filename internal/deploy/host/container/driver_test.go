@@ -76,7 +76,7 @@ func newContainerIn(t *testing.T, stateDir string, d *Driver, tmpl service.Templ
 		must(t, cmp.Or(err, d.Cleanup(ref)))
 	})
 	return &testContainer{t: t, d: d, spec: driver.Spec{
-		Ref: ref, UserNumber: service.UserNumber{Cluster: "test"}, LogPath: filepath.Join(ref.StateDir, "log"), MaxLogSize: 1 << 20,
+		Ref: ref, UserNumber: service.UserNumber{Holder: "test"}, LogPath: filepath.Join(ref.StateDir, "log"), MaxLogSize: 1 << 20,
 		Env: map[string]string{driver.EnvInstance: ref.ID, "PORT": strconv.Itoa(int(ref.Addr.Port()))},
 	}}
 }

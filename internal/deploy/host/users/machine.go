@@ -59,8 +59,8 @@ func (a Allocator) lockMachine() (dirs []string, unlock func(), err error) {
 	return dirs, func() { f.Close() }, nil
 }
 
-// assignedToOther reports whether dir records id for another cluster than the given one.
-func assignedToOther(dir, id, cluster string) bool {
+// assignedToOther reports whether dir records id for another holder than the given one.
+func assignedToOther(dir, id, holder string) bool {
 	owner, err := os.Readlink(filepath.Join(dir, id))
-	return err == nil && owner != cluster
+	return err == nil && owner != holder
 }

@@ -24,10 +24,10 @@ import (
 const maxSpares = 8
 
 // Allocator maps the numbers that the control plane gives workloads to IDs in a range. A number has the
-// same IDs on all hosts with that range, unless another cluster or an account on the machine has them.
+// same IDs on all hosts with that range, unless another holder or an account on the machine has them.
 // It then gets spare IDs, to which no other number maps. An Allocator is safe for concurrent use.
 type Allocator struct {
-	// Dir records each assigned ID as a symbolic link to the ID of its cluster.
+	// Dir records each assigned ID as a symbolic link to its holder.
 	Dir string
 	// MachineDir is shared by the hosts of one machine, which also share its IDs. It has a link to the
 	// Dir of each. If it is empty, other hosts are ignored.
@@ -50,7 +50,7 @@ func (a Allocator) ForService(name string, n service.UserNumber) (*driver.User, 
 // FirstID returns the first of a workload's IDs. It returns [errcode.Exhausted] if they and all their
 // spares are taken or outside the range.
 func (a Allocator) FirstID(n service.UserNumber) (uint32, error) {
-	if n.Cluster == "" || n.Index >= service.UserNumbers {
+	if n.Holder == "" || n.Index >= service.UserNumbers {
 		return 0, errcode.New(errcode.Invalid, "delete the workload and deploy it again", "the workload has no user IDs")
 	}
 	if err := os.MkdirAll(a.Dir, 0o700); err != nil {
@@ -65,7 +65,7 @@ func (a Allocator) FirstID(n service.UserNumber) (uint32, error) {
 	var ids []uint64
 	for id := uint64(a.First) + size*uint64(n.Index); id+size-1 <= uint64(a.Last) && len(ids) <= maxSpares; id += size * service.UserNumbers {
 		// IDs that this host has used come first: whatever made it choose a spare may have gone.
-		if owner, _ := os.Readlink(filepath.Join(a.Dir, strconv.FormatUint(id, 10))); owner == n.Cluster {
+		if owner, _ := os.Readlink(filepath.Join(a.Dir, strconv.FormatUint(id, 10))); owner == n.Holder {
 			ids = slices.Insert(ids, 0, id)
 		} else {
 			ids = append(ids, id)
@@ -73,10 +73,10 @@ func (a Allocator) FirstID(n service.UserNumber) (uint32, error) {
 	}
 	for _, id := range ids {
 		text := strconv.FormatUint(id, 10)
-		if slices.ContainsFunc(peers, func(dir string) bool { return assignedToOther(dir, text, n.Cluster) }) {
+		if slices.ContainsFunc(peers, func(dir string) bool { return assignedToOther(dir, text, n.Holder) }) {
 			continue
 		}
-		claimed, err := a.claim(text, n.Cluster)
+		claimed, err := a.claim(text, n.Holder)
 		if err != nil {
 			return 0, fmt.Errorf("cannot assign a user ID: %w", err)
 		}
@@ -85,23 +85,23 @@ func (a Allocator) FirstID(n service.UserNumber) (uint32, error) {
 		}
 	}
 	return 0, errcode.New(errcode.Exhausted, "deploy the workload under another name", "cannot assign a user ID: the workload's IDs "+
-		"are outside %d-%d, or belong to other clusters or accounts on this machine", a.First, a.Last)
+		"are outside %d-%d, or belong to other workloads or accounts on this machine", a.First, a.Last)
 }
 
-// claim assigns id to the cluster if it is free, and reports whether the cluster has it.
-func (a Allocator) claim(id, cluster string) (bool, error) {
+// claim assigns id to the holder if it is free, and reports whether the holder has it.
+func (a Allocator) claim(id, holder string) (bool, error) {
 	link := filepath.Join(a.Dir, id)
 	if owner, err := os.Readlink(link); !errors.Is(err, fs.ErrNotExist) {
-		return owner == cluster, err
+		return owner == holder, err
 	}
 	_, userErr := user.LookupId(id)
 	_, groupErr := user.LookupGroupId(id)
 	if userErr == nil || groupErr == nil {
 		return false, nil // one of the machine's own accounts
 	}
-	err := os.Symlink(cluster, link)
+	err := os.Symlink(holder, link)
 	if errors.Is(err, fs.ErrExist) {
-		return a.claim(id, cluster) // a concurrent call claimed it
+		return a.claim(id, holder) // a concurrent call claimed it
 	}
 	return err == nil, cmp.Or(err, fsutil.SyncDir(a.Dir))
 }

@@ -66,9 +66,15 @@ const UserNumbers = 9216
 
 // UserNumber selects a workload's user IDs on every host. It is allocated when the workload is created.
 type UserNumber struct {
-	Cluster string `json:"cluster"` // tells apart the clusters that share a machine
-	Index   uint32 `json:"index"`   // below UserNumbers, and unique in the cluster
+	Index uint32 `json:"index"` // below UserNumbers, and unique in the cluster
+	// Holder identifies whose number it is. A machine never gives one holder's IDs to another, which has the
+	// same index if it is in another cluster, or if a restore has lost the first.
+	Holder string `json:"holder"`
 }
+
+// KindUserNumber is the document kind that holds each index that was ever allocated, and the cluster's random
+// ID under UserNumberCluster. They are never deleted, because files outlive their workloads.
+const KindUserNumber, UserNumberCluster = "user-number", "cluster"
 
 // Supersedes reports whether a replaces the slot of other, which must then never start again.
 func (a Assignment) Supersedes(other Assignment) bool {

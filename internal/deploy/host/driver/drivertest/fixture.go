@@ -36,7 +36,7 @@ func newFixture(t *testing.T, cfg Config) *fixture {
 			Dir: t.TempDir(), StateDir: t.TempDir(),
 		},
 		Env:        map[string]string{driver.EnvInstance: id},
-		UserNumber: service.UserNumber{Cluster: "test"}, LogPath: filepath.Join(t.TempDir(), "log"), MaxLogSize: 1 << 20,
+		UserNumber: service.UserNumber{Holder: "test"}, LogPath: filepath.Join(t.TempDir(), "log"), MaxLogSize: 1 << 20,
 	}}
 	f.spec.Template.GracePeriod = time.Hour
 	t.Cleanup(func() {
