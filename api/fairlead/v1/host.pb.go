@@ -720,8 +720,10 @@ type InstanceReport struct {
 	WildcardListener string `protobuf:"bytes,140,opt,name=wildcard_listener,json=wildcardListener,proto3" json:"wildcard_listener,omitempty"`
 	// Set if the instance listens, and only its readiness probe keeps it from being live.
 	AwaitsReadiness bool `protobuf:"varint,150,opt,name=awaits_readiness,json=awaitsReadiness,proto3" json:"awaits_readiness,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Set if the host undid a handover, and started this slot again. It names the slot that failed.
+	RestoredFrom  string `protobuf:"bytes,151,opt,name=restored_from,json=restoredFrom,proto3" json:"restored_from,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *InstanceReport) Reset() {
@@ -948,6 +950,13 @@ func (x *InstanceReport) GetAwaitsReadiness() bool {
 		return x.AwaitsReadiness
 	}
 	return false
+}
+
+func (x *InstanceReport) GetRestoredFrom() string {
+	if x != nil {
+		return x.RestoredFrom
+	}
+	return ""
 }
 
 // InstanceStrandedCredits counts an instance's credits held by an unreachable gateway.
@@ -2967,7 +2976,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x04full\x18\x01 \x01(\bR\x04full\x129\n" +
 	"\tinstances\x18\x02 \x03(\v2\x1b.fairlead.v1.InstanceReportR\tinstances\x12\x18\n" +
 	"\aremoved\x18\x03 \x03(\tR\aremoved\x12\x14\n" +
-	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xd1\a\n" +
+	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xf7\a\n" +
 	"\x0eInstanceReport\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\tR\x04slot\x12\x18\n" +
@@ -3003,7 +3012,8 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x10sleep_generation\x18< \x01(\x04R\x0fsleepGeneration\x12\x13\n" +
 	"\x04mtls\x18\x82\x01 \x01(\bR\x04mtls\x12,\n" +
 	"\x11wildcard_listener\x18\x8c\x01 \x01(\tR\x10wildcardListener\x12*\n" +
-	"\x10awaits_readiness\x18\x96\x01 \x01(\bR\x0fawaitsReadiness\"M\n" +
+	"\x10awaits_readiness\x18\x96\x01 \x01(\bR\x0fawaitsReadiness\x12$\n" +
+	"\rrestored_from\x18\x97\x01 \x01(\tR\frestoredFrom\"M\n" +
 	"\x17InstanceStrandedCredits\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x18\n" +
 	"\acredits\x18\x02 \x01(\x05R\acredits\"\x85\x01\n" +

@@ -73,7 +73,15 @@ func (c *cluster) stateAndTable() (*service.ClusterState, *hostTable) {
 		Sequence:      sequence,
 		LostPeriod:    c.cache.lastRestore(),
 		RetryDue: func(r saga.Record) bool {
-			return c.timers.retryDue(r, c.cache.snapshot(saga.OwnerOf(r.ID)).Desired.Value.Generation)
+			s, unreachable := c.cache.snapshot(saga.OwnerOf(r.ID)), 0
+			for _, rev := range s.Revisions {
+				for _, slot := range slices.Concat(rev.Value.Slots, rev.Value.Leaving) {
+					if !table.hosts[slot.Host].Reachable() && !table.retired[slot.Host] {
+						unreachable++
+					}
+				}
+			}
+			return c.timers.retryDue(r, s.Desired.Value.Generation, unreachable)
 		},
 		Reservations:       sync.OnceValue(c.cache.usage.copyReservations),
 		VolumeHost:         func(name string) string { return cmp.Or(c.cache.volume(name).Value.Host, table.writtenOn[name]) },

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/override"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
@@ -113,7 +114,7 @@ func (h *handover) revert(ctx context.Context, r *saga.Run, reason string) error
 	// Nothing was stopped if the routes are unchanged or the serving revision still runs.
 	changed := s.IsPool() || !routetable.SameRouting(s.Routes.Value.Current, s.AppliedRoute())
 	if changed && !h.readiness.hasCapacity(service.TrafficShare{Revision: primary, Percent: 100}) {
-		placed, err := h.restartPrimary(ctx, primary, reason)
+		placed, err := h.restartPrimary(ctx, r, primary, reason)
 		if err != nil {
 			return err
 		}
@@ -159,8 +160,8 @@ func (h *handover) awaitRestartedPrimary(ctx context.Context, r saga.Record, rev
 }
 
 // restartPrimary makes gateways queue requests, stops all other revisions and starts primaryRevision
-// again. It returns that revision with its new placement.
-func (h *handover) restartPrimary(ctx context.Context, primaryRevision, reason string) (service.Revision, error) {
+// again, unless its host has done so. It returns that revision with its new placement. r may be nil.
+func (h *handover) restartPrimary(ctx context.Context, r *saga.Run, primaryRevision, reason string) (service.Revision, error) {
 	var none service.Revision
 	s := h.op.snapshot()
 	if queued := s.HandoverRoute(s.AppliedRoute()); !s.Publishes(queued) {
@@ -171,11 +172,22 @@ func (h *handover) restartPrimary(ctx context.Context, primaryRevision, reason s
 	if err := h.publisher.awaitReachableAcks(ctx); err != nil {
 		return none, err
 	}
+	// Nothing changes before the hosts have said what they did while they had no leader.
+	if err := cmp.Or(h.stopper.awaitAllReports(ctx, nil), h.stopper.checkStoppable(primaryRevision)); err != nil {
+		return none, err
+	}
+	restored, isRestored := h.op.snapshot().RestoredInstance(h.op.clusterState)
 	if err := h.stopper.evictOtherRevisions(ctx, nil, primaryRevision); err != nil {
 		return none, err
 	}
 	s = h.op.snapshot()
 	rev := s.Revision(primaryRevision)
+	if isRestored {
+		rev.Value = rev.Value.TakeBack(restored)
+		if f := undoneHandoverError(restored); r != nil && r.Record.Code != "" { // a retry would repeat the outage
+			r.Record.Code, r.Record.Error = f.Code, f.Reason
+		}
+	}
 	placed, err := h.starter.place(rev.Value, s.InstanceCount(rev.Value), true)
 	if err != nil {
 		return none, err
@@ -183,7 +195,14 @@ func (h *handover) restartPrimary(ctx context.Context, primaryRevision, reason s
 	if _, err := h.op.commit(ctx, putRevision(service.Doc[service.Revision]{Value: placed, Version: rev.Version})); err != nil {
 		return none, err
 	}
-	return placed, h.starter.handOver(ctx, nil, placed, placed.Slots) // even if only the other revision is exclusive
+	missing := withoutSlot(placed.Slots, service.Slot{ID: restored.Slot, Host: restored.Host})
+	return placed, h.starter.handOver(ctx, nil, placed, missing) // even if only the other revision is exclusive
+}
+
+// undoneHandoverError returns the failure of a handover that the host of the restored instance has undone.
+func undoneHandoverError(restored fleet.Instance) *saga.Failure {
+	return newFailure(service.FailureNotReady, "instance %s did not become ready while the control plane was unreachable, so host %s started %s again",
+		restored.RestoredFrom, restored.Host, restored.Revision)
 }
 
 // beginReplacement prepares to replace instances that must not overlap with their successors. rev

@@ -176,13 +176,18 @@ func (e *executor) runSaga(ctx context.Context, s *service.Snapshot, work servic
 	return err
 }
 
-// checkInterrupted returns an error if the saga was aborted or replaced by a newer request.
+// checkInterrupted returns an error if the saga was aborted, replaced by a newer request or undone by a host.
 func (e *executor) checkInterrupted(r saga.Record) error {
 	if reason := e.op.snapshot().AbortReason(r); reason != "" {
 		return fmt.Errorf("%w: %s", saga.ErrAborted, reason)
 	}
 	if reason := e.op.snapshot().SupersededReason(r); reason != "" {
 		return fmt.Errorf("%w: %s", saga.ErrSuperseded, reason)
+	}
+	if r.Kind == service.WorkDeploy || r.Kind == service.WorkTraffic {
+		if i, ok := e.op.snapshot().RestoredInstance(e.op.clusterState); ok && r.State == saga.Running {
+			return undoneHandoverError(i)
+		}
 	}
 	// These sagas may wait for minutes on the very instances that a rollback removes. They are planned again.
 	yields := r.Kind == service.WorkScale || r.Kind == service.WorkRestart

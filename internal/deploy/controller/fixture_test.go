@@ -377,9 +377,13 @@ func (r *fixture) available(name, gateway string) bool {
 		return false
 	}
 	route, _ := t.Route(name)
-	return len(route.Splits) > 0 && !slices.ContainsFunc(route.Splits, func(s routetable.Split) bool {
+	dead := slices.ContainsFunc(route.Splits, func(s routetable.Split) bool {
 		return s.Percent > 0 && !s.Hold && len(r.live(s.Revision)) == 0
 	})
+	if r.gateways.Gateway(gateway).Table() != t { // the instances may have stopped after the table changed
+		return r.available(name, gateway)
+	}
+	return len(route.Splits) > 0 && !dead
 }
 
 // forbidOutage fails the test if the service is unavailable through the gateway at any time before

@@ -276,3 +276,92 @@ func TestExclusive_DeleteDuringHandover(t *testing.T) {
 		stopOverlapCheck()
 	})
 }
+
+// A host that loses the leader undoes a failing handover by itself. However and whenever the leader returns, it
+// must keep the restored process, and must not try the release again.
+func TestExclusive_LeaderAcceptsAnUndoneHandover(t *testing.T) {
+	for _, stage := range []string{"old instance stopping", "new instance starting"} {
+		for _, outage := range []time.Duration{10 * time.Second, 70 * time.Second, 10 * time.Minute} {
+			for _, newLeader := range []bool{false, true} {
+				t.Run(fmt.Sprint(stage, "/", outage, "/new leader ", newLeader), func(t *testing.T) {
+					withCluster(t, 1, func(r *fixture) {
+						r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+							return hosttest.Behaviour{NeverListens: runs(a, "two"), DrainFor: 2 * time.Second}
+						})
+						c := r.start(options{})
+						r.deployExclusive("hello", "one")
+						r.awaitServing(10*time.Second, "hello", rev1)
+						host := r.live(rev1)[0].Host
+						r.deployExclusive("hello", "two")
+						if time.Sleep(time.Second); stage == "new instance starting" {
+							time.Sleep(5 * time.Second)
+						}
+						if r.hosts.Disconnect(host); newLeader {
+							c.stop()
+						}
+						time.Sleep(5 * time.Second)
+						r.hosts.UndoHandovers(host)
+						time.Sleep(outage)
+						restored := r.hosts.Running()
+						if len(restored) != 1 || restored[0].Revision != rev1 {
+							t.Fatalf("running: %+v, want only %s", restored, rev1)
+						}
+						if r.hosts.Connect(host); newLeader {
+							r.start(options{})
+						}
+						r.within(8*time.Second, "requests flow again", func() bool {
+							route, _ := r.gateways.Gateway("g1").Table().Route("hello")
+							return !route.Held() && r.inconsistency("hello") == ""
+						})
+						time.Sleep(15 * time.Minute)
+						if s := r.deploySaga("hello"); s.State != saga.Failed || s.Code != service.FailureNotReady || s.Attempt != 1 {
+							t.Errorf("saga = %+v, want one attempt that failed with NotReady", s)
+						}
+						if got := r.hosts.Running(); len(got) != 1 || got[0].ID != restored[0].ID {
+							t.Errorf("running: %+v, want only %s", got, restored[0].ID)
+						}
+						r.deployExclusive("hello", "three")
+						r.awaitServing(15*time.Second, "hello", rev3)
+					})
+				})
+			}
+		}
+	}
+}
+
+// Each attempt of an exclusive deploy is an outage, so a gap in its host's reports is no reason for another.
+func TestExclusive_SilentHostDoesNotCauseARetry(t *testing.T) {
+	for name, tc := range map[string]struct {
+		release     hosttest.Behaviour
+		from, until time.Duration
+		want        saga.State
+	}{
+		"during the wait":       {hosttest.Behaviour{NeverListens: true}, 10 * time.Second, 30 * time.Second, saga.Failed},
+		"at the timeout":        {hosttest.Behaviour{NeverListens: true}, 45 * time.Second, 65 * time.Second, saga.Failed},
+		"while it became ready": {hosttest.Behaviour{ReadyAfter: 50 * time.Second}, 45 * time.Second, 65 * time.Second, saga.Done},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 1, func(r *fixture) {
+				r.hosts.SetBehaviour(func(_ string, a service.Assignment) (b hosttest.Behaviour) {
+					if runs(a, "two") {
+						return tc.release
+					}
+					return b
+				})
+				r.start(options{})
+				r.deployExclusive("hello", "one")
+				r.awaitServing(10*time.Second, "hello", rev1)
+				host := r.live(rev1)[0].Host
+				r.write("hello", func(d *service.Desired) { d.Template.Command, d.Template.ReadyTimeout = []string{"two"}, time.Minute })
+				time.Sleep(tc.from)
+				r.hosts.Disconnect(host)
+				time.Sleep(tc.until - tc.from)
+				r.hosts.Connect(host)
+				time.Sleep(10 * time.Minute)
+				if s := r.deploySaga("hello"); s.State != tc.want || s.Attempt != 1 || r.inconsistency("hello") != "" {
+					t.Errorf("saga = %+v, want one attempt that ends as %s; %s", s, tc.want, r.inconsistency("hello"))
+				}
+			})
+		})
+	}
+}

@@ -42,6 +42,8 @@ type readyTracker struct {
 	isHealthUnknown func(instance string) bool
 	// unreachableHosts holds the hosts that were unreachable at any time during the wait.
 	unreachableHosts map[string]bool
+	// firstProcess holds the ID of the first instance that was seen in each slot.
+	firstProcess map[string]string
 	// initialRestarts holds each slot's restart count when first seen.
 	initialRestarts map[string]int
 	// exitedAt holds when each instance was first seen to have exited.
@@ -59,7 +61,7 @@ func (rd *readiness) newReadyTracker(minReady time.Duration, rev service.Revisio
 	return &readyTracker{
 		verdicts: rd.verdicts, minReady: minReady, rev: rev, restartGeneration: minRestartGen,
 		liveInstances: map[string]liveInstance{}, lastOutput: map[string][]string{}, unreachableHosts: map[string]bool{},
-		initialRestarts: map[string]int{}, exitedAt: map[string]time.Time{},
+		initialRestarts: map[string]int{}, exitedAt: map[string]time.Time{}, firstProcess: map[string]string{},
 	}
 }
 
@@ -99,8 +101,10 @@ func (rd *readiness) newRevertTracker(rev service.Revision) *readyTracker {
 func (t *readyTracker) countReady(slots []service.Slot, cs *service.ClusterState) (n int, recheck time.Duration) {
 	for _, s := range slots {
 		processes, reachable := t.rev.Processes(s.ID, cs), cs.Hosts[s.Host].Reachable()
-		if i, ok := newestInstance(processes); ok && len(i.LastLines) > 0 {
-			t.lastOutput[s.ID] = i.LastLines
+		if i, ok := newestInstance(processes); ok {
+			if t.firstProcess[s.ID] = cmp.Or(t.firstProcess[s.ID], i.ID); len(i.LastLines) > 0 {
+				t.lastOutput[s.ID] = i.LastLines
+			}
 		}
 		if !reachable {
 			t.unreachableHosts[s.Host] = true
@@ -186,14 +190,25 @@ func findLive(list []fleet.Instance, host string, minRestartGen int32) (fleet.In
 // awaitReady waits until every slot is ready, or returns an error that explains why one is not.
 func (rd *readiness) awaitReady(ctx context.Context, r *saga.Run, slots []service.Slot, tracker *readyTracker, timeout time.Duration) error {
 	var cs *service.ClusterState
-	err := rd.op.await(ctx, r, timeout, func() (bool, time.Duration, error) {
+	ready := func() (bool, time.Duration, error) {
 		cs = rd.op.clusterState()
 		n, recheck := tracker.countReady(slots, cs)
 		if n == len(slots) {
 			return true, 0, nil
 		}
 		return false, recheck, tracker.checkFatal(slots, cs)
-	})
+	}
+	err := rd.op.await(ctx, r, timeout, ready)
+	if errors.Is(err, errWaitTimeout) && tracker.rev.Exclusive() {
+		// Nothing can be undone without the hosts, and each retry is an outage, so wait for their reports.
+		err = rd.op.await(ctx, r, hostLeaseTTL, func() (bool, time.Duration, error) {
+			done, recheck, err := ready()
+			if !done && err == nil && !slices.ContainsFunc(slots, func(s service.Slot) bool { return !cs.Hosts[s.Host].Reachable() }) {
+				err = errWaitTimeout
+			}
+			return done, recheck, err
+		})
+	}
 	if !errors.Is(err, errWaitTimeout) {
 		return rd.blameSlots(err, slots, tracker, cs)
 	}
@@ -273,7 +288,9 @@ func (t *readyTracker) notReadyError(slots []service.Slot, cs *service.ClusterSt
 			continue
 		}
 		f.LastLines = t.lastOutput[s.ID]
-		if t.unreachableHosts[s.Host] {
+		i, _ := newestInstance(t.rev.Processes(s.ID, cs))
+		hadItsTime := t.rev.Exclusive() && cs.Hosts[s.Host].Reachable() && i.ID == t.firstProcess[s.ID] && i.State != fleet.InstanceLive
+		if t.unreachableHosts[s.Host] && !hadItsTime {
 			f.Code = service.FailureHostUnreachable
 		}
 		if service.IsReleaseFailure(f.Code) {

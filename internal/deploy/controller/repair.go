@@ -90,7 +90,7 @@ func (rp *repairer) restartMissing(ctx context.Context, rev service.Revision, mi
 	if err := rp.stopper.checkStoppable(rev.Name); err != nil {
 		return err
 	}
-	_, err := rp.handover.restartPrimary(ctx, rev.Name, reason)
+	_, err := rp.handover.restartPrimary(ctx, nil, rev.Name, reason)
 	return err
 }
 

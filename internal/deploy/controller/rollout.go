@@ -3,6 +3,7 @@ package controller
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"maps"
 	"strconv"
@@ -103,16 +104,27 @@ func (o *rolloutObserver) status(s *service.Snapshot, cluster func() *service.Cl
 	return d
 }
 
-// alerts returns the alerts of the service's rollout, and one for a wake-up that fails. Discovery cannot tell
-// that from sleep, because gateways stand in for the instances until one is ready.
+// alerts returns the alerts of the service's rollout, and of the outages that discovery cannot see: a wake-up that
+// fails, a dead revision beside a working one, and a handover that outlasts the requests that wait for it.
 func (o *rolloutObserver) alerts(s *service.Snapshot, cluster func() *service.ClusterState) []alert.Alert {
 	if s.Desired.Value.Deleted {
 		return nil
 	}
 	out := alert.List(o.status(s, cluster).Alerts(s))
-	if primary := service.Primary(s.Catalog.Value.Traffic); s.MaySleep() && rollout.Overdue(s, primary, cluster(), o) {
-		out.Add("NoHealthyInstances", "No instance of {revision} has become ready since it was started. Run `fairlead instances {service}`.",
-			primary, s.Service)
+	traffic := s.Catalog.Value.Traffic
+	for _, p := range traffic {
+		if p.Percent > 0 && (p.Percent < 100 || s.MaySleep()) && rollout.Overdue(s, p.Revision, cluster(), o) {
+			out.Add("NoHealthyInstances", "No instance of {revision} has become ready since it was started. Run `fairlead instances {service}`.",
+				p.Revision, s.Service)
+			break
+		}
+	}
+	if routes := s.Routes; routes.Value.Queueing() && len(traffic) > 0 {
+		t := s.Revision(service.Primary(traffic)).Value.Template
+		queued, _ := o.Progress(s.Service, "queueing", fmt.Sprint(s.Desired.Value.Generation), 0)
+		if queued > min(t.EffectiveRequestTimeout(), t.EffectiveReadyTimeout()) {
+			out.Add("NoHealthyInstances", "Requests time out while they wait for a handover to finish. Run `fairlead explain {service}`.", s.Service)
+		}
 	}
 	return out
 }
@@ -179,7 +191,7 @@ func (w *rolloutWriter) advance(ctx context.Context, s *service.Snapshot) error 
 	}
 	c.Value.Verified = d.Verified
 	desired := any(requireUnchanged(service.KindDesired, s.Service, s.Desired))
-	if failed, obsolete := s.ObsoleteTrafficFailure(); obsolete || failed.Exists() && moved && old.SetsTraffic() {
+	if failed, obsolete := s.ObsoleteTrafficFailure(); obsolete || failed.Exists() && (d.Retry || moved && old.SetsTraffic()) {
 		failed.Value.State = saga.Superseded // or it would block the next change
 		staged = append(staged, put(key(service.KindSaga, failed.Value.ID), failed.Version, failed.Value))
 	}

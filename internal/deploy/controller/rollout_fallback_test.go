@@ -233,6 +233,81 @@ func TestAlerts_ServiceThatMaySleepDoesNotStart(t *testing.T) {
 	})
 }
 
+func TestAlerts_OutagesThatDiscoveryCannotSee(t *testing.T) {
+	never := hosttest.Behaviour{NeverListens: true}
+	for name, cause := range map[string]func(r *rolloutFixture){
+		"a dead revision in a split": func(r *rolloutFixture) {
+			r.release("two", service.Strategy{AutoRollback: new(false)})
+			r.awaitShare(15*time.Second, rev2, 100)
+			r.traffic("hello", service.Target{Revision: rev1, Percent: 50}, service.Target{Revision: rev2, Percent: 50})
+			r.awaitShare(15*time.Second, rev1, 50)
+			r.breakRelease("one", never)
+			r.hosts.Kill(r.live(rev1)[0].ID)
+		},
+		"a long handover": func(r *rolloutFixture) {
+			r.breakRelease("two", never)
+			r.write("hello", func(d *service.Desired) {
+				d.Template.Command, d.Template.Handover, d.Template.ReadyTimeout = []string{"two"}, service.HandoverExclusive, time.Hour
+			})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withRollout(t, 1, nil, func(r *rolloutFixture) {
+				cause(r)
+				for range 11 {
+					time.Sleep(5 * time.Second)
+					r.wantAlert("NoHealthyInstances", false)
+				}
+				time.Sleep(11 * time.Second)
+				r.wantAlert("NoHealthyInstances", true)
+			})
+		})
+	}
+}
+
+// The release crashes, its baseline does not start, and then the cause goes away.
+func TestAutoRollback_AfterItHasStalled(t *testing.T) {
+	keep := func(r *rolloutFixture) { r.traffic("hello", service.Target{Revision: rev2, Percent: 100}) }
+	for name, tc := range map[string]struct {
+		command func(r *rolloutFixture)
+		want    string
+	}{
+		"no command": {func(*rolloutFixture) {}, rev1},
+		"promote":    {func(r *rolloutFixture) { r.promote(false) }, rev2},
+		"traffic":    {keep, rev2},
+		"traffic, then a deploy without traffic": {func(r *rolloutFixture) {
+			keep(r)
+			time.Sleep(5 * time.Second)
+			r.releaseWithoutTraffic("three")
+		}, rev2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withRollout(t, 1, func(d *service.Desired) { d.Template.ReadyTimeout = 15 * time.Second }, func(r *rolloutFixture) {
+				r.releaseAndServe("two")
+				cured := time.Now().Add(80 * time.Second)
+				r.hosts.SetBehaviour(func(_ string, a service.Assignment) (b hosttest.Behaviour) {
+					if runs(a, "one") {
+						b.ReadyAfter = max(time.Until(cured), 0)
+					} else if time.Until(cured) > 20*time.Second {
+						b.ExitAfter = time.Second
+					}
+					return b
+				})
+				r.hosts.Kill(r.live(rev1)[0].ID)
+				r.hosts.Kill(r.live(rev2)[0].ID)
+				time.Sleep(time.Until(cured))
+				if s := r.awaitStatus(0, service.PhaseRollingBack, "CrashLoop"); !s.Waiting {
+					t.Fatalf("the rollback has not stalled: %+v", s)
+				}
+				tc.command(r)
+				time.Sleep(time.Minute)
+				r.awaitShare(0, tc.want, 100)
+				r.wantAlert("ReleaseRolledBack", tc.want == rev1)
+			})
+		})
+	}
+}
+
 func TestAutoRollback_DuringAnotherOperation(t *testing.T) {
 	slowToStart := func(r *rolloutFixture, release string) {
 		r.breakRelease(release, hosttest.Behaviour{ReadyAfter: 50 * time.Second})

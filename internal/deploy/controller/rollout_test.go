@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/canary"
@@ -164,7 +165,7 @@ func (r *rolloutFixture) release(release string, s service.Strategy) {
 
 func (r *rolloutFixture) promote(full bool) {
 	r.update("hello", func(d service.Desired) (service.Desired, error) {
-		next, _, err := service.Promote(d, r.catalog("hello"), nil, nil, full)
+		next, _, err := service.Promote(d, r.catalog("hello"), nil, list[saga.Record](r.fixture, service.KindSaga, "hello"), full)
 		return next, err
 	})
 }

@@ -40,6 +40,7 @@ type retryTimer struct {
 	attempt       int32
 	undoing       bool      // the saga is undoing its steps
 	generation    int32     // generation of the desired state at the last undo attempt
+	unreachable   int       // the service's instances that were on unreachable hosts at the last check
 	storedRetryAt time.Time // from the saga's record; used only to detect a new failure
 	backoffEnd    time.Time // when the saga may run again, by this leader's clock
 }
@@ -53,8 +54,9 @@ func newTimers() timers {
 }
 
 // retryDue reports whether a failed saga may be retried now. Its backoff starts at the first call
-// after the failure. generation is the service's current generation.
-func (t *timers) retryDue(r saga.Record, generation int32) bool {
+// after the failure. generation is the service's current generation, and unreachable counts its instances on
+// unreachable hosts.
+func (t *timers) retryDue(r saga.Record, generation int32, unreachable int) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	w, ok := t.retries[r.ID]
@@ -64,10 +66,11 @@ func (t *timers) retryDue(r saga.Record, generation int32) bool {
 		}
 		w = retryTimer{attempt: r.Attempt, undoing: r.State == saga.Compensating, generation: w.generation, storedRetryAt: r.RetryAt, backoffEnd: time.Now().Add(r.Backoff)}
 	}
-	// A failed undo blocks new requests, so each new generation triggers one immediate retry.
-	if w.undoing && generation > w.generation {
+	// A failed undo blocks new requests, so each new generation or returning host triggers one immediate retry.
+	if w.undoing && (generation > w.generation || unreachable < w.unreachable) {
 		w.generation, w.backoffEnd = generation, time.Now()
 	}
+	w.unreachable = unreachable
 	t.retries[r.ID] = w
 	return !time.Now().Before(w.backoffEnd)
 }

@@ -76,7 +76,7 @@ func (sv *supervisor) watchTrial(s *slot) {
 }
 
 // undoHandover hands the slot's address back to its fallback, which starts once the slot's processes have
-// exited. The leader starts no other instance before it has stopped both slots, so nothing can overlap.
+// exited. The leader starts no other instance before it has stopped or taken back the fallback, so nothing can overlap.
 func (sv *supervisor) undoHandover(s *slot) error {
 	sv.handoverMu.Lock()
 	defer sv.handoverMu.Unlock()
@@ -90,7 +90,7 @@ func (sv *supervisor) undoHandover(s *slot) error {
 	sv.log.Warn("the new instance is not ready and the control plane is unreachable; starting the previous one again",
 		"slot", s.id(), "previous", a.Slot)
 	a.Replaces = []service.Stop{{
-		Slot: s.id(), RevisionUID: r.Assignment.RevisionUID, Drain: failedProbeDrain, KeepLogs: true, Reason: "it did not become ready",
+		Slot: s.id(), RevisionUID: r.Assignment.RevisionUID, Drain: failedProbeDrain, KeepLogs: true, Reason: service.StopFailedTrial,
 	}}
 	return sv.saveAssignment(a)
 }

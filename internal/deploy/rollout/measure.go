@@ -127,9 +127,9 @@ type crashCount struct {
 	young        int           // slots whose process is within the warm-up
 	shortestLife time.Duration // of the current processes in slots that had an exit
 	last         string        // describes one of the exits
-	// working is set if some instance is live and healthy, and dead if each is known not to be.
-	working, dead bool
-	down          bool // see [isDown]
+	healthy      int           // slots whose process is live and healthy
+	dead         bool          // see [isDead]
+	down         bool          // see [isDown]
 }
 
 func (c crashCount) looping() bool { return c.exits >= minCrashes && 3*c.repeated >= c.slots }
@@ -143,7 +143,9 @@ func (j *judge) countCrashes(revision string) crashCount {
 	r := j.revision(revision)
 	c := crashCount{slots: len(r.Slots), dead: isDead(r, j.cs), down: isDown(j.s, r, j.cs)}
 	for _, slot := range r.Slots {
-		c.working = c.working || slotHealth(r, slot, j.cs) == service.InstanceHealthy
+		if slotHealth(r, slot, j.cs) == service.InstanceHealthy {
+			c.healthy++
+		}
 		exits, liveFor, last := r.SlotExits(slot, j.cs)
 		if liveFor < j.Strategy.WarmUp {
 			c.young++
@@ -194,12 +196,16 @@ func isDown(s *service.Snapshot, r service.Revision, cs *service.ClusterState) b
 }
 
 // Overdue reports whether a revision with traffic has been down for longer than its instances may take to start.
-// Call it regularly: the time counts from the first call that finds the revision down.
+// Call it regularly: the time counts from the first call that finds the revision down, or from when a host of
+// the revision last connected, because it may have rebooted.
 func Overdue(s *service.Snapshot, revision string, cs *service.ClusterState, o Observer) bool {
 	r := s.Revision(revision).Value
 	down := s.Catalog.Value.Serves(revision) && !s.Routes.Value.Queueing() && isDown(s, r, cs)
 	elapsed, _ := o.Progress(s.Service, revision+" down", fmt.Sprint(r.UID, down), 0)
-	return down && elapsed > r.Template.EffectiveReadyTimeout()
+	timeout := r.Template.EffectiveReadyTimeout()
+	return down && elapsed > timeout && !slices.ContainsFunc(r.Slots, func(slot service.Slot) bool {
+		return cs.Now.Sub(cs.Hosts[slot.Host].ConnectedAt) <= timeout
+	})
 }
 
 // exitsBySlot returns the unexpected exits so far of both revisions' slots, omitting zeros.

@@ -37,6 +37,8 @@ type Decision struct {
 	// Changed is set if the decision differs from the catalog in more than its explanation, and must be stored.
 	// It is also set while there is a [service.Snapshot.ObsoleteTrafficFailure] to discard.
 	Changed bool
+	// Retry is set if a rollback has failed, and its baseline has recovered since. The failure must be discarded.
+	Retry bool
 	// Suspected is set while the revision's requests show signs of a regression.
 	Suspected bool
 }
@@ -93,8 +95,8 @@ func Evaluate(s *service.Snapshot, cs *service.ClusterState, o Observer) Decisio
 			Rollout: j.Rollout, Serving: j.Serving(j.Revision), Crashes: j.crashes.exits, BaselineCrashes: j.baselineCrashes.exits,
 			Waiting: j.waiting, WatchLeft: j.watchLeft,
 		},
-		Verified: j.verified, Suspected: j.suspicion != "",
-		Changed: j.Revision != old.Revision || j.Baseline != old.Baseline || j.Phase != old.Phase || j.Step != old.Step ||
+		Verified: j.verified, Suspected: j.suspicion != "", Retry: j.retry,
+		Changed: j.retry || j.Revision != old.Revision || j.Baseline != old.Baseline || j.Phase != old.Phase || j.Step != old.Step ||
 			j.Percent != old.Percent || j.Phase == service.PhaseComplete && j.Reason != old.Reason || j.verified != c.Verified,
 	}
 }
@@ -129,7 +131,7 @@ func (d Decision) Alerts(s *service.Snapshot) []alert.Alert {
 	switch {
 	case d.Phase == service.PhaseComplete && !d.Suspected:
 		return nil
-	case awaitsAttention(s, d.Rollout), d.Phase == service.PhaseRollingBack && d.Reason != service.ReasonAborted:
+	case awaitsAttention(s, d.Rollout), d.Phase == service.PhaseRollingBack && (d.Reason != service.ReasonAborted || d.Waiting):
 		reason = "ReleaseRolledBack"
 	case d.Reason == service.ReasonBothFailing, d.Reason == service.ReasonSuspected:
 		reason = d.Reason
@@ -166,6 +168,7 @@ type judge struct {
 	verified  string // the service's last verified revision
 	suspicion canary.Regression
 	waiting   bool // the rollout cannot continue without an operator
+	retry     bool // see [Decision.Retry]
 	watchLeft time.Duration
 }
 
@@ -187,11 +190,10 @@ func (j *judge) decide() service.Rollout {
 			return j.Rollout // the operator's rollback has yet to move the traffic, and may be aborted
 		}
 		return j.enter(service.PhaseCanceled, service.ReasonAborted, "The rollout of %s was canceled by a rollback.", j.Revision)
-	case j.Overruled() && j.s.Desired.Value.Promotion == service.Promotion{Revision: j.Revision, Percent: 100} &&
-		j.Requested() == 100 && j.s.Desired.Value.AbortedRollout != j.Revision:
-		return j.watching()
 	case j.Overruled():
-		return j.enter(service.PhaseCanceled, service.ReasonAborted, "%s could not be rolled back to %s, and has the share that an operator set.",
+		j.markVerified() // or it would be watched, and rolled back again on the evidence that the operator has seen
+		j.Step, j.Percent = len(j.Strategy.Canary), 100
+		return j.enter(service.PhaseComplete, service.ReasonNotVerified, "%s could not be rolled back to %s, and an operator has chosen to keep it.",
 			j.Revision, j.Baseline)
 	case j.Phase == service.PhaseRollingBack:
 		return j.continueRollback()
@@ -238,6 +240,9 @@ func (j *judge) rollBack(reason alert.Reason, cause string) service.Rollout {
 	return j.Rollout
 }
 
+// recoveryPeriod is how long the baseline of a failed rollback must be healthy before that is tried again.
+const recoveryPeriod = 10 * time.Second
+
 func (j *judge) continueRollback() service.Rollout {
 	serving := j.Serving(j.Revision)
 	deploying := j.s.HasOpenSaga(service.WorkDeploy)
@@ -246,7 +251,10 @@ func (j *judge) continueRollback() service.Rollout {
 			return j.enter(service.PhaseCanceled, j.Reason, "%s could not be rolled back to %s (%s), and is left to the next deploy.",
 				j.Revision, j.Baseline, failed.Value.Error)
 		}
-		j.waiting = true
+		b := j.baselineCrashes
+		healthy := b.slots > 0 && b.healthy == b.slots
+		healthyFor, _ := j.observer.Progress(j.s.Service, j.Baseline+" recovery", fmt.Sprint(failed.Value.ID, healthy), 0)
+		j.waiting, j.retry = true, healthy && healthyFor >= recoveryPeriod
 		return j.explain(j.Reason, "%s should be rolled back (%s), but %s failed too: %s. Run `fairlead retry %s`, or deploy a fix. "+
 			"To keep %[1]s, run `fairlead promote %[5]s`.",
 			j.Revision, j.Cause, j.Baseline, failed.Value.Error, j.s.Service)

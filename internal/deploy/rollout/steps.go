@@ -50,7 +50,7 @@ func (j *judge) progress() service.Rollout {
 	if reason, cause := j.failure(); guarded && reason != "" {
 		return j.rollBack(reason, cause)
 	}
-	if j.Percent < 100 && !d.Paused && j.baselineCrashes.dead && j.crashes.working && !j.crashes.looping() {
+	if j.Percent < 100 && !d.Paused && j.baselineCrashes.dead && j.crashes.healthy > 0 && !j.crashes.looping() {
 		j.Strategy.MaxSurge, j.Step, j.Percent = "", len(st.Canary), 100
 		return j.explain(service.ReasonShifting, "%s has no working instance, so %s gets all traffic without further steps.", j.Baseline, j.Revision)
 	}

@@ -42,6 +42,8 @@ type HostState struct {
 	Rejected []Instance
 	// FullReports counts the complete instance lists received from the host.
 	FullReports uint64
+	// ConnectedAt is when the last of those lists arrived, by the leader's clock, or zero if unknown.
+	ConnectedAt time.Time
 	// RecentlyExited has the sorted IDs of instances that were reported as exited within the last
 	// minute and are no longer in Instances.
 	RecentlyExited []string

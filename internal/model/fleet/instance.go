@@ -87,6 +87,8 @@ type Instance struct {
 	MTLS bool `json:"mtls,omitempty"`
 	// AwaitsReadiness is true if the instance listens, and only its readiness probe keeps it from being live.
 	AwaitsReadiness bool `json:"awaitsReadiness,omitempty"`
+	// RestoredFrom is set if the host undid a handover, and started this slot again. It names the slot that failed.
+	RestoredFrom string `json:"restoredFrom,omitempty"`
 	// WildcardListener is an address such as 0.0.0.0:80, if a process listens on all of its host's addresses.
 	WildcardListener string `json:"wildcardListener,omitempty"`
 	// Restarts counts the process restarts since the slot was assigned to the host.

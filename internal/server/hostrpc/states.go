@@ -26,6 +26,7 @@ type hostEntry struct {
 	leaving     bool                       // the host announced a shutdown on the latest stream
 	left        bool                       // the host has shut down and stopped all its instances
 	fullReports uint64                     // number of full instance reports received
+	connectedAt time.Time                  // when the last of them arrived
 	instances   map[string]*fleet.Instance // keyed by instance ID
 	exited      map[string]time.Time       // when the host stopped reporting each exited instance, by instance ID
 	rejected    []fleet.Instance           // reported instances that failed authorization
@@ -153,7 +154,7 @@ func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 	if r.GetFull() {
 		a.clearInstances(now)
 		a.reported, a.rejected = true, nil
-		a.fullReports++
+		a.fullReports, a.connectedAt = a.fullReports+1, now
 	}
 	for _, id := range r.GetRemoved() {
 		if in := a.instances[id]; in == nil || !in.Task {
@@ -194,8 +195,8 @@ func instanceFromProto(r *pb.InstanceReport, h fleet.Host) fleet.Instance {
 		ID: r.GetId(), Slot: r.GetSlot(), Service: r.GetService(), Revision: r.GetRevision(), RevisionUID: r.GetRevisionUid(),
 		Host: h.Name, Zone: h.Zone, Address: r.GetAddress(), State: fleet.InstanceState(r.GetState()),
 		Task: r.GetTask(), MTLS: r.GetMtls(), WildcardListener: r.GetWildcardListener(), Sleep: fleet.SleepGeneration(r.GetSleepGeneration()),
-		AwaitsReadiness: r.GetAwaitsReadiness(),
-		Pid:             int(r.GetPid()), Restarts: int(r.GetRestarts()), RestartGeneration: r.GetRestartGeneration(),
+		AwaitsReadiness: r.GetAwaitsReadiness(), RestoredFrom: r.GetRestoredFrom(),
+		Pid: int(r.GetPid()), Restarts: int(r.GetRestarts()), RestartGeneration: r.GetRestartGeneration(),
 		LiveFor: r.GetLiveFor().AsDuration(), Detail: r.GetDetail(), LastLines: r.GetLastLines(),
 		HostError: r.GetHostError(), ExitReason: fleet.ExitReason(r.GetExitReason()), EarlyExits: int(r.GetEarlyExits()),
 		ExitStatus: r.GetExitStatus(), Adopted: r.GetAdopted(), PreviousExit: r.GetPreviousExit(), SelfReport: wire.SelfReport(r.GetSelfReport()), UnavailableCredits: strandedCredits(r.GetStrandedCredits()),
@@ -259,7 +260,7 @@ func (e *hostEntry) summary(now time.Time) fleet.HostState {
 		MemoryBytes: capacity.GetMemoryBytes(), NoLimitsReason: capacity.GetNoLimitsReason(),
 		NoContainerRuntime: capacity.GetNoContainerRuntime(), Volumes: capacity.GetVolumes(),
 		WrittenVolumes: capacity.GetWrittenVolumes(), VolumeWriters: volumeWriters(capacity),
-		FullReports: e.fullReports,
+		FullReports: e.fullReports, ConnectedAt: e.connectedAt,
 	}
 }
 

@@ -476,7 +476,8 @@ func TestRecovery_FromStalledRollback(t *testing.T) {
 					time.Sleep(baseline.wait)
 
 					release, limit := run(r), promptly
-					if commandName == "deploy exclusively" {
+					// A surge limit does not allow three revisions at once, so the rollback must fail first.
+					if commandName == "deploy exclusively" || commandName == "deploy with a surge limit" && state == "waiting" {
 						limit = recoveryTime
 					}
 					r.sendRequests(-1)

@@ -1,9 +1,11 @@
 package hosttest
 
 import (
+	"maps"
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
@@ -51,6 +53,20 @@ func (s *Sim) Crash(hostName string) {
 	s.updateHost(hostName, func(h *simHost) {
 		h.saveLastReport()
 		h.connected, h.running = false, false
+	})
+}
+
+// UndoHandovers makes the host return to the slots that it replaced on trial, as a real host does if their
+// successors fail while it has no leader.
+func (s *Sim) UndoHandovers(hostName string) {
+	s.updateHost(hostName, func(h *simHost) {
+		for _, slot := range slices.Collect(maps.Values(h.slots)) {
+			if a := slot.fallback; a != nil && !slot.stopped {
+				a.Replaces = []service.Stop{{Slot: slot.assignment.Slot, RevisionUID: slot.assignment.RevisionUID, Reason: service.StopFailedTrial}}
+				slot.assignment.Replaces = nil
+				s.assignLocked(h, *a)
+			}
+		}
 	})
 }
 

@@ -16,6 +16,7 @@ import (
 // replacement.
 type simSlot struct {
 	assignment   service.Assignment
+	fallback     *service.Assignment // see [service.StopOnTrial]
 	stopped      bool
 	drainTimeout time.Duration // from the stop command
 	procs        []*simProc    // oldest first; an exited one stays until the next starts
@@ -52,12 +53,16 @@ func (s *Sim) assignLocked(h *simHost, a service.Assignment) {
 			return
 		}
 	}
+	var fallback *service.Assignment
 	for _, st := range a.Replaces {
+		if old := h.slots[st.Slot]; old != nil && !old.stopped && st.Reason == service.StopOnTrial {
+			fallback = new(old.assignment)
+		}
 		s.stopSlotLocked(h, st)
 	}
 	slot := h.slots[a.Slot]
 	if slot == nil {
-		slot = &simSlot{assignment: a}
+		slot = &simSlot{assignment: a, fallback: fallback}
 		h.slots[a.Slot] = slot
 	}
 	reset := slot.stopped || a.RevisionUID != slot.assignment.RevisionUID
@@ -79,6 +84,11 @@ func (s *Sim) assignLocked(h *simHost, a service.Assignment) {
 }
 
 func (s *Sim) stopSlotLocked(h *simHost, st service.Stop) {
+	for _, heir := range h.slots {
+		if heir.fallback != nil && heir.fallback.Slot == st.Slot && st.Reason != service.StopOnTrial {
+			heir.fallback = nil
+		}
+	}
 	slot := h.slots[st.Slot]
 	if slot == nil || st.RevisionUID != slot.assignment.RevisionUID {
 		return
@@ -190,7 +200,7 @@ func (s *Sim) startProcessLocked(h *simHost, slot *simSlot) {
 	p := &simProc{behaviour: s.behaviourFor(h.Name, a), template: a.Template, inst: fleet.Instance{
 		ID: fmt.Sprintf("SIM%010d", s.started), Slot: a.Slot, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID,
 		Host: h.Name, Zone: h.Zone, Address: fmt.Sprintf("127.0.0.1:%d", port), RestartGeneration: a.RestartGeneration,
-		State: fleet.InstanceStarting, Pid: 1000 + s.started, Restarts: slot.restarts,
+		State: fleet.InstanceStarting, Pid: 1000 + s.started, Restarts: slot.restarts, RestoredFrom: a.RestoredFrom(),
 		Detail: fmt.Sprintf("does not listen on its PORT %d yet", port),
 	}}
 	p.inst.EarlyExits = p.behaviour.EarlyExits

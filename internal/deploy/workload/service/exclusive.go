@@ -137,6 +137,36 @@ func (r Revision) HandoverSlot(slots []Slot, cs *ClusterState) (slot Slot) {
 	return slot
 }
 
+// RestoredInstance returns the instance of the serving revision that a host has started again by itself, because
+// the current handover failed while the host had no leader. Its slot is still marked to stop. See [StopOnTrial].
+func (s *Snapshot) RestoredInstance(cluster func() *ClusterState) (_ fleet.Instance, ok bool) {
+	primary := s.Revision(Primary(s.Catalog.Value.Traffic)).Value
+	if len(primary.Slots) > 0 || len(primary.Leaving) == 0 {
+		return fleet.Instance{}, false
+	}
+	cs := cluster()
+	for _, slot := range primary.Leaving {
+		for _, i := range primary.Processes(slot.ID, cs) {
+			// The mark stays for the life of the slot, so it may be that of an earlier handover.
+			wasTried := func(r Doc[Revision]) bool {
+				return slices.ContainsFunc(r.Value.Slots, func(o Slot) bool { return o.ID == i.RestoredFrom && o.Host == i.Host })
+			}
+			if i.Host == slot.Host && i.State != fleet.InstanceDraining && slices.ContainsFunc(s.Revisions, wasTried) {
+				return i, true
+			}
+		}
+	}
+	return fleet.Instance{}, false
+}
+
+// TakeBack returns r with the leaving slot of instance i as a current slot again.
+func (r Revision) TakeBack(i fleet.Instance) Revision {
+	kept := filter(r.Leaving, func(s Slot) bool { return s.ID == i.Slot && s.Host == i.Host })
+	r.AwaitingReplacement = filter(r.AwaitingReplacement, func(id string) bool { return id != i.Slot })
+	r.Slots = slices.Concat(r.Slots, kept)
+	return r.RemoveLeaving(kept)
+}
+
 // CheckExclusive rejects a deploy that would stop a revision to which traffic or a tag is pinned.
 // This happens with [HandoverExclusive], which stops old revisions before it starts the new one.
 func (d Desired) CheckExclusive(c Catalog, revs []Revision) error {

@@ -24,5 +24,10 @@ func (t Template) ScaleDownDrainTime() time.Duration {
 	if !t.HasPort() {
 		return t.DrainTime()
 	}
-	return max(t.DrainTime(), cmp.Or(max(t.RequestTimeout, 0), routetable.DefaultFirstByteTimeout))
+	return max(t.DrainTime(), t.EffectiveRequestTimeout())
+}
+
+// EffectiveRequestTimeout returns how long a request may wait for the first byte of its response.
+func (t Template) EffectiveRequestTimeout() time.Duration {
+	return cmp.Or(max(t.RequestTimeout, 0), routetable.DefaultFirstByteTimeout)
 }

@@ -81,6 +81,14 @@ func (a Assignment) Supersedes(other Assignment) bool {
 	return slices.ContainsFunc(a.Replaces, func(s Stop) bool { return s.Slot == other.Slot && s.RevisionUID == other.RevisionUID })
 }
 
+// RestoredFrom returns the slot that a has replaced after a failed trial, or "". See [StopOnTrial].
+func (a Assignment) RestoredFrom() string {
+	if len(a.Replaces) == 1 && a.Replaces[0].Reason == StopFailedTrial {
+		return a.Replaces[0].Slot
+	}
+	return ""
+}
+
 // RunsTasks reports whether the slot runs the tasks of a job, rather than keeping one process running.
 func (a Assignment) RunsTasks() bool { return a.Tasks.QueueID != "" }
 
@@ -122,6 +130,9 @@ const StopScaledDown = "scaled down"
 // host has no leader, the host stops it and starts the replaced slot again. An ordinary stop of either slot
 // ends that permission. The host then rejects the successor's assignment with errcode.Conflict.
 const StopOnTrial = "replaced, unless its successor fails"
+
+// StopFailedTrial is the reason with which a host stops such a successor.
+const StopFailedTrial = "it did not become ready"
 
 // ExitPermission allows a host that is shutting down to exit. Empty is true if the host has no
 // instances left. Otherwise, Reason explains why they cannot be moved first.

@@ -17,7 +17,7 @@ const (
 	PhaseRollingBack Phase = "RollingBack"
 	PhaseRolledBack  Phase = "RolledBack"
 	PhaseComplete    Phase = "Complete"
-	PhaseCanceled    Phase = "Canceled" // an operator rolled back, or overruled a rollback that failed
+	PhaseCanceled    Phase = "Canceled" // an operator rolled back, or replaced a rollback that failed by a deploy
 )
 
 // Reason codes of a rollout. A rollback may also have the code of a [canary.Regression] or of a release
