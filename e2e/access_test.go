@@ -27,7 +27,11 @@ func (w *fixture) callAPI(cfg *tls.Config, method string, body []byte, header ..
 	for i := 0; i < len(header); i += 2 {
 		req.Header.Set(header[i], header[i+1])
 	}
-	resp, err := (&http.Transport{TLSClientConfig: cfg, DisableKeepAlives: true}).RoundTrip(req)
+	// After "Connection: close", a server that refuses a request resets the connection instead of
+	// reading the body, and the reset can overtake the response.
+	transport := &http.Transport{TLSClientConfig: cfg}
+	defer transport.CloseIdleConnections()
+	resp, err := transport.RoundTrip(req)
 	if err != nil {
 		w.t.Fatal(err)
 	}

@@ -42,7 +42,8 @@ func (v selfReportClient) do(t *testing.T, method, body string) (status int, ans
 		t.Fatal(err)
 	}
 	req.Header.Set("Authorization", "Bearer "+v.token)
-	once := &http.Transport{DisableKeepAlives: true}
+	once := &http.Transport{} // with keep-alives, so that the server reads the body of a refused request
+	defer once.CloseIdleConnections()
 	resp, err := once.RoundTrip(req)
 	if err != nil {
 		t.Fatal(err)
