@@ -80,7 +80,9 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 		if !includeNonUrgent && !s.exitedBeforeRemoval(removed) {
 			urgentDiff := diff.Urgent(s.isRemovalPlanned)
 			urgent := urgentDiff.View()
-			viewdiff.StoreDigest(urgent, s.published)
+			if urgent != s.published { // clients are reading that one
+				viewdiff.StoreDigest(urgent, s.published)
+			}
 			if out.Deferred = urgent.Sum != target.Sum && (urgent.InRotation() > 0 || target.InRotation() == 0) ||
 				urgent.Sum == target.Sum && !sameAttributes; out.Deferred {
 				s.deferRemovals(removed)
