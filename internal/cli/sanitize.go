@@ -40,7 +40,11 @@ func needsEscape(r rune) bool {
 	return unicode.IsControl(r) || r >= 0x202a && r <= 0x202e || r >= 0x2066 && r <= 0x2069
 }
 
-var colorSequence = regexp.MustCompile("\x1b\\[[0-9;]*m")
+// colorParameter matches the SGR parameters for colors and emphasis, but not those that hide text or
+// make it blink.
+const colorParameter = `(?:[34]8;5;\d+|[34]8;2;\d+;\d+;\d+|0?[0-479]|2[1-9]|[34][0-79]|9[0-7]|10[0-7])?`
+
+var colorSequence = regexp.MustCompile(`\x1b\[` + colorParameter + `(?:;` + colorParameter + `)*m`)
 
 // sanitizeKeepColor is like sanitize but preserves ANSI color sequences, whose effect ends with text.
 func sanitizeKeepColor(text string) string {

@@ -131,6 +131,18 @@ func TestTerminal_EscapesAllOutput(t *testing.T) {
 	}
 }
 
+func TestSanitize_KeepsOnlyColorsAndEmphasis(t *testing.T) {
+	for parameters, kept := range map[string]bool{
+		"": true, "0": true, "01;31": true, "39;49;00": true, "38;5;8": true, "1;48;2;8;8;8": true,
+		"8": false, "08": false, "31;8": false, "38;5;1;8": false, "5": false,
+	} {
+		sequence := "\x1b[" + parameters + "m"
+		if got := sanitizeAroundColors(sequence); (got == sequence) != kept {
+			t.Errorf("%q becomes %q", sequence, got)
+		}
+	}
+}
+
 func TestSanitize_EscapesControlCharacters(t *testing.T) {
 	for text, want := range map[string]string{
 		"plain, with ümlauts\tand\nlines": "plain, with ümlauts\tand\nlines",
