@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
@@ -47,6 +48,8 @@ func (p *permissions) checkContents(ctx context.Context, request any) error {
 		return p.checkRevisions(ctx, m.GetService(), []string{cmp.Or(m.GetTo(), anyRevision)})
 	case *fairleadv1.AbortServiceRequest:
 		return p.checkInterruption(ctx, m.GetService(), true)
+	case *fairleadv1.PauseServiceRequest:
+		return p.checkInterruption(ctx, m.GetService(), false)
 	case *fairleadv1.ExposeRequest:
 		return p.checkHostNames(ctx, m.GetService(), m.GetHostNames())
 	case *fairleadv1.SetPolicyRequest:
@@ -154,21 +157,32 @@ func revisionNames(traffic []*fairleadv1.TrafficTarget) []string {
 	return convertAll(traffic, (*fairleadv1.TrafficTarget).GetRevision)
 }
 
-// checkInterruption checks the revisions that a deploy or an abort may give traffic back to: the baseline of a
-// rollout that is still taking steps and, for an abort, the latest revision, whose template it restores.
+// checkInterruption checks the revisions that a deploy, pause or abort may keep in service or give traffic back to:
+// those that have traffic, the baseline of a rollout that is still taking steps and, for an abort, the latest
+// revision, whose template it restores. Once the release that was to replace them has failed, a fix may be deployed.
 func (p *permissions) checkInterruption(ctx context.Context, name string, abort bool) error {
 	if naming.CheckServiceName(name) != nil || p.grants.AllowAny(rbac.RunAsRoot) {
 		return nil
 	}
 	c, _, _, err := records.Get[service.Catalog](ctx, p.store, service.KindCatalog, name)
+	d, _, _, desiredErr := records.Get[service.Desired](ctx, p.store, service.KindDesired, name)
+	sagas, sagasErr := records.List[saga.Record](ctx, p.store, service.KindSaga, name+".")
 	var targets []string
 	if abort {
 		targets = append(targets, c.Latest)
 	}
+	failed := func(r saga.Record) bool { return r.Kind == service.WorkDeploy && d.BlockedBy(r) }
+	if !slices.ContainsFunc(sagas, failed) && !d.Deleted {
+		for _, share := range c.Traffic {
+			if share.Percent > 0 {
+				targets = append(targets, share.Revision)
+			}
+		}
+	}
 	if c.Rollout.Phase == service.PhaseProgressing || abort && c.Rollout.SetsTraffic() {
 		targets = append(targets, c.Rollout.Baseline)
 	}
-	return cmp.Or(err, p.checkRevisions(ctx, name, targets))
+	return cmp.Or(err, desiredErr, sagasErr, p.checkRevisions(ctx, name, targets))
 }
 
 // checkRevisions requires RunAsRoot to send traffic to a revision that runs under an account which the
@@ -192,8 +206,8 @@ func (p *permissions) checkRevisions(ctx context.Context, name string, targets [
 			return err
 		}
 		if d.Template.Account() != r.Template.Account() {
-			err := p.denied(rbac.RunAsRoot, "to return to "+r.Name+", which runs as the user "+r.Template.User)
-			err.Hint = "name another revision (with rollback, use --to), wait for the rollout to finish, or ask an administrator"
+			err := p.denied(rbac.RunAsRoot, "to keep or return to "+r.Name+", which runs as the user "+r.Template.User)
+			err.Hint = "name another revision (with rollback, use --to), let the new revision take all traffic first, or ask an administrator"
 			return err
 		}
 	}

@@ -19,6 +19,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -71,6 +72,15 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 	w.put(service.KindRevision, "pay-can-00001", service.Revision{Service: "pay-can", Name: "pay-can-00001", Template: service.Template{User: "root"}})
 	w.put(service.KindCatalog, "pay-can", service.Catalog{Rollout: service.Rollout{Phase: service.PhaseProgressing, Baseline: "pay-can-00001"}})
 	w.put(service.KindCatalog, "pay-api", service.Catalog{Latest: "pay-api-00001"})
+	// Each of these serves as root. The first three have given that account up.
+	for name, user := range map[string]string{"pay-starting": "", "pay-failed": "", "pay-retried": "", "pay-as-root": "root"} {
+		w.put(service.KindDesired, name, service.Desired{Generation: 3, Template: service.Template{User: user}})
+		w.put(service.KindRevision, name+"-00001", service.Revision{Service: name, Name: name + "-00001", Template: service.Template{User: "root"}})
+		w.put(service.KindCatalog, name, service.Catalog{Traffic: []service.TrafficShare{{Revision: name + "-00001", Percent: 100}}})
+	}
+	for name, generation := range map[string]int32{"pay-failed": 3, "pay-retried": 2} {
+		w.put(service.KindSaga, name+".deploy", saga.Record{Owner: name, Kind: service.WorkDeploy, Generation: generation, State: saga.Failed, Code: service.FailureCrashLoop})
+	}
 	w.put("binding", "b", map[string]string{"role": "service", "identity": "pay-pods"})
 	w.setSource("web", ownership.Host)
 	w.setOwner("index", "search")
@@ -142,6 +152,11 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 		{payDeployer, "AbortService", `{"service": "pay-api"}`, denied},
 		{payDeployer, "AbortService", `{"service": "pay-can"}`, denied},
 		{payDeployer, "Deploy", `{"service": "pay-can"}`, denied},
+		{payDeployer, "Deploy", deploy("pay-starting", "3", `{}`), denied},
+		{payDeployer, "PauseService", `{"service": "pay-starting"}`, denied},
+		{payDeployer, "Deploy", deploy("pay-retried", "3", `{}`), denied},
+		{payDeployer, "Deploy", deploy("pay-failed", "3", `{}`), allowed},
+		{payDeployer, "Deploy", deploy("pay-as-root", "3", `{}`), allowed},
 		{payDeployer, "AbortService", `{"service": "pay-local"}`, allowed},
 		{payDeployer, "RunJob", `{"job": "pay-root"}`, allowed},
 		{payDeployer, "RunJob", `{"job": "pay-root", "env": {"BASH_ENV": "/tmp/x"}}`, denied},
