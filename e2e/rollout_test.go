@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -58,9 +59,10 @@ func TestRollout_CanaryAndAutomaticRollback(t *testing.T) {
 	expect(canary+" --env V=4", 0, "Progressing", "AwaitingPromotion", "web-00004", 25)
 	expect("promote web", 0, "Watching", "Watching", "web-00004", 100)
 
-	// The fourth revision's window has not ended, so the first is still the last verified one.
-	expect("deploy web --verify --env FAIL_EVERY=1", 1, "RolledBack", "ErrorRateRegression", "web-00001", 100)
-	expect("rollout status web", 1, "RolledBack", "ErrorRateRegression", "web-00001", 100)
+	// The fourth revision's window has not ended, but it has worked.
+	(&releasedService{fixture: w, service: "web"}).awaitRequests()
+	expect("deploy web --verify --env FAIL_EVERY=1", 1, "RolledBack", "ErrorRateRegression", "web-00004", 100)
+	expect("rollout status web", 1, "RolledBack", "ErrorRateRegression", "web-00004", 100)
 	if r := w.run("rollback", "web"); r.code != 2 {
 		t.Errorf("a rollback after the automatic one exited with %d, want 2: %s", r.code, r.all())
 	}
@@ -100,6 +102,13 @@ func (r *releasedService) request(path string) (stop func()) {
 func (r *releasedService) deploy(flags string) {
 	r.t.Helper()
 	r.must(append([]string{"deploy", r.service}, strings.Fields(flags)...)...)
+}
+
+// awaitRequests waits until the watched revision has served enough requests to be known to work.
+func (r *releasedService) awaitRequests() {
+	r.t.Helper()
+	served := regexp.MustCompile(`: 0 of \d{3,} requests failed`)
+	eventually(r.t, "it has served requests", func() bool { return served.MatchString(r.must("explain", r.service).stdout) })
 }
 
 // await waits until the rollout has ended, and checks its result and the revision that then answers.
@@ -176,6 +185,17 @@ func TestRollout_Releases(t *testing.T) {
 			r.await("RolledBack", "ErrorRateRegression", 1)
 			if out := r.must("get", r.service, "-o", "yaml"); strings.Contains(out.stdout, "name: V") || !strings.Contains(out.stderr, "warning") {
 				r.t.Errorf("the export has the failed release, or no warning:\n%s", out.all())
+			}
+		},
+		"bad-after-a-new-endpoint": func(r *releasedService) {
+			r.deploy("-- " + testapp)
+			r.deploy("--env FEATURE=1ms")
+			r.request("/new")
+			r.awaitRequests()
+			r.deploy("--env FAIL_EVERY=1")
+			r.await("RolledBack", "ErrorRateRegression", 2)
+			if n := r.notFound.Load(); n > 0 {
+				r.t.Errorf("%d requests got status 404", n)
 			}
 		},
 		"bad-then-no-traffic": func(r *releasedService) {

@@ -111,6 +111,10 @@ func (o *rolloutObserver) alerts(s *service.Snapshot, cluster func() *service.Cl
 		return nil
 	}
 	out := alert.List(o.status(s, cluster).Alerts(s))
+	if failed, ok := s.FailedTrafficCommand(); ok {
+		out.Add("TrafficChangeFailed", "A rollback or traffic change failed, so {traffic}: {error}. Run `fairlead retry {service}` or `fairlead abort {service}`.",
+			s.Catalog.Value.Summary(s.Desired.Value.Template.Kind), failed.Error, s.Service)
+	}
 	traffic := s.Catalog.Value.Traffic
 	for _, p := range traffic {
 		if p.Percent > 0 && (p.Percent < 100 || s.MaySleep()) && rollout.Overdue(s, p.Revision, cluster(), o) {
@@ -169,6 +173,9 @@ func (w *rolloutWriter) advance(ctx context.Context, s *service.Snapshot) error 
 	if !d.Changed || s.RolloutFrozen() {
 		return nil
 	}
+	if d.Withdraw {
+		return w.withdrawFailedCommand(ctx, s)
+	}
 	c, r, old := s.Catalog, d.Rollout, s.Catalog.Value.Rollout
 	var staged []any
 	addEvent := func(revision string, a alert.Alert) {
@@ -189,9 +196,10 @@ func (w *rolloutWriter) advance(ctx context.Context, s *service.Snapshot) error 
 	} else if d.Verified != c.Value.Verified {
 		addEvent(d.Verified, alert.New("FallbackChanged", "{revision} is now the revision that automatic rollbacks return to", d.Verified))
 	}
-	c.Value.Verified = d.Verified
+	c.Value.Verified, c.Value.Working = d.Verified, d.Working
 	desired := any(requireUnchanged(service.KindDesired, s.Service, s.Desired))
-	if failed, obsolete := s.ObsoleteTrafficFailure(); obsolete || failed.Exists() && (d.Retry || moved && old.SetsTraffic()) {
+	_, byOperator := s.FailedTrafficCommand()
+	if failed, obsolete := s.ObsoleteTrafficFailure(); !byOperator && (obsolete || failed.Exists() && (d.Retry || moved && old.SetsTraffic())) {
 		failed.Value.State = saga.Superseded // or it would block the next change
 		staged = append(staged, put(key(service.KindSaga, failed.Value.ID), failed.Version, failed.Value))
 	}
@@ -216,6 +224,17 @@ func (w *rolloutWriter) advance(ctx context.Context, s *service.Snapshot) error 
 	}
 	w.log.Info("rollout changed", "service", s.Service, "revision", r.Revision, "phase", r.Phase, "reason", r.Reason, "message", r.Message)
 	return nil
+}
+
+// withdrawFailedCommand discards an operator's failed rollback or traffic command, so that the rollout can move traffic.
+func (w *rolloutWriter) withdrawFailedCommand(ctx context.Context, s *service.Snapshot) error {
+	d := s.WithoutFailedCommand().Desired.Value
+	d.By, d.At = "automatic rollback", time.Now()
+	event := w.writer.eventWrite(s.Service, saga.Record{Generation: d.Generation}, "rollout",
+		alert.New("TrafficChangeWithdrawn", "the failed traffic change is withdrawn, because the serving revision must be checked or rolled back"))
+	_, err := w.writer.commit(ctx, event, put(key(service.KindDesired, s.Service), s.Desired.Version, d),
+		requireUnchanged(service.KindCatalog, s.Service, s.Catalog))
+	return err
 }
 
 // errYielded is the cause with which a deploy's context is canceled to suspend it.

@@ -46,6 +46,141 @@ func (r *rolloutFixture) crash(release, revision string) {
 	}
 }
 
+// crashOnce kills one process of the revision, which starts again.
+func (r *rolloutFixture) crashOnce(revision string) {
+	r.hosts.Kill(r.live(revision)[0].ID)
+	time.Sleep(5 * time.Second)
+}
+
+// The second revision has worked, and may have an endpoint that the first lacks. The third replaces it before it is verified.
+func TestAutoRollback_TriesAWorkingPredecessorFirst(t *testing.T) {
+	errorsIn := func(revisions string) func(*rolloutFixture) {
+		return func(r *rolloutFixture) { r.set(rolloutHealth{bad: revisions}) }
+	}
+	crashes := func(r *rolloutFixture) { r.crash("three", rev3) }
+	for name, tc := range map[string]struct {
+		before, after func(r *rolloutFixture) // the third release
+		want          string
+	}{
+		"errors":               {after: errorsIn(rev3), want: rev2},
+		"crashes":              {after: crashes, want: rev2},
+		"both return errors":   {after: errorsIn(rev2 + rev3), want: rev1},
+		"it has crashed":       {before: func(r *rolloutFixture) { r.crashOnce(rev2) }, after: crashes, want: rev1},
+		"it crashes meanwhile": {after: func(r *rolloutFixture) { r.crashOnce(rev2); crashes(r) }, want: rev1},
+		"it fails after the rollback": {after: func(r *rolloutFixture) {
+			crashes(r)
+			r.awaitShare(15*time.Second, rev2, 100)
+			errorsIn(rev2)(r)
+		}, want: rev1},
+		"every predecessor fails": {after: func(r *rolloutFixture) {
+			r.releaseAndServe("four")
+			time.Sleep(time.Minute)
+			r.set(rolloutHealth{bad: "hello-00004" + rev3 + rev2})
+		}, want: rev1},
+		"both crash": {after: func(r *rolloutFixture) {
+			r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+				if runs(a, "one") {
+					return hosttest.Behaviour{}
+				}
+				return hosttest.Behaviour{NeverListens: true, ExitAfter: 100 * time.Millisecond, EarlyExits: 5}
+			})
+			for _, i := range slices.Concat(r.live(rev3), r.live(rev2)) {
+				r.hosts.Kill(i.ID)
+			}
+		}, want: rev1},
+		"an operator has rejected it": {before: func(r *rolloutFixture) {
+			r.traffic("hello", service.Target{Revision: rev1, Percent: 100})
+			r.awaitShare(15*time.Second, rev1, 100)
+			r.releaseWithoutTraffic("three")
+			time.Sleep(10 * time.Second)
+			r.traffic("hello", service.Target{Percent: 100})
+		}, after: crashes, want: rev1},
+		"it has another account": {before: func(r *rolloutFixture) {
+			r.update("hello", func(d service.Desired) (service.Desired, error) {
+				d.Generation, d.Template.User = d.Generation+1, "root"
+				return d, nil
+			})
+			r.awaitShare(15*time.Second, rev3, 100)
+			time.Sleep(5 * time.Second)
+			r.update("hello", func(d service.Desired) (service.Desired, error) {
+				d.Generation, d.Template.User = d.Generation+1, ""
+				return d, nil
+			})
+			r.awaitShare(15*time.Second, "hello-00004", 100)
+		}, after: errorsIn("hello-00004"), want: rev1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withRollout(t, 2, nil, func(r *rolloutFixture) {
+				r.releaseAndServe("two")
+				time.Sleep(5 * time.Second)
+				if tc.before != nil {
+					tc.before(r)
+				}
+				if r.catalog("hello").LastRevision == 2 {
+					r.release("three", service.Strategy{})
+				}
+				time.Sleep(10 * time.Second)
+				tc.after(r)
+				r.awaitSettled(30*time.Second, tc.want, 2)
+			})
+		})
+	}
+}
+
+// An operator's command fails because its target does not start, so the second revision keeps the traffic.
+func TestAutoRollback_AfterAFailedCommand(t *testing.T) {
+	commands := map[string]func(r *rolloutFixture){
+		"rollback": func(r *rolloutFixture) {
+			if _, err := r.rollback("hello", ""); err != nil {
+				r.t.Fatal(err)
+			}
+		},
+		"traffic": func(r *rolloutFixture) { r.traffic("hello", service.Target{Revision: rev1, Percent: 100}) },
+	}
+	sequels := map[string]struct {
+		do   func(r *rolloutFixture)
+		want string
+	}{
+		"nothing": {func(*rolloutFixture) {}, rev2},
+		"crashes": {func(r *rolloutFixture) { r.crash("two", rev2) }, rev1},
+		"errors":  {func(r *rolloutFixture) { r.set(rolloutHealth{bad: rev2}) }, rev1},
+		"retry": {func(r *rolloutFixture) {
+			r.update("hello", func(d service.Desired) (service.Desired, error) {
+				return service.Retry(d, list[saga.Record](r.fixture, service.KindSaga, "hello"))
+			})
+		}, rev1},
+	}
+	for command, give := range commands {
+		for name, sequel := range sequels {
+			t.Run(command+"/"+name, func(t *testing.T) {
+				withRollout(t, 2, func(d *service.Desired) { d.Template.ReadyTimeout = 15 * time.Second }, func(r *rolloutFixture) {
+					r.releaseAndServe("two")
+					r.breakRelease("one", hosttest.Behaviour{ReadyAfter: 30 * time.Second})
+					for _, i := range r.live(rev1) {
+						r.hosts.Kill(i.ID)
+					}
+					time.Sleep(time.Second)
+					give(r)
+					time.Sleep(20 * time.Second)
+					r.breakRelease("one", hosttest.Behaviour{})
+					time.Sleep(30 * time.Second)
+					r.wantAlert("TrafficChangeFailed", true)
+					r.awaitStatus(0, service.PhaseWatching, service.ReasonWatching)
+					sequel.do(r)
+					r.awaitSettled(30*time.Second, sequel.want, 2)
+					r.wantAlert("TrafficChangeFailed", sequel.want == rev2)
+					if last := r.catalog("hello").LastRevision; last != 2 {
+						t.Errorf("revision %d was deployed", last)
+					}
+					if name != "retry" && (command == "rollback" || sequel.want == rev1) { // those leave the operator's pin
+						r.releaseAndServe("three")
+					}
+				})
+			})
+		}
+	}
+}
+
 func TestAutoRollback_ReturnsToTheLastVerifiedRevision(t *testing.T) {
 	bothBad := rolloutHealth{bad: rev2 + rev3}
 	for name, tc := range map[string]struct {
@@ -60,12 +195,12 @@ func TestAutoRollback_ReturnsToTheLastVerifiedRevision(t *testing.T) {
 			r.set(bothBad)
 		}, rev1},
 		"more releases than the history holds": {func(r *rolloutFixture) {
-			var last string
+			var all string
 			for i := range 2 * service.MaxRetiredRevisions {
-				last = r.releaseAndServe(fmt.Sprint("release", i))
+				all += r.releaseAndServe(fmt.Sprint("release", i))
 				time.Sleep(5 * time.Second)
 			}
-			r.set(rolloutHealth{bad: last})
+			r.set(rolloutHealth{bad: all})
 		}, rev1},
 		"the second was verified": {func(r *rolloutFixture) {
 			r.awaitStatus(watchPeriod+10*time.Second, service.PhaseComplete, service.ReasonVerified)

@@ -629,9 +629,11 @@ func TestAutoRollback_CrashLoop(t *testing.T) {
 					r.awaitRollback(time.Minute, "CrashLoop", 4)
 					return
 				}
+				time.Sleep(10 * time.Second)
+				r.wantAlert(service.ReasonBothFailing, tc.shared)
 				time.Sleep(30 * time.Second)
 				r.awaitShare(0, rev2, 100)
-				r.wantAlert(service.ReasonBothFailing, tc.shared)
+				r.wantAlert(service.ReasonBothFailing, false) // both have recovered
 			})
 		})
 	}

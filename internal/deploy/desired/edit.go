@@ -53,6 +53,13 @@ func (w *Writer) Restart(ctx context.Context, r Request) (int32, error) {
 func (w *Writer) SetTraffic(ctx context.Context, r Request, split []service.Target, tags map[string]string) (int32, error) {
 	return w.updateRollout(ctx, r, "traffic", func(c *change, s rolloutState) (service.Desired, error) {
 		next, err := service.SetTraffic(*c.oldState, slices.Clone(split), tags, s.revisions)
+		keepsLatest := len(split) == 1 && len(tags) == 0 && cmp.Or(split[0].Revision, service.LatestRevision) == service.LatestRevision && split[0].Percent == 100
+		if keepsLatest && s.catalog.Rollout.Phase == service.PhaseRollingBack {
+			// That is already the desired split, so it can only mean that a stalled rollback should end.
+			if kept, _, promoteErr := service.Promote(*c.oldState, s.catalog, s.revisions, s.sagas, true); promoteErr == nil {
+				next, err = kept, nil
+			}
+		}
 		c.action += " " + formatTraffic(next)
 		return next, err
 	})

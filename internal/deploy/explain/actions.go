@@ -45,7 +45,7 @@ func (e *explainer) actions() (out alert.List) {
 			out.Add("RetireGateway", "If gateway {gateway} will not return, run `fairlead gateways retire {gateway}`.", g.Name)
 		}
 	}
-	if d.PinnedTrafficText() != "" && !d.Deleted && !d.IsPool() {
+	if _, failed := e.stored.FailedTrafficCommand(); d.PinnedTrafficText() != "" && !failed && !d.Deleted && !d.IsPool() {
 		out.Add("TrafficPinned", "Traffic is pinned ({traffic}), so new revisions get none. "+
 			"To send all traffic to the latest revision: `fairlead traffic {service} LATEST=100`.", formatTrafficSplit(d.Traffic), name)
 	}

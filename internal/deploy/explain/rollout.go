@@ -28,7 +28,11 @@ func Release(r service.RolloutStatus) (out alert.List) {
 
 func describeSample(revision string, s canary.Summary, crashes int) alert.Alert {
 	const precision = 100 * time.Microsecond
-	return alert.New("RevisionSample", "{revision}: {errors} of {requests} requests failed", revision, s.Errors, s.Requests).
+	sample := alert.New("RevisionSample", "{revision}: {errors} of {requests} requests failed", revision, s.Errors, s.Requests)
+	if s.Requests == 0 {
+		sample = alert.New("RevisionSample", "{revision}: no requests measured", revision)
+	}
+	return sample.
 		AppendIf(s.ClientErrors > 0, ", {client_errors} got a 4xx status", s.ClientErrors).
 		AppendIf(s.P50 > 0, ", p50 {median}, p95 {tail}", fmt.Sprint(s.P50.Round(precision)), fmt.Sprint(s.P95.Round(precision))).
 		AppendIf(crashes > 0, ", unexpected exits: {crashes}", crashes).Append(".")

@@ -12,8 +12,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
-// A revision is in a crash loop if it has had minCrashes exits, and a third of its instances have had two.
-const minCrashes = 3
+// A revision is in a crash loop if it has had minCrashes exits, and a third of its instances have had two. The loop
+// has ended once they have all been live for stableAfter.
+const minCrashes, stableAfter = 3, 20 * time.Second
 
 // A revision is never verified if a quarter of its requests, and at least minFailingRequests, have failed.
 const minFailingRequests = 5
@@ -69,6 +70,8 @@ func (j *judge) stageProgress(requests uint64) (time.Duration, uint64) {
 	stage := fmt.Sprintln(j.revision(j.Revision).UID, j.Phase, j.Serving(j.Revision))
 	if progressing {
 		stage += fmt.Sprint(j.Step, j.Baseline, j.Analysis.BothFailing)
+	} else if j.Phase == service.PhaseConfirming {
+		stage += j.Baseline
 	}
 	return j.observer.Progress(j.s.Service, j.Revision, stage, requests)
 }
@@ -132,7 +135,9 @@ type crashCount struct {
 	down         bool          // see [isDown]
 }
 
-func (c crashCount) looping() bool { return c.exits >= minCrashes && 3*c.repeated >= c.slots }
+func (c crashCount) looping() bool {
+	return c.exits >= minCrashes && 3*c.repeated >= c.slots && c.recovering(stableAfter)
+}
 
 // recovering reports whether an instance has exited within about the given period.
 func (c crashCount) recovering(period time.Duration) bool {
@@ -208,10 +213,10 @@ func Overdue(s *service.Snapshot, revision string, cs *service.ClusterState, o O
 	})
 }
 
-// exitsBySlot returns the unexpected exits so far of both revisions' slots, omitting zeros.
+// exitsBySlot returns the unexpected exits so far of the slots of the revision and its fallbacks, omitting zeros.
 func (j *judge) exitsBySlot() map[string]int {
 	out := map[string]int{}
-	for _, name := range []string{j.Revision, j.Baseline} {
+	for _, name := range append([]string{j.Revision, j.Baseline}, j.working...) {
 		r := j.revision(name)
 		for _, slot := range r.Slots {
 			if exits, _, _ := r.SlotExits(slot, j.cs); exits > 0 {

@@ -32,8 +32,12 @@ type Observer interface {
 // Decision is the state that a service's rollout should have now.
 type Decision struct {
 	service.RolloutStatus
-	// Verified is the next value of [service.Catalog.Verified].
+	// Verified and Working are the next values of these fields of [service.Catalog].
 	Verified string
+	Working  []string
+	// Withdraw is set if the rollout must move traffic, and an operator's failed command is in the way. The desired
+	// state of [service.Snapshot.WithoutFailedCommand] must then be stored, instead of the decision.
+	Withdraw bool
 	// Changed is set if the decision differs from the catalog in more than its explanation, and must be stored.
 	// It is also set while there is a [service.Snapshot.ObsoleteTrafficFailure] to discard.
 	Changed bool
@@ -46,6 +50,7 @@ type Decision struct {
 // Unsettled reports whether the service has a revision to watch or traffic to move. If not, [Evaluate] only
 // describes the stored rollout, and uses neither the cluster's state nor the observer.
 func Unsettled(s *service.Snapshot) bool {
+	s = s.WithoutFailedCommand()
 	c := &s.Catalog.Value
 	if c.Rollout.Revision == "" || s.Desired.Value.Deleted || s.Routes.Value.Withheld || !s.Desired.Exists() {
 		return false
@@ -73,11 +78,16 @@ func otherWatched(s *service.Snapshot) (names []string) {
 	return names
 }
 
-// Evaluate decides on the service's rollout.
-func Evaluate(s *service.Snapshot, cs *service.ClusterState, o Observer) Decision {
+// Evaluate decides on the service's rollout. A rollback or traffic command that has failed has moved no traffic,
+// so the revisions that still serve are judged as if it had not been given.
+func Evaluate(stored *service.Snapshot, cs *service.ClusterState, o Observer) Decision {
+	s := stored.WithoutFailedCommand()
 	c := &s.Catalog.Value
 	old := c.Rollout
-	unchanged := Decision{RolloutStatus: service.RolloutStatus{Rollout: old, Serving: service.PercentOf(c.Traffic, old.Revision)}, Verified: c.Verified}
+	unchanged := Decision{
+		RolloutStatus: service.RolloutStatus{Rollout: old, Serving: service.PercentOf(c.Traffic, old.Revision)},
+		Verified:      c.Verified, Working: c.Working,
+	}
 	if !Unsettled(s) {
 		return unchanged
 	}
@@ -90,14 +100,16 @@ func Evaluate(s *service.Snapshot, cs *service.ClusterState, o Observer) Decisio
 	if !j.SetsTraffic() && !old.SetsTraffic() && j.Phase == old.Phase {
 		j = j.watchOthers()
 	}
+	withdraw := s != stored && (j.SetsTraffic() || j.Phase == service.PhaseRolledBack && old.Active())
 	return Decision{
 		RolloutStatus: service.RolloutStatus{
 			Rollout: j.Rollout, Serving: j.Serving(j.Revision), Crashes: j.crashes.exits, BaselineCrashes: j.baselineCrashes.exits,
 			Waiting: j.waiting, WatchLeft: j.watchLeft,
 		},
-		Verified: j.verified, Suspected: j.suspicion != "", Retry: j.retry,
-		Changed: j.retry || j.Revision != old.Revision || j.Baseline != old.Baseline || j.Phase != old.Phase || j.Step != old.Step ||
-			j.Percent != old.Percent || j.Phase == service.PhaseComplete && j.Reason != old.Reason || j.verified != c.Verified,
+		Verified: j.verified, Working: j.working, Suspected: j.suspicion != "", Retry: j.retry, Withdraw: withdraw,
+		Changed: j.retry || withdraw || j.Revision != old.Revision || j.Baseline != old.Baseline || j.Phase != old.Phase ||
+			j.Step != old.Step || j.Percent != old.Percent || j.Phase == service.PhaseComplete && j.Reason != old.Reason ||
+			j.verified != c.Verified || !slices.Equal(j.working, c.Working),
 	}
 }
 
@@ -108,10 +120,10 @@ func Start(s *service.Snapshot, c service.Catalog, revision string, cs *service.
 	if c.Rollout = v.Rollout; v.Revision == "" {
 		return c
 	}
-	j := judge{RolloutView: v, s: s, cs: cs, watchPeriod: watchPeriod}
 	if watchPeriod > 0 {
 		c.Verified = s.Fallback()
 	}
+	j := judge{RolloutView: v, s: s, cs: cs, watchPeriod: watchPeriod, verified: c.Verified, working: c.Working}
 	if v.Phase == service.PhaseWatching {
 		c.Rollout = j.watching()
 	} else {
@@ -165,7 +177,8 @@ type judge struct {
 	crashes, baselineCrashes crashCount
 	overdue                  bool // see [Overdue]
 
-	verified  string // the service's last verified revision
+	verified  string   // the service's last verified revision
+	working   []string // see [service.Catalog.Working]
 	suspicion canary.Regression
 	waiting   bool // the rollout cannot continue without an operator
 	retry     bool // see [Decision.Retry]
@@ -173,7 +186,8 @@ type judge struct {
 }
 
 func newJudge(s *service.Snapshot, r service.Rollout, cs *service.ClusterState, o Observer) *judge {
-	j := &judge{RolloutView: s.ViewRollout(r), s: s, cs: cs, observer: o, watchPeriod: o.WatchPeriod(), verified: s.Catalog.Value.Verified}
+	c := &s.Catalog.Value
+	j := &judge{RolloutView: s.ViewRollout(r), s: s, cs: cs, observer: o, watchPeriod: o.WatchPeriod(), verified: c.Verified, working: c.Working}
 	j.crashes, j.baselineCrashes = j.countCrashes(r.Revision), j.countCrashes(r.Baseline)
 	j.overdue = Overdue(s, r.Revision, cs, o)
 	return j
@@ -186,8 +200,8 @@ func (j *judge) decide() service.Rollout {
 	case !j.Active():
 		return j.Rollout
 	case !j.IsCurrent():
-		if _, failed := j.s.FailedTrafficChange(); !failed && j.s.Catalog.Value.Latest == cmp.Or(j.Latest, j.Revision) {
-			return j.Rollout // the operator's rollback has yet to move the traffic, and may be aborted
+		if j.s.Catalog.Value.Latest == cmp.Or(j.Latest, j.Revision) {
+			return j.Rollout // the operator's rollback has yet to move the traffic, and may fail or be aborted
 		}
 		return j.enter(service.PhaseCanceled, service.ReasonAborted, "The rollout of %s was canceled by a rollback.", j.Revision)
 	case j.Overruled():
@@ -246,7 +260,11 @@ const recoveryPeriod = 10 * time.Second
 func (j *judge) continueRollback() service.Rollout {
 	serving := j.Serving(j.Revision)
 	deploying := j.s.HasOpenSaga(service.WorkDeploy)
-	if failed, ok := j.s.FailedTrafficChange(); ok {
+	failed, stalled := j.s.FailedTrafficChange()
+	if (stalled || j.baselineCrashes.dead) && serving > 0 && j.Reason != service.ReasonAborted && j.giveUpPredecessor() {
+		return j.explain(j.Reason, "%s is being rolled back to %s, because its predecessor does not work either: %s.", j.Revision, j.Baseline, j.Cause)
+	}
+	if stalled {
 		if deploying { // ending the rollout discards the failure, which would otherwise be blamed on the deploy
 			return j.enter(service.PhaseCanceled, j.Reason, "%s could not be rolled back to %s (%s), and is left to the next deploy.",
 				j.Revision, j.Baseline, failed.Value.Error)

@@ -1,7 +1,9 @@
 package rollout
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -24,6 +26,12 @@ const lateWatchPeriod = 24 * time.Hour
 // A revision replaces a broken fallback after minBetterRequests, or after minBetterTime if that one is dead.
 const minBetterRequests, minBetterTime = 20, 30 * time.Second
 
+// maxWorking is the length of [service.Catalog.Working]: the serving revision and its predecessor.
+const maxWorking = 2
+
+// A suspicion of errors is set aside after recoveredAfter and recoveredRequests without one.
+const recoveredAfter, recoveredRequests = 15 * time.Second, 100
+
 // watching returns the rollout after its last step.
 func (j *judge) watching() service.Rollout {
 	j.Step, j.Percent = len(j.Strategy.Canary), 100
@@ -35,11 +43,48 @@ func (j *judge) watching() service.Rollout {
 		j.Revision, j.Baseline, j.watchPeriod)
 }
 
-// useFallback makes the last verified revision the baseline. During steps, that was the one with the traffic.
-func (j *judge) useFallback() {
+// reference returns the revision whose past requests show what is normal: the last verified one, if it can be
+// returned to. A working predecessor could have the same small regression.
+func (j *judge) reference() string {
 	if v := j.s.Revision(j.verified); v.Exists() && v.Value.State != service.RevisionFailed && v.Value.Number < j.revision(j.Revision).Number {
-		j.Baseline = j.verified
+		return j.verified
 	}
+	return j.Baseline
+}
+
+// useFallback makes a working predecessor the baseline, or else the last verified revision. During steps, that was
+// the one with the traffic.
+func (j *judge) useFallback() {
+	former := j.Baseline
+	if j.Baseline = j.reference(); j.Baseline == j.verified && (j.Requested() == 100 || j.Serving(j.verified) == 0) {
+		j.Baseline = cmp.Or(j.s.WorkingPredecessor(j.Revision, j.verified, j.working), j.verified)
+	}
+	if j.Baseline != former {
+		j.baselineCrashes = j.countCrashes(j.Baseline)
+	}
+}
+
+// setWorking adds a revision to those that work, or removes it.
+func (j *judge) setWorking(revision string, works bool) {
+	if works == slices.Contains(j.working, revision) {
+		return
+	}
+	j.working = slices.DeleteFunc(slices.Clone(j.working), func(name string) bool { return name == revision })
+	if works {
+		j.working = append(j.working, revision)
+		slices.SortFunc(j.working, func(a, b string) int { return cmp.Compare(j.revision(a).Number, j.revision(b).Number) })
+		j.working = j.working[max(len(j.working)-maxWorking, 0):]
+	}
+}
+
+// giveUpPredecessor replaces a baseline that was never verified by the next fallback. It reports whether it did.
+func (j *judge) giveUpPredecessor() bool {
+	if !slices.Contains(j.working, j.Baseline) || j.reference() == j.Baseline {
+		return false
+	}
+	j.setWorking(j.Baseline, false)
+	j.useFallback()
+	return true
 }
 
 // markVerified makes the revision the fallback, unless a newer one is.
@@ -54,6 +99,9 @@ func (j *judge) watch() service.Rollout {
 	late := j.Phase == service.PhaseComplete
 	if !late {
 		j.useFallback()
+	}
+	if b := j.baselineCrashes; b.exits > 0 || b.dead || j.overdue && b.down {
+		j.giveUpPredecessor()
 	}
 	j.Analysis = canary.Result{}
 	requested, serving := j.Requested(), j.Serving(j.Revision)
@@ -71,8 +119,12 @@ func (j *judge) watch() service.Rollout {
 	if split {
 		j.compare("split")
 	} else {
-		s := j.observer.Suspect(j.s.Service, j.Revision, j.Baseline, j.options())
+		s := j.observer.Suspect(j.s.Service, j.Revision, j.reference(), j.options())
 		j.suspicion, past = s.Kind, s.Baseline
+		quietFor, answered := j.observer.Progress(j.s.Service, j.Revision+" errors", fmt.Sprint(s.Revision.Errors), s.Revision.Requests)
+		if s.Kind == canary.ErrorRate && quietFor >= recoveredAfter && answered >= recoveredRequests {
+			j.suspicion = ""
+		}
 		j.Analysis = canary.Result{Revision: s.Revision, Compared: s.Revision.Requests, Slower: s.Kind == canary.Latency, Rejecting: s.Kind == canary.ClientErrors}
 	}
 	mayAct, inWindow := elapsed < lateWatchPeriod || !over, !late && !(over && j.background)
@@ -86,6 +138,7 @@ func (j *judge) watch() service.Rollout {
 			if late && j.verified == j.Revision { // it became the fallback only for lack of requests
 				j.verified = j.Baseline
 			}
+			j.setWorking(j.Revision, false)
 			share := min(confirmShare, requested/2)
 			j.Checks, j.CheckedAt, j.Percent = j.Checks+1, requested, requested-share
 			return j.enter(service.PhaseConfirming, alert.Reason(j.suspicion), "%s may have regressed. Sending %d%% of the traffic to %s to compare them.",
@@ -94,6 +147,9 @@ func (j *judge) watch() service.Rollout {
 	}
 	next, a := j.watchResult(obstacle, past, split, over), j.Analysis.Revision
 	calm := next.Reason != service.ReasonSuspected && next.Reason != service.ReasonBothFailing && 4*a.Errors <= a.Requests
+	if works := calm && j.crashes.exits == 0; !works || a.Requests >= minBetterRequests && !late && j.verified != j.Revision {
+		j.setWorking(j.Revision, works)
+	}
 	switch {
 	case next.Reason == service.ReasonVerified:
 		j.markVerified()
@@ -157,7 +213,7 @@ func (j *judge) watchResult(obstacle string, past canary.Summary, split, over bo
 			"It is still rolled back if its next ones fail.", j.Revision, a.Revision.Requests)
 	}
 	next := j.explain(service.ReasonVerified, "%s showed no regression against %s (%d requests, error rate %s).",
-		j.Revision, j.Baseline, a.Revision.Requests, errorRateText(a.Revision))
+		j.Revision, j.reference(), a.Revision.Requests, errorRateText(a.Revision))
 	if a.Slower {
 		next.Message += fmt.Sprintf(" It is slower, though (%s).", latencyText(a.Revision))
 	}
@@ -187,14 +243,14 @@ func (j *judge) watchOthers() *judge {
 			r.Checks = j.Checks // so that two revisions cannot take turns forever
 		}
 		other := newJudge(j.s, r, j.cs, j.observer)
-		other.background, other.verified = true, j.verified
+		other.background, other.verified, other.working = true, j.verified, j.working
 		other.Rollout = other.watch()
 		// The latest revision gets its record back once the earlier one needs it no longer.
 		done := j.Latest != "" && j.urgency() == 0 && !awaitsAttention(j.s, j.Rollout)
 		if other.urgency() > j.urgency() || done && other.Latest == "" {
 			return other
 		}
-		if j.verified = other.verified; j.Reason == service.ReasonNoTraffic && j.verified != name {
+		if j.verified, j.working = other.verified, other.working; j.Reason == service.ReasonNoTraffic && j.verified != name {
 			j.Message += " " + other.Message
 		}
 	}
@@ -223,7 +279,11 @@ func (j *judge) confirm() service.Rollout {
 	elapsed, _ := j.stageProgress(0)
 	failed, baselineFailed := j.s.FailedTrafficChange()
 	pending := a.Undecided || a.Baseline.Requests == 0 && !a.BothFailing || j.Serving(j.Baseline) == 0
-	if !baselineFailed && !a.BaselineUnfit && (elapsed < confirmDuration || elapsed < confirmTimeout && pending) {
+	continues := !baselineFailed && !a.BaselineUnfit && (elapsed < confirmDuration || elapsed < confirmTimeout && pending)
+	if former := j.Baseline; (!continues || a.BothFailing || j.baselineCrashes.dead) && j.giveUpPredecessor() {
+		return j.explain(j.Reason, "%s does no better than %s, so %s gets its share for the comparison.", former, j.Revision, j.Baseline)
+	}
+	if continues {
 		if a.Dissenter != "" {
 			j.Message = j.suspected(j.doubt()).Message
 		}

@@ -40,6 +40,7 @@ var classes = map[alert.Reason]class{
 	"NoInstances":           {Warning, time.Minute, "", "no-healthy-instances"},
 	"GuardTripped":          {Critical, 30 * time.Second, "", "fraction-guard-tripped"},
 	"HighErrorRate":         {Critical, 30 * time.Second, "", "requests-are-failing"},
+	"TrafficChangeFailed":   {Warning, 0, "", "release-problem"},
 	"ReleaseRolledBack":     {Warning, 0, "revision", "release-problem"},
 	"BothRevisionsFailing":  {Warning, 0, "revision", "release-problem"},
 	"RegressionSuspected":   {Warning, 30 * time.Second, "revision", "release-problem"},

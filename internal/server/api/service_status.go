@@ -100,6 +100,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 	}
 	if i := slices.IndexFunc(sagas, d.BlockedBy); i >= 0 {
 		out.FailedRelease = deploymentProto(sagas[i : i+1])
+		out.Pinned = out.Pinned && sagas[i].Kind != service.WorkTraffic // the pin has not taken effect
 	}
 	return connect.NewResponse(out), nil
 }

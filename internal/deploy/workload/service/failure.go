@@ -104,6 +104,34 @@ func (s *Snapshot) FailedTrafficChange() (Doc[saga.Record], bool) {
 	return Doc[saga.Record]{}, false
 }
 
+// FailedTrafficCommand returns the saga of an operator's rollback or traffic command that has failed, if any.
+func (s *Snapshot) FailedTrafficCommand() (saga.Record, bool) {
+	failed, ok := s.FailedTrafficChange()
+	return failed.Value, ok && !s.CurrentRollout().startedTrafficChange()
+}
+
+// WithoutFailedCommand returns the snapshot that results from withdrawing a [Snapshot.FailedTrafficCommand]: its
+// desired state asks for the traffic split that is in effect. If there is no such command, it returns s.
+func (s *Snapshot) WithoutFailedCommand() *Snapshot {
+	if _, failed := s.FailedTrafficCommand(); !failed {
+		return s
+	}
+	out, c := *s, s.Catalog.Value
+	d := s.Desired.Value.nextGenerationSameRollout(Author{})
+	if latest := s.Revision(c.Latest).Value; s.EffectiveLatestRevision() != c.Latest {
+		d = d.LastSuccessful(c, []Revision{latest})
+		d.RequestedGeneration, d.TrafficGeneration, out.DesiredDigest = 0, 0, latest.Digest
+	} else {
+		d.TrafficGeneration = d.Generation
+	}
+	if d.Traffic = c.trafficTargets(); d.PreviousSettings != nil {
+		before := *d.PreviousSettings
+		before.Traffic, d.PreviousSettings = c.trafficTargets(), &before
+	}
+	out.Desired.Value = d
+	return &out
+}
+
 // RolloutIncomplete reports whether r was started by a deploy or traffic change that has not succeeded.
 func (s *Snapshot) RolloutIncomplete(r Revision) bool {
 	return r.State == RevisionPending || r.State == RevisionFailed ||

@@ -47,7 +47,7 @@ type Rollout struct {
 	// FormerBaseline is the first baseline, if the last verified revision replaced it during the steps.
 	FormerBaseline string `json:"formerBaseline,omitempty"`
 	// Baseline is the revision that Revision is compared with, and that a rollback restores. During steps, it
-	// has the rest of the traffic. Afterwards, it is the last verified revision.
+	// has the rest of the traffic. Afterwards, it is a working predecessor or the last verified revision.
 	Baseline   string   `json:"baseline"`
 	Generation int32    `json:"generation"` // of the deploy
 	Strategy   Strategy `json:"strategy"`   // with defaults and slow start steps filled in

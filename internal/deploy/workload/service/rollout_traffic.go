@@ -126,6 +126,21 @@ func (s *Snapshot) Fallback() string {
 	return c.baseline()
 }
 
+// WorkingPredecessor returns the newest of the candidates, a value of [Catalog.Working], that is between the verified
+// revision and the named one, or "". It may have endpoints and migrations that the verified revision lacks.
+func (s *Snapshot) WorkingPredecessor(revision, verified string, candidates []string) string {
+	r := s.Revision(revision).Value
+	for _, name := range slices.Backward(candidates) {
+		old := s.Revision(name).Value
+		account := old.Template.Account()
+		if old.Number < r.Number && old.Number > s.Revision(verified).Value.Number && old.State != RevisionFailed &&
+			(account == "" || account == r.Template.Account()) && (r.CanShareTraffic(old) || !r.CanShareTraffic(s.Revision(verified).Value)) {
+			return name
+		}
+	}
+	return ""
+}
+
 // baseline returns the revision that shares the traffic with a new one during its steps: the one with the most
 // traffic, unless that one's own rollout is unfinished, or it is being checked for a regression.
 func (c Catalog) baseline() string {

@@ -95,6 +95,8 @@ func (s *Snapshot) UpdatedCatalog(shares []TrafficShare, latest string, now time
 		c.PastPrimaries = append([]PastPrimary{{Revision: before, Ended: now}}, c.PastPrimaries...)
 		c.PastPrimaries = c.PastPrimaries[:min(len(c.PastPrimaries), MaxRetiredRevisions)]
 		c.Warm, c.WarmUntil = "", time.Time{}
+		// A revision that was left for an older one has been rejected.
+		c.Working = filter(c.Working, func(name string) bool { return s.Revision(name).Value.Number <= s.Revision(after).Value.Number })
 	}
 	if c.Serves(c.Warm) {
 		c.Warm, c.WarmUntil = "", time.Time{}
