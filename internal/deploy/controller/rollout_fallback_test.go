@@ -48,8 +48,10 @@ func (r *rolloutFixture) crash(release, revision string) {
 
 // crashOnce kills one process of the revision, which starts again.
 func (r *rolloutFixture) crashOnce(revision string) {
-	r.hosts.Kill(r.live(revision)[0].ID)
-	time.Sleep(5 * time.Second)
+	before := r.live(revision)
+	r.hosts.Kill(before[0].ID)
+	time.Sleep(time.Second)
+	r.within(time.Minute, "the process is restarted", func() bool { return len(r.live(revision)) == len(before) })
 }
 
 // The second revision has worked, and may have an endpoint that the first lacks. The third replaces it before it is verified.
@@ -300,6 +302,18 @@ func TestAutoRollback_ReturnsToTheLastVerifiedRevision(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestAutoRollback_BaselineThatHasRecovered(t *testing.T) {
+	withRollout(t, 1, nil, func(r *rolloutFixture) {
+		r.releaseAndServe("two")
+		for range 4 {
+			r.crashOnce(rev1)
+		}
+		time.Sleep(time.Minute)
+		r.crash("two", rev2)
+		r.awaitShare(5*time.Second, rev1, 100)
+	})
 }
 
 // A service that sleeps gets no requests during the window, and does not keep its baseline running.

@@ -117,10 +117,11 @@ func latencyText(s canary.Summary) string {
 }
 
 // bothCrash reports whether the revision is in a crash loop, and the baseline is dead or its instances exit at
-// least half as often.
+// least half as often. Those exits no longer count once the baseline is stable and the revision is dead.
 func (j *judge) bothCrash() bool {
 	r, b := j.crashes, j.baselineCrashes
-	return r.looping() && (b.dead || b.exits > 0 && 2*b.exits*r.slots >= r.exits*b.slots)
+	recovered := r.dead && !b.recovering(stableAfter)
+	return r.looping() && (b.dead || b.exits > 0 && 2*b.exits*r.slots >= r.exits*b.slots && !recovered)
 }
 
 // crashCount summarizes the state of a revision's instances, and their unexpected exits during a rollout.
