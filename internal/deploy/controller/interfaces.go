@@ -85,6 +85,9 @@ type Callers interface {
 	ViewReflects(service string, commit uint64) (reason string, ok bool)
 	// Withdraw removes instances from the view ahead of a planned stop.
 	Withdraw(service string, instances []string)
+	// Reinstate undoes Withdraw for one process of a slot that was never marked to stop. The instances of
+	// a slot that becomes current again return to the view by themselves.
+	Reinstate(service, instance string)
 	// StaleCallers returns the callers whose cached views may still include any of the instances.
 	StaleCallers(service string, instances []string) routing.StaleCallers
 	// Changed returns a channel that is closed when the result of ViewReflects may have changed.
@@ -101,6 +104,8 @@ func (noopCallers) ViewReflects(service string, commit uint64) (reason string, o
 
 // Withdraw does nothing, since there is no view to remove the instances from.
 func (noopCallers) Withdraw(service string, instances []string) {}
+
+func (noopCallers) Reinstate(service, instance string) {}
 
 // StaleCallers returns no callers, since none caches a view.
 func (noopCallers) StaleCallers(string, []string) routing.StaleCallers { return routing.StaleCallers{} }

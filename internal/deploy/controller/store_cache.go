@@ -419,6 +419,16 @@ func (s State) StoppingSlots(service string) (slots []string) {
 	return slots
 }
 
+// CurrentSlots returns the slot IDs of the service's instances that are meant to keep running.
+func (s State) CurrentSlots(service string) (slots []string) {
+	for _, r := range s.cache.snapshot(service).Revisions {
+		for _, slot := range r.Value.Slots {
+			slots = append(slots, slot.ID)
+		}
+	}
+	return slots
+}
+
 // IsHostExcluded reports whether the host is barred from traffic because it was revoked or retired.
 func (s State) IsHostExcluded(host string) bool { return s.cache.isHostExcluded(host) }
 

@@ -72,6 +72,8 @@ type Deployments interface {
 	InstanceCounts(service, revision string) (desired, reached int, ok bool)
 	// StoppingSlots returns the service's slots that are recorded as about to stop.
 	StoppingSlots(service string) []string
+	// CurrentSlots returns the service's other slots.
+	CurrentSlots(service string) []string
 	// IsHostExcluded reports whether the host is revoked or retired.
 	IsHostExcluded(host string) bool
 	// HasInstancesOnExcludedHosts reports whether a routed revision still has an instance placed on a

@@ -159,6 +159,7 @@ type fakeLeader struct {
 	commits   int
 	rejected  int
 	stopping  []string
+	current   []string
 	readyPath string        // for every revision
 	deleted   bool          // whether the service was deleted
 	blocked   chan struct{} // if set, commits wait until it is closed
@@ -253,7 +254,23 @@ func (l *fakeLeader) InstanceCounts(string, string) (desired, reached int, ok bo
 	return l.desired, 0, l.desired > 0
 }
 
-func (l *fakeLeader) StoppingSlots(string) []string { return l.stopping }
+func (l *fakeLeader) StoppingSlots(string) []string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.stopping
+}
+
+func (l *fakeLeader) CurrentSlots(string) []string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.current
+}
+
+func (l *fakeLeader) setSlots(current, stopping []string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.current, l.stopping = current, stopping
+}
 
 func (l *fakeLeader) IsHostExcluded(string) bool { return l.retired }
 

@@ -179,6 +179,11 @@ func (e *Engine) Withdraw(service string, instances []string) {
 	})
 }
 
+// Reinstate undoes [Engine.Withdraw] for an instance that is to keep running.
+func (e *Engine) Reinstate(service, instance string) {
+	e.withLeaderState(func(t *leaderState) { t.inventory.CancelStop(service, instance) })
+}
+
 // StaleCallers returns the callers whose cached views may still route to one of the instances.
 func (e *Engine) StaleCallers(service string, instances []string) routing.StaleCallers {
 	if e.currentLeaderState() == nil { // no views are being sent

@@ -69,6 +69,66 @@ func TestWithdraw_SurvivesFailover(t *testing.T) {
 	})
 }
 
+// A host that undoes a handover starts an instance in a slot that is marked to stop, and the controller then keeps it.
+func TestWithdraw_EndsWhenTheInstanceIsWantedAgain(t *testing.T) {
+	slot := []string{"s-00001.2"}
+	takeBack := func(l *runningEngine) { l.fake.setSlots(slot, nil) }
+	for name, tc := range map[string]struct {
+		withdraw func(*fixture, *runningEngine) *runningEngine
+		keep     func(*runningEngine)
+	}{
+		"first reported in a stopping slot": {func(r *fixture, l *runningEngine) *runningEngine {
+			l.fake.setSlots(nil, slot)
+			r.hosts.run(3)
+			return l
+		}, takeBack},
+		"loaded by a new leader": {func(r *fixture, l *runningEngine) *runningEngine {
+			r.hosts.run(3)
+			time.Sleep(5 * time.Second)
+			l.stop()
+			r.stopping = slot
+			return r.startLeader()
+		}, takeBack},
+		"withdrawn from a stopping slot": {func(r *fixture, l *runningEngine) *runningEngine {
+			r.hosts.run(3)
+			time.Sleep(5 * time.Second)
+			l.fake.setSlots(nil, slot)
+			l.Withdraw("s", []string{"i3"})
+			return l
+		}, takeBack},
+		"withdrawn from a current slot": {func(r *fixture, l *runningEngine) *runningEngine {
+			l.fake.setSlots(slot, nil)
+			r.hosts.run(3)
+			time.Sleep(5 * time.Second)
+			l.Withdraw("s", []string{"i3"})
+			return l
+		}, func(l *runningEngine) { l.Reinstate("s", "i3") }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withFixture(t, func(r *fixture) {
+				r.hosts.run(2)
+				c := newFakeClient(t)
+				r.views = c
+				l := r.startLeader()
+				time.Sleep(5 * time.Second)
+				l = tc.withdraw(r, l)
+				defer l.stop()
+				time.Sleep(10 * time.Second)
+				synctest.Wait()
+				if got := fmt.Sprint(c.picks()); got != "[i1 i2]" {
+					t.Fatalf("picks while the stop is planned = %s, want [i1 i2]", got)
+				}
+				tc.keep(l)
+				time.Sleep(5 * time.Second)
+				synctest.Wait()
+				if got := fmt.Sprint(c.picks()); got != "[i1 i2 i3]" {
+					t.Errorf("picks = %s, want all three", got)
+				}
+			})
+		})
+	}
+}
+
 func TestPublish_FirstExitIsImmediateAndNextAreBatched(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		r.hosts.run(4)

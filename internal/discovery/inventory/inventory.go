@@ -33,6 +33,7 @@ const (
 type Deployments interface {
 	HasService(service string) bool
 	StoppingSlots(service string) (slots []string)
+	CurrentSlots(service string) (slots []string)
 	IsHostExcluded(host string) bool // whether the host is revoked or retired
 }
 
@@ -63,7 +64,7 @@ type Inventory struct {
 	reg                 *registry.Registry
 	sinks               []*sourceSink             // one per source
 	instances           map[string]*instanceState // by ID
-	plannedStops        map[string]int64          // tick at which the stop was planned, by instance ID
+	plannedStops        map[string]plannedStop    // by instance ID
 	withPendingRemovals map[string]bool           // services that may have missing instances awaiting a second check
 	changedServices     map[string]bool           // services whose instances changed since TakeExternalRevisions
 	unchecked           []*scope                  // those whose lists changed since NewlyExited
@@ -71,6 +72,14 @@ type Inventory struct {
 
 	// incomplete has, until the first Tick, the services with listening instances that the store lacked.
 	incomplete map[string]bool
+}
+
+// plannedStop keeps an instance out of rotation until its host reports that it is stopping.
+type plannedStop struct {
+	since int64 // tick
+	// evicted is set if the instance's slot has been marked to stop or removed. The stop is cancelled if
+	// the slot becomes current again.
+	evicted bool
 }
 
 // instanceState is what the inventory knows about an instance beyond its registry entry.
@@ -87,7 +96,7 @@ type instanceState struct {
 func New(cfg Config, numericIDs map[string]uint32) *Inventory {
 	inv := &Inventory{
 		cfg: cfg, reg: cfg.Registry, instances: map[string]*instanceState{},
-		plannedStops: map[string]int64{}, withPendingRemovals: map[string]bool{}, changedServices: map[string]bool{},
+		plannedStops: map[string]plannedStop{}, withPendingRemovals: map[string]bool{}, changedServices: map[string]bool{},
 	}
 	for id, numericID := range numericIDs {
 		inv.ensureState(id).numericID = numericID
@@ -124,7 +133,7 @@ func (inv *Inventory) Restore(x registry.Instance, nowTick int64) registry.Insta
 	state.renewedAt, state.awaitingReport = nowTick+1, traits.Deployed || traits.Orchestrated()
 	inv.changedServices[x.Service] = true
 	if traits.Deployed && slices.Contains(inv.cfg.Deployments.StoppingSlots(x.Service), x.Slot) {
-		x.Terminating, inv.plannedStops[x.ID] = true, nowTick
+		x.Terminating, inv.plannedStops[x.ID] = true, plannedStop{since: nowTick, evicted: true}
 	}
 	inv.reg.Put(x)
 	return x
@@ -174,6 +183,7 @@ func (inv *Inventory) RefreshExits(deployed bool) {
 // regularly, so that a mass change does not delay other callers.
 func (inv *Inventory) Tick() {
 	now := inv.cfg.Eval.Now() + 1
+	inv.endPlannedStops(now)
 	for _, s := range inv.sinks {
 		inv.markExcludedGone(s)
 		for _, sc := range s.scopes {
@@ -193,13 +203,27 @@ func (inv *Inventory) Tick() {
 		}
 	}
 	inv.incomplete = nil
-	for id, since := range inv.plannedStops {
-		if x, known := inv.reg.Get(id); !known || now-since > PlannedStopTicks {
-			inv.Invalidate(x)
-			delete(inv.plannedStops, id)
+	inv.removeExited(now)
+}
+
+// endPlannedStops cancels the planned stops that have expired, or whose slots the controller has taken back.
+func (inv *Inventory) endPlannedStops(nowTick int64) {
+	current := map[string][]string{} // sorted slots by service
+	for id, stop := range inv.plannedStops {
+		x, known := inv.reg.Get(id)
+		if !known || nowTick-stop.since > PlannedStopTicks {
+			inv.CancelStop(x.Service, id)
+			continue
+		}
+		if _, read := current[x.Service]; !read {
+			current[x.Service] = slices.Sorted(slices.Values(inv.cfg.Deployments.CurrentSlots(x.Service)))
+		}
+		if _, isCurrent := slices.BinarySearch(current[x.Service], x.Slot); !isCurrent {
+			inv.plannedStops[id] = plannedStop{since: stop.since, evicted: true}
+		} else if stop.evicted {
+			inv.CancelStop(x.Service, id)
 		}
 	}
-	inv.removeExited(now)
 }
 
 // ApplyOrchestratorListings applies orchestrators' changed lists without waiting for the next tick,
@@ -348,9 +372,17 @@ func (inv *Inventory) PlanStop(service, id string) bool {
 	if !known || x.Service != service {
 		return false
 	}
-	inv.plannedStops[id] = inv.cfg.Eval.Now()
+	inv.plannedStops[id] = plannedStop{since: inv.cfg.Eval.Now(), evicted: inv.plannedStops[id].evicted}
 	inv.Invalidate(x)
 	return inv.markTerminating(x)
+}
+
+// CancelStop undoes [Inventory.PlanStop]. The state reported by the instance's source applies from the next tick.
+func (inv *Inventory) CancelStop(service, id string) {
+	if x, _ := inv.reg.Get(id); x.Service == service && inv.StopPlanned(id) {
+		inv.Invalidate(x)
+		delete(inv.plannedStops, id)
+	}
 }
 
 // StopPlanned reports whether the instance with the given ID is withdrawn by [Inventory.PlanStop].

@@ -206,7 +206,7 @@ func (inv *Inventory) admit(sc *scope, instances []source.Instance, nowTick int6
 			continue
 		}
 		if inv.reg.Peek(i.ID) == nil && sc.deployed && slices.Contains(inv.cfg.Deployments.StoppingSlots(i.Service), i.Slot) {
-			inv.plannedStops[i.ID] = nowTick // a stop command may already be in flight
+			inv.plannedStops[i.ID] = plannedStop{since: nowTick, evicted: true} // a stop command may already be in flight
 		}
 		inv.ensureState(i.ID).awaitingReport = false
 		x := inv.toRegistryInstance(sc.scopeID, sc.deployed, i)

@@ -155,4 +155,5 @@ func (noDeployments) InstanceCounts(string, string) (desired, reached int, ok bo
 
 func (noDeployments) HasService(string) bool        { return false }
 func (noDeployments) StoppingSlots(string) []string { return nil }
+func (noDeployments) CurrentSlots(string) []string  { return nil }
 func (noDeployments) IsHostExcluded(string) bool    { return false }
