@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -176,6 +177,46 @@ func TestExclusiveHandover_IsUndoneWhileControlIsDown(t *testing.T) {
 		})
 		p.waitServing("solo", "solo-00001")
 	}
+	if conflict, err := os.ReadFile(lock + ".conflict"); err == nil {
+		t.Errorf("%s", conflict)
+	}
+}
+
+func TestExclusiveHandover_IsUndoneByAPartitionedHost(t *testing.T) {
+	t.Parallel()
+	p := newCluster(t, clusterOptions{})
+	link := startProxy(t, p.api)
+	p.must("hosts", "drain", "h1")
+	p.must("hosts", "drain", "h2")
+	token, far := p.token("host"), p.withT(t)
+	far.api = link.address
+	far.addHost("far", "a", token)
+	lock := filepath.Join(p.data, "app.lock")
+	release := func(n int, args ...string) []string {
+		flags := p.deployArgs("solo", "--handover", "exclusive", "--ready-timeout", "15s", "--env", fmt.Sprint("RELEASE=", n))
+		return append(append(flags, "-lock-file", lock), args...)
+	}
+	p.must(release(1)...)
+	d := p.start(release(2, "-slow-start", "1h")...)
+	eventually(t, "the new revision starts", func() bool {
+		return slices.ContainsFunc(p.status("solo").Instances, func(i instance) bool { return i.Revision == "solo-00002" })
+	})
+	link.pause()
+	for _, g := range p.gatewayAddrs() {
+		eventually(t, g.gateway+" uses the restored instance", func() bool {
+			_, code := p.getVia(g.address, "solo")
+			return code == http.StatusOK
+		})
+	}
+	link.resume()
+	if err := d.wait(); err == nil {
+		t.Errorf("the deploy succeeded:\n%s", d.out)
+	}
+	p.waitServing("solo", "solo-00001")
+	eventually(t, "the view lists the restored instance", func() bool {
+		all := p.status("solo").Instances
+		return len(all) == 1 && strings.Contains(p.must("resolve", "solo").stdout, all[0].ID)
+	})
 	if conflict, err := os.ReadFile(lock + ".conflict"); err == nil {
 		t.Errorf("%s", conflict)
 	}

@@ -33,6 +33,7 @@ type ExchangeRequest struct {
 	//	*ExchangeRequest_Exited
 	//	*ExchangeRequest_Recall
 	//	*ExchangeRequest_Synced
+	//	*ExchangeRequest_LeaderContact
 	Message       isExchangeRequest_Message `protobuf_oneof:"message"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -129,6 +130,15 @@ func (x *ExchangeRequest) GetSynced() *Synced {
 	return nil
 }
 
+func (x *ExchangeRequest) GetLeaderContact() *LeaderContact {
+	if x != nil {
+		if x, ok := x.Message.(*ExchangeRequest_LeaderContact); ok {
+			return x.LeaderContact
+		}
+	}
+	return nil
+}
+
 type isExchangeRequest_Message interface {
 	isExchangeRequest_Message()
 }
@@ -158,6 +168,10 @@ type ExchangeRequest_Synced struct {
 	Synced *Synced `protobuf:"bytes,7,opt,name=synced,proto3,oneof"`
 }
 
+type ExchangeRequest_LeaderContact struct {
+	LeaderContact *LeaderContact `protobuf:"bytes,8,opt,name=leader_contact,json=leaderContact,proto3,oneof"`
+}
+
 func (*ExchangeRequest_Hello) isExchangeRequest_Message() {}
 
 func (*ExchangeRequest_Offer) isExchangeRequest_Message() {}
@@ -169,6 +183,8 @@ func (*ExchangeRequest_Exited) isExchangeRequest_Message() {}
 func (*ExchangeRequest_Recall) isExchangeRequest_Message() {}
 
 func (*ExchangeRequest_Synced) isExchangeRequest_Message() {}
+
+func (*ExchangeRequest_LeaderContact) isExchangeRequest_Message() {}
 
 type CreditHello struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -550,6 +566,52 @@ func (*Synced) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_credit_proto_rawDescGZIP(), []int{6}
 }
 
+// LeaderContact reports whether the host has lost its session with the leader, which then cannot end
+// a handover there. It is sent on each new stream, and at every change.
+type LeaderContact struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Lost          bool                   `protobuf:"varint,1,opt,name=lost,proto3" json:"lost,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LeaderContact) Reset() {
+	*x = LeaderContact{}
+	mi := &file_fairlead_v1_credit_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeaderContact) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeaderContact) ProtoMessage() {}
+
+func (x *LeaderContact) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_credit_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeaderContact.ProtoReflect.Descriptor instead.
+func (*LeaderContact) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_credit_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *LeaderContact) GetLost() bool {
+	if x != nil {
+		return x.Lost
+	}
+	return false
+}
+
 type ExchangeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Message:
@@ -567,7 +629,7 @@ type ExchangeResponse struct {
 
 func (x *ExchangeResponse) Reset() {
 	*x = ExchangeResponse{}
-	mi := &file_fairlead_v1_credit_proto_msgTypes[7]
+	mi := &file_fairlead_v1_credit_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -579,7 +641,7 @@ func (x *ExchangeResponse) String() string {
 func (*ExchangeResponse) ProtoMessage() {}
 
 func (x *ExchangeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_credit_proto_msgTypes[7]
+	mi := &file_fairlead_v1_credit_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -592,7 +654,7 @@ func (x *ExchangeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExchangeResponse.ProtoReflect.Descriptor instead.
 func (*ExchangeResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_credit_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_credit_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ExchangeResponse) GetMessage() isExchangeResponse_Message {
@@ -711,7 +773,7 @@ type CreditWelcome struct {
 
 func (x *CreditWelcome) Reset() {
 	*x = CreditWelcome{}
-	mi := &file_fairlead_v1_credit_proto_msgTypes[8]
+	mi := &file_fairlead_v1_credit_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -723,7 +785,7 @@ func (x *CreditWelcome) String() string {
 func (*CreditWelcome) ProtoMessage() {}
 
 func (x *CreditWelcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_credit_proto_msgTypes[8]
+	mi := &file_fairlead_v1_credit_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -736,7 +798,7 @@ func (x *CreditWelcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreditWelcome.ProtoReflect.Descriptor instead.
 func (*CreditWelcome) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_credit_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_credit_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *CreditWelcome) GetGateway() string {
@@ -779,7 +841,7 @@ type GatewayProcess struct {
 
 func (x *GatewayProcess) Reset() {
 	*x = GatewayProcess{}
-	mi := &file_fairlead_v1_credit_proto_msgTypes[9]
+	mi := &file_fairlead_v1_credit_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -791,7 +853,7 @@ func (x *GatewayProcess) String() string {
 func (*GatewayProcess) ProtoMessage() {}
 
 func (x *GatewayProcess) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_credit_proto_msgTypes[9]
+	mi := &file_fairlead_v1_credit_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -804,7 +866,7 @@ func (x *GatewayProcess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayProcess.ProtoReflect.Descriptor instead.
 func (*GatewayProcess) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_credit_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_credit_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GatewayProcess) GetBoot() string {
@@ -839,7 +901,7 @@ type CreditBalance struct {
 
 func (x *CreditBalance) Reset() {
 	*x = CreditBalance{}
-	mi := &file_fairlead_v1_credit_proto_msgTypes[10]
+	mi := &file_fairlead_v1_credit_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -851,7 +913,7 @@ func (x *CreditBalance) String() string {
 func (*CreditBalance) ProtoMessage() {}
 
 func (x *CreditBalance) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_credit_proto_msgTypes[10]
+	mi := &file_fairlead_v1_credit_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -864,7 +926,7 @@ func (x *CreditBalance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreditBalance.ProtoReflect.Descriptor instead.
 func (*CreditBalance) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_credit_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_credit_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CreditBalance) GetInstance() string {
@@ -892,7 +954,7 @@ type CreditReturn struct {
 
 func (x *CreditReturn) Reset() {
 	*x = CreditReturn{}
-	mi := &file_fairlead_v1_credit_proto_msgTypes[11]
+	mi := &file_fairlead_v1_credit_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -904,7 +966,7 @@ func (x *CreditReturn) String() string {
 func (*CreditReturn) ProtoMessage() {}
 
 func (x *CreditReturn) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_credit_proto_msgTypes[11]
+	mi := &file_fairlead_v1_credit_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -917,7 +979,7 @@ func (x *CreditReturn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreditReturn.ProtoReflect.Descriptor instead.
 func (*CreditReturn) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_credit_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_credit_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *CreditReturn) GetInstance() string {
@@ -945,7 +1007,7 @@ type Demand struct {
 
 func (x *Demand) Reset() {
 	*x = Demand{}
-	mi := &file_fairlead_v1_credit_proto_msgTypes[12]
+	mi := &file_fairlead_v1_credit_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -957,7 +1019,7 @@ func (x *Demand) String() string {
 func (*Demand) ProtoMessage() {}
 
 func (x *Demand) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_credit_proto_msgTypes[12]
+	mi := &file_fairlead_v1_credit_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -970,7 +1032,7 @@ func (x *Demand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Demand.ProtoReflect.Descriptor instead.
 func (*Demand) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_credit_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_credit_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Demand) GetGroup() string {
@@ -997,7 +1059,7 @@ type ExitAck struct {
 
 func (x *ExitAck) Reset() {
 	*x = ExitAck{}
-	mi := &file_fairlead_v1_credit_proto_msgTypes[13]
+	mi := &file_fairlead_v1_credit_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1009,7 +1071,7 @@ func (x *ExitAck) String() string {
 func (*ExitAck) ProtoMessage() {}
 
 func (x *ExitAck) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_credit_proto_msgTypes[13]
+	mi := &file_fairlead_v1_credit_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1022,7 +1084,7 @@ func (x *ExitAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExitAck.ProtoReflect.Descriptor instead.
 func (*ExitAck) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_credit_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_credit_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ExitAck) GetInstance() string {
@@ -1045,7 +1107,7 @@ type ConnectionRefused struct {
 
 func (x *ConnectionRefused) Reset() {
 	*x = ConnectionRefused{}
-	mi := &file_fairlead_v1_credit_proto_msgTypes[14]
+	mi := &file_fairlead_v1_credit_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1057,7 +1119,7 @@ func (x *ConnectionRefused) String() string {
 func (*ConnectionRefused) ProtoMessage() {}
 
 func (x *ConnectionRefused) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_credit_proto_msgTypes[14]
+	mi := &file_fairlead_v1_credit_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1070,7 +1132,7 @@ func (x *ConnectionRefused) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConnectionRefused.ProtoReflect.Descriptor instead.
 func (*ConnectionRefused) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_credit_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_credit_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ConnectionRefused) GetInstance() string {
@@ -1105,7 +1167,7 @@ type WithdrawalAck struct {
 
 func (x *WithdrawalAck) Reset() {
 	*x = WithdrawalAck{}
-	mi := &file_fairlead_v1_credit_proto_msgTypes[15]
+	mi := &file_fairlead_v1_credit_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1117,7 +1179,7 @@ func (x *WithdrawalAck) String() string {
 func (*WithdrawalAck) ProtoMessage() {}
 
 func (x *WithdrawalAck) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_credit_proto_msgTypes[15]
+	mi := &file_fairlead_v1_credit_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1130,7 +1192,7 @@ func (x *WithdrawalAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WithdrawalAck.ProtoReflect.Descriptor instead.
 func (*WithdrawalAck) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_credit_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_credit_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *WithdrawalAck) GetInstance() string {
@@ -1144,14 +1206,15 @@ var File_fairlead_v1_credit_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_credit_proto_rawDesc = "" +
 	"\n" +
-	"\x18fairlead/v1/credit.proto\x12\vfairlead.v1\"\xe3\x02\n" +
+	"\x18fairlead/v1/credit.proto\x12\vfairlead.v1\"\xa8\x03\n" +
 	"\x0fExchangeRequest\x120\n" +
 	"\x05hello\x18\x01 \x01(\v2\x18.fairlead.v1.CreditHelloH\x00R\x05hello\x122\n" +
 	"\x05offer\x18\x02 \x01(\v2\x1a.fairlead.v1.InstanceOfferH\x00R\x05offer\x12D\n" +
 	"\vterminating\x18\x03 \x01(\v2 .fairlead.v1.InstanceTerminatingH\x00R\vterminating\x125\n" +
 	"\x06exited\x18\x04 \x01(\v2\x1b.fairlead.v1.InstanceExitedH\x00R\x06exited\x123\n" +
 	"\x06recall\x18\x05 \x01(\v2\x19.fairlead.v1.CreditRecallH\x00R\x06recall\x12-\n" +
-	"\x06synced\x18\a \x01(\v2\x13.fairlead.v1.SyncedH\x00R\x06syncedB\t\n" +
+	"\x06synced\x18\a \x01(\v2\x13.fairlead.v1.SyncedH\x00R\x06synced\x12C\n" +
+	"\x0eleader_contact\x18\b \x01(\v2\x1a.fairlead.v1.LeaderContactH\x00R\rleaderContactB\t\n" +
 	"\amessage\"O\n" +
 	"\vCreditHello\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x12\n" +
@@ -1178,7 +1241,9 @@ const file_fairlead_v1_credit_proto_rawDesc = "" +
 	"\fCreditRecall\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x18\n" +
 	"\acredits\x18\x02 \x01(\x05R\acredits\"\b\n" +
-	"\x06Synced\"\xe8\x02\n" +
+	"\x06Synced\"#\n" +
+	"\rLeaderContact\x12\x12\n" +
+	"\x04lost\x18\x01 \x01(\bR\x04lost\"\xe8\x02\n" +
 	"\x10ExchangeResponse\x126\n" +
 	"\awelcome\x18\x01 \x01(\v2\x1a.fairlead.v1.CreditWelcomeH\x00R\awelcome\x127\n" +
 	"\breturned\x18\x02 \x01(\v2\x19.fairlead.v1.CreditReturnH\x00R\breturned\x12-\n" +
@@ -1228,7 +1293,7 @@ func file_fairlead_v1_credit_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_credit_proto_rawDescData
 }
 
-var file_fairlead_v1_credit_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_fairlead_v1_credit_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_fairlead_v1_credit_proto_goTypes = []any{
 	(*ExchangeRequest)(nil),     // 0: fairlead.v1.ExchangeRequest
 	(*CreditHello)(nil),         // 1: fairlead.v1.CreditHello
@@ -1237,15 +1302,16 @@ var file_fairlead_v1_credit_proto_goTypes = []any{
 	(*InstanceExited)(nil),      // 4: fairlead.v1.InstanceExited
 	(*CreditRecall)(nil),        // 5: fairlead.v1.CreditRecall
 	(*Synced)(nil),              // 6: fairlead.v1.Synced
-	(*ExchangeResponse)(nil),    // 7: fairlead.v1.ExchangeResponse
-	(*CreditWelcome)(nil),       // 8: fairlead.v1.CreditWelcome
-	(*GatewayProcess)(nil),      // 9: fairlead.v1.GatewayProcess
-	(*CreditBalance)(nil),       // 10: fairlead.v1.CreditBalance
-	(*CreditReturn)(nil),        // 11: fairlead.v1.CreditReturn
-	(*Demand)(nil),              // 12: fairlead.v1.Demand
-	(*ExitAck)(nil),             // 13: fairlead.v1.ExitAck
-	(*ConnectionRefused)(nil),   // 14: fairlead.v1.ConnectionRefused
-	(*WithdrawalAck)(nil),       // 15: fairlead.v1.WithdrawalAck
+	(*LeaderContact)(nil),       // 7: fairlead.v1.LeaderContact
+	(*ExchangeResponse)(nil),    // 8: fairlead.v1.ExchangeResponse
+	(*CreditWelcome)(nil),       // 9: fairlead.v1.CreditWelcome
+	(*GatewayProcess)(nil),      // 10: fairlead.v1.GatewayProcess
+	(*CreditBalance)(nil),       // 11: fairlead.v1.CreditBalance
+	(*CreditReturn)(nil),        // 12: fairlead.v1.CreditReturn
+	(*Demand)(nil),              // 13: fairlead.v1.Demand
+	(*ExitAck)(nil),             // 14: fairlead.v1.ExitAck
+	(*ConnectionRefused)(nil),   // 15: fairlead.v1.ConnectionRefused
+	(*WithdrawalAck)(nil),       // 16: fairlead.v1.WithdrawalAck
 }
 var file_fairlead_v1_credit_proto_depIdxs = []int32{
 	1,  // 0: fairlead.v1.ExchangeRequest.hello:type_name -> fairlead.v1.CreditHello
@@ -1254,21 +1320,22 @@ var file_fairlead_v1_credit_proto_depIdxs = []int32{
 	4,  // 3: fairlead.v1.ExchangeRequest.exited:type_name -> fairlead.v1.InstanceExited
 	5,  // 4: fairlead.v1.ExchangeRequest.recall:type_name -> fairlead.v1.CreditRecall
 	6,  // 5: fairlead.v1.ExchangeRequest.synced:type_name -> fairlead.v1.Synced
-	8,  // 6: fairlead.v1.ExchangeResponse.welcome:type_name -> fairlead.v1.CreditWelcome
-	11, // 7: fairlead.v1.ExchangeResponse.returned:type_name -> fairlead.v1.CreditReturn
-	12, // 8: fairlead.v1.ExchangeResponse.demand:type_name -> fairlead.v1.Demand
-	13, // 9: fairlead.v1.ExchangeResponse.exit_ack:type_name -> fairlead.v1.ExitAck
-	14, // 10: fairlead.v1.ExchangeResponse.refused:type_name -> fairlead.v1.ConnectionRefused
-	15, // 11: fairlead.v1.ExchangeResponse.withdrawn:type_name -> fairlead.v1.WithdrawalAck
-	10, // 12: fairlead.v1.CreditWelcome.balances:type_name -> fairlead.v1.CreditBalance
-	9,  // 13: fairlead.v1.CreditWelcome.process:type_name -> fairlead.v1.GatewayProcess
-	0,  // 14: fairlead.v1.CreditService.Exchange:input_type -> fairlead.v1.ExchangeRequest
-	7,  // 15: fairlead.v1.CreditService.Exchange:output_type -> fairlead.v1.ExchangeResponse
-	15, // [15:16] is the sub-list for method output_type
-	14, // [14:15] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	7,  // 6: fairlead.v1.ExchangeRequest.leader_contact:type_name -> fairlead.v1.LeaderContact
+	9,  // 7: fairlead.v1.ExchangeResponse.welcome:type_name -> fairlead.v1.CreditWelcome
+	12, // 8: fairlead.v1.ExchangeResponse.returned:type_name -> fairlead.v1.CreditReturn
+	13, // 9: fairlead.v1.ExchangeResponse.demand:type_name -> fairlead.v1.Demand
+	14, // 10: fairlead.v1.ExchangeResponse.exit_ack:type_name -> fairlead.v1.ExitAck
+	15, // 11: fairlead.v1.ExchangeResponse.refused:type_name -> fairlead.v1.ConnectionRefused
+	16, // 12: fairlead.v1.ExchangeResponse.withdrawn:type_name -> fairlead.v1.WithdrawalAck
+	11, // 13: fairlead.v1.CreditWelcome.balances:type_name -> fairlead.v1.CreditBalance
+	10, // 14: fairlead.v1.CreditWelcome.process:type_name -> fairlead.v1.GatewayProcess
+	0,  // 15: fairlead.v1.CreditService.Exchange:input_type -> fairlead.v1.ExchangeRequest
+	8,  // 16: fairlead.v1.CreditService.Exchange:output_type -> fairlead.v1.ExchangeResponse
+	16, // [16:17] is the sub-list for method output_type
+	15, // [15:16] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_credit_proto_init() }
@@ -1283,8 +1350,9 @@ func file_fairlead_v1_credit_proto_init() {
 		(*ExchangeRequest_Exited)(nil),
 		(*ExchangeRequest_Recall)(nil),
 		(*ExchangeRequest_Synced)(nil),
+		(*ExchangeRequest_LeaderContact)(nil),
 	}
-	file_fairlead_v1_credit_proto_msgTypes[7].OneofWrappers = []any{
+	file_fairlead_v1_credit_proto_msgTypes[8].OneofWrappers = []any{
 		(*ExchangeResponse_Welcome)(nil),
 		(*ExchangeResponse_Returned)(nil),
 		(*ExchangeResponse_Demand)(nil),
@@ -1298,7 +1366,7 @@ func file_fairlead_v1_credit_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_credit_proto_rawDesc), len(file_fairlead_v1_credit_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   16,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -113,6 +113,8 @@ func (s *creditServer) handleMessage(h *host, box *outbox, m *pb.ExchangeRequest
 		s.removeInstance(h, m.Exited.GetInstance())
 	case *pb.ExchangeRequest_Recall:
 		rt.returnCredits(h, m.Recall.GetInstance(), int(m.Recall.GetCredits()))
+	case *pb.ExchangeRequest_LeaderContact:
+		h.lostLeader.Store(m.LeaderContact.GetLost())
 	case *pb.ExchangeRequest_Synced:
 		for id := range h.instances {
 			if h.announced[id] {

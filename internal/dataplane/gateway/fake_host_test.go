@@ -167,6 +167,10 @@ func (h *fakeHost) recall(id string, n int) {
 	h.send(&pb.ExchangeRequest{Message: &pb.ExchangeRequest_Recall{Recall: &pb.CreditRecall{Instance: id, Credits: int32(n)}}})
 }
 
+func (h *fakeHost) loseLeader() {
+	h.send(&pb.ExchangeRequest{Message: &pb.ExchangeRequest_LeaderContact{LeaderContact: &pb.LeaderContact{Lost: true}}})
+}
+
 // synced sends Synced and waits until the gateway has processed all earlier messages.
 func (h *fakeHost) synced() {
 	h.t.Helper()

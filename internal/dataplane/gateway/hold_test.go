@@ -7,6 +7,15 @@ import (
 )
 
 func TestHold_WithoutLeaderUsesTheRunningRevision(t *testing.T) {
+	t.Run("gateway", func(t *testing.T) {
+		testHoldWithoutLeader(t, func(r *fixture, _ *fakeHost) { r.tables.lost.Store(true) })
+	})
+	t.Run("host", func(t *testing.T) {
+		testHoldWithoutLeader(t, func(_ *fixture, h *fakeHost) { h.loseLeader() })
+	})
+}
+
+func testHoldWithoutLeader(t *testing.T, loseLeader func(*fixture, *fakeHost)) {
 	r := newFixture(t)
 	host := r.host("h1")
 	offer := func(n int) {
@@ -37,7 +46,7 @@ func TestHold_WithoutLeaderUsesTheRunningRevision(t *testing.T) {
 	offer(1) // is not part of the handover
 	offer(2)
 	host.synced()
-	wantServedBy(2, func() { r.tables.lost.Store(true) })
+	wantServedBy(2, func() { loseLeader(r, host) })
 
 	host.terminating(revision("hello", 2) + "-a")
 	host.barrier()

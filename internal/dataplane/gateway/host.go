@@ -16,6 +16,8 @@ import (
 type host struct {
 	name   string
 	outbox atomic.Pointer[outbox] // messages to send to the host; nil while disconnected
+	// lostLeader is set while the host is connected, and reports that it cannot reach the leader.
+	lostLeader atomic.Bool
 
 	mu              sync.Mutex
 	announced       map[string]bool // IDs of the instances announced on the current stream
@@ -94,7 +96,9 @@ func (rt *requestRouter) detachHost(h *host, box *outbox) {
 	defer h.mu.Unlock()
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
-	h.outbox.CompareAndSwap(box, nil)
+	if h.outbox.CompareAndSwap(box, nil) {
+		h.lostLeader.Store(false)
+	}
 	rt.replaceOutboxLocked(box, nil)
 }
 

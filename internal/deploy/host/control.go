@@ -43,6 +43,7 @@ type controlClient struct {
 	prepare     func(context.Context, service.Template) error // checks a command and fetches its artifact
 	setGateways func(addresses map[string]string) error
 	setRelays   func(addresses []string)
+	setContact  func(hasLeader bool)
 	logs        logs.Sender
 }
 
@@ -129,6 +130,8 @@ func (c *controlClient) runSession(conn *grpc.ClientConn, outage *logthrottle.Th
 	s := &session{client: c, conn: conn, ctx: ctx, cancel: cancel, stream: stream, queues: map[string][]*pb.HostCommand{}}
 	defer s.work.Wait()
 	defer cancel()
+	c.setContact(true)
+	defer c.setContact(false)
 	c.log.Info("connected to the control plane", "address", conn.Target(), "disconnected_for", outage.RecordSuccess(time.Now()).Round(time.Millisecond))
 	s.work.Go(s.sendLoop)
 	return s.receive(idleTimer)

@@ -128,7 +128,8 @@ func (h *Host) assemble(cfg Config) error {
 		cfg: cfg, log: h.log, ctx: h.ctx, sessionID: session, dir: h.dir,
 		fence: storedFence{dir: h.dir, fence: fence}, shutdown: newShutdownState(),
 		slots: sv, capacity: sv.capacity, prepare: l.prepare, setGateways: h.credits.SetGateways, setRelays: l.relays.update,
-		logs: logs.Sender{CurrentLogs: sv.instanceLogs, Archive: logs.ArchiveDir(h.dir.Path(dirFailedLogs)), Tasks: sv.taskLogs},
+		setContact: h.credits.SetHasLeader,
+		logs:       logs.Sender{CurrentLogs: sv.instanceLogs, Archive: logs.ArchiveDir(h.dir.Path(dirFailedLogs)), Tasks: sv.taskLogs},
 	}
 	sv.tasks, sv.hasLeader = h.control, h.control.connected
 	l.artifacts = newArtifactCache(h.dir.Path(dirArtifacts), h.control.fetchArtifact, h.log)

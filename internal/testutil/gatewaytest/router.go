@@ -49,7 +49,7 @@ func (r *gatewayQueues) queueForGroup(requestGroup string) *dispatch.Queue {
 // liveGroup returns the request group with a live instance of the revision that s allows, or "".
 func (r *gatewayQueues) liveGroup(revision string, s routetable.Split) string {
 	for group, q := range r.queues {
-		if q.HasLive(revision, s) {
+		if q.HasLive(revision, s, func(*dispatch.Instance) bool { return true }) {
 			return group
 		}
 	}

@@ -131,9 +131,10 @@ func (c *SplitChooser) Choose(tag string, randomValue uint32) int {
 	return -1
 }
 
-// HasLive reports whether the queue has a live instance of the named revision that s allows.
-func (q *Queue) HasLive(revision string, s routetable.Split) bool {
+// HasLive reports whether the queue has a live instance of the named revision that s allows, and for which
+// match is true.
+func (q *Queue) HasLive(revision string, s routetable.Split, match func(*Instance) bool) bool {
 	return slices.ContainsFunc(q.ordered, func(inst *Instance) bool {
-		return inst.state == Live && inst.Revision == revision && s.Allows(revision, inst.RevisionUID)
+		return inst.state == Live && inst.Revision == revision && s.Allows(revision, inst.RevisionUID) && match(inst)
 	})
 }

@@ -82,6 +82,7 @@ type Broker struct {
 	exits     map[string]*pendingExit    // by instance ID
 	links     map[string]*gatewayLink    // by gateway name
 	processes map[string]*process.Handle // local gateway processes, by name
+	hasLeader bool
 }
 
 // Open returns a Broker that runs until ctx is done. It loads the saved gateway addresses and
@@ -150,6 +151,16 @@ func (b *Broker) SetGateways(addresses map[string]string) error {
 	}
 	b.applyGateways(addresses)
 	return nil
+}
+
+// SetHasLeader tells the gateways whether the host has a session with the leader. Initially it has none.
+func (b *Broker) SetHasLeader(hasLeader bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.hasLeader = hasLeader
+	for _, l := range b.links {
+		l.out.queueLeaderContact(hasLeader)
+	}
 }
 
 // applyGateways connects to the given gateways, keyed by name. It drops all other gateways and

@@ -135,6 +135,7 @@ func (b *Broker) handleWelcome(link *gatewayLink, w *pb.CreditWelcome, gatewayPr
 	link.connected = true
 	b.watchGatewayLocked(link.name, gatewayProc)
 	link.out.reset(true)
+	link.out.queueLeaderContact(b.hasLeader)
 	messages := b.ledger.connect(link.name, balances)
 	for _, inst := range b.instances {
 		if !inst.announced {

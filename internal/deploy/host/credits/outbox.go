@@ -16,6 +16,7 @@ type outbox struct {
 	order   []string                  // keys of pending, oldest first
 	pending map[string]*pendingUpdate // by instance ID; the key "" marks the end of the initial state
 	ready   chan struct{}             // signaled when an update is queued
+	contact *pb.LeaderContact         // the unsent change of the host's contact with the leader, or nil
 }
 
 // pendingUpdate combines the unsent updates for one instance.
@@ -36,7 +37,7 @@ func newOutbox() *outbox {
 func (o *outbox) reset(streamOpen bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.open, o.order = streamOpen, nil
+	o.open, o.order, o.contact = streamOpen, nil, nil
 	clear(o.pending)
 }
 
@@ -79,10 +80,22 @@ func (o *outbox) queueExitNotice(instance string) {
 // queueSynced queues the message that marks the end of the initial state on a new stream.
 func (o *outbox) queueSynced() { o.queueUpdate("", func(*pendingUpdate) {}) }
 
+// queueLeaderContact queues a message that says whether the host has a leader.
+func (o *outbox) queueLeaderContact(hasLeader bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.contact = &pb.LeaderContact{Lost: !hasLeader}
+	notify.Signal(o.ready)
+}
+
 // pop removes the oldest entry and returns its messages, or nil if the outbox is empty.
 func (o *outbox) pop() []*pb.ExchangeRequest {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+	if c := o.contact; c != nil {
+		o.contact = nil
+		return []*pb.ExchangeRequest{{Message: &pb.ExchangeRequest_LeaderContact{LeaderContact: c}}}
+	}
 	if len(o.order) == 0 {
 		return nil
 	}
