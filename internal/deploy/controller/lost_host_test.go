@@ -1,6 +1,7 @@
 package controller_test
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -139,4 +140,24 @@ func TestRestore_AlertResolvesWhenGatewaysSync(t *testing.T) {
 			t.Errorf("restore events = %d, want 1", events)
 		}
 	})
+}
+
+func TestDelete_StopsInstancesAsSoonAsTheirHostReturns(t *testing.T) {
+	for _, volume := range []string{localVolume, networkVolume} { // only the latter's deletion waits for the host
+		for _, absence := range []time.Duration{20 * time.Second, 50 * time.Second, 10 * time.Minute} {
+			t.Run(fmt.Sprint(volume, "/", absence), func(t *testing.T) {
+				withCluster(t, 1, func(r *fixture) {
+					r.hosts.SetVolumes("a", volume)
+					r.start(options{})
+					r.write("db", func(d *service.Desired) { d.Template = volumeTemplate(volume) })
+					r.awaitServing(time.Minute, "db", "db-00001")
+					r.hosts.Disconnect("a")
+					r.delete("db")
+					time.Sleep(absence)
+					r.hosts.Connect("a")
+					r.within(6*time.Second, "the instance stops", func() bool { return len(r.hosts.Running()) == 0 })
+				})
+			})
+		}
+	}
 }

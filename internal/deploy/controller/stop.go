@@ -241,15 +241,17 @@ func (st *stopper) stopWhenUnrouted(ctx context.Context, r *saga.Run, revision, 
 }
 
 // forgetStopsOnLostHosts gives up on stopping instances whose hosts have been gone for hostLeaseTTL,
-// and returns rev without them. If such a host returns, its processes are stopped as unassigned.
+// and returns rev without them. If such a host returns, its processes are stopped as unassigned. They need
+// no grace period, since they are known to be unwanted.
 func (st *stopper) forgetStopsOnLostHosts(rev service.Revision) service.Revision {
 	hosts := st.op.clusterState().Hosts
 	rev.Leaving = slices.DeleteFunc(slices.Clone(rev.Leaving), func(s service.Slot) bool {
 		h, known := hosts[s.Host]
-		if !known {
-			return time.Since(st.op.cluster.termStart) >= hostLeaseTTL
+		lost := !h.Connected && h.SinceLastSeen >= hostLeaseTTL || !known && time.Since(st.op.cluster.termStart) >= hostLeaseTTL
+		if lost {
+			st.op.cluster.timers.endStrayGrace(s.ID, rev.UID)
 		}
-		return !h.Connected && h.SinceLastSeen >= hostLeaseTTL
+		return lost
 	})
 	return rev
 }

@@ -66,8 +66,9 @@ func (t *timers) retryDue(r saga.Record, generation int32, unreachable int) bool
 		}
 		w = retryTimer{attempt: r.Attempt, undoing: r.State == saga.Compensating, generation: w.generation, storedRetryAt: r.RetryAt, backoffEnd: time.Now().Add(r.Backoff)}
 	}
-	// A failed undo blocks new requests, so each new generation or returning host triggers one immediate retry.
-	if w.undoing && (generation > w.generation || unreachable < w.unreachable) {
+	// A failed undo or deletion blocks new requests, so each new generation or returning host triggers one
+	// immediate retry.
+	if (w.undoing || r.Kind == service.WorkDelete) && (generation > w.generation || unreachable < w.unreachable) {
 		w.generation, w.backoffEnd = generation, time.Now()
 	}
 	w.unreachable = unreachable
@@ -124,6 +125,16 @@ func (t *timers) strayFor(slotKey string) time.Duration {
 		return 0
 	}
 	return time.Since(since)
+}
+
+// endStrayGrace makes the processes of a slot count as unassigned for [service.StrayGracePeriod] already.
+func (t *timers) endStrayGrace(slot, revisionUID string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.straySince[revisionUID] == nil {
+		t.straySince[revisionUID] = map[string]time.Time{}
+	}
+	t.straySince[revisionUID][slot] = time.Now().Add(-service.StrayGracePeriod)
 }
 
 // exitCountsLocked returns the exit counts of the slot's revision.
