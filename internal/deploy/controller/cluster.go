@@ -113,6 +113,7 @@ func (c *cluster) stateAndTable() (*service.ClusterState, *hostTable) {
 		return !v.Ready || v.NoEvidence
 	}
 	w.CheckReconciled = sync.OnceValue(func() error { return c.checkReconciled(w) })
+	w.DoubtfulVolumes = sync.OnceValue(func() map[string]string { return c.volumesOfRetiredHosts(table.retired) })
 	w.Shortage = func(name string) error { return c.cache.snapshot(name).Shortage(w) }
 	w.IdleFor, w.ActivatorProblem = c.idleFor, c.activatorCheck(w.Gateways)
 	w.UnhealthyReason = func(host string) string { return c.hosts.unhealthyHosts(table, w)[host] }

@@ -101,7 +101,7 @@ func (c *Controller) AdmitHost(ctx context.Context, h fleet.Host, peerEpoch view
 	for {
 		old := t.cache.hostRecord(h.Name)
 		h.Draining = old.Value.Draining
-		h.Reconciled = old.Value.Reconciled
+		h.Reconciled, h.DeclaredVolumes = old.Value.Reconciled, old.Value.DeclaredVolumes
 		h.Joined = cmp.Or(old.Value.Joined, time.Now())
 		if old.Version != 0 && h == old.Value {
 			return t.leadership.Epoch(), nil
@@ -332,6 +332,9 @@ func (c *Controller) RetireHost(ctx context.Context, name string, extraWrites ..
 		}
 		next := old.Value
 		next.Retired, next.Draining = true, false
+		if w := t.cluster.clusterState(); w.Hosts[name].Reported || !t.cluster.mayHaveLostVolumesOf(name, w) {
+			next.DeclaredVolumes = ""
+		}
 		_, err := t.writer.commit(ctx, put(key(service.KindHost, name), old.Version, next), extraWrites)
 		if err == nil {
 			c.cfg.Logger.Info("host retired", "host", name)

@@ -159,7 +159,7 @@ func (c *Controller) ObsoleteSlots(hostEpoch view.Epoch, stored []fleet.Instance
 func unreportedHostAdvice(host string) string {
 	return fmt.Sprintf("host %s has not reported since the store was restored and may run an instance; "+
 		"reconnect it, or shut it down and run `fairlead hosts retire %[1]s`. "+
-		"A volume that it first used after the backup then starts without its data on another host", host)
+		"A volume that was added to it after the backup then starts without its data on another host", host)
 }
 
 // recordHosts stores the hosts that joined after the backup. They then remain known if gateways

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
@@ -75,24 +77,49 @@ func (st *starter) awaitVolumes(ctx context.Context, t service.Template, host st
 
 // checkReconciled implements [service.ClusterState.CheckReconciled].
 func (c *cluster) checkReconciled(w *service.ClusterState) error {
-	// A copy that was made with the database's own tools has no lost period, and is noticed only once.
-	unmarked := w.LostPeriod.To == ""
-	if unmarked && !c.restoreDetected.Load() {
+	if w.LostPeriod.To == "" && !c.restoreDetected.Load() {
 		return nil
 	}
 	if c.hosts.arrivalTimeLeft() > 0 { // the store does not list the hosts that joined after the backup
 		return service.ErrHostsReconnecting
 	}
 	for _, name := range c.unreportedHosts(w) {
-		if unmarked || c.cache.hostRecord(name).Value.Reconciled != w.LostPeriod.To {
+		if c.mayHaveLostVolumesOf(name, w) {
 			return newFailure(service.FailureHostUnreachable, "%s", unreportedHostAdvice(name))
 		}
 	}
 	return nil
 }
 
-// recordVolumes stores what hosts know about volumes and a restored store does not, so that later
-// leaders need not hear from those hosts.
+// mayHaveLostVolumesOf reports whether a restore may have lost records of the host's use of volumes.
+func (c *cluster) mayHaveLostVolumesOf(host string, w *service.ClusterState) bool {
+	if w.LostPeriod.To == "" { // a copy made with the database's own tools has none, and is noticed only once
+		return c.restoreDetected.Load()
+	}
+	return c.cache.hostRecord(host).Value.Reconciled != w.LostPeriod.To
+}
+
+// volumesOfRetiredHosts implements [service.ClusterState.DoubtfulVolumes].
+func (c *cluster) volumesOfRetiredHosts(retired map[string]bool) map[string]string {
+	out := map[string]string{}
+	for _, host := range slices.Sorted(maps.Keys(retired)) {
+		if h := c.cache.hostRecord(host).Value; h.Retired {
+			for name := range strings.FieldsSeq(h.DeclaredVolumes) {
+				out[name] = host
+			}
+		}
+	}
+	return out
+}
+
+// localVolumeList returns the [fleet.Host.DeclaredVolumes] of a host that declares the named volumes.
+func localVolumeList(names []string) string {
+	onNetwork := func(name string) bool { return service.VolumeMount{Name: name}.OnNetwork() }
+	return strings.Join(slices.DeleteFunc(slices.Sorted(slices.Values(names)), onNetwork), " ")
+}
+
+// recordVolumes stores what hosts know about volumes and the store does not, so that later leaders need
+// not hear from those hosts.
 func (r *recovery) recordVolumes(ctx context.Context) {
 	w, table := r.cluster.stateAndTable()
 	var writes []any
@@ -107,9 +134,15 @@ func (r *recovery) recordVolumes(ctx context.Context) {
 			return rev.UID != v.RevisionUID || len(slotsOn(name, rev.Slots)) == 0
 		}
 		record := r.cache.hostRecord(name)
-		if h.Reported && record.Exists() && record.Value.Reconciled != w.LostPeriod.To && !slices.ContainsFunc(h.VolumeWriters, unrecorded) {
-			record.Value.Reconciled = w.LostPeriod.To
-			writes = append(writes, put(key(service.KindHost, name), record.Version, record.Value))
+		next := record.Value
+		if !h.Reported || !record.Exists() || next.Retired {
+			continue
+		}
+		if next.Reconciled != w.LostPeriod.To && !slices.ContainsFunc(h.VolumeWriters, unrecorded) {
+			next.Reconciled = w.LostPeriod.To
+		}
+		if next.DeclaredVolumes = localVolumeList(h.Volumes); next != record.Value {
+			writes = append(writes, put(key(service.KindHost, name), record.Version, next))
 		}
 	}
 	if len(writes) == 0 {

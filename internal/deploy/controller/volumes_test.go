@@ -243,6 +243,33 @@ func TestVolume_SurvivesTheLossOfItsRecords(t *testing.T) {
 			r.mount("db", localVolume)
 			r.expect("")
 		},
+		"host with the data is retired before it has reported": func(r *volumeFixture) {
+			time.Sleep(time.Minute)
+			r.saveBackup()
+			r.mountOnB("db", localVolume)
+			r.hosts.PowerOff("b")
+			r.restore("b")
+			r.retire("b")
+			r.elect("b")
+			r.expectRunRefused(localVolume, "")
+			r.mount("db", localVolume)
+			time.Sleep(5 * time.Minute)
+			r.expect("")
+			if problem := r.deploySaga("db").Error; !strings.Contains(problem, service.RetiredVolumeHint) {
+				r.t.Errorf("the error %q does not say how to continue", problem)
+			}
+			r.hosts.SetVolumes("a", localVolume, "fresh")
+			r.mount("db", "fresh")
+			r.expect("db@a")
+		},
+		"host was retired before the backup": func(r *volumeFixture) {
+			time.Sleep(time.Minute)
+			r.retire("b")
+			r.saveBackup()
+			r.restore("b")
+			r.mount("db", localVolume)
+			r.expect("db@a")
+		},
 		"host that has reported is not awaited again": func(r *volumeFixture) {
 			r.saveBackup()
 			r.restore()

@@ -21,6 +21,9 @@ type Host struct {
 	// Reconciled identifies the latest restore from a backup after which the store has accounted for
 	// all of the host's use of volumes.
 	Reconciled string `json:"reconciled,omitempty"`
+	// DeclaredVolumes lists, separated by spaces, the local volumes whose data may be on the host. A retired
+	// host keeps it only if it has not reported since a restore, which may have lost the record of their use.
+	DeclaredVolumes string `json:"declaredVolumes,omitempty"`
 	// IP is the address of the host's instances.
 	IP string `json:"ip,omitempty"`
 	// IPConfirmed is true if the host's connection comes from IP. It is not stored.

@@ -87,6 +87,9 @@ type ClusterState struct {
 	// CheckReconciled returns an error while a host's use of volumes is unknown, because it has not
 	// reported since the store was restored. It may be nil.
 	CheckReconciled func() error
+	// DoubtfulVolumes maps each volume to a host that declared it, and was retired before it could tell a
+	// restored store whether it had the data. It may be nil.
+	DoubtfulVolumes func() map[string]string
 	// Shortage returns the [Snapshot.Shortage] of the named service. It may be nil.
 	Shortage func(service string) error
 	// Demand returns the service's current demand. It may be nil.

@@ -225,6 +225,12 @@ func (cs *ClusterState) checkVolumeKnown(v VolumeMount) error {
 	if err := cs.CheckReconciled(); err != nil {
 		return fmt.Errorf("cannot write to volume %s yet: %w", v.Name, err)
 	}
+	if cs.DoubtfulVolumes == nil {
+		return nil
+	}
+	if host := cs.DoubtfulVolumes()[v.Name]; host != "" {
+		return fmt.Errorf("volume %s may have been written on the retired host %s after the restored backup: %s", v.Name, host, RetiredVolumeHint)
+	}
 	return nil
 }
 
