@@ -146,7 +146,9 @@ func (w *taskWorker) launchTask(attempt service.TaskAttempt) {
 	} else {
 		inst.state, inst.detail = fleet.InstanceExited, "cannot start: "+err.Error()
 		inst.exit.Unknown, inst.hostError = true, !errors.Is(err, errcode.Invalid)
-		if errors.Is(err, errVolumeInUse) {
+		if errors.Is(err, errVolumeTaken) {
+			inst.exitReason = fleet.ExitVolumeTaken
+		} else if errors.Is(err, errVolumeInUse) {
 			inst.exitReason = fleet.ExitVolumeInUse
 		}
 		close(inst.done)
@@ -171,7 +173,11 @@ func (w *taskWorker) finish(inst *instance) bool {
 	}
 	// A fault of this host is retried here for a while, so that it does not use up the attempts of one
 	// task after another. A volume's other writer is awaited, because another host would not see it.
-	retryLaunch := inst.hostError && (w.launchBackoff < w.cfg.Timing.MaxBackoff || inst.exitReason == fleet.ExitVolumeInUse)
+	taken := inst.exitReason == fleet.ExitVolumeTaken
+	retryLaunch := inst.hostError && (w.launchBackoff < w.cfg.Timing.MaxBackoff || taken || inst.exitReason == fleet.ExitVolumeInUse)
+	if taken { // keep reporting the instance, for which the leader fails the run
+		w.slot.wait(w.ctx, w.cfg.Timing.MaxBackoff)
+	}
 	if !result.Interrupted && !retryLaunch && !w.deliver(inst, result) {
 		return false
 	}
@@ -179,7 +185,7 @@ func (w *taskWorker) finish(inst *instance) bool {
 		w.log.Warn("cannot retain the log of a task", "instance", inst.rec.ID, "error", err)
 	}
 	w.removeInstance(w.slot, inst)
-	if inst.hostError {
+	if inst.hostError && !taken {
 		w.launchBackoff = retry.Double(w.launchBackoff, w.cfg.Timing.InitialBackoff, w.cfg.Timing.MaxBackoff)
 		w.slot.wait(w.ctx, w.launchBackoff)
 	}

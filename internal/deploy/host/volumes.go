@@ -13,7 +13,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 )
 
-var errVolumeInUse = errors.New("the volume allows one writer")
+var (
+	errVolumeInUse = errors.New("the volume allows one writer")
+	// errVolumeTaken is an errVolumeInUse that waiting does not resolve.
+	errVolumeTaken = fmt.Errorf("%w", errVolumeInUse)
+)
 
 // writtenVolumes remembers the local volumes whose data is on this host, because a store that is restored
 // from a backup may not. It is safe for concurrent use.
@@ -106,11 +110,17 @@ func (sv *supervisor) claimVolumes(r instanceRecord) error {
 		}
 	}
 	for _, other := range others {
-		for _, mount := range sv.hostMounts(other) {
-			if i := slices.IndexFunc(own, mount.ConflictsWith); i >= 0 {
-				return fmt.Errorf("cannot mount volume %s: instance %s is still writing to it, and %w",
-					r.Assignment.Template.Container.Volumes[i].Name, other.Assignment.Slot, errVolumeInUse)
+		for k, mount := range sv.hostMounts(other) {
+			i := slices.IndexFunc(own, mount.ConflictsWith)
+			if i < 0 {
+				continue
 			}
+			a, cause := other.Assignment, errVolumeInUse
+			if s := sv.slots[a.Slot]; s != nil && s.rec.Stop == nil && !a.RunsTasks() && a.Service != r.Assignment.Service {
+				cause = errVolumeTaken
+			}
+			return fmt.Errorf("cannot mount volume %s: instance %s writes to the same directory as volume %s, and %w",
+				r.Assignment.Template.Container.Volumes[i].Name, a.Slot, a.Template.Container.Volumes[k].Name, cause)
 		}
 	}
 	sv.claims = append(sv.claims, r)

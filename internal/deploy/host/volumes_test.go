@@ -1,6 +1,7 @@
 package host
 
 import (
+	"errors"
 	"log/slog"
 	"slices"
 	"testing"
@@ -45,6 +46,30 @@ func TestClaimVolumes(t *testing.T) {
 				sv.listLocked(&slot{}, second)
 			}
 		})
+	}
+}
+
+func TestClaimVolumes_TellsWhetherWaitingHelps(t *testing.T) {
+	assignment := func(workload, volume string) service.Assignment {
+		template := service.Template{Container: service.Container{Volumes: []service.VolumeMount{{Name: volume}}}}
+		return service.Assignment{Service: workload, Slot: workload + ".0", Template: template}
+	}
+	for name, tc := range map[string]struct {
+		edit  func(*slotRecord)
+		taken bool
+	}{
+		"service":          {func(*slotRecord) {}, true},
+		"stopping service": {func(r *slotRecord) { r.Stop = &service.Stop{} }, false},
+		"task":             {func(r *slotRecord) { r.Assignment.Tasks.QueueID = "q" }, false},
+	} {
+		writer := slotRecord{Assignment: assignment("db", "data")}
+		tc.edit(&writer)
+		sv := &supervisor{slots: map[string]*slot{"db.0": newSlot(writer)}, claims: []instanceRecord{{Assignment: writer.Assignment}}}
+		sv.cfg.Volumes = map[string]string{"data": "/srv", "alias": "/srv"}
+		err := sv.claimVolumes(instanceRecord{Assignment: assignment("job", "alias")})
+		if !errors.Is(err, errVolumeInUse) || errors.Is(err, errVolumeTaken) != tc.taken {
+			t.Errorf("%s: error = %v, want a refusal with taken = %v", name, err, tc.taken)
+		}
 	}
 }
 

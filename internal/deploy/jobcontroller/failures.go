@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -84,6 +85,23 @@ func (m *workerManager) recordPrepareFailures(r job.Run, cs *service.ClusterStat
 			c.failureRecorded = true
 		}
 	}
+}
+
+// volumeFailure reports whether a host has refused a task because a service or pool writes to its volume, which
+// the host may know under another name. No other host is tried, since it would not see that writer.
+func (m *workerManager) volumeFailure(r job.Run) (cause alert.Alert, failed bool) {
+	if len(r.Spec.Template.Container.Volumes) == 0 {
+		return alert.Alert{}, false
+	}
+	for _, h := range m.HostStates() {
+		for _, i := range h.Tasks {
+			if i.RevisionUID == r.UID && i.ExitReason == fleet.ExitVolumeTaken {
+				return alert.New("VolumeInUse", "Host {host} refused a task: {error}. "+
+					"Mount the volume read-only, or use another directory.", h.Name, i.Detail), true
+			}
+		}
+	}
+	return alert.Alert{}, false
 }
 
 // startFailure reports whether a host has found that the run's template cannot work, and no other host is

@@ -87,6 +87,9 @@ func (rn runner) advance(ctx context.Context, r runDoc) error {
 	if cause, failed := rn.workers.startFailure(r.Value); failed {
 		return closeRun(job.Failed, cause)
 	}
+	if cause, failed := rn.workers.volumeFailure(r.Value); failed {
+		return closeRun(job.Failed, cause)
+	}
 	return rn.workers.maintain(ctx, r, r.Value.Spec.Tasks-progress.Succeeded-progress.Failed)
 }
 

@@ -55,6 +55,8 @@ const (
 	// ExitVolumeInUse is a launch that the host refused, because a volume has another writer. It is the
 	// fault of neither the program nor the host.
 	ExitVolumeInUse ExitReason = "VolumeInUse"
+	// ExitVolumeTaken is like ExitVolumeInUse for a task, if the other writer is meant to keep running.
+	ExitVolumeTaken ExitReason = "VolumeTaken"
 )
 
 const (

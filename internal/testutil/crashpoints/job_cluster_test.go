@@ -41,6 +41,7 @@ type jobCluster struct {
 	crash      func()
 	downtime   time.Duration // before the next restart, in addition to the usual delay
 	connection uint64
+	refusal    fleet.ExitReason // reported with every task
 	lost       map[string]bool
 	draining   map[string]bool
 	workers    map[string]*jobWorker // by slot
@@ -87,9 +88,10 @@ func (c *jobCluster) hostStates() (states []fleet.HostState) {
 	defer c.mu.Unlock()
 	for _, name := range jobHosts {
 		h := fleet.HostState{Host: fleet.Host{Name: name}, Connected: !c.lost[name], Reported: true, FullReports: c.connection}
+		h.Volumes = []string{"alias"}
 		for slot, w := range c.workers {
 			if a := w.assignment; w.host == name && w.busy {
-				h.Tasks = append(h.Tasks, fleet.Instance{Slot: slot, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID})
+				h.Tasks = append(h.Tasks, fleet.Instance{Slot: slot, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID, ExitReason: c.refusal})
 			}
 		}
 		states = append(states, h)

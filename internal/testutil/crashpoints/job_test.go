@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -58,6 +59,15 @@ func jobScenarios() []jobScenario {
 		}},
 		{"missing program", job.Spec{Template: service.Template{Command: []string{"missing"}}}, func(c *jobCluster) {
 			if r := c.await(c.start("a", 0), job.Failed, ""); r.Cause.Reason != "CannotStart" {
+				c.t.Errorf("cause = %v", r.Cause)
+			}
+		}},
+		{"volume taken", job.Spec{MaxRetries: 1, Template: service.Template{
+			Command: []string{"run"}, Container: service.Container{Image: "job", Volumes: []service.VolumeMount{{Name: "alias", Path: "/data", Shared: true}}},
+		}}, func(c *jobCluster) {
+			c.task = func(service.Assignment, service.TaskAttempt) (time.Duration, string) { return time.Hour, "" }
+			c.locked(func() { c.refusal = fleet.ExitVolumeTaken })
+			if r := c.await(c.start("a", 0), job.Failed, "any"); r.Cause.Reason != "VolumeInUse" {
 				c.t.Errorf("cause = %v", r.Cause)
 			}
 		}},
