@@ -30,6 +30,9 @@ type Endpoint struct {
 	// Ephemeral is set if Address passes to other workloads when the instance stops, as that of a pod
 	// does. Once it has refused a connection, only a current view can vouch for it.
 	Ephemeral bool `json:"ephemeral,omitempty"`
+	// Stopped is set if the instance is stopping or has exited during an exclusive handover. The endpoint
+	// keeps its weight, because the successor takes over Address. Its Verdict is Unknown.
+	Stopped bool `json:"stopped,omitempty"`
 
 	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
 }

@@ -84,13 +84,20 @@ func (p *printer) printView(m *fairleadv1.ResolveResponse) {
 	if m.GetRejection() != "" {
 		p.line("denied    %s", m.GetRejection())
 	}
+	if slices.ContainsFunc(m.GetEndpoints(), (*fairleadv1.ResolvedEndpoint).GetStopped) {
+		p.line("%s  no instance is ready; clients keep the address of the stopped one, which its successor takes over", p.colorize(red, "handover"))
+	}
 	var rows [][]string
 	for _, e := range m.GetEndpoints() {
+		verdict := e.GetVerdict()
+		if e.GetStopped() {
+			verdict = "stopped"
+		}
 		address := e.GetAddress()
 		if e.GetMtls() {
 			address += " (mTLS)"
 		}
-		rows = append(rows, []string{e.GetInstance(), address, orDash(e.GetZone()), e.GetVerdict(), weightText(e), healthDataText(e), e.GetRevision()})
+		rows = append(rows, []string{e.GetInstance(), address, orDash(e.GetZone()), verdict, weightText(e), healthDataText(e), e.GetRevision()})
 	}
 	p.printTable("INSTANCE ADDRESS ZONE VERDICT WEIGHT HEALTH-DATA REVISION", rows)
 }
@@ -135,7 +142,7 @@ func weightText(e *fairleadv1.ResolvedEndpoint) string {
 
 // healthDataText returns "missing" if an endpoint has no health data, and "available" otherwise.
 func healthDataText(e *fairleadv1.ResolvedEndpoint) string {
-	if e.GetHealthUnknown() {
+	if e.GetHealthUnknown() || e.GetStopped() {
 		return "missing"
 	}
 	return "available"

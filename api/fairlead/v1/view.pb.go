@@ -3974,7 +3974,9 @@ type Endpoint struct {
 	// several signals agree that it fails.
 	Capped bool `protobuf:"varint,11,opt,name=capped,proto3" json:"capped,omitempty"`
 	// The address passes to other workloads when the instance stops, as that of a pod does.
-	Ephemeral     bool `protobuf:"varint,12,opt,name=ephemeral,proto3" json:"ephemeral,omitempty"`
+	Ephemeral bool `protobuf:"varint,12,opt,name=ephemeral,proto3" json:"ephemeral,omitempty"`
+	// The instance is stopping or has exited, and its successor is to take over the address.
+	Stopped       bool `protobuf:"varint,13,opt,name=stopped,proto3" json:"stopped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4089,6 +4091,13 @@ func (x *Endpoint) GetCapped() bool {
 func (x *Endpoint) GetEphemeral() bool {
 	if x != nil {
 		return x.Ephemeral
+	}
+	return false
+}
+
+func (x *Endpoint) GetStopped() bool {
+	if x != nil {
+		return x.Stopped
 	}
 	return false
 }
@@ -4474,7 +4483,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"nackReason\x12\x1b\n" +
 	"\tdenied_ms\x18\v \x01(\x04R\bdeniedMs\x121\n" +
 	"\x06outage\x18\f \x01(\v2\x19.fairlead.v1.OutageReportR\x06outage\x12\x18\n" +
-	"\asession\x18\r \x01(\x06R\asession\"\xf8\x02\n" +
+	"\asession\x18\r \x01(\x06R\asession\"\x92\x03\n" +
 	"\bEndpoint\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x18\n" +
@@ -4488,7 +4497,8 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x04mtls\x18\n" +
 	" \x01(\bR\x04mtls\x12\x16\n" +
 	"\x06capped\x18\v \x01(\bR\x06capped\x12\x1c\n" +
-	"\tephemeral\x18\f \x01(\bR\tephemeral\"\xa2\x01\n" +
+	"\tephemeral\x18\f \x01(\bR\tephemeral\x12\x18\n" +
+	"\astopped\x18\r \x01(\bR\astopped\"\xa2\x01\n" +
 	"\n" +
 	"ZoneStatus\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +

@@ -208,6 +208,24 @@ func TestPublish_UrgentChangesFirst(t *testing.T) {
 	}
 }
 
+func TestPublish_HandedOverEndpointIsNotShownAsHealthy(t *testing.T) {
+	p := newPipeline(1, "a")
+	p.MayHandOver = func(registry.Instance) bool { return true }
+	p.run(20, good)
+	before := p.published(t).Endpoints[0]
+	p.SetRoute(routetable.Route{Service: "s", Splits: []routetable.Split{{Revision: "r", Percent: 100, Group: "r", Allowed: []string{"r"}, Hold: true}}})
+	x, _ := p.reg.Get(before.ID)
+	x.Gone = true
+	p.addInstance(x)
+	for range 2 {
+		p.tick()
+		got := p.published(t).Endpoints
+		if len(got) != 1 || !got[0].Stopped || got[0].Verdict != view.Unknown || got[0].Weight != before.Weight {
+			t.Fatalf("endpoints = %+v, want a stopped one with its former weight and no verdict", got)
+		}
+	}
+}
+
 func TestPublish_UnchangedViewKeepsVersion(t *testing.T) {
 	p := newPipeline(2, "a")
 	p.run(60, good)

@@ -58,6 +58,7 @@ func (e *Evaluator) keepHandedOverEndpoints(s *service, r *assemble.Result) {
 		if s.handedOver == nil {
 			s.handedOver = map[string]registry.Instance{}
 		}
+		endpoint.Stopped, endpoint.Verdict = true, view.Unknown
 		s.handedOver[endpoint.ID], kept = record, append(kept, endpoint)
 	}
 	if len(kept) > 0 {

@@ -85,7 +85,7 @@ func endpointDigest(e *view.Endpoint) Digest {
 									Text(1, e.ID).Text(2, e.Revision).Text(3, e.Address).Text(4, e.Zone).
 									Int(5, int64(e.Weight)).Int(6, int64(VerdictNumber(e.Verdict))).Bool(7, e.HealthUnknown).
 									Text(8, e.Region).Int(9, int64(e.RemovalReason)).Bool(10, e.MTLS).Bool(11, e.Capped).
-									Bool(12, e.Ephemeral).Raw(e.Unrecognized))
+									Bool(12, e.Ephemeral).Bool(13, e.Stopped).Raw(e.Unrecognized))
 }
 
 // statusDigest hashes a view's name, Deleted and Empty flags, and zone statuses.

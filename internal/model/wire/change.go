@@ -75,7 +75,7 @@ func endpointProto(e view.Endpoint) *pb.Endpoint {
 		Id: e.ID, Revision: e.Revision, Address: e.Address, Region: e.Region, Zone: e.Zone,
 		Weight: clampUint32(e.Weight), Verdict: pb.Verdict(viewdiff.VerdictNumber(e.Verdict)),
 		HealthUnknown: e.HealthUnknown, RemovalReason: pb.RemovalReason(e.RemovalReason), Mtls: e.MTLS, Capped: e.Capped,
-		Ephemeral: e.Ephemeral,
+		Ephemeral: e.Ephemeral, Stopped: e.Stopped,
 	})
 }
 
@@ -101,7 +101,7 @@ func decodeEndpoint(p *pb.Endpoint) view.Endpoint {
 		ID: p.Id, Revision: p.Revision, Address: p.Address, Region: p.Region, Zone: p.Zone,
 		Weight: int(p.Weight), Verdict: viewdiff.VerdictOf(int32(p.Verdict)), Unrecognized: unknownFields(p),
 		HealthUnknown: p.HealthUnknown, RemovalReason: view.RemovalReason(p.RemovalReason), MTLS: p.Mtls, Capped: p.Capped,
-		Ephemeral: p.Ephemeral,
+		Ephemeral: p.Ephemeral, Stopped: p.Stopped,
 	}
 }
 
@@ -259,6 +259,6 @@ func ResolvedEndpointProto(e *view.Endpoint) *pb.ResolvedEndpoint {
 	return &pb.ResolvedEndpoint{
 		Instance: e.ID, Address: e.Address, Zone: e.Zone, Revision: e.Revision, Weight: clampUint32(e.Weight),
 		Verdict: string(e.Verdict), HealthUnknown: e.HealthUnknown,
-		Region: e.Region, RemovalReason: e.RemovalReason.String(), Mtls: e.MTLS,
+		Region: e.Region, RemovalReason: e.RemovalReason.String(), Mtls: e.MTLS, Stopped: e.Stopped,
 	}
 }
