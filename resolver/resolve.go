@@ -25,6 +25,9 @@ type Resolution struct {
 	// NackReason explains why the client did not apply the server's latest view as sent. It is normally
 	// empty.
 	NackReason string
+	// Kept lists the IDs of the endpoints that the server removed, but that View keeps for that reason.
+	// Their verdicts are out of date.
+	Kept []string
 	// RejectReason is set if the server rejected the subscription. LimitExceeded means that the cause
 	// was a capacity limit, in which case the subscription is retried automatically.
 	RejectReason  string
@@ -49,6 +52,9 @@ func (r *Resolver) Resolve(service string) (Resolution, error) {
 	switch out.View, out.Fallback = p.current(); {
 	case out.View != nil:
 		out.Source, out.NackReason, out.DegradedZones = status.Source, status.NackReason, degradedZones(out.View)
+		if out.NackReason != "" {
+			out.Kept = r.viewClient.KeptEndpoints(service)
+		}
 	case out.Fallback == nil:
 		return Resolution{}, p.errs.noView
 	}

@@ -92,6 +92,8 @@ func (p *printer) printView(m *fairleadv1.ResolveResponse) {
 		verdict := e.GetVerdict()
 		if e.GetStopped() {
 			verdict = "stopped"
+		} else if e.GetKept() {
+			verdict = "removed (kept)"
 		}
 		address := e.GetAddress()
 		if e.GetMtls() {
@@ -142,7 +144,7 @@ func weightText(e *fairleadv1.ResolvedEndpoint) string {
 
 // healthDataText returns "missing" if an endpoint has no health data, and "available" otherwise.
 func healthDataText(e *fairleadv1.ResolvedEndpoint) string {
-	if e.GetHealthUnknown() || e.GetStopped() {
+	if e.GetHealthUnknown() || e.GetStopped() || e.GetKept() {
 		return "missing"
 	}
 	return "available"

@@ -404,6 +404,8 @@ type ResolvedEndpoint struct {
 	RemovalReason string `protobuf:"bytes,10,opt,name=removal_reason,json=removalReason,proto3" json:"removal_reason,omitempty"`
 	// The instance is stopping or has exited, and its successor is to take over the address.
 	Stopped bool `protobuf:"varint,11,opt,name=stopped,proto3" json:"stopped,omitempty"`
+	// The control plane removed the endpoint, but the agent keeps it; see nack_reason. Its verdict is unknown.
+	Kept bool `protobuf:"varint,12,opt,name=kept,proto3" json:"kept,omitempty"`
 	// Clients must use mutual TLS, and accept only spiffe://TRUST_DOMAIN/service/SERVICE.
 	Mtls bool `protobuf:"varint,130,opt,name=mtls,proto3" json:"mtls,omitempty"`
 	// Set on an agent while gateways choose the region. Use this instance only for a tag, or if no
@@ -520,6 +522,13 @@ func (x *ResolvedEndpoint) GetStopped() bool {
 	return false
 }
 
+func (x *ResolvedEndpoint) GetKept() bool {
+	if x != nil {
+		return x.Kept
+	}
+	return false
+}
+
 func (x *ResolvedEndpoint) GetMtls() bool {
 	if x != nil {
 		return x.Mtls
@@ -575,7 +584,7 @@ const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"V\n" +
 	"\vRegionShare\x121\n" +
 	"\x06region\x18\x01 \x01(\v2\x19.fairlead.v1.RegionStatusR\x06region\x12\x14\n" +
-	"\x05share\x18\x02 \x01(\x01R\x05share\"\xf4\x02\n" +
+	"\x05share\x18\x02 \x01(\x01R\x05share\"\x88\x03\n" +
 	"\x10ResolvedEndpoint\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x12\n" +
@@ -588,7 +597,8 @@ const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\x06region\x18\t \x01(\tR\x06region\x12%\n" +
 	"\x0eremoval_reason\x18\n" +
 	" \x01(\tR\rremovalReason\x12\x18\n" +
-	"\astopped\x18\v \x01(\bR\astopped\x12\x13\n" +
+	"\astopped\x18\v \x01(\bR\astopped\x12\x12\n" +
+	"\x04kept\x18\f \x01(\bR\x04kept\x12\x13\n" +
 	"\x04mtls\x18\x82\x01 \x01(\bR\x04mtls\x12\x19\n" +
 	"\astandby\x18\xa0\x01 \x01(\bR\astandby2V\n" +
 	"\x0eResolveService\x12D\n" +

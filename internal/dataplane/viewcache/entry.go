@@ -221,12 +221,18 @@ type ServiceSnapshot struct {
 func (entry *Entry) Snapshot() ServiceSnapshot {
 	s := ServiceSnapshot{Received: *entry.received, RemovedIDs: slices.Sorted(maps.Keys(entry.removedAt)), NackReason: entry.nackReason, HighestVersions: entry.highestVersions}
 	s.OrphanIDs = slices.Sorted(maps.Keys(entry.orphans))
+	s.KeptEndpoints = entry.Kept()
+	return s
+}
+
+// Kept returns the endpoints that the server removed but the client still routes to. entry must not be nil.
+func (entry *Entry) Kept() (out []view.Endpoint) {
 	for _, kept := range viewdiff.ChangedEndpoints(entry.received.Endpoints, entry.serving.Endpoints) {
 		if kept != nil {
-			s.KeptEndpoints = append(s.KeptEndpoints, *kept)
+			out = append(out, *kept)
 		}
 	}
-	return s
+	return out
 }
 
 // RestoreService rebuilds an Entry from a snapshot. It treats recent removals of unhealthy endpoints

@@ -77,6 +77,18 @@ func (c *Client) ServiceStatus(service string) (v ViewStatus, age time.Duration,
 	return v, s.Age, s.Connected
 }
 
+// KeptEndpoints returns the IDs of the endpoints that the server removed but that are still in use.
+func (c *Client) KeptEndpoints(service string) (ids []string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if x := c.entries[service]; x != nil && x.current != nil {
+		for _, e := range x.current.Kept() {
+			ids = append(ids, e.ID)
+		}
+	}
+	return ids
+}
+
 func (s *serviceState) status(service string) ViewStatus {
 	v := ViewStatus{Service: service, NackReason: s.current.NackReason(), RejectReason: s.rejectReason, LimitExceeded: s.limitExceeded, Concealed: s.concealed}
 	if d := s.undecoded; d != nil {

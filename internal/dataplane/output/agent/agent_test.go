@@ -183,6 +183,21 @@ func TestAgent_ServesFromDiskAfterRestartInOutage(t *testing.T) {
 	}
 }
 
+func TestAgent_MarksTheLastKnownEndpoints(t *testing.T) {
+	p := resolvertest.New(t)
+	p.Set("payments", resolvertest.Endpoint("i1", "127.0.0.1:9"))
+	l := start(t, p, t.TempDir(), agent.Config{})
+	l.awaitOK("/v1/pick/payments")
+	p.Set("payments")
+	for changed := l.changed(); l.status().Services[0].NackReason == ""; changed = l.changed() {
+		<-changed
+	}
+	e := l.get("/v1/resolve/payments").body["endpoints"].([]any)[0].(map[string]any)
+	if e["kept"] != true || e["verdict"] != "unknown" {
+		t.Errorf("endpoint = %v, want it marked as kept, without a verdict", e)
+	}
+}
+
 // awaitPersisted polls until the payments view is on disk.
 func awaitPersisted(t *testing.T, dir string) {
 	t.Helper()

@@ -32,6 +32,9 @@ func (a *Agent) Resolve(ctx context.Context, req *connect.Request[fairleadv1.Res
 	m.Source, m.Connected, m.Age, m.NackReason, m.Rejection = r.Source, r.Connected, durationpb.New(r.Age), r.NackReason, r.RejectReason
 	m.OverCapacity = r.LimitExceeded
 	for _, e := range m.GetEndpoints() {
+		if slices.Contains(r.Kept, e.GetInstance()) {
+			e.Kept, e.Verdict = true, string(view.Unknown)
+		}
 		for _, x := range r.Ejected {
 			e.Ejected = e.GetEjected() || x.ID == e.GetInstance()
 		}
