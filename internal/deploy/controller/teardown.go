@@ -11,7 +11,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/override"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -184,7 +183,7 @@ func (t *teardownSaga) removeTombstone(ctx context.Context, r *saga.Run) error {
 	}
 	s := t.op.snapshot()
 	// A later service with this name reuses the slot names, and must not inherit their overrides.
-	r.Stage(store.Write{Key: key(override.Kind, t.op.service), Delete: true, Unconditional: true})
+	r.Stage(ownership.DeleteOverrides(t.op.service))
 	if s.Desired.Exists() && !s.Desired.Value.Deleted {
 		r.SetText("keeping generation %d, which was deployed during the deletion", s.Desired.Value.Generation)
 		return nil

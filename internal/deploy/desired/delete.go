@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
@@ -24,7 +25,7 @@ func (w *Writer) Delete(ctx context.Context, r Request) (int32, error) {
 		if err := d.Validate(); err != nil {
 			return 0, err
 		}
-		return d.Generation, w.commit(ctx, &change{newState: d, action: action})
+		return d.Generation, retryOnConflict(func() error { return w.deleteOrphan(ctx, &change{newState: d, action: action}) })
 	}
 	if err != nil || d.Deleted {
 		return d.Generation, err
@@ -34,8 +35,29 @@ func (w *Writer) Delete(ctx context.Context, r Request) (int32, error) {
 	})
 }
 
+// deleteOrphan commits the tombstone in c for a name without desired state, and ends its exposure.
+func (w *Writer) deleteOrphan(ctx context.Context, c *change) error {
+	name := c.newState.Service
+	if claimed, err := ownership.ClaimForDeletion(ctx, w.Store, &c.Tx, name); err != nil {
+		return err
+	} else if !claimed {
+		return w.State.NotFound(ctx, name)
+	}
+	_, ix, err := w.State.AccessRecords(ctx, name)
+	if err != nil {
+		return err
+	}
+	if e := ix.Exposure(name); e.Exists() {
+		c.Delete(exposure.Kind, name, e.Version)
+		if err := w.setExposedHostNames(ctx, &c.Tx, name, e, nil); err != nil {
+			return err
+		}
+	}
+	return w.commit(ctx, c)
+}
+
 // orphanDeletion describes the deletion of a workload that is not in the store, but that a gateway or
-// host still has, or of what a registered service has left. Otherwise it returns "". readErr is the result
+// host still has, or of what another kind of service has left. Otherwise it returns "". readErr is the result
 // of reading its desired state.
 func (w *Writer) orphanDeletion(ctx context.Context, name string, readErr error) string {
 	if !errors.Is(readErr, errcode.NotFound) {
@@ -49,6 +71,9 @@ func (w *Writer) orphanDeletion(ctx context.Context, name string, readErr error)
 	}
 	if _, err := w.Store.Get(ctx, ownership.RegisteredSettingsKey(name)); err == nil {
 		return "deletion of the registered service's settings"
+	}
+	if former, _ := ownership.FormerOwner(ctx, w.Store, name); former != "" {
+		return "deletion of the " + ownership.DescribeSource(former) + " service's settings"
 	}
 	return ""
 }

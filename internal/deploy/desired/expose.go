@@ -28,8 +28,20 @@ func (w *Writer) Expose(ctx context.Context, r Request, edit exposure.Edit) (e e
 		if e, err = e.With(edit); err != nil {
 			return err
 		}
-		if err := w.checkExposable(ctx, e, s, ix); err != nil {
+		owner, version, _, err := records.Get[ownership.Record](ctx, w.Store, ownership.Kind, r.Service)
+		if err != nil {
 			return err
+		}
+		if err := checkExposable(e, owner.Source, s, ix); err != nil {
+			return err
+		}
+		tx.RequireVersion(ownership.Kind, r.Service, version)
+		if e.External {
+			former, err := ownership.FormerOwner(ctx, w.Store, r.Service)
+			if err != nil {
+				return err
+			}
+			e.Source = cmp.Or(owner.Source, former)
 		}
 		tx.Put(exposure.Kind, r.Service, old.Version, e)
 		return w.setExposedHostNames(ctx, tx, r.Service, old, e.HostNames)
@@ -94,11 +106,10 @@ func (w *Writer) changeExposure(
 }
 
 // checkExposable returns an error if the service does not exist, or e cannot have its effect.
-func (w *Writer) checkExposable(ctx context.Context, e exposure.Exposure, s *service.Snapshot, ix *exposure.Index) error {
-	owner, err := ownership.Owner(ctx, w.Store, e.Service)
+func checkExposable(e exposure.Exposure, owner string, s *service.Snapshot, ix *exposure.Index) error {
 	switch {
-	case err != nil:
-		return err
+	case owner == ownership.Job:
+		return errcode.New(errcode.Invalid, "", "cannot expose %s: a job has no port", e.Service)
 	case e.External && owner == "" && !ix.Exposure(e.Service).Exists() && !ix.FailsOver(e.Service):
 		return errcode.New(errcode.NotFound, "register an instance first; to list services, run: fairlead get",
 			"service %q not found", e.Service)
@@ -145,15 +156,4 @@ func (w *Writer) setExposedHostNames(ctx context.Context, tx *records.Tx, name s
 		}
 	}
 	return nil
-}
-
-// requireNotExposed keeps a new deployed service from inheriting an external service's exposure.
-func (w *Writer) requireNotExposed(ctx context.Context, name string, tx *records.Tx) error {
-	e, version, _, err := records.Get[exposure.Exposure](ctx, w.Store, exposure.Kind, name)
-	if e.External {
-		return errcode.New(errcode.Invalid, "choose another name, or first run: fairlead unexpose "+name,
-			"the name %s belongs to an exposed service that Fairlead does not deploy", name)
-	}
-	tx.RequireVersion(exposure.Kind, name, version)
-	return err
 }

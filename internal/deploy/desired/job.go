@@ -57,12 +57,7 @@ func (w *Writer) tryDeployJob(ctx context.Context, r Request, spec job.Spec) (ve
 		return 0, false, err
 	}
 	if !found {
-		claim, err := ownership.Claim(ctx, w.Store, r.Service, ownership.Job)
-		if err != nil {
-			return 0, false, err
-		}
-		tx.Add(claim)
-		if err := cmp.Or(w.requireNotExposed(ctx, r.Service, &tx), w.clearOwner(ctx, r.Service, &tx)); err != nil {
+		if err := ownership.Claim(ctx, w.Store, &tx, r.Service, ownership.Job); err != nil {
 			return 0, false, err
 		}
 		if old.UserNumber, err = w.allocateUserNumber(ctx, &tx, r.Service, r.Author.By); err != nil {

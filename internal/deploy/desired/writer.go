@@ -78,20 +78,14 @@ func (w *Writer) commit(ctx context.Context, c *change) error {
 	}
 	c.Put(service.KindDesired, name, c.version, c.newState) // first, so that its conflict is the one reported
 	c.Add(allocation.Writes...)
-	if c.oldState == nil {
-		claim, err := ownership.Claim(ctx, w.Store, name, ownership.Host)
-		if err != nil {
-			return err
-		}
-		c.Add(claim)
-		if err := w.requireNotExposed(ctx, name, &c.Tx); err != nil {
-			return err
-		}
+	var err error
+	if created && c.oldState == nil {
+		err = ownership.Claim(ctx, w.Store, &c.Tx, name, ownership.Host)
+	} else if created {
+		err = ownership.Reclaim(ctx, w.Store, &c.Tx, name)
 	}
-	if created {
-		if err := w.clearOwner(ctx, name, &c.Tx); err != nil {
-			return err
-		}
+	if err != nil {
+		return err
 	}
 	if !c.newState.Deleted {
 		for _, host := range c.newState.HostNames {
@@ -108,23 +102,13 @@ func (w *Writer) commit(ctx context.Context, c *change) error {
 	addEvent(&c.Tx, event.Event{
 		Service: name, At: c.newState.At, Generation: c.newState.Generation,
 	}.WithAlert(alert.New(reason, "{change} requested by {by}", c.action, cmp.Or(c.newState.By, "unknown"))))
-	err := c.Commit(ctx, w.Store)
+	err = c.Commit(ctx, w.Store)
 	if conflict := store.AsConflict(err); conflict != nil && conflict.Key == (store.Key{Kind: service.KindDesired, Name: name}) {
 		if conflict.Current.Version == 0 && c.oldState.Deleted {
 			return err // the deletion has just finished, so the caller can try again
 		}
 		return conflictError(name, conflict.Current)
 	}
-	return err
-}
-
-// clearOwner removes the owner from the policy that a deleted service has left behind. Otherwise that
-// owner's users would gain access to a new workload with the same name. It also lets the policy
-// be deleted together with the new workload.
-func (w *Writer) clearOwner(ctx context.Context, name string, tx *records.Tx) error {
-	tx.Add(store.Write{Key: ownership.RegisteredSettingsKey(name), Unconditional: true, Delete: true})
-	writes, err := ownership.DropPolicyOwner(ctx, w.Store, name)
-	tx.Add(writes...)
 	return err
 }
 

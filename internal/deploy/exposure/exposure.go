@@ -25,6 +25,7 @@ type Exposure struct {
 
 	// External is set if Fairlead does not deploy the service. The fields below apply only then.
 	External       bool          `json:"external,omitempty"`
+	Source         string        `json:"source,omitempty"`         // owns or last owned the name; see ownership.Claim
 	HostNames      []string      `json:"hostNames,omitempty"`      // in addition to NAME.localhost
 	Concurrency    int           `json:"concurrency,omitempty"`    // per gateway and instance
 	RequestTimeout time.Duration `json:"requestTimeout,omitempty"` // zero means 60 s

@@ -130,8 +130,13 @@ func (t *term) deleteJob(ctx context.Context, s *snapshot) error {
 	if err != nil {
 		return err
 	}
+	disown, err := ownership.DropPolicyOwner(ctx, t.leadership.Reader(), s.name)
+	if err != nil {
+		return err
+	}
 	var tx records.Tx
 	tx.Add(revocation...)
+	tx.Add(disown...)
 	tx.Delete(job.KindJob, s.name, s.job.Version)
 	if s.status.Exists() {
 		tx.Delete(job.KindStatus, s.name, s.status.Version)

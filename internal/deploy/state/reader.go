@@ -110,14 +110,10 @@ func (rd *Reader) HostRunning(name string) string {
 
 // NotFound returns the error for a service that is not deployed, with the most useful hint.
 func (rd *Reader) NotFound(ctx context.Context, name string) error {
-	if gateway := rd.GatewayWithOrphanedRoute(name); gateway != "" {
-		return errcode.New(errcode.NotFound, fmt.Sprintf("deploy it again or run `fairlead delete %s`; for details, run `fairlead explain %s`", name, name),
-			"service %q is not in the store, but gateway %s still serves it from a cached route", name, gateway)
-	}
 	if owner, _ := ownership.Owner(ctx, rd.Store, name); owner == ownership.Job {
 		return errcode.New(errcode.NotFound, "use the `fairlead job` commands, such as: fairlead job status "+name, "%s is a job, not a service", name)
 	} else if owner != "" && owner != ownership.Host {
-		remove := "deregister its instances"
+		remove := "deregister its instances, wait until that command lists none, and run `fairlead delete " + name + "`"
 		if owner == ownership.Static {
 			remove = "run `fairlead source static delete " + name + "`"
 		} else if owner == ownership.Orchestrator {
@@ -127,6 +123,10 @@ func (rd *Reader) NotFound(ctx context.Context, name string) error {
 			"%s is a %s service, not deployed by Fairlead", name, ownership.DescribeSource(owner))
 		err.Reason = naming.ReasonDiscovered
 		return err
+	}
+	if gateway := rd.GatewayWithOrphanedRoute(name); gateway != "" {
+		return errcode.New(errcode.NotFound, fmt.Sprintf("deploy it again or run `fairlead delete %s`; for details, run `fairlead explain %s`", name, name),
+			"service %q is not in the store, but gateway %s still serves it from a cached route", name, gateway)
 	}
 	docs, _, err := rd.Store.List(ctx, store.Query{Kind: service.KindDesired})
 	if err != nil {

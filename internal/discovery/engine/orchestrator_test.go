@@ -464,13 +464,27 @@ func TestOrchestrator(t *testing.T) {
 			a.declare("")
 			f.expect(time.Minute, "")
 			f.mustShare()
-			registered, err := ownership.Claim(t.Context(), f.store, "web", ownership.Lease)
-			for _, w := range []store.Write{registered, ownership.Release("web")} {
+			var registered records.Tx
+			err := ownership.Claim(t.Context(), f.store, &registered, "web", ownership.Lease)
+			for _, w := range []store.Write{registered.Writes[0], ownership.Release("web")} {
 				var tx records.Tx
 				if tx.Add(w); err != nil || tx.Commit(t.Context(), f.store) != nil {
 					t.Fatal("cannot change the owner", err)
 				}
 				f.expect(settle, "")
+			}
+			a.declare(all)
+			f.expect(time.Minute, "")
+			f.expectProblems("a:NameCollision")
+		},
+		"SourceDoesNotInheritAnExposure": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			a.declare("")
+			f.expect(time.Minute, "")
+			f.mustShare()
+			var tx records.Tx
+			tx.Put(ownership.KindExposure, "web", 0, map[string]any{"external": true, "source": ownership.Static})
+			if err := tx.Commit(t.Context(), f.store); err != nil {
+				t.Fatal(err)
 			}
 			a.declare(all)
 			f.expect(time.Minute, "")

@@ -105,9 +105,9 @@ func TestTracker_ConcurrentFirstCreatesSucceed(t *testing.T) {
 
 func TestClaim_LoserWritesAndReleasesNothing(t *testing.T) {
 	f := newFixture(t)
-	claim, err := Claim(t.Context(), f, "web", Host)
-	f.must(err)
-	f.hooks["commit"] = func() { f.must(f.commit(t.Context(), []store.Write{claim})) }
+	var claim records.Tx
+	f.must(Claim(t.Context(), f, &claim, "web", Host))
+	f.hooks["commit"] = func() { f.must(f.commit(t.Context(), claim.Writes)) }
 	if err := f.create("a"); !errors.Is(err, ErrTaken) {
 		t.Fatalf("Create = %v, want ErrTaken", err)
 	}

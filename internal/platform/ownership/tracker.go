@@ -54,11 +54,12 @@ func (t *Tracker) Create(ctx context.Context, owner Record, w store.Write) error
 		if claimed {
 			return t.commit(ctx, []store.Write{w})
 		}
-		claim, err := Claim(ctx, t.store, owner.Service, owner.Source)
+		var claim records.Tx
+		err := Claim(ctx, t.store, &claim, owner.Service, owner.Source)
 		if err != nil {
 			return err
 		}
-		if err = t.commit(ctx, []store.Write{w, claim}); err == nil {
+		if err = t.commit(ctx, append(claim.Writes, w)); err == nil {
 			t.mu.Lock()
 			t.claimed[owner] = true
 			t.mu.Unlock()
@@ -120,5 +121,5 @@ func (t *Tracker) unclaimEmptiedServices(writes []store.Write) map[Record]bool {
 
 func isOwnershipConflict(err error) bool {
 	conflict := store.AsConflict(err)
-	return conflict != nil && conflict.Key.Kind == Kind
+	return conflict != nil && (conflict.Key.Kind == Kind || conflict.Key.Kind == KindExposure)
 }

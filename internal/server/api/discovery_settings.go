@@ -8,7 +8,6 @@ import (
 	"connectrpc.com/connect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
@@ -17,7 +16,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/model/override"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/view"
@@ -240,14 +238,7 @@ func (a *discoveryAPI) SetStaticService(ctx context.Context, req *connect.Reques
 	for _, e := range req.Msg.GetEndpoints() {
 		endpoints = append(endpoints, static.Endpoint{Address: e.GetAddress(), Zone: e.GetZone()})
 	}
-	name := req.Msg.GetService()
-	if e, _, _, _ := records.Get[exposure.Exposure](ctx, a.store, exposure.Kind, name); e.External && len(endpoints) > 0 {
-		if source, err := ownership.Owner(ctx, a.store, name); err == nil && source == "" {
-			return nil, errcode.New(errcode.Invalid, "choose another name, or first run: fairlead unexpose "+name,
-				"the name %s is still exposed for an earlier service", name)
-		}
-	}
-	declared, err := static.Declare(ctx, a.store, name, endpoints)
+	declared, err := static.Declare(ctx, a.store, req.Msg.GetService(), endpoints)
 	return respond(&fairleadv1.SetStaticServiceResponse{Service: staticServiceProto(declared)}, err)
 }
 

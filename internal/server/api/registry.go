@@ -19,6 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 // RegistryAPI serves the RPCs by which instances register themselves and renew their leases.
@@ -63,7 +64,7 @@ func (a *RegistryAPI) Register(ctx context.Context, req *connect.Request[fairlea
 		return connect.NewResponse(&fairleadv1.RegisterResponse{Instance: id, Lease: durationpb.New(lease.TTL)}), nil
 	}
 	// Fail before the challenge if the name is taken. The registry commits the actual claim.
-	if _, err := ownership.Claim(ctx, a.store, r.Service, ownership.Lease); err != nil {
+	if err := ownership.Claim(ctx, a.store, &records.Tx{}, r.Service, ownership.Lease); err != nil {
 		return nil, err
 	}
 	if m.GetChallenge() == "" {

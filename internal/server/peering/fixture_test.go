@@ -189,7 +189,7 @@ func (r *node) restart() {
 // publish creates a static service if necessary, and publishes a view of it with n endpoints.
 func (r *node) publish(name string, n int) {
 	var tx records.Tx
-	tx.Add(must(ownership.Claim(context.Background(), r.store, name, ownership.Static)))
+	tx.Add(store.Write{Key: store.Key{Kind: ownership.Kind, Name: name}, Unconditional: true, Body: []byte(`{"source":"static"}`)})
 	check(r.network.t, tx.Commit(context.Background(), r.store))
 	r.counter++
 	v := &view.Service{Name: name, Epoch: r.epoch}

@@ -320,7 +320,7 @@ func TestExport_DoesNotPassToAnotherService(t *testing.T) {
 			advance(0)
 		}
 		commit(ownership.Release("pay")) // as when the last registered instance leaves
-		if _, err := ownership.Claim(t.Context(), eu.store, "pay", ownership.Host); !errors.Is(err, ownership.ErrTaken) {
+		if err := ownership.Claim(t.Context(), eu.store, &records.Tx{}, "pay", ownership.Host); !errors.Is(err, ownership.ErrTaken) {
 			t.Errorf("claiming the name of an exported service: %v", err)
 		}
 		commit(ownership.DeleteExport("pay"))

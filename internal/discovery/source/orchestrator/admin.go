@@ -123,12 +123,25 @@ func (m *Manager) SetServiceSources(ctx context.Context, service string, sources
 	if err != nil {
 		return "", err
 	}
-	owner, err := ownership.Claim(ctx, m.cfg.Store, service, ownership.Orchestrator)
+	old, version, claimed, err := records.Get[claim](ctx, m.cfg.Store, kindClaim, service)
 	if err != nil {
 		return "", err
 	}
-	old, version, _, err := records.Get[claim](ctx, m.cfg.Store, kindClaim, service)
+	owner, err := ownership.Owner(ctx, m.cfg.Store, service)
 	if err != nil {
+		return "", err
+	}
+	var tx records.Tx
+	if len(sources) == 0 && owner == "" { // there is no service to release, and its settings must stay
+		if !claimed {
+			return Unchanged, nil
+		}
+		if tx.Delete(kindClaim, service, version); opts.DryRun {
+			return Deleted, nil
+		}
+		return Deleted, m.commit(ctx, &tx)
+	}
+	if err := ownership.Claim(ctx, m.cfg.Store, &tx, service, ownership.Orchestrator); err != nil {
 		return "", err
 	}
 	for _, origin := range sources {
@@ -140,9 +153,7 @@ func (m *Manager) SetServiceSources(ctx context.Context, service string, sources
 	if err != nil || result == Unchanged || opts.DryRun {
 		return result, err
 	}
-	var tx records.Tx
 	tx.Put(kindClaim, service, version, next)
-	tx.Add(owner)
 	if next.isReleased() {
 		disown, err := ownership.DropPolicyOwner(ctx, m.cfg.Store, service)
 		if err != nil {

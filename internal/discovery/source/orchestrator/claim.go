@@ -1,6 +1,7 @@
 package orchestrator
 
 import (
+	"errors"
 	"maps"
 	"slices"
 	"strings"
@@ -119,15 +120,36 @@ func redeclare(old claim, service string, origins, providers []string) (claim, R
 func (t *term) updateClaims() bool {
 	t.storeMu.Lock()
 	defer t.storeMu.Unlock()
-	tx := t.planClaims()
+	tx, free := t.planClaims()
+	for _, c := range free {
+		if t.logFailure("cannot claim service names", t.claimFreeName(&tx, c)) {
+			return false
+		}
+	}
 	return len(tx.Writes) > 0 && !t.logFailure("cannot claim service names", t.leader.Commit(t.ctx, tx.Writes))
 }
 
-func (t *term) planClaims() (tx records.Tx) {
+// claimFreeName adds to tx the first claim of a name or, if an earlier service's settings still hold the
+// name, the record of that collision.
+func (t *term) claimFreeName(tx *records.Tx, c stored[claim]) error {
+	name := c.value.Service
+	err := ownership.Claim(t.ctx, t.cfg.Store, tx, name, ownership.Orchestrator)
+	if errors.Is(err, ownership.ErrTaken) {
+		c.value = claim{Service: name}
+		if c.value.FormerOwner, err = ownership.FormerOwner(t.ctx, t.cfg.Store, name); c.value.FormerOwner == "" {
+			return err // it has just been claimed, which the next reload shows
+		}
+	}
+	tx.Put(kindClaim, name, c.version, c.value)
+	return err
+}
+
+// planClaims returns the changes to claims, and separately the claims of names that have no owner.
+func (t *term) planClaims() (tx records.Tx, free []stored[claim]) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if !t.loaded {
-		return tx
+		return tx, nil
 	}
 	used, planned := map[string]bool{}, map[string]bool{}
 	mayPlan := func(service string) bool { return !planned[service] && len(planned) < maxClaimsPerCommit }
@@ -142,10 +164,9 @@ func (t *term) planClaims() (tx records.Tx) {
 				continue
 			}
 			c := t.claims[service].value
-			if owner, owned := t.owners[service]; !owned {
+			owner, owned := t.owners[service]
+			if !owned {
 				c = claim{Service: service, Sources: []string{name}}
-				tx.Put(ownership.Kind, service, 0, ownership.Record{Service: service, Source: ownership.Orchestrator})
-				tx.Add(ownership.DeleteExport(service)) // a registered service may have left one
 			} else if !c.hasSource(name) {
 				put(claim{Service: service, FormerOwner: owner.value.Source})
 				continue
@@ -153,7 +174,12 @@ func (t *term) planClaims() (tx records.Tx) {
 			if namespaces := sc.report.Namespaces; len(namespaces) > 0 {
 				c = c.withNamespaces(name, namespaces[:1])
 			}
-			put(c)
+			if owned {
+				put(c)
+			} else {
+				planned[service] = true
+				free = append(free, stored[claim]{value: c, version: t.claims[service].version})
+			}
 		}
 	}
 	for service, owner := range t.owners {
@@ -166,10 +192,10 @@ func (t *term) planClaims() (tx records.Tx) {
 		if c.value.isReleased() && !used[service] && mayPlan(service) {
 			planned[service] = true
 			tx.Delete(kindClaim, service, c.version)
-			tx.Add(ownership.Release(service), ownership.DeleteExport(service))
+			tx.Add(ownership.Release(service), ownership.DeleteExport(service), ownership.DeleteOverrides(service))
 		}
 	}
-	return tx
+	return tx, free
 }
 
 // needsClaim reports whether a source declares a name that has no claim, or one that lacks a namespace.

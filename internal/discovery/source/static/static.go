@@ -122,7 +122,8 @@ func Declare(ctx context.Context, st store.Store, name string, endpoints []Endpo
 	if err := naming.CheckServiceName(name); err != nil {
 		return next, err
 	}
-	claim, err := ownership.Claim(ctx, st, name, ownership.Static)
+	var tx records.Tx
+	err := ownership.Claim(ctx, st, &tx, name, ownership.Static)
 	if len(endpoints) == 0 && errors.Is(err, ownership.ErrTaken) {
 		return next, errcode.New(errcode.Invalid, listHint, "%s is not a static service", name)
 	}
@@ -151,19 +152,18 @@ func Declare(ctx context.Context, st store.Store, name string, endpoints []Endpo
 		}
 		next.Endpoints = append(next.Endpoints, x)
 	}
-	var tx records.Tx
 	switch {
 	case len(endpoints) > 0:
 		tx.Put(Kind, name, version, next)
-		tx.Add(claim)
 	case found:
 		disown, err := ownership.DropPolicyOwner(ctx, st, name)
 		if err != nil {
 			return next, err
 		}
+		tx = records.Tx{} // without the claim
 		tx.Delete(Kind, name, version)
 		tx.Add(disown...)
-		tx.Add(ownership.Release(name), ownership.DeleteExport(name))
+		tx.Add(ownership.Release(name), ownership.DeleteExport(name), ownership.DeleteOverrides(name))
 	default:
 		return next, errcode.New(errcode.NotFound, listHint, "static service %s does not exist", name)
 	}
