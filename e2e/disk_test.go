@@ -86,6 +86,7 @@ func TestFullDisk_AllowsRecoveryCommands(t *testing.T) {
 			}
 		}
 	}
+	p.shell("dd if=/dev/zero of=" + p.data + "/filler2 bs=64k 2>/dev/null || true; sync") // takes whatever was freed
 	p.must("abort", "canary")
 	wantOnly("canary", rev1("canary"))
 	p.must("rollback", "hello")

@@ -40,13 +40,16 @@ func (s *Store) runCheckpoints() {
 		case <-s.done:
 			return
 		}
-		err := s.runRead(context.Background(), func(conns *connections) error {
-			_, err := conns.checkpointer.ExecContext(context.Background(), "PRAGMA wal_checkpoint(PASSIVE)")
-			return err
-		})
-		if err != nil && !errors.Is(err, store.ErrClosed) {
+		if err := s.checkpoint(); err != nil && !errors.Is(err, store.ErrClosed) {
 			// The data is safe in the WAL until a later checkpoint.
 			s.options.Log.Warn("cannot checkpoint the SQLite write-ahead log", "path", s.options.Path, "error", err)
 		}
 	}
+}
+
+func (s *Store) checkpoint() error {
+	return s.runRead(context.Background(), func(conns *connections) error {
+		_, err := conns.checkpointer.ExecContext(context.Background(), "PRAGMA wal_checkpoint(PASSIVE)")
+		return err
+	})
 }

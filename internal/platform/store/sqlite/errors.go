@@ -63,6 +63,8 @@ func (s *Store) withAdvice(cause error) error {
 		return cause
 	case isCorrupt(cause):
 		return adviceError{cause, "the store file " + s.options.Path + " is corrupt: stop this process, restore the store directory from a backup or empty it, and restart; running services are not affected"}
+	case errors.Is(cause, store.ErrFull) && s.ReserveUsedUp():
+		return adviceError{cause, store.ErrFull.Error() + ": free disk space in " + dir + "; the store's reserve is used up"}
 	case errors.Is(cause, store.ErrFull):
 		return adviceError{cause, store.ErrFull.Error() + ": free disk space in " + dir + "; until then only deletes and essential writes are accepted"}
 	case errors.Is(cause, store.ErrReadOnly):

@@ -91,6 +91,15 @@ func TestFullDisk_AllowsDeletesAndEssentialWrites(t *testing.T) {
 		d.writeUntilFull()
 		d.checkBallast(false)
 
+		fillUp(t, dir) // the program that filled the disk continues
+		for i := range 500 {
+			a := putRequest(fmt.Sprintf("recovery%03d", i))
+			a.Essential = true
+			d.mustApply(a)
+		}
+		if d.s.ReserveUsedUp() {
+			t.Error("the reserve is reported as used up")
+		}
 		d.mustApply(deleteRequest("before00"))
 		essential := putRequest("route")
 		essential.Essential = true
@@ -115,6 +124,8 @@ func TestFullDisk_AllowsDeletesAndEssentialWrites(t *testing.T) {
 		d.s = mustOpen(t, o)
 		d.checkDocuments()
 		d.wantFull(putRequest("after-restart"))
+		fillUp(t, dir)
+		d.mustApply(deleteRequest("before04"))
 
 		if err := os.Remove(filler); err != nil {
 			t.Fatal(err)
@@ -143,8 +154,8 @@ func TestFullDisk_ExhaustedBallastLosesNothing(t *testing.T) {
 				d.names[a.ID] = true
 			}
 		}
-		if !errors.Is(err, store.ErrFull) {
-			t.Fatalf("got %v, want %v", err, store.ErrFull)
+		if !errors.Is(err, store.ErrFull) || !d.s.ReserveUsedUp() {
+			t.Fatalf("got %v, want %v and a reserve that is reported as used up", err, store.ErrFull)
 		}
 		d.checkDocuments()
 		if err := os.Remove(filler); err != nil {

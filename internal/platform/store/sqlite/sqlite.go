@@ -152,6 +152,7 @@ func (s *Store) start() error {
 	s.feed, s.cancelFeed = feed.New(ctx, p.sequence, feed.Log{Bounds: s.logBounds, Read: s.readLog}), cancel
 	if err := s.reserve.allocate(); err != nil {
 		s.options.Log.Warn("cannot reserve disk space for the store; only deletes and essential writes are accepted", "path", s.reserve.path, "error", err)
+		s.useReserve()
 	}
 	return nil
 }
@@ -186,6 +187,9 @@ func (s *Store) Durability() store.Durability {
 // DiskFull reports whether the disk was full at the last write. If so, the store accepts only
 // deletions and transactions that set [store.Transaction.Essential].
 func (s *Store) DiskFull() bool { return s.reserve.diskFull.Load() }
+
+// ReserveUsedUp reports whether the disk is so full that even deletions and essential transactions fail.
+func (s *Store) ReserveUsedUp() bool { return s.DiskFull() && s.reserve.usedUp.Load() }
 
 // Close waits for any commit in progress, closes the database and releases its locks.
 func (s *Store) Close() error {

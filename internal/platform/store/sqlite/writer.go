@@ -31,14 +31,15 @@ func (s *Store) runWriter() {
 		} else if len(batch) > 0 {
 			s.writeBatch(batch)
 		} else {
+			s.restoreReserve()
 			s.detectExternalWrites()
 		}
 		s.inDoubt.AddAbandoned(batch)
 	}
 }
 
-// writeBatch commits the batch in one transaction. If the disk is full, it frees the disk space that
-// the store reserved for this case and retries once.
+// writeBatch commits the batch in one transaction. If the disk is full, it uses the disk space that
+// the store reserved for this case and retries.
 func (s *Store) writeBatch(batch []*queue.Request) {
 	if s.needsReopen {
 		if err := s.reopen(); err != nil {
@@ -46,13 +47,18 @@ func (s *Store) writeBatch(batch []*queue.Request) {
 			return
 		}
 	}
-	if s.reserve.restore() {
-		s.options.Log.Info("the store's disk has free space again", "path", s.options.Path)
-	}
+	s.restoreReserve()
 	err := s.tryBatch(batch)
 	if errors.Is(err, store.ErrFull) && !s.reserve.diskFull.Load() {
-		s.options.Log.Error("the store's disk is full; only deletes and essential writes are accepted until space is freed", "path", s.options.Path, "ballast_freed", s.reserve.releaseMost())
+		s.options.Log.Error("the store's disk is full; only deletes and essential writes are accepted until space is freed", "path", s.options.Path)
+		s.useReserve()
 		err = s.tryBatch(batch)
+	}
+	if errors.Is(err, store.ErrFull) && s.checkpoint() == nil { // the log can now be overwritten
+		err = s.tryBatch(batch)
+	}
+	if errors.Is(err, store.ErrFull) {
+		s.reserve.usedUp.Store(true)
 	}
 	var failed *commitError
 	switch {
@@ -60,6 +66,12 @@ func (s *Store) writeBatch(batch []*queue.Request) {
 		s.resolveInDoubt(batch, failed)
 	case err != nil:
 		s.failBatch(batch, err)
+	}
+}
+
+func (s *Store) restoreReserve() {
+	if s.reserve.restore() {
+		s.options.Log.Info("the store's disk has free space again", "path", s.options.Path)
 	}
 }
 
@@ -140,6 +152,7 @@ func (s *Store) transact(batch []*queue.Request) ([]requestResult, error) {
 		return nil, err
 	}
 	s.state = t.state
+	s.reserve.usedUp.Store(false)
 	s.trackWALGrowth(t.commits)
 	if s.checkFiles() == nil { // never publish a commit to a removed file
 		if !s.feed.Append(t.commits[0].Sequence-1, t.commits) {
@@ -231,7 +244,7 @@ func (s *Store) reopen() error {
 	}
 	err := classifyError(probeWrite(s.options.Path))
 	if errors.Is(err, store.ErrFull) {
-		s.reserve.releaseMost()
+		s.reserve.releaseMost() // reopening replaces the log, so the space cannot be given to it
 	} else if err != nil {
 		return err
 	}
