@@ -721,9 +721,11 @@ type InstanceReport struct {
 	// Set if the instance listens, and only its readiness probe keeps it from being live.
 	AwaitsReadiness bool `protobuf:"varint,150,opt,name=awaits_readiness,json=awaitsReadiness,proto3" json:"awaits_readiness,omitempty"`
 	// Set if the host undid a handover, and started this slot again. It names the slot that failed.
-	RestoredFrom  string `protobuf:"bytes,151,opt,name=restored_from,json=restoredFrom,proto3" json:"restored_from,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	RestoredFrom string `protobuf:"bytes,151,opt,name=restored_from,json=restoredFrom,proto3" json:"restored_from,omitempty"`
+	// Set if the instance redirects probes that do not claim to have used HTTPS.
+	RedirectsToHttps bool `protobuf:"varint,152,opt,name=redirects_to_https,json=redirectsToHttps,proto3" json:"redirects_to_https,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *InstanceReport) Reset() {
@@ -957,6 +959,13 @@ func (x *InstanceReport) GetRestoredFrom() string {
 		return x.RestoredFrom
 	}
 	return ""
+}
+
+func (x *InstanceReport) GetRedirectsToHttps() bool {
+	if x != nil {
+		return x.RedirectsToHttps
+	}
+	return false
 }
 
 // InstanceStrandedCredits counts an instance's credits held by an unreachable gateway.
@@ -1203,7 +1212,9 @@ type HostHeartbeat struct {
 	Capacity *HostCapacity `protobuf:"bytes,1,opt,name=capacity,proto3" json:"capacity,omitempty"`
 	// The addresses of the available relays, set only by the control plane. If empty, the previous
 	// list still applies.
-	Relays        []string `protobuf:"bytes,2,rep,name=relays,proto3" json:"relays,omitempty"`
+	Relays []string `protobuf:"bytes,2,rep,name=relays,proto3" json:"relays,omitempty"`
+	// The time on the host's clock. Set only by the host.
+	Time          *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=time,proto3" json:"time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1248,6 +1259,13 @@ func (x *HostHeartbeat) GetCapacity() *HostCapacity {
 func (x *HostHeartbeat) GetRelays() []string {
 	if x != nil {
 		return x.Relays
+	}
+	return nil
+}
+
+func (x *HostHeartbeat) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
 	}
 	return nil
 }
@@ -2976,7 +2994,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x04full\x18\x01 \x01(\bR\x04full\x129\n" +
 	"\tinstances\x18\x02 \x03(\v2\x1b.fairlead.v1.InstanceReportR\tinstances\x12\x18\n" +
 	"\aremoved\x18\x03 \x03(\tR\aremoved\x12\x14\n" +
-	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xf7\a\n" +
+	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xa6\b\n" +
 	"\x0eInstanceReport\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\tR\x04slot\x12\x18\n" +
@@ -3013,7 +3031,8 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x04mtls\x18\x82\x01 \x01(\bR\x04mtls\x12,\n" +
 	"\x11wildcard_listener\x18\x8c\x01 \x01(\tR\x10wildcardListener\x12*\n" +
 	"\x10awaits_readiness\x18\x96\x01 \x01(\bR\x0fawaitsReadiness\x12$\n" +
-	"\rrestored_from\x18\x97\x01 \x01(\tR\frestoredFrom\"M\n" +
+	"\rrestored_from\x18\x97\x01 \x01(\tR\frestoredFrom\x12-\n" +
+	"\x12redirects_to_https\x18\x98\x01 \x01(\bR\x10redirectsToHttps\"M\n" +
 	"\x17InstanceStrandedCredits\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x18\n" +
 	"\acredits\x18\x02 \x01(\x05R\acredits\"\x85\x01\n" +
@@ -3029,10 +3048,11 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\rCommandResult\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x12\n" +
-	"\x04code\x18\x03 \x01(\tR\x04code\"^\n" +
+	"\x04code\x18\x03 \x01(\tR\x04code\"\x8e\x01\n" +
 	"\rHostHeartbeat\x125\n" +
 	"\bcapacity\x18\x01 \x01(\v2\x19.fairlead.v1.HostCapacityR\bcapacity\x12\x16\n" +
-	"\x06relays\x18\x02 \x03(\tR\x06relays\"\xe4\x02\n" +
+	"\x06relays\x18\x02 \x03(\tR\x06relays\x12.\n" +
+	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xe4\x02\n" +
 	"\x0eAttachResponse\x124\n" +
 	"\awelcome\x18\x01 \x01(\v2\x18.fairlead.v1.HostWelcomeH\x00R\awelcome\x124\n" +
 	"\acommand\x18\x02 \x01(\v2\x18.fairlead.v1.HostCommandH\x00R\acommand\x126\n" +
@@ -3215,8 +3235,8 @@ var file_fairlead_v1_host_proto_goTypes = []any{
 	nil,                             // 36: fairlead.v1.FetchSecretResponse.ValuesEntry
 	(*Epoch)(nil),                   // 37: fairlead.v1.Epoch
 	(*durationpb.Duration)(nil),     // 38: google.protobuf.Duration
-	(*Template)(nil),                // 39: fairlead.v1.Template
-	(*timestamppb.Timestamp)(nil),   // 40: google.protobuf.Timestamp
+	(*timestamppb.Timestamp)(nil),   // 39: google.protobuf.Timestamp
+	(*Template)(nil),                // 40: fairlead.v1.Template
 }
 var file_fairlead_v1_host_proto_depIdxs = []int32{
 	1,  // 0: fairlead.v1.AttachRequest.hello:type_name -> fairlead.v1.HostHello
@@ -3234,48 +3254,49 @@ var file_fairlead_v1_host_proto_depIdxs = []int32{
 	9,  // 12: fairlead.v1.InstanceReport.self_report:type_name -> fairlead.v1.SelfReport
 	10, // 13: fairlead.v1.SelfReport.dependencies:type_name -> fairlead.v1.DependencyReport
 	3,  // 14: fairlead.v1.HostHeartbeat.capacity:type_name -> fairlead.v1.HostCapacity
-	14, // 15: fairlead.v1.AttachResponse.welcome:type_name -> fairlead.v1.HostWelcome
-	18, // 16: fairlead.v1.AttachResponse.command:type_name -> fairlead.v1.HostCommand
-	16, // 17: fairlead.v1.AttachResponse.gateways:type_name -> fairlead.v1.GatewayList
-	28, // 18: fairlead.v1.AttachResponse.log:type_name -> fairlead.v1.LogRequest
-	12, // 19: fairlead.v1.AttachResponse.heartbeat:type_name -> fairlead.v1.HostHeartbeat
-	15, // 20: fairlead.v1.AttachResponse.rejection:type_name -> fairlead.v1.HostRejection
-	37, // 21: fairlead.v1.HostWelcome.epoch:type_name -> fairlead.v1.Epoch
-	37, // 22: fairlead.v1.GatewayList.epoch:type_name -> fairlead.v1.Epoch
-	17, // 23: fairlead.v1.GatewayList.gateways:type_name -> fairlead.v1.GatewayAddress
-	37, // 24: fairlead.v1.HostCommand.epoch:type_name -> fairlead.v1.Epoch
-	19, // 25: fairlead.v1.HostCommand.prepare:type_name -> fairlead.v1.PrepareCommand
-	20, // 26: fairlead.v1.HostCommand.assign:type_name -> fairlead.v1.AssignCommand
-	26, // 27: fairlead.v1.HostCommand.stop:type_name -> fairlead.v1.StopCommand
-	27, // 28: fairlead.v1.HostCommand.release:type_name -> fairlead.v1.ReleaseCommand
-	39, // 29: fairlead.v1.PrepareCommand.template:type_name -> fairlead.v1.Template
-	39, // 30: fairlead.v1.AssignCommand.template:type_name -> fairlead.v1.Template
-	38, // 31: fairlead.v1.AssignCommand.min_ready:type_name -> google.protobuf.Duration
-	21, // 32: fairlead.v1.AssignCommand.tasks:type_name -> fairlead.v1.TaskSource
-	26, // 33: fairlead.v1.AssignCommand.replaces:type_name -> fairlead.v1.StopCommand
-	38, // 34: fairlead.v1.TaskSource.timeout:type_name -> google.protobuf.Duration
-	38, // 35: fairlead.v1.StopCommand.drain:type_name -> google.protobuf.Duration
-	40, // 36: fairlead.v1.LogRequest.since:type_name -> google.protobuf.Timestamp
-	30, // 37: fairlead.v1.SendLogRequest.lines:type_name -> fairlead.v1.LogLine
-	40, // 38: fairlead.v1.LogLine.time:type_name -> google.protobuf.Timestamp
-	36, // 39: fairlead.v1.FetchSecretResponse.values:type_name -> fairlead.v1.FetchSecretResponse.ValuesEntry
-	0,  // 40: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
-	34, // 41: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
-	32, // 42: fairlead.v1.HostControlService.FetchSecret:input_type -> fairlead.v1.FetchSecretRequest
-	29, // 43: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
-	22, // 44: fairlead.v1.HostControlService.LeaseJobTask:input_type -> fairlead.v1.LeaseJobTaskRequest
-	24, // 45: fairlead.v1.HostControlService.FinishJobTask:input_type -> fairlead.v1.FinishJobTaskRequest
-	13, // 46: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
-	35, // 47: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
-	33, // 48: fairlead.v1.HostControlService.FetchSecret:output_type -> fairlead.v1.FetchSecretResponse
-	31, // 49: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
-	23, // 50: fairlead.v1.HostControlService.LeaseJobTask:output_type -> fairlead.v1.LeaseJobTaskResponse
-	25, // 51: fairlead.v1.HostControlService.FinishJobTask:output_type -> fairlead.v1.FinishJobTaskResponse
-	46, // [46:52] is the sub-list for method output_type
-	40, // [40:46] is the sub-list for method input_type
-	40, // [40:40] is the sub-list for extension type_name
-	40, // [40:40] is the sub-list for extension extendee
-	0,  // [0:40] is the sub-list for field type_name
+	39, // 15: fairlead.v1.HostHeartbeat.time:type_name -> google.protobuf.Timestamp
+	14, // 16: fairlead.v1.AttachResponse.welcome:type_name -> fairlead.v1.HostWelcome
+	18, // 17: fairlead.v1.AttachResponse.command:type_name -> fairlead.v1.HostCommand
+	16, // 18: fairlead.v1.AttachResponse.gateways:type_name -> fairlead.v1.GatewayList
+	28, // 19: fairlead.v1.AttachResponse.log:type_name -> fairlead.v1.LogRequest
+	12, // 20: fairlead.v1.AttachResponse.heartbeat:type_name -> fairlead.v1.HostHeartbeat
+	15, // 21: fairlead.v1.AttachResponse.rejection:type_name -> fairlead.v1.HostRejection
+	37, // 22: fairlead.v1.HostWelcome.epoch:type_name -> fairlead.v1.Epoch
+	37, // 23: fairlead.v1.GatewayList.epoch:type_name -> fairlead.v1.Epoch
+	17, // 24: fairlead.v1.GatewayList.gateways:type_name -> fairlead.v1.GatewayAddress
+	37, // 25: fairlead.v1.HostCommand.epoch:type_name -> fairlead.v1.Epoch
+	19, // 26: fairlead.v1.HostCommand.prepare:type_name -> fairlead.v1.PrepareCommand
+	20, // 27: fairlead.v1.HostCommand.assign:type_name -> fairlead.v1.AssignCommand
+	26, // 28: fairlead.v1.HostCommand.stop:type_name -> fairlead.v1.StopCommand
+	27, // 29: fairlead.v1.HostCommand.release:type_name -> fairlead.v1.ReleaseCommand
+	40, // 30: fairlead.v1.PrepareCommand.template:type_name -> fairlead.v1.Template
+	40, // 31: fairlead.v1.AssignCommand.template:type_name -> fairlead.v1.Template
+	38, // 32: fairlead.v1.AssignCommand.min_ready:type_name -> google.protobuf.Duration
+	21, // 33: fairlead.v1.AssignCommand.tasks:type_name -> fairlead.v1.TaskSource
+	26, // 34: fairlead.v1.AssignCommand.replaces:type_name -> fairlead.v1.StopCommand
+	38, // 35: fairlead.v1.TaskSource.timeout:type_name -> google.protobuf.Duration
+	38, // 36: fairlead.v1.StopCommand.drain:type_name -> google.protobuf.Duration
+	39, // 37: fairlead.v1.LogRequest.since:type_name -> google.protobuf.Timestamp
+	30, // 38: fairlead.v1.SendLogRequest.lines:type_name -> fairlead.v1.LogLine
+	39, // 39: fairlead.v1.LogLine.time:type_name -> google.protobuf.Timestamp
+	36, // 40: fairlead.v1.FetchSecretResponse.values:type_name -> fairlead.v1.FetchSecretResponse.ValuesEntry
+	0,  // 41: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
+	34, // 42: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
+	32, // 43: fairlead.v1.HostControlService.FetchSecret:input_type -> fairlead.v1.FetchSecretRequest
+	29, // 44: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
+	22, // 45: fairlead.v1.HostControlService.LeaseJobTask:input_type -> fairlead.v1.LeaseJobTaskRequest
+	24, // 46: fairlead.v1.HostControlService.FinishJobTask:input_type -> fairlead.v1.FinishJobTaskRequest
+	13, // 47: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
+	35, // 48: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
+	33, // 49: fairlead.v1.HostControlService.FetchSecret:output_type -> fairlead.v1.FetchSecretResponse
+	31, // 50: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
+	23, // 51: fairlead.v1.HostControlService.LeaseJobTask:output_type -> fairlead.v1.LeaseJobTaskResponse
+	25, // 52: fairlead.v1.HostControlService.FinishJobTask:output_type -> fairlead.v1.FinishJobTaskResponse
+	47, // [47:53] is the sub-list for method output_type
+	41, // [41:47] is the sub-list for method input_type
+	41, // [41:41] is the sub-list for extension type_name
+	41, // [41:41] is the sub-list for extension extendee
+	0,  // [0:41] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_host_proto_init() }

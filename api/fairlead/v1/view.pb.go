@@ -440,7 +440,9 @@ type RouteAck struct {
 	// The routes that the gateway rejected. It applied the rest of the table.
 	Rejected []*ServiceRejection `protobuf:"bytes,3,rep,name=rejected,proto3" json:"rejected,omitempty"`
 	// Why the active table could not be persisted. Empty on success.
-	PersistError  string `protobuf:"bytes,4,opt,name=persist_error,json=persistError,proto3" json:"persist_error,omitempty"`
+	PersistError string `protobuf:"bytes,4,opt,name=persist_error,json=persistError,proto3" json:"persist_error,omitempty"`
+	// Set if the disk is so full that the gateway has less than its reserve for route tables.
+	DiskFull      bool `protobuf:"varint,5,opt,name=disk_full,json=diskFull,proto3" json:"disk_full,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -501,6 +503,13 @@ func (x *RouteAck) GetPersistError() string {
 		return x.PersistError
 	}
 	return ""
+}
+
+func (x *RouteAck) GetDiskFull() bool {
+	if x != nil {
+		return x.DiskFull
+	}
+	return false
 }
 
 // ServiceRejection explains why a service's route, or a subscription to its view, was rejected.
@@ -4206,12 +4215,13 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\fpeer_address\x18\x96\x01 \x01(\tR\vpeerAddress\"U\n" +
 	"\vSnapshotRef\x12.\n" +
 	"\aversion\x18\x01 \x01(\v2\x14.fairlead.v1.VersionR\aversion\x12\x16\n" +
-	"\x06digest\x18\x02 \x01(\tR\x06digest\"\xd6\x01\n" +
+	"\x06digest\x18\x02 \x01(\tR\x06digest\"\xf3\x01\n" +
 	"\bRouteAck\x122\n" +
 	"\aserving\x18\x01 \x01(\v2\x18.fairlead.v1.SnapshotRefR\aserving\x126\n" +
 	"\tpersisted\x18\x02 \x01(\v2\x18.fairlead.v1.SnapshotRefR\tpersisted\x129\n" +
 	"\brejected\x18\x03 \x03(\v2\x1d.fairlead.v1.ServiceRejectionR\brejected\x12#\n" +
-	"\rpersist_error\x18\x04 \x01(\tR\fpersistError\"\xaf\x01\n" +
+	"\rpersist_error\x18\x04 \x01(\tR\fpersistError\x12\x1b\n" +
+	"\tdisk_full\x18\x05 \x01(\bR\bdiskFull\"\xaf\x01\n" +
 	"\x10ServiceRejection\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12/\n" +
