@@ -83,14 +83,15 @@ type Client struct {
 	deregister    chan *deregistration
 	running       atomic.Bool
 	federation    *federationCache
-	storage       tableStorage // used only by Open and persist
+	storage       tableStorage // used only by Open and flush
 
 	mu                  sync.Mutex
 	latest              *routetable.Cache
 	applied             *routetable.Cache // the newest state that all OnChange hooks have processed
 	persisted           *routetable.Cache
 	persistErr          error
-	writes              int // successful writes
+	diskFull            bool // the storage has less than its reserve
+	writes              int  // successful writes
 	writeAttempted      notify.Broadcast
 	statusChanged       notify.Broadcast
 	hooks               []*func(*routetable.Table) // registered by OnChange
@@ -168,7 +169,7 @@ func (c *Client) Run(ctx context.Context) error {
 	c.activate(c.latestCache())
 	flushCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var flusher sync.WaitGroup
-	flusher.Go(func() { cachefile.FlushLoop(flushCtx, c.persistNeeded, c.persist) })
+	flusher.Go(func() { cachefile.FlushLoop(flushCtx, c.persistNeeded, c.flush) })
 	flusher.Go(func() { c.federation.run(flushCtx) })
 	servers := func() []string { return c.cfg.Servers }
 	reconnect.Loop{Addresses: servers, Jitter: mathrand.Float64, RunStream: c.runStream, OnDisconnect: c.onDisconnect}.Run(ctx)
@@ -300,6 +301,22 @@ func (c *Client) warnIfSuspiciousUpdateLocked(result routetable.ApplyResult, epo
 
 // epochPersistTimeout limits how long a route update waits for a new epoch to be written to disk.
 const epochPersistTimeout = time.Second
+
+// flush persists the cache, and tries to restore a reserve that a full disk has reduced. It reports
+// whether nothing remains to be retried.
+func (c *Client) flush() bool {
+	if c.storage.diskFull {
+		c.storage.fillReserve()
+	}
+	persisted := c.persist()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.diskFull != c.storage.diskFull {
+		c.diskFull = c.storage.diskFull
+		notify.Signal(c.ackNeeded)
+	}
+	return persisted && !c.diskFull
+}
 
 // persist writes the cache if it has changed, and reports whether the file is up to date.
 func (c *Client) persist() bool {

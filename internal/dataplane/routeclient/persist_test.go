@@ -183,6 +183,24 @@ func TestTableFile_FullDiskKeepsPreviousFile(t *testing.T) {
 	}
 }
 
+func TestFlush_ReportsReserveUntilItIsRestored(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "routes")
+	c, err := Open(Config{Name: "g", Path: path, Servers: []string{"127.0.0.1:1"}})
+	if err := errors.Join(err, os.Symlink("/dev/full", path+"-reserve")); err != nil {
+		t.Fatal(err)
+	}
+	c.latest = newTestCache(t, 1)
+	if done, ack := c.flush(), c.ackMessage().GetAck(); done || !ack.GetDiskFull() || ack.GetPersistError() != "" {
+		t.Errorf("on a full disk: done = %t, acknowledgement %v", done, ack)
+	}
+	if err := os.Remove(path + "-reserve"); err != nil {
+		t.Fatal(err)
+	}
+	if done, ack := c.flush(), c.ackMessage().GetAck(); !done || ack.GetDiskFull() {
+		t.Errorf("with free space and the same routes: done = %t, acknowledgement %v", done, ack)
+	}
+}
+
 // TestMain also acts as a child process that writes tables in a loop.
 func TestMain(m *testing.M) {
 	if path := os.Getenv("RESOLVER_TEST_WRITES"); path != "" {

@@ -292,7 +292,7 @@ func cachedVersionProto(c *routetable.Cache) *pb.SnapshotRef {
 func (c *Client) ackMessage() *pb.WatchRoutesRequest {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	m := &pb.RouteAck{Serving: cachedVersionProto(c.applied), Persisted: cachedVersionProto(c.persisted)}
+	m := &pb.RouteAck{Serving: cachedVersionProto(c.applied), Persisted: cachedVersionProto(c.persisted), DiskFull: c.diskFull}
 	nacks, orphaned := c.applied.NackReasons(), c.applied.Orphaned()
 	for _, service := range slices.Sorted(maps.Keys(nacks)) {
 		_, isOrphan := slices.BinarySearch(orphaned, service)

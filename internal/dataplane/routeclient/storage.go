@@ -3,6 +3,7 @@ package routeclient
 import (
 	"crypto/rand"
 	"errors"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -42,6 +43,7 @@ type tableStorage struct {
 	tidy bool              // there are no other base files
 	// reserved is true once the reserve file has its full size.
 	reserved bool
+	diskFull bool // there is no space to give it that size
 }
 
 func (s *tableStorage) basePath(digest string) string { return s.path + "-base-" + digest }
@@ -77,16 +79,34 @@ const reserveBytes = 1 << 20
 
 // save makes cache durable. On a full disk it uses the space of a reserve file, and then takes back what is left.
 func (s *tableStorage) save(cache *routetable.Cache) error {
-	err, reserve := s.write(cache), s.path+"-reserve"
-	if (errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)) && os.Remove(reserve) == nil {
+	err := s.write(cache)
+	if isDiskFull(err) && os.Remove(s.reservePath()) == nil {
 		err, s.reserved = s.write(cache), false
 	}
-	if !s.reserved {
-		filler := make([]byte, reserveBytes)
-		rand.Read(filler) // a file system may compress zeros
-		s.reserved = os.WriteFile(reserve, filler, 0o600) == nil
-	}
+	s.fillReserve()
 	return err
+}
+
+func (s *tableStorage) reservePath() string { return s.path + "-reserve" }
+
+// fillReserve extends the reserve file as far as the disk allows.
+func (s *tableStorage) fillReserve() {
+	if s.reserved {
+		return
+	}
+	f, err := os.OpenFile(s.reservePath(), os.O_CREATE|os.O_WRONLY, 0o600)
+	if err == nil {
+		size, _ := f.Seek(0, io.SeekEnd) // after an error, the whole file is written
+		filler := make([]byte, max(reserveBytes-size, 0))
+		rand.Read(filler) // a file system may compress zeros
+		_, err = f.Write(filler)
+		err = errors.Join(err, f.Close())
+	}
+	s.reserved, s.diskFull = err == nil, isDiskFull(err)
+}
+
+func isDiskFull(err error) bool {
+	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
 
 // write writes a new base file once the differences from the current one exceed the square root of the

@@ -19,6 +19,7 @@ import (
 const (
 	ReasonGatewayUnreachable   alert.Reason = "GatewayUnreachable"
 	ReasonGatewayPersistFailed alert.Reason = "GatewayPersistFailed"
+	ReasonGatewayDiskFull      alert.Reason = "GatewayDiskFull"
 	ReasonGatewayRouteDrift    alert.Reason = "GatewayRouteDrift"
 	ReasonHostUnreachable      alert.Reason = "HostUnreachable"
 	ReasonHostPartitioned      alert.Reason = "HostPartitioned"
@@ -170,6 +171,10 @@ func gatewayAlerts(cache *storeCache, w *service.ClusterState) (out []alert.Aler
 			out = append(out, newAlert(ReasonGatewayPersistFailed, details{"gateway": g.Name, "error": err},
 				"Gateway $gateway cannot save its routes: $error. Instances in its last saved routes "+
 					"keep running. Check its data directory."))
+		} else if g.State.DiskFull {
+			out = append(out, newAlert(ReasonGatewayDiskFull, details{"gateway": g.Name},
+				"The disk of gateway $gateway is full, so it is using up a small reserve to save its routes. "+
+					"Free space in its data directory."))
 		}
 		if g.State.Drifted {
 			d := details{"gateway": g.Name, "count": fmt.Sprint(g.State.Drifts)}

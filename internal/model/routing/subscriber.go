@@ -151,6 +151,8 @@ type GatewayState struct {
 	Orphaned []string
 	// PersistError is set if the gateway cannot write its table to disk.
 	PersistError string
+	// DiskFull is true while the gateway has less than its reserve of disk space for tables.
+	DiskFull bool
 	// ConnectedHosts lists the hosts that are connected to the gateway, as last reported.
 	ConnectedHosts []string
 	// Waiting counts queued requests by service, as last reported.

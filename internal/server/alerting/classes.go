@@ -80,6 +80,7 @@ var classes = map[alert.Reason]class{
 	"HostUnschedulable":     {Warning, 30 * time.Second, "host", "host-problem"},
 	"InvalidAssignment":     {Warning, time.Minute, "host", "host-problem"},
 	"GatewayUnreachable":    {Warning, time.Minute, "gateway", "gateway-problem"},
+	"GatewayDiskFull":       {Warning, time.Minute, "gateway", "gateway-problem"},
 	"GatewayPersistFailed":  {Warning, time.Minute, "gateway", "gateway-problem"},
 	"GatewayRouteDrift":     {Warning, time.Minute, "gateway", "gateway-problem"},
 

@@ -82,7 +82,7 @@ func (s *Server) recordAck(gs *gatewayStream, a *pb.RouteAck, e view.Epoch) {
 	g.Serving, g.ServingDigest = wire.Version(a.GetServing().GetVersion()), a.GetServing().GetDigest()
 	s.checkDriftLocked(g, wasDrifted)
 	g.Persisted = wire.Version(a.GetPersisted().GetVersion())
-	g.PersistError = a.GetPersistError()
+	g.PersistError, g.DiskFull = a.GetPersistError(), a.GetDiskFull()
 	g.Rejected, g.Orphaned = nil, nil
 	for _, r := range a.GetRejected() {
 		if g.Rejected == nil {
