@@ -54,6 +54,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/signals"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/standby"
+	"github.com/fairlead-platform/fairlead/internal/server/status"
 )
 
 // controlRole runs a control-plane replica.
@@ -111,6 +112,8 @@ type controlRole struct {
 	revocationTask       *task
 	auditTask            *task
 	closers              []func() error // run in reverse order
+
+	clockRefusals status.ClockRefusals
 }
 
 // openControl opens a replica's store, CA and artifact storage. It does not start serving.

@@ -62,7 +62,10 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	c.closers = append(c.closers, startTask(ctx, c.api.Users.Authenticator.Run).stop)
 	roles, others := c.splitAPIPort(ctx, ln)
 	auditor := api.Auditor{Recorder: c.audit}
-	guard := rpcauth.Guard{Socket: rpcauth.SocketControl, Revoked: c.revoked, OnDenied: auditor.OnRejected}
+	guard := rpcauth.Guard{Socket: rpcauth.SocketControl, Revoked: c.revoked, OnDenied: func(p identity.Peer, procedure string, err error) {
+		c.clockRefusals.Observe(p)
+		auditor.OnRejected(p, procedure, err)
+	}}
 	guard.Authenticate = c.api.Users.Authenticator.Authenticate
 	c.grpc = grpc.NewServer(append(slices.Concat(routestream.ServerOptions(), viewstream.ServerOptions(), guard.ServerOptions(viewstream.Codec())),
 		grpc.Creds(rpcauth.LimitIncompleteMessages(c.keys.ServerCredentials(c.revoked))),

@@ -187,6 +187,7 @@ func (c *controlRole) wireComponents() {
 	leaderStatus := status.Reader{Audit: c.auditLog.Sealer, GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Jobs: c.jobs, Queues: c.queues, Store: c.store, Discovery: c.discovery, Sources: c.sources, Sinks: c.sinks, Rotation: c.rotation}
 	leaderStatus.Evacuations = c.evacuations
 	leaderStatus.RebuildDrills = c.rebuilds
+	leaderStatus.ClockRefusals = &c.clockRefusals
 	leaderStatus.Signals = c.signals
 	leaderStatus.Peering = c.peering
 	c.alerts = alerting.New(alerting.Config{

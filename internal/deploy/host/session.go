@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -78,7 +79,8 @@ func (s *session) sendLoop() {
 		select {
 		case <-s.client.slots.reportPending():
 		case <-heartbeat.C:
-			if s.send(&pb.AttachRequest{Message: &pb.AttachRequest_Heartbeat{Heartbeat: &pb.HostHeartbeat{Capacity: s.client.capacity()}}}) != nil {
+			beat := &pb.HostHeartbeat{Capacity: s.client.capacity(), Time: timestamppb.Now()}
+			if s.send(&pb.AttachRequest{Message: &pb.AttachRequest_Heartbeat{Heartbeat: beat}}) != nil {
 				return
 			}
 		case <-shuttingDown:

@@ -55,7 +55,7 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 		}
 		var age time.Duration
 		if !q.Oldest.IsZero() {
-			age = time.Since(q.Oldest)
+			age = max(time.Since(q.Oldest), 0)
 		}
 		ch <- prometheus.MustNewConstMetric(oldestDesc, prometheus.GaugeValue, age.Seconds(), q.Name)
 		ch <- prometheus.MustNewConstMetric(bytesDesc, prometheus.GaugeValue, float64(q.Bytes), q.Name)

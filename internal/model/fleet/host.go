@@ -36,6 +36,8 @@ type HostState struct {
 	Connected bool
 	// SinceLastSeen is the time since the host's last message, by the leader's monotonic clock.
 	SinceLastSeen time.Duration
+	// ClockOffset is how far the host's clock is ahead of the leader's, in whole minutes.
+	ClockOffset time.Duration
 	// Reported is true if the host has listed its instances since it connected.
 	Reported  bool
 	Instances []Instance

@@ -144,10 +144,10 @@ func (e *ClockError) Error() string {
 	id, offset := e.Cert.URIs[0], e.Now.Sub(e.Cert.NotBefore.Add(Backdate))
 	if e.Now.Before(e.Cert.NotBefore) {
 		return fmt.Sprintf("the certificate of %s is not yet valid: this machine's clock is %s behind "+
-			"the certificate's issue time; correct the clock", id, FormatAge(-offset))
+			"the certificate's issue time; either this clock is behind, or the control plane's was ahead", id, FormatAge(-offset))
 	}
 	return fmt.Sprintf("the certificate of %s expired %s ago: this machine's clock is %s ahead of "+
-		"the certificate's issue time; if the clock is correct, renew the certificate or join again",
+		"the certificate's issue time; check this clock and the control plane's, and if both are correct, renew the certificate or join again",
 		id, FormatAge(e.Now.Sub(e.Cert.NotAfter)), FormatAge(offset))
 }
 

@@ -23,6 +23,8 @@ type Peer struct {
 	UID       string // for a service identity that a host holds, the workload's unique ID
 	Address   string // the client's HOST:PORT or "local", also if a standby forwarded the call
 
+	// IssuedAhead is how far in the future the certificate was issued, if it is not yet valid.
+	IssuedAhead time.Duration
 	Attestation Attestation
 	// User is set if the peer presented a bearer token. ID.Role is then [User].
 	User *UserInfo
@@ -57,6 +59,8 @@ func (p Peer) String() string {
 	switch {
 	case p.Anonymous():
 		return "anonymous client (no certificate)"
+	case p.IssuedAhead > 0:
+		return p.ID.String() + " (not yet valid by the server's clock)"
 	case p.Expired:
 		return p.ID.String() + " (expired)"
 	default:
@@ -94,6 +98,10 @@ func peerOfCert(leaf *x509.Certificate, now time.Time) (Peer, error) {
 	if len(leaf.Subject.OrganizationalUnit) == 1 {
 		host = leaf.Subject.OrganizationalUnit[0]
 	}
+	var ahead time.Duration
+	if now.Before(leaf.NotBefore) {
+		ahead = leaf.NotBefore.Add(credential.Backdate).Sub(now)
+	}
 	return Peer{
 		ID:        id,
 		Host:      host,
@@ -103,6 +111,7 @@ func peerOfCert(leaf *x509.Certificate, now time.Time) (Peer, error) {
 		CAVersion: credential.CAVersion(leaf),
 		Serial:    leaf.SerialNumber.Text(16),
 
+		IssuedAhead: ahead,
 		Attestation: ParseAttestation(leaf.Subject.Organization),
 	}, nil
 }

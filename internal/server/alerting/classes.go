@@ -74,6 +74,8 @@ var classes = map[alert.Reason]class{
 	"TasksExhausted":        {Warning, 0, "queue", "jobs-or-workers-failing"},
 	"InstancesUnsupervised": {Warning, 2 * time.Minute, "", "host-problem"},
 	"HostUnreachable":       {Warning, time.Minute, "host", "host-problem"},
+	"HostClockSkew":         {Warning, time.Minute, "host", "wrong-clock"},
+	"ControlClockSkew":      {Warning, time.Minute, "", "wrong-clock"},
 	"HostPartitioned":       {Warning, time.Minute, "host", "host-problem"},
 	"HostRevoked":           {Warning, time.Minute, "host", "host-problem"},
 	"HostUnhealthy":         {Warning, time.Minute, "host", "host-problem"},

@@ -186,7 +186,7 @@ func queueProto(q taskqueue.Info) *fairleadv1.Queue {
 		},
 	}
 	if !q.Oldest.IsZero() {
-		out.OldestAge = durationpb.New(time.Since(q.Oldest))
+		out.OldestAge = durationpb.New(max(time.Since(q.Oldest), 0))
 	}
 	if q.Err != nil {
 		out.Error = q.Err.Error()

@@ -44,6 +44,20 @@ type contact struct {
 	// verifying is true while a report is being checked. The host's next messages wait meanwhile, so it
 	// must not count as silent.
 	verifying atomic.Bool
+	// clockOffset is [fleet.HostState.ClockOffset].
+	clockOffset atomic.Int64
+}
+
+// observeClock records how far the host's clock is ahead, and reports whether that has changed. It
+// ignores small changes, so that network delays do not make the rounded value alternate.
+func (c *contact) observeClock(offset time.Duration) (changed bool) {
+	const limit = 100 * 365 * 24 * time.Hour // prevents overflow
+	offset = min(max(offset, -limit), limit)
+	if (offset - time.Duration(c.clockOffset.Load())).Abs() < 45*time.Second {
+		return false
+	}
+	c.clockOffset.Store(int64(offset.Round(time.Minute)))
+	return true
 }
 
 // addConn registers a new connection for a host, replacing any previous one. stepDownCount comes from
@@ -103,10 +117,13 @@ func (s *Server) removeConn(c *conn) {
 	}
 }
 
-// updateHost updates a host's last-seen time. It also records capacity and leaving, if not nil.
-func (s *Server) updateHost(c *conn, capacity *pb.HostCapacity, leaving *pb.HostLeaving) {
+// updateHost updates a host's last-seen time. It also records the heartbeat and leaving, if not nil.
+func (s *Server) updateHost(c *conn, beat *pb.HostHeartbeat, leaving *pb.HostLeaving) {
 	changed := time.Since(*c.contact.lastSeen.Swap(new(time.Now()))) >= fleet.UnreachableAfter
-	if capacity != nil && c.contact.capacity.Swap(capacity).GetUnschedulableReason() != capacity.GetUnschedulableReason() {
+	if t := beat.GetTime(); t != nil && c.contact.observeClock(time.Until(t.AsTime())) {
+		changed = true
+	}
+	if capacity := beat.GetCapacity(); capacity != nil && c.contact.capacity.Swap(capacity).GetUnschedulableReason() != capacity.GetUnschedulableReason() {
 		changed = true
 	}
 	if !changed && leaving == nil {
@@ -260,7 +277,7 @@ func (e *hostEntry) summary(now time.Time) fleet.HostState {
 		MemoryBytes: capacity.GetMemoryBytes(), NoLimitsReason: capacity.GetNoLimitsReason(),
 		NoContainerRuntime: capacity.GetNoContainerRuntime(), Volumes: capacity.GetVolumes(),
 		WrittenVolumes: capacity.GetWrittenVolumes(), VolumeWriters: volumeWriters(capacity),
-		FullReports: e.fullReports, ConnectedAt: e.connectedAt,
+		FullReports: e.fullReports, ConnectedAt: e.connectedAt, ClockOffset: time.Duration(e.contact.clockOffset.Load()),
 	}
 }
 

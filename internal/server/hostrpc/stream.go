@@ -190,7 +190,7 @@ func (s *Server) receiveLoop(st attachStream, c *conn) error {
 				p.(pendingCommand).result <- m.GetResult()
 			}
 		}
-		s.updateHost(c, m.GetHeartbeat().GetCapacity(), m.GetLeaving())
+		s.updateHost(c, m.GetHeartbeat(), m.GetLeaving())
 	}
 }
 

@@ -125,7 +125,7 @@ func (m *Manager) Alerts() (out alert.List) {
 				"Run `fairlead peer remove {peer}`, and peer again if that was a mistake.", s.Region)
 		case s.State != Connected && time.Since(s.downSince) >= alertAfter:
 			a = alert.New("PeerDisconnected", "Updates from region {peer} are not arriving: {error}.", s.Region, s.LastError).
-				AppendIf(s.State == Disconnected, " Failover uses its state from {age} ago.", time.Since(s.UpdatedAt)).
+				AppendIf(s.State == Disconnected, " Failover uses its state from {age} ago.", max(time.Since(s.UpdatedAt), 0)).
 				Append(" Run `fairlead peer list`.")
 			a.Since = s.downSince
 		default:
@@ -149,7 +149,7 @@ func (m *Manager) Collector() prometheus.Collector {
 			r := p.snapshot()
 			out.Gauge(connected, map[bool]float64{true: 1}[r.Connected], p.region)
 			if !r.UpdatedAt.IsZero() {
-				out.Gauge(age, time.Since(r.UpdatedAt).Seconds(), p.region)
+				out.Gauge(age, max(time.Since(r.UpdatedAt), 0).Seconds(), p.region)
 			}
 			out.Gauge(services, float64(len(r.Services)), p.region)
 			out.Counter(connects, p.connects.Load(), p.region)

@@ -40,6 +40,7 @@ type Reader struct {
 	Jobs          *jobcontroller.Controller
 	Queues        *taskqueue.Manager
 	Rotation      *carotation.Manager
+	ClockRefusals *ClockRefusals
 	GatewayStates func() []routing.GatewayState
 }
 
@@ -50,7 +51,7 @@ func (r Reader) Alerts() []alert.Alert {
 
 // replicaAlerts is like Alerts, without those about sources and sinks, which affect only some services.
 func (r Reader) replicaAlerts() []alert.Alert {
-	out := alert.List(append(r.Controller.Alerts(), r.Discovery.Alerts()...))
+	out := alert.List(append(r.ClockRefusals.explain(r.Controller.Alerts()), r.Discovery.Alerts()...))
 	out = append(out, r.Evacuations.Alerts()...)
 	out = append(out, r.Peering.Alerts()...)
 	out = append(out, r.Audit.Alerts()...)
