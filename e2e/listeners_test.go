@@ -27,3 +27,13 @@ func TestDeploy_WarnsOfPrivateProcessOnAllAddresses(t *testing.T) {
 		return strings.Contains(w.must("pool", "status", "workers", "-o", "json").stdout, "ListensOnAllAddresses")
 	})
 }
+
+func TestDeploy_WarnsOfRedirectToHTTPSThatNoGatewayServes(t *testing.T) {
+	t.Parallel()
+	w := newFixture(t)
+	w.up("--min-ready", "100ms")
+	r := w.must("deploy", "web", "--host-name", "shop.example.com", "--readiness-probe", "httpGet.path=/", "--", testapp, "-https-only")
+	if !strings.Contains(r.stderr, "warning:") || !strings.Contains(w.must("status", "web", "-o", "json").stdout, "RedirectsToHTTPS") {
+		t.Errorf("deploy or status lacks the warning:\n%s", r.all())
+	}
+}

@@ -35,6 +35,7 @@ func main() {
 	lockFile := flag.String("lock-file", "", "lock this file; if it is already locked, write FILE.conflict and exit with status 8")
 	ignoreTerm := flag.Bool("ignore-term", false, "ignore SIGTERM")
 	graceful := flag.Bool("graceful", false, "finish requests before exiting on SIGTERM")
+	httpsOnly := flag.Bool("https-only", false, "redirect requests unless X-Forwarded-Proto is https")
 	flag.Parse()
 	fmt.Printf("testapp %s starting: revision %s instance %s on %s\n", version, os.Getenv("FAIRLEAD_REVISION"), os.Getenv("FAIRLEAD_INSTANCE"), *listen)
 	if *exitAfter > 0 {
@@ -59,6 +60,9 @@ func main() {
 		os.Exit(1)
 	}
 	server := &http.Server{Handler: newHandler()}
+	if *httpsOnly {
+		server.Handler = redirectToHTTPS(server.Handler)
+	}
 	term := make(chan os.Signal, 1)
 	signal.Notify(term, syscall.SIGTERM)
 	drained := make(chan struct{})
@@ -365,4 +369,14 @@ func echoWebSocket(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
+}
+
+func redirectToHTTPS(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("X-Forwarded-Proto") != "https" {
+			http.Redirect(w, r, "https://"+r.Host+r.RequestURI, http.StatusMovedPermanently)
+			return
+		}
+		next.ServeHTTP(w, r)
+	})
 }

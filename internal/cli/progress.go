@@ -309,9 +309,7 @@ func (inv *invocation) reportUnchanged(cl *client, op operation, resp *fairleadv
 // printURL prints the service's URL and a curl command that works even if NAME.localhost does not
 // resolve. For a service that is not public, it prints the reason instead.
 func (inv *invocation) printURL(cl *client, op operation, s serviceAccess) {
-	if s.GetUrl() == "" {
-		defer inv.warnOfListeners(cl, op.service)
-	}
+	defer inv.warnOfListeners(cl, op.service)
 	if s.GetAccess().GetReason() == string(exposure.ReasonPool) {
 		return
 	}
@@ -384,14 +382,15 @@ func (inv *invocation) printFailure(op operation, result *fairleadv1.DeploymentR
 	}
 }
 
-// warnOfListeners warns if a workload that is not public can be reached directly.
+// warnOfListeners warns if a workload that is not public can be reached directly, or if it redirects
+// clients to HTTPS that no gateway serves.
 func (inv *invocation) warnOfListeners(cl *client, name string) {
 	status, err := cl.GetStatus(inv.ctx, connect.NewRequest(&fairleadv1.GetStatusRequest{Service: name, OmitInstances: true}))
 	if err != nil {
 		return // the deploy has succeeded
 	}
 	for _, a := range status.Msg.GetNotes() {
-		if a.GetReason() == service.ReasonListensOnAllAddresses {
+		if r := a.GetReason(); r == service.ReasonListensOnAllAddresses || r == service.ReasonRedirectsToHTTPS {
 			fmt.Fprintln(inv.env.Stderr, "warning:", sanitize(a.GetMessage()))
 		}
 	}

@@ -38,7 +38,8 @@ type instance struct {
 	renewedToken atomic.Pointer[string] // if set, supersedes rec.Assignment.Token
 
 	// The fields below are guarded by supervisor.mu. Those above are set before the instance is shared.
-	awaitsReadiness  bool   // see [fleet.Instance.AwaitsReadiness]; meaningful only while it is unready
+	awaitsReadiness  bool // see [fleet.Instance.AwaitsReadiness]; meaningful only while it is unready
+	redirectsToHTTPS bool
 	wildcardListener string // see [fleet.Instance.WildcardListener]
 	state            fleet.InstanceState
 	exit             driver.Exit

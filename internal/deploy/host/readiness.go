@@ -50,8 +50,8 @@ func (sv *supervisor) runProbes(ctx context.Context, inst *instance) {
 			case !requested && inst.hasPort(): // confirming right after a refused connection would retry in a tight loop
 				sv.credits.ConfirmReady(inst.rec.ID)
 			}
-			if inst.state == fleet.InstanceLive && inst.probeWarning != status.Warning {
-				inst.probeWarning = status.Warning
+			if inst.state == fleet.InstanceLive && (inst.probeWarning != status.Warning || inst.redirectsToHTTPS != status.RedirectsToHTTPS) {
+				inst.probeWarning, inst.redirectsToHTTPS = status.Warning, status.RedirectsToHTTPS
 				sv.pending.markChangedLocked(inst)
 			}
 		},

@@ -93,6 +93,8 @@ type Instance struct {
 	RestoredFrom string `json:"restoredFrom,omitempty"`
 	// WildcardListener is an address such as 0.0.0.0:80, if a process listens on all of its host's addresses.
 	WildcardListener string `json:"wildcardListener,omitempty"`
+	// RedirectsToHTTPS is true if it passes its probes only when they claim to have used HTTPS.
+	RedirectsToHTTPS bool `json:"redirectsToHTTPS,omitempty"`
 	// Restarts counts the process restarts since the slot was assigned to the host.
 	Restarts          int   `json:"restarts"`
 	RestartGeneration int32 `json:"restartGeneration"` // increases with each requested service restart

@@ -82,6 +82,9 @@ func (t *Target) Redirects() string {
 	return strings.Join(all, "; ")
 }
 
+// RedirectsToHTTPS reports whether the instance has redirected a probe to HTTPS.
+func (t *Target) RedirectsToHTTPS() bool { return t.wantsHTTPS.Load() }
+
 // Check runs one probe, until ctx is done, and returns nil if it passes. It always opens a new
 // connection, so that it detects a closed port.
 func (t *Target) Check(ctx context.Context, dial Dial, c fleet.NetworkCheck) error {

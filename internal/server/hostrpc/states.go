@@ -211,7 +211,8 @@ func instanceFromProto(r *pb.InstanceReport, h fleet.Host) fleet.Instance {
 	return fleet.Instance{
 		ID: r.GetId(), Slot: r.GetSlot(), Service: r.GetService(), Revision: r.GetRevision(), RevisionUID: r.GetRevisionUid(),
 		Host: h.Name, Zone: h.Zone, Address: r.GetAddress(), State: fleet.InstanceState(r.GetState()),
-		Task: r.GetTask(), MTLS: r.GetMtls(), WildcardListener: r.GetWildcardListener(), Sleep: fleet.SleepGeneration(r.GetSleepGeneration()),
+		RedirectsToHTTPS: r.GetRedirectsToHttps(),
+		Task:             r.GetTask(), MTLS: r.GetMtls(), WildcardListener: r.GetWildcardListener(), Sleep: fleet.SleepGeneration(r.GetSleepGeneration()),
 		AwaitsReadiness: r.GetAwaitsReadiness(), RestoredFrom: r.GetRestoredFrom(),
 		Pid: int(r.GetPid()), Restarts: int(r.GetRestarts()), RestartGeneration: r.GetRestartGeneration(),
 		LiveFor: r.GetLiveFor().AsDuration(), Detail: r.GetDetail(), LastLines: r.GetLastLines(),

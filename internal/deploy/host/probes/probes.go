@@ -99,7 +99,7 @@ func Run(ctx context.Context, cfg Config) {
 		}
 		status := m.state.status(now)
 		if status.Ready {
-			status.Warning = m.target.Redirects()
+			status.Warning, status.RedirectsToHTTPS = m.target.Redirects(), m.target.RedirectsToHTTPS()
 		}
 		cfg.Report(status, requested)
 		m.startDueProbes(ctx, now)

@@ -28,6 +28,8 @@ type Status struct {
 	AwaitsReadiness bool
 	// Warning describes a doubt about the probes of an instance that is ready.
 	Warning string
+	// RedirectsToHTTPS is set if an instance that is ready does not serve requests that use plain HTTP.
+	RedirectsToHTTPS bool
 	// Restart is set if the instance must be replaced.
 	Restart fleet.ExitReason
 }

@@ -38,12 +38,37 @@ func CheckRouteSettings(name string, hostNames []string, concurrency int, reques
 	)
 }
 
-// ReasonListensOnAllAddresses is the reason of the warning from [Desired.ListenerWarnings].
-const ReasonListensOnAllAddresses = "ListensOnAllAddresses"
+// Reasons of the warnings from [Desired.ListenerWarnings].
+const (
+	ReasonListensOnAllAddresses = "ListensOnAllAddresses"
+	ReasonRedirectsToHTTPS      = "RedirectsToHTTPS"
+)
 
-// ListenerWarnings returns a warning if d is a pool or is cluster-local, but a process of a serving
-// revision accepts connections on all of its host's addresses.
-func (d Desired) ListenerWarnings(c Catalog, cs *ClusterState) (out alert.List) {
+// ListenerWarnings returns warnings about how the instances of serving revisions can be reached.
+func (d Desired) ListenerWarnings(c Catalog, cs *ClusterState) alert.List {
+	return append(d.wildcardWarning(c, cs), d.redirectWarning(c, cs)...)
+}
+
+// redirectWarning returns a warning if an instance redirects clients to HTTPS, but no gateway serves it.
+func (d Desired) redirectWarning(c Catalog, cs *ClusterState) (out alert.List) {
+	for _, g := range cs.Gateways {
+		if g.State != nil && g.State.HTTPS != nil {
+			return nil
+		}
+	}
+	for _, i := range cs.InstancesOf(d.Service) {
+		if i.RedirectsToHTTPS && i.State.HasProcess() && c.Serves(i.Revision) {
+			out.Add(ReasonRedirectsToHTTPS, "{revision} redirects HTTP requests to HTTPS, but no gateway serves HTTPS. Unless a proxy "+
+				"in front of the gateways does, start them with --https, or turn off the redirect.", i.Revision)
+			break
+		}
+	}
+	return out
+}
+
+// wildcardWarning returns a warning if d is a pool or is cluster-local, but a process accepts
+// connections on all of its host's addresses.
+func (d Desired) wildcardWarning(c Catalog, cs *ClusterState) (out alert.List) {
 	if !d.ClusterLocal && !d.IsPool() {
 		return nil
 	}
