@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 // Alerts returns the service's alerts that need no verdicts from discovery.
@@ -23,7 +24,9 @@ func (s *Snapshot) Alerts(cs *ClusterState) alert.List {
 	}
 	// Discovery raises this alert only for instances that have a process and have been ready.
 	if !s.IsPool() && h.Healthy+h.Unreachable == 0 && h.Unhealthy > 0 {
-		out.Add("NoHealthyInstances", "No healthy instances (0/{total}). Run `fairlead logs {service} --previous`.", h.Desired(), s.Service)
+		a := alert.New("NoHealthyInstances", "No healthy instances (0/{total}). Run `fairlead logs {service} --previous`.", h.Desired(), s.Service)
+		out = append(out, a.AppendIf(h.Recovering > 0, " Serving again after a crash loop: {recovering}. The alert ends once one has run for {stable_after}.",
+			h.Recovering, fleet.StableAfter.String()))
 	}
 	return out
 }

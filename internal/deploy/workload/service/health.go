@@ -2,6 +2,7 @@ package service
 
 import (
 	"slices"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
@@ -56,6 +57,8 @@ type Health struct {
 	Healthy, Unhealthy, Overridden, Unreachable, Pending, Unknown int
 	// Starting counts the pending instances that are running.
 	Starting int
+	// Recovering counts the unhealthy instances that have stayed live since a crash loop, and so receive requests.
+	Recovering int
 	// Standby counts the instances that wait to become ready, as the policy allows. They are not desired
 	// instances.
 	Standby int
@@ -113,7 +116,7 @@ func (h *Health) Desired() int {
 // State derives the state and its reason from the counts.
 func (h *Health) State() (HealthState, HealthReason) {
 	impaired := HealthDegraded
-	if h.Healthy+h.Unknown == 0 {
+	if h.Healthy+h.Unknown+h.Recovering == 0 {
 		impaired = HealthDown
 	}
 	switch {
@@ -154,6 +157,9 @@ func (h *Health) State() (HealthState, HealthReason) {
 	return HealthReady, ""
 }
 
+// recoveringAfter is how long a process must be live after a crash loop before its service no longer counts as down.
+const recoveringAfter = 5 * time.Second
+
 // DeployedHealth computes the health of the revisions that have traffic. Instances on hosts that have
 // not connected yet count as unreachable. verdicts is keyed by instance ID. A live instance without a
 // verdict counts as healthy. revoked is true if the service's identity is revoked.
@@ -161,6 +167,10 @@ func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts 
 	h := Health{Observed: true, NoRevision: true, NoneEligible: len(verdicts) > 0}
 	for _, v := range verdicts {
 		h.NoneEligible = h.NoneEligible && v < InstanceUnknown
+	}
+	recovering := func(i fleet.Instance) bool {
+		verdict, evaluated := verdicts[i.ID]
+		return i.State == fleet.InstanceLive && cs.LiveFor(i) >= recoveringAfter && (!evaluated || verdict >= InstanceUnknown)
 	}
 	for _, r := range revisions {
 		if !c.Serves(r.Name) {
@@ -188,6 +198,9 @@ func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts 
 				h.Dormant++
 			} else {
 				h.Add(health)
+				if health == InstanceCrashing && slices.ContainsFunc(r.Processes(slot.ID, cs), recovering) {
+					h.Recovering++
+				}
 			}
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
@@ -149,5 +150,17 @@ func TestGrowBesidePredecessor_StaysOnAHostThatIsOnlySuspect(t *testing.T) {
 	placed, err := s.GrowBesidePredecessor(Revision{Name: "solo-00002", Service: "solo"}, 1, cs)
 	if err != nil || placed.Slots[0].Host != "a" {
 		t.Errorf("slots = %v, %v; want one on host a", placed.Slots, err)
+	}
+}
+
+func TestDeployedHealth_AfterACrashLoop(t *testing.T) {
+	for liveFor, want := range map[time.Duration]HealthState{time.Second: HealthDown, 10 * time.Second: HealthDegraded, time.Minute: HealthReady} {
+		cs := parseCluster("a1:web+")
+		i := &cs.InstancesOf("web")[0]
+		i.EarlyExits, i.LiveFor = 5, liveFor
+		h := DeployedHealth(Catalog{Traffic: []TrafficShare{{Revision: "web-00001", Percent: 100}}}, []Revision{cs.revision("web")}, cs, nil, false)
+		if got, _ := h.State(); got != want {
+			t.Errorf("live for %s: %s, want %s", liveFor, got, want)
+		}
 	}
 }
