@@ -102,7 +102,7 @@ func TestDeadRevision_DoesNotBlockOthers(t *testing.T) {
 		"tagged/deploy":             {tagged, deploy, rev4},
 		"pinned/deploy":             {pinned(), deployAndUnpin, rev3},
 		"split/deploy":              {pinned(half...), deployAndUnpin, rev3},
-		"failed split/deploy":       {failedSplit, deployAndUnpin, rev3},
+		"failed split/deploy":       {failedSplit, deploy, rev3},
 		"failed abort/two deploys": {failedAbort, func(r scenario) {
 			r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 				return hosttest.Behaviour{NeverListens: runs(a, "one") || runs(a, "bad")}

@@ -334,6 +334,10 @@ func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 	c.Value.RestartGeneration = max(c.Value.RestartGeneration, rev.Value.RestartGeneration)
 	reportServing(r, c.Value, s.Desired.Value.Template.Kind)
 	r.Stage(putRevision(rev), putCatalog(c), requireUnchanged(service.KindRoutes, ds.op.service, s.Routes))
+	if failed, ok := s.FailedTrafficChange(); ok { // the desired split has now been applied
+		failed.Value.State = saga.Superseded
+		r.Stage(put(key(service.KindSaga, failed.Value.ID), failed.Version, failed.Value))
+	}
 	return nil
 }
 

@@ -124,6 +124,7 @@ func TestAutoRollback_TriesAWorkingPredecessorFirst(t *testing.T) {
 				time.Sleep(10 * time.Second)
 				tc.after(r)
 				r.awaitSettled(30*time.Second, tc.want, 2)
+				r.wantAlert("ReleaseRolledBack", true)
 			})
 		})
 	}
@@ -174,7 +175,7 @@ func TestAutoRollback_AfterAFailedCommand(t *testing.T) {
 					if last := r.catalog("hello").LastRevision; last != 2 {
 						t.Errorf("revision %d was deployed", last)
 					}
-					if name != "retry" && (command == "rollback" || sequel.want == rev1) { // those leave the operator's pin
+					if name != "retry" { // which leaves the operator's pin
 						r.releaseAndServe("three")
 					}
 				})

@@ -146,6 +146,7 @@ func (r *rolloutFixture) share(revision string) (percent int) {
 
 func (r *rolloutFixture) tryRelease(release string, edit func(*service.DeployEdit)) error {
 	d, c, revs := r.desired("hello"), r.catalog("hello"), list[service.Revision](r.fixture, service.KindRevision, "hello")
+	d = d.WithoutFailedSplit(c, revs, list[saga.Record](r.fixture, service.KindSaga, "hello"))
 	e := service.DeployEdit{Template: d.LastSuccessful(c, revs).Template}
 	e.Template.Command = []string{release}
 	edit(&e)

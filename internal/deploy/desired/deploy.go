@@ -65,8 +65,16 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 	if d.Template, err = w.Secrets.Resolve(ctx, d.Template); err != nil {
 		return Result{}, err
 	}
+	sagas, err := w.State.Sagas(ctx, r.Service)
+	if err != nil {
+		return Result{}, err
+	}
+	current := c.oldState
+	if current != nil {
+		current = new(current.WithoutFailedSplit(catalog, revisions, sagas))
+	}
 	c.action = "deploy"
-	if c.newState, err = service.Deploy(c.oldState, r.Service, d.DeployEdit, catalog, revisions); err != nil {
+	if c.newState, err = service.Deploy(current, r.Service, d.DeployEdit, catalog, revisions); err != nil {
 		return Result{}, err
 	}
 	if err := w.checkIdentity(ctx, c.newState); err != nil {
@@ -90,10 +98,6 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 	if service.UpToDate(c.oldState, c.newState, catalog, revisions) {
 		return Result{Generation: c.oldState.Generation, Unchanged: true, Message: noOpDeployMessage(*c.oldState, catalog)}, nil
 	}
-	sagas, err := w.State.Sagas(ctx, r.Service)
-	if err != nil {
-		return Result{}, err
-	}
 	if service.InProgress(c.oldState, c.newState, catalog, sagas) {
 		if o := d.StrategyOverride; !o.IsZero() && !o.Equal(c.oldState.StrategyOverride) {
 			return Result{}, errcode.New(errcode.Invalid, "run `fairlead abort "+r.Service+"`, then deploy again",
@@ -106,7 +110,7 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 	if err := w.commitWithQueue(ctx, &c); err != nil {
 		return Result{}, err
 	}
-	return Result{Generation: c.newState.Generation, Message: strings.Join(append(deployNotes(c.newState, catalog), w.State.ConnectivityWarnings(ctx, !c.newState.IsPool())...), "\n")}, nil
+	return Result{Generation: c.newState.Generation, Message: strings.Join(append(deployNotes(c.newState, catalog, revisions), w.State.ConnectivityWarnings(ctx, !c.newState.IsPool())...), "\n")}, nil
 }
 
 // checkIdentity returns an error if d would serve mutual TLS with a revoked identity.
@@ -168,13 +172,19 @@ func noOpDeployMessage(d service.Desired, catalog service.Catalog) string {
 func usesHostDir(t service.Template) bool { return t.Dir != "" && t.Source == "" && !t.IsContainer() }
 
 // deployNotes returns notes for the user about an accepted deployment.
-func deployNotes(d service.Desired, catalog service.Catalog) []string {
+func deployNotes(d service.Desired, catalog service.Catalog, revisions []service.Revision) []string {
 	var notes []string
 	if s := d.Strategy.With(d.StrategyOverride); catalog.Latest == "" && (len(s.Canary) > 0 || s.SlowStart) {
 		notes = append(notes, "the first revision has no baseline, so it gets all traffic at once")
 	}
 	if pinned := d.PinnedTrafficText(); pinned != "" && !d.IsPool() {
 		notes = append(notes, "traffic is pinned ("+pinned+"), so the new revision gets 0%")
+	}
+	for _, r := range revisions {
+		if account := r.Template.Account(); account != "" && account != d.Template.Account() && d.TargetsRevision(r.Name) {
+			notes = append(notes, fmt.Sprintf("warning: %s keeps running as the user %s, because a tag or the traffic split names it; to change that, use `fairlead traffic %s`",
+				r.Name, account, d.Service))
+		}
 	}
 	if d.Template.SingleWriter() && d.Template.Handover == "" && catalog.Latest != "" {
 		notes = append(notes, "a writable volume allows one writer, so the old instance stops before the new one starts")

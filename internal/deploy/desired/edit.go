@@ -194,7 +194,7 @@ func (s rolloutState) rolledBackAutomatically(d service.Desired) bool {
 	case service.PhaseRollingBack:
 		return r.Generation > d.AbortedGeneration
 	case service.PhaseRolledBack:
-		return r.MovedPin(d) || slices.ContainsFunc(s.sagas, func(x saga.Record) bool { return x.Subject == r.Revision && d.BlockedBy(x) })
+		return r.Unanswered(d) || slices.ContainsFunc(s.sagas, func(x saga.Record) bool { return x.Subject == r.Revision && d.BlockedBy(x) })
 	}
 	return false
 }

@@ -162,7 +162,7 @@ func (d Decision) Alerts(s *service.Snapshot) []alert.Alert {
 
 // awaitsAttention reports whether r was rolled back automatically, and no operator has reacted.
 func awaitsAttention(s *service.Snapshot, r service.Rollout) bool {
-	return r.Phase == service.PhaseRolledBack && (r.MovedPin(s.Desired.Value) || s.IsFailedRelease(r.Revision))
+	return r.Phase == service.PhaseRolledBack && (r.Unanswered(s.Desired.Value) || s.IsFailedRelease(r.Revision))
 }
 
 // judge decides the next state of one revision's rollout. Most of its methods return that state.

@@ -124,12 +124,27 @@ func (s *Snapshot) WithoutFailedCommand() *Snapshot {
 	} else {
 		d.TrafficGeneration = d.Generation
 	}
+	out.Desired.Value = d.withAppliedTraffic(c)
+	return &out
+}
+
+// WithoutFailedSplit returns d without a split that an operator requested and that has failed. A new deploy must
+// not inherit it, or the traffic would move once the failed revision recovers.
+func (d Desired) WithoutFailedSplit(c Catalog, revs []Revision, sagas []saga.Record) Desired {
+	gains := func(t Target) bool { return t.Revision != "" && t.Percent > PercentOf(c.Traffic, t.Revision) }
+	failed := func(r saga.Record) bool { return r.Kind == WorkTraffic && d.BlockedBy(r) }
+	if c.Rollout.SetsTraffic() || !slices.ContainsFunc(sagas, failed) || !slices.ContainsFunc(d.LastSuccessful(c, revs).Traffic, gains) {
+		return d
+	}
+	return d.withAppliedTraffic(c)
+}
+
+func (d Desired) withAppliedTraffic(c Catalog) Desired {
 	if d.Traffic = c.trafficTargets(); d.PreviousSettings != nil {
 		before := *d.PreviousSettings
 		before.Traffic, d.PreviousSettings = c.trafficTargets(), &before
 	}
-	out.Desired.Value = d
-	return &out
+	return d
 }
 
 // RolloutIncomplete reports whether r was started by a deploy or traffic change that has not succeeded.

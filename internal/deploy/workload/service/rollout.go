@@ -91,10 +91,10 @@ func (r Rollout) SetsTraffic() bool {
 	return r.Phase == PhaseProgressing || r.Phase == PhaseConfirming || r.Phase == PhaseRollingBack
 }
 
-// MovedPin reports whether r rolled back a revision that was not the latest, and d has had no deploy or traffic
-// command since. Such a rollback leaves no failed release.
-func (r Rollout) MovedPin(d Desired) bool {
-	return r.Latest != "" && r.Phase == PhaseRolledBack && max(d.RolloutGeneration(), d.TrafficGeneration) <= r.EndGeneration
+// Unanswered reports whether r was rolled back automatically, and d has had no deploy or traffic command since.
+// It also covers a revision that was not the desired release, whose rollback leaves no failed release.
+func (r Rollout) Unanswered(d Desired) bool {
+	return r.Reason != ReasonAborted && r.Phase == PhaseRolledBack && max(d.RolloutGeneration(), d.TrafficGeneration) <= r.EndGeneration
 }
 
 // RolloutStatus is a [Rollout] with its current Reason, Message and Analysis.
