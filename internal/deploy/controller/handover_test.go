@@ -336,9 +336,10 @@ func TestExclusive_SilentHostDoesNotCauseARetry(t *testing.T) {
 		from, until time.Duration
 		want        saga.State
 	}{
-		"during the wait":       {hosttest.Behaviour{NeverListens: true}, 10 * time.Second, 30 * time.Second, saga.Failed},
-		"at the timeout":        {hosttest.Behaviour{NeverListens: true}, 45 * time.Second, 65 * time.Second, saga.Failed},
-		"while it became ready": {hosttest.Behaviour{ReadyAfter: 50 * time.Second}, 45 * time.Second, 65 * time.Second, saga.Done},
+		"during the wait":         {hosttest.Behaviour{NeverListens: true}, 10 * time.Second, 30 * time.Second, saga.Failed},
+		"at the timeout":          {hosttest.Behaviour{NeverListens: true}, 45 * time.Second, 65 * time.Second, saga.Failed},
+		"live only on its return": {hosttest.Behaviour{ReadyAfter: 67 * time.Second}, 45 * time.Second, 65 * time.Second, saga.Done},
+		"while it became ready":   {hosttest.Behaviour{ReadyAfter: 50 * time.Second}, 45 * time.Second, 65 * time.Second, saga.Done},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, 1, func(r *fixture) {

@@ -42,6 +42,9 @@ type readyTracker struct {
 	isHealthUnknown func(instance string) bool
 	// unreachableHosts holds the hosts that were unreachable at any time during the wait.
 	unreachableHosts map[string]bool
+	// silent is set while one of them still is, and returnedAt is when that last ended.
+	silent     bool
+	returnedAt time.Time
 	// firstProcess holds the ID of the first instance that was seen in each slot.
 	firstProcess map[string]string
 	// initialRestarts holds each slot's restart count when first seen.
@@ -99,6 +102,11 @@ func (rd *readiness) newRevertTracker(rev service.Revision) *readyTracker {
 
 // countReady returns the number of ready slots and the time until another may become ready.
 func (t *readyTracker) countReady(slots []service.Slot, cs *service.ClusterState) (n int, recheck time.Duration) {
+	silent := slices.ContainsFunc(slots, func(s service.Slot) bool { return !cs.Hosts[s.Host].Reachable() })
+	if t.silent && !silent {
+		t.returnedAt = time.Now()
+	}
+	t.silent = silent
 	for _, s := range slots {
 		processes, reachable := t.rev.Processes(s.ID, cs), cs.Hosts[s.Host].Reachable()
 		if i, ok := newestInstance(processes); ok {
@@ -137,6 +145,18 @@ func (t *readyTracker) countReady(slots []service.Slot, cs *service.ClusterState
 		}
 	}
 	return n, recheck
+}
+
+// reportDelay is how long a returning host may take to deliver its current state, after its earlier reports.
+const reportDelay = 5 * time.Second
+
+// awaitsReports reports whether a host is unreachable, or has returned too recently for its instances to be judged.
+func (t *readyTracker) awaitsReports() bool {
+	grace := reportDelay
+	if len(t.liveInstances) > 0 { // discovery has yet to check them
+		grace += t.minReady + revertHealthTimeout
+	}
+	return t.silent || time.Since(t.returnedAt) < grace
 }
 
 // checkHealth reports whether the instance may receive traffic, and records the reason if not.
@@ -201,12 +221,13 @@ func (rd *readiness) awaitReady(ctx context.Context, r *saga.Run, slots []servic
 	err := rd.op.await(ctx, r, timeout, ready)
 	if errors.Is(err, errWaitTimeout) && tracker.rev.Exclusive() {
 		// Nothing can be undone without the hosts, and each retry is an outage, so wait for their reports.
-		err = rd.op.await(ctx, r, hostLeaseTTL, func() (bool, time.Duration, error) {
-			done, recheck, err := ready()
-			if !done && err == nil && !slices.ContainsFunc(slots, func(s service.Slot) bool { return !cs.Hosts[s.Host].Reachable() }) {
+		// The release may have been serving meanwhile. A host that is lost ends the wait.
+		err = rd.op.await(ctx, r, forever, func() (bool, time.Duration, error) {
+			done, _, err := ready()
+			if !done && err == nil && !tracker.awaitsReports() {
 				err = errWaitTimeout
 			}
-			return done, recheck, err
+			return done, time.Second, err
 		})
 	}
 	if !errors.Is(err, errWaitTimeout) {
