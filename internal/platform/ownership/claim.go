@@ -27,7 +27,7 @@ const (
 // Every new service, pool and job gets its name here, so this decides what it finds under that name:
 //   - A registered service that has settings keeps them, and its name, while it has no instances.
 //   - A name that is still exposed for an earlier service is refused.
-//   - A policy with failover describes a service in other regions, so it stays, with its contract.
+//   - A policy with failover that was set while the name had no service stays, with its contract.
 //   - Any other policy, contract or override is deleted.
 func Claim(ctx context.Context, st store.Store, tx *records.Tx, service, source string) error {
 	r, version, found, err := records.Get[Record](ctx, st, Kind, service)
@@ -55,6 +55,7 @@ func Claim(ctx context.Context, st store.Store, tx *records.Tx, service, source 
 func Reclaim(ctx context.Context, st store.Store, tx *records.Tx, service string) error {
 	s, err := readSettings(ctx, st, service)
 	if err == nil {
+		delete(s.policy.fields, "failover") // it is the deleted service's
 		s.handOver(tx, Host)
 	}
 	return err
@@ -75,6 +76,16 @@ func ClaimForDeletion(ctx context.Context, st store.Store, tx *records.Tx, servi
 func FormerOwner(ctx context.Context, st store.Store, service string) (string, error) {
 	s, err := readSettings(ctx, st, service)
 	return s.formerOwner(), err
+}
+
+// IsVacant reports whether no service in this region has the name or keeps it reserved, and whether the name
+// has a policy with failover nevertheless.
+func IsVacant(ctx context.Context, st store.Store, service string) (vacant, failover bool, err error) {
+	if owner, err := Owner(ctx, st, service); err != nil || owner != "" {
+		return false, false, err
+	}
+	s, err := readSettings(ctx, st, service)
+	return s.formerOwner() != Lease, s.policy.has("failover"), err
 }
 
 func takenError(service, owner, source string) error {
@@ -177,7 +188,7 @@ func (s settings) checkAvailable(source string) error {
 
 // handOver adds to tx the writes that give the name's new owner only the settings that are meant for it.
 func (s settings) handOver(tx *records.Tx, source string) {
-	keep := s.policy.has("failover") || source == Lease && s.formerOwner() == Lease
+	keep := s.policy.has("failover") && !s.policy.has(leftoverField) || source == Lease && s.formerOwner() == Lease
 	if !keep {
 		s.policy.delete(tx)
 		s.contract.delete(tx)
@@ -200,12 +211,21 @@ func (s settings) handOver(tx *records.Tx, source string) {
 	}
 }
 
-// DropPolicyOwner returns the store write, if one is needed, that removes the owner from a service's policy.
-// Commit it with the deletion of the service: the policy outlives it for a while, and that owner's users
-// would keep their access to the name.
+// leftoverField marks the policy of a deleted service, until someone sets the policy again.
+const leftoverField = "leftover"
+
+// DropPolicyOwner returns the store write, if one is needed, that removes the owner from a service's policy, and
+// keeps that from the name's next service. Commit it with the deletion of the service: the policy outlives it for
+// a while, or for good if it has failover, and that owner's users would keep their access to the name.
 func DropPolicyOwner(ctx context.Context, st store.Store, service string) ([]store.Write, error) {
 	var tx records.Tx
 	policy, err := readDocument(ctx, st, store.Key{Kind: KindPolicy, Name: service})
-	policy.dropOwner(&tx)
+	if policy.has("failover") {
+		delete(policy.fields, "owner")
+		policy.fields[leftoverField] = json.RawMessage("true")
+		policy.put(&tx)
+	} else {
+		policy.dropOwner(&tx)
+	}
 	return tx.Writes, cmp.Or(err, tx.Err())
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/internal/server/attestation"
 )
@@ -51,7 +52,9 @@ func (p *permissions) checkContents(ctx context.Context, request any) error {
 	case *fairleadv1.PauseServiceRequest:
 		return p.checkInterruption(ctx, m.GetService(), false)
 	case *fairleadv1.ExposeRequest:
-		return p.checkHostNames(ctx, m.GetService(), m.GetHostNames())
+		return cmp.Or(p.checkHostNames(ctx, m.GetService(), m.GetHostNames()), p.checkVacantName(ctx, m.GetService(), false))
+	case *fairleadv1.SetContractRequest:
+		return p.checkVacantName(ctx, m.GetService(), false)
 	case *fairleadv1.SetPolicyRequest:
 		owner := m.GetPolicy().GetOwner()
 		if !m.GetOnlyReadiness() && !p.grants.Allow(rbac.DeployServices, rbac.Object{Name: m.GetService(), Owner: owner}) {
@@ -59,8 +62,25 @@ func (p *permissions) checkContents(ctx context.Context, request any) error {
 			err.Hint = "keep the current owner in the policy, or ask an administrator to change it"
 			return err
 		}
+		if failover := m.GetPolicy().GetFailover() != nil; failover || m.GetOnlyReadiness() {
+			return p.checkVacantName(ctx, m.GetService(), failover)
+		}
 	}
 	return nil
+}
+
+// checkVacantName requires OperateCluster to configure a name that only fails over to other regions, because the
+// first service to take the name gets those settings. addsFailover is set if the request makes it such a name.
+func (p *permissions) checkVacantName(ctx context.Context, name string, addsFailover bool) error {
+	if p.grants.Allow(rbac.OperateCluster, rbac.Object{}) || naming.CheckServiceName(name) != nil {
+		return nil
+	}
+	if vacant, failover, err := ownership.IsVacant(ctx, p.store, name); err != nil || !vacant || !failover && !addsFailover {
+		return err
+	}
+	err := p.denied(rbac.OperateCluster, "to configure "+name+", which is not a service in this region")
+	err.Hint = "create the service first, or ask an operator to make this change"
+	return err
 }
 
 func (p *permissions) checkDeploy(ctx context.Context, m *fairleadv1.DeployRequest) error {

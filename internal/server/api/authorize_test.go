@@ -83,6 +83,8 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 	}
 	w.put("binding", "b", map[string]string{"role": "service", "identity": "pay-pods"})
 	w.setSource("web", ownership.Host)
+	w.setSource("pay-here", ownership.Static)
+	w.put(ownership.KindPolicy, "pay-remote", map[string]any{"failover": struct{}{}})
 	w.setOwner("index", "search")
 
 	const allowed, denied = true, false
@@ -177,6 +179,11 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 		{searchDeployer, "Deploy", deploy("index", "0", `{}`), denied}, // only its policy is left
 		{searchDeployer, "SetPolicy", `{"service": "index", "policy": {"owner": "search"}}`, allowed},
 		{searchDeployer, "SetPolicy", `{"service": "index", "policy": {}}`, denied},
+		{payDeployer, "SetPolicy", `{"service": "pay-new", "policy": {"failover": {"regions": ["us"]}}}`, denied},
+		{payDeployer, "SetPolicy", `{"service": "pay-here", "policy": {"failover": {"regions": ["us"]}}}`, allowed},
+		{rbac.Grant{Role: rbac.Operator}, "SetPolicy", `{"service": "pay-new", "policy": {"failover": {"regions": ["us"]}}}`, allowed},
+		{payDeployer, "Expose", `{"service": "pay-remote"}`, denied},
+		{payDeployer, "SetContract", `{"service": "pay-remote"}`, denied},
 		{searchDeployer, "SetPolicy", `{"service": "web", "policy": {"owner": "search"}}`, denied},
 		{searchDeployer, "WatchDeployment", `{"service": "web"}`, denied},
 		{searchDeployer, "WatchDeployment", `{"service": "deleted"}`, allowed},

@@ -154,6 +154,17 @@ func TestName_SettingsDoNotPassToAnotherService(t *testing.T) {
 					w.expect("")
 				}
 			})
+			if former != ownership.Lease {
+				t.Run("failover/"+former+"/"+next, func(t *testing.T) {
+					w := newNameFixture(t)
+					w.must(w.create(former))
+					w.configure(&policy.Failover{Regions: []string{"us"}})
+					w.end(former)
+					w.expect("policy contract")
+					w.must(w.create(next))
+					w.expect("")
+				})
+			}
 			if former == ownership.Host || former == ownership.Job { // no exposure outlasts these
 				continue
 			}
@@ -181,7 +192,7 @@ func TestName_SettingsDoNotPassToAnotherService(t *testing.T) {
 func TestName_DeployDuringDeletionGetsNoSettings(t *testing.T) {
 	w := newNameFixture(t)
 	w.must(w.create(ownership.Host))
-	w.configure(nil)
+	w.configure(&policy.Failover{Regions: []string{"us"}})
 	_, err := w.writer.Delete(w.ctx, w.request)
 	w.must(errors.Join(err, w.create(ownership.Host)))
 	w.expect("")
