@@ -286,6 +286,8 @@ func (j *judge) confirm() service.Rollout {
 	if continues {
 		if a.Dissenter != "" {
 			j.Message = j.suspected(j.doubt()).Message
+		} else if j.Serving(j.Baseline) == 0 {
+			j.Message = fmt.Sprintf("%s may have regressed. Waiting for %s to become ready, to compare them.", j.Revision, j.Baseline)
 		}
 		return j.Rollout
 	}

@@ -204,9 +204,24 @@ func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts 
 			}
 		}
 	}
+	if h.Desired()+h.Dormant+h.Standby == 0 && !h.NoRevision && !h.Stopped {
+		h.addUnattendedHandover(revisions, cs)
+	}
 	slices.Sort(h.UnreachableHosts)
 	h.UnreachableHosts = slices.Compact(h.UnreachableHosts)
 	return h
+}
+
+// addUnattendedHandover counts the new instances of an exclusive handover whose hosts are out of contact. Such a
+// host completes or undoes the handover by itself, so one of the revisions may be serving.
+func (h *Health) addUnattendedHandover(revisions []Revision, cs *ClusterState) {
+	for _, r := range revisions {
+		for _, slot := range r.Slots {
+			if cs.HostUnreachable(slot.Host) || !cs.Hosts[slot.Host].Reachable() && cs.ReachableOnlyVia(slot.Host) != "" {
+				h.Unreachable, h.UnreachableHosts, h.NoneEligible = h.Unreachable+1, append(h.UnreachableHosts, slot.Host), false
+			}
+		}
+	}
 }
 
 // SlotHealth returns the health of one instance, given health check results by instance ID. During a
