@@ -53,8 +53,12 @@ func (p *permissions) checkContents(ctx context.Context, request any) error {
 		return p.checkInterruption(ctx, m.GetService(), false)
 	case *fairleadv1.ExposeRequest:
 		return cmp.Or(p.checkHostNames(ctx, m.GetService(), m.GetHostNames()), p.checkVacantName(ctx, m.GetService(), false))
-	case *fairleadv1.SetContractRequest:
-		return p.checkVacantName(ctx, m.GetService(), false)
+	case *fairleadv1.SetContractRequest, *fairleadv1.AllowCallersRequest, *fairleadv1.SetDisruptionBudgetRequest:
+		return p.checkVacantName(ctx, m.(interface{ GetService() string }).GetService(), false)
+	case *fairleadv1.SetFailoverRequest:
+		if m.GetFailover() != nil {
+			return p.checkVacantName(ctx, m.GetService(), true)
+		}
 	case *fairleadv1.SetPolicyRequest:
 		owner := m.GetPolicy().GetOwner()
 		if !m.GetOnlyReadiness() && !p.grants.Allow(rbac.DeployServices, rbac.Object{Name: m.GetService(), Owner: owner}) {

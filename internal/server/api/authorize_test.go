@@ -184,6 +184,10 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 		{rbac.Grant{Role: rbac.Operator}, "SetPolicy", `{"service": "pay-new", "policy": {"failover": {"regions": ["us"]}}}`, allowed},
 		{payDeployer, "Expose", `{"service": "pay-remote"}`, denied},
 		{payDeployer, "SetContract", `{"service": "pay-remote"}`, denied},
+		{payDeployer, "AllowCallers", `{"service": "pay-remote"}`, denied},
+		{payDeployer, "SetDisruptionBudget", `{"service": "pay-remote"}`, denied},
+		{payDeployer, "SetFailover", `{"service": "pay-new", "failover": {"regions": ["us"]}}`, denied},
+		{payDeployer, "SetFailover", `{"service": "pay-here", "failover": {"regions": ["us"]}}`, allowed},
 		{searchDeployer, "SetPolicy", `{"service": "web", "policy": {"owner": "search"}}`, denied},
 		{searchDeployer, "WatchDeployment", `{"service": "web"}`, denied},
 		{searchDeployer, "WatchDeployment", `{"service": "deleted"}`, allowed},
@@ -200,7 +204,7 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 // parseRequest returns the rule of the named method and its request, which is given as JSON.
 func parseRequest(t *testing.T, method, text string) (rbac.Rule, any) {
 	t.Helper()
-	for _, api := range []string{"Service", "Job", "Queue", "Discovery", "Exposure"} {
+	for _, api := range []string{"Service", "Job", "Queue", "Discovery", "Exposure", "Caller"} {
 		if rule, ok := rbac.RuleFor("fairlead.v1." + api + "APIService/" + method); ok {
 			messageType, err := protoregistry.GlobalTypes.FindMessageByName(protoreflect.FullName("fairlead.v1." + method + "Request"))
 			if err != nil {
