@@ -227,7 +227,6 @@ func (rs *restartSaga) keepOneProcess(ctx context.Context, r *saga.Run, rev serv
 	if ready == 1 || keep.State != fleet.InstanceLive && stop.State.HasProcess() {
 		keep, stop = stop, keep
 	}
-	rs.stopper.callers.Reinstate(rev.Service, keep.ID) // the restart may already have withdrawn it
 	if err := rs.stopper.withdraw(ctx, r, []fleet.Instance{stop}, "the restart was interrupted"); err != nil {
 		return err
 	}

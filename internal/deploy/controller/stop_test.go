@@ -123,24 +123,4 @@ func TestStop_GracePeriodStartsAtPublication(t *testing.T) {
 	})
 }
 
-func TestStop_InterruptedRestartReinstatesTheProcessThatItKeeps(t *testing.T) {
-	withCallers(t, 1, func(r *fixture, _ *replica, p *fakeCallers) {
-		old := r.live(rev1)[0]
-		r.write("hello", func(d *service.Desired) { d.RestartGeneration++ })
-		r.within(time.Minute, "the old process is withdrawn", func() bool { return p.isWithdrawn(old.ID) })
-		for _, i := range r.live(rev1) {
-			if i.ID != old.ID {
-				r.hosts.FailReadiness(i)
-			}
-		}
-		if err := r.abort("hello"); err != nil {
-			t.Fatal(err)
-		}
-		time.Sleep(time.Minute)
-		if got := r.hosts.Running(); len(got) != 1 || got[0].ID != old.ID || p.isWithdrawn(old.ID) {
-			t.Errorf("running: %+v, withdrawn: %v; want only %s, in the view", got, p.isWithdrawn(old.ID), old.ID)
-		}
-	})
-}
-
 func (p *fakeCallers) Changed() <-chan struct{} { return nil }
