@@ -45,13 +45,6 @@ func (p *fakeCallers) Reinstate(_, instance string) {
 	delete(p.withdrawnAt, instance)
 }
 
-func (p *fakeCallers) isWithdrawn(instance string) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	_, withdrawn := p.withdrawnAt[instance]
-	return withdrawn
-}
-
 func (p *fakeCallers) StaleCallers(_ string, instances []string) (out routing.StaleCallers) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
