@@ -237,6 +237,12 @@ func (rs *restartSaga) keepOneProcess(ctx context.Context, r *saga.Run, rev serv
 		_, _, restarting := rev.RestartingProcesses(slot, rs.op.clusterState())
 		return !restarting, 0, nil
 	})
+	// The restart may have withdrawn the kept process and told the host to stop it. Only the host's report
+	// shows which command came first.
+	stays := func(i fleet.Instance) bool { return i.ID == keep.ID && i.State != fleet.InstanceDraining }
+	if err == nil && slices.ContainsFunc(rev.Processes(slot.ID, rs.op.clusterState()), stays) {
+		rs.stopper.callers.Reinstate(rev.Service, keep.ID)
+	}
 	return ignoreError(err, errWaitTimeout)
 }
 

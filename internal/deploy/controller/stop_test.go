@@ -45,6 +45,13 @@ func (p *fakeCallers) Reinstate(_, instance string) {
 	delete(p.withdrawnAt, instance)
 }
 
+func (p *fakeCallers) isWithdrawn(instance string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	_, withdrawn := p.withdrawnAt[instance]
+	return withdrawn
+}
+
 func (p *fakeCallers) StaleCallers(_ string, instances []string) (out routing.StaleCallers) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -113,6 +120,26 @@ func TestStop_GracePeriodStartsAtPublication(t *testing.T) {
 		p.publishAfter(time.Hour)
 		r.write("hello", func(d *service.Desired) { d.Instances = 1 })
 		r.within(slo.MaxBatchWindow+20*time.Second, "the instance stops without a published view", func() bool { return len(r.live("hello-00001")) == 1 })
+	})
+}
+
+func TestStop_InterruptedRestartReinstatesTheProcessThatItKeeps(t *testing.T) {
+	withCallers(t, 1, func(r *fixture, _ *replica, p *fakeCallers) {
+		old := r.live(rev1)[0]
+		r.write("hello", func(d *service.Desired) { d.RestartGeneration++ })
+		r.within(time.Minute, "the old process is withdrawn", func() bool { return p.isWithdrawn(old.ID) })
+		for _, i := range r.live(rev1) {
+			if i.ID != old.ID {
+				r.hosts.FailReadiness(i)
+			}
+		}
+		if err := r.abort("hello"); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Minute)
+		if got := r.hosts.Running(); len(got) != 1 || got[0].ID != old.ID || p.isWithdrawn(old.ID) {
+			t.Errorf("running: %+v, withdrawn: %v; want only %s, in the view", got, p.isWithdrawn(old.ID), old.ID)
+		}
 	})
 }
 
