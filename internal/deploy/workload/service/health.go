@@ -196,6 +196,8 @@ func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts 
 			}
 			if health := r.SlotHealth(slot, cs, verdicts); health <= InstanceStarting && c.Sleep.Asleep() && len(r.Processes(slot.ID, cs)) > 0 {
 				h.Dormant++
+			} else if health <= InstanceStarting && cs.ReachableOnlyVia(slot.Host) != "" {
+				h.addUnreported(slot)
 			} else {
 				h.Add(health)
 				if health == InstanceCrashing && slices.ContainsFunc(r.Processes(slot.ID, cs), recovering) {
@@ -217,11 +219,16 @@ func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts 
 func (h *Health) addUnattendedHandover(revisions []Revision, cs *ClusterState) {
 	for _, r := range revisions {
 		for _, slot := range r.Slots {
-			if cs.HostUnreachable(slot.Host) || !cs.Hosts[slot.Host].Reachable() && cs.ReachableOnlyVia(slot.Host) != "" {
-				h.Unreachable, h.UnreachableHosts, h.NoneEligible = h.Unreachable+1, append(h.UnreachableHosts, slot.Host), false
+			if cs.HostUnreachable(slot.Host) || cs.ReachableOnlyVia(slot.Host) != "" {
+				h.addUnreported(slot)
 			}
 		}
 	}
+}
+
+// addUnreported counts an instance that its host may have started since its last report.
+func (h *Health) addUnreported(slot Slot) {
+	h.Unreachable, h.UnreachableHosts, h.NoneEligible = h.Unreachable+1, append(h.UnreachableHosts, slot.Host), false
 }
 
 // SlotHealth returns the health of one instance, given health check results by instance ID. During a

@@ -175,3 +175,19 @@ func TestDeployedHealth_HandoverOnAnUnreachableHost(t *testing.T) {
 		}
 	}
 }
+
+func TestDeployedHealth_PartitionedHostMayHaveStartedAnInstance(t *testing.T) {
+	for connected, want := range map[bool]HealthState{true: HealthDown, false: HealthUnknown} {
+		cs := &ClusterState{
+			Hosts:         map[string]fleet.HostState{"a1": {Connected: connected, Reported: true}},
+			GatewayByHost: map[string]string{"a1": "gw"},
+			Reports:       func(string) *Reports { return NewReports(nil) },
+		}
+		revisions := []Revision{{Name: "web-00001", Slots: []Slot{{ID: "web-00001.0", Host: "a1"}}}}
+		verdicts := map[string]InstanceHealth{"its successor": InstanceStarting}
+		h := DeployedHealth(Catalog{Traffic: []TrafficShare{{Revision: "web-00001", Percent: 100}}}, revisions, cs, verdicts, false)
+		if got, _ := h.State(); got != want {
+			t.Errorf("connected = %v: %s, want %s", connected, got, want)
+		}
+	}
+}
