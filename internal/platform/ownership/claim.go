@@ -78,8 +78,8 @@ func FormerOwner(ctx context.Context, st store.Store, service string) (string, e
 	return s.formerOwner(), err
 }
 
-// IsVacant reports whether no service in this region has the name or keeps it reserved, and whether the name
-// has a policy with failover nevertheless.
+// IsVacant reports whether a name is free: no service in this region has it, and no registered service keeps it
+// while it has no instances. If it is free, failover reports whether its policy sends requests to other regions.
 func IsVacant(ctx context.Context, st store.Store, service string) (vacant, failover bool, err error) {
 	if owner, err := Owner(ctx, st, service); err != nil || owner != "" {
 		return false, false, err
