@@ -70,7 +70,8 @@ func (r Reader) replicaAlerts() []alert.Alert {
 	if disk, ok := r.Store.(interface{ ReserveUsedUp() bool }); ok && disk.ReserveUsedUp() {
 		out.Add("StoreFull", "The store's disk is full, and its reserve is used up. All changes, including rollbacks and deletions, can fail until you free space.")
 	} else if disk, ok := r.Store.(interface{ DiskFull() bool }); ok && disk.DiskFull() {
-		out.Add("StoreFull", "The store's disk is full. Existing services can still be changed, rolled back and deleted, while a small reserve lasts. Most other changes are refused until you free space.")
+		out.Add("StoreFull", "The store's disk is full. Existing services can still be changed, rolled back and deleted, while a small reserve lasts. "+
+			"Most other changes are refused until you free space, and a host on the same disk accepts no additional instances.")
 	}
 	if st, ok := r.Store.(interface{ Health() error }); ok {
 		if err := st.Health(); err != nil {
