@@ -133,6 +133,9 @@ func (p *permissions) authorize(ctx context.Context, rule rbac.Rule, request any
 			return nil
 		}
 	}
+	if err == nil && rule.ChangesService() {
+		err = p.checkVacantName(ctx, name, request)
+	}
 	if err != nil {
 		return err
 	}

@@ -52,13 +52,7 @@ func (p *permissions) checkContents(ctx context.Context, request any) error {
 	case *fairleadv1.PauseServiceRequest:
 		return p.checkInterruption(ctx, m.GetService(), false)
 	case *fairleadv1.ExposeRequest:
-		return cmp.Or(p.checkHostNames(ctx, m.GetService(), m.GetHostNames()), p.checkVacantName(ctx, m.GetService(), false))
-	case *fairleadv1.SetContractRequest, *fairleadv1.AllowCallersRequest, *fairleadv1.SetDisruptionBudgetRequest:
-		return p.checkVacantName(ctx, m.(interface{ GetService() string }).GetService(), false)
-	case *fairleadv1.SetFailoverRequest:
-		if m.GetFailover() != nil {
-			return p.checkVacantName(ctx, m.GetService(), true)
-		}
+		return p.checkHostNames(ctx, m.GetService(), m.GetHostNames())
 	case *fairleadv1.SetPolicyRequest:
 		owner := m.GetPolicy().GetOwner()
 		if !m.GetOnlyReadiness() && !p.grants.Allow(rbac.DeployServices, rbac.Object{Name: m.GetService(), Owner: owner}) {
@@ -66,20 +60,28 @@ func (p *permissions) checkContents(ctx context.Context, request any) error {
 			err.Hint = "keep the current owner in the policy, or ask an administrator to change it"
 			return err
 		}
-		if failover := m.GetPolicy().GetFailover() != nil; failover || m.GetOnlyReadiness() {
-			return p.checkVacantName(ctx, m.GetService(), failover)
-		}
 	}
 	return nil
 }
 
-// checkVacantName requires OperateCluster to configure a name that only fails over to other regions, because the
-// first service to take the name gets those settings. addsFailover is set if the request makes it such a name.
-func (p *permissions) checkVacantName(ctx context.Context, name string, addsFailover bool) error {
+// checkVacantName authorizes any change to a name that has no service. The first service to take the name gets its
+// exposure and, if it has failover, all of its settings. Only creating that service needs no OperateCluster then.
+func (p *permissions) checkVacantName(ctx context.Context, name string, request any) error {
 	if p.grants.Allow(rbac.OperateCluster, rbac.Object{}) || naming.CheckServiceName(name) != nil {
 		return nil
 	}
-	if vacant, failover, err := ownership.IsVacant(ctx, p.store, name); err != nil || !vacant || !failover && !addsFailover {
+	inherited := false // whether the request adds a setting that the first service would get
+	switch m := request.(type) {
+	case *fairleadv1.DeployRequest, *fairleadv1.RegisterRequest:
+		return nil
+	case *fairleadv1.ExposeRequest:
+		inherited = true
+	case *fairleadv1.SetFailoverRequest:
+		inherited = m.GetFailover() != nil
+	case *fairleadv1.SetPolicyRequest:
+		inherited = m.GetPolicy().GetFailover() != nil
+	}
+	if vacant, failover, err := ownership.IsVacant(ctx, p.store, name); err != nil || !vacant || !failover && !inherited {
 		return err
 	}
 	err := p.denied(rbac.OperateCluster, "to configure "+name+", which is not a service in this region")

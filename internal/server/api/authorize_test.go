@@ -51,7 +51,7 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 	w := newFixture(t, memory.Open(memory.Options{}))
 	shared := service.Template{
 		Secrets: []service.SecretRef{{Name: "db", Key: "user"}}, Queue: "orders",
-		Container: service.Container{Image: "app", PullSecret: "registry", Volumes: []service.VolumeMount{{Name: "media", ReadOnly: true}}},
+		Container: service.Container{Image: "app", PullSecret: "registry", Volumes: []service.VolumeMount{{Name: "media", ReadOnly: true}, {Name: "uploads"}}},
 	}
 	w.put(service.KindDesired, "pay-api", service.Desired{Generation: 3, Attachments: shared.Attachments()})
 	w.put(service.KindDesired, "pay-old", service.Desired{Generation: 3, Attachments: shared.Attachments(), Deleted: true})
@@ -108,6 +108,8 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 		// A deploy may keep what an administrator attached, but not extend it.
 		{payDeployer, "Deploy", deploy("pay-api", "3", `{"secrets": [{"name": "db", "key": "user", "env": "U"}], "queue": "orders"}`), allowed},
 		{payDeployer, "Deploy", deploy("pay-api", "3", `{"container": {"image": "b", "pullSecret": "registry", "volumes": [{"name": "media", "readOnly": true}]}}`), allowed},
+		{payDeployer, "Deploy", deploy("pay-api", "3", `{"container": {"image": "b", "volumes": [{"name": "uploads"}]}}`), allowed},
+		{payDeployer, "Deploy", deploy("pay-api", "3", `{"container": {"image": "b", "volumes": [{"name": "uploads", "shared": true}]}}`), denied},
 		{payDeployer, "Deploy", deploy("pay-api", "3", `{"secrets": [{"name": "db", "key": "password"}]}`), denied},
 		{payDeployer, "Deploy", deploy("pay-api", "3", `{"secrets": [{"name": "db", "allKeys": true}]}`), denied},
 		{payDeployer, "Deploy", deploy("pay-api", "3", `{"secrets": [{"name": "registry"}]}`), denied},
@@ -183,6 +185,15 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 		{payDeployer, "SetPolicy", `{"service": "pay-here", "policy": {"failover": {"regions": ["us"]}}}`, allowed},
 		{rbac.Grant{Role: rbac.Operator}, "SetPolicy", `{"service": "pay-new", "policy": {"failover": {"regions": ["us"]}}}`, allowed},
 		{payDeployer, "Expose", `{"service": "pay-remote"}`, denied},
+		{payDeployer, "Expose", `{"service": "pay-new"}`, denied},
+		{payDeployer, "Expose", `{"service": "pay-here"}`, allowed},
+		{payDeployer, "Unexpose", `{"service": "pay-new"}`, allowed},
+		{payDeployer, "Unexpose", `{"service": "pay-remote"}`, denied},
+		{payDeployer, "SetFailover", `{"service": "pay-remote"}`, denied},
+		{payDeployer, "SetPolicy", `{"service": "pay-remote", "policy": {}}`, denied},
+		{payDeployer, "DeleteService", `{"service": "pay-remote"}`, denied},
+		{payDeployer, "Deploy", deploy("pay-remote", "0", `{}`), allowed},
+		{payDeployer, "GetPolicy", `{"service": "pay-remote"}`, allowed},
 		{payDeployer, "SetContract", `{"service": "pay-remote"}`, denied},
 		{payDeployer, "AllowCallers", `{"service": "pay-remote"}`, denied},
 		{payDeployer, "SetDisruptionBudget", `{"service": "pay-remote"}`, denied},

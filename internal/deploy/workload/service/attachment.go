@@ -28,7 +28,7 @@ func (t Template) Attachments() []Attachment {
 		all = append(all, Attachment{Kind: AttachedPullSecret, Name: name})
 	}
 	for _, v := range t.Container.Volumes {
-		all = append(all, Attachment{AttachedVolume, v.Name, fmt.Sprintf("subPath=%q readOnly=%t", v.SubPath, v.ReadOnly)})
+		all = append(all, Attachment{AttachedVolume, v.Name, fmt.Sprintf("subPath=%q readOnly=%t shared=%t", v.SubPath, v.ReadOnly, v.Shared)})
 	}
 	if t.Queue != "" {
 		all = append(all, Attachment{Kind: AttachedQueue, Name: t.Queue})

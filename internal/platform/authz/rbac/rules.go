@@ -43,6 +43,9 @@ type Rule struct {
 	Audit AuditLevel
 }
 
+// ChangesService reports whether the RPC changes the service that its request names.
+func (r Rule) ChangesService() bool { return r.Field == "service" && r.Audit != AuditNone }
+
 // RuleFor returns the rule of a procedure such as "/fairlead.v1.JobAPIService/GetJob". The leading
 // slash is optional. It returns false if users cannot call the procedure.
 func RuleFor(procedure string) (Rule, bool) {
