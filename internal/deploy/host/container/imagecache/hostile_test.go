@@ -155,7 +155,7 @@ func TestGet_CachedPrivateImageNeedsItsPullSecret(t *testing.T) {
 	layer.Annotations = map[string]string{"another": "image"}
 	sameLayer := thief.serve(t, thief.addImage(layer, hashOf(archive)))
 	for _, stolen := range []service.Container{sameLayer, {Image: sameLayer.Image, Digest: ref.Digest}} {
-		for _, stolen.PullSecret = range []string{"", "other-team"} {
+		for _, stolen.PullSecret = range []string{"", "other-team", ref.PullSecret} {
 			if _, err := f.Get(t.Context(), stolen, anonymous); err == nil {
 				t.Errorf("%+v was served from the cache", stolen)
 			}

@@ -8,7 +8,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -79,9 +78,7 @@ func (c *Cache) download(ref service.Container, credentials CredentialsFunc) err
 		}
 	}
 	defer c.protect(rec)()
-	// Share downloads only within one registry and account, so that a failing one affects no other.
-	registry, _, _ := strings.Cut(ref.Image, "/")
-	source := registry + " " + ref.PullSecret + " "
+	source := account(ref) + " " // only downloads with one account are shared, so that a failing one affects no other
 	var unpacked atomic.Int64 // bytes in the layers that are complete
 	var group errgroup.Group
 	group.SetLimit(parallelLayers)
