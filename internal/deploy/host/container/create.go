@@ -110,7 +110,10 @@ func (b *bundle) create() error {
 	if err := cmp.Or(writeJSON(fileProcess, forExec), writeJSON(fileOwner, owner), b.exposeRoot()); err != nil {
 		return err
 	}
-	return b.runcCreate()
+	if err := b.runcCreate(); err != nil {
+		return err
+	}
+	return b.checkMounted()
 }
 
 func (b *bundle) writeFiles() error {

@@ -8,10 +8,12 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
 	securejoin "github.com/cyphar/filepath-securejoin"
+	"github.com/moby/sys/mountinfo"
 	"github.com/moby/sys/user"
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
@@ -138,6 +140,29 @@ func (b *bundle) checkMountTargets() error {
 		}
 	}
 	return nil
+}
+
+// checkMounted rejects a created container, which has not run its program yet, if a mount ended up on the root or in
+// [service.ReservedDirs]. checkMountTargets cannot foresee that, since one mount may add or hide the links that
+// another follows, and a volume's links may change at any time.
+func (b *bundle) checkMounted() error {
+	var pid int
+	if err := readJSON(filePID, &pid); err != nil {
+		return err
+	}
+	table, err := os.Open(fmt.Sprintf("/proc/%d/mountinfo", pid))
+	if err != nil {
+		return err
+	}
+	defer table.Close()
+	allowed, err := mountinfo.GetMountsFromReader(table, func(m *mountinfo.Info) (skip, stop bool) {
+		return m.Mountpoint == "/" || service.IsReservedPath(m.Mountpoint), false
+	})
+	wanted := slices.DeleteFunc(slices.Clone(b.Spec.Mounts), func(m specs.Mount) bool { return service.IsReservedPath(m.Destination) })
+	if err == nil && len(allowed) < len(wanted) {
+		return errcode.New(errcode.Invalid, "", "a symbolic link redirects a mount to /, /dev, /proc or /sys, which the container runtime provides")
+	}
+	return err
 }
 
 // lookupUser resolves USER[:GROUP] in the mounted image. An empty name means root.

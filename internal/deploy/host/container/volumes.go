@@ -97,7 +97,8 @@ func (b *bundle) keepNoExec(source string) error {
 }
 
 // openVolume opens v.SubPath without following links out of dir. For a writable mount, a missing
-// directory is created with the permissions of dir, as in Kubernetes.
+// directory is created with the permissions of dir, as in Kubernetes. Its path must have no links at all,
+// because writers are told apart by their paths.
 func openVolume(dir string, v service.VolumeMount) (*os.File, error) {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
@@ -105,6 +106,12 @@ func openVolume(dir string, v service.VolumeMount) (*os.File, error) {
 	}
 	defer root.Close()
 	name := filepath.Clean(v.SubPath)
+	for part := name; part != "." && !v.ReadOnly; part = filepath.Dir(part) {
+		if target, err := root.Readlink(part); err == nil {
+			return nil, errcode.New(errcode.Invalid, "", "subPath %s is writable, so %s must not be a symbolic link; "+
+				"use the path that it leads to (%q), or mount it read-only", name, part, target)
+		}
+	}
 	if _, err := root.Stat(name); errors.Is(err, fs.ErrNotExist) && !v.ReadOnly {
 		var parent unix.Stat_t
 		if err := cmp.Or(unix.Stat(dir, &parent), root.MkdirAll(name, 0o755)); err != nil {
