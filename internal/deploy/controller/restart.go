@@ -195,7 +195,11 @@ func (rs *restartSaga) replaceSlot(ctx context.Context, r *saga.Run, rev service
 	if _, next, ok := rev.RestartingProcesses(slot, rs.op.clusterState()); ok && next.AwaitsReadiness {
 		return rs.keepOneProcess(ctx, r, rev, slot) // the host would wait for the standby to become live
 	}
-	if err := rs.stopper.withdraw(ctx, r, outdatedProcesses(rev, slot, rs.op.clusterState()), "restart requested"); err != nil {
+	outdated := outdatedProcesses(rev, slot, rs.op.clusterState())
+	if err := rs.stopper.withdraw(ctx, r, outdated, "restart requested"); err != nil {
+		for _, i := range outdated { // the host has not been told to stop them
+			rs.stopper.callers.Reinstate(rev.Service, i.ID)
+		}
 		return err
 	}
 	if err := rs.starter.assign(ctx, r, rev, one); err != nil {

@@ -136,6 +136,7 @@ func TestStop_InterruptedRestartReinstatesTheProcessThatItKeeps(t *testing.T) {
 		if err := r.abort("hello"); err != nil {
 			t.Fatal(err)
 		}
+		r.within(2*time.Second, "it returns, although callers are slow", func() bool { return !p.isWithdrawn(old.ID) })
 		time.Sleep(time.Minute)
 		if got := r.hosts.Running(); len(got) != 1 || got[0].ID != old.ID || p.isWithdrawn(old.ID) {
 			t.Errorf("running: %+v, withdrawn: %v; want only %s, in the view", got, p.isWithdrawn(old.ID), old.ID)
