@@ -40,6 +40,7 @@ func (ds *deploySaga) definition() saga.Definition {
 			{Name: "finalize", Do: ds.finalize, NoUndoReason: "single atomic commit"},
 		},
 		Resume:             ds.resumeDeploy,
+		CanContinue:        ds.canContinue,
 		OnFailure:          ds.recordFailure,
 		IsPermanentFailure: service.IsReleaseFailure,
 	}
@@ -358,13 +359,17 @@ func (ds *deploySaga) resumeDeploy(ctx context.Context, r *saga.Run) error {
 		return err
 	}
 	if ds.op.isExclusive(r.Record.Subject) {
-		return nil // only the handover may start an exclusive revision
+		return ds.handover.awaitHosts(ctx, r, r.Record.Subject) // only the handover may start an exclusive revision
 	}
 	rev = ds.op.targetRevision(r)
 	if lost := rev.Value.MissingSlots(ds.op.clusterState()); len(lost) > 0 {
 		return ds.starter.assign(ctx, r, rev.Value, lost)
 	}
 	return nil
+}
+
+func (ds *deploySaga) canContinue(ctx context.Context, r *saga.Run) (bool, error) {
+	return ds.handover.canContinue(ctx, r.Record.Subject)
 }
 
 // restorePreviousRoutes republishes the last successfully applied routes after a failed deploy, and

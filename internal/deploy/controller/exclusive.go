@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -97,6 +98,50 @@ func (h *handover) queueRequests(ctx context.Context, r *saga.Run, keepRevision 
 		return fmt.Errorf("cannot continue the exclusive handover: gateway %s is unreachable and may still route to the old instances", strings.Join(acks.Stale, ", "))
 	}
 	return nil
+}
+
+// slotsAtStake returns all of the service's slots if the serving revision has been told to stop for newRevision.
+// Their hosts may then have started newRevision, which may have changed data that the old one cannot read.
+func (h *handover) slotsAtStake(newRevision string) (slots []service.Slot) {
+	s := h.op.snapshot()
+	primary := s.Revision(service.Primary(s.Catalog.Value.Traffic))
+	if !primary.Exists() || primary.Value.Name == newRevision || len(primary.Value.Slots) > 0 || !h.op.isExclusive(newRevision) {
+		return nil
+	}
+	for _, rev := range s.Revisions {
+		slots = slices.Concat(slots, rev.Value.Slots, rev.Value.Leaving)
+	}
+	return slots
+}
+
+// awaitHosts waits until the hosts of a resumed handover have said what they run, or are retired. It fails if one is lost.
+func (h *handover) awaitHosts(ctx context.Context, r *saga.Run, newRevision string) error {
+	slots := h.slotsAtStake(newRevision)
+	return h.op.await(ctx, r, forever, func() (bool, time.Duration, error) {
+		cs, reported := h.op.clusterState(), true
+		for _, s := range slots {
+			if host := cs.Hosts[s.Host]; host.Reachable() && host.Reported || cs.IsRetired(s.Host) {
+				continue
+			}
+			if reported = false; cs.Lost(s.Host) {
+				return false, 0, unconfirmedStopError(s.Host, s.ID)
+			}
+		}
+		return reported, time.Second, nil
+	})
+}
+
+// canContinue reports whether a failed handover to newRevision has all of its hosts, so that it need not be undone.
+// It returns an error while one of them is silent.
+func (h *handover) canContinue(ctx context.Context, newRevision string) (bool, error) {
+	if len(h.slotsAtStake(newRevision)) == 0 {
+		return false, nil
+	}
+	if err := cmp.Or(h.stopper.awaitAllReports(ctx, nil), h.stopper.checkStoppable("")); err != nil {
+		return false, err
+	}
+	cs, slots := h.op.clusterState(), h.op.snapshot().Revision(newRevision).Value.Slots
+	return len(slots) > 0 && !slices.ContainsFunc(slots, func(s service.Slot) bool { return cs.IsRetired(s.Host) }), nil
 }
 
 // revert undoes a failed handover by restoring the previous routes. If the old revision was already

@@ -366,3 +366,40 @@ func TestExclusive_SilentHostDoesNotCauseARetry(t *testing.T) {
 		})
 	}
 }
+
+// The new revision may have migrated the data, so only its own failure may bring the old one back.
+func TestExclusive_SilenceDoesNotUndoAHandover(t *testing.T) {
+	for _, command := range []string{"deploy", "rollback"} {
+		for _, outage := range []time.Duration{0, 2 * time.Second, 15 * time.Second, 70 * time.Second, 10 * time.Minute} {
+			for _, newLeader := range []bool{false, true} {
+				t.Run(fmt.Sprint(command, "/", outage, "/new leader ", newLeader), func(t *testing.T) {
+					withCluster(t, 2, func(r *fixture) {
+						c := r.start(options{})
+						r.deployExclusive("hello", "one")
+						r.awaitServing(10*time.Second, "hello", rev1)
+						target := rev2
+						r.deployExclusive("hello", "two")
+						if command == "rollback" {
+							r.awaitServing(20*time.Second, "hello", rev2)
+							target = rev1
+							r.rollback("hello", rev1)
+						}
+						r.within(20*time.Second, "the new process runs", func() bool { return len(r.live(target)) == 1 })
+						started := r.live(target)[0]
+						if r.hosts.Disconnect(started.Host); newLeader {
+							c.stop()
+							r.start(options{})
+						}
+						time.Sleep(outage)
+						r.hosts.Connect(started.Host)
+						r.awaitServing(15*time.Second, "hello", target)
+						time.Sleep(15 * time.Minute)
+						if got := r.hosts.Running(); len(got) != 1 || got[0].ID != started.ID || r.inconsistency("hello") != "" {
+							t.Errorf("running: %+v, want only %s; %s", got, started.ID, r.inconsistency("hello"))
+						}
+					})
+				})
+			}
+		}
+	}
+}

@@ -65,6 +65,9 @@ func (t *timers) retryDue(r saga.Record, generation int32, unreachable int) bool
 			w.generation = generation
 		}
 		w = retryTimer{attempt: r.Attempt, undoing: r.State == saga.Compensating, generation: w.generation, storedRetryAt: r.RetryAt, backoffEnd: time.Now().Add(r.Backoff)}
+		if !ok && r.Code == service.FailureHostUnreachable {
+			w.unreachable = 1 // the host may have returned before this first call
+		}
 	}
 	// A failed undo or deletion blocks new requests, so each new generation or returning host triggers one
 	// immediate retry.

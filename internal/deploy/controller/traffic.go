@@ -30,8 +30,17 @@ func (t *trafficSaga) definition() saga.Definition {
 			{Name: "publish", Do: t.publishTraffic, Verify: t.verifyRoutes, Undo: t.restorePreviousRoutes},
 			{Name: "record", Do: t.recordTraffic, NoUndoReason: "single atomic commit"},
 		},
+		Resume:             func(ctx context.Context, r *saga.Run) error { return t.handover.awaitHosts(ctx, r, t.target()) },
+		CanContinue:        func(ctx context.Context, _ *saga.Run) (bool, error) { return t.handover.canContinue(ctx, t.target()) },
 		IsPermanentFailure: service.IsReleaseFailure,
 	}
+}
+
+// target returns the revision that is to get the most traffic, or "" if the desired split is invalid.
+func (t *trafficSaga) target() string {
+	s := t.op.snapshot()
+	shares, _ := s.DesiredShares(s.EffectiveLatestRevision())
+	return service.Primary(shares)
 }
 
 // ensureCapacity restarts target revisions that were scaled down, stopped or retired, and waits until

@@ -16,6 +16,9 @@ type Definition struct {
 	// Resume, if set, restores the saga's preconditions. It is called once each time a stored record is
 	// resumed, before any step is verified.
 	Resume func(ctx context.Context, r *Run) error
+	// CanContinue, if set, is called before undoing an attempt that will be retried. An error postpones the undo. If
+	// the undo was postponed or interrupted earlier, true resumes the attempt instead.
+	CanContinue func(ctx context.Context, r *Run) (bool, error)
 	// OnFailure, if set, is called once a failed attempt has been undone. It may stage writes to commit
 	// with the saga's new state s, which is Waiting, Superseded or Failed.
 	OnFailure func(r *Run, s State)

@@ -45,7 +45,11 @@ func (e *Engine) Drive(ctx context.Context, d Definition, rec Record, version ui
 	case Running, Waiting:
 		return e.runAttempt(ctx, d, r)
 	case Compensating:
-		return e.compensate(ctx, d, r, errors.New(rec.Error), nil)
+		ok, err := r.canContinue(ctx, d)
+		if ok {
+			return e.continueAttempt(ctx, d, r)
+		}
+		return e.compensate(ctx, d, r, errors.New(rec.Error), err, nil)
 	case Parked:
 		return rec, fmt.Errorf("%w: operation %s: %s", ErrParked, rec.ID, rec.Error)
 	}

@@ -37,7 +37,32 @@ func (e *Engine) failAttempt(ctx context.Context, d Definition, r *Run, cause er
 	r.recordFailure(cause)
 	r.Record.State = Compensating
 	saveErr := e.save(ctx, r)
-	return e.compensate(ctx, d, r, cause, saveErr)
+	_, postponed := r.canContinue(ctx, d)
+	return e.compensate(ctx, d, r, cause, postponed, saveErr)
+}
+
+// canContinue calls d.CanContinue if the failed attempt is to be retried.
+func (r *Run) canContinue(ctx context.Context, d Definition) (bool, error) {
+	if d.CanContinue == nil || r.Record.Code == "" || d.isPermanent(r.Record.Code) || r.Interrupted() != nil {
+		return false, nil
+	}
+	return d.CanContinue(ctx, r)
+}
+
+func (d Definition) isPermanent(code Code) bool {
+	return d.IsPermanentFailure != nil && d.IsPermanentFailure(code)
+}
+
+// continueAttempt resumes a failed attempt instead of undoing it. The backoff is kept, in case it fails again.
+func (e *Engine) continueAttempt(ctx context.Context, d Definition, r *Run) (Record, error) {
+	failed, rec := r.Record.clone(), &r.Record
+	rec.State, rec.RetryAt = Running, time.Time{}
+	rec.Error, rec.Code, rec.FailedStep, rec.LastLines = "", "", "", nil
+	delete(rec.Effects, "undo")
+	if err := e.save(ctx, r); err != nil {
+		return failed, fmt.Errorf("cannot resume operation %s: %w", rec.ID, err)
+	}
+	return e.runAttempt(ctx, d, r)
 }
 
 func (r *Run) recordFailure(cause error) {
@@ -58,13 +83,16 @@ func (r *Run) recordFailure(cause error) {
 }
 
 // compensate undoes the steps in reverse order, stopping at the first error, and saves the result.
-// cause is why the attempt failed; saveErr is the error, if any, from recording that failure.
-func (e *Engine) compensate(ctx context.Context, d Definition, r *Run, cause, saveErr error) (Record, error) {
+// cause is why the attempt failed. If undoErr is set, it is why nothing may be undone yet. saveErr is the
+// error, if any, from recording the failure.
+func (e *Engine) compensate(ctx context.Context, d Definition, r *Run, cause, undoErr, saveErr error) (Record, error) {
 	if i := r.Interrupted(); i != nil {
 		cause = i // superseded or aborted since the failure
 		r.Record.Error = i.Error()
 	}
-	undoErr := e.undoSteps(ctx, d, r)
+	if undoErr == nil {
+		undoErr = e.undoSteps(ctx, d, r)
+	}
 	if ctx.Err() != nil {
 		return r.Record, ctx.Err()
 	}
@@ -103,7 +131,7 @@ func (r *Run) finishAttempt(e *Engine, d Definition, cause, undoErr error) {
 		return
 	case errors.Is(cause, ErrSuperseded):
 		rec.State, rec.Ended = Superseded, now
-	case errors.Is(cause, ErrAborted), d.IsPermanentFailure != nil && d.IsPermanentFailure(rec.Code):
+	case errors.Is(cause, ErrAborted), d.isPermanent(rec.Code):
 		rec.State, rec.Ended = Failed, now
 	default:
 		rec.State = Waiting

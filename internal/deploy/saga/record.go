@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// State is a saga's lifecycle state.
+// State is a saga's lifecycle state. A compensating saga can also run again; see [Definition.CanContinue].
 //
 //	running ──► done
 //	 ▲  │
