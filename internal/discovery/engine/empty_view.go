@@ -19,13 +19,15 @@ func isServing(v *view.Service) bool {
 }
 
 // checkEmptyView counts the ticks for which a service has had nothing to serve its requests, whatever
-// the cause. The next publication raises or resolves the alert.
+// the cause. The next publication raises, updates or resolves the alert.
 func (ls *leaderState) checkEmptyView(name string, s *serviceState) {
 	alerting := s.emptyTicks >= emptyViewTicks
 	if s.emptyTicks++; isServing(ls.eval.View(name)) || !ls.expectsEndpoints(name, s.route) {
 		s.emptyTicks = 0
 	}
-	if alerting || s.emptyTicks >= emptyViewTicks {
+	// The cause can change while the view does not, for example with an instance's first probe.
+	current, active := ls.alerts.active[alertKey{name, ReasonNoHealthyInstances}]
+	if alerting || s.emptyTicks >= emptyViewTicks || active && current.Message != ls.noHealthyInstancesAlert(name).Message {
 		ls.eval.MarkDirty(name)
 	}
 }

@@ -171,6 +171,26 @@ func TestProbers_NotSuspectIfInstancesAnswer(t *testing.T) {
 	})
 }
 
+func TestAlerts_NoHealthyInstancesFollowsItsCause(t *testing.T) {
+	withFleet(t, []string{"a"}, 3, 1, func(f *simFleet) {
+		f.advance(30 * time.Second)
+		c := eligibility.DefaultContract()
+		c.Check = &eligibility.ProbeCheck{Kind: "http", Path: "/nope"}
+		f.setContract(c)
+		for _, fault := range []string{"fails", "hangs"} { // the verdicts and the view stay the same
+			for i := range 3 {
+				f.net.set(instanceOf("a", i).Address, fault)
+			}
+			f.advance(10 * time.Minute)
+			alerts, check := f.leader.ServiceAlerts("s"), f.status("a1").FailingCheck
+			i := slices.IndexFunc(alerts, func(a alert.Alert) bool { return a.Reason == ReasonNoHealthyInstances })
+			if i < 0 || check == "" || strings.Contains(alerts[i].Details["cause"], "503") != (fault == "fails") {
+				t.Errorf("%s: alerts = %v, want the cause %q", fault, alerts, check)
+			}
+		}
+	})
+}
+
 // withFewTargets runs f with three instances per zone, too few to mark a prober as suspect. After
 // blockProbers, all dials by zone b's probers are refused.
 func withFewTargets(t *testing.T, f func(f *simFleet, blockProbers func())) {
