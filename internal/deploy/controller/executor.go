@@ -169,6 +169,9 @@ func (e *executor) runSaga(ctx context.Context, s *service.Snapshot, work servic
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
+	if end.State == saga.Compensating {
+		e.op.clusterState().RetryDue(end) // notes the unreachable hosts now, so that their return is not missed
+	}
 	e.metrics.sagaAttempts.WithLabelValues(end.Kind, string(end.State)).Inc()
 	if end.Code != "" && (end.State == saga.Waiting || end.State == saga.Failed) {
 		e.metrics.sagaFailures.WithLabelValues(end.Kind, string(end.Code)).Inc()

@@ -80,6 +80,10 @@ func progressEvents(oldRecord, newRecord saga.Record) (out alert.List) {
 		return out
 	}
 	switch newRecord.State {
+	case saga.Running:
+		if oldRecord.State == saga.Compensating {
+			add("OperationContinued", " continues instead of being undone, because all of its hosts are reachable")
+		}
 	case saga.Compensating:
 		add("StepFailed", " failed at step {step}: {error}", newRecord.FailedStep, newRecord.Error)
 	case saga.Waiting:

@@ -64,9 +64,10 @@ func (t *timers) retryDue(r saga.Record, generation int32, unreachable int) bool
 		if !w.undoing {
 			w.generation = generation
 		}
-		w = retryTimer{attempt: r.Attempt, undoing: r.State == saga.Compensating, generation: w.generation, storedRetryAt: r.RetryAt, backoffEnd: time.Now().Add(r.Backoff)}
+		// w.unreachable is kept, because a host may have returned between the failure and this call.
+		w.attempt, w.undoing, w.storedRetryAt, w.backoffEnd = r.Attempt, r.State == saga.Compensating, r.RetryAt, time.Now().Add(r.Backoff)
 		if !ok && r.Code == service.FailureHostUnreachable {
-			w.unreachable = 1 // the host may have returned before this first call
+			w.unreachable = 1
 		}
 	}
 	// A failed undo or deletion blocks new requests, so each new generation or returning host triggers one

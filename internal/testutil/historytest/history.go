@@ -71,7 +71,7 @@ func (h *history) checkEvent(e event.Event) error {
 		return h.checkNeedsOperator(e)
 	case "RoutesPublished":
 		return h.checkRoutes(e)
-	case "StepDone", "StepFailed", "RetryScheduled", "OperationEnded", "OperationPaused":
+	case "StepDone", "StepFailed", "RetryScheduled", "OperationContinued", "OperationEnded", "OperationPaused":
 		return h.checkSagaEvent(e)
 	case "RolloutRolledBack":
 		if slices.Contains(h.routed, e.Revision) {
@@ -207,11 +207,12 @@ func (h *history) recordNewRevision(e event.Event) error {
 	return nil
 }
 
-// checkFailure records a StepFailed, RetryScheduled or OperationEnded event. It returns an error if
+// checkFailure records a StepFailed event, or the event that follows it. It returns an error if
 // the event is out of order. operation is the kind of saga, such as "deploy".
 func (h *history) checkFailure(e event.Event, operation string) error {
-	if operation == "traffic" && e.Reason != "StepFailed" {
-		h.routed = h.serving // the routes were rolled back
+	undone := e.Reason == "RetryScheduled" || e.Reason == "OperationEnded"
+	if operation == "traffic" && undone {
+		h.routed = h.serving
 	}
 	if operation != "deploy" {
 		return nil
@@ -224,7 +225,7 @@ func (h *history) checkFailure(e event.Event, operation string) error {
 	if e.Reason == "OperationEnded" {
 		d.outcome = string(e.Reason)
 	}
-	if e.Reason != "StepFailed" {
+	if undone {
 		h.routed = h.serving
 	}
 	return nil

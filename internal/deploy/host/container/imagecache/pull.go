@@ -78,7 +78,8 @@ func (c *Cache) download(ref service.Container, credentials CredentialsFunc) err
 		}
 	}
 	defer c.protect(rec)()
-	source := account(ref) + " " // only downloads with one account are shared, so that a failing one affects no other
+	// Share downloads only within one account, so that a failing one affects no other.
+	source := account(ref) + " "
 	var unpacked atomic.Int64 // bytes in the layers that are complete
 	var group errgroup.Group
 	group.SetLimit(parallelLayers)
