@@ -143,19 +143,17 @@ func (c *Cache) Get(ctx context.Context, ref service.Container, credentials Cred
 }
 
 // entryName returns the name under which ref's image, or one of its layers, is cached. Digests are not
-// secret, so what was pulled with a secret serves only the workloads that may use that secret. The registry counts too,
-// because only it can tell whether a new secret with the same name is valid.
+// secret, so what was pulled with a secret serves only the workloads that may use that secret. A secret's name can be reused, so the
+// repository counts too: a deploy proves that its secret has access to that.
 func entryName(digest string, ref service.Container) string {
 	if ref.PullSecret == "" {
 		return digest
 	}
-	return fmt.Sprintf("%s.%.16x", digest, sha256.Sum256([]byte(account(ref))))
-}
-
-// account identifies the registry and the credentials that ref is pulled with.
-func account(ref service.Container) string {
-	registry, _, _ := strings.Cut(ref.Image, "/")
-	return registry + " " + ref.PullSecret
+	repository, _, _ := strings.Cut(ref.Image, "@")
+	if colon := strings.LastIndexByte(repository, ':'); colon > strings.LastIndexByte(repository, '/') {
+		repository = repository[:colon]
+	}
+	return fmt.Sprintf("%s.%.16x", digest, sha256.Sum256([]byte(repository+" "+ref.PullSecret)))
 }
 
 func pullKey(ref service.Container) string { return ref.PinnedImage() + " " + ref.PullSecret }

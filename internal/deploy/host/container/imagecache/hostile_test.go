@@ -162,6 +162,12 @@ func TestGet_CachedPrivateImageNeedsItsPullSecret(t *testing.T) {
 		}
 	}
 	clear(registry)
+	sibling := ref
+	sibling.Image = strings.Replace(ref.Image, "/app:1", "/other:1", 1)
+	if _, err := f.Get(t.Context(), sibling, anonymous); err == nil {
+		t.Error("another repository of the registry was served from the cache")
+	}
+	ref.Image = strings.Replace(ref.Image, "/app:1", "/app:2", 1)
 	if err := os.Chtimes(f.path(dirImages, entryName(ref.Digest, ref)), time.Time{}, time.Unix(1, 0)); err != nil {
 		t.Fatal(err)
 	}

@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -78,8 +79,9 @@ func (c *Cache) download(ref service.Container, credentials CredentialsFunc) err
 		}
 	}
 	defer c.protect(rec)()
-	// Share downloads only within one account, so that a failing one affects no other.
-	source := account(ref) + " "
+	// Share downloads only within one registry and account, so that a failing one affects no other.
+	registry, _, _ := strings.Cut(ref.Image, "/")
+	source := registry + " " + ref.PullSecret + " "
 	var unpacked atomic.Int64 // bytes in the layers that are complete
 	var group errgroup.Group
 	group.SetLimit(parallelLayers)
