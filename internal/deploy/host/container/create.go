@@ -9,6 +9,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"regexp"
 	"slices"
 	"syscall"
 
@@ -196,10 +197,19 @@ func (b *bundle) runcCreate() error {
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = os.Stdout, os.Stderr, []*os.File{config, log}
 	if err := cmd.Run(); err != nil {
-		return fmt.Errorf("cannot create the container: %s", cmp.Or(lastRuncMessage(log), err.Error()))
+		message := cmp.Or(lastRuncMessage(log), err.Error())
+		if settingsError.MatchString(message) {
+			return errcode.New(errcode.Invalid, "", "cannot create the container: %s", message)
+		}
+		return fmt.Errorf("cannot create the container: %s", message)
 	}
 	return nil
 }
+
+// settingsError matches the messages of runc that blame a container's mount points, directory or environment, and not
+// the host. runc has no error codes.
+var settingsError = regexp.MustCompile(`during container init: .*(cannot be mounted because|can't contain null|` +
+	`: (not a directory|file exists|read-only file system))`)
 
 func newMemoryFile(name string) (*os.File, error) {
 	fd, err := unix.MemfdCreate(name, unix.MFD_CLOEXEC)

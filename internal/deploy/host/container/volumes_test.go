@@ -78,6 +78,16 @@ func TestDriver_RejectsMountsRedirectedByOtherMounts(t *testing.T) {
 	}
 }
 
+func TestDriver_MissingMountPointIsNotTheHostsFault(t *testing.T) {
+	d, tmpl := newDriver(t, imagetest.Image(t, imagetest.Config{}, imagetest.Busybox(t)))
+	d.Volumes = map[string]string{"data": t.TempDir()}
+	tmpl.Container.Volumes = []service.VolumeMount{{Name: "data", Path: "/data", ReadOnly: true}}
+	tmpl.Container.EmptyDirs = []string{"/data/missing"}
+	if _, err := d.Start(t.Context(), newContainer(t, d, tmpl, httpd...).spec); !errors.Is(err, errcode.Invalid) {
+		t.Errorf("error = %v, want Invalid", err)
+	}
+}
+
 func TestResolveVolumes_RejectsUnsafeDirectories(t *testing.T) {
 	parent := t.TempDir()
 	state := parent + "/state"
