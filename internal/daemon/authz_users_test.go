@@ -34,7 +34,7 @@ var userAccess = []struct {
 	{"viewer", "cluster", `GetRegionSignal`},
 	{"deployer", "object", `
 		Deploy ScaleService RestartService DeleteService SetTraffic RollbackService AbortService PromoteService
-		RetryService PauseService ResumeService DeleteRevision SetContract SetPolicy Expose Unexpose Register
+		RetryService PauseService ResumeService DeleteRevision SetContract SetPolicy Unexpose Register
 		DeployJob SuspendJob DeleteJob RunJob CancelRun SetSecret DeleteSecret
 		CreateQueue UpdateQueue DeleteQueue PublishTasks ListQueueTasks RequeueTasks PurgeQueue
 		SetExport DeleteExport
@@ -42,6 +42,7 @@ var userAccess = []struct {
 	{"viewer", "cluster", `ListRebuildDrills`},
 	{"operator", "object", `PrepareRecompute Recompute`},
 	{"operator", "cluster", `RunRebuildDrill`},
+	{"operator", "cluster", `Expose`}, // because no service has the name; a deployer may expose its own
 	{"admin", "cluster", `SetRebuildDrillSchedule`},
 	{"deployer", "any", `UploadArtifact HasArtifact RenewLease Deregister`},
 	{"viewer", "cluster", `GetFailoverStatus`},
