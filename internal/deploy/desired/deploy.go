@@ -35,7 +35,7 @@ func (w *Writer) Deploy(ctx context.Context, r Request, d Deployment) (result Re
 	if err := cmp.Or(naming.CheckServiceName(r.Service), d.Template.Validate()); err != nil {
 		return Result{}, err
 	}
-	if err := w.pinImage(ctx, &d.Template); err != nil {
+	if err := w.pinImage(ctx, r.Service, &d.Template); err != nil {
 		return Result{}, err
 	}
 	d.Author = r.Author
