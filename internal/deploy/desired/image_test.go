@@ -22,7 +22,7 @@ func TestPinImage_DigestDoesNotProveAccessToAPrivateImage(t *testing.T) {
 	tx.Put(service.KindDesired, "web", 0, service.Desired{Template: private})
 	tx.Put(service.KindDesired, "deleted", 0, service.Desired{Template: private, Deleted: true})
 	tx.Put(job.KindJob, "report", 0, job.Job{Spec: job.Spec{Template: private}})
-	if _, err := tx.Commit(t.Context(), st); err != nil {
+	if err := tx.Commit(t.Context(), st); err != nil {
 		t.Fatal(err)
 	}
 	for name, accepted := range map[string]bool{"web": true, "report": true, "deleted": false, "other": false} {
