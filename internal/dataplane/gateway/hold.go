@@ -12,11 +12,12 @@ func (rt *requestRouter) updateHolds(hasLeader bool) {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	t := rt.table.Load()
-	unattended := func(inst *dispatch.Instance) bool {
-		h := inst.UserData.(*backend).host
-		return !hasLeader || h != nil && h.lostLeader.Load()
-	}
 	for name, applied := range rt.holds {
+		// A disconnected host cannot say whether it has a leader, so it neither releases a route nor holds one again.
+		unattended := func(inst *dispatch.Instance) bool {
+			h := inst.UserData.(*backend).host
+			return !hasLeader || h != nil && (h.lostLeader.Load() || h.outbox.Load() == nil && !applied.Held())
+		}
 		r, _ := t.Route(name)
 		found := false
 		released := r.Released(func(revision string, s routetable.Split) string {

@@ -4,6 +4,7 @@ import (
 	"io"
 	"net/http"
 	"testing"
+	"time"
 )
 
 func TestHold_WithoutLeaderUsesTheRunningRevision(t *testing.T) {
@@ -51,4 +52,25 @@ func testHoldWithoutLeader(t *testing.T, loseLeader func(*fixture, *fakeHost)) {
 	host.terminating(revision("hello", 2) + "-a")
 	host.barrier()
 	wantServedBy(3, func() { offer(3) })
+}
+
+func TestHold_StaysReleasedWhileTheHostIsDisconnected(t *testing.T) {
+	r := newFixture(t)
+	host := r.host("h1")
+	held := route("hello", 1)
+	held.Splits[0].Hold, held.Splits[0].Allowed = true, []string{revision("hello", 1)}
+	r.tables.publish(1, held)
+	address := r.backend(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	host.offer(instance{ID: "a", Service: "hello", Revision: revision("hello", 1), Address: address}, 1)
+	host.synced()
+	host.loseLeader()
+	for i := range 50 { // outlasts several updates of the holds
+		if resp, body := r.get("hello.localhost", "/"); resp.StatusCode != http.StatusOK {
+			t.Fatalf("response %d = %d %q", i, resp.StatusCode, body)
+		}
+		if i == 0 {
+			host.hangUp()
+		}
+		time.Sleep(50 * time.Millisecond)
+	}
 }
