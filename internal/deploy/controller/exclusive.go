@@ -160,6 +160,12 @@ func (h *handover) revert(ctx context.Context, r *saga.Run, reason string) error
 	changed := s.IsPool() || !routetable.SameRouting(s.Routes.Value.Current, s.AppliedRoute())
 	if changed && !h.readiness.hasCapacity(service.TrafficShare{Revision: primary, Percent: 100}) {
 		placed, err := h.restartPrimary(ctx, r, primary, reason)
+		if errors.Is(err, service.ErrNoCapacity) {
+			// For example, its volume was on a retired host. Retrying the compensation would block a fix, and
+			// scaling starts the revision if a host can take it later.
+			h.op.log.Warn("no host can run the previous revision; requests stay queued", "revision", primary, "error", err)
+			return nil
+		}
 		if err != nil {
 			return err
 		}

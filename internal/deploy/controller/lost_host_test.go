@@ -161,3 +161,31 @@ func TestDelete_StopsInstancesAsSoonAsTheirHostReturns(t *testing.T) {
 		}
 	}
 }
+
+func TestExclusive_NewVolumeReplacesOneThatWasLostInAHandover(t *testing.T) {
+	for _, abort := range []bool{false, true} {
+		withCluster(t, 2, func(r *fixture) {
+			r.hosts.SetVolumes("a", "old")
+			r.hosts.SetVolumes("b", "new")
+			c := r.start(options{})
+			r.write("db", func(d *service.Desired) { d.Template, d.Instances = volumeTemplate("old"), 1 })
+			r.awaitServing(10*time.Second, "db", "db-00001")
+			r.admit(c, "a")
+			r.write("db", func(d *service.Desired) { d.Template.Command = []string{"two"} })
+			r.within(10*time.Second, "the new process runs", func() bool { return len(r.live("db-00002")) == 1 })
+			r.hosts.PowerOff("a")
+			time.Sleep(time.Minute)
+			if abort {
+				if err := r.abort("db"); err != nil {
+					r.t.Fatal(err)
+				}
+			}
+			if err := c.RetireHost(r.t.Context(), "a"); err != nil {
+				r.t.Fatal(err)
+			}
+			time.Sleep(time.Minute)
+			r.write("db", func(d *service.Desired) { d.Template = volumeTemplate("new") })
+			r.awaitServing(20*time.Second, "db", "db-00003")
+		})
+	}
+}

@@ -56,6 +56,8 @@ type readyTracker struct {
 type liveInstance struct {
 	id    string
 	since time.Time // when the instance became live
+	// unwatched is true if it had been live for minReady when it was first seen, as after a loss of contact.
+	unwatched bool
 }
 
 // newReadyTracker returns a tracker for rev's instances. It ignores processes that predate restart
@@ -130,7 +132,7 @@ func (t *readyTracker) countReady(slots []service.Slot, cs *service.ClusterState
 		}
 		seen, known := t.liveInstances[s.ID]
 		if !known || seen.id != live.ID {
-			seen = liveInstance{id: live.ID, since: time.Now().Add(-live.LiveFor)}
+			seen = liveInstance{id: live.ID, since: time.Now().Add(-live.LiveFor), unwatched: live.LiveFor > t.minReady}
 			t.liveInstances[s.ID] = seen
 		}
 		left := t.minReady - max(time.Since(seen.since), live.LiveFor)
@@ -167,6 +169,10 @@ func (t *readyTracker) checkHealth(s service.Slot, i fleet.Instance, cs *service
 	ok, reason := t.isHealthy(i.ID)
 	if !ok && isStandby(i, t.verdicts) {
 		ok = t.hasPrimary(cs)
+	}
+	if !ok && t.rev.Exclusive() && t.liveInstances[s.ID].unwatched {
+		// It may have been serving, and the outage may be what failed its probes. All requests wait for it.
+		ok = t.verdicts.Lookup(i.Service, i.ID).WasReady
 	}
 	t.unhealthyReasons[s.ID] = reason
 	if ok {

@@ -192,3 +192,37 @@ func TestExclusive_UndoWaitForVerdictIsBounded(t *testing.T) {
 		})
 	}
 }
+
+func TestExclusive_ProbesThatFailedInAnOutageDoNotUndoAHandover(t *testing.T) {
+	for name, tc := range map[string]struct {
+		outage   time.Duration
+		wasReady bool
+		want     saga.State
+	}{
+		"it was ready":   {20 * time.Second, true, saga.Done},
+		"it never was":   {20 * time.Second, false, saga.Waiting},
+		"with no outage": {0, true, saga.Failed},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 1, func(r *fixture) {
+				o := r.startWithVerdicts(0)
+				r.deployExclusive("hello", "one")
+				r.awaitServing(10*time.Second, "hello", rev1)
+				r.deployExclusive("hello", "two")
+				r.within(10*time.Second, "the new process runs", func() bool { return len(r.live(rev2)) == 1 })
+				i := r.live(rev2)[0]
+				o.set(i.ID, controller.Verdict{WasReady: tc.wasReady, Reason: "probes are failing"})
+				if tc.outage > 0 {
+					r.hosts.Disconnect(i.Host)
+					time.Sleep(tc.outage)
+					r.hosts.Connect(i.Host)
+				}
+				ended := func() bool { s := r.deploySaga("hello").State; return s != saga.Running && s != saga.Compensating }
+				r.within(5*time.Minute, "the attempt ends", ended)
+				if s := r.deploySaga("hello"); s.State != tc.want {
+					t.Errorf("saga = %+v, want %s", s, tc.want)
+				}
+			})
+		})
+	}
+}
