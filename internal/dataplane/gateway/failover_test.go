@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"github.com/coder/websocket"
-	"go.uber.org/goleak"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
@@ -129,8 +128,7 @@ func (r *region) awaitServedBy(peer string) {
 
 // twoRegions starts peers of which us exports hello to eu. eu has no policy yet.
 func twoRegions(t *testing.T, change ...func(*gateway.Config)) (eu, us *region) {
-	leaks := goleak.IgnoreCurrent()
-	t.Cleanup(func() { goleak.VerifyNone(t, leaks) })
+	checkLeaks(t)
 	us = startRegion(t, "us", newRegionCA(), &federation.Holder{}, change...)
 	eu = startRegion(t, "eu", newRegionCA(), &federation.Holder{}, change...)
 	us.peerWith(eu, eu.peerAddress())

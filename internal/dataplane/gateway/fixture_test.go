@@ -106,10 +106,25 @@ func (l *logBuffer) String() string {
 	return l.b.String()
 }
 
+// leakCheckActive is true while a test has a leak check pending.
+var leakCheckActive atomic.Bool
+
+// checkLeaks fails t if it leaves a goroutine behind. Only the outermost call counts, because a later
+// one would blame its own gateway for the goroutines that an earlier gateway is still starting.
+func checkLeaks(t testing.TB) {
+	if leakCheckActive.Swap(true) {
+		return
+	}
+	existing := goleak.IgnoreCurrent()
+	t.Cleanup(func() {
+		defer leakCheckActive.Store(false)
+		goleak.VerifyNone(t, existing)
+	})
+}
+
 func newFixture(t testing.TB, change ...func(*gateway.Config)) *fixture {
 	t.Helper()
-	leaks := goleak.IgnoreCurrent()
-	t.Cleanup(func() { goleak.VerifyNone(t, leaks) })
+	checkLeaks(t)
 	return startFixture(t, change...)
 }
 
