@@ -8,6 +8,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net/http"
 	"runtime"
 	"slices"
@@ -134,6 +135,9 @@ func (c Client) get(ctx context.Context, reference string, creds Credentials) (*
 	ref, err := name.ParseReference(reference)
 	if err == nil && c.allowsHTTP(ref.Context().RegistryStr()) {
 		ref, err = name.ParseReference(reference, name.Insecure)
+	}
+	if err == nil && !fs.ValidPath(ref.Context().RepositoryStr()) { // a registry might resolve it to another repository
+		err = fmt.Errorf("repository name %q has an empty or relative component", ref.Context().RepositoryStr())
 	}
 	if err != nil {
 		return nil, errcode.Wrap(errcode.Invalid, "use [REGISTRY/]NAME[:TAG] with a lower-case name", err)

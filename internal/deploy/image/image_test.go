@@ -81,3 +81,11 @@ func TestClient_ReachesLoopbackOnlyWhereAnOperatorChoseIt(t *testing.T) {
 		}
 	}
 }
+
+func TestClient_RejectsRelativeRepositoryNames(t *testing.T) {
+	for _, reference := range []string{"127.0.0.1:1/mine/../theirs:1", "127.0.0.1:1/./theirs:1", "127.0.0.1:1/team//app:1"} {
+		if _, err := (Client{}).Resolve(t.Context(), reference, Credentials{}); !errors.Is(err, errcode.Invalid) {
+			t.Errorf("Resolve(%q) = %v, want Invalid", reference, err)
+		}
+	}
+}
