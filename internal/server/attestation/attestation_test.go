@@ -215,7 +215,10 @@ func TestAttest_MembersKeepToTheirOwnNames(t *testing.T) {
 	if err := f.join(identity.Relay, "joined"); err != nil {
 		t.Fatal(err)
 	}
-	f.want("prod relay a valid relay a", "relay/a prod/uid-a")
+	relay := f.want("prod relay a valid relay a", "relay/a prod/uid-a")
+	if _, err := f.enrollment.Renew(identity.ContextWithPeer(t.Context(), relay), newCSR(), ""); !errors.Is(err, errcode.Forbidden) {
+		t.Errorf("Renew = %v, want Forbidden", err)
+	}
 	f.want("prod relay a valid relay a", "relay/a prod/uid-a")
 	f.want("prod relay a valid", ReasonWrongIdentity)
 	f.want("prod relay b valid relay c", ReasonWrongIdentity)
