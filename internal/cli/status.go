@@ -89,7 +89,14 @@ func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
 
 // printTraffic prints the status lines on a service's traffic, gateways and clients.
 func (p *printer) printTraffic(s *fairleadv1.GetStatusResponse) {
-	p.line("traffic        %s", orDash(trafficText(s.GetTraffic())))
+	traffic := orDash(trafficText(s.GetTraffic()))
+	if from, to := s.GetTraffic(), s.GetRoutes().GetTraffic(); s.GetRoutes().GetQueuing() && len(from) > 0 && len(to) > 0 {
+		isTarget := func(t *fairleadv1.TrafficShare) bool { return t.GetRevision() == to[0].GetRevision() }
+		if !slices.ContainsFunc(from, isTarget) {
+			traffic = fmt.Sprintf("handover from %s to %s is not confirmed yet; either may be running", from[0].GetRevision(), to[0].GetRevision())
+		}
+	}
+	p.line("traffic        %s", traffic)
 	for _, c := range s.GetRegions() {
 		p.line("regions        %s", c.GetMessage())
 	}

@@ -70,3 +70,16 @@ func TestPrintIdentity_OmitsRenewalIfRevoked(t *testing.T) {
 		}
 	}
 }
+
+func TestStatus_DoesNotCreditTrafficToTheOldSideOfAHandover(t *testing.T) {
+	for target, wantShare := range map[string]bool{"db-00001": true, "db-00002": false} {
+		var out strings.Builder
+		(&printer{Writer: &out, format: "table"}).printTraffic(&fairleadv1.GetStatusResponse{
+			Traffic: []*fairleadv1.TrafficShare{{Revision: "db-00001", Percent: 100}},
+			Routes:  &fairleadv1.RoutesStatus{Queuing: true, Traffic: []*fairleadv1.RouteTraffic{{Revision: target, Percent: 100}}},
+		})
+		if line, _, _ := strings.Cut(out.String(), "\n"); strings.Contains(line, "100%") != wantShare || !strings.Contains(line, target) {
+			t.Errorf("queuing for %s: %s", target, line)
+		}
+	}
+}

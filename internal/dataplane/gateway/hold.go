@@ -13,7 +13,8 @@ func (rt *requestRouter) updateHolds(hasLeader bool) {
 	defer rt.mu.Unlock()
 	t := rt.table.Load()
 	for name, applied := range rt.holds {
-		// A disconnected host cannot say whether it has a leader, so it neither releases a route nor holds one again.
+		// A disconnected host (nil outbox) cannot say whether it has a leader, so the route stays as it is: its
+		// instances count as unattended only if the route is already released.
 		unattended := func(inst *dispatch.Instance) bool {
 			h := inst.UserData.(*backend).host
 			return !hasLeader || h != nil && (h.lostLeader.Load() || h.outbox.Load() == nil && !applied.Held())

@@ -161,8 +161,8 @@ func (h *handover) revert(ctx context.Context, r *saga.Run, reason string) error
 	if changed && !h.readiness.hasCapacity(service.TrafficShare{Revision: primary, Percent: 100}) {
 		placed, err := h.restartPrimary(ctx, r, primary, reason)
 		if errors.Is(err, service.ErrNoCapacity) {
-			// For example, its volume was on a retired host. Retrying the compensation would block a fix, and
-			// scaling starts the revision if a host can take it later.
+			// For example, its volume was on a retired host. The compensation ends here, because its retries would
+			// block the deploy of a fix. Scaling starts the revision as soon as a host can take it.
 			h.op.log.Warn("no host can run the previous revision; requests stay queued", "revision", primary, "error", err)
 			return nil
 		}

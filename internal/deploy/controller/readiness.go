@@ -56,7 +56,8 @@ type readyTracker struct {
 type liveInstance struct {
 	id    string
 	since time.Time // when the instance became live
-	// unwatched is true if it had been live for minReady when it was first seen, as after a loss of contact.
+	// unwatched is true if the instance had already been live for minReady when the tracker first saw it. That
+	// happens after a change of leader or a loss of contact with its host, during which it may have served.
 	unwatched bool
 }
 

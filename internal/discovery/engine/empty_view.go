@@ -58,9 +58,10 @@ func (ls *leaderState) expectsEndpoints(name string, route routetable.Route) boo
 
 // noHealthyInstancesAlert returns the alert that no instance is healthy, with the cause for one of them.
 func (ls *leaderState) noHealthyInstancesAlert(name string) alert.Alert {
-	a := alert.New(ReasonNoHealthyInstances, "No healthy instances.")
+	// Without a verdict against any, one may be serving on a host that cannot report it.
+	a := alert.New(ReasonNoHealthyInstances, "No instance is known to be healthy.")
 	if x, ok := ls.eval.FirstUnhealthy(name); ok {
-		a = a.Append(" Instance {instance}: {cause}.", x.StableName(), ls.describeVerdict(x))
+		a = alert.New(ReasonNoHealthyInstances, "No healthy instances. Instance {instance}: {cause}.", x.StableName(), ls.describeVerdict(x))
 	}
 	return a.Append(" Run `fairlead instances {service}`.", name)
 }

@@ -1,8 +1,6 @@
 package service
 
 import (
-	"slices"
-
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
@@ -17,7 +15,10 @@ func (s *Snapshot) Alerts(cs *ClusterState) alert.List {
 		revisions = append(revisions, r.Value)
 	}
 	h := DeployedHealth(s.Catalog.Value, revisions, cs, nil, false)
-	out := slices.Concat(s.PoolAlerts(cs), cs.ShortageAlerts(s.Service))
+	out := s.PoolAlerts(cs)
+	if !s.HandingOver() {
+		out = append(out, cs.ShortageAlerts(s.Service)...)
+	}
 	if h.Unreachable > 0 {
 		out.Add("InstancesUnsupervised", "{unreachable} of {total} instances are on unreachable hosts. They may still be serving, "+
 			"but might not restart if they exit. Run `fairlead hosts`.", h.Unreachable, h.Desired())

@@ -75,6 +75,14 @@ func (r Revision) ServeUntilStopped(leaving []Slot) Revision {
 	return r
 }
 
+// HandingOver reports whether gateways queue requests for another revision than the one that has the traffic.
+// That revision then lacks instances on purpose.
+func (s *Snapshot) HandingOver() bool {
+	primary := Primary(s.Catalog.Value.Traffic)
+	return primary != "" && s.Routes.Value.Queueing() &&
+		!slices.ContainsFunc(s.Routes.Value.Current.Splits, func(p routetable.Split) bool { return p.Revision == primary })
+}
+
 // HandoverRoute returns route with its requests queued. It also allows the revisions that have traffic
 // now, so that a gateway without a leader can use whichever side of the handover is running.
 func (s *Snapshot) HandoverRoute(route routetable.Route) routetable.Route {

@@ -1,8 +1,10 @@
 package service
 
 import (
+	"slices"
 	"testing"
 
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
@@ -29,6 +31,18 @@ func TestReachability_IgnoresQueueingRoutes(t *testing.T) {
 	s.Routes.Value.Current = WithQueueing(s.Routes.Value.Current)
 	if _, reached := s.Reachability(healthyCluster(s)).MayRouteToRevision("s-00001"); reached {
 		t.Error("the revision is reachable although its requests are queued")
+	}
+}
+
+func TestAlerts_NoShortageForTheOldSideOfAHandover(t *testing.T) {
+	for target, want := range map[string]bool{"s-00001": true, "s-00002": false} {
+		s := steadySnapshot()
+		s.Routes.Value.Current = WithQueueing(routetable.Route{Service: "s", Splits: []routetable.Split{{Revision: target, Percent: 100}}})
+		cs := healthyCluster(s)
+		cs.Shortage = func(string) error { return ErrNoCapacity }
+		if got := slices.ContainsFunc(s.Alerts(cs), func(a alert.Alert) bool { return a.Reason == "PlacementBlocked" }); got != want {
+			t.Errorf("requests wait for %s: PlacementBlocked = %v, want %v", target, got, want)
+		}
 	}
 }
 
