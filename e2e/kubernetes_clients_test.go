@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -271,9 +272,14 @@ func TestKubernetes_OneEnvoyAvoidsABadPod(t *testing.T) {
 		broken[name].Store(true)
 		early, late := send(14*time.Second), send(30*time.Second) // each period ends with up to 1 s of timeouts
 		t.Logf("%s: %.1f%% of the zone's requests failed in the first 15 s, and %.2f%% in the next 30 s", name, 100*early, 100*late)
-		for deadline := time.Now().Add(hangTimeout); late >= 0.01; late = send(30 * time.Second) {
+		// The alert ends soon after the requests do, so it is checked while they still arrive.
+		alerted := func() bool {
+			return strings.HasSuffix(name, "no-control") ||
+				regexp.MustCompile(`(InstanceAvoided|SlowInstance) +`+name+` `).MatchString(r.run("alerts").stdout)
+		}
+		for deadline := time.Now().Add(hangTimeout); late >= 0.01 || !alerted(); late = send(30 * time.Second) {
 			if time.Now().After(deadline) {
-				t.Errorf("%s: %.1f%% of the zone's requests still fail", name, 100*late)
+				t.Errorf("%s: %.1f%% of the zone's requests still fail; alerted: %t", name, 100*late, alerted())
 				return
 			}
 		}
@@ -284,10 +290,6 @@ func TestKubernetes_OneEnvoyAvoidsABadPod(t *testing.T) {
 			wg.Go(func() { measure(name) })
 		}
 		if wg.Wait(); phase[0] == services[0] {
-			alerts := r.run("alerts").stdout
-			if t.Log("\n" + alerts); strings.Count(alerts, "InstanceAvoided")+strings.Count(alerts, "SlowInstance") < len(phase) {
-				t.Error("a bad pod raised no alert")
-			}
 			r.control.kill()
 		}
 	}
