@@ -92,8 +92,8 @@ func TestKubernetes_HealthDecisions(t *testing.T) {
 		return section.GetTitle() == "alerts" &&
 			!slices.ContainsFunc(section.GetLines(), func(l *pb.Condition) bool { return !slices.Contains(alerts(), l.GetReason()) })
 	})
-	if slices.Contains(alerts(), "ProberSuspect") {
-		t.Error("the prober is blamed")
+	if got := alerts(); slices.Contains(got, "ProberSuspect") || slices.Contains(got, "LastInstanceRemoved") {
+		t.Errorf("the prober or the old pods are blamed: %v", got)
 	}
 	t.Log(c.must("explain", "web").stdout)
 

@@ -96,11 +96,12 @@ func (h *historyAlerts) prune(tick int64, now time.Time) {
 
 // serviceAlerts returns the active alerts of a service, most severe first.
 func (ls *leaderState) serviceAlerts(name string) (out []alert.Alert) {
-	active := func(x registry.Instance) bool { return x.EverReady && !x.Gone && !x.Terminating }
+	present := func(x registry.Instance) bool { return !x.Gone && !x.Terminating }
+	active := func(x registry.Instance) bool { return x.EverReady && present(x) }
 	if a, ok := ls.historyAlerts.removals[name]; ok && ls.engine.cfg.Now().Sub(a.Since).Abs() < lastRemovalAlertPeriod {
-		if slices.ContainsFunc(ls.reg.ByService(name), active) {
+		if instances := ls.reg.ByService(name); slices.ContainsFunc(instances, active) {
 			delete(ls.historyAlerts.removals, name)
-		} else {
+		} else if !slices.ContainsFunc(instances, present) { // NoHealthyInstances says why those are not ready
 			out = append(out, a)
 		}
 	}
