@@ -1,8 +1,10 @@
 package process_test
 
 import (
+	"context"
 	"crypto/rand"
 	"os"
+	"syscall"
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
@@ -65,5 +67,50 @@ func TestLaunch_Steps(t *testing.T) {
 				t.Errorf("Wait = %v, %v; want %s", exit, err, c.want)
 			}
 		})
+	}
+}
+
+// A process that is exiting has neither an environment nor an output pipe, but may still hold locks and
+// ports. These steps look the same for longer, and ignore the death of their shim.
+func TestWait_KillsUnmarkedProcessesAfterAdoption(t *testing.T) {
+	unmarked := shim.Command{Path: "/bin/sh", Args: []string{
+		"sh", "-c", `exec setpriv --pdeathsig clear sh -c 'echo >&3; exec sleep 700' >/dev/null 2>&1`,
+	}}
+	spec := driver.Spec{Ref: driver.Ref{ID: rand.Text(), StateDir: t.TempDir()}, LogPath: t.TempDir() + "/log"}
+	inst, err := process.Launch(t.Context(), spec,
+		shim.Step{Command: unmarked, AwaitReady: true},
+		shim.Step{Command: unmarked, AwaitReady: true, Role: shim.Helper})
+	if err != nil {
+		t.Fatal(err)
+	}
+	main, err := process.Stat(inst.PID())
+	if err != nil {
+		t.Fatal(err)
+	}
+	steps := shim.Children(main.Parent)
+	if len(steps) != 2 {
+		t.Fatalf("the shim's children are %v, want two", steps)
+	}
+	hostExited, cancel := context.WithCancel(t.Context())
+	cancel()
+	_, _ = inst.Wait(hostExited)
+	if err := syscall.Kill(main.Parent, syscall.SIGKILL); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := syscall.Wait4(main.Parent, nil, 0, nil); err != nil {
+		t.Fatal(err)
+	}
+
+	if inst, err = process.Attach(spec.Ref); err != nil {
+		t.Fatal(err)
+	}
+	if exit, err := inst.Wait(t.Context()); err != nil || exit != (driver.Exit{Unknown: true}) {
+		t.Errorf("Wait = %#v, %v; want an unknown exit", exit, err)
+	}
+	for _, pid := range steps {
+		if p, err := process.Stat(pid); err == nil && !p.Exited() {
+			t.Errorf("%s (pid %d) survived", p.Name, pid)
+			_ = syscall.Kill(pid, syscall.SIGKILL)
+		}
 	}
 }

@@ -22,6 +22,7 @@ const (
 	fileSocket = "shim.sock"
 	fileExit   = "exit.json"
 	filePipe   = "output-pipe" // see pipeID
+	fileSteps  = "steps"       // see recordSteps
 )
 
 // shimTimeout is how long a reply may be overdue before the shim is treated as dead.
@@ -57,6 +58,7 @@ func Launch(ctx context.Context, spec driver.Spec, steps ...shim.Step) (*Instanc
 	case err != nil:
 		err = errors.Join(fmt.Errorf("cannot start the instance's shim: %w", err), inst.killOrphans())
 	case failure == nil:
+		inst.recordSteps()
 		return inst, nil
 	case failure.BadCommand:
 		err = errcode.Wrap(errcode.Invalid, "", failure)

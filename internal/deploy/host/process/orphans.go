@@ -29,15 +29,40 @@ func (inst *Instance) killOrphans() error {
 	}
 }
 
-// findOrphans returns the processes that have the instance's Unix session, output pipe or ID, and
-// their descendants. It uses no stored PIDs, which may have been reused.
+// recordSteps stores the identities of the main and helper processes. Nothing else identifies one that
+// is exiting: it has lost its environment, but may still hold locks and ports.
+func (inst *Instance) recordSteps() {
+	var text strings.Builder
+	boot, _ := BootID() // a host does not start without it
+	for _, pid := range inst.stepPIDs() {
+		if p, err := Stat(pid); err == nil {
+			fmt.Fprintln(&text, p.identity(boot))
+		}
+	}
+	// Without this file, as on a full disk, findOrphans still has its other criteria.
+	_ = os.WriteFile(filepath.Join(inst.ref.StateDir, fileSteps), []byte(text.String()), 0o600)
+}
+
+// stepPIDs returns the main and helper processes, if the shim has reported them to this host process.
+func (inst *Instance) stepPIDs() []int { return append([]int{inst.status.PID}, inst.status.Helpers...) }
+
+// identity distinguishes a process from later ones with the same PID, even across reboots.
+func (i Info) identity(bootID string) string {
+	return fmt.Sprintf("%s/%d/%d", bootID, i.PID, i.Start)
+}
+
+// findOrphans returns the recorded steps, the processes that have the instance's Unix session, output
+// pipe or ID, and their descendants.
 func (inst *Instance) findOrphans() ([]Info, error) {
 	all, err := List()
+	boot, _ := BootID()
 	pipe, _ := os.ReadFile(filepath.Join(inst.ref.StateDir, filePipe))
-	sessions := append([]int{inst.status.PID}, inst.status.Helpers...)
+	recorded, _ := os.ReadFile(filepath.Join(inst.ref.StateDir, fileSteps))
+	steps, sessions := strings.Fields(string(recorded)), inst.stepPIDs()
 	found := map[int]bool{}
 	for _, p := range all {
-		if p.session != 0 && slices.Contains(sessions, p.session) ||
+		if slices.Contains(steps, p.identity(boot)) ||
+			p.session != 0 && slices.Contains(sessions, p.session) ||
 			len(pipe) > 0 && (pipeID(p.PID, 1) == string(pipe) || pipeID(p.PID, 2) == string(pipe)) ||
 			p.HasInstanceID(inst.ref.ID) {
 			for _, pid := range withDescendants(p.PID) {

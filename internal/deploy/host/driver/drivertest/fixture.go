@@ -131,8 +131,10 @@ func (f *fixture) processes() (shimPID int, descendants []int) {
 
 func (f *fixture) wantGone(pids []int) {
 	f.t.Helper()
-	if slices.ContainsFunc(pids, running) {
-		f.t.Errorf("some of the processes %v survived", pids)
+	for _, pid := range pids {
+		if p, err := process.Stat(pid); err == nil && !p.Exited() {
+			f.t.Errorf("%s (pid %d) survived in state %c", p.Name, pid, p.State)
+		}
 	}
 }
 
