@@ -100,9 +100,10 @@ type endpointState struct {
 
 func (s endpointState) encode() []byte {
 	fields := map[string]*structpb.Value{"verdict": structpb.NewStringValue(string(s.verdict))}
+	metadata := subsetMetadata()
+	metadata.FilterMetadata[bootstrap.MetadataKey] = &structpb.Struct{Fields: fields}
 	return pack(&endpointv3.LbEndpoint{
-		HealthStatus: s.health, LoadBalancingWeight: wrapperspb.UInt32(s.weight),
-		Metadata: &corev3.Metadata{FilterMetadata: map[string]*structpb.Struct{bootstrap.MetadataKey: {Fields: fields}}},
+		HealthStatus: s.health, LoadBalancingWeight: wrapperspb.UInt32(s.weight), Metadata: metadata,
 	}).GetValue()
 }
 

@@ -295,3 +295,30 @@ func TestEnvoy_RateLimitedClientEjectsNoInstance(t *testing.T) {
 		})
 	}
 }
+
+// Revisions can be compared only if each gets the same kinds of request.
+func TestEnvoy_SpreadsRepeatingRequestsOverInstances(t *testing.T) {
+	var mu sync.Mutex
+	served := map[string]int{}
+	record := func(instance string) http.HandlerFunc {
+		return func(_ http.ResponseWriter, r *http.Request) {
+			mu.Lock()
+			defer mu.Unlock()
+			served[instance+r.URL.Path]++
+		}
+	}
+	e := startRealEnvoy(t, plain, map[string]http.HandlerFunc{"x": record("x"), "y": record("y")})
+	e.await("Envoy has a route", func() bool { return e.send("/") == http.StatusOK })
+	const rounds = 500
+	for range rounds {
+		e.send("/read")
+		e.send("/write")
+	}
+	mu.Lock()
+	defer mu.Unlock()
+	for _, key := range []string{"x/read", "x/write", "y/read", "y/write"} {
+		if served[key] < rounds/3 {
+			t.Fatalf("requests by instance and path: %v; want about %d of each", served, rounds/2)
+		}
+	}
+}

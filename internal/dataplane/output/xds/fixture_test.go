@@ -464,6 +464,15 @@ func (x *client) route(domain string) *routev3.Route {
 	return nil
 }
 
+// clusterOf returns the names of a route's clusters, without repetitions.
+func clusterOf(r *routev3.Route) string {
+	var names []string
+	for _, c := range r.GetRoute().GetWeightedClusters().GetClusters() {
+		names = append(names, c.GetName())
+	}
+	return strings.Join(slices.Compact(names), ",")
+}
+
 func (x *client) cluster(name string) *clusterv3.Cluster {
 	c, _ := x.resources["CDS"][name].(*clusterv3.Cluster)
 	return c

@@ -116,6 +116,7 @@ func cluster(t target, protocol view.Protocol, failures view.FailureCodes) *clus
 	if protocol == view.TCP {
 		return c
 	}
+	c.LbSubsetConfig = subsetConfig()
 	version := &upstreamv3.HttpProtocolOptions_ExplicitHttpConfig{
 		ProtocolConfig: &upstreamv3.HttpProtocolOptions_ExplicitHttpConfig_HttpProtocolOptions{HttpProtocolOptions: &corev3.Http1ProtocolOptions{}},
 	}

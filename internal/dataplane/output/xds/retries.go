@@ -67,6 +67,7 @@ func forwardWithRetries(t target, instances int, loop string) []*routev3.Route {
 // forwardAndRetry returns a route that retries failures to connect, and the condition retryOn.
 func forwardAndRetry(t target, retryOn string, retries uint32) *routev3.Route {
 	r := forward(t)
+	r.GetRoute().ClusterSpecifier = eitherSchedule(t)
 	r.RequestHeadersToRemove = []string{loopHeader}
 	// This affects only activators, because no other endpoint has a host name.
 	r.GetRoute().HostRewriteSpecifier = &routev3.RouteAction_AutoHostRewrite{AutoHostRewrite: wrapperspb.Bool(true)}

@@ -53,7 +53,7 @@ func TestUpdates_AddBeforeUseAndRemoveLast(t *testing.T) {
 
 		c.publish("a", tagged, endpoint(2), endpoint(3))
 		x.expect("CDS canary---a", "EDS canary---a", "RDS "+listenerName)
-		if got := x.route("canary---a").GetRoute().GetCluster(); got != "canary---a" {
+		if got := clusterOf(x.route("canary---a")); got != "canary---a" {
 			t.Errorf("the tag's host name routes to cluster %q", got)
 		}
 		c.publish("a", plain, endpoint(2), endpoint(3))
@@ -282,7 +282,7 @@ func TestOutage_DeltaClientKeepsClustersOfUnknownService(t *testing.T) {
 		c.startAgent(t.TempDir(), "leader")
 		x.reconnect("agent")
 		time.Sleep(10 * time.Second)
-		if x.acceptAll(); x.cluster("a") == nil || len(x.healthy("a")) != 2 || x.route("a").GetRoute().GetCluster() != "a" {
+		if x.acceptAll(); x.cluster("a") == nil || len(x.healthy("a")) != 2 || clusterOf(x.route("a")) != "a" {
 			t.Errorf("the client lost its configuration: %v", x.resources)
 		}
 	})
