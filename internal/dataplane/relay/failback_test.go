@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 )
 
 func TestGateway_LeavesRelayWhenControlReturns(t *testing.T) {
@@ -46,6 +47,32 @@ func TestGateway_LeavesRelayWhenControlReturns(t *testing.T) {
 		time.Sleep(15 * time.Second)
 		if atControl, atRelay := c.SubscriberCount(), r.Server().SubscriberCount(); atControl != 1 || atRelay != 0 {
 			t.Errorf("the control plane has %d subscribers and the relay %d, want 1 and 0", atControl, atRelay)
+		}
+	})
+}
+
+func TestRelay_CachedViewIsNoContactWithControl(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		network := &testNetwork{listeners: map[string]*bufconn.Listener{}, floor: 50}
+		c := network.startControlPlane(t, "control", first)
+		c.Views.Publish(newView(first, "a", 1, 3), viewdiff.Adds)
+		r := network.startRelay(t, "relay", t.TempDir(), c.address)
+		x := network.startClient(t, "x", t.TempDir(), viewclient.RelaysNever, r.address)
+		x.SetSubscriptions([]string{"a"})
+		eventually(t, "the relay has the view", func() bool { return x.hasVersion("a", first, 1) })
+
+		c.stop()
+		stopped := time.Now()
+		for _, pause := range []time.Duration{time.Millisecond, time.Minute} {
+			time.Sleep(pause)
+			y := network.startClient(t, "y", t.TempDir(), viewclient.RelaysNever, r.address)
+			eventually(t, "the client is connected", y.Connected)
+			y.SetSubscriptions([]string{"a"})
+			eventually(t, "the client has the view", func() bool { return y.hasVersion("a", first, 1) })
+			if age, outage := y.Status().Age, time.Since(stopped); age < outage {
+				t.Errorf("age = %s after an outage of %s", age, outage)
+			}
+			y.stop()
 		}
 	})
 }

@@ -15,7 +15,6 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -68,14 +67,13 @@ const MaxServices = 20_000
 
 // Relay serves cached views to subscribers. Call Register to expose it and Run to keep it up to date.
 type Relay struct {
-	cfg             Config
-	server          *viewstream.Server
-	client          *viewclient.Client
-	outcomes        *aggregator
-	hub             *downstream.Hub // nil without xDS and DNS
-	sendReady       chan struct{}   // signaled when a message for the control plane may be ready
-	resync          chan struct{}   // signaled when subscriptions may have changed
-	disconnectedFor atomic.Int64    // time cut off from the control plane, as a time.Duration
+	cfg       Config
+	server    *viewstream.Server
+	client    *viewclient.Client
+	outcomes  *aggregator
+	hub       *downstream.Hub // nil without xDS and DNS
+	sendReady chan struct{}   // signaled when a message for the control plane may be ready
+	resync    chan struct{}   // signaled when subscriptions may have changed
 
 	reported     reportedState // already sent to the control plane; used only by Next and BeforeAcks
 	lastReportAt time.Time
@@ -100,7 +98,7 @@ func Open(cfg Config) (*Relay, error) {
 	r.server = viewstream.New(viewstream.Config{
 		Peer: cfg.Peer, Reserve: r.reserveService, Release: r.releaseService, OnDenied: cfg.OnDenied, Clock: cfg.Clock, Log: cfg.Log, Relay: true,
 		OnUnlisted:      func(u authz.Use) { r.client.RecordUnlisted(u) },
-		DisconnectedFor: func() time.Duration { return time.Duration(r.disconnectedFor.Load()) },
+		DisconnectedFor: func() time.Duration { return r.client.DisconnectedFor() },
 	})
 	var err error
 	r.client, err = viewclient.Open(viewclient.Config{
@@ -146,7 +144,7 @@ func (r *Relay) serveFromDisk() {
 		}
 	}
 	notify.Signal(r.resync)
-	r.refreshStatus()
+	notify.Signal(r.sendReady)
 }
 
 // Register registers the relay's gRPC services with s.
@@ -204,17 +202,11 @@ func (r *Relay) runBackgroundTasks(ctx context.Context) {
 		case <-r.resync:
 			r.syncSubscriptions()
 		case <-tick.C:
-			r.refreshStatus()
+			notify.Signal(r.sendReady)
 		case <-linger.C:
 			r.evictIdle()
 		}
 	}
-}
-
-// refreshStatus updates r.disconnectedFor and triggers a report to the control plane.
-func (r *Relay) refreshStatus() {
-	r.disconnectedFor.Store(int64(r.client.DisconnectedFor()))
-	notify.Signal(r.sendReady)
 }
 
 // reserveService counts service towards MaxServices and schedules a subscription to it at the control plane.

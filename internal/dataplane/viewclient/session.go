@@ -228,10 +228,12 @@ func (s *viewSession) receiveLoop(ctx context.Context) error {
 			s.idleTimeout = s.handleHeartbeat(b)
 		}
 		s.idleTimer.Reset(s.idleTimeout)
-		age := m.GetHeartbeat().GetAge().AsDuration() + m.GetWelcome().GetAge().AsDuration()
-		s.client.conn.recordContact(age)
 		if m.GetHeartbeat() != nil || m.GetWelcome() != nil {
+			age := m.GetHeartbeat().GetAge().AsDuration() + m.GetWelcome().GetAge().AsDuration()
+			s.client.conn.recordContact(age)
 			s.client.conn.setRelayStale(age > 0)
+		} else if !s.client.conn.stale() && (m.GetChange() != nil || m.GetChanges() != nil) {
+			s.client.conn.recordContact(0) // a stale relay sends views from its cache
 		}
 		if f := s.client.cfg.Forwarder; f != nil {
 			f.OnMessage(m)
