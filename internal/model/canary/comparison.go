@@ -78,6 +78,7 @@ func (g *groupComparison) endWindow(test latencyTest) {
 		g.trend.add(&g.window)
 	}
 	if r.size() > 0 && b.size() > 0 {
+		g.rejectionsFail = g.mix.baselineRejectsMore()
 		g.observe(&concurrent, &g.window, test.given(g.mix.differs()))
 		if !g.bothFailing() {
 			g.paired, g.pairedBaseline = g.paired+r.size(), g.pairedBaseline+b.size()

@@ -118,6 +118,9 @@ type detector struct {
 	latencyScores    [buckets][maxBets]score // by the first bucket that counts as slow
 	errors, latency  finding
 	worksForOthers   bool // the revision serves other groups, so it is not failing totally
+	// rejectionsFail counts the baseline's 4xx responses as its failures, so that the test of errors also
+	// bounds the chance of rolling back to a baseline that lacks the failing endpoint.
+	rejectionsFail bool
 }
 
 // latencyTest says how to score the latencies of a window.
@@ -145,6 +148,9 @@ func (d *detector) observe(m *method, w *pair, test latencyTest) {
 	d.requests, d.failed = d.requests+r.size(), d.failed+r.errors
 
 	t := table{float64(r.errors), float64(r.size()), float64(b.errors), float64(b.size())}
+	if d.rejectionsFail {
+		t.baselineBad += float64(b.clientErrors)
+	}
 	allowance := min(m.errors.perWindow, m.errors.perRequest*t.total)
 	if m == &concurrent && !d.worksForOthers && d.failed >= minTotalFailure && 10*d.failed >= 9*d.requests {
 		allowance = math.Inf(1) // the revision has never worked

@@ -103,6 +103,13 @@ func (m *mix) baselineUnfit() level {
 	return evidence
 }
 
+// baselineRejectsMore reports whether the baseline's 4xx responses so far may be for the requests that the
+// revision fails, while the revision is still of use. Unlike baselineUnfit, it needs no evidence.
+func (m *mix) baselineRejectsMore() bool {
+	baseline, revision := rejections(m.baseline, m.revision).rates()
+	return baseline > 2*revision && m.revision.shares().served >= minServed
+}
+
 // baselineUnproven reports whether the baseline could be rejecting, unseen, what the revision fails, while
 // the revision is still of use.
 func (m *mix) baselineUnproven() bool {

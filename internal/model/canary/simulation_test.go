@@ -101,3 +101,14 @@ func TestSimulation_HealthyReleaseIsNotRolledBack(t *testing.T) {
 		}
 	}
 }
+
+// A baseline with a tenth of the traffic may by chance get few requests for the endpoint that it lacks.
+func TestSimulation_UnluckyBaselineDoesNotRollBackNewEndpoint(t *testing.T) {
+	const runs = 500
+	for _, share := range []float64{0.05, 0.2, 0.8} {
+		s := sim.Scenario{Rate: 40, NewEndpoint: share, DependencyFails: true, NoOutages: true}
+		if n := len(sim.Repeat(sim.Deploy, s, firstSeed, runs).RolledBack()); n > runs/100 {
+			t.Errorf("%+v: %d of %d runs were rolled back, want at most 1%%", s, n, runs)
+		}
+	}
+}
