@@ -44,6 +44,8 @@ func healthyCases() []canaryCase {
 		healthy("20 s warm-up", sim.Scenario{WarmUp: 20}),
 		healthy("its dependency fails", sim.Scenario{DependencyFails: true}),
 		healthy("its new endpoint's dependency fails", sim.Scenario{NewEndpoint: 0.6, DependencyFails: true}),
+		healthy("the same, for a rare endpoint", sim.Scenario{NewEndpoint: 0.05, DependencyFails: true}),
+		healthy("the same, with 5% 404s in both", sim.Scenario{NewEndpoint: 0.05, NotFound: 0.05, DependencyFails: true}),
 	}
 }
 
