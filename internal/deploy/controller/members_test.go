@@ -523,3 +523,29 @@ func TestRetireGateway_CanceledReadmissionIsNotLogged(t *testing.T) {
 		}
 	})
 }
+
+// A process that exits at once is never seen running, but its host keeps starting it.
+func TestDelete_StopsCrashLoopingStray(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		r.start(options{})
+		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
+		r.hosts.Disconnect("b")
+		time.Sleep(time.Second)
+		r.delete("hello")
+		r.within(5*time.Minute, "the service is deleted", func() bool { return r.recordCount("hello") == 0 })
+		var starts atomic.Int32
+		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+			starts.Add(1)
+			return hosttest.Behaviour{NeverListens: true, ExitAfter: time.Nanosecond, EarlyExits: 5}
+		})
+		r.hosts.Kill(r.live("hello-00001")[0].ID)
+		time.Sleep(time.Minute)
+		r.hosts.Connect("b")
+		time.Sleep(3 * time.Minute)
+		before := starts.Load()
+		if time.Sleep(2 * time.Minute); before == 0 || starts.Load() != before {
+			t.Errorf("the host started the stray %d times, and then %d more", before, starts.Load()-before)
+		}
+	})
+}

@@ -71,6 +71,9 @@ func (i Instance) CrashLooping() bool {
 	return i.EarlyExits >= crashLoopExits && i.LiveFor < StableAfter
 }
 
+// Ended reports whether the process has exited, and not so early that its host is about to start another.
+func (i Instance) Ended() bool { return i.State == InstanceExited && i.EarlyExits == 0 }
+
 // Instance is one process of a service, as its host last reported it.
 type Instance struct {
 	ID          string        `json:"id"`   // unique to this process

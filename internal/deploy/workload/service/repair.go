@@ -397,7 +397,7 @@ func (p planner) planStopStrays() Work {
 	return Work{}
 }
 
-// StraysToStop returns the running processes that have no slot in any revision and are safe to stop.
+// StraysToStop returns the running or restarting processes that have no slot in any revision and are safe to stop.
 // A process is included only after a grace period.
 func (s *Snapshot) StraysToStop(cs *ClusterState) []fleet.Instance {
 	if s.Routes.Value.Withheld {
@@ -407,7 +407,7 @@ func (s *Snapshot) StraysToStop(cs *ClusterState) []fleet.Instance {
 	var reach *Reachability
 	slots := s.SlotFinder()
 	for _, i := range cs.InstancesOf(s.Service) {
-		if i.State == fleet.InstanceExited || slots.HasSlot(i) || !cs.Hosts[i.Host].Connected || cs.StrayDuration(SlotKey(i.Slot, i.RevisionUID)) < (strayFinder{s, cs}).gracePeriod(i) {
+		if i.Ended() || slots.HasSlot(i) || !cs.Hosts[i.Host].Connected || cs.StrayDuration(SlotKey(i.Slot, i.RevisionUID)) < (strayFinder{s, cs}).gracePeriod(i) {
 			continue
 		}
 		if s.Orphaned(i, cs) {

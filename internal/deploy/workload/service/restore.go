@@ -27,7 +27,7 @@ func (p LostPeriod) Created(uid string) bool { return p.From <= uid && uid < p.T
 // Orphaned reports whether instance i belongs to a workload that the store lacks only because it was
 // created after the restored backup. Such an instance runs until an operator decides otherwise.
 func (s *Snapshot) Orphaned(i fleet.Instance, cs *ClusterState) bool {
-	return !s.Desired.Exists() && i.State != fleet.InstanceExited && cs.LostPeriod.Created(i.RevisionUID)
+	return !s.Desired.Exists() && !i.Ended() && cs.LostPeriod.Created(i.RevisionUID)
 }
 
 // ObsoleteSlot reports whether a host that has just started must give up a slot from its disk. i has
