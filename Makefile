@@ -123,6 +123,12 @@ fault-run: ## check a region of 6,000 instances under 30 minutes of faults (BENC
 	@scripts/deps.sh faults
 	cd bench && go run . $(BENCH) fault
 
+.PHONY: scenarios
+scenarios: ## run random operations and faults against a whole region (needs root; SEED=N, DURATION=10m, SHORTEN=15m, or PLAN=FILE)
+	@scripts/deps.sh scenarios
+	go test -C internal/testutil/scenario -vet=off -tags cloud,xds -timeout 0 -v -run '^TestScenario$$' \
+	  -seed $(or $(SEED),0) -duration $(or $(DURATION),10m) -shorten $(or $(SHORTEN),15m) -plan '$(abspath $(PLAN))'
+
 .PHONY: soak
 soak: ## deploy repeatedly under load while killing each role in turn (needs root; SOAK=1000x200ms,100x3s); a short form runs in make test-all
 	@scripts/deps.sh integration

@@ -4,6 +4,7 @@
 package main
 
 import (
+	"cmp"
 	"encoding/json"
 	"flag"
 	"fmt"
@@ -55,7 +56,13 @@ func main() {
 	}
 }
 
+// isScenario reports whether the test is a scenario, which needs root and up to ten minutes.
+func (m *mutant) isScenario() bool { return m.test == "TestScenario" }
+
 func (m *mutant) matches(filter *regexp.Regexp) bool {
+	if m.isScenario() && filter.String() == "" {
+		return false
+	}
 	return filter.MatchString(m.rule) || filter.MatchString(m.test) ||
 		slices.ContainsFunc(m.hunks, func(h hunk) bool { return filter.MatchString(h.file) })
 }
@@ -74,11 +81,14 @@ func runAll(mutants []*mutant, parallel int) map[mutantOutcome]int {
 			defer func() { <-limit }()
 			output, err := m.runTest()
 			res := classify(m.test, output)
+			if res == killed && !strings.Contains(output, m.want) {
+				res = inconclusive
+			}
 			mu.Lock()
 			defer mu.Unlock()
 			counts[res]++
 			fmt.Printf("%-8s %s (%s)\n", res, m.rule, m.test)
-			if res == inconclusive {
+			if res == inconclusive || m.isScenario() {
 				fmt.Print(output)
 				if err != nil {
 					fmt.Println(err)
@@ -111,6 +121,10 @@ func (m *mutant) runTest() (string, error) {
 		"-run", "^"+strings.ReplaceAll(regexp.QuoteMeta(m.test), "/", "$/^")+"$", "./"+m.pkg)
 	if strings.Contains(source, `"pgregory.net/rapid"`) {
 		cmd.Args = append(cmd.Args, "-rapid.nofailfile", "-rapid.shrinktime=0s")
+	}
+	if m.isScenario() {
+		cmd = exec.Command("go", "test", "-v", "-count=1", "-timeout=0", "-tags=cloud,xds", "-vet=off",
+			"-run", "^"+m.test+"$", "./"+m.pkg, "-duration=10m", "-seed="+cmp.Or(os.Getenv("SEED"), "0"))
 	}
 	// GOFLAGS also applies the overlay to the programs that a test builds.
 	cmd.Env = append(os.Environ(), "GOGC=400", "GOFLAGS="+os.Getenv("GOFLAGS")+" -overlay="+overlay)

@@ -17,6 +17,7 @@ type mutant struct {
 	rule  string
 	pkg   string // the test's directory, relative to the repository root
 	test  string // TestName or TestName/subtest
+	want  string // text that the test's output must contain, if any
 	hunks []hunk
 }
 
@@ -43,6 +44,8 @@ func parse(text string) ([]*mutant, error) {
 			all = append(all, m)
 		case prefix == "test:" && m != nil:
 			m.pkg, m.test, _ = strings.Cut(value, " ")
+		case prefix == "want:" && m != nil:
+			m.want = value
 		case prefix == "file:" && m != nil:
 			m.hunks = append(m.hunks, hunk{file: value})
 			h = &m.hunks[len(m.hunks)-1]

@@ -36,9 +36,12 @@ type Config struct {
 	ControlFlags []string
 	// Faults adds a synchronous PostgreSQL standby, and a bucket that can hang. It needs SeaweedFS.
 	Faults bool
+	// Prepare, if set, is called with the name and command of each process before every start.
+	Prepare func(name string, cmd *exec.Cmd)
 }
 
-// Cluster is a running region without hosts, probers or subscribers. It is safe for concurrent use.
+// Cluster is a running region. [Cluster.Join] adds hosts, probers and agents. Its other methods are
+// safe for concurrent use.
 type Cluster struct {
 	Controls, Relays []*Process
 	Gateway          *Process
@@ -52,6 +55,7 @@ type Cluster struct {
 
 	cfg     Config
 	env     []string
+	storage []string // the flags that locate the replicas' shared state
 	closers []func()
 }
 
@@ -89,7 +93,7 @@ func (c *Cluster) start(ctx context.Context) (err error) {
 		return err
 	}
 	for _, name := range []string{"relay-1", "relay-2"} {
-		relay, err := c.join(ctx, "relay", name)
+		relay, err := c.Join(ctx, "relay", name)
 		if err != nil {
 			return err
 		}
@@ -98,7 +102,7 @@ func (c *Cluster) start(ctx context.Context) (err error) {
 	if c.GatewayHostAddr, err = c.reserveAddress(); err != nil {
 		return err
 	}
-	if c.Gateway, err = c.join(ctx, "gateway", "gateway", "--host-listen", c.GatewayHostAddr); err != nil {
+	if c.Gateway, err = c.Join(ctx, "gateway", "gateway", "--host-listen", c.GatewayHostAddr); err != nil {
 		return err
 	}
 	for _, p := range c.Processes() {
@@ -110,15 +114,16 @@ func (c *Cluster) start(ctx context.Context) (err error) {
 }
 
 func (c *Cluster) startControls(ctx context.Context, bucket string) error {
+	c.storage = []string{
+		"--region", Region, "--store", c.Database.URL, "--ca-dir", c.CADir, "--bucket", bucket,
+		"--secret-key-file", filepath.Join(c.cfg.Dir, "secret.key"),
+	}
 	for _, name := range []string{"control-1", "control-2"} {
 		p, err := c.newProcess("control", name)
 		if err != nil {
 			return err
 		}
-		p.args = slices.Concat(p.args, []string{
-			"--api", p.Addr, "--region", Region, "--store", c.Database.URL, "--ca-dir", c.CADir, "--bucket", bucket,
-			"--secret-key-file", filepath.Join(c.cfg.Dir, "secret.key"),
-		}, c.cfg.ControlFlags)
+		p.args = slices.Concat(p.args, []string{"--api", p.Addr}, c.storage, c.cfg.ControlFlags)
 		c.Controls = append(c.Controls, p)
 		if err := p.Start(ctx); err != nil {
 			return err
@@ -127,8 +132,8 @@ func (c *Cluster) startControls(ctx context.Context, bucket string) error {
 	return nil
 }
 
-// join starts a process that joins the cluster with a new token.
-func (c *Cluster) join(ctx context.Context, role, name string, flags ...string) (*Process, error) {
+// Join starts a process that joins the cluster with a new token.
+func (c *Cluster) Join(ctx context.Context, role, name string, flags ...string) (*Process, error) {
 	token, err := c.CLI(ctx, "token", "create", "--role", role)
 	if err != nil {
 		return nil, err
@@ -138,9 +143,11 @@ func (c *Cluster) join(ctx context.Context, role, name string, flags ...string) 
 		return nil, err
 	}
 	p.args = slices.Concat(p.args, []string{
-		"--name", name, "--listen", p.Addr, "--control", c.Controls[0].Addr + "," + c.Controls[1].Addr,
-		"--token", strings.TrimSpace(token),
+		"--name", name, "--control", c.Controls[0].Addr + "," + c.Controls[1].Addr, "--token", strings.TrimSpace(token),
 	}, flags)
+	if role == "relay" || role == "gateway" {
+		p.args = append(p.args, "--listen", p.Addr)
+	}
 	return p, p.Start(ctx)
 }
 
@@ -154,7 +161,7 @@ func (c *Cluster) newProcess(role, name string) (*Process, error) {
 	p := &Process{
 		Name: name, Addr: addr, Ops: ops, Data: data, Log: data + ".log",
 		binary: c.cfg.Binary, env: c.env, args: []string{role, "--data", data, "--ops", ops, "--pprof"},
-		socket: newSocketTransport(data),
+		socket: newSocketTransport(data), prepare: c.cfg.Prepare,
 	}
 	c.closers = append(c.closers, p.Kill)
 	return p, nil
@@ -214,6 +221,16 @@ func (c *Cluster) CLI(ctx context.Context, args ...string) (string, error) {
 	if replica == nil {
 		return "", errNoReplica
 	}
+	return c.run(ctx, replica, args)
+}
+
+// Restore runs `fairlead restore` with args on the cluster's store. No replica may be running.
+func (c *Cluster) Restore(ctx context.Context, args ...string) error {
+	_, err := c.run(ctx, c.Controls[0], slices.Concat([]string{"restore"}, args, c.storage))
+	return err
+}
+
+func (c *Cluster) run(ctx context.Context, replica *Process, args []string) (string, error) {
 	var stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, c.cfg.Binary, args...)
 	cmd.Env, cmd.Stderr = append(slices.Clone(c.env), "FAIRLEAD_DATA="+replica.Data), &stderr

@@ -56,6 +56,17 @@ func (d *Database) FailOver(whileDown func()) error {
 	return d.standby.Follow(d.primary)
 }
 
+// Restart crashes the primary, calls whileDown, and starts it again.
+func (d *Database) Restart(whileDown func()) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if err := d.primary.Crash(); err != nil {
+		return err
+	}
+	whileDown()
+	return d.primary.Start()
+}
+
 func (d *Database) pids() (all []int) {
 	d.forEachServer(func(s *postgrestest.Server) {
 		pids, _ := s.PIDs() // fails only without /proc

@@ -17,8 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
-// Process is a replica, relay or gateway, which keeps its addresses and data across restarts. It is
-// safe for concurrent use.
+// Process is one role, which keeps its addresses and data across restarts. It is safe for concurrent use.
 type Process struct {
 	Name string
 	// Addr is a replica's API address, a relay's address for subscribers, or the gateway's public
@@ -32,6 +31,7 @@ type Process struct {
 	binary    string
 	args, env []string
 	socket    *http.Transport
+	prepare   func(name string, cmd *exec.Cmd) // may be nil
 
 	mu           sync.Mutex
 	process      *os.Process   // nil after it has exited
@@ -72,6 +72,9 @@ func (p *Process) launch() (exited <-chan struct{}, err error) {
 	cmd := exec.Command(p.binary, p.args...)
 	cmd.Env, cmd.Stderr = p.env, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
+	if p.prepare != nil {
+		p.prepare(p.Name, cmd)
+	}
 	stdout, err := cmd.StdoutPipe()
 	if err == nil {
 		err = cmd.Start()

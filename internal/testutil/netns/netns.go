@@ -53,6 +53,18 @@ func Command(args ...string) *exec.Cmd {
 	return cmd
 }
 
+// Sandbox is like Command, but the child also has its own mounts and process IDs. When it exits or is
+// killed, the kernel removes every process and mount that it created.
+func Sandbox(args ...string) *exec.Cmd {
+	// The shell stays as process 1, where it reaps orphans.
+	cmd := exec.Command("unshare", append([]string{
+		"--net", "--pid", "--mount-proc", "--kill-child", "sh", "-c", `"$@"; exit`, "sh", os.Args[0],
+	}, args...)...)
+	cmd.Env = append(os.Environ(), marker+"=1")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	return cmd
+}
+
 // Configure sets up the loopback interface of a new network namespace. Call it only inside one.
 func Configure() error {
 	cmd := exec.Command("ip", "-batch", "-")

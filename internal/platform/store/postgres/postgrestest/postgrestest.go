@@ -77,7 +77,7 @@ func newUnstartedServer(settings []string) (*Server, error) {
 		return nil, err
 	}
 	// Avoid t.TempDir: socket paths are limited to 107 bytes, and the server's user needs access.
-	dir, err := os.MkdirTemp("/tmp", "fl-pg-")
+	dir, err := os.MkdirTemp("", "fl-pg-")
 	if err != nil {
 		return nil, err
 	}

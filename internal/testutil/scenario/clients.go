@@ -1,0 +1,306 @@
+package scenario
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/protobuf/types/known/emptypb"
+
+	"github.com/fairlead-platform/fairlead/resolver"
+	"github.com/fairlead-platform/fairlead/resolver/grpcresolver"
+	"github.com/fairlead-platform/fairlead/resolver/httpresolver"
+)
+
+// client is one way to call services.
+type client struct {
+	name string
+	// needs lists the roles without which its requests fail, and informedBy those that bring it changes.
+	needs, informedBy []string
+	// avoids is set if it avoids a sick instance without the control plane.
+	avoids bool
+	// queues is set for a gateway, which holds requests while there is no instance.
+	queues   bool
+	grpcOnly bool
+	// send makes a request. It returns the ID of the process that answered, if any.
+	send func(ctx context.Context, r request) (process string, err error)
+}
+
+type request struct{ service, path string }
+
+func speaksGRPC(service string) bool { return strings.HasPrefix(service, "rpc") }
+
+func (c *client) calls(service string) bool { return !c.grpcOnly || speaksGRPC(service) }
+
+// requestInterval is the mean time between one client's requests to one service.
+const requestInterval = 300 * time.Millisecond
+
+// XDSBootstrapFile is the file in [Config.Dir] that GRPC_XDS_BOOTSTRAP must name when the process starts.
+const XDSBootstrapFile = "xds.json"
+
+func (w *world) startClients() {
+	relays := []string{"relay-1", "relay-2"}
+	agentA, agentB := append([]string{"agent-a"}, relays...), append([]string{"agent-b"}, relays...)
+	for _, name := range []string{"gateway", "gateway-2"} {
+		w.clients = append(w.clients, &client{
+			name: name, needs: []string{name}, informedBy: []string{name}, avoids: true, queues: true, send: proxyClient(w.roles[name].Addr),
+		})
+	}
+	w.clients = append(w.clients,
+		&client{name: "envoy", informedBy: agentA, avoids: true, send: w.startEnvoy()},
+		&client{name: "pick", needs: agentA[:1], informedBy: agentA, avoids: true, send: pickClient(w.path("agent-a/agent.sock"))},
+		&client{name: "resolver", informedBy: relays, avoids: true, send: w.resolverClient()},
+		&client{name: "dns", needs: agentB[:1], informedBy: agentB, send: dnsClient()},
+		&client{name: "grpc-xds", informedBy: agentB, grpcOnly: true, send: grpcClient("xds:///")})
+	w.must("bootstrap", "grpc", "--data", w.path("agent-b"), "--xds", xdsAddressB, "--workload", "grpc", "--out", w.path(XDSBootstrapFile))
+}
+
+// generateLoad sends requests at random times, whether or not earlier ones have been answered.
+func (w *world) generateLoad(c *client, s *service) {
+	for {
+		time.Sleep(time.Duration(rand.Float64() * 2 * float64(requestInterval)))
+		go w.sendRequest(c, s)
+	}
+}
+
+func (w *world) sendRequest(c *client, s *service) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if s.idle {
+		return
+	}
+	r, path, timeout := response{service: s.name, client: c}, "/app/home", s.requestTimeout()
+	if r.feature = rand.IntN(2) * s.newestFeature(); r.feature > 0 {
+		path = fmt.Sprint("/app/feature-", r.feature)
+	}
+	var by string
+	var err error
+	w.unlocked(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), timeout)
+		defer cancel()
+		r.from = w.now()
+		by, err = c.send(ctx, request{s.name, path})
+		r.to = w.now()
+	})
+	if i, errID := strconv.Atoi(by); errID == nil {
+		r.by = w.processes[i]
+	} else if err == nil {
+		err = errors.New("a response that no process sent")
+	}
+	if err != nil {
+		r.failure = err.Error()
+	}
+	w.responses = append(w.responses, r)
+}
+
+// transports holds a connection pool for HTTP/1.1 and one for gRPC.
+type transports struct{ http, grpc *http.Transport }
+
+func newTransports() transports {
+	t := transports{&http.Transport{MaxIdleConnsPerHost: 32}, &http.Transport{Protocols: new(http.Protocols)}}
+	t.http.IdleConnTimeout, t.grpc.IdleConnTimeout = 2*time.Second, 2*time.Second
+	t.grpc.Protocols.SetUnencryptedHTTP2(true)
+	return t
+}
+
+func (t transports) send(ctx context.Context, address, host string, r request) (string, error) {
+	if speaksGRPC(r.service) {
+		return roundTrip(ctx, t.grpc, address, host, r)
+	}
+	return roundTrip(ctx, t.http, address, host, r)
+}
+
+// statusError is a response with an HTTP status other than 200, or a gRPC status other than 0.
+type statusError struct {
+	http, grpc int
+	detail     string
+}
+
+func (e statusError) Error() string {
+	if e.grpc != 0 {
+		return strings.TrimSpace(fmt.Sprint("gRPC status ", e.grpc, " ", e.detail))
+	}
+	return strings.TrimSpace(fmt.Sprint("status ", e.http, " ", e.detail))
+}
+
+// roundTrip sends a gRPC call, or at random a GET or a POST.
+func roundTrip(ctx context.Context, transport http.RoundTripper, address, host string, r request) (process string, err error) {
+	method, body := http.MethodGet, io.Reader(nil)
+	if speaksGRPC(r.service) || rand.IntN(2) == 0 {
+		method, body = http.MethodPost, bytes.NewReader(make([]byte, 5)) // an empty gRPC message
+	}
+	req, err := http.NewRequestWithContext(ctx, method, "http://"+address+r.path, body)
+	if err != nil {
+		return "", err
+	}
+	if req.Host = host; speaksGRPC(r.service) {
+		req.Header = http.Header{"Content-Type": {"application/grpc"}, "Te": {"trailers"}}
+	}
+	resp, err := transport.RoundTrip(req)
+	if err != nil {
+		return "", err
+	}
+	defer resp.Body.Close()
+	text, err := io.ReadAll(resp.Body)
+	code, _ := strconv.Atoi(cmp.Or(resp.Header.Get("Grpc-Status"), resp.Trailer.Get("Grpc-Status")))
+	if err == nil && (resp.StatusCode != http.StatusOK || code != 0) {
+		err = statusError{resp.StatusCode, code, cmp.Or(resp.Header.Get("Grpc-Message"), string(text))}
+	}
+	return resp.Header.Get("Process"), err
+}
+
+func proxyClient(address string) func(context.Context, request) (string, error) {
+	pool := newTransports()
+	return func(ctx context.Context, r request) (string, error) {
+		return pool.send(ctx, address, r.service+".localhost", r)
+	}
+}
+
+func (w *world) startEnvoy() func(context.Context, request) (string, error) {
+	w.must("bootstrap", "envoy", "--data", w.path("agent-a"), "--xds", xdsAddressA, "--workload", "envoy", "--listen", envoyAddress,
+		"--service", strings.Join(w.Plan.services(), ","), "--out", w.path("envoy.yaml"))
+	log, err := os.Create(w.path("envoy.log"))
+	w.check(err)
+	defer log.Close()
+	cmd := exec.Command("envoy", "-c", w.path("envoy.yaml"), "--disable-hot-restart", "--concurrency", "1", "--log-level", "warn")
+	cmd.Stderr = log
+	w.check(cmd.Start())
+	return proxyClient(envoyAddress)
+}
+
+func (w *world) resolverClient() func(context.Context, request) (string, error) {
+	w.must("identity", "caller", "resolver", "--out", w.path("resolver-identity"))
+	library, err := resolver.Open(context.Background(), resolver.Config{
+		Servers: w.relayAddresses(), IdentityDir: w.path("resolver-identity"), StateDir: w.path("resolver"),
+		Zone: "b", Services: w.Plan.services(),
+	})
+	w.check(err)
+	transport, call := httpresolver.New(library), grpcClient("fairlead:///", grpcresolver.Option(library))
+	return func(ctx context.Context, r request) (string, error) {
+		if speaksGRPC(r.service) {
+			return call(ctx, r)
+		}
+		return roundTrip(ctx, transport, r.service, "", r)
+	}
+}
+
+func grpcClient(prefix string, options ...grpc.DialOption) func(context.Context, request) (string, error) {
+	options = append(options, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	var channels sync.Map
+	return func(ctx context.Context, r request) (string, error) {
+		open, _ := channels.LoadOrStore(r.service, sync.OnceValues(func() (*grpc.ClientConn, error) {
+			return grpc.NewClient(prefix+r.service, options...)
+		}))
+		conn, err := open.(func() (*grpc.ClientConn, error))()
+		if err != nil {
+			return "", err
+		}
+		var header, trailer metadata.MD
+		err = conn.Invoke(ctx, r.path, &emptypb.Empty{}, &emptypb.Empty{}, grpc.Header(&header), grpc.Trailer(&trailer))
+		return strings.Join(metadata.Join(header, trailer).Get("process"), ""), err
+	}
+}
+
+// pickClient uses an agent's pick API, as docs/howto/agent.md describes. It retries refused connections.
+func pickClient(socket string) func(context.Context, request) (string, error) {
+	pool := newTransports()
+	agent := &http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{
+		MaxIdleConnsPerHost: 32,
+		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "unix", socket)
+		},
+	}}
+	return func(ctx context.Context, r request) (process string, err error) {
+		url := "http://agent/v1/pick/" + r.service + "?wait=1s"
+		for range 3 {
+			resp, errPick := agent.Get(url)
+			if errPick != nil {
+				return "", errPick
+			}
+			var picked struct {
+				Pick, Host, Error string
+				Endpoint          struct{ Instance, Address string }
+			}
+			if errPick = errors.Join(json.NewDecoder(resp.Body).Decode(&picked), resp.Body.Close()); picked.Pick == "" {
+				return "", errors.Join(err, errPick, errors.New("no pick: "+picked.Error))
+			}
+			start := time.Now()
+			process, err = pool.send(ctx, picked.Endpoint.Address, picked.Host, r)
+			report := fmt.Sprintf(`{"outcomes":[{"pick":%q,"latency":"%.4fs",%s}]}`, picked.Pick, time.Since(start).Seconds(), outcomeField(err))
+			if resp, err := agent.Post("http://agent/v1/outcomes", "application/json", strings.NewReader(report)); err == nil {
+				_, _ = io.Copy(io.Discard, resp.Body)
+				resp.Body.Close()
+			}
+			if !errors.Is(err, syscall.ECONNREFUSED) {
+				break
+			}
+			url += "&exclude=" + picked.Endpoint.Instance
+		}
+		return process, err
+	}
+}
+
+func outcomeField(err error) string {
+	switch status, answered := errors.AsType[statusError](err); {
+	case err == nil:
+		return `"httpStatus":200`
+	case answered && status.grpc != 0:
+		return fmt.Sprint(`"grpcStatus":`, status.grpc)
+	case answered:
+		return fmt.Sprint(`"httpStatus":`, status.http)
+	case errors.Is(err, syscall.ECONNREFUSED):
+		return `"outcome":"refused"`
+	}
+	return `"outcome":"failed"`
+}
+
+// dnsClient looks up SRV records, keeps them for less than their TTL, and tries them in order until one
+// accepts the connection.
+func dnsClient() func(context.Context, request) (string, error) {
+	type answer struct {
+		records []*net.SRV
+		expires time.Time
+	}
+	var cache sync.Map
+	pool := newTransports()
+	dns := &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, network, dnsAddress)
+	}}
+	return func(ctx context.Context, r request) (process string, err error) {
+		name := r.service + ".fairlead.internal"
+		cached, _ := cache.Load(name)
+		a, _ := cached.(answer)
+		if now := time.Now(); now.After(a.expires) {
+			if _, a.records, err = dns.LookupSRV(ctx, "", "", name+"."); err != nil {
+				return "", err
+			}
+			a.expires = now.Add(2 * time.Second)
+			cache.Store(name, a)
+		}
+		for _, record := range a.records {
+			label, _, _ := strings.Cut(record.Target, ".")
+			process, err = pool.send(ctx, fmt.Sprint(strings.ReplaceAll(label, "-", "."), ":", record.Port), name, r)
+			if !errors.Is(err, syscall.ECONNREFUSED) {
+				break
+			}
+		}
+		return process, err
+	}
+}

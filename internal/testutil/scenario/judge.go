@@ -1,0 +1,270 @@
+package scenario
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+)
+
+// Rule is a promise that a run checks.
+type Rule string
+
+// The rules.
+const (
+	RuleRequests  Rule = "no request fails while a good instance is reachable"
+	RuleRouting   Rule = "no request reaches another service"
+	RuleGood      Rule = "a good release is never rolled back"
+	RuleBad       Rule = "a bad release never stays"
+	RuleCommands  Rule = "an accepted command takes effect"
+	RuleAlerts    Rule = "every outage has an alert"
+	RuleStatus    Rule = "status matches the processes"
+	RuleProgress  Rule = "nothing is stuck or leaked"
+	RuleNoCrashes Rule = "no role crashes"
+)
+
+// Violation is a broken rule.
+type Violation struct {
+	Rule Rule
+	// Target is a service, or "region".
+	Target, Detail string
+}
+
+func (v Violation) String() string { return fmt.Sprintf("%s: %s: %s", v.Target, v.Rule, v.Detail) }
+
+// These are the times in docs/guarantees.md and docs/reference/propagation.md, with a margin for a busy machine.
+const (
+	// detectionTime is how long a client may use an instance that has started to fail.
+	detectionTime = 25 * time.Second
+	// propagationTime is how long a client may take to receive a change.
+	propagationTime = 10 * time.Second
+	// recoveryTime is how long a role may take to be current again after a fault.
+	recoveryTime = 25 * time.Second
+	// readmissionTime is how long an instance may stay out of rotation after it has recovered.
+	readmissionTime = 60 * time.Second
+	// alertTime is the longest outage that may pass without an alert.
+	alertTime = 25 * time.Second
+	// residualShare is the share of a client's requests that may test whether a sick instance has recovered.
+	residualShare = 0.1
+)
+
+// judge checks a service's responses against the rules that need no knowledge of the user's intent.
+func (h *history) judge(service string) (found []Violation) {
+	failed := map[Rule][]response{}
+	residual := map[*client][]response{}
+	var all []response
+	for _, r := range h.responses {
+		if r.service != service {
+			continue
+		}
+		switch all = append(all, r); {
+		case r.by != nil && r.by.service != service:
+			if !h.mayReachStranger(r) {
+				failed[RuleRouting] = append(failed[RuleRouting], r)
+			}
+		case h.reachedWithdrawn(r):
+			failed[RuleCommands] = append(failed[RuleCommands], r)
+		case h.mayFail(r):
+		case h.hasSickProcess(r):
+			residual[r.client] = append(residual[r.client], r)
+		case r.failure != "":
+			failed[RuleRequests] = append(failed[RuleRequests], r)
+		}
+	}
+	for _, responses := range residual {
+		allowed := 3 + int(residualShare*float64(len(responses)))
+		if failures := slices.DeleteFunc(responses, func(r response) bool { return r.failure == "" }); len(failures) > allowed {
+			failed[RuleRequests] = append(failed[RuleRequests], failures...)
+		}
+	}
+	for _, rule := range slices.Sorted(maps.Keys(failed)) {
+		found = append(found, Violation{rule, service, summarize(failed[rule])})
+	}
+	if s, ok := h.silentOutage(service, all); ok {
+		found = append(found, Violation{RuleAlerts, service, fmt.Sprintf("no request succeeded from %s to %s", clock(s.from), clock(s.to))})
+	}
+	return found
+}
+
+// summarize describes each client's first and last response.
+func summarize(responses []response) string {
+	byClient := map[string][]response{}
+	for _, r := range responses {
+		byClient[r.client.name] = append(byClient[r.client.name], r)
+	}
+	text := fmt.Sprintf("%d requests", len(responses))
+	for _, name := range slices.Sorted(maps.Keys(byClient)) {
+		list := byClient[name]
+		if text += "\n  " + list[0].String(); len(list) > 1 {
+			text += fmt.Sprintf(", and %d more until %s", len(list)-1, clock(list[len(list)-1].from))
+		}
+	}
+	return text
+}
+
+// mayFail reports whether the guarantees allow a request to fail.
+func (h *history) mayFail(r response) bool {
+	if r.by != nil && (r.by.release.behavior == erroring || r.feature > r.by.release.features) {
+		return r.failure != "" // the model checks that the release does not stay
+	}
+	if h.during(r.span, propagationTime, down, r.client.needs...) {
+		return true
+	}
+	for _, s := range h.spans(absent, r.service) {
+		if r.overlaps(span{s.from, h.informed(r, s.to, propagationTime)}) {
+			return true
+		}
+	}
+	for _, p := range h.processes {
+		if p.service == r.service && p.listening.from <= r.to && (h.failsRequests(p, r) || h.leftUnnoticed(p, r)) {
+			return true
+		}
+	}
+	return kindOf(r.service) == exclusive && !r.client.queues && h.inHandover(r)
+}
+
+// path returns the subjects whose staleness keeps changes from the client of r.
+func path(r response) []string {
+	subjects := append([]string{control}, r.client.informedBy...)
+	if kindOf(r.service) == pods {
+		return append(subjects, source)
+	}
+	return subjects
+}
+
+// informed returns when the client of r must know of an event at time t, which takes d without faults.
+func (h *history) informed(r response, t, d time.Duration) time.Duration {
+	for _, s := range h.spans(stale, path(r)...) { // sorted by start
+		if s.plus(recoveryTime).overlaps(span{t, t + d}) {
+			t = max(t, s.to+recoveryTime)
+		}
+	}
+	return t + d
+}
+
+// failsRequests reports whether harm to p may be the reason why r failed.
+func (h *history) failsRequests(p *process, r response) bool {
+	for _, s := range h.harm(p) {
+		detected := s.from + detectionTime
+		if !r.client.avoids {
+			detected = h.informed(r, s.from, detectionTime)
+		}
+		for _, blind := range h.spans(impaired, p.service) { // a new instance enters rotation only afterwards
+			if blind.overlaps(instant(p.listening.from)) {
+				detected = max(detected, blind.to+propagationTime+detectionTime)
+			}
+		}
+		if r.overlaps(span{s.from, min(detected, s.to+propagationTime)}) {
+			return true
+		}
+		if !r.overlaps(span{s.from, h.informed(r, s.to, detectionTime)}) {
+			continue
+		}
+		// While half of a revision's instances fail, the fraction guard and the clients keep using them.
+		for t := max(s.from, r.from-readmissionTime); t <= min(r.to, s.to); t += time.Second {
+			if !h.mostlyHealthy(p, t) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// mostlyHealthy reports whether more than half of the processes of p's revision were healthy at time t.
+func (h *history) mostlyHealthy(p *process, t time.Duration) bool {
+	balance := 0
+	for _, q := range h.processes {
+		if q.service != p.service || q.release != p.release || !q.listening.plus(readmissionTime).overlaps(instant(t)) {
+			continue
+		}
+		if slices.ContainsFunc(h.harm(q), func(s span) bool { return s.plus(readmissionTime).overlaps(instant(t)) }) {
+			balance--
+		} else if q.listening.overlaps(instant(t)) && !h.during(instant(t), propagationTime, withdrawn, q.id, q.zone) {
+			balance++
+		}
+	}
+	return balance > 0
+}
+
+func (h *history) hasSickProcess(r response) bool {
+	return slices.ContainsFunc(h.processesOf(r.service, r.span), func(p *process) bool {
+		return slices.ContainsFunc(h.harm(p), r.overlaps)
+	})
+}
+
+// leftUnnoticed reports whether p stopped while a fault kept that from the client of r. Fairlead itself
+// stops no instance without the control plane, nor one that a gateway may use.
+func (h *history) leftUnnoticed(p *process, r response) bool {
+	subjects := path(r)
+	if p.host != "" && p.terminated {
+		if r.client.queues {
+			return false
+		}
+		subjects = r.client.informedBy
+	}
+	stopped := p.listening.to
+	return stopped <= r.to && h.during(span{stopped - podGracePeriod, stopped}, recoveryTime, stale, subjects...) &&
+		r.from <= h.informed(r, stopped-podGracePeriod, podGracePeriod+propagationTime)
+}
+
+// inHandover reports whether an exclusive service was between two processes, as far as the client of r knew.
+func (h *history) inHandover(r response) bool {
+	for _, p := range h.processesOf(r.service, span{0, r.to + propagationTime}) {
+		next := forever
+		for _, q := range h.processesOf(r.service, span{p.listening.to, forever}) {
+			if q != p {
+				next = min(next, q.listening.from)
+			}
+		}
+		if r.overlaps(span{p.listening.to - propagationTime, h.informed(r, next, propagationTime)}) {
+			return true
+		}
+	}
+	return false
+}
+
+// mayReachStranger reports whether another application took a pod's address, and nothing could tell the
+// client. A client that avoids sick instances can notice that by itself, but only if it saw a refusal.
+func (h *history) mayReachStranger(r response) bool {
+	if r.by.service != stranger {
+		return false
+	}
+	since := span{r.by.running.from - addressReuseDelay, r.by.running.from}
+	return r.from <= h.informed(r, since.from, propagationTime) &&
+		(h.during(since, recoveryTime, stale, append([]string{control}, r.client.informedBy...)...) || h.during(since, recoveryTime, impaired, region))
+}
+
+// reachedWithdrawn reports whether r was served by a process or zone that the user had taken out of
+// rotation, although the others were healthy.
+func (h *history) reachedWithdrawn(r response) bool {
+	if r.by == nil || kindOf(r.service) == exclusive {
+		return false
+	}
+	recently := span{r.from - readmissionTime, r.to}
+	if slices.ContainsFunc(h.processesOf(r.service, recently), func(p *process) bool {
+		return p.release.bad() || slices.ContainsFunc(h.harm(p), recently.overlaps)
+	}) || h.during(recently, 0, impaired, r.service, region) {
+		return false
+	}
+	hasAlternative := slices.ContainsFunc(h.processesOf(r.service, r.span), func(p *process) bool {
+		return p.revision == r.by.revision && p.listening.from < r.from-detectionTime && p.listening.to > r.to+detectionTime &&
+			!h.during(r.span, detectionTime, withdrawn, p.id, p.zone)
+	})
+	return hasAlternative && slices.ContainsFunc(h.spans(withdrawn, r.by.id, r.by.zone), func(s span) bool {
+		return h.informed(r, s.from, propagationTime) < r.from && r.to < s.to
+	})
+}
+
+// silentOutage finds a period in which every request failed, and a working control plane had no alert.
+func (h *history) silentOutage(service string, responses []response) (outage span, found bool) {
+	outage.from = forever
+	for _, r := range responses {
+		if r.failure == "" || h.during(r.span, 0, alerting, service) || h.during(r.span, recoveryTime, stale, control) ||
+			h.during(r.span, propagationTime, absent, service) {
+			outage.from = forever
+		} else if outage = (span{min(outage.from, r.to), r.to}); outage.to-outage.from > alertTime {
+			return outage, true
+		}
+	}
+	return outage, false
+}

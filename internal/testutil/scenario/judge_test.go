@@ -1,0 +1,82 @@
+package scenario
+
+import (
+	"slices"
+	"strconv"
+	"testing"
+	"time"
+)
+
+func seconds(from, to int) span {
+	return span{time.Duration(from) * time.Second, time.Duration(to) * time.Second}
+}
+
+// Each case has a service with three processes, and a client whose requests fail in one period.
+func TestJudge(t *testing.T) {
+	gateway := &client{name: "gateway", needs: []string{"gateway"}, informedBy: []string{"gateway"}, avoids: true, queues: true}
+	dns := &client{name: "dns", informedBy: []string{"agent"}}
+	during := func(e effect, subject string, from, to int) *condition {
+		return &condition{seconds(from, to), e, subject}
+	}
+	alerted := during(alerting, "web-1", 0, 999)
+	for _, tc := range []struct {
+		name       string
+		client     *client
+		conditions []*condition
+		stops      int // when Fairlead stops the first process, if it does
+		failures   span
+		by         *process
+		want       []Rule
+	}{
+		{name: "no fault", client: gateway, failures: seconds(100, 100), want: []Rule{RuleRequests}},
+		{
+			name: "control is down", client: gateway, conditions: []*condition{during(stale, control, 90, 200)},
+			failures: seconds(100, 100), want: []Rule{RuleRequests},
+		},
+		{name: "its gateway is down", client: gateway, conditions: []*condition{during(down, "gateway", 90, 110)}, failures: seconds(100, 110)},
+		{name: "before detection", client: gateway, conditions: []*condition{during(sick, "0", 100, 200)}, failures: seconds(100, 120)},
+		{
+			name: "after detection", client: gateway, conditions: []*condition{during(sick, "0", 100, 200), alerted},
+			failures: seconds(100, 170), want: []Rule{RuleRequests},
+		},
+		{
+			name: "DNS depends on control", client: dns, failures: seconds(100, 170),
+			conditions: []*condition{during(stale, control, 90, 200), during(sick, "0", 100, 200)},
+		},
+		{name: "all fail", client: gateway, conditions: []*condition{during(sick, "web-1", 100, 200), alerted}, failures: seconds(100, 200)},
+		{
+			name: "all fail without an alert", client: gateway, conditions: []*condition{during(sick, "web-1", 100, 200)},
+			failures: seconds(100, 200), want: []Rule{RuleAlerts},
+		},
+		{name: "a stop that its agent missed", client: dns, conditions: []*condition{during(stale, "agent", 90, 120)}, stops: 100, failures: seconds(100, 110)},
+		{
+			name: "a stop that a gateway missed", client: gateway, conditions: []*condition{during(stale, "gateway", 90, 120)},
+			stops: 100, failures: seconds(100, 110), want: []Rule{RuleRequests},
+		},
+		{name: "another service answers", client: gateway, by: &process{service: staging}, failures: seconds(100, 100), want: []Rule{RuleRouting}},
+	} {
+		h := &history{conditions: tc.conditions}
+		for i := range 3 {
+			h.processes = append(h.processes, &process{
+				id: strconv.Itoa(i), service: "web-1", host: "host-1", running: span{0, forever}, listening: span{0, forever},
+			})
+		}
+		if p := h.processes[0]; tc.stops > 0 {
+			p.running, p.listening, p.terminated = seconds(0, tc.stops), seconds(0, tc.stops), true
+		}
+		for second := range 300 {
+			r := response{span: seconds(second, second), service: "web-1", client: tc.client, by: h.processes[2]}
+			if r.overlaps(tc.failures) {
+				r.by, r.failure = tc.by, "status 503"
+			}
+			h.responses = append(h.responses, r)
+		}
+		var got []Rule
+		for _, v := range h.judge("web-1") {
+			got = append(got, v.Rule)
+		}
+		if !slices.Equal(got, tc.want) {
+			t.Errorf("%s: got %q, want %q", tc.name, got, tc.want)
+		}
+	}
+}

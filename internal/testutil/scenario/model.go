@@ -1,0 +1,309 @@
+package scenario
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"connectrpc.com/connect"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+)
+
+// intent is what the user may expect of a service once it has settled. Where a command's result depends
+// on timing, it lists each possible result.
+type intent struct {
+	// want lists the releases of which one must get all traffic. With split, each must get half.
+	want  []release
+	split bool
+	// fallbacks lists the last verified release, and the good ones that were deployed since.
+	fallbacks []release
+	// counts lists the possible numbers of instances.
+	counts []int
+	// earlierCounts lists the counts to which an abort or rollback may return.
+	earlierCounts []int
+	// pinned is set if a deploy may get no traffic.
+	pinned bool
+	// approval is set while a canary may wait to be promoted.
+	approval bool
+	// restarted is the time before which no serving process may have started.
+	restarted time.Duration
+}
+
+// autoscaled stands for any number of instances.
+const autoscaled = -1
+
+// allow adds to the possible results.
+func (in *intent) allow(releases ...release) {
+	in.want, in.split = union(in.want, releases), false
+}
+
+func union[T comparable](a, b []T) []T {
+	return slices.Concat(a, slices.DeleteFunc(slices.Clone(b), func(x T) bool { return slices.Contains(a, x) }))
+}
+
+// service is the model of a service, and its last known status.
+type service struct {
+	name string
+	intent
+	releases    int
+	features    int
+	verified    []*process    // one process of each revision that a round ended with
+	lastCommand time.Duration // when the last operation ended
+	mustSleep   bool
+	idle        bool // clients send no requests
+	canSleep    bool
+	pods        []*pod
+	podCount    int
+	status      *pb.GetStatusResponse // nil if the last call failed
+}
+
+// requestTimeout is long only where a gateway is expected to hold requests.
+func (s *service) requestTimeout() time.Duration {
+	if s.canSleep || kindOf(s.name) == exclusive {
+		return 50 * time.Second
+	}
+	return 8 * time.Second
+}
+
+// newestFeature returns the newest endpoint that clients know of.
+func (s *service) newestFeature() (n int) {
+	for _, r := range s.want {
+		n = max(n, r.features)
+	}
+	return n
+}
+
+func (s *service) rolloutIs(phases ...string) bool {
+	return slices.Contains(phases, s.status.GetRollout().GetPhase())
+}
+
+// observe keeps a service's status current, and records its alerts.
+func (w *world) observe(s *service) {
+	for last := ""; ; w.sleep(time.Second) {
+		var resp *connect.Response[pb.GetStatusResponse]
+		var alerts *connect.Response[pb.ListAlertsResponse]
+		var err error
+		w.unlocked(func() {
+			ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+			defer cancel()
+			if kindOf(s.name) != pods {
+				resp, err = w.api.GetStatus(ctx, connect.NewRequest(&pb.GetStatusRequest{Service: s.name}))
+			} else if alerts, err = w.alertAPI.ListAlerts(ctx, connect.NewRequest(&pb.ListAlertsRequest{Service: s.name})); err == nil {
+				resp = connect.NewResponse(&pb.GetStatusResponse{})
+				for _, a := range alerts.Msg.GetAlerts() {
+					resp.Msg.Alerts = append(resp.Msg.Alerts, &pb.Condition{Reason: a.GetReason(), Message: a.GetMessage()})
+				}
+			}
+		})
+		if s.status = nil; err != nil {
+			continue
+		}
+		s.status = resp.Msg
+		if slices.ContainsFunc(s.status.GetAlerts(), func(a *pb.Condition) bool { return !slices.Contains(backgroundAlerts, a.GetReason()) }) {
+			w.conditions = append(w.conditions, &condition{span{w.now() - 2*time.Second, w.now()}, alerting, s.name})
+		}
+		if text := describe(s.status); text != last {
+			last = text
+			w.logf("  status of %s: %s", s.name, text)
+		}
+		// A canary needs requests to finish, and a service does not sleep during one.
+		if s.mustSleep && len(w.running(s.name)) == 0 {
+			s.mustSleep = false
+		}
+		s.idle = s.mustSleep && !s.rolloutIs("Progressing", "Confirming")
+	}
+}
+
+func describe(status *pb.GetStatusResponse) (text string) {
+	if d, r := status.GetDeployment(), status.GetRollout(); d != nil {
+		text = fmt.Sprintf("generation %d of %d, %s %s %s %s, rollout %s %s,", status.GetObservedGeneration(), status.GetGeneration(),
+			d.GetKind(), d.GetRevision(), d.GetState(), d.GetReasonCode(), r.GetPhase(), r.GetReasonCode())
+	}
+	for _, t := range status.GetTraffic() {
+		text += fmt.Sprintf(" %s=%d", t.GetRevision(), t.GetPercent())
+	}
+	var reasons []string
+	for _, a := range status.GetAlerts() {
+		reasons = append(reasons, a.GetReason())
+	}
+	return fmt.Sprint(text, " alerts ", reasons)
+}
+
+// backgroundAlerts may outlast their cause by minutes, and so do not count as the report of an outage.
+var backgroundAlerts = []string{"ReleaseRolledBack", "SlowPropagation", "SourceProblem", "OrphanedRun", "JobLost"}
+
+// sampleTime is the period whose responses show a service's current state.
+const sampleTime = 4 * time.Second
+
+// sample returns the responses to a service that ended in the last sampleTime.
+func (w *world) sample(s *service) (sample []response) {
+	for _, r := range slices.Backward(w.responses) {
+		if r.to < w.now()-sampleTime {
+			break
+		}
+		if r.service == s.name {
+			sample = append(sample, r)
+		}
+	}
+	return sample
+}
+
+// unsettled returns the first way in which a service differs from the user's intent, or nil.
+func (w *world) unsettled(s *service) *Violation {
+	for _, check := range []func(*service) (Rule, string){w.checkProgress, w.checkTraffic, w.checkProcesses, w.checkStatus} {
+		if rule, problem := check(s); problem != "" {
+			return &Violation{rule, s.name, problem}
+		}
+	}
+	return nil
+}
+
+func (w *world) checkProgress(s *service) (Rule, string) {
+	switch d := s.status.GetDeployment(); {
+	case s.status == nil:
+		return RuleProgress, "its status cannot be read"
+	case s.mustSleep:
+		return RuleCommands, "it is idle, but does not sleep"
+	case d.GetState() == "running", d.GetState() == "waiting", d.GetRetryAt() != nil, s.status.GetDeleting(),
+		s.rolloutIs("Progressing", "Watching", "Confirming", "RollingBack"), s.status.GetWarm() != "":
+		return RuleProgress, "a change does not finish: " + describe(s.status)
+	}
+	return "", ""
+}
+
+// checkTraffic checks that every client succeeds, and is served by the intended releases.
+func (w *world) checkTraffic(s *service) (Rule, string) {
+	sample := w.sample(s)
+	shares := map[release]float64{}
+	for _, r := range sample {
+		switch {
+		case r.by != nil && r.by.release.bad():
+			return RuleBad, r.String()
+		case r.by != nil && r.feature > r.by.release.features:
+		case r.failure != "":
+			return RuleRequests, r.String()
+		}
+		shares[r.by.release] += 1 / float64(len(sample))
+	}
+	for _, c := range w.clients {
+		if c.calls(s.name) && !slices.ContainsFunc(sample, func(r response) bool { return r.client == c }) {
+			return RuleRequests, c.name + " gets no responses"
+		}
+	}
+	served := slices.Collect(maps.Keys(shares))
+	if s.split && len(served) == 2 && min(shares[s.want[0]], shares[s.want[1]]) > 0.3 ||
+		!s.split && len(served) == 1 && slices.Contains(w.possibleReleases(s), served[0]) {
+		return "", ""
+	}
+	problem := fmt.Sprintf("clients are served by %v, but want %v", served, s.want)
+	if s.status.GetFailedRelease() != nil {
+		return RuleGood, problem + ": " + s.status.GetFailedRelease().GetError()
+	}
+	return RuleCommands, problem
+}
+
+// possibleReleases returns the releases that may serve. A good release may fail if a fault made it look bad.
+func (w *world) possibleReleases(s *service) []release {
+	for _, p := range w.processesOf(s.name, span{w.roundStart, forever}) {
+		if slices.Contains(s.want, p.release) && (w.during(p.running, 0, impaired, s.name) ||
+			slices.ContainsFunc(w.harm(p), span{w.roundStart, forever}.overlaps)) {
+			return union(s.want, s.fallbacks)
+		}
+	}
+	return s.want
+}
+
+// checkProcesses checks that the serving releases have the intended processes, and that no others run.
+func (w *world) checkProcesses(s *service) (Rule, string) {
+	running, sample := w.running(s.name), w.sample(s)
+	for _, p := range running {
+		switch {
+		case !slices.ContainsFunc(sample, func(r response) bool { return r.by.revision == p.revision }):
+			return RuleProgress, p.String() + " still runs"
+		case p.running.from < s.restarted:
+			return RuleCommands, p.String() + " was not restarted"
+		}
+	}
+	if !s.split && !slices.Contains(s.counts, autoscaled) && !slices.Contains(s.counts, len(running)) {
+		return RuleCommands, fmt.Sprintf("%d processes run, but want %v", len(running), s.counts)
+	}
+	return "", ""
+}
+
+// checkStatus compares the status with the processes and the responses.
+func (w *world) checkStatus(s *service) (Rule, string) {
+	for _, a := range s.status.GetAlerts() {
+		if !slices.Contains(backgroundAlerts, a.GetReason()) {
+			return RuleStatus, fmt.Sprintf("the alert %s does not clear: %s", a.GetReason(), a.GetMessage())
+		}
+	}
+	if kindOf(s.name) == pods {
+		return "", ""
+	}
+	var reported, actual []string
+	for _, i := range s.status.GetInstances() {
+		verdict := i.GetEligibility()
+		if verdict == "degraded" && slices.ContainsFunc(w.running(s.name), func(p *process) bool {
+			return p.instance == i.GetId() && slices.ContainsFunc(w.harm(p), span{w.now() - hangTimeout, w.now()}.overlaps)
+		}) {
+			verdict = "eligible" // it is on its way back
+		}
+		if i.GetState() != "exited" {
+			reported = append(reported, fmt.Sprint(i.GetId(), " ", i.GetRevision(), " ", i.GetHost(), " ", i.GetState(), " ", verdict))
+		}
+	}
+	for _, p := range w.running(s.name) {
+		actual = append(actual, fmt.Sprint(p.instance, " ", p.revision, " ", p.host, " live eligible"))
+	}
+	slices.Sort(reported)
+	if slices.Sort(actual); !slices.Equal(reported, actual) {
+		return RuleStatus, fmt.Sprintf("status lists %q, but the processes are %q", reported, actual)
+	}
+	for _, t := range s.status.GetTraffic() {
+		if served := slices.ContainsFunc(w.sample(s), func(r response) bool { return r.by.revision == t.GetRevision() }); served != (t.GetPercent() > 0) {
+			return RuleStatus, fmt.Sprintf("status gives %s %d%% of the traffic, which clients do not confirm", t.GetRevision(), t.GetPercent())
+		}
+	}
+	return "", ""
+}
+
+// checkNoReturn reports traffic that returned to an older release after the intended one had all of it.
+func (w *world) checkNoReturn(s *service) {
+	const established = 150 // consecutive responses, which no step of a rollout makes likely
+	possible, streak := w.possibleReleases(s), 0
+	for _, r := range w.responses {
+		switch {
+		case len(possible) != 1 || r.service != s.name || r.by == nil || r.by.service != s.name || r.from < s.lastCommand:
+		case w.during(r.span, recoveryTime, stale, append([]string{control}, r.client.informedBy...)...):
+			streak = 0
+		case r.by.release == possible[0]:
+			streak++
+		case streak < established || r.by.release.number > possible[0].number:
+			streak = 0
+		default:
+			w.violate(RuleGood, s.name, "%s had all traffic, but %s", possible[0], r)
+			return
+		}
+	}
+}
+
+// commit makes a settled service's state the only possible one.
+func (w *world) commit(s *service) {
+	running := w.running(s.name)
+	s.want, s.approval, s.restarted = nil, false, 0
+	for _, p := range running {
+		s.want = union(s.want, []release{p.release})
+		if !slices.ContainsFunc(s.verified, func(q *process) bool { return q.revision == p.revision }) {
+			s.verified = append(s.verified, p)
+		}
+	}
+	if s.fallbacks = union(s.fallbacks, s.want); !s.pinned {
+		s.fallbacks = s.want
+	}
+	if !s.split && !slices.Contains(s.counts, autoscaled) {
+		s.counts = []int{len(running)}
+	}
+}

@@ -1,0 +1,413 @@
+package scenario
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"connectrpc.com/connect"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+)
+
+// call is one use of an action.
+type call struct {
+	*world
+	*service // nil if the target is the region
+	Step
+}
+
+var strategies = map[string][]string{
+	"default":    nil,
+	"canary":     {"--canary", "25,50", "--step-duration", "5s", "--min-requests", "20", "--step-timeout", "2m", "--warm-up", "5s"},
+	"approval":   {"--canary", "50", "--pause-at", "50", "--step-duration", "5s", "--min-requests", "20", "--step-timeout", "2m"},
+	"slow-start": {"--slow-start"},
+	"max-surge":  {"--max-surge", "1"},
+	"no-traffic": {"--no-traffic"},
+}
+
+// Most users accept the default.
+var strategyNames = []string{"default", "default", "default", "default", "default", "canary", "canary", "approval", "slow-start", "max-surge", "no-traffic"}
+
+// operations lists what users do. An operation runs commands without waiting for their results, and
+// records in the model what they promise.
+var operations = []action{
+	{name: "deploy-good", targets: deployed, variants: strategyNames, run: deploy(good)},
+	{name: "deploy-slow", targets: deployed, variants: strategyNames, run: deploy(slow)},
+	{name: "deploy-adding-endpoint", targets: deployed, variants: strategyNames, run: deploy(addingEndpoint)},
+	{name: "deploy-crashing", targets: deployed, variants: strategyNames, run: deploy(crashing)},
+	{name: "deploy-crashing-later", targets: deployed, variants: strategyNames, run: deploy(crashingLater)},
+	{name: "deploy-erroring", targets: deployed, variants: strategyNames, run: deploy(erroring)},
+	{name: "fix-badly", targets: deployed, run: call.fixBadly},
+	{name: "deploy-good", targets: exclusive, run: deploy(good)},
+	{name: "deploy-slow", targets: exclusive, run: deploy(slow)},
+	{name: "deploy-crashing", targets: exclusive, run: deploy(crashing)},
+	{name: "promote", targets: deployed, variants: []string{"step", "full"}, run: duringCanary(call.promote)},
+	{name: "abort", targets: deployed, run: duringCanary(call.abort)},
+	{name: "abort-anything", targets: deployed | exclusive, run: call.abort},
+	{name: "rollback", targets: deployed | exclusive, run: call.rollback},
+	{name: "traffic", targets: deployed, run: call.splitTraffic},
+	{name: "scale", targets: deployed, variants: []string{"1", "2", "3", "4", "5"}, run: call.scale},
+	{name: "sleep", targets: deployed, run: call.scaleToZero},
+	{name: "restart", targets: deployed | exclusive, run: call.restart},
+	{name: "recreate", targets: deployed | exclusive, run: call.recreate},
+	{name: "override", targets: deployed | pods, run: call.override},
+	{name: "contract", targets: anyService, variants: []string{"tcp", "strict"}, run: call.setContract},
+
+	{name: "rollout", targets: pods, weight: 3, run: call.rollOutPods},
+	{name: "scale", targets: pods, variants: []string{"3", "4", "6"}, run: call.scalePods},
+	{name: "replace", targets: pods, run: call.replaceKubernetesService},
+
+	{name: "drain", targets: wholeRegion, variants: []string{"host-1", "host-2"}, run: call.drain},
+	{name: "evacuate", targets: wholeRegion, variants: []string{"a", "b"}, run: call.evacuate},
+	{name: "job", targets: wholeRegion, run: call.runJob},
+	{name: "restore", targets: wholeRegion, run: func(call) {}}, // undoes the whole round; see runRound
+}
+
+func deploy(b behavior) func(call) {
+	return func(c call) {
+		if c.pinned { // the documented way to let deploys receive traffic again
+			c.must("traffic", c.name, "LATEST=100", "--no-wait")
+			c.allow(c.fallbacks...)
+			c.pinned = false
+		}
+		r, args := c.newRelease(b)
+		outcome := c.try(slices.Concat([]string{"deploy", c.name, "--no-wait"}, strategies[c.Variant], args)...)
+		switch {
+		case !outcome.accepted && c.Variant == "no-traffic": // refused during a canary
+			return
+		case !outcome.accepted:
+			c.violate(RuleProgress, c.name, "a deploy was refused: %s", outcome.output)
+		case r.bad() || c.Variant == "no-traffic":
+			c.allow(c.fallbacks...)
+		default:
+			c.want, c.split = []release{r}, false
+		}
+		if !r.bad() {
+			c.fallbacks = union(c.fallbacks, []release{r})
+		}
+		c.approval, c.pinned, c.mustSleep = c.Variant == "approval", c.Variant == "no-traffic", false
+	}
+}
+
+// fixBadly deploys a release that fails requests, and as soon as clients notice, a fix that does too.
+func (c call) fixBadly() {
+	c.Variant = "default"
+	deploy(erroring)(c)
+	c.await(15*time.Second, func() bool {
+		return slices.ContainsFunc(c.sample(c.service), func(r response) bool { return r.by != nil && r.by.release.number == c.releases })
+	})
+	deploy(erroring)(c)
+}
+
+// newRelease returns a service's next release, and the arguments that deploy it.
+func (c call) newRelease(b behavior) (r release, args []string) {
+	if c.releases++; b == addingEndpoint {
+		c.features++
+	}
+	r = release{c.releases, b, c.features}
+	for _, variable := range r.env() {
+		args = append(args, "--env", variable)
+	}
+	return r, append(args, "--", c.App)
+}
+
+// create deploys a service from nothing, and waits until it serves.
+func (c call) create() {
+	r, args := c.newRelease(good)
+	c.intent = intent{want: []release{r}, fallbacks: []release{r}, counts: []int{3}}
+	c.verified, c.mustSleep = nil, false
+	flags := []string{"deploy", c.name, "--no-wait", "--ready-path", "/healthz"}
+	if kindOf(c.name) == exclusive {
+		flags, c.counts = append(flags, "--handover", "exclusive"), []int{1}
+	} else if speaksGRPC(c.name) {
+		flags = append(flags, "--protocol", "grpc")
+	}
+	c.must(slices.Concat(flags, []string{"--instances", strconv.Itoa(c.counts[0])}, args)...)
+	if !c.await(hangTimeout, func() bool {
+		if c.status.GetFailedRelease() != nil && c.during(span{c.roundStart, forever}, 0, impaired, c.name, region) {
+			c.try("retry", c.name, "--no-wait")
+			c.sleep(2 * time.Second)
+		}
+		return slices.ContainsFunc(c.running(c.name), func(p *process) bool {
+			return p.release == r && slices.ContainsFunc(c.status.GetTraffic(), func(t *pb.TrafficShare) bool { return t.GetRevision() == p.revision })
+		}) && c.status.GetDeployment().GetState() == "done"
+	}) {
+		c.violate(RuleProgress, c.name, "the new service does not start: %s", describe(c.status))
+	}
+}
+
+func (c call) recreate() {
+	defer c.begin(absent, c.name)()
+	c.must("delete", c.name, "--no-wait")
+	c.sleep(c.At % (3 * time.Second))
+	c.create()
+}
+
+// duringCanary starts a canary that waits for approval, unless there is one, before it calls then.
+func duringCanary(then func(call)) func(call) {
+	return func(c call) {
+		if !c.approval {
+			canary := c
+			canary.Variant = "approval"
+			deploy(good)(canary)
+			c.await(15*time.Second, func() bool { return c.rolloutIs("Progressing") })
+		}
+		then(c)
+	}
+}
+
+func (c call) promote() {
+	args := []string{"promote", c.name, "--no-wait"}
+	if c.Variant == "full" {
+		args = append(args, "--full")
+	}
+	c.try(args...)
+}
+
+func (c call) abort() {
+	// A canary that is waiting for approval cannot have finished in the meantime.
+	canary := c.want[0]
+	certain := c.approval && len(c.want) == 1 && c.rolloutIs("Progressing") && c.status.GetRollout().GetGeneration() == c.status.GetGeneration() &&
+		c.now()-c.lastCommand > 2*time.Second
+	if r := c.try("abort", c.name, "--no-wait"); !r.accepted && !r.uncertain {
+		return
+	}
+	c.allow(c.fallbacks...)
+	if certain && len(c.want) > 1 {
+		c.want = slices.DeleteFunc(c.want, func(r release) bool { return r == canary })
+	}
+	c.counts, c.restarted, c.mustSleep = union(c.counts, c.earlierCounts), 0, false
+}
+
+// earlier returns a process of a verified revision: the newest whose release is not in use, or else the
+// newest. It returns nil if there is none.
+func (c call) earlier() (found *process) {
+	for _, p := range c.verified {
+		if found == nil || !slices.Contains(c.want, p.release) || slices.Contains(c.want, found.release) {
+			found = p
+		}
+	}
+	return found
+}
+
+func (c call) rollback() {
+	p := c.earlier()
+	if p == nil {
+		return
+	}
+	switch r := c.try("rollback", c.name, "--to", p.revision, "--no-wait"); {
+	case r.accepted:
+		c.want, c.split, c.approval = []release{p.release}, false, false
+	case r.uncertain:
+		c.allow(p.release)
+	default:
+		return
+	}
+	c.fallbacks, c.pinned, c.restarted = union(c.fallbacks, []release{p.release}), true, 0
+	c.counts = union(c.counts, c.earlierCounts)
+}
+
+func (c call) splitTraffic() {
+	if len(c.verified) < 2 {
+		deploy(good)(c)
+		return
+	}
+	a, b := c.verified[len(c.verified)-2], c.verified[len(c.verified)-1]
+	if a.release != b.release && c.try("traffic", c.name, a.revision+"=50", b.revision+"=50", "--no-wait").accepted {
+		c.want, c.split, c.pinned, c.approval, c.restarted = []release{a.release, b.release}, true, true, false, 0
+		c.fallbacks = union(c.fallbacks, c.want)
+	}
+}
+
+func (c call) scale() {
+	n, _ := strconv.Atoi(c.Variant)
+	c.must("scale", c.name, c.Variant, "--no-wait")
+	c.earlierCounts, c.counts, c.mustSleep = union(c.earlierCounts, c.counts), []int{n}, false
+}
+
+// scaleToZero stops the load until the service sleeps. The next requests must wake it.
+func (c call) scaleToZero() {
+	c.must("scale", c.name, "--min-instances", "0", "--max-instances", "3", "--idle-timeout", "5s", "--no-wait")
+	c.earlierCounts, c.counts, c.mustSleep, c.canSleep = union(c.earlierCounts, c.counts), []int{autoscaled}, true, true
+}
+
+func (c call) restart() {
+	if start := c.now(); c.must("restart", c.name, "--no-wait").accepted {
+		c.restarted = start
+	}
+}
+
+func (c call) override() {
+	const length = 25 * time.Second
+	running := c.running(c.name)
+	if len(running) == 0 {
+		return
+	}
+	p, start := running[len(running)-1], c.now()
+	instance, _, _ := strings.Cut(p.instance, "@")
+	// The disruption budget may refuse it.
+	if c.try("override", "add", c.name+"/"+instance, "--for", length.String(), "--reason", "scenario").accepted {
+		c.conditions = append(c.conditions, &condition{span{c.now(), start + length}, withdrawn, p.id})
+	}
+}
+
+var contracts = map[string]string{
+	"tcp":    "check: {kind: tcp}",
+	"strict": "{check: {kind: http, path: /healthz}, probeInterval: 2, recoveryPeriod: 10}",
+	"wrong":  "check: {kind: http, path: /missing}",
+}
+
+func (c call) setContract() {
+	file := c.path("contract-" + c.Variant + ".yaml")
+	if _, err := os.Stat(file); err != nil {
+		c.check(os.WriteFile(file, []byte(contracts[c.Variant]), 0o600))
+	}
+	// A fault may try this while the service is deleted.
+	c.try("contract", "set", c.name, "-f", file)
+}
+
+// createPods creates a Kubernetes Service with its pods, and the same in another namespace.
+func (c call) createPods() {
+	c.intent = intent{want: []release{{behavior: good}}}
+	c.addKubernetesService("default", c.name)
+	c.Variant = "4"
+	c.scalePods()
+	c.await(hangTimeout, func() bool { return c.try("expose", c.name).accepted })
+	c.sleep(2 * time.Second) // the oldest Service gets the name, and timestamps are in seconds
+	c.addKubernetesService(staging, c.name)
+	c.addPod(staging, c.service, "a")
+}
+
+func (c call) scalePods() {
+	n, _ := strconv.Atoi(c.Variant)
+	for c.counts = []int{n}; len(c.pods) < n; {
+		p := c.addPod("default", c.service, []string{"a", "b"}[len(c.pods)%2])
+		c.pods = append(c.pods, p)
+	}
+	for _, p := range c.pods[n:] {
+		c.deletePod(p)
+	}
+	c.pods = c.pods[:n]
+}
+
+// rollOutPods does what a Deployment does: it deletes an old pod whenever a new one is ready.
+func (c call) rollOutPods() {
+	c.releases++
+	for i := range c.pods {
+		c.replacePod(i)
+		c.sleep(500 * time.Millisecond)
+	}
+}
+
+func (c call) replacePod(i int) {
+	p := c.addPod("default", c.service, c.pods[i].Zone)
+	if i < len(c.pods) { // a fault may overlap a scale-down
+		p, c.pods[i] = c.pods[i], p
+	}
+	c.deletePod(p)
+}
+
+// replaceKubernetesService does what `kubectl replace --force` does.
+func (c call) replaceKubernetesService() {
+	defer c.begin(absent, c.name)()
+	c.kube.Do("DELETE", "/api/v1/namespaces/default/services/"+c.name, nil, nil)
+	c.sleep(2 * time.Second)
+	c.addKubernetesService("default", c.name)
+}
+
+func (c call) drain() {
+	c.must("hosts", "drain", c.Variant)
+	c.afterRound(func() string {
+		for p := range c.modes {
+			if p.host == c.Variant {
+				return fmt.Sprintf("%s has not left the drained host", p)
+			}
+		}
+		c.must("hosts", "undrain", c.Variant)
+		return ""
+	})
+}
+
+func (c call) evacuate() {
+	// It is refused if no other zone is healthy.
+	if r := c.try("failover", "start", "--zone", c.Variant, "--reason", "scenario"); !r.accepted && !r.uncertain {
+		return
+	}
+	end := c.begin(withdrawn, c.Variant)
+	c.sleep(25 * time.Second)
+	end()
+	if c.try("failover", "restore", "--zone", c.Variant, "--steps", "50", "--step-interval", "5s").accepted {
+		c.afterRound(func() string {
+			if r := c.try("failover", "confirm", "--zone", c.Variant); !r.accepted && !r.uncertain {
+				c.sleep(3 * time.Second)
+				return "the shift-back cannot be confirmed: " + r.output
+			}
+			return ""
+		})
+	}
+}
+
+// runJob checks that every task does its work, and that the run reports its success.
+func (c call) runJob() {
+	const tasks = 4
+	args := []string{"job", "deploy", "batch", "--tasks", strconv.Itoa(tasks), "--env", "BEHAVIOR=task", "--env", "TESTER=" + testerAddress}
+	c.must(append(args, "--", c.App)...)
+	output := c.must("job", "run", "batch", "--request-id", fmt.Sprint("at-", c.now().Milliseconds())).output
+	run := runName.FindString(output)
+	c.afterRound(func() (problem string) {
+		var resp *connect.Response[pb.GetRunResponse]
+		var err error
+		c.unlocked(func() {
+			ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+			defer cancel()
+			resp, err = fairleadv1connect.NewJobAPIServiceClient(c.cluster.API()).GetRun(ctx, connect.NewRequest(&pb.GetRunRequest{Run: run}))
+		})
+		if err != nil {
+			return fmt.Sprintf("cannot read the run %q: %v", run, err)
+		}
+		if state := resp.Msg.GetRun().GetState(); state != pb.RunState_RUN_STATE_SUCCEEDED || slices.ContainsFunc(c.running("batch"), func(p *process) bool { return p.revision == run }) {
+			return fmt.Sprintf("the run %s is in the state %s, with %v", run, state, resp.Msg.GetRun().GetCounts())
+		}
+		for i := range tasks {
+			if !slices.ContainsFunc(c.processes, func(p *process) bool { return p.finished && p.task == fmt.Sprint(run, "/", i) }) {
+				return fmt.Sprintf("the run %s has succeeded without task %d", run, i)
+			}
+		}
+		return ""
+	})
+}
+
+// backUp writes a backup, and returns a function that restores it and the models of deployed services.
+func (w *world) backUp() (restore func()) {
+	w.check(os.WriteFile(w.path("passphrase"), []byte("a passphrase for scenarios"), 0o600))
+	args := []string{w.path("backup"), "--passphrase-file", w.path("passphrase")}
+	w.must(append([]string{"backup"}, args...)...)
+	saved := map[*service]service{}
+	for _, s := range w.services {
+		saved[s] = *s
+	}
+	return func() {
+		defer w.begin(stale, control)()
+		w.logf("restoring the backup")
+		w.stopRoles(kill, "control-1", "control-2")
+		w.unlocked(func() { w.check(w.cluster.Restore(context.Background(), append(args, "--replace")...)) })
+		w.resumeRoles("control-1", "control-2")
+		for s, old := range saved {
+			if kindOf(s.name) != pods {
+				s.intent, s.verified, s.mustSleep, s.lastCommand = old.intent, old.verified, false, w.now()
+			}
+		}
+		for _, c := range w.conditions {
+			if c.effect == withdrawn {
+				c.to = min(c.to, w.now())
+			}
+		}
+		w.followUps = nil
+	}
+}
