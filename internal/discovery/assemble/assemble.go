@@ -41,7 +41,7 @@ func (inst *Instance) endpointWithWeight(weight int) view.Endpoint {
 	e.Weight = weight
 	switch {
 	case weight > 0:
-		e.Capped = weight <= trickleWeight && inst.SignalsAgainst > 1
+		e.Capped = weight <= TrickleWeight && inst.SignalsAgainst > 1
 	case inst.Overridden:
 		e.RemovalReason = view.RemovedByOverride
 	case inst.Standby:

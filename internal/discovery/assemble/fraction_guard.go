@@ -36,14 +36,14 @@ const (
 	minZoneSize    = 3 // smaller zones are combined and checked as one zone
 )
 
-// trickleWeight is the weight of an instance on whose failure two signals agree. It gets enough requests
+// TrickleWeight is the weight of an instance on whose failure two signals agree. It gets enough requests
 // to show that they are wrong.
-const trickleWeight = 10
+const TrickleWeight = 10
 
 // guardedWeight returns the instance's weight while the fraction guard is active. It is never 0, so
 // instances with the same evidence share the traffic equally, even if that evidence is wrong.
 func (inst *Instance) guardedWeight() int {
-	weights := [...]int{view.FullWeight, 250, trickleWeight, 1} // by the number of signals against it
+	weights := [...]int{view.FullWeight, 250, TrickleWeight, 1} // by the number of signals against it
 	if inst.RequestsSucceed {
 		weights = [...]int{view.FullWeight, 500, 100, 100}
 	}

@@ -539,7 +539,8 @@ func TestOrchestrator(t *testing.T) {
 			f.probe(func(string) eligibility.ProbeResult { return eligibility.Failed })
 			f.expect(time.Minute, "a1 a2")
 			a.event(pods("a1- a2- b1 b2"))
-			f.expect(time.Minute, "a1 a2")
+			f.expect(instant, "a1 a2")
+			f.expect(time.Minute, "a1 a2 b1 b2") // a client needs an alternative when the old pods exit
 			a.event(pods("b1 b2"))
 			f.expect(instant, "b1 b2")
 			f.expectAlerts("NoHealthyInstances GuardTripped")

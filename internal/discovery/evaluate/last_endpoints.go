@@ -11,7 +11,11 @@ import (
 // keepLastEndpoints keeps the published endpoints of terminating instances in r while their
 // replacements have not passed a probe and nothing else serves. An orchestrator paces a rollout by its own
 // readiness check, which can pass before ours. Its stop hooks wait while the view lists an instance.
+//
+// The check may also be wrong, and the old instances can exit at any moment. So replacements that have failed
+// it stay listed with a trickle of requests, for clients to retry on, and take over if those succeed.
 func (s *service) keepLastEndpoints(r *assemble.Result) {
+	wasKeeping := s.keepsLastEndpoints
 	s.keepsLastEndpoints = false
 	isReplacement := func(x *instance) bool {
 		return x.record.Source == registry.Orchestrator && !x.record.Terminating && !x.record.Gone && !x.record.EverReady && !x.overridden
@@ -21,19 +25,24 @@ func (s *service) keepLastEndpoints(r *assemble.Result) {
 	}
 	hasAlternative := r.View.InRotation() > 0
 	var kept []view.Endpoint
+	keepsOld := false
 	for _, x := range s.instances {
 		before, _ := s.published.Endpoint(x.record.ID)
-		if next, _ := r.View.Endpoint(x.record.ID); next.InRotation() && (x.record.EverReady || before.InRotation()) {
+		next, _ := r.View.Endpoint(x.record.ID)
+		onTrial := wasKeeping && before.Capped && !x.record.EverReady
+		switch {
+		case next.InRotation() && (x.record.EverReady || x.standing.RequestsSucceed || before.InRotation() && !onTrial):
 			return
-		}
-		if before.InRotation() && x.record.Terminating && !x.record.Gone && !x.record.Distrusted && !x.overridden &&
-			!(hasAlternative && x.standing.RequestsFail) {
-			kept = append(kept, before)
+		case next.InRotation() && x.standing.Unproven:
+			next.Weight, next.Capped = min(next.Weight, assemble.TrickleWeight), true
+			kept = append(kept, next)
+		case before.InRotation() && !onTrial && x.record.Terminating && !x.record.Gone && !x.record.Distrusted && !x.overridden &&
+			!(hasAlternative && x.standing.RequestsFail):
+			kept, keepsOld = append(kept, before), true
 		}
 	}
-	if len(kept) > 0 {
+	if s.keepsLastEndpoints = keepsOld; keepsOld {
 		r.ReplaceEndpoints(kept)
-		s.keepsLastEndpoints = true
 	}
 }
 
