@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
+	"regexp"
 	"strconv"
 	"strings"
 	"sync"
@@ -216,4 +217,19 @@ func (p *Process) Metrics(ctx context.Context) (map[string]float64, error) {
 		}
 	}
 	return series, nil
+}
+
+// crashLine matches the start of the Go runtime's report of a crash or a data race.
+var crashLine = regexp.MustCompile(`(?m)^(panic: |fatal error: |WARNING: DATA RACE).*(\n.*){0,40}`)
+
+// FindCrashes returns the first crash or data race in a process's log, if any.
+func FindCrashes(logFile string) []string {
+	text, err := os.ReadFile(logFile)
+	if err != nil {
+		return []string{err.Error()}
+	}
+	if found := crashLine.Find(text); found != nil {
+		return []string{fmt.Sprintf("%s has:\n%s", logFile, found)}
+	}
+	return nil
 }

@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/testutil/clustertest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/regionsim"
 )
 
@@ -124,7 +125,7 @@ func TestReport_EveryRuleCanFail(t *testing.T) {
 		if err := os.WriteFile(file, []byte("control is up\n"+line+"\n"), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		return func(o *observations) { o.crashes = findCrashes(file) }
+		return func(o *observations) { o.crashes = clustertest.FindCrashes(file) }
 	}
 	usual := Usage{Heap: 100 * mebibyte, Goroutines: 1000}
 	for _, tc := range []struct {

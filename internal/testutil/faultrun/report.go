@@ -4,9 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"time"
 
@@ -122,19 +120,4 @@ func (o *observations) checkViews(rule string, kinds ...regionsim.ViolationKind)
 		}
 	}
 	return c
-}
-
-// crashLine matches the start of the Go runtime's report of a crash or a data race.
-var crashLine = regexp.MustCompile(`(?m)^(panic: |fatal error: |WARNING: DATA RACE).*(\n.*){0,40}`)
-
-// findCrashes returns the first crash or data race in a process's log, if any.
-func findCrashes(logFile string) []string {
-	text, err := os.ReadFile(logFile)
-	if err != nil {
-		return []string{err.Error()}
-	}
-	if found := crashLine.Find(text); found != nil {
-		return []string{fmt.Sprintf("%s has:\n%s", logFile, found)}
-	}
-	return nil
 }

@@ -118,7 +118,7 @@ func (r *run) observe(ctx context.Context) (found observations) {
 	found.addRecoveryError(r.region.Deploy(ctx, "after-faults", len(regionsim.Zones)))
 	found.violations, found.counters = r.region.Violations(), r.region.Counters()
 	for _, p := range r.cluster.Processes() {
-		found.crashes = append(found.crashes, findCrashes(p.Log)...)
+		found.crashes = append(found.crashes, clustertest.FindCrashes(p.Log)...)
 	}
 	return found
 }

@@ -76,16 +76,15 @@ func (w *world) startClients() {
 func (w *world) generateLoad(c *client, s *service) {
 	for {
 		time.Sleep(time.Duration(rand.Float64() * 2 * float64(requestInterval)))
-		go w.sendRequest(c, s)
+		w.mu.Lock() // so that requests do not pile up while a round is judged
+		if !s.idle {
+			w.background(new(sync.WaitGroup), func() { w.sendRequest(c, s) })
+		}
+		w.mu.Unlock()
 	}
 }
 
 func (w *world) sendRequest(c *client, s *service) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if s.idle {
-		return
-	}
 	r, path, timeout := response{service: s.name, client: c}, "/app/home", s.requestTimeout()
 	if r.feature = rand.IntN(2) * s.newestFeature(); r.feature > 0 {
 		path = fmt.Sprint("/app/feature-", r.feature)

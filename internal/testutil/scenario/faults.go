@@ -284,6 +284,7 @@ func (w *world) repairHosts() {
 				if !w.during(span{w.roundStart, forever}, 0, impaired, append(slices.Collect(maps.Keys(w.services)), region)...) {
 					w.violate(RuleStatus, region, "no host was bad, but: %s", a.GetMessage())
 				}
+				w.logf("repairing a host: %s", a.GetMessage())
 				w.must("hosts", "undrain", a.GetDetails()["host"])
 				w.sleep(2 * time.Second)
 				return

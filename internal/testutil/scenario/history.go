@@ -111,6 +111,7 @@ const (
 const (
 	control = "control"
 	source  = "source"
+	machine = "machine" // it is down while it is too busy to run the tester
 )
 
 type condition struct {

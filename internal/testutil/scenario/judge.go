@@ -64,7 +64,7 @@ func (h *history) judge(service string) (found []Violation) {
 			}
 		case h.reachedWithdrawn(r):
 			failed[RuleCommands] = append(failed[RuleCommands], r)
-		case h.mayFail(r):
+		case h.excuse(r) != "":
 		case h.hasSickProcess(r):
 			residual[r.client] = append(residual[r.client], r)
 		case r.failure != "":
@@ -102,25 +102,30 @@ func summarize(responses []response) string {
 	return text
 }
 
-// mayFail reports whether the guarantees allow a request to fail.
-func (h *history) mayFail(r response) bool {
-	if r.by != nil && (r.by.release.behavior == erroring || r.feature > r.by.release.features) {
-		return r.failure != "" // the model checks that the release does not stay
+// excuse returns the reason why the guarantees allow a request to fail, or "".
+func (h *history) excuse(r response) string {
+	anyProcess := func(f func(*process, response) bool) bool {
+		return slices.ContainsFunc(h.processes, func(p *process) bool { return p.service == r.service && p.listening.from <= r.to && f(p, r) })
 	}
-	if h.during(r.span, propagationTime, down, r.client.needs...) {
-		return true
+	switch {
+	case r.by != nil && r.by.release.behavior == erroring: // the model checks that it does not stay
+		return "bad release"
+	case r.by != nil && r.feature > r.by.release.features:
+		return "new endpoint"
+	case h.during(r.span, propagationTime, down, machine):
+		return "machine overloaded"
+	case h.during(r.span, propagationTime, down, r.client.needs...):
+		return "client down"
+	case slices.ContainsFunc(h.spans(absent, r.service), func(s span) bool { return r.overlaps(span{s.from, h.informed(r, s.to, propagationTime)}) }):
+		return "service deleted"
+	case anyProcess(h.failsRequests):
+		return "sick instance"
+	case anyProcess(h.leftUnnoticed):
+		return "stale view"
+	case kindOf(r.service) == exclusive && !r.client.queues && h.inHandover(r):
+		return "exclusive handover"
 	}
-	for _, s := range h.spans(absent, r.service) {
-		if r.overlaps(span{s.from, h.informed(r, s.to, propagationTime)}) {
-			return true
-		}
-	}
-	for _, p := range h.processes {
-		if p.service == r.service && p.listening.from <= r.to && (h.failsRequests(p, r) || h.leftUnnoticed(p, r)) {
-			return true
-		}
-	}
-	return kindOf(r.service) == exclusive && !r.client.queues && h.inHandover(r)
+	return ""
 }
 
 // path returns the subjects whose staleness keeps changes from the client of r.

@@ -82,6 +82,7 @@ func (s *service) rolloutIs(phases ...string) bool {
 
 // observe keeps a service's status current, and records its alerts.
 func (w *world) observe(s *service) {
+	var alert *condition
 	for last := ""; ; w.sleep(time.Second) {
 		var resp *connect.Response[pb.GetStatusResponse]
 		var alerts *connect.Response[pb.ListAlertsResponse]
@@ -94,7 +95,7 @@ func (w *world) observe(s *service) {
 			} else if alerts, err = w.alertAPI.ListAlerts(ctx, connect.NewRequest(&pb.ListAlertsRequest{Service: s.name})); err == nil {
 				resp = connect.NewResponse(&pb.GetStatusResponse{})
 				for _, a := range alerts.Msg.GetAlerts() {
-					resp.Msg.Alerts = append(resp.Msg.Alerts, &pb.Condition{Reason: a.GetReason(), Message: a.GetMessage()})
+					resp.Msg.Alerts = append(resp.Msg.Alerts, &pb.Condition{Reason: a.GetReason(), Details: a.GetDetails(), Message: a.GetMessage()})
 				}
 			}
 		})
@@ -103,7 +104,11 @@ func (w *world) observe(s *service) {
 		}
 		s.status = resp.Msg
 		if slices.ContainsFunc(s.status.GetAlerts(), func(a *pb.Condition) bool { return !slices.Contains(backgroundAlerts, a.GetReason()) }) {
-			w.conditions = append(w.conditions, &condition{span{w.now() - 2*time.Second, w.now()}, alerting, s.name})
+			if alert == nil || alert.to < w.now()-3*time.Second {
+				alert = &condition{instant(w.now()), alerting, s.name}
+				w.conditions = append(w.conditions, alert)
+			}
+			alert.to = w.now() + time.Second
 		}
 		if text := describe(s.status); text != last {
 			last = text
@@ -168,7 +173,7 @@ func (w *world) checkProgress(s *service) (Rule, string) {
 	case s.mustSleep:
 		return RuleCommands, "it is idle, but does not sleep"
 	case d.GetState() == "running", d.GetState() == "waiting", d.GetRetryAt() != nil, s.status.GetDeleting(),
-		s.rolloutIs("Progressing", "Watching", "Confirming", "RollingBack"), s.status.GetWarm() != "":
+		s.rolloutIs("Progressing", "Watching", "Confirming", "RollingBack") && s.status.GetRollout().GetReasonCode() != "NoTraffic", s.status.GetWarm() != "":
 		return RuleProgress, "a change does not finish: " + describe(s.status)
 	}
 	return "", ""

@@ -50,7 +50,7 @@ var operations = []action{
 	{name: "promote", targets: deployed, variants: []string{"step", "full"}, run: duringCanary(call.promote)},
 	{name: "abort", targets: deployed, run: duringCanary(call.abort)},
 	{name: "abort-anything", targets: deployed | exclusive, run: call.abort},
-	{name: "rollback", targets: deployed | exclusive, run: call.rollback},
+	{name: "rollback", targets: deployed | exclusive, variants: []string{"previous", "to"}, run: call.rollback},
 	{name: "traffic", targets: deployed, run: call.splitTraffic},
 	{name: "scale", targets: deployed, variants: []string{"1", "2", "3", "4", "5"}, run: call.scale},
 	{name: "sleep", targets: deployed, run: call.scaleToZero},
@@ -198,7 +198,8 @@ func (c call) earlier() (found *process) {
 
 func (c call) rollback() {
 	p := c.earlier()
-	if p == nil {
+	if p == nil || c.Variant == "previous" {
+		c.rollBackToPrevious()
 		return
 	}
 	switch r := c.try("rollback", c.name, "--to", p.revision, "--no-wait"); {
@@ -211,6 +212,23 @@ func (c call) rollback() {
 	}
 	c.fallbacks, c.pinned, c.restarted = union(c.fallbacks, []release{p.release}), true, 0
 	c.counts = union(c.counts, c.earlierCounts)
+}
+
+// rollBackToPrevious lets Fairlead choose the revision. It refuses if there is no obvious one.
+func (c call) rollBackToPrevious() {
+	settled, current := c.lastCommand < c.roundStart && len(c.want) == 1, c.want[0]
+	r := c.try("rollback", c.name, "--no-wait")
+	if !r.accepted && !r.uncertain {
+		return
+	}
+	for _, p := range c.verified {
+		c.fallbacks = union(c.fallbacks, []release{p.release})
+	}
+	c.allow(c.fallbacks...)
+	if settled && !r.uncertain && len(c.want) > 1 {
+		c.want = slices.DeleteFunc(c.want, func(r release) bool { return r == current })
+	}
+	c.pinned, c.restarted, c.counts = true, 0, union(c.counts, c.earlierCounts)
 }
 
 func (c call) splitTraffic() {

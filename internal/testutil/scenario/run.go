@@ -3,6 +3,7 @@ package scenario
 import (
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"regexp"
 	"slices"
@@ -34,8 +35,29 @@ type Report struct {
 	// Rounds is the number of rounds that were started. Only the last can have violations.
 	Rounds     int
 	Violations []Violation
-	// Requests counts the requests that were judged, and Failures those that failed, rightly or not.
-	Requests, Failures int
+	// Requests counts all requests, and Strict those that no guarantee would have allowed to fail.
+	Requests, Strict int
+	// Failures counts the requests that failed, by the reason why that was allowed.
+	Failures map[string]int
+}
+
+// count adds the responses of a round to the report, and logs its failures.
+func (w *world) count(report *Report) {
+	failed := map[string][]response{}
+	for _, r := range w.responses {
+		excuse := w.excuse(r)
+		if report.Requests++; excuse == "" {
+			excuse = "other"
+			report.Strict++
+		}
+		if r.failure != "" {
+			report.Failures[excuse]++
+			failed[r.service+", "+excuse] = append(failed[r.service+", "+excuse], r)
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(failed)) {
+		w.logf("failures of %s: %s", key, summarize(failed[key]))
+	}
 }
 
 // Run runs a plan until a round breaks a rule. It must be called as root in a netns.Sandbox, whose end
@@ -51,8 +73,10 @@ func Run(cfg Config) (report Report) {
 	w.startRegion()
 	defer w.cluster.Close()
 	w.alertAPI = fairleadv1connect.NewAlertAPIServiceClient(w.cluster.API())
+	go w.watchForStalls()
 	w.createServices()
 
+	report.Failures = map[string]int{}
 	end := w.now() + cfg.Duration
 	for _, round := range cfg.Plan {
 		if len(w.violations) > 0 || cfg.Duration > 0 && w.now() > end {
@@ -61,11 +85,9 @@ func Run(cfg Config) (report Report) {
 		report.Rounds++
 		w.logf("round %d", report.Rounds)
 		w.runRound(round)
-		failures := len(slices.DeleteFunc(slices.Clone(w.responses), func(r response) bool { return r.failure == "" }))
-		fmt.Fprintf(cfg.Progress, "round %d: %d steps, settled after %s; %d requests, of which %d failed\n",
-			report.Rounds, len(round), (w.now() - w.roundStart).Round(time.Second), len(w.responses), failures)
-		report.Requests, report.Failures = report.Requests+len(w.responses), report.Failures+failures
-		if len(w.violations) == 0 {
+		fmt.Fprintf(cfg.Progress, "round %d: %d steps and %d requests in %s\n",
+			report.Rounds, len(round), len(w.responses), (w.now() - w.roundStart).Round(time.Second))
+		if w.count(&report); len(w.violations) == 0 {
 			w.responses = nil
 		}
 	}
@@ -73,6 +95,21 @@ func Run(cfg Config) (report Report) {
 		w.saveEvidence()
 	}
 	return report
+}
+
+// watchForStalls records when the machine is too busy to run the tester, and so presumably the region.
+func (w *world) watchForStalls() {
+	const interval, limit = 100 * time.Millisecond, 2 * time.Second
+	for {
+		start := w.now()
+		time.Sleep(interval)
+		if s := (span{start, w.now()}); s.to-s.from > limit {
+			w.mu.Lock()
+			w.logf("the machine stalled for %s", clock(s.to-s.from))
+			w.conditions = append(w.conditions, &condition{s, down, machine}, &condition{s, stale, control})
+			w.mu.Unlock()
+		}
+	}
 }
 
 // createServices creates the services, and waits until every client can use them.
@@ -129,6 +166,11 @@ func (w *world) runRound(round Round) {
 	w.settle()
 	for _, name := range w.Plan.services() {
 		w.violations = append(w.violations, w.judge(name)...)
+	}
+	for _, name := range roleNames {
+		for _, crash := range clustertest.FindCrashes(w.roles[name].Log) {
+			w.violate(RuleNoCrashes, region, "%s", crash)
+		}
 	}
 }
 

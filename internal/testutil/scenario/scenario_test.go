@@ -24,6 +24,7 @@ var (
 	durationFlag = flag.Duration("duration", time.Minute, "the time after which TestScenario starts no further round")
 	planFlag     = flag.String("plan", "", "a `file` with the plan of TestScenario, instead of a seed")
 	shortenFlag  = flag.Duration("shorten", 0, "the time to spend on shortening a plan that fails")
+	keepFlag     = flag.Bool("keep", false, "keep the logs of a run that passes")
 	binariesFlag = flag.String("binaries", "", "a `directory` with the programs fairlead and app, instead of building them")
 )
 
@@ -101,7 +102,9 @@ func run(t *testing.T, binaries string, plan Plan, duration time.Duration) (repo
 	if err != nil {
 		t.Fatalf("the tester failed: %v. The logs are in %s", err, dir)
 	}
-	if len(report.Violations) == 0 {
+	if len(report.Violations) == 0 && *keepFlag {
+		t.Logf("The logs are in %s", dir)
+	} else if len(report.Violations) == 0 {
 		os.RemoveAll(dir)
 	}
 	return report, dir
@@ -112,7 +115,8 @@ func check(t *testing.T, binaries, origin string, plan Plan, duration time.Durat
 	t.Helper()
 	report, dir := run(t, binaries, plan, duration)
 	if len(report.Violations) == 0 {
-		t.Logf("%s passed: %d rounds and %d requests, of which %d failed as allowed", origin, report.Rounds, report.Requests, report.Failures)
+		t.Logf("%s passed: %d rounds and %d requests, of which %d had to succeed. Allowed failures: %v",
+			origin, report.Rounds, report.Requests, report.Strict, report.Failures)
 		return
 	}
 	for _, v := range report.Violations {
