@@ -72,6 +72,7 @@ type response struct {
 	feature int      // the endpoint; 0 is the one that every release has
 	by      *process // nil if no process answered
 	failure string   // empty for a success
+	excuse  string   // the reason why it was allowed to fail, once it has been judged
 }
 
 func (r response) String() string {
@@ -125,6 +126,18 @@ type history struct {
 	processes  []*process
 	conditions []*condition
 	responses  []response // those that have not been judged, by the time at which they ended
+}
+
+// about returns the processes and conditions that can bear on a service's requests since a time.
+func (h *history) about(service string, since time.Duration) *history {
+	const longestEffect = 5 * time.Minute
+	recent := span{since - longestEffect, forever}
+	return &history{
+		processes: h.processesOf(service, recent),
+		conditions: slices.DeleteFunc(slices.Clone(h.conditions), func(c *condition) bool {
+			return !c.overlaps(recent) || c.subject != service && kindOf(c.subject)&anyService != 0
+		}),
+	}
 }
 
 // spans returns the periods in which an effect applied to any of the subjects.

@@ -53,10 +53,15 @@ func (h *history) judge(service string) (found []Violation) {
 	failed := map[Rule][]response{}
 	residual := map[*client][]response{}
 	var all []response
-	for _, r := range h.responses {
+	responses := h.responses
+	if len(responses) > 0 {
+		h = h.about(service, responses[0].from)
+	}
+	for i, r := range responses {
 		if r.service != service {
 			continue
 		}
+		responses[i].excuse = h.excuse(r)
 		switch all = append(all, r); {
 		case r.by != nil && r.by.service != service:
 			if !h.mayReachStranger(r) {
@@ -64,7 +69,7 @@ func (h *history) judge(service string) (found []Violation) {
 			}
 		case h.reachedWithdrawn(r):
 			failed[RuleCommands] = append(failed[RuleCommands], r)
-		case h.excuse(r) != "":
+		case responses[i].excuse != "":
 		case h.hasSickProcess(r):
 			residual[r.client] = append(residual[r.client], r)
 		case r.failure != "":

@@ -221,9 +221,21 @@ func (w *world) possibleReleases(s *service) []release {
 	return s.want
 }
 
+// staged reports whether the user has deployed a revision without traffic, which keeps running.
+func (s *service) staged(revision string) bool {
+	return s.pinned && slices.ContainsFunc(s.status.GetTraffic(), func(t *pb.TrafficShare) bool {
+		return t.GetRevision() == revision && t.GetPercent() == 0
+	})
+}
+
+// serving returns the running processes, except those of a staged revision.
+func (w *world) serving(s *service) []*process {
+	return slices.DeleteFunc(w.running(s.name), func(p *process) bool { return s.staged(p.revision) })
+}
+
 // checkProcesses checks that the serving releases have the intended processes, and that no others run.
 func (w *world) checkProcesses(s *service) (Rule, string) {
-	running, sample := w.running(s.name), w.sample(s)
+	running, sample := w.serving(s), w.sample(s)
 	for _, p := range running {
 		switch {
 		case !slices.ContainsFunc(sample, func(r response) bool { return r.by.revision == p.revision }):
@@ -256,11 +268,11 @@ func (w *world) checkStatus(s *service) (Rule, string) {
 		}) {
 			verdict = "eligible" // it is on its way back
 		}
-		if i.GetState() != "exited" {
+		if i.GetState() != "exited" && !s.staged(i.GetRevision()) {
 			reported = append(reported, fmt.Sprint(i.GetId(), " ", i.GetRevision(), " ", i.GetHost(), " ", i.GetState(), " ", verdict))
 		}
 	}
-	for _, p := range w.running(s.name) {
+	for _, p := range w.serving(s) {
 		actual = append(actual, fmt.Sprint(p.instance, " ", p.revision, " ", p.host, " live eligible"))
 	}
 	slices.Sort(reported)
@@ -297,7 +309,7 @@ func (w *world) checkNoReturn(s *service) {
 
 // commit makes a settled service's state the only possible one.
 func (w *world) commit(s *service) {
-	running := w.running(s.name)
+	running := w.serving(s)
 	s.want, s.approval, s.restarted = nil, false, 0
 	for _, p := range running {
 		s.want = union(s.want, []release{p.release})

@@ -360,12 +360,14 @@ func (c call) evacuate() {
 	end := c.begin(withdrawn, c.Variant)
 	c.sleep(25 * time.Second)
 	end()
-	if c.try("failover", "restore", "--zone", c.Variant, "--steps", "50", "--step-interval", "5s").accepted {
+	if c.try("failover", "restore", "--zone", c.Variant, "--steps", "50", "--step-interval", "5s").accepted && !c.busy[c.Variant] {
+		c.busy[c.Variant] = true // one confirmation is enough
 		c.afterRound(func() string {
 			if r := c.try("failover", "confirm", "--zone", c.Variant); !r.accepted && !r.uncertain {
 				c.sleep(3 * time.Second)
 				return "the shift-back cannot be confirmed: " + r.output
 			}
+			delete(c.busy, c.Variant)
 			return ""
 		})
 	}
@@ -427,5 +429,6 @@ func (w *world) backUp() (restore func()) {
 			}
 		}
 		w.followUps = nil
+		clear(w.busy)
 	}
 }

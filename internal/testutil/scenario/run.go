@@ -45,7 +45,7 @@ type Report struct {
 func (w *world) count(report *Report) {
 	failed := map[string][]response{}
 	for _, r := range w.responses {
-		excuse := w.excuse(r)
+		excuse := r.excuse
 		if report.Requests++; excuse == "" {
 			excuse = "other"
 			report.Strict++
