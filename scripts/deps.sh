@@ -9,10 +9,14 @@ containers=(runc slirp4netns newuidmap unshare nsenter)
 integration=(
   gcc python3 node nginx strace curl postgres haproxy pebble docker-registry busybox dig "${containers[@]}"
 )
-cloud=(ip etcd kube-apiserver kube-controller-manager kubectl helm weed moto_server pgbouncer prometheus prometheus-alertmanager)
+kubernetes=(
+  ip etcd kube-apiserver kube-controller-manager kubectl helm
+  kube-scheduler kubelet kube-proxy cluster-dns containerd /usr/lib/cni/ptp nft mount
+)
+cloud=("${kubernetes[@]}" weed moto_server pgbouncer prometheus prometheus-alertmanager)
 case "${1:-}" in
   integration) need=("${integration[@]}") ;;
-  all) need=("${integration[@]}" sqlite3 mount ip nft npm gunicorn django-admin caddy h2spec coredns "${cloud[@]}") ;;
+  all) need=("${integration[@]}" sqlite3 npm gunicorn django-admin caddy h2spec coredns "${cloud[@]}") ;;
   bench) need=(chromium node npm gcc postgres sqlite3 wrk h2load haproxy caddy traefik dnsperf coredns envoy ip etcd kube-apiserver kube-controller-manager "${containers[@]}") ;;
   faults) need=(postgres weed) ;;
   upgrade) need=(postgres python3) ;;
@@ -31,15 +35,18 @@ fi
 declare -A debian_package=(
   [node]=nodejs [nginx]=nginx-light [postgres]=postgresql [ip]=iproute2 [busybox]=busybox-static
   [unshare]=util-linux [nsenter]=util-linux [newuidmap]=uidmap [h2load]=nghttp2-client
-  [systemd-nspawn]=systemd-container [pgrep]=procps
+  [systemd-nspawn]=systemd-container [pgrep]=procps [/usr/lib/cni/ptp]=containernetworking-plugins
   [nft]=nftables [django-admin]=python3-django [dig]=bind9-dnsutils [javac]=default-jdk-headless [mvn]=maven
 )
 declare -A conda_package=(
   [caddy]=caddy==2.11.2 [traefik]=traefik==3.7.1 [grpcurl]=grpcurl==1.9.3 [etcd]=etcd==3.4.16
   [kube-apiserver]=kubernetes-server==1.34.3 [kube-controller-manager]=kubernetes-server==1.34.3
   [kubectl]=kubernetes-client==1.34.3 [helm]=kubernetes-helm==4.2.0 [weed]=seaweedfs==4.18
-  [moto_server]=moto==5.1.22
+  [kube-scheduler]=kubernetes-server==1.34.3 [kubelet]=kubernetes-server==1.34.3 [kube-proxy]=kubernetes-server==1.34.3
+  [moto_server]=moto==5.1.22 [cluster-dns]=coredns==1.8.4
 )
+# Unlike tools/coredns, this CoreDNS has the kubernetes plugin, so it is installed under another name.
+declare -A conda_program=([cluster-dns]=coredns)
 declare -A go_tool=([h2spec]=github.com/summerwind/h2spec/cmd/h2spec [coredns]=./tools/coredns)
 
 cache=${XDG_CACHE_HOME:-${HOME:-}/.cache}/fairlead-dev
@@ -74,7 +81,7 @@ install_debian() {
 }
 
 install_conda() {
-  local program=$1 package=${conda_package[$1]}
+  local program=$1 package=${conda_package[$1]} file=bin/${conda_program[$1]:-$1}
   local prefix=$cache/${package/==/-} version=${package#*==}
   if ! have micromamba; then
     echo "$program is missing; put version $version on PATH," \
@@ -83,8 +90,8 @@ install_conda() {
   fi
   echo "installing: $program $version"
   mkdir -p "$cache/bin" &&
-    { [ -x "$prefix/bin/$program" ] || quietly micromamba create -y -p "$prefix" --override-channels -c conda-forge "$package"; } &&
-    ln -sf "$prefix/bin/$program" "$cache/bin/"
+    { [ -x "$prefix/$file" ] || quietly micromamba create -y -p "$prefix" --override-channels -c conda-forge "$package"; } &&
+    ln -sf "$prefix/$file" "$cache/bin/$program"
 }
 
 install_go() {

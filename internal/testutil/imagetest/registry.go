@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -58,6 +59,7 @@ func start(t testing.TB, extraConfig string) *Registry {
 	const config = "version: 0.1\nstorage: {filesystem: {rootdirectory: %q}}\nhttp: {addr: %q}\n%s\n"
 	check(t, os.WriteFile(file, fmt.Appendf(nil, config, dir, address, extraConfig), 0o600))
 	cmd := exec.Command("docker-registry", "serve", file)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	check(t, cmd.Start())
 	stop := sync.OnceFunc(func() {
 		_ = cmd.Process.Kill()
@@ -91,6 +93,16 @@ func (r *Registry) Push(t testing.TB, nameAndTag string, m Manifest) service.Con
 	digest, err := m.Digest()
 	check(t, err)
 	return service.Container{Image: ref.String(), Digest: digest.String()}
+}
+
+// Tag adds a tag to an image of a public registry.
+func (r *Registry) Tag(t testing.TB, nameAndTag, newTag string) {
+	t.Helper()
+	ref, err := name.ParseReference(r.Address + "/" + nameAndTag)
+	check(t, err)
+	manifest, err := remote.Get(ref)
+	check(t, err)
+	check(t, remote.Tag(ref.Context().Tag(newTag), manifest))
 }
 
 func check(t testing.TB, err error) {

@@ -1,5 +1,6 @@
-// Package kubetest runs a real etcd, kube-apiserver and kube-controller-manager. There is no scheduler
-// or kubelet: the test plays both through [Pod]. Use it only inside package netns.
+// Package kubetest runs a real etcd, kube-apiserver and kube-controller-manager. Use it only inside
+// package netns. [StartNode] adds a real node that runs pods. With [Start], the test plays scheduler and
+// kubelet through [Pod], which suits many pods, several zones and exact sequences of events:
 //
 //	c := kubetest.Start(t)
 //	c.AddService("default", "payments", 8080)
@@ -64,6 +65,7 @@ type controlPlane struct {
 	Kubeconfig string // the path of the administrator's kubeconfig, which has embedded credentials
 
 	dir         string
+	apiFlags    []string
 	port        int // the API server's; etcd has the next two
 	client      *http.Client
 	apiServer   *process
@@ -87,7 +89,7 @@ func StartMany(t TB, n int) []*Cluster {
 	}
 	clusters := make([]*Cluster, n)
 	for i := range clusters {
-		clusters[i] = launch(t)
+		clusters[i] = launch(t, "127.0.0.1", "--endpoint-reconciler-type=none")
 	}
 	for _, c := range clusters {
 		c.await(c.apiServer, "/readyz")
@@ -100,9 +102,11 @@ func StartMany(t TB, n int) []*Cluster {
 	return clusters
 }
 
-func launch(t TB) *Cluster {
+// launch starts etcd, and an API server at the address ip.
+func launch(t TB, ip string, apiFlags ...string) *Cluster {
 	c := &Cluster{t: t, controlPlane: &controlPlane{dir: t.TempDir(), port: 6440 + 3*int(clusterCount.Add(1))}}
-	c.URL = loopbackURL("https", c.port)
+	c.URL = "https://" + ip + ":" + strconv.Itoa(c.port)
+	c.apiFlags = append(apiFlags, "--bind-address="+ip, "--advertise-address="+ip)
 	c.CAFile = filepath.Join(c.dir, "certs", "apiserver.crt")
 	c.client = &http.Client{Timeout: time.Minute, Transport: &http.Transport{
 		TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, MaxIdleConnsPerHost: 64,
@@ -131,18 +135,19 @@ func loopbackURL(scheme string, port int) string {
 }
 
 func (c *Cluster) launchAPIServer() {
-	c.apiServer = c.start("kube-apiserver", "--etcd-servers="+loopbackURL("http", c.port+1), "--cert-dir=certs",
-		"--bind-address=127.0.0.1", "--advertise-address=127.0.0.1", "--secure-port="+strconv.Itoa(c.port),
-		"--endpoint-reconciler-type=none", "--service-cluster-ip-range=172.30.0.0/16",
+	c.apiServer = c.start("kube-apiserver", append(c.apiFlags, "--etcd-servers="+loopbackURL("http", c.port+1),
+		"--cert-dir=certs", "--secure-port="+strconv.Itoa(c.port), "--service-cluster-ip-range=172.30.0.0/16",
 		"--token-auth-file=tokens.csv", "--authorization-mode=RBAC",
 		"--service-account-key-file=sa.key", "--service-account-signing-key-file=sa.key",
-		"--service-account-issuer="+c.URL, "--service-account-jwks-uri="+c.URL+"/openid/v1/jwks")
+		"--service-account-issuer="+c.URL, "--service-account-jwks-uri="+c.URL+"/openid/v1/jwks")...)
 }
 
 func (c *Cluster) startControllers() {
 	c.controllers = c.start("kube-controller-manager", "--kubeconfig="+c.Kubeconfig, "--leader-elect=false",
 		"--secure-port=0", "--kube-api-qps=500", "--kube-api-burst=500",
-		"--controllers=endpointslice,deployment,replicaset,statefulset,daemonset,serviceaccount,garbagecollector,namespace,disruption")
+		"--root-ca-file="+c.CAFile, "--flex-volume-plugin-dir=plugins",
+		"--controllers=endpointslice,deployment,replicaset,statefulset,daemonset,serviceaccount,garbagecollector,"+
+			"namespace,disruption,root-ca-cert-publisher")
 }
 
 // With returns the same cluster with methods that fail t. Pods added through it stop serving when t ends.
@@ -190,10 +195,17 @@ func (c *Cluster) Apply(manifest string) {
 	c.kubectl(manifest, "apply", "--validate=false", "-f", "-")
 }
 
+// KubectlCommand returns a kubectl command of the administrator, for callers that expect errors or a stream.
+func (c *Cluster) KubectlCommand(args ...string) *exec.Cmd {
+	cmd := exec.Command("kubectl", append([]string{"--kubeconfig=" + c.Kubeconfig, "--cache-dir=" + filepath.Join(c.dir, "cache")}, args...)...)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	return cmd
+}
+
 func (c *Cluster) kubectl(stdin string, args ...string) string {
 	c.t.Helper()
 	var stderr bytes.Buffer
-	cmd := exec.Command("kubectl", append([]string{"--kubeconfig=" + c.Kubeconfig, "--cache-dir=" + filepath.Join(c.dir, "cache")}, args...)...)
+	cmd := c.KubectlCommand(args...)
 	cmd.Stdin, cmd.Stderr = strings.NewReader(stdin), &stderr
 	out, err := cmd.Output()
 	if err != nil {
@@ -321,9 +333,13 @@ func (c *Cluster) await(p *process, path string) {
 		case <-p.exited:
 		case <-deadline:
 		}
-		log, _ := os.ReadFile(p.log)
-		c.t.Fatalf("%s is not ready: %v\n%s", p.cmd.Args[0], err, log[max(0, len(log)-4000):])
+		c.t.Fatalf("%s is not ready: %v\n%s", p.cmd.Args[0], err, tail(p.log))
 	}
+}
+
+func tail(logFile string) []byte {
+	log, _ := os.ReadFile(logFile)
+	return log[max(0, len(log)-4000):]
 }
 
 type process struct {
@@ -333,12 +349,17 @@ type process struct {
 }
 
 func (c *Cluster) start(program string, args ...string) *process {
-	p := &process{cmd: exec.Command(program, args...), log: filepath.Join(c.dir, program+".log"), exited: make(chan struct{})}
+	cmd := exec.Command(program, args...)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	return c.startCommand(program, cmd)
+}
+
+func (c *Cluster) startCommand(name string, cmd *exec.Cmd) *process {
+	p := &process{cmd: cmd, log: filepath.Join(c.dir, name+".log"), exited: make(chan struct{})}
 	log, err := os.Create(p.log)
 	c.check(err)
 	defer log.Close()
 	p.cmd.Dir, p.cmd.Stdout, p.cmd.Stderr = c.dir, log, log
-	p.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	c.check(p.cmd.Start())
 	go func() {
 		_ = p.cmd.Wait() // await reports an early exit

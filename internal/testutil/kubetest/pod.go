@@ -10,11 +10,13 @@ import (
 	"sync/atomic"
 )
 
+const zoneLabel = "topology.kubernetes.io/zone"
+
 // AddNode creates a Node in a zone, unless it exists.
 func (c *Cluster) AddNode(name, zone string) {
 	c.t.Helper()
 	if _, exists := c.nodes.LoadOrStore(name, true); !exists {
-		c.Do("POST", "/api/v1/nodes", Object{"metadata": Object{"name": name, "labels": Object{"topology.kubernetes.io/zone": zone}}}, nil)
+		c.Do("POST", "/api/v1/nodes", Object{"metadata": Object{"name": name, "labels": Object{zoneLabel: zone}}}, nil)
 	}
 }
 
