@@ -1,4 +1,4 @@
-//go:build integration || slow
+//go:build integration || slow || cloud
 
 package e2e
 
