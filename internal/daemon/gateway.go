@@ -111,7 +111,8 @@ func openGateway(p *process, cfg gatewayConfig) (_ *gatewayRole, err error) {
 		MaxUpgrades: cfg.proxy.MaxUpgrades, AccessLog: g.accessLog.logger,
 		Tracer: p.traces.Tracer(), TraceLimit: cfg.proxy.TraceLimit,
 		VerifyAssignment: g.keys.VerifyAssignment,
-		PeerName:         peerName, Logger: p.log, Metrics: p.ops.Registry(), Zone: cfg.zone, Drain: cfg.drainTimeout, OnDrained: cfg.onDrained, WrapListener: p.ops.InstrumentListener,
+		PeerName:         peerName, Logger: p.log, Metrics: p.ops.Registry(), Zone: cfg.zone, WrapListener: p.ops.InstrumentListener,
+		Drain: cfg.drainTimeout, ReconnectPeriod: time.Second, OnDrained: cfg.onDrained,
 	})
 	if err != nil {
 		return nil, errcode.Wrap(errcode.Invalid, "", err)

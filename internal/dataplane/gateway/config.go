@@ -92,6 +92,9 @@ type Config struct {
 	Metrics prometheus.Registerer
 	// Drain limits how long in-flight requests may continue at shutdown. The default is 30s.
 	Drain time.Duration
+	// ReconnectPeriod is the part of Drain, at most half of it, during which responses tell HTTP/1 clients
+	// to reconnect before their idle connections are closed.
+	ReconnectPeriod time.Duration
 	// Zone is the gateway's zone. If set, instances in it are preferred unless the service's policy
 	// disables this.
 	Zone string

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -39,6 +40,9 @@ type Gateway struct {
 	regions      *crossregion.Regions
 	peerServer   *http.Server
 	traceLimit   *rate.Limiter
+
+	clientConns atomic.Int32 // open connections of httpServer
+	draining    atomic.Bool
 
 	inflight sync.RWMutex   // read-locked by each request, and locked for good by drain
 	closing  sync.WaitGroup // goroutines waiting for upstream connections to close
@@ -122,6 +126,7 @@ func (g *Gateway) newHTTPServer() *http.Server {
 		DisableGeneralOptionsHandler: true,
 		ErrorLog:                     slog.NewLogLogger(g.log.Handler(), slog.LevelDebug),
 		ConnContext:                  withClientConn,
+		ConnState:                    g.countClientConns,
 		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams:      maxStreams,
 			MaxReceiveBufferPerStream: streamWindow,
@@ -202,8 +207,10 @@ func (g *Gateway) drain() {
 	ctx, cancel := context.WithTimeout(context.Background(), g.cfg.Drain)
 	defer cancel()
 	g.regions.Drain()
+	g.draining.Store(true)
 	peersDrained := make(chan error, 1)
 	go func() { peersDrained <- g.peerServer.Shutdown(ctx) }()
+	g.awaitReconnects()
 	if err := cmp.Or(g.httpServer.Shutdown(ctx), <-peersDrained); err != nil {
 		g.abort()
 		g.log.Warn("drain timed out; aborting in-flight requests", "timeout", g.cfg.Drain, "error", err)
@@ -220,6 +227,24 @@ func (g *Gateway) drain() {
 	g.grpc.Stop()
 	g.router.closeUpstreamConns()
 	g.closing.Wait()
+}
+
+// awaitReconnects gives busy clients time to receive "Connection: close". HTTP/1 has no other way to
+// announce a close, and a request that crosses it fails: the client cannot know whether it was processed.
+func (g *Gateway) awaitReconnects() {
+	deadline := time.Now().Add(min(g.cfg.ReconnectPeriod, g.cfg.Drain/2))
+	for g.clientConns.Load() > 0 && time.Now().Before(deadline) {
+		time.Sleep(10 * time.Millisecond)
+	}
+}
+
+func (g *Gateway) countClientConns(_ net.Conn, state http.ConnState) {
+	switch state {
+	case http.StateNew:
+		g.clientConns.Add(1)
+	case http.StateClosed, http.StateHijacked:
+		g.clientConns.Add(-1)
+	}
 }
 
 func (g *Gateway) runMaintenance(ctx context.Context) {

@@ -1,13 +1,16 @@
 package gateway_test
 
 import (
+	"bufio"
 	"context"
 	"errors"
+	"io"
 	"log/slog"
 	"net"
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -86,6 +89,36 @@ func TestShutdown_DrainsRequests(t *testing.T) {
 	}
 	<-drained
 	<-ended
+}
+
+// A client cannot know whether a POST was processed if the gateway closes the connection as it is sent.
+func TestShutdown_TellsBusyClientsToReconnect(t *testing.T) {
+	r := newFixture(t, func(c *gateway.Config) { c.Drain, c.ReconnectPeriod = time.Hour, time.Hour })
+	r.serve("hello", 1, respondWith("ok"))
+	conn, err := net.Dial("tcp", r.g.PublicAddr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	responses := bufio.NewReader(conn)
+	post := func() (closed bool) {
+		_, _ = io.WriteString(conn, "POST / HTTP/1.1\r\nHost: hello.localhost\r\nContent-Length: 0\r\n\r\n")
+		resp, err := http.ReadResponse(responses, nil)
+		if err != nil || resp.StatusCode != http.StatusOK {
+			t.Fatalf("response = %v, %v", resp, err)
+		}
+		resp.Body.Close()
+		return resp.Close
+	}
+	if post() || post() {
+		t.Fatal("the connection was not kept alive")
+	}
+	var stopping sync.WaitGroup
+	defer stopping.Wait()
+	stopping.Go(r.stop)
+	for closed := false; !closed; closed = post() {
+		time.Sleep(10 * time.Millisecond) // the connection is idle most of the time
+	}
 }
 
 func TestShutdown_AbortsAfterDrainTimeout(t *testing.T) {

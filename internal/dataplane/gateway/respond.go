@@ -115,7 +115,7 @@ func (a *attempt) writeHeader(resp *http.Response) {
 func (x *exchange) finalHeader() http.Header {
 	x.interim.close()
 	h := x.w.Header()
-	if x.body.endsConnection() {
+	if x.body.endsConnection() || x.r.ProtoMajor == 1 && x.g.draining.Load() {
 		h.Set("Connection", "close")
 	}
 	if x.info.grpc {
