@@ -35,15 +35,13 @@ const (
 
 	helmPassword = "database-password"
 	helmToken    = "token-of-the-shop-workload"
-	// The CPU requests are removed so that the pods fit on any machine.
 	helmValues = `
 bucket: {url: "s3://fairlead?endpoint=http://%s", region: us-east-1, credentialsSecret: bucket}
 control:
   replicas: 2
-  resources: {requests: {cpu: 0}}
   serviceAccountAnnotations: {eks.amazonaws.com/role-arn: "arn:aws:iam::123456789012:role/fairlead"}
 relay: {replicas: 1}
-gateway: {shutdownDelaySeconds: 3, tlsSecret: tls, resources: {requests: {cpu: 0}}}
+gateway: {shutdownDelaySeconds: 3, tlsSecret: tls}
 agent: {tokensSecret: tokens}
 manifests:
 - {apiVersion: fairlead.dev/v1, kind: IdentityBinding, metadata: {name: first}, spec: {caller: batch, awsRole: "arn:aws:iam::123456789012:role/batch"}}
@@ -68,7 +66,7 @@ func newHelmRelease(t *testing.T) *helmRelease {
 	r.Kubectl("label", "namespace", "fairlead", "pod-security.kubernetes.io/enforce=restricted")
 	r.check(os.WriteFile(r.values, fmt.Appendf(nil, helmValues, r.Forward("tcp", strings.TrimPrefix(bucket.Endpoint, "http://"))), 0o600))
 	database := r.Forward("unix", filepath.Join(postgres.Dir, ".s.PGSQL.5432"))
-	cert, key := tlstest.PEM(t, time.Hour, "payments.localhost")
+	cert, key := tlstest.PEM(t, 365*24*time.Hour, "payments.localhost")
 	for name, data := range map[string]map[string]string{
 		"database": {"url": "postgres://postgres:" + helmPassword + "@" + database + "/postgres?sslmode=disable"},
 		"bucket":   {"AWS_ACCESS_KEY_ID": s3test.AccessKey, "AWS_SECRET_ACCESS_KEY": s3test.SecretKey},
@@ -294,7 +292,7 @@ spec:
     metadata: {labels: {app: payments}}
     spec:
       containers:
-      - name: app
+      - name: payments
         image: test/payments:1
         command: [payments, -graceful, -listen, ":8080"]
         env:
@@ -335,14 +333,20 @@ func (r *helmRelease) awaitPayments(proxy route) {
 	})
 }
 
+// resolver returns a DNS client of the agent's Service.
+func (r *helmRelease) resolver(network string) *net.Resolver {
+	agent := r.serviceAddress("fairlead-agent", 53)
+	return &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, network, agent)
+	}}
+}
+
 // awaitDNS waits until the agent's Service answers with exactly the service's pods, over UDP and TCP.
 func (r *helmRelease) awaitDNS() {
 	r.t.Helper()
-	want, agent := slices.Sorted(maps.Values(r.paymentsPods())), r.serviceAddress("fairlead-agent", 53)
+	want := slices.Sorted(maps.Values(r.paymentsPods()))
 	for _, network := range []string{"udp", "tcp"} {
-		resolver := net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, network, agent)
-		}}
+		resolver := r.resolver(network)
 		eventually(r.t, fmt.Sprint("the agent answers over ", network, " with ", want), func() bool {
 			_, records, _ := resolver.LookupSRV(r.t.Context(), "", "", "payments.fairlead.internal.")
 			addresses, _ := resolver.LookupHost(r.t.Context(), "payments.fairlead.internal.")

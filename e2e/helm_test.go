@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"net/http"
@@ -114,6 +115,7 @@ func TestHelm_RunsCluster(t *testing.T) {
 
 	r.step("an upgrade replaces every pod, and no request fails")
 	loads := []*load{r.gateway().startLoad(t), envoy.startLoad(t)}
+	lookups := r.startLookups()
 	r.deploy("upgrade", "--set=image.tag=v2")
 	if after := r.podUIDs(); len(after) != len(before) || slices.ContainsFunc(after, func(uid string) bool { return slices.Contains(before, uid) }) {
 		t.Errorf("the pods changed from %v to %v", before, after)
@@ -121,10 +123,17 @@ func TestHelm_RunsCluster(t *testing.T) {
 	r.awaitHealthy()
 	r.cli("clients list payments", "/shop")
 
-	r.step("the service's pods are replaced, and no request fails")
-	r.Kubectl("set", "env", "deployment/payments", "FAIRLEAD_REVISION=v2")
-	r.awaitRollouts("default")
+	r.step("the service's pods are replaced, first with a sleep and then with fairlead prestop as their hook")
+	r.givePaymentsAnIdentity()
+	pod := slices.Min(slices.Collect(maps.Keys(r.paymentsPods())))
+	r.Kubectl("exec", pod, "--", "fairlead", "prestop")
+	r.cli("instances payments", "terminating")
+	r.Kubectl("set", "env", "deployment/payments", "--containers=payments", "FAIRLEAD_REVISION=v2")
 	r.awaitDNS()
+	if failed := r.Kubectl("get", "events", "--field-selector=reason=FailedPreStopHook"); failed != "" {
+		t.Error(failed)
+	}
+	lookups.finish()
 	for _, l := range loads {
 		l.waitMore(20)
 		if seen := l.finish(); !slices.Equal(slices.Sorted(maps.Keys(seen)), []string{"v1", "v2"}) {
@@ -132,7 +141,10 @@ func TestHelm_RunsCluster(t *testing.T) {
 		}
 	}
 
-	r.step("containers that crash recover in their pods")
+	r.step("after a reboot, all pods recover at new addresses")
+	for name := range r.paymentsPods() {
+		r.signal(r.Processes("default", name), syscall.SIGKILL)
+	}
 	for _, p := range r.pods("fairlead") {
 		r.signal(r.processesToKill(p.Name), syscall.SIGKILL)
 	}
@@ -140,6 +152,7 @@ func TestHelm_RunsCluster(t *testing.T) {
 	r.awaitRollouts("fairlead")
 	leader := r.awaitHealthy()
 	r.awaitPayments(r.gateway())
+	r.awaitPayments(envoy)
 	r.awaitDNS()
 
 	r.step("pods that vanish leave no members or alerts behind")
@@ -179,14 +192,53 @@ func (r *helmRelease) pushReleaseImage() {
 	r.Registry.Tag(r.t, "test/fairlead:v1", "v2")
 }
 
+// documentedYAML returns the block of a how-to guide that starts with firstLine, after replacing pairs of
+// strings. Its other lines are indented by one level.
+func (r *helmRelease) documentedYAML(guide, firstLine string, replacements ...string) string {
+	text, err := os.ReadFile("../docs/howto/" + guide)
+	r.check(err)
+	block := regexp.MustCompile("(?s)```yaml\n(" + firstLine + ".*?)\n```").FindStringSubmatch(string(text))
+	if block == nil {
+		r.t.Fatalf("%s has no block that starts with %s", guide, firstLine)
+	}
+	return strings.NewReplacer(append(replacements, "\n", "\n  ")...).Replace(block[1])
+}
+
+// givePaymentsAnIdentity adds the sidecar and the preStop hook of docs/howto/workload-identity.md.
+func (r *helmRelease) givePaymentsAnIdentity() {
+	r.Registry.Push(r.t, "test/payments:2", imagetest.Image(r.t, imagetest.Config{},
+		imagetest.Program(r.t, testapp, "/bin/payments"), imagetest.Program(r.t, fairlead, "/bin/fairlead")))
+	r.AddServiceAccount("default", "payments")
+	r.cli("identity bind payments --kubernetes local --service-account default/payments --service payments")
+	ca := r.kubectl("get", "configmap", "fairlead-ca", "-o", `jsonpath={.data.ca\.crt}`)
+	r.Kubectl("create", "configmap", "fairlead-ca", "--from-literal=ca.crt="+ca)
+	spec := r.documentedYAML("workload-identity.md", "spec:",
+		"registry.example.com/fairlead", "test/fairlead:v1", "registry.example.com/payments", "test/payments:2",
+		"fairlead.example.com", "fairlead-control.fairlead", "prod-1", "local", "preStop: {", "preStop: {sleep: null, ")
+	r.Kubectl("patch", "deployment/payments", "--patch", "spec:\n template:\n  "+spec)
+}
+
+// startLookups resolves the service through the agent's Service until it is stopped.
+func (r *helmRelease) startLookups() *load {
+	ctx, cancel := context.WithCancel(r.t.Context())
+	l, resolver := &load{t: r.t, stop: cancel}, r.resolver("udp")
+	l.wg.Go(func() {
+		for ; ctx.Err() == nil; time.Sleep(50 * time.Millisecond) {
+			if _, err := resolver.LookupIP(r.t.Context(), "ip4", "payments.fairlead.internal."); err != nil {
+				l.fail(err.Error())
+			} else {
+				l.succeeded.Add(1)
+			}
+		}
+	})
+	return l
+}
+
 // startEnvoy runs Envoy in a pod, with the init container of docs/howto/helm.md.
 func (r *helmRelease) startEnvoy() route {
 	r.Registry.Push(r.t, "test/envoy:1", imagetest.Image(r.t, imagetest.Config{}, imagetest.Program(r.t, "envoy", "/bin/envoy")))
-	howto, err := os.ReadFile("../docs/howto/helm.md")
-	r.check(err)
-	initContainers := regexp.MustCompile("(?s)initContainers:.*?\n```").FindString(string(howto))
-	initContainers = strings.NewReplacer("registry.example.com/", "test/", "```", "", "\n", "\n  ",
-		"--plaintext,", "--plaintext, '--listen=0.0.0.0:10000',").Replace(initContainers)
+	initContainers := r.documentedYAML("helm.md", "initContainers:", "registry.example.com/", "test/",
+		"--plaintext,", "--plaintext, '--listen=0.0.0.0:10000',")
 	r.Kubectl("create", "secret", "generic", "token", "--from-literal=token="+helmToken)
 	r.Apply(fmt.Sprintf(`
 apiVersion: v1

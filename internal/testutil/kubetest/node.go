@@ -214,35 +214,22 @@ func (n *Node) Forward(network, address string) string {
 	return l.Addr().String()
 }
 
-// Processes returns the IDs of the processes in a pod's containers, to which a test can send signals
-// without Kubernetes knowing.
+// Processes returns the IDs of a pod's processes, to which a test can send signals without Kubernetes
+// knowing. They include the sandbox's, so killing them all has the effect of a reboot: the containers
+// restart with their volumes, and the pod gets a new address.
 func (n *Node) Processes(namespace, pod string) (pids []int) {
 	n.t.Helper()
-	var p struct {
-		Status struct {
-			ContainerStatuses []struct{ ContainerID string }
-		}
-	}
+	var p struct{ Metadata struct{ UID string } }
 	n.Do("GET", "/api/v1/namespaces/"+namespace+"/pods/"+pod, nil, &p)
-	for _, c := range p.Status.ContainerStatuses {
-		if id, ok := strings.CutPrefix(c.ContainerID, "containerd://"); ok {
-			pids = append(pids, processesInCgroup(id)...)
+	files, _ := filepath.Glob("/proc/[0-9]*/cgroup")
+	for _, file := range files {
+		if paths, _ := os.ReadFile(file); strings.Contains(string(paths), "/pod"+p.Metadata.UID) {
+			pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(file)))
+			pids = append(pids, pid)
 		}
 	}
 	if len(pids) == 0 {
 		n.t.Fatalf("the pod %s/%s has no processes", namespace, pod)
-	}
-	return pids
-}
-
-// processesInCgroup returns the processes that are in a cgroup whose path contains name.
-func processesInCgroup(name string) (pids []int) {
-	files, _ := filepath.Glob("/proc/[0-9]*/cgroup")
-	for _, file := range files {
-		if paths, _ := os.ReadFile(file); strings.Contains(string(paths), name) {
-			pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(file)))
-			pids = append(pids, pid)
-		}
 	}
 	return pids
 }

@@ -5,6 +5,9 @@
 # process. Its cgroups do not, so the outer shell stays behind to remove them.
 set -eu
 
+# On a busy machine, a cgroup would get as much CPU time as one process. A node runs many.
+cpu_weight=16
+
 # hierarchies prints the mount option, mount point and current path of each cgroup v1 hierarchy.
 hierarchies() {
   local controllers path
@@ -26,12 +29,14 @@ create_cgroups() {
     }
     cgroups=("/sys/fs/cgroup/$name")
     mkdir "${cgroups[0]}"
+    echo $((cpu_weight * 100)) >"${cgroups[0]}/cpu.weight"
     return
   fi
   while read -r _ root path; do
     [ -d "$root$path" ] || path= # a container has only its own part of the hierarchy
     cgroups+=("$root$path/$name")
     mkdir "${cgroups[-1]}"
+    [ ! -e "${cgroups[-1]}/cpu.shares" ] || echo $((cpu_weight * 1024)) >"${cgroups[-1]}/cpu.shares"
     for file in cpuset.cpus cpuset.mems; do
       [ ! -e "$root$path/$file" ] || cat "$root$path/$file" >"${cgroups[-1]}/$file"
     done
