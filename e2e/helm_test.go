@@ -115,13 +115,18 @@ func TestHelm_RunsCluster(t *testing.T) {
 
 	r.step("an upgrade replaces every pod, and no request fails")
 	loads := []*load{r.gateway().startLoad(t), envoy.startLoad(t)}
-	lookups := r.startLookups()
 	r.deploy("upgrade", "--set=image.tag=v2")
 	if after := r.podUIDs(); len(after) != len(before) || slices.ContainsFunc(after, func(uid string) bool { return slices.Contains(before, uid) }) {
 		t.Errorf("the pods changed from %v to %v", before, after)
 	}
 	r.awaitHealthy()
 	r.cli("clients list payments", "/shop")
+
+	r.step("the agent is restarted, and no lookup fails")
+	r.awaitDNS()
+	lookups := r.startLookups()
+	r.kubectl("rollout", "restart", "daemonset/fairlead-agent")
+	r.awaitRollouts("fairlead")
 
 	r.step("the service's pods are replaced, first with a sleep and then with fairlead prestop as their hook")
 	r.givePaymentsAnIdentity()
@@ -206,16 +211,25 @@ func (r *helmRelease) documentedYAML(guide, firstLine string, replacements ...st
 
 // givePaymentsAnIdentity adds the sidecar and the preStop hook of docs/howto/workload-identity.md.
 func (r *helmRelease) givePaymentsAnIdentity() {
-	r.Registry.Push(r.t, "test/payments:2", imagetest.Image(r.t, imagetest.Config{},
+	r.Registry.Push(r.t, "test/payments:2", imagetest.Image(r.t, imagetest.Config{}, imagetest.Busybox(r.t),
 		imagetest.Program(r.t, testapp, "/bin/payments"), imagetest.Program(r.t, fairlead, "/bin/fairlead")))
 	r.AddServiceAccount("default", "payments")
-	r.cli("identity bind payments --kubernetes local --service-account default/payments --service payments")
 	ca := r.kubectl("get", "configmap", "fairlead-ca", "-o", `jsonpath={.data.ca\.crt}`)
 	r.Kubectl("create", "configmap", "fairlead-ca", "--from-literal=ca.crt="+ca)
 	spec := r.documentedYAML("workload-identity.md", "spec:",
 		"registry.example.com/fairlead", "test/fairlead:v1", "registry.example.com/payments", "test/payments:2",
 		"fairlead.example.com", "fairlead-control.fairlead", "prod-1", "local", "preStop: {", "preStop: {sleep: null, ")
 	r.Kubectl("patch", "deployment/payments", "--patch", "spec:\n template:\n  "+spec)
+	pods := r.paymentsPods()
+	for pod := range pods { // package resolver needs the directory even before there is a certificate
+		r.Kubectl("exec", pod, "--", "sh", "-c", `ls "$FAIRLEAD_IDENTITY"`)
+	}
+	r.cli("identity bind payments --kubernetes local --service-account default/payments --service payments")
+	for pod := range pods {
+		eventually(r.t, pod+" has a certificate", func() bool {
+			return r.KubectlCommand("exec", pod, "--", "sh", "-c", `ls "$FAIRLEAD_IDENTITY/cert.pem"`).Run() == nil
+		})
+	}
 }
 
 // startLookups resolves the service through the agent's Service until it is stopped.
