@@ -35,7 +35,7 @@ const (
 
 	helmPassword = "database-password"
 	helmToken    = "token-of-the-shop-workload"
-	helmValues = `
+	helmValues   = `
 bucket: {url: "s3://fairlead?endpoint=http://%s", region: us-east-1, credentialsSecret: bucket}
 control:
   replicas: 2

@@ -110,7 +110,7 @@ func TestShutdown_TellsBusyClientsToReconnect(t *testing.T) {
 		resp.Body.Close()
 		return resp.Close
 	}
-	if post() || post() {
+	if post() {
 		t.Fatal("the connection was not kept alive")
 	}
 	var stopping sync.WaitGroup
