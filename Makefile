@@ -12,6 +12,8 @@ VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo unkn
 
 # CONTRIBUTING.md describes the test tiers. Tests mostly wait, so run two for each CPU.
 JOBS ?= $(shell echo $$((2 * $$(nproc))))
+# The slow end-to-end tests wait even more.
+E2E_JOBS ?= $(shell echo $$((2 * $(JOBS))))
 GOTEST = go test -vet=off -timeout 45m -p $(JOBS) -parallel $(JOBS) $(TESTFLAGS)
 # The race detector can crash when two threads fire timers of one synctest bubble
 # (https://go.dev/issue/78156). It still finds races with -cpu 1, and child processes use all CPUs.
@@ -27,6 +29,7 @@ RACE_SKIP = ^TestCrashpoints$$(awk '/^(Test|Fuzz)/ { printf "|^%s$$", $$1 }' $(R
 # The tag cloud marks tests that start Kubernetes, an S3 server or an AWS emulator. They need root.
 # The tag xds marks programs that import gRPC's xds package, which is slow to compile.
 ALL_TAGS := integration,slow,privileged,xds,cloud
+SCENARIO := ./internal/testutil/scenario
 CRASHPOINTS := ./internal/testutil/crashpoints
 # Without a package argument, go test streams the progress. The labels name the case in a panic.
 CRASHPOINT_PAIRS = GODEBUG=tracebacklabels=1 go test -C $(CRASHPOINTS) -vet=off -tags integration -timeout 0 \
@@ -66,13 +69,30 @@ test-integration: ## run most tests with the race detector and PostgreSQL, then 
 	$(RACE_ENV) $(GOTEST) -tags integration $(RACE) -skip "$(RACE_SKIP)" $(RACE_PKGS)
 	$(GOTEST) -tags integration -run '^TestCrashpoints' $(CRASHPOINTS)
 
+.PHONY: test-smoke
+test-smoke: ## run one short scenario, and one test each with Kubernetes, S3 and a root host (needs root)
+	@scripts/deps.sh smoke
+	$(GOTEST) -tags $(ALL_TAGS) -run '^Test(Smoke_.*|Audit_ObjectLock|Volume_RedeployKeepsCommittedRows)$$' $(SCENARIO) ./e2e
+
+# scripts/resume.sh runs these targets in order, and omits what has already passed for the same source.
+ALL_STEPS := test test-integration test-tagged test-e2e test-crashpoints
+
 .PHONY: test-all
-test-all: ## run every test, including slow ones and those that need root
-	$(MAKE) test-integration RACE_EXEMPT=/dev/null
+test-all: ## run every test, including slow ones and those that need root; resumes a run that failed or was interrupted
 	@scripts/deps.sh all
-	$(GOTEST) -tags $(ALL_TAGS) $$(go list ./... | grep -vE '/(crashpoints|e2e)$$')
-	$(GOTEST) -tags $(ALL_TAGS) -timeout 2h ./e2e
+	@MAKE='$(MAKE)' scripts/resume.sh .test-all-state $(ALL_STEPS)
+
+.PHONY: test-tagged test-e2e test-crashpoints
+test-tagged:
+	$(GOTEST) -tags $(ALL_TAGS) -skip '^TestScenario$$' $$(go list ./... | grep -vE '/(crashpoints|e2e)$$')
+test-e2e:
+	$(GOTEST) -tags $(ALL_TAGS) -timeout 2h -parallel $(E2E_JOBS) -v -skip '^($(PASSED))$$' ./e2e
+test-crashpoints:
 	$(GOTEST) -tags $(ALL_TAGS) $(CRASHPOINTS) -sample=50
+
+.PHONY: test-race
+test-race: ## run the tests that test-integration exempts with the race detector too
+	$(MAKE) test-integration RACE_EXEMPT=/dev/null
 	$(RACE_ENV) $(GOTEST) -tags $(ALL_TAGS) $(RACE) -run '^TestCrashpoints$$/^(deploy|delete)$$' $(CRASHPOINTS)
 
 .PHONY: test-upgrade
@@ -126,7 +146,7 @@ fault-run: ## check a region of 6,000 instances under 30 minutes of faults (BENC
 .PHONY: scenarios
 scenarios: ## run random operations and faults against a whole region (needs root; SEED=N, DURATION=10m, SHORTEN=15m, or PLAN=FILE)
 	@scripts/deps.sh scenarios
-	go test -C internal/testutil/scenario -vet=off -tags cloud,xds -timeout 0 -v -run '^TestScenario$$' \
+	go test -C $(SCENARIO) -vet=off -tags cloud,xds -timeout 0 -v -run '^TestScenario$$' \
 	  -seed $(or $(SEED),0) -duration $(or $(DURATION),10m) -shorten $(or $(SHORTEN),15m) -plan '$(abspath $(PLAN))'
 
 .PHONY: soak

@@ -28,6 +28,7 @@ const apiKey = "s3cr3t $(PORT) 'quoted'"
 type packager func(release string) []string
 
 func TestApps_RedeployAndRollBackUnderLoad(t *testing.T) {
+	t.Parallel()
 	for _, app := range []struct {
 		name    string
 		build   func(*testing.T) packager

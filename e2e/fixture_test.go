@@ -158,7 +158,7 @@ func killStrays(t *testing.T, data string) {
 		}
 	}
 	for _, pid := range pids {
-		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
+		if err := reaper.Kill(pid); err != nil && !errors.Is(err, syscall.ESRCH) {
 			t.Errorf("cannot kill %d: %v", pid, err)
 		}
 	}

@@ -73,6 +73,7 @@ func (p jobCluster) awaitCleanup() {
 }
 
 func TestJob_SurvivesKillsDuring2000Tasks(t *testing.T) {
+	t.Parallel()
 	for _, store := range []string{"sqlite", "postgres"} {
 		for _, mode := range []string{"shared", "per-run"} {
 			t.Run(store+"/"+mode, func(t *testing.T) {
@@ -200,6 +201,7 @@ func TestJob_HostRestartDoesNotRepeatFinishedTask(t *testing.T) {
 
 // See kubernetes/kubernetes issue 58748.
 func TestJob_RunsDoNotPileUpWhileArtifactIsUnavailable(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t)
 	w.up()
 	program := []byte("#!/bin/sh\necho report\n")

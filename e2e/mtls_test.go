@@ -46,6 +46,7 @@ func repeatCall(t *testing.T, f func() error) (more, stop func()) {
 }
 
 func TestMTLS(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t)
 	up := w.up("--min-ready", "200ms")
 	identity := filepath.Join(t.TempDir(), "identity")

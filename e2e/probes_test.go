@@ -25,6 +25,7 @@ app = get_wsgi_application()
 `
 
 func TestProbes_DjangoOnOneWorker(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t)
 	w.up()
 	dir := t.TempDir()
@@ -50,6 +51,7 @@ func TestProbes_DjangoOnOneWorker(t *testing.T) {
 }
 
 func TestProbes_BlockedEventLoop(t *testing.T) {
+	t.Parallel()
 	const app = `process.on("SIGUSR2", () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0));
 process.on("SIGTERM", () => process.exit());
 require("http").createServer((req, res) => res.end()).listen(process.env.PORT)`

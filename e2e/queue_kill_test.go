@@ -15,6 +15,7 @@ import (
 )
 
 func TestQueue_SurvivesKillsDuring2000Tasks(t *testing.T) {
+	t.Parallel()
 	for _, store := range []string{"sqlite", "postgres"} {
 		t.Run(store, func(t *testing.T) {
 			args := []string{"--min-ready", "200ms"}

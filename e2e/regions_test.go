@@ -23,7 +23,6 @@ func (r *region) finishShiftBack() {
 }
 
 func TestRegions_PartitionFailsNoRequest(t *testing.T) {
-	t.Parallel()
 	if !netns.Enter(t) {
 		return
 	}
@@ -85,7 +84,6 @@ func TestRegions_PartitionFailsNoRequest(t *testing.T) {
 }
 
 func TestRegions_SignalMovesTrafficWithoutControlPlanes(t *testing.T) {
-	t.Parallel()
 	if !netns.Enter(t) {
 		return
 	}
@@ -140,7 +138,6 @@ func TestRegions_SignalMovesTrafficWithoutControlPlanes(t *testing.T) {
 }
 
 func TestRegions_SpillAndReconcile(t *testing.T) {
-	t.Parallel()
 	if !netns.Enter(t) {
 		return
 	}

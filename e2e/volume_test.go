@@ -56,6 +56,7 @@ const postgresScript = `test -e /data/pg/PG_VERSION || {
 exec postgres -D /data/pg -h '*' -p 5432 -k /tmp -c shared_buffers=8MB`
 
 func TestVolume_RedeployKeepsCommittedRows(t *testing.T) {
+	t.Parallel()
 	w, registry, dir := newFixture(t), imagetest.StartRegistry(t), t.TempDir()
 	if err := os.Chmod(dir, 0o777); err != nil {
 		t.Fatal(err)

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Installs the programs that a test tier or the benchmarks need, unless they are on PATH. Programs that
 # do not come from Debian go into a cache directory, which the Makefile adds to PATH. Without root, apt
-# or micromamba, it prints instructions instead. Usage: scripts/deps.sh integration|all|scenarios|bench|faults|upgrade|release
+# or micromamba, it prints instructions instead.
+# Usage: scripts/deps.sh integration|smoke|all|scenarios|bench|faults|upgrade|release
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -16,13 +17,14 @@ kubernetes=(
 cloud=("${kubernetes[@]}" weed moto_server pgbouncer prometheus prometheus-alertmanager)
 case "${1:-}" in
   integration) need=("${integration[@]}") ;;
+  smoke) need=("${integration[@]}" "${kubernetes[@]}" weed) ;;
   all) need=("${integration[@]}" sqlite3 npm gunicorn django-admin caddy h2spec coredns "${cloud[@]}") ;;
   bench) need=(chromium node npm gcc postgres sqlite3 wrk h2load haproxy caddy traefik dnsperf coredns envoy ip etcd kube-apiserver kube-controller-manager "${containers[@]}") ;;
   scenarios) need=(postgres unshare ip nft etcd kube-apiserver kube-controller-manager) ;;
   faults) need=(postgres weed) ;;
   upgrade) need=(postgres python3) ;;
   release) need=(zip) ;;
-  *) echo "usage: scripts/deps.sh integration|all|scenarios|bench|faults|upgrade|release" >&2; exit 2 ;;
+  *) echo "usage: scripts/deps.sh integration|smoke|all|scenarios|bench|faults|upgrade|release" >&2; exit 2 ;;
 esac
 
 # These are installed last, because they need package managers from Debian.

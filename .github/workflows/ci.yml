@@ -19,7 +19,7 @@ jobs:
       options: --privileged --init
     steps:
       - uses: actions/checkout@v5
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: ./.github/actions/prepare
       - run: .ci/run
 
   client:

@@ -24,6 +24,7 @@ func Inside() bool { return os.Getenv(marker) != "" }
 //		return
 //	}
 //
+// The child runs in parallel with other tests, but may itself change the environment.
 // In the namespace, every address in 10.0.0.0/8 is local, and no other machine is reachable.
 func Enter(t *testing.T) bool {
 	t.Helper()
@@ -33,6 +34,7 @@ func Enter(t *testing.T) bool {
 		}
 		return true
 	}
+	t.Parallel()
 	run := "^" + regexp.QuoteMeta(t.Name()) + "$"
 	if _, subtests, ok := strings.Cut(flag.Lookup("test.run").Value.String(), "/"); ok {
 		run += "/" + subtests

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"syscall"
 	"time"
@@ -106,11 +107,33 @@ func killMatching(dir string) (killed int) {
 		}
 		for _, file := range []string{"environ", "cmdline"} {
 			b, err := os.ReadFile(filepath.Join("/proc", e.Name(), file))
-			if err == nil && bytes.Contains(b, []byte(dir)) && syscall.Kill(pid, syscall.SIGKILL) == nil {
+			if err == nil && bytes.Contains(b, []byte(dir)) && Kill(pid) == nil {
 				killed++
 				break
 			}
 		}
 	}
 	return killed
+}
+
+// instanceCgroup matches a line of /proc/PID/cgroup that names the cgroup of an instance or container.
+var instanceCgroup = regexp.MustCompile(`(?m)^\d+:(?:name=)?([^:]*):(/(?:.*/)?fairlead-[0-9A-Z]{26})$`)
+
+// Kill sends SIGKILL to a process. If it was the last in an instance's cgroup, Kill removes that too, as
+// its host would have done.
+func Kill(pid int) error {
+	text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
+	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
+		return err
+	}
+	deadline := time.Now().Add(time.Second)
+	for _, m := range instanceCgroup.FindAllStringSubmatch(string(text), -1) {
+		// With cgroup v2 beside v1, its controllers have an empty name and are mounted at "unified".
+		for _, mount := range []string{m[1], "unified"} {
+			for syscall.Rmdir(filepath.Join("/sys/fs/cgroup", mount, m[2])) == syscall.EBUSY && time.Now().Before(deadline) {
+				time.Sleep(10 * time.Millisecond)
+			}
+		}
+	}
+	return nil
 }

@@ -175,3 +175,9 @@ func TestScenario(t *testing.T) {
 	const shortestRound = 20 * time.Second
 	check(t, prepare(t), fmt.Sprint("SEED=", seed), NewPlan(seed, 1+int(*durationFlag/shortestRound)), *durationFlag)
 }
+
+// TestSmoke_Scenario runs one fixed round, so that every commit is tested against the same pairs.
+func TestSmoke_Scenario(t *testing.T) {
+	const file = "testdata/smoke.txt"
+	check(t, prepare(t), file, readPlan(t, file), 0)
+}

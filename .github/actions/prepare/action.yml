@@ -1,0 +1,13 @@
+name: Prepare the container
+description: Provides what scripts/deps.sh and the tests expect of a machine.
+runs:
+  using: composite
+  steps:
+    - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      shell: bash
+    - uses: mamba-org/setup-micromamba@v2
+      with:
+        init-shell: none
+    # With cgroup v2, a kubelet can use controllers only if the root cgroup has no processes.
+    - run: cd /sys/fs/cgroup && mkdir init && { xargs -n 1 <cgroup.procs >init/cgroup.procs || true; }
+      shell: bash
