@@ -67,6 +67,9 @@ func startSteps(spec driver.Spec, b bundle) ([]shim.Step, error) {
 	log := bundlePath(spec.StateDir, fileNetworkLog)
 	outbound := hostCommand(spec.Ref, toolPath("slirp4netns"), "--configure", "--cidr", privateSubnet,
 		"--mtu=65520", "--enable-sandbox", "--enable-seccomp", "--ready-fd=3", shim.MainPID, "eth0")
+	// The sandbox of slirp4netns unmounts everything in its namespace. As root, that would propagate to
+	// the machine's own mounts if they are shared, as they are under systemd.
+	outbound.PrivateMounts = os.Geteuid() == 0
 	steps = append(steps, shim.Step{Command: outbound, Role: shim.Helper, AwaitReady: true, OutputPath: log})
 	if b.Network.Port != 0 {
 		inbound := hostCommand(spec.Ref, portforward.Args(

@@ -145,6 +145,21 @@ func inPrivateMounts(t *testing.T) bool {
 	return false
 }
 
+// systemd makes all mounts shared, so that changes propagate between their copies in other namespaces.
+func TestStart_KeepsSharedMounts(t *testing.T) {
+	if !inPrivateMounts(t) {
+		return
+	}
+	d, tmpl := newDriver(t, imagetest.Image(t, imagetest.Config{}, imagetest.Busybox(t)))
+	must(t, syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_SHARED, ""))
+	before, err := os.ReadFile("/proc/self/mounts")
+	must(t, err)
+	newContainer(t, d, tmpl, "sleep", "700").start()
+	if after, err := os.ReadFile("/proc/self/mounts"); string(after) != string(before) {
+		t.Errorf("the mounts changed from:\n%s\nto:\n%s(error: %v)", before, after, err)
+	}
+}
+
 func TestMemoryLimit(t *testing.T) {
 	d, tmpl := newDriver(t, imagetest.Image(t, imagetest.Config{}, imagetest.Busybox(t)))
 	hierarchy, err := cgroup.Detect()

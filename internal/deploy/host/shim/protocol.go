@@ -45,6 +45,8 @@ type Command struct {
 	// own /dev/shm, sees no other user's processes, and cannot gain privileges. This needs root, and must
 	// be the same for all commands of a shim that set it.
 	PrivateTemp string
+	// PrivateMounts gives the process a mount namespace whose changes reach no other. This needs root.
+	PrivateMounts bool
 	// Cgroups lists cgroup directories that the process joins before its first instruction.
 	Cgroups []string
 	// Input, if set, can be read once from a pipe at file descriptor 4.

@@ -40,6 +40,9 @@ func startProcess(cmd Command, outputFD, readyFD uintptr) (int, error) {
 			Setsid: true, Credential: cmd.Credential, Pdeathsig: syscall.SIGKILL, Ptrace: len(cmd.Cgroups) > 0,
 		},
 	}
+	if cmd.PrivateMounts {
+		attr.Sys.Unshareflags = syscall.CLONE_NEWNS // package syscall also makes every mount private
+	}
 	for _, v := range cmd.Env {
 		attr.Env = append(attr.Env, string(v))
 	}
