@@ -1,14 +1,15 @@
 #!/usr/bin/env bash
 # Replaces dist/ with a release. Run it with `make release` or `make image`, which set VERSION and PLATFORMS.
-# Usage: scripts/release.sh all|image
+# Usage: scripts/release.sh all|image|deb
 #
+#   OUT        an absolute path under which to write dist/ and bin/; the default is the repository
 #   PUSH       a reference, such as registry.example.com/fairlead:v1, to which the image is also pushed
 #   CA_BUNDLE  the image's root certificates; the default is Mozilla's, from Debian's ca-certificates
 set -euo pipefail
 cd "$(dirname "$0")/.."
 umask 022
 
-mode=$1 stage=bin/release
+mode=$1 dist=${OUT:-$PWD}/dist stage=${OUT:-$PWD}/bin/release
 version=${VERSION#v}
 export LC_ALL=C TZ=UTC THIRD_PARTY_LICENSES=$stage/THIRD_PARTY_LICENSES
 export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)}
@@ -47,18 +48,28 @@ tar_of() {
   (cd "$1" && tar -c --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner -- *)
 }
 
-rm -rf dist "$stage/image" && mkdir -p dist "$stage"
+# package writes the deb or rpm of the platform that has just been built.
+package() {
+  ARCH=$arch BINARY=$dir/fairlead go tool -modfile=tools/nfpm/go.mod nfpm package \
+    -f deploy/packages/nfpm.yaml -p "$1" -t "$name.$1" >/dev/null
+}
+
+rm -rf "$dist" "$stage/image" && mkdir -p "$dist" "$stage"
 licenses >"$THIRD_PARTY_LICENSES"
 
 linux_binaries=()
 for platform in $PLATFORMS; do
   os=${platform%/*} arch=${platform#*/}
   [ "$mode" = all ] || [ "$os" = linux ] || continue
-  dir=$stage/${os}_$arch name=$PWD/dist/fairlead_${version}_${os}_$arch
+  dir=$stage/${os}_$arch name=$dist/fairlead_${version}_${os}_$arch
   echo "building $platform"
   # The linker omits debug information, so the compiler need not produce it.
   CGO_ENABLED=0 GOOS=$os GOARCH=$arch go build -trimpath -gcflags=all=-dwarf=false -o "$dir/" \
     -ldflags "-s -w -X $(go list -m)/internal/cli.version=$VERSION" ./cmd/fairlead
+  if [ "$mode" = deb ]; then
+    package deb
+    continue
+  fi
   [ "$os" != linux ] || linux_binaries+=("$arch=$dir/fairlead")
   [ "$mode" = all ] || continue
 
@@ -69,10 +80,8 @@ for platform in $PLATFORMS; do
     tar_of "$dir" | gzip -n >"$name.tar.gz"
   fi
   if [ "$os" = linux ]; then
-    for format in deb rpm; do
-      ARCH=$arch BINARY=$dir/fairlead go tool -modfile=tools/nfpm/go.mod nfpm package \
-        -f deploy/packages/nfpm.yaml -p "$format" -t "$name.$format" >/dev/null
-    done
+    package deb
+    package rpm
   fi
 done
 
@@ -86,8 +95,8 @@ if [ "${#linux_binaries[@]}" -gt 0 ]; then
   fi
   go run ./scripts/image -version "$VERSION" -time "$SOURCE_DATE_EPOCH" \
     -ca-bundle "$CA_BUNDLE" -third-party-licenses "$THIRD_PARTY_LICENSES" -out "$stage/image" -push "${PUSH:-}" "${linux_binaries[@]}"
-  tar_of "$stage/image" >"dist/fairlead_${version}_image.oci.tar"
+  tar_of "$stage/image" >"$dist/fairlead_${version}_image.oci.tar"
 fi
 
-cp LICENSE "$THIRD_PARTY_LICENSES" dist
-(cd dist && sums=$(sha256sum -- *) && tee SHA256SUMS <<<"$sums")
+cp LICENSE "$THIRD_PARTY_LICENSES" "$dist"
+(cd "$dist" && sums=$(sha256sum -- *) && tee SHA256SUMS <<<"$sums")
