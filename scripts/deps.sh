@@ -24,14 +24,14 @@ esac
 installed_last=(envoy)
 [ "$1" != bench ] || installed_last+=(browser-node)
 if [ "$1" = all ]; then
-  need+=(systemd-nspawn pgrep zsh fish chromium grpcurl javac mvn) installed_last+=(grpc-python grpc-node grpc-java oidc-node browser-node)
+  need+=(qemu-system-x86_64 qemu-img qemu-execve-aarch64 mmdebstrap mke2fs chromium grpcurl javac mvn) installed_last+=(grpc-python grpc-node grpc-java oidc-node browser-node)
 fi
 
 # A program that is not listed here comes from the Debian package of the same name.
 declare -A debian_package=(
   [node]=nodejs [nginx]=nginx-light [postgres]=postgresql [ip]=iproute2 [busybox]=busybox-static
   [unshare]=util-linux [nsenter]=util-linux [newuidmap]=uidmap [h2load]=nghttp2-client
-  [systemd-nspawn]=systemd-container [pgrep]=procps
+  [qemu-system-x86_64]=qemu-system-x86 [qemu-img]=qemu-utils [mke2fs]=e2fsprogs
   [nft]=nftables [django-admin]=python3-django [dig]=bind9-dnsutils [javac]=default-jdk-headless [mvn]=maven
 )
 declare -A conda_package=(
@@ -39,6 +39,8 @@ declare -A conda_package=(
   [kube-apiserver]=kubernetes-server==1.34.3 [kube-controller-manager]=kubernetes-server==1.34.3
   [kubectl]=kubernetes-client==1.34.3 [helm]=kubernetes-helm==4.2.0 [weed]=seaweedfs==4.18
   [moto_server]=moto==5.1.22
+  # The emulator in Debian 12 lacks PR_SET_CHILD_SUBREAPER.
+  [qemu-execve-aarch64]=qemu-execve-aarch64==10.2.2
 )
 declare -A go_tool=([h2spec]=github.com/summerwind/h2spec/cmd/h2spec [coredns]=./tools/coredns)
 
@@ -168,4 +170,5 @@ fi
 for program in "${installed_last[@]}"; do
   have "$program" || { echo "installing: $program" && "install_$program"; } || status=1
 done
+[ "$1" != all ] || quietly scripts/machine-image.sh "$cache/machine" || status=1
 exit "$status"
