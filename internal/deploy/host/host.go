@@ -162,6 +162,7 @@ func (h *Host) KeepInstances() { h.keep.Store(true) }
 func (h *Host) Run(ctx context.Context) error {
 	defer h.dir.Close()
 	defer h.launcher.userDir.RemoveIfEmpty()
+	defer h.launcher.sandbox.cgroups.RemoveIfEmpty()
 	defer h.launcher.instanceAPI.Close()
 	defer h.launcher.queues.Wait()
 	defer h.credits.Wait()

@@ -84,6 +84,14 @@ func canEnableControllers(dir string) bool {
 		unix.Access(filepath.Join(dir, "cgroup.procs"), unix.W_OK) == nil
 }
 
+// RemoveIfEmpty removes the cgroup that holds the instances' groups, if the host created it and no
+// instance uses it. It does nothing if h is nil.
+func (h *Hierarchy) RemoveIfEmpty() {
+	if h != nil && h.unified {
+		_ = unix.Rmdir(h.parents[0])
+	}
+}
+
 // Group is the cgroup of one instance, as a list of directories. The first has the memory controller.
 // A nil Group has no limits.
 type Group []string
