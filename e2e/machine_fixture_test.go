@@ -114,8 +114,9 @@ func (m *machine) boot(clock time.Time) {
 	m.t.Helper()
 	m.step("boot")
 	// The guest writes data back only when it is asked to, so a power cut loses all that was not synced.
+	// The io controller would give each cgroup a threshold of its own for that, which can be zero.
 	const kernelFlags = "console=ttyS0 quiet mitigations=off cryptomgr.notests no_timer_check " +
-		"sysctl.vm.dirty_writeback_centisecs=0 sysctl.vm.dirty_background_ratio=60 sysctl.vm.dirty_ratio=70"
+		"cgroup_disable=io sysctl.vm.dirty_writeback_centisecs=360000 sysctl.vm.dirty_background_ratio=60 sysctl.vm.dirty_ratio=70"
 	cmd := exec.Command(needProgram(m.t, "qemu-system-x86_64"), append(accelerator(),
 		"-cpu", "Nehalem", "-smp", "1", "-m", "2048", "-nodefaults", "-display", "none", "-serial", "stdio",
 		"-rtc", "base="+clock.UTC().Format("2006-01-02T15:04:05"), "-device", "virtio-rng-pci",
@@ -269,7 +270,12 @@ cat >cgi-bin/shell <<'END'
 out=$(sh -c "$(head -c "$CONTENT_LENGTH")" 2>&1)
 printf 'Content-Type: text/plain\r\n\r\n%s' "$out"
 END
-chmod +x cgi-bin/shell
+cat >cgi-bin/slow <<'END'
+#!/bin/busybox sh
+sleep 0.3
+printf 'Content-Type: text/plain\r\n\r\n%s' "$FAIRLEAD_REVISION"
+END
+chmod +x cgi-bin/*
 exec busybox httpd -f -p "$PORT"
 `
 

@@ -61,7 +61,9 @@ func TestMachine_PowerLoss(t *testing.T) {
 		m.await("grep -sqz ^HANG_DURING_BOOT= /proc/[0-9]*/environ")
 	})
 	m.boot(time.Now().Add(-outage))
-	m.shell("test -e /var/lib/unsynced; test ! -s /var/lib/unsynced") // the cut does lose data
+	if m.shell("cat /var/lib/unsynced") != "" {
+		t.Error("the cut did not lose a file's unsynced data, so it cannot reveal a missing sync")
+	}
 	m.checkRecovery(append([]client{program, source, starting}, clients...))
 
 	m.step("write until the second cut")

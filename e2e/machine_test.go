@@ -176,14 +176,15 @@ func (m *packageTest) checkSeparateRoles(upgrade string) {
 	m.shell("setpriv --reuid fairlead-gateway --regid fairlead-gateway --clear-groups test ! -r /var/lib/fairlead")
 
 	m.step("restart the host under load")
-	load := m.startLoad("container", "/", 1)
+	// Slow requests are nearly always in flight, and leave the machine's processor to the restarts.
+	load := m.startLoad("container", "/cgi-bin/slow", 1)
 	load.waitMore(5)
 	m.keepsInstances(services, func() { m.shell("systemctl restart fairlead@host") })
 	load.waitMore(5)
 	load.finish()
 
 	m.step("upgrade under load")
-	load = m.startLoad("process", "/", 1)
+	load = m.startLoad("process", "/cgi-bin/slow", 1)
 	load.waitMore(5)
 	m.keepsInstances(services, func() { m.install(upgrade) })
 	load.waitMore(5)
@@ -275,8 +276,7 @@ func (m *packageTest) checkLimits() {
 // checkNothingIsLeft looks for the processes, cgroups, mounts and files of instances.
 func (m *packageTest) checkNothingIsLeft() {
 	m.t.Helper()
-	left := m.shell(`pgrep -a 'fairlead|instance-shim|slirp4netns|runc|^exe$' || true
-		pgrep -af '^busybox httpd' || true
+	left := m.shell(`pgrep -af '^(\S*/)?(fairlead|slirp4netns|runc|busybox httpd)|^\S+ fairlead-' || true
 		find /sys/fs/cgroup -type d -path '*fairlead*' ! -name '*.slice'
 		grep fairlead /proc/mounts || true
 		find /var/lib -maxdepth 2 -path '*/fairlead-instances/*'`)
