@@ -81,7 +81,7 @@ func runAll(mutants []*mutant, parallel int) map[mutantOutcome]int {
 			defer func() { <-limit }()
 			output, err := m.runTest()
 			res := classify(m.test, output)
-			if res == killed && !strings.Contains(output, m.want) {
+			if res == killed && !regexp.MustCompile(m.want).MatchString(output) {
 				res = inconclusive
 			}
 			mu.Lock()

@@ -17,7 +17,7 @@ type mutant struct {
 	rule  string
 	pkg   string // the test's directory, relative to the repository root
 	test  string // TestName or TestName/subtest
-	want  string // text that the test's output must contain, if any
+	want  string // a regular expression that the test's output must match, if any
 	hunks []hunk
 }
 

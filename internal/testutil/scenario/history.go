@@ -167,6 +167,9 @@ func (h *history) processesOf(service string, s span) (found []*process) {
 	return found
 }
 
+// reportDelay is how much later than its clients the tester may learn that a process has stopped.
+const reportDelay = 2 * time.Second
+
 // harm returns the periods in which a process failed requests for a reason that is not Fairlead's.
 func (h *history) harm(p *process) (spans []span) {
 	for _, s := range h.spans(sick, p.id, p.host, p.service) {
@@ -175,7 +178,7 @@ func (h *history) harm(p *process) (spans []span) {
 		}
 	}
 	if p.release.behavior == crashingLater && !p.terminated && p.listening.to < forever {
-		spans = append(spans, instant(p.listening.to))
+		spans = append(spans, span{p.listening.to - reportDelay, p.listening.to})
 	}
 	return spans
 }

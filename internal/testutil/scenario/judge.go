@@ -213,7 +213,7 @@ func (h *history) leftUnnoticed(p *process, r response) bool {
 		subjects = r.client.informedBy
 	}
 	stopped := p.listening.to
-	return stopped <= r.to && h.during(span{stopped - podGracePeriod, stopped}, recoveryTime, stale, subjects...) &&
+	return stopped-reportDelay <= r.to && h.during(span{stopped - podGracePeriod, stopped}, recoveryTime, stale, subjects...) &&
 		r.from <= h.informed(r, stopped-podGracePeriod, podGracePeriod+propagationTime)
 }
 

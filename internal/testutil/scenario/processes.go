@@ -50,20 +50,21 @@ func (w *world) followProcess(conn net.Conn) {
 	default:
 		w.modes[p]("healthy")
 	}
+	var at time.Duration // of the latest line, before the lock was acquired
 	for more := true; more; {
-		w.unlocked(func() { more = lines.Scan() })
+		w.unlocked(func() { more, at = lines.Scan(), w.now() })
 		switch lines.Text() {
 		case "listening":
-			p.listening.from = w.now()
+			p.listening.from = at
 			w.logf("  %s listens", p)
 		case "stopping":
-			p.listening.to, p.terminated = w.now(), true
+			p.listening.to, p.terminated = at, true
 		case "finished":
 			p.finished = true
 		}
 	}
 	delete(w.modes, p)
-	p.running.to, p.listening.to = w.now(), min(p.listening.to, w.now())
+	p.running.to, p.listening.to = at, min(p.listening.to, at)
 	w.logf("  %s exits", p)
 }
 
