@@ -136,19 +136,19 @@ func NewPlan(seed uint64, rounds int) (plan Plan) {
 	return plan
 }
 
-// operations returns one operation, the same one twice, or one that others interrupt.
+// operations returns the same operation twice, or one that up to two others interrupt.
 func (g generator) operations(target string) []Step {
 	deck := deckOf(operations, kindOf(target))
-	card := g.draw(fmt.Sprint("operations", kindOf(target)), 3*len(deck))
-	first, shape := deck[card/3], card%3
+	card := g.draw(fmt.Sprint("operations", kindOf(target)), 2*len(deck))
+	first, twice := deck[card/2], card%2 == 0
 	steps := []Step{g.step(g.seconds(0, 10), target, first)}
 	then := func(a action, gap time.Duration) {
 		steps = append(steps, g.step(steps[len(steps)-1].At+gap, target, a))
 	}
-	if shape == 1 {
+	if twice {
 		then(first, g.seconds(0.5, 7))
-	} else if shape == 2 {
-		for range 1 + g.IntN(2) {
+	} else {
+		for range g.IntN(3) {
 			then(deck[g.IntN(len(deck))], g.seconds(0.2, 2+13*float64(g.IntN(2))))
 		}
 	}
