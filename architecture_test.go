@@ -53,7 +53,7 @@ func shortName(importPath string) string {
 
 func listPackages(t *testing.T) []goPackage {
 	t.Helper()
-	return listPackagesWithTags(t, "integration,slow,privileged,cloud")
+	return listPackagesWithTags(t, "integration,slow,privileged,cloud,xds")
 }
 
 func listPackagesWithTags(t *testing.T, tags string) (all []goPackage) {
