@@ -30,7 +30,6 @@ import (
 // TestMachine_PowerLoss cuts the power twice while clients deploy, set secrets and publish tasks.
 func TestMachine_PowerLoss(t *testing.T) {
 	deb := buildRelease(t, "0.1.0", "amd64")
-	t.Parallel()
 	if !netns.Enter(t) {
 		return
 	}

@@ -23,7 +23,6 @@ import (
 // expensive, so all of its parts share one.
 func TestMachine_Package(t *testing.T) {
 	first, second := buildRelease(t, "0.1.0", "amd64"), buildRelease(t, "0.1.1", "amd64")
-	t.Parallel()
 	if !netns.Enter(t) {
 		return
 	}
