@@ -15,6 +15,7 @@ import (
 // Only the second gateway trusts the CA, and the CA reaches only the first. Every certificate
 // therefore needs a challenge to be shared in one direction and the result in the other.
 func TestACME_GatewaysShareCertificates(t *testing.T) {
+	t.Parallel()
 	for _, challenge := range []string{"http-01", "tls-alpn-01"} {
 		t.Run(challenge, func(t *testing.T) {
 			t.Parallel()

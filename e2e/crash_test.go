@@ -20,6 +20,7 @@ var deploySteps = []string{"queue", "install", "instances", "ready", "routes", "
 
 // The control plane is killed just before or just after it records each deploy step, under load.
 func TestCrash_ControlPlaneAtEachDeployStep(t *testing.T) {
+	t.Parallel()
 	for name, fault := range map[string]crashpoints.Fault{"before": crashpoints.CrashBefore, "after": crashpoints.CrashAfter} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -77,6 +77,7 @@ func TestDeploy_CrashingRevisionIsNotPromoted(t *testing.T) {
 }
 
 func TestDeploy_ReportsWrongListenAddress(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct{ listen, want string }{
 		"another port": {"127.0.0.1:9", "127.0.0.1:"},
 		"::1 only":     {"[::1]:$(PORT)", "::1"},

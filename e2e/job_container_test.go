@@ -11,6 +11,7 @@ import (
 )
 
 func TestJob_ContainerImage(t *testing.T) {
+	t.Parallel()
 	w, registry := newFixture(t), imagetest.StartRegistry(t)
 	up := w.up()
 	defer func() { // killing the host would leave containers and their cgroups behind
@@ -30,6 +31,7 @@ func TestJob_ContainerImage(t *testing.T) {
 }
 
 func TestJob_FailsIfAServiceWritesItsVolumeUnderAnotherName(t *testing.T) {
+	t.Parallel()
 	w, registry, dir := newFixture(t), imagetest.StartRegistry(t), t.TempDir()
 	up := w.up("--min-ready", "200ms", "--volume", "data="+dir, "--volume", "alias="+dir)
 	defer func() { // killing the host would leave containers and their cgroups behind

@@ -150,6 +150,7 @@ func testKillsDuringRun(t *testing.T, p jobCluster, queueMode string) {
 }
 
 func TestJob_OverlappingRunsStaySeparateAcrossKill(t *testing.T) {
+	t.Parallel()
 	const tasks, parallelism = 12, 2
 	p := newJobCluster(t)
 	p.deployScript("work", `echo $FAIRLEAD_RUN $COLOR $FAIRLEAD_TASK_INDEX >> $LEDGER; await $COLOR`,
@@ -182,6 +183,7 @@ func TestJob_OverlappingRunsStaySeparateAcrossKill(t *testing.T) {
 
 // See hashicorp/nomad issue 5883.
 func TestJob_HostRestartDoesNotRepeatFinishedTask(t *testing.T) {
+	t.Parallel()
 	p := newJobCluster(t)
 	p.deployScript("once", `echo started >> $LEDGER; await finish`)
 	run := p.jobRun(0, "run", "once").GetName()

@@ -290,6 +290,7 @@ func TestMachine_QuickStartOnArm64(t *testing.T) {
 	const inside = "FAIRLEAD_TEST_EMULATOR"
 	binary := filepath.Join(releaseDir("0.1.0", "arm64"), "bin/release/linux_arm64/fairlead")
 	if os.Getenv(inside) == "" {
+		t.Parallel()
 		buildRelease(t, "0.1.0", "arm64")
 		// Fairlead starts itself, so the kernel must know the emulator. In a user namespace, it can be
 		// registered without changing this machine.

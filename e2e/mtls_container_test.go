@@ -13,6 +13,7 @@ import (
 )
 
 func TestMTLS_NginxContainerWithoutRoot(t *testing.T) {
+	t.Parallel()
 	w, registry := newFixture(t), imagetest.StartRegistry(t)
 	up := w.up("--min-ready", "200ms")
 	defer func() { // killing the host would leave its containers and their cgroups behind
