@@ -282,7 +282,7 @@ func (w *world) repairHosts() {
 		for _, a := range s.status.GetAlerts() {
 			if a.GetReason() == "HostUnhealthy" && len(w.followUps) == 0 {
 				if !w.during(span{w.roundStart, forever}, 0, impaired, append(slices.Collect(maps.Keys(w.services)), region)...) {
-					w.violate(RuleStatus, region, "no host was bad, but: %s", a.GetMessage())
+					w.violate(RuleStatus, a.GetDetails()["workload"], "no host was bad, but: %s", a.GetMessage())
 				}
 				w.logf("repairing a host: %s", a.GetMessage())
 				w.must("hosts", "undrain", a.GetDetails()["host"])

@@ -39,7 +39,7 @@ var strategyNames = []string{"default", "default", "default", "default", "defaul
 var operations = []action{
 	{name: "deploy-good", targets: deployed, variants: strategyNames, run: deploy(good)},
 	{name: "deploy-slow", targets: deployed, variants: strategyNames, run: deploy(slow)},
-	{name: "deploy-adding-endpoint", targets: deployed, variants: strategyNames, run: deploy(addingEndpoint)},
+	{name: "deploy-adding-endpoint", targets: deployed, variants: strategyNames, weight: 2, run: deploy(addingEndpoint)},
 	{name: "deploy-crashing", targets: deployed, variants: strategyNames, run: deploy(crashing)},
 	{name: "deploy-crashing-later", targets: deployed, variants: strategyNames, run: deploy(crashingLater)},
 	{name: "deploy-erroring", targets: deployed, variants: strategyNames, run: deploy(erroring)},
@@ -55,6 +55,7 @@ var operations = []action{
 	{name: "scale", targets: deployed, variants: []string{"1", "2", "3", "4", "5"}, run: call.scale},
 	{name: "sleep", targets: deployed, run: call.scaleToZero},
 	{name: "restart", targets: deployed | exclusive, run: call.restart},
+	{name: "restart-impatiently", targets: deployed | exclusive, run: call.restartImpatiently},
 	{name: "recreate", targets: deployed | exclusive, run: call.recreate},
 	{name: "override", targets: deployed | pods, run: call.override},
 	{name: "contract", targets: anyService, variants: []string{"tcp", "strict"}, run: call.setContract},
@@ -259,6 +260,15 @@ func (c call) restart() {
 	if start := c.now(); c.must("restart", c.name, "--no-wait").accepted {
 		c.restarted = start
 	}
+}
+
+// restartImpatiently restarts a service again as soon as the first restart has started a process.
+func (c call) restartImpatiently() {
+	c.restart()
+	c.await(15*time.Second, func() bool {
+		return slices.ContainsFunc(c.running(c.name), func(p *process) bool { return p.running.from > c.restarted })
+	})
+	c.restart()
 }
 
 func (c call) override() {

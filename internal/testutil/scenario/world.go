@@ -183,7 +183,7 @@ func (w *world) startRegion() {
 		ControlFlags: []string{"--rollback-window", rollbackWindow.String()},
 		Prepare: func(name string, cmd *exec.Cmd) {
 			cmd.SysProcAttr.Credential = &syscall.Credential{Gid: uint32(groupOf(name))}
-			// Linux divides the CPU among sessions, and every instance has its own.
+			// With autogroup scheduling, Linux divides the CPU among sessions, and every instance has its own.
 			cmd.SysProcAttr.Setpgid, cmd.SysProcAttr.Setsid = false, true
 		},
 	})
