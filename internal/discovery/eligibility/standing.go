@@ -15,6 +15,8 @@ type Standing struct {
 
 	// SignalsAgainst counts the signals that say that it fails, of probes, readiness and requests.
 	SignalsAgainst uint8
+	// ProbesFail is set if it was probed recently, and passed no prober's latest probe.
+	ProbesFail bool
 	// RequestsFail is set if its latest requests failed, however long ago. An instance that gets
 	// little traffic must not look better for it.
 	RequestsFail bool
@@ -37,7 +39,7 @@ func (s *State) Standing(c *Params) (st Standing) {
 	// An orchestrator does not wait for a verdict before it stops the previous instance.
 	st.AwaitsProbe = s.Rule == Starting && s.HealthySince != 0 && (c.Orchestrated || s.probeOverdue(s.EvaluatedAt))
 	o := &s.Outcomes
-	st.RequestsFail = o.failing(c) || s.Rule == Slow || s.Rule == PersistentlySlow
+	st.ProbesFail, st.RequestsFail = probesFail, o.failing(c) || s.Rule == Slow || s.Rule == PersistentlySlow
 	st.RequestsSucceed = !st.RequestsFail && c.isFresh(o.Last, s.EvaluatedAt) && ratio(o.Failed, o.Results) < c.RecoveryThreshold
 	for _, against := range [...]bool{probesFail, s.Rule == LeaseExpired || s.reportsUnready(c), st.RequestsFail} {
 		if against {

@@ -540,7 +540,7 @@ func TestOrchestrator(t *testing.T) {
 			f.expect(time.Minute, "a1 a2")
 			a.event(pods("a1- a2- b1 b2"))
 			f.expect(instant, "a1 a2")
-			f.expect(time.Minute, "a1 a2 b1 b2") // a client needs an alternative when the old pods exit
+			f.expect(time.Minute, "b1 b2") // the check does not favor the old pods
 			a.event(pods("b1 b2"))
 			f.expect(instant, "b1 b2")
 			f.expectAlerts("NoHealthyInstances GuardTripped")
@@ -552,6 +552,11 @@ func TestOrchestrator(t *testing.T) {
 			a.set(false, pods("b1 c1 c2!"))
 			f.restart()
 			f.expect(2*settle, "b1 c1")
+		},
+		"ReadyPodsThatFailTheCheckAreTriedBesideTheLastHealthyOnes": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			a.event(pods("a1- a2- b1 b2"), "a3", "a4")
+			f.probe(func(string) eligibility.ProbeResult { return eligibility.Failed })
+			f.expect(time.Minute, "a1 a2 b1 b2") // a client needs an alternative when the old pods exit
 		},
 		"ReadyPodServesAtOnceIfItIsTheOnlyOne": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
 			f.probe(func(string) eligibility.ProbeResult { return eligibility.TimedOut })

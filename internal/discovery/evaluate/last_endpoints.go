@@ -8,12 +8,17 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
+// trialWeight lets a replacement prove itself within the few seconds that a terminating instance has left.
+// The fraction guard lowers it once requests fail.
+const trialWeight = view.FullWeight / 10
+
 // keepLastEndpoints keeps the published endpoints of terminating instances in r while their
 // replacements have not passed a probe and nothing else serves. An orchestrator paces a rollout by its own
 // readiness check, which can pass before ours. Its stop hooks wait while the view lists an instance.
 //
 // The check may also be wrong, and the old instances can exit at any moment. So replacements that have failed
-// it stay listed with a trickle of requests, for clients to retry on, and take over if those succeed.
+// it stay listed with a few requests, for clients to retry on. They take over if those succeed, or if the
+// old instances fail the check too.
 func (s *service) keepLastEndpoints(r *assemble.Result) {
 	wasKeeping := s.keepsLastEndpoints
 	s.keepsLastEndpoints = false
@@ -34,10 +39,10 @@ func (s *service) keepLastEndpoints(r *assemble.Result) {
 		case next.InRotation() && (x.record.EverReady || x.standing.RequestsSucceed || before.InRotation() && !onTrial):
 			return
 		case next.InRotation() && x.standing.Unproven:
-			next.Weight, next.Capped = min(next.Weight, assemble.TrickleWeight), true
+			next.Weight, next.Capped = min(next.Weight, trialWeight), true
 			kept = append(kept, next)
 		case before.InRotation() && !onTrial && x.record.Terminating && !x.record.Gone && !x.record.Distrusted && !x.overridden &&
-			!(hasAlternative && x.standing.RequestsFail):
+			!(hasAlternative && (x.standing.RequestsFail || x.standing.ProbesFail)):
 			kept, keepsOld = append(kept, before), true
 		}
 	}
