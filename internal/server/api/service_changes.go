@@ -158,7 +158,9 @@ func (a *serviceAPI) observedTraffic(ctx context.Context, name string, traffic [
 	}
 	available := map[string]bool{}
 	for _, i := range cluster.InstancesOf(name) {
-		available[i.Revision] = available[i.Revision] || i.State == fleet.InstanceLive || i.Sleep.Asleep()
+		if (i.State == fleet.InstanceLive || i.Sleep.Asleep()) && !cluster.Lost(i.Host) {
+			available[i.Revision] = true
+		}
 	}
 	return service.Catalog{Service: name, Traffic: traffic}.ObservedTrafficSummary(available)
 }
