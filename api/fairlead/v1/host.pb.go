@@ -701,6 +701,8 @@ type InstanceReport struct {
 	StrandedCredits []*InstanceStrandedCredits `protobuf:"bytes,17,rep,name=stranded_credits,json=strandedCredits,proto3" json:"stranded_credits,omitempty"`
 	// Set if the host, rather than the release, caused the launch to fail.
 	HostError bool `protobuf:"varint,19,opt,name=host_error,json=hostError,proto3" json:"host_error,omitempty"`
+	// How many of the restarts followed such a launch.
+	FailedLaunches int32 `protobuf:"varint,18,opt,name=failed_launches,json=failedLaunches,proto3" json:"failed_launches,omitempty"`
 	// A reason code, such as LivenessProbeFailed, for the slot's latest failure. It describes this
 	// process if it has exited, and otherwise the previous one. Empty for an ordinary exit.
 	ExitReason string `protobuf:"bytes,22,opt,name=exit_reason,json=exitReason,proto3" json:"exit_reason,omitempty"`
@@ -889,6 +891,13 @@ func (x *InstanceReport) GetHostError() bool {
 		return x.HostError
 	}
 	return false
+}
+
+func (x *InstanceReport) GetFailedLaunches() int32 {
+	if x != nil {
+		return x.FailedLaunches
+	}
+	return 0
 }
 
 func (x *InstanceReport) GetExitReason() string {
@@ -2994,7 +3003,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x04full\x18\x01 \x01(\bR\x04full\x129\n" +
 	"\tinstances\x18\x02 \x03(\v2\x1b.fairlead.v1.InstanceReportR\tinstances\x12\x18\n" +
 	"\aremoved\x18\x03 \x03(\tR\aremoved\x12\x14\n" +
-	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xa6\b\n" +
+	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xcf\b\n" +
 	"\x0eInstanceReport\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\tR\x04slot\x12\x18\n" +
@@ -3018,7 +3027,8 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\rprevious_exit\x18\x10 \x01(\tR\fpreviousExit\x12O\n" +
 	"\x10stranded_credits\x18\x11 \x03(\v2$.fairlead.v1.InstanceStrandedCreditsR\x0fstrandedCredits\x12\x1d\n" +
 	"\n" +
-	"host_error\x18\x13 \x01(\bR\thostError\x12\x1f\n" +
+	"host_error\x18\x13 \x01(\bR\thostError\x12'\n" +
+	"\x0ffailed_launches\x18\x12 \x01(\x05R\x0efailedLaunches\x12\x1f\n" +
 	"\vexit_reason\x18\x16 \x01(\tR\n" +
 	"exitReason\x12\x1f\n" +
 	"\vearly_exits\x18\x17 \x01(\x05R\n" +

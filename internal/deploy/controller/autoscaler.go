@@ -206,7 +206,7 @@ type resizer struct {
 // resize stores a revision's new count and slots, and returns the revision to assign. It fails with
 // [saga.ErrStale] if the records that the decision was based on have changed.
 func (r *resizer) resize(ctx context.Context, s *service.Snapshot, doc service.Doc[service.Revision], st scalingStatus) (service.Revision, error) {
-	d, cs := s.Desired.Value, r.op.clusterState()
+	cs := r.op.clusterState()
 	doc.Value.AutoscaledCount = st.Count
 	if s.AutoscalerPlaces(doc.Value) || st.Count == 0 { // otherwise a scale saga applies the count
 		doc.Value, _, _ = doc.Value.ResizeToFit(st.Count, cs)
@@ -230,7 +230,7 @@ func (r *resizer) resize(ctx context.Context, s *service.Snapshot, doc service.D
 			"from", st.current, "to", st.Count, "reason", st.Reason, "demand", st.Demand)
 	}
 	// A restart in progress does not have to replace the processes that start now.
-	doc.Value.RestartGeneration = max(doc.Value.RestartGeneration, d.RestartGeneration)
+	doc.Value.RestartGeneration = max(doc.Value.RestartGeneration, s.PendingRestart())
 	return doc.Value, nil
 }
 

@@ -90,7 +90,7 @@ func TestBadHost_DeploySkipsAHostThatLacksTheProgram(t *testing.T) {
 		r.breakHosts(hosttest.Behaviour{RejectReason: "no such file"}, "a")
 		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
-		r.within(5*time.Second, "host a is flagged", func() bool { return c.hasAlert(controller.ReasonHostUnhealthy, "host", "a") })
+		r.within(fleet.StableAfter+5*time.Second, "host a is flagged", func() bool { return c.hasAlert(controller.ReasonHostUnhealthy, "host", "a") })
 		if time.Sleep(service.FailureMemory); c.hasAlert(controller.ReasonHostUnhealthy) {
 			t.Errorf("alerts = %v long after the last failure", c.Alerts())
 		}
@@ -117,6 +117,67 @@ func TestBadProgram_FlagsNoHostAndStopsMoving(t *testing.T) {
 				if time.Sleep(2 * time.Minute); len(r.live("hello-00001")) != 1 || c.hasAlert(controller.ReasonHostUnhealthy) {
 					t.Errorf("after the cause has passed, alerts = %v\n%s", c.Alerts(), r.dump())
 				}
+			})
+		})
+	}
+}
+
+// The release is rolled back just after its instance was moved, and so never fails often enough on the second host.
+func TestBadProgram_GoodStartElsewhereFlagsNoHost(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		c := r.start(options{})
+		r.breakHosts(hostFaults["exits"], "a")
+		r.deploy("hello", "one")
+		r.awaitServing(time.Minute, "hello", rev1)
+		time.Sleep(5 * time.Second)
+		r.write("hello", func(d *service.Desired) { d.Deleted = true })
+		if time.Sleep(time.Minute); c.hasAlert(controller.ReasonHostUnhealthy) {
+			t.Errorf("alerts = %v, although no instance became stable", c.Alerts())
+		}
+	})
+}
+
+func TestBadHost_FailedLaunchesRollNothingBack(t *testing.T) {
+	withRollout(t, 2, nil, func(r *rolloutFixture) {
+		r.releaseAndServe("two")
+		r.breakHosts(hosttest.Behaviour{ExitAfter: time.Millisecond, NeverListens: true, HostError: true}, "a")
+		for _, i := range r.live(rev2) {
+			if i.Host == "a" {
+				r.hosts.Kill(i.ID)
+			}
+		}
+		time.Sleep(20 * time.Second)
+		r.breakHosts(hosttest.Behaviour{})
+		r.awaitSettled(0, rev2, 2)
+	})
+}
+
+func TestRestart_LeavesAHostThatAcceptsNoInstances(t *testing.T) {
+	withRollout(t, 2, nil, func(r *rolloutFixture) {
+		r.hosts.SetUnschedulable("a", "the disk is full")
+		r.breakHosts(hostFaults["launch"], "a")
+		r.restart("hello")
+		r.within(20*time.Second, "both instances run on host b", func() bool { return r.liveOn("b", rev1) == 2 && len(r.hosts.Running()) == 2 })
+	})
+}
+
+func TestRestart_IsNotRepeatedByARollback(t *testing.T) {
+	for name, handover := range map[string]string{"standby": "", "exclusive": service.HandoverExclusive} {
+		t.Run(name, func(t *testing.T) {
+			withRollout(t, 1, func(d *service.Desired) { d.Template.Handover = handover }, func(r *rolloutFixture) {
+				r.releaseAndServe("two")
+				r.restart("hello")
+				time.Sleep(30 * time.Second)
+				if _, err := r.rollback("hello", rev1); err != nil {
+					t.Fatal(err)
+				}
+				r.awaitShare(15*time.Second, rev1, 100)
+				first := r.live(rev1)
+				if time.Sleep(time.Minute); r.live(rev1)[0].ID != first[0].ID || r.revision(rev1).RestartGeneration != 0 {
+					t.Errorf("the rollback replaced %v\n%s", first, r.dump())
+				}
+				r.restart("hello")
+				r.within(time.Minute, "a later restart applies", func() bool { return len(r.live(rev1)) == 1 && r.live(rev1)[0].ID != first[0].ID })
 			})
 		})
 	}

@@ -158,8 +158,14 @@ func withoutSlot(slots []service.Slot, slot service.Slot) []service.Slot {
 	return slices.DeleteFunc(slices.Clone(slots), func(s service.Slot) bool { return s.ID == slot.ID })
 }
 
-// replaceOrMoveSlot is like replaceSlot, but tries another host if the new process fails on the slot's.
+// replaceOrMoveSlot is like replaceSlot, but tries another host if the slot's accepts no new instances,
+// or if the new process fails there.
 func (rs *restartSaga) replaceOrMoveSlot(ctx context.Context, r *saga.Run, rev service.Revision, slot service.Slot) error {
+	if cs := rs.op.clusterState(); cs.UnschedulableReason(slot.Host) != "" && len(rev.OtherHosts(1, cs)) > 0 {
+		if err := rs.moveSlot(ctx, r, rs.op.snapshot().Revision(rev.Name), slot, rev.RestartGeneration); !errors.Is(err, errNotMoved) {
+			return err
+		}
+	}
 	err := rs.replaceSlot(ctx, r, rev, slot)
 	if failed, ok := errors.AsType[*slotsFailedError](err); ok {
 		doc := rs.op.snapshot().Revision(rev.Name)
@@ -298,7 +304,7 @@ func (rs *restartSaga) markRestartComplete(_ context.Context, r *saga.Run) error
 			r.Stage(putRevision(rev))
 		}
 	}
-	c.Value.RestartGeneration = s.Desired.Value.RestartGeneration
+	c.Value.RestartGeneration, c.Value.FinishedRestart = s.Desired.Value.RestartGeneration, s.Desired.Value.RestartGeneration
 	r.Stage(putCatalog(c), requireUnchanged(service.KindDesired, rs.op.service, s.Desired))
 	r.SetText("restart complete")
 	return nil

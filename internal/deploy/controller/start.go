@@ -359,6 +359,9 @@ func (pr *provisioner) restartRevision(ctx context.Context, r *saga.Run, name st
 	if err != nil {
 		return err
 	}
+	if len(rev.Value.Slots) == 0 { // all of its processes are new
+		placed.RestartGeneration = max(placed.RestartGeneration, s.PendingRestart())
+	}
 	// New slots start at once, whereas crashing ones would wait for their restart delay.
 	placed = placed.ReplaceSlots(placed.CrashingSlots(pr.op.clusterState()))
 	err = pr.starter.prepare(ctx, r, placed)

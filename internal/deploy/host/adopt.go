@@ -133,7 +133,7 @@ func (sv *supervisor) addAdoptedLocked(s *slot, f foundInstance) *instance {
 	sv.instances[f.rec.ID] = inst
 	s.instances = append(s.instances, inst)
 	if s.wantsLocked(f.rec.Assignment) {
-		s.rec.Restarts = max(s.rec.Restarts, f.rec.Restarts)
+		s.rec.Restarts, s.rec.FailedLaunches = max(s.rec.Restarts, f.rec.Restarts), max(s.rec.FailedLaunches, f.rec.FailedLaunches)
 	}
 	return inst
 }

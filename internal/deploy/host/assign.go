@@ -72,7 +72,7 @@ func (sv *supervisor) saveAssignment(a service.Assignment) error {
 	if next.Restarts == 0 {
 		s.backoff, s.notBefore, s.earlyExits = 0, time.Time{}, 0
 	}
-	next.Restarts = min(next.Restarts, s.rec.Restarts)
+	next.Restarts, next.FailedLaunches = min(next.Restarts, s.rec.Restarts), min(next.FailedLaunches, s.rec.FailedLaunches)
 	next.Assignment.Sleep = max(next.Assignment.Sleep, s.rec.Assignment.Sleep) // a request may just have woken it
 	s.rec = next
 	sv.updateSleepLocked(s)
@@ -125,7 +125,7 @@ func (sv *supervisor) slotRecordFor(initial slotRecord) (next slotRecord, unchan
 	}
 	next.Port, next.Inheritable, next.Fallback = s.rec.Port, s.rec.Inheritable, s.rec.Fallback
 	if a.RestartGeneration == s.rec.Assignment.RestartGeneration {
-		next.Restarts = s.rec.Restarts
+		next.Restarts, next.FailedLaunches = s.rec.Restarts, s.rec.FailedLaunches
 	}
 	return next, false, nil
 }

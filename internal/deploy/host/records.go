@@ -48,6 +48,8 @@ type slotRecord struct {
 	Stop       *service.Stop      `json:"stop,omitempty"` // non-nil if the slot is stopping
 	// Restarts counts the slot's earlier processes under this assignment.
 	Restarts int `json:"restarts"`
+	// FailedLaunches counts those of them that the host failed to launch.
+	FailedLaunches int `json:"failedLaunches,omitempty"`
 	// Port is the port of the slot's latest process, which the next process reuses.
 	Port int `json:"port,omitempty"`
 	// Inheritable is set if the slot's processes have a [fleet.InheritableID].
@@ -83,6 +85,8 @@ type instanceRecord struct {
 	User       *driver.User       `json:"user,omitempty"` // nil means the host's user
 	Cgroup     cgroup.Group       `json:"cgroup,omitempty"`
 	Task       taskRecord         `json:"task,omitzero"`
+	// FailedLaunches is the slot's count at the time of launch.
+	FailedLaunches int `json:"failedLaunches,omitempty"`
 	// Announced is true if gateways may know about the instance or, for a task, once it has started.
 	Announced bool   `json:"offered,omitempty"`
 	Boot      string `json:"boot"`          // the machine's boot ID at launch

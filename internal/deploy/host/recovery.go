@@ -82,7 +82,7 @@ func inferSlots(instances []foundInstance, corruptSlots map[string]bool, host st
 		}
 		if best := slots[a.Slot].Assignment; !sameRevisionUID(a, best) || a.RestartGeneration >= best.RestartGeneration {
 			slots[a.Slot] = slotRecord{
-				Assignment: a, Restarts: f.rec.Restarts, Port: f.rec.Port,
+				Assignment: a, Restarts: f.rec.Restarts, FailedLaunches: f.rec.FailedLaunches, Port: f.rec.Port,
 				Inheritable: len(f.rec.ID) == naming.InstanceIDLength && f.rec.ID == fleet.InheritableID(f.rec.ID, host, a.Service),
 			}
 		}

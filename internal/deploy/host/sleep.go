@@ -71,7 +71,7 @@ func (sv *supervisor) markDormantLocked(s *slot) {
 	a := s.rec.Assignment
 	if n := len(s.instances); n == 0 || !sameRevisionUID(a, s.instances[n-1].rec.Assignment) {
 		id := s.rec.instanceID(newID(sv.cfg.Now()), sv.cfg.Name)
-		inst := sv.launcher.newInstance(instanceRecord{ID: id, Assignment: a, Restarts: s.rec.Restarts, Boot: sv.bootID})
+		inst := sv.launcher.newInstance(instanceRecord{ID: id, Assignment: a, Restarts: s.rec.Restarts, FailedLaunches: s.rec.FailedLaunches, Boot: sv.bootID})
 		close(inst.done)
 		sv.instances[id], s.instances = inst, append(s.instances, inst)
 	}

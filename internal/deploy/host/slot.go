@@ -61,7 +61,9 @@ func (s *slot) recordExitLocked(inst *instance, liveFor time.Duration, t Timing)
 // recordFailureLocked counts a restart and schedules it with exponential backoff. The backoff starts
 // over if liveFor, the time that the failed instance had been live, is at least t.BackoffReset.
 func (s *slot) recordFailureLocked(inst *instance, liveFor time.Duration, t Timing) {
-	s.rec.Restarts++
+	if s.rec.Restarts++; inst.hostError {
+		s.rec.FailedLaunches++
+	}
 	if s.earlyExits++; max(liveFor, inst.lastLiveFor) >= fleet.StableAfter {
 		s.earlyExits = 0
 	}

@@ -19,7 +19,7 @@ import (
 func (sv *supervisor) startInstance(s *slot) {
 	sv.mu.Lock()
 	id := s.rec.instanceID(newID(sv.cfg.Now()), sv.cfg.Name)
-	r := instanceRecord{ID: id, Assignment: s.rec.Assignment, Restarts: s.rec.Restarts, Boot: sv.bootID}
+	r := instanceRecord{ID: id, Assignment: s.rec.Assignment, Restarts: s.rec.Restarts, FailedLaunches: s.rec.FailedLaunches, Boot: sv.bootID}
 	previous := lastFailedInstance(s)
 	sv.mu.Unlock()
 	launched := time.Now()

@@ -215,7 +215,7 @@ func instanceFromProto(r *pb.InstanceReport, h fleet.Host) fleet.Instance {
 		Task:             r.GetTask(), MTLS: r.GetMtls(), WildcardListener: r.GetWildcardListener(), Sleep: fleet.SleepGeneration(r.GetSleepGeneration()),
 		AwaitsReadiness: r.GetAwaitsReadiness(), RestoredFrom: r.GetRestoredFrom(),
 		Pid: int(r.GetPid()), Restarts: int(r.GetRestarts()), RestartGeneration: r.GetRestartGeneration(),
-		LiveFor: r.GetLiveFor().AsDuration(), Detail: r.GetDetail(), LastLines: r.GetLastLines(),
+		LiveFor: r.GetLiveFor().AsDuration(), Detail: r.GetDetail(), LastLines: r.GetLastLines(), FailedLaunches: int(r.GetFailedLaunches()),
 		HostError: r.GetHostError(), ExitReason: fleet.ExitReason(r.GetExitReason()), EarlyExits: int(r.GetEarlyExits()),
 		ExitStatus: r.GetExitStatus(), Adopted: r.GetAdopted(), PreviousExit: r.GetPreviousExit(), SelfReport: wire.SelfReport(r.GetSelfReport()), UnavailableCredits: strandedCredits(r.GetStrandedCredits()),
 	}

@@ -43,6 +43,7 @@ func (s *Sim) reconcileSleepLocked(h *simHost, slot *simSlot) bool {
 		slot.procs = []*simProc{{template: a.Template, inst: fleet.Instance{
 			ID: fmt.Sprintf("SIM%010d", s.started), Slot: a.Slot, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID,
 			Host: h.Name, Zone: h.Zone, RestartGeneration: a.RestartGeneration, State: fleet.InstanceDormant, Restarts: slot.restarts,
+			FailedLaunches: slot.notLaunched,
 		}}}
 	}
 	return true

@@ -21,6 +21,7 @@ type simSlot struct {
 	drainTimeout time.Duration // from the stop command
 	procs        []*simProc    // oldest first; an exited one stays until the next starts
 	restarts     int
+	notLaunched  int // restarts that followed a HostError
 	backoff      time.Duration
 	restartTimer *time.Timer // nil if no restart is scheduled
 }
@@ -67,7 +68,7 @@ func (s *Sim) assignLocked(h *simHost, a service.Assignment) {
 	}
 	reset := slot.stopped || a.RevisionUID != slot.assignment.RevisionUID
 	if a.RestartGeneration > slot.assignment.RestartGeneration || reset {
-		slot.restarts, slot.backoff = 0, 0
+		slot.restarts, slot.notLaunched, slot.backoff = 0, 0, 0
 	}
 	if !reset {
 		a.Sleep = max(a.Sleep, slot.assignment.Sleep)
@@ -200,7 +201,7 @@ func (s *Sim) startProcessLocked(h *simHost, slot *simSlot) {
 	p := &simProc{behaviour: s.behaviourFor(h.Name, a), template: a.Template, inst: fleet.Instance{
 		ID: fmt.Sprintf("SIM%010d", s.started), Slot: a.Slot, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID,
 		Host: h.Name, Zone: h.Zone, Address: fmt.Sprintf("127.0.0.1:%d", port), RestartGeneration: a.RestartGeneration,
-		State: fleet.InstanceStarting, Pid: 1000 + s.started, Restarts: slot.restarts, RestoredFrom: a.RestoredFrom(),
+		State: fleet.InstanceStarting, Pid: 1000 + s.started, Restarts: slot.restarts, FailedLaunches: slot.notLaunched, RestoredFrom: a.RestoredFrom(),
 		Detail: fmt.Sprintf("does not listen on its PORT %d yet", port),
 	}}
 	p.inst.EarlyExits = p.behaviour.EarlyExits
@@ -266,7 +267,9 @@ func (s *Sim) exitLocked(h *simHost, slot *simSlot, p *simProc, status string) {
 		slot.procs = slices.DeleteFunc(slot.procs, func(q *simProc) bool { return q == p })
 		return
 	}
-	slot.restarts++
+	if slot.restarts++; p.inst.HostError {
+		slot.notLaunched++
+	}
 	slot.backoff = retry.Double(slot.backoff, initialBackoff, maxBackoff)
 	slot.restartTimer = time.AfterFunc(slot.backoff, func() {
 		s.mu.Lock()

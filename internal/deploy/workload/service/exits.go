@@ -73,9 +73,12 @@ func latestProcess(list []fleet.Instance, host string) (last fleet.Instance, exi
 }
 
 // SlotExits returns a slot's unexpected exits since the last requested restart, how long its current process has
-// been live, and a description of the last exit.
+// been live, and a description of the last exit. Launches that failed because of the host are not exits.
 func (r Revision) SlotExits(slot Slot, cs *ClusterState) (exits int, liveFor time.Duration, last string) {
 	i, exits, _ := latestProcess(r.Processes(slot.ID, cs), slot.Host)
+	if exits -= i.FailedLaunches; i.HostError {
+		exits--
+	}
 	return exits, cs.LiveFor(i), lastExitText(i)
 }
 

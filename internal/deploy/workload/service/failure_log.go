@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 const (
@@ -31,7 +32,7 @@ type FailureLog struct {
 // hostResults holds one program's results, by host. No host has both failed and succeeded.
 type hostResults struct {
 	failed      map[string]hostFailure
-	succeeded   map[string]bool
+	succeeded   map[string]bool // true if a task finished or a process became stable, false if one only started
 	failedTasks map[string]int // since the last success
 	updated     time.Time
 }
@@ -45,22 +46,25 @@ type hostFailure struct {
 // program would not help, and would pile its instances on the hosts where it has yet to fail.
 func (h *hostResults) blamesHosts() bool { return len(h.failed) <= len(h.succeeded)+1 }
 
-// confirmed reports whether the program works on some host, and fails on few others.
-func (h *hostResults) confirmed() bool { return len(h.succeeded) > 0 && h.blamesHosts() }
+// confirmed reports whether the program works on some host, and fails on few others. A good start is not
+// enough, because a program may crash everywhere after a few seconds.
+func (h *hostResults) confirmed() bool {
+	return h.blamesHosts() && slices.Contains(slices.Collect(maps.Values(h.succeeded)), true)
+}
 
 func (h *hostResults) fail(host, cause string, now time.Time) {
 	h.failed[host] = hostFailure{now, cause}
 	delete(h.succeeded, host)
 }
 
-func (h *hostResults) succeed(host string, since time.Time) {
+func (h *hostResults) succeed(host string, since time.Time, stable bool) {
 	if f, failed := h.failed[host]; failed && f.at.After(since) {
 		return
 	} else if failed { // the cause has passed, so it was probably not that of any one host
 		clear(h.failed)
 		clear(h.failedTasks)
 	}
-	h.succeeded[host] = true
+	h.succeeded[host] = h.succeeded[host] || stable
 	delete(h.failedTasks, host)
 }
 
@@ -93,14 +97,14 @@ func (l *FailureLog) Fail(r Revision, host, cause string, now time.Time) {
 // Succeed records that an instance of r has been healthy on host from since until now. That outweighs only
 // earlier failures.
 func (l *FailureLog) Succeed(r Revision, host string, since, now time.Time) {
-	l.update(r, now, func(h *hostResults) { h.succeed(host, since) })
+	l.update(r, now, func(h *hostResults) { h.succeed(host, since, now.Sub(since) >= fleet.StableAfter) })
 }
 
 // RecordTask records the result of an attempt at one of r's tasks.
 func (l *FailureLog) RecordTask(r Revision, host string, failed bool, now time.Time) {
 	l.update(r, now, func(h *hostResults) {
 		if !failed {
-			h.succeed(host, now)
+			h.succeed(host, now, true)
 			return
 		}
 		h.failedTasks[host]++

@@ -360,6 +360,15 @@ func (p planner) planScale() Work {
 	return Work{}
 }
 
+// PendingRestart returns the generation of the restart that has yet to finish, or 0. A finished restart
+// does not apply to a revision that gets traffic later.
+func (s *Snapshot) PendingRestart() int32 {
+	if requested := s.Desired.Value.RestartGeneration; requested > s.Catalog.Value.FinishedRestart {
+		return requested
+	}
+	return 0
+}
+
 func (p planner) planRestart() Work {
 	// A restart that a deploy overtook resumes only if the rollout fails. It may hang on the old revision.
 	if r := p.snapshot.Catalog.Value.Rollout; r.Phase == PhaseProgressing || r.Phase == PhaseConfirming {
@@ -368,7 +377,7 @@ func (p planner) planRestart() Work {
 		}
 	}
 	for _, r := range p.snapshot.ActiveRevisions() {
-		if r.Value.RestartGeneration < p.snapshot.Desired.Value.RestartGeneration && !p.hasWaitingSaga(WorkRestart) {
+		if r.Value.RestartGeneration < p.snapshot.PendingRestart() && !p.hasWaitingSaga(WorkRestart) {
 			return Work{Kind: WorkRestart, Reason: "a restart was requested"}
 		}
 	}

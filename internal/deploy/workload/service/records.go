@@ -211,6 +211,8 @@ type Catalog struct {
 	HostNames         []string       `json:"hosts,omitempty"` // DNS names routed to the service
 	ClusterLocal      bool           `json:"clusterLocal,omitempty"`
 	RestartGeneration int32          `json:"restartGeneration,omitempty"`
+	// FinishedRestart is the last RestartGeneration whose saga ran to its end, instead of being overtaken by a deploy.
+	FinishedRestart int32 `json:"finishedRestart,omitempty"`
 	// Instances is the instance count per serving revision after the last successful deploy or scale,
 	// or zero if unknown.
 	Instances int `json:"instances,omitempty"`
