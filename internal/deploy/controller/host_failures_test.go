@@ -152,6 +152,23 @@ func TestBadHost_FailedLaunchesRollNothingBack(t *testing.T) {
 	})
 }
 
+func TestBadHost_FailedLaunchesRollBackOnlyToARunningRevision(t *testing.T) {
+	for name, handover := range map[string]string{rev1: "", rev2: service.HandoverExclusive} {
+		t.Run(name, func(t *testing.T) {
+			withRollout(t, 1, func(d *service.Desired) { d.Template.Handover = handover }, func(r *rolloutFixture) {
+				r.releaseAndServe("two")
+				r.set(rolloutHealth{idle: true})
+				r.breakHosts(hosttest.Behaviour{ExitAfter: time.Millisecond, NeverListens: true, HostError: true}, "a", "b")
+				r.hosts.Kill(r.live(rev2)[0].ID)
+				time.Sleep(90 * time.Second)
+				r.breakHosts(hosttest.Behaviour{ReadyAfter: 5 * time.Second})
+				time.Sleep(time.Minute)
+				r.awaitSettled(0, name, 1)
+			})
+		})
+	}
+}
+
 func TestRestart_LeavesAHostThatAcceptsNoInstances(t *testing.T) {
 	withRollout(t, 2, nil, func(r *rolloutFixture) {
 		r.hosts.SetUnschedulable("a", "the disk is full")

@@ -87,9 +87,13 @@ func (j *judge) failure() (reason alert.Reason, cause string) {
 			cause += ". Last exit: " + j.crashes.last
 		}
 		return alert.Reason(service.FailureCrashLoop), cause
-	case j.overdue && !j.baselineCrashes.down && !j.bothCrash():
-		return alert.Reason(service.FailureNotReady),
-			fmt.Sprintf("none of its instances became ready again within %s", j.revision(j.Revision).Template.EffectiveReadyTimeout())
+	case j.overdue && !j.baselineCrashes.down && !j.bothCrash() && (j.crashes.hostError == "" || j.baselineCrashes.healthy > 0):
+		// If a host is at fault, only a baseline that is already running can help.
+		cause = fmt.Sprintf("none of its instances became ready again within %s", j.revision(j.Revision).Template.EffectiveReadyTimeout())
+		if j.crashes.hostError != "" {
+			cause += ". " + j.crashes.hostError
+		}
+		return alert.Reason(service.FailureNotReady), cause
 	case a.Regression == canary.ErrorRate:
 		cause = fmt.Sprintf("error rate %s against %s on %s (%d requests)",
 			errorRateText(a.Revision), errorRateText(a.Baseline), j.Baseline, a.Revision.Requests)
@@ -131,6 +135,7 @@ type crashCount struct {
 	young        int           // slots whose process is within the warm-up
 	shortestLife time.Duration // of the current processes in slots that had an exit
 	last         string        // describes one of the exits
+	hostError    string        // describes a launch that failed because of a host
 	healthy      int           // slots whose process is live and healthy
 	dead         bool          // see [isDead]
 	down         bool          // see [isDown]
@@ -153,6 +158,9 @@ func (j *judge) countCrashes(revision string) crashCount {
 			c.healthy++
 		}
 		exits, liveFor, last := r.SlotExits(slot, j.cs)
+		if slices.ContainsFunc(r.Processes(slot.ID, j.cs), func(i fleet.Instance) bool { return i.HostError || i.FailedLaunches > 0 }) {
+			c.hostError = fmt.Sprintf("Host %s could not launch %s: %s", slot.Host, slot.ID, last)
+		}
 		if liveFor < j.Strategy.WarmUp {
 			c.young++
 		}
