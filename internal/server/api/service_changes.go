@@ -69,7 +69,7 @@ func (a *serviceAPI) WatchDeployment(ctx context.Context, req *connect.Request[f
 				Hint: e.Hint, Serving: e.Serving, Traffic: convertAll(e.Traffic, trafficShareProto), Step: e.Step, LastLines: e.LastLines,
 				RetryAt: timestampProto(e.RetryAt),
 			}
-			if e.Outcome != "done" && len(e.Traffic) > 0 && !e.Pool {
+			if (e.Outcome != "done" || m.GetKind() == "abort") && len(e.Traffic) > 0 && !e.Pool {
 				out.Result.Serving = a.observedTraffic(ctx, m.GetService(), e.Traffic)
 			}
 			if !e.Deleted {
