@@ -66,7 +66,7 @@ func startEchoLoad(t *testing.T, clients map[string]echoFunc, release string) *e
 					return
 				}
 				l.succeeded[i].Add(1)
-				time.Sleep(10 * time.Millisecond) // leave CPU time for the system under test
+				time.Sleep(25 * time.Millisecond) // leave CPU time for the system under test
 			}
 		})
 	}

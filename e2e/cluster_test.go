@@ -267,7 +267,7 @@ func (p *cluster) ledger(service string) string { return filepath.Join(p.ledgers
 // waitServing waits until the catalog, the routes and every gateway use only the given revision.
 func (p *cluster) waitServing(service, revision string) {
 	p.t.Helper()
-	for end := time.Now().Add(hangTimeout); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
+	for end := time.Now().Add(hangTimeout); time.Now().Before(end); time.Sleep(400 * time.Millisecond) {
 		if p.servingMismatch(service, revision) == "" {
 			p.checkHistory(service)
 			return
@@ -315,7 +315,7 @@ func (p *cluster) servingMismatch(service, revision string) string {
 // assertStable checks that only the given revision serves for the duration d.
 func (p *cluster) assertStable(service, revision string, d time.Duration) {
 	p.t.Helper()
-	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(250 * time.Millisecond) {
+	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(500 * time.Millisecond) {
 		if reason := p.servingMismatch(service, revision); reason != "" {
 			p.t.Fatalf("%s is no longer served by %s: %s\n%s", service, revision, reason, p.run("explain", service).all())
 		}

@@ -494,7 +494,7 @@ func eventually(t *testing.T, description string, cond func() bool) {
 			t.Fatalf("timed out waiting until %s", description)
 		}
 		// Most conditions start a process, so back off to leave CPU time for other tests.
-		time.Sleep(min(max(20*time.Millisecond, 3*time.Since(start)), 500*time.Millisecond))
+		time.Sleep(min(max(20*time.Millisecond, 5*time.Since(start)), time.Second))
 	}
 }
 
@@ -518,7 +518,7 @@ func (w *fixture) startLoad(service, path string, workers int) *load {
 		l.wg.Go(func() {
 			for ctx.Err() == nil {
 				l.send(ctx, client, w.gateway, service, path)
-				time.Sleep(5 * time.Millisecond) // leave CPU time for the system under test
+				time.Sleep(20 * time.Millisecond) // leave CPU time for the system under test
 			}
 		})
 	}

@@ -89,7 +89,6 @@ func serveSpies(t *testing.T, spies []*spy) string {
 // Every kind of workload attacks every other and the host. All of them have a volume in common, over
 // which they also pass each other their root directories.
 func TestIsolate_EveryPairOfWorkloadKinds(t *testing.T) {
-	t.Parallel()
 	// A process would not even see a data directory under /tmp.
 	w, registry, secret := newFixtureIn(t, hosttest.InstanceDir(t)), imagetest.StartRegistry(t), rand.Text()
 	program, shared, instances := filepath.Join(t.TempDir(), "testspy"), hosttest.InstanceDir(t), hosttest.InstanceDir(t)

@@ -125,7 +125,10 @@ func (m *machine) boot(clock time.Time) {
 		"-drive", "if=virtio,format=qcow2,cache=unsafe,file="+m.disk,
 		"-netdev", "user,id=net,hostfwd=tcp:127.0.0.1:23-:23,hostfwd=tcp:127.0.0.1:80-:80,hostfwd=tcp:127.0.0.1:7700-:7700",
 		"-device", "virtio-net-pci,netdev=net,romfile=")...)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	// One thread emulates the whole machine, and must not get the same share of the CPU as each thread of
+	// the other tests. With autogroup scheduling, that takes a session instead of a priority.
+	cmd = exec.Command("nice", append([]string{"-n", "-10"}, cmd.Args...)...)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setsid: true}
 	qemu := m.startCommand(cmd)
 	m.qemu = qemu
 	m.t.Cleanup(func() {

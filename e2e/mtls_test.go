@@ -31,7 +31,7 @@ func repeatCall(t *testing.T, f func() error) (more, stop func()) {
 	var calls atomic.Int64
 	var running sync.WaitGroup
 	running.Go(func() {
-		for ; ctx.Err() == nil; time.Sleep(5 * time.Millisecond) {
+		for ; ctx.Err() == nil; time.Sleep(20 * time.Millisecond) {
 			if err := f(); err != nil {
 				t.Error(err)
 			}

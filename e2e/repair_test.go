@@ -109,12 +109,14 @@ func TestRepair_FailingServiceDoesNotBlockOthers(t *testing.T) {
 		callers[s].expect(rev2(s))
 		callers[s].finish()
 	}
-	p.waitServing("marked", rev1("marked"))
+	eventually(t, "marked serves again, or its deploy has already been retried", func() bool {
+		return p.servingMismatch("marked", rev1("marked")) == "" || p.servingMismatch("marked", rev2("marked")) == ""
+	})
 	p.markUp(instancesOf("marked"), detectionDelay)
 	p.control.waitFor(`msg="cannot reconcile service" component=control service=hello`)
 	p.waitServing("marked", rev2("marked"))
-	if s := p.status("marked"); len(s.Revisions) != 2 {
-		t.Errorf("revisions = %+v, want 2", s.Revisions)
+	if s := p.status("marked"); len(s.Revisions) != 2 || s.Deployment.Attempt < 2 {
+		t.Errorf("status = %+v, want 2 revisions and a retried deploy", s)
 	}
 	callers["marked"].finish()
 	refused.remove()

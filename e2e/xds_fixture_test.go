@@ -112,7 +112,7 @@ func (r route) startLoad(t *testing.T) *load {
 	l := &load{t: t, stop: cancel, seen: map[string]int{}}
 	for _, method := range []string{http.MethodGet, http.MethodPost} {
 		l.wg.Go(func() {
-			for ; ctx.Err() == nil; time.Sleep(10 * time.Millisecond) {
+			for ; ctx.Err() == nil; time.Sleep(25 * time.Millisecond) {
 				code, body := r.send(method)
 				if code != http.StatusOK {
 					l.fail(fmt.Sprintf("%s %v: %d %s", method, r, code, body))

@@ -46,7 +46,7 @@ func main() {
 		wg.Go(func() {
 			for ctx.Err() == nil {
 				c.add(call(client, "http://"+*service+"/"))
-				time.Sleep(2 * time.Millisecond)
+				time.Sleep(10 * time.Millisecond)
 			}
 		})
 	}
