@@ -75,10 +75,11 @@ test-smoke: ## run one short scenario, and one test each with Kubernetes, S3 and
 	$(GOTEST) -tags $(ALL_TAGS) -run '^Test(Smoke_.*|Audit_ObjectLock|Volume_RedeployKeepsCommittedRows)$$' $(SCENARIO) ./e2e
 
 # scripts/resume.sh runs these targets in order, and omits what has already passed for the same source.
-ALL_STEPS := test test-integration test-tagged test-e2e test-crashpoints
+# Together they run each test once. The race detector is left to test-integration and test-race.
+ALL_STEPS := test-tagged test-e2e test-crashpoints
 
 .PHONY: test-all
-test-all: ## run every test, including slow ones and those that need root; resumes a run that failed or was interrupted
+test-all: ## run every test once, including slow ones and those that need root; resumes a run that failed or was interrupted
 	@scripts/deps.sh all
 	@MAKE='$(MAKE)' scripts/resume.sh .test-all-state $(ALL_STEPS)
 
