@@ -33,7 +33,7 @@ type FailureLog struct {
 type hostResults struct {
 	failed      map[string]hostFailure
 	succeeded   map[string]bool // true if a task finished or a process became stable, false if one only started
-	failedTasks map[string]int // since the last success
+	failedTasks map[string]int  // since the last success
 	updated     time.Time
 }
 
