@@ -179,7 +179,7 @@ func TestAbort_FinishesAfterCompensation(t *testing.T) {
 		p.readUntil("ready failed")
 		w.put(service.KindSaga, "hello.s2", sagaRecord(2, saga.Failed, step("ready", "failed", "aborted")))
 		p.readUntil("")
-		if p.result.Outcome != "done" || p.result.Serving != "hello-00002 serves all traffic" {
+		if p.result.Outcome != "done" || p.result.Serving != "hello-00002 has 100% of the traffic but no live instance" {
 			t.Errorf("result = %v", p.result)
 		}
 		late := w.watchKind(r.Msg.Generation, "abort")
