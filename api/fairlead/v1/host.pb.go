@@ -701,7 +701,7 @@ type InstanceReport struct {
 	StrandedCredits []*InstanceStrandedCredits `protobuf:"bytes,17,rep,name=stranded_credits,json=strandedCredits,proto3" json:"stranded_credits,omitempty"`
 	// Set if the host, rather than the release, caused the launch to fail.
 	HostError bool `protobuf:"varint,19,opt,name=host_error,json=hostError,proto3" json:"host_error,omitempty"`
-	// How many of the restarts followed such a launch.
+	// How many of the restarts followed a launch that failed because of the host, such as on a full disk.
 	FailedLaunches int32 `protobuf:"varint,18,opt,name=failed_launches,json=failedLaunches,proto3" json:"failed_launches,omitempty"`
 	// A reason code, such as LivenessProbeFailed, for the slot's latest failure. It describes this
 	// process if it has exited, and otherwise the previous one. Empty for an ordinary exit.

@@ -48,7 +48,7 @@ type slotRecord struct {
 	Stop       *service.Stop      `json:"stop,omitempty"` // non-nil if the slot is stopping
 	// Restarts counts the slot's earlier processes under this assignment.
 	Restarts int `json:"restarts"`
-	// FailedLaunches counts those of them that the host failed to launch.
+	// FailedLaunches counts the Restarts that followed a launch that failed because of the host.
 	FailedLaunches int `json:"failedLaunches,omitempty"`
 	// Port is the port of the slot's latest process, which the next process reuses.
 	Port int `json:"port,omitempty"`
@@ -85,7 +85,7 @@ type instanceRecord struct {
 	User       *driver.User       `json:"user,omitempty"` // nil means the host's user
 	Cgroup     cgroup.Group       `json:"cgroup,omitempty"`
 	Task       taskRecord         `json:"task,omitzero"`
-	// FailedLaunches is the slot's count at the time of launch.
+	// FailedLaunches is the value of [slotRecord.FailedLaunches] when this instance was launched.
 	FailedLaunches int `json:"failedLaunches,omitempty"`
 	// Announced is true if gateways may know about the instance or, for a task, once it has started.
 	Announced bool   `json:"offered,omitempty"`

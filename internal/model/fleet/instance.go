@@ -123,7 +123,7 @@ type Instance struct {
 	EarlyExits int `json:"earlyExits,omitempty"`
 	// HostError is set if the launch failed because of the host rather than the deployed program.
 	HostError bool `json:"hostError,omitempty"`
-	// FailedLaunches is how many of the Restarts followed such a launch.
+	// FailedLaunches is how many of the Restarts followed a launch that failed because of the host.
 	FailedLaunches int `json:"failedLaunches,omitempty"`
 	// PreviousExit has the exit status and last log line of the slot's previous process, if that
 	// process failed.
