@@ -4,8 +4,10 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 	"time"
+	"unicode"
 
 	"pgregory.net/rapid"
 
@@ -113,24 +115,42 @@ func TestStaleCallers_RepeatedQueryExaminesOnlyStragglers(t *testing.T) {
 	}
 }
 
-func TestRotationLog_MatchesFirstViewWithout(t *testing.T) {
-	ids := rapid.SliceOfDistinct(rapid.SampledFrom([]string{"p", "q", "r"}), rapid.ID)
-	rapid.Check(t, func(t *rapid.T) {
+func TestRotationLog_FirstWithout(t *testing.T) {
+	const second, old = time.Second, routing.AckGracePeriod
+	for name, c := range map[string]struct {
+		views    string        // the endpoints of each view; upper case is out of rotation
+		interval time.Duration // after each view
+		ids      string
+		want     int // the number of the view, or 0 if there is none
+	}{
+		"in the newest view":              {"a a", second, "a", 0},
+		"one of two in the newest view":   {"a b", second, "ab", 0},
+		"removed":                         {"ab b bc", second, "a", 2},
+		"removed twice":                   {"ab b ab b", second, "a", 4},
+		"the later of two":                {"abc bc c", second, "ab", 3},
+		"in no retained view":             {"b bc", second, "a", 1},
+		"never in rotation":               {"b Ab", second, "a", 1},
+		"just ejected":                    {"ab Ab", second, "a", 0},
+		"removed soon after its ejection": {"ab Ab b bc", second, "a", 3},
+		"ejected long ago":                {"ab Ab", old, "a", 2},
+		"removed long after its ejection": {"ab Ab b", old, "a", 2},
+	} {
 		var log rotationLog
-		var newestFirst []routing.PublishedView
 		var newest *view.Service
-		for i := range rapid.IntRange(1, 8).Draw(t, "views") {
-			v := viewOf(i+1, slices.Sorted(slices.Values(ids.Draw(t, "listed")))...)
-			if len(v.Endpoints) > 0 && rapid.Bool().Draw(t, "eject") {
-				v.Endpoints[0].Weight = 0
+		var now time.Duration
+		for i, listed := range strings.Fields(c.views) {
+			v := viewOf(i+1, strings.Split(strings.ToLower(listed), "")...)
+			for j, id := range listed {
+				if unicode.IsUpper(id) {
+					v.Endpoints[j].Weight = 0
+				}
 			}
-			log.add(newest, v, time.Duration(i))
-			newest, newestFirst = v, slices.Insert(newestFirst, 0, routing.PublishedView{View: v, At: time.Duration(i)})
+			log.add(newest, v, now)
+			newest, now = v, now+c.interval
 		}
-		instances := ids.Draw(t, "instances")
-		got, gotOK := log.firstWithout(newest, instances)
-		if want, ok := routing.FirstViewWithout(slices.Values(newestFirst), instances); gotOK != ok || ok && got.at != want.At {
-			t.Fatalf("firstWithout = %+v, %v; want %+v, %v", got, gotOK, want, ok)
+		got, ok := log.firstWithout(newest, strings.Split(c.ids, ""), now)
+		if ok != (c.want > 0) || ok && got.version != slo.VersionKeyOf(viewOf(c.want).Version) {
+			t.Errorf("%s: got %+v, %v; want view %d", name, got, ok, c.want)
 		}
-	})
+	}
 }

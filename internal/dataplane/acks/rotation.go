@@ -4,20 +4,24 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// rotationLog records when endpoints left a service's rotation, oldest first. It computes the same
-// result as routing.FirstViewWithout, but does not retain the views.
+// rotationLog records when endpoints left a service's rotation, oldest first.
+//
+// An endpoint that loses its weight but stays listed may still be in caches, such as DNS answers, which
+// subscribers wait out only when it is no longer listed. So for routing.AckGracePeriod it counts as in use,
+// and leaves a second time if it is removed from the list.
 type rotationLog []rotationEntry
 
 // rotationEntry describes one published view.
 type rotationEntry struct {
 	version slo.VersionKey
 	at      time.Duration
-	left    []string // sorted IDs of the endpoints that were in rotation until this view
+	left    []string // sorted IDs of the endpoints that were in use until this view
 }
 
 // add records that v replaced previous, which may be nil.
@@ -25,7 +29,7 @@ func (l *rotationLog) add(previous, v *view.Service, uptime time.Duration) {
 	e := rotationEntry{version: slo.VersionKeyOf(v.Version), at: uptime}
 	if previous != nil {
 		for before, after := range viewdiff.ChangedEndpoints(previous.Endpoints, v.Endpoints) {
-			if before != nil && before.InRotation() && (after == nil || !after.InRotation()) {
+			if before != nil && (before.InRotation() && (after == nil || !after.InRotation()) || after == nil && l.leftRecently(before.ID, uptime)) {
 				e.left = append(e.left, before.ID)
 			}
 		}
@@ -36,20 +40,33 @@ func (l *rotationLog) add(previous, v *view.Service, uptime time.Duration) {
 	*l = append(*l, e)
 }
 
-// firstWithout returns the view that ended traffic to instances, or the oldest view in the log if that
-// was earlier. ok is false if newest, the last view added, still routes to any of them.
-func (l rotationLog) firstWithout(newest *view.Service, instances []string) (first rotationEntry, ok bool) {
-	for _, id := range instances {
-		if e, _ := newest.Endpoint(id); e.InRotation() {
-			return first, false
-		}
-	}
+func (l rotationLog) leftRecently(id string, uptime time.Duration) bool {
+	e, found := l.lastLeft(id)
+	return found && uptime-e.at < routing.AckGracePeriod
+}
+
+// lastLeft returns the latest view in which any of the instances left.
+func (l rotationLog) lastLeft(instances ...string) (rotationEntry, bool) {
 	for _, e := range slices.Backward(l) {
 		for _, id := range instances {
 			if _, left := slices.BinarySearch(e.left, id); left {
 				return e, true
 			}
 		}
+	}
+	return rotationEntry{}, false
+}
+
+// firstWithout returns the view that ended traffic to instances, or the oldest view in the log if that
+// was earlier. ok is false if newest, the last view added, still has any of them in use.
+func (l rotationLog) firstWithout(newest *view.Service, instances []string, uptime time.Duration) (first rotationEntry, ok bool) {
+	for _, id := range instances {
+		if e, listed := newest.Endpoint(id); e.InRotation() || listed && l.leftRecently(id, uptime) {
+			return first, false
+		}
+	}
+	if e, found := l.lastLeft(instances...); found {
+		return e, true
 	}
 	return l[0], true
 }

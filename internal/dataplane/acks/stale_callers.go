@@ -29,7 +29,7 @@ func (t *Tracker) StaleCallers(service string, instances []string) (stale routin
 		}
 		return routing.StaleCallers{Reason: "clients that cached endpoints under an earlier leader"}
 	}
-	since, out := svc.rotation.firstWithout(svc.newest, instances)
+	since, out := svc.rotation.firstWithout(svc.newest, instances, now)
 	if !out {
 		return routing.StaleCallers{Reason: "the current endpoint list, which still includes the instance"}
 	}

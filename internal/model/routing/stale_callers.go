@@ -6,11 +6,8 @@ package routing
 
 import (
 	"fmt"
-	"iter"
 	"strings"
 	"time"
-
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // AckGracePeriod is how long connected callers have to acknowledge an instance's published removal
@@ -70,32 +67,4 @@ func (c StaleCallers) Text() string {
 		return "1 caller (" + names + ")"
 	}
 	return fmt.Sprintf("%d callers (%s)", c.Callers, names)
-}
-
-// PublishedView is a view and the time of its publication, on the publisher's monotonic clock.
-type PublishedView struct {
-	View *view.Service
-	At   time.Duration
-}
-
-// FirstViewWithout returns the view that ended traffic to the given instances. newestFirst is the
-// service's view history, without gaps. ok is false if the history is empty or the newest view still
-// routes to any of the instances.
-func FirstViewWithout(newestFirst iter.Seq[PublishedView], instances []string) (first PublishedView, ok bool) {
-	for p := range newestFirst { // views older than the history are assumed to route to the instances
-		if anyInRotation(p.View, instances) {
-			return first, ok
-		}
-		first, ok = p, true
-	}
-	return first, ok
-}
-
-func anyInRotation(v *view.Service, instances []string) bool {
-	for _, id := range instances {
-		if e, _ := v.Endpoint(id); e.InRotation() {
-			return true
-		}
-	}
-	return false
 }

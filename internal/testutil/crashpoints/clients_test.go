@@ -92,8 +92,13 @@ func (a waitRecorder) StaleCallers(service string, instances []string) routing.S
 type publisher struct {
 	c       *clients
 	started time.Time
-	recent  []routing.PublishedView // oldest first
+	recent  []publishedView // oldest first
 	closed  bool
+}
+
+type publishedView struct {
+	view *view.Service
+	at   time.Duration
 }
 
 var _ engine.Publisher = (*publisher)(nil)
@@ -115,7 +120,7 @@ func (b *publisher) Publish(v *view.Service, _ viewdiff.ChangeKind) {
 	if b.closed || v.Name != name {
 		return
 	}
-	b.recent = append(b.recent, routing.PublishedView{View: v, At: time.Since(b.c.started)})
+	b.recent = append(b.recent, publishedView{v, time.Since(b.c.started)})
 	for _, p := range b.c.all {
 		time.AfterFunc(max(p.delay, reconnectDelay-time.Since(b.started)), func() { b.c.deliver(p, v) })
 	}
@@ -124,27 +129,26 @@ func (b *publisher) Publish(v *view.Service, _ viewdiff.ChangeKind) {
 func (b *publisher) StaleCallers(_ string, instances []string) (out routing.StaleCallers) {
 	b.c.mu.Lock()
 	defer b.c.mu.Unlock()
-	newestFirst := func(yield func(routing.PublishedView) bool) {
-		for _, r := range slices.Backward(b.recent) {
-			if !yield(r) {
-				return
-			}
+	var since publishedView // the view that ended traffic to the instances
+	for _, p := range slices.Backward(b.recent) {
+		if slices.ContainsFunc(p.view.Endpoints, func(e view.Endpoint) bool { return e.InRotation() && slices.Contains(instances, e.ID) }) {
+			break
 		}
+		since = p
 	}
-	since, found := routing.FirstViewWithout(newestFirst, instances)
-	switch left := since.At + routing.AckGracePeriod - time.Since(b.c.started); {
+	switch left := since.at + routing.AckGracePeriod - time.Since(b.c.started); {
 	case time.Since(b.started) < reconnectDelay:
 		out.Reason = "clients that have not reconnected"
 	case len(b.recent) == 0 && b.c.all[0].cached != nil:
 		out.Reason = "clients with a view from a previous leader"
 	case len(b.recent) == 0:
-	case !found:
+	case since.view == nil:
 		out.Reason = "a view that still includes the instance"
 	case left <= 0:
 	default:
 		out.RemainingWait = left
 		for _, p := range b.c.all {
-			if received := p.cached.Received(); received == nil || received.Version.Compare(since.View.Version) == view.Older {
+			if received := p.cached.Received(); received == nil || received.Version.Compare(since.view.Version) == view.Older {
 				out.Add(1, func() string { return p.name })
 			}
 		}
