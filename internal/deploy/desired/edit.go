@@ -7,6 +7,9 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
+
+	"github.com/oklog/ulid/v2"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -45,8 +48,19 @@ func (w *Writer) Scale(ctx context.Context, r Request, instances int, a service.
 // Restart requests the replacement of a service's instances and returns the new generation.
 func (w *Writer) Restart(ctx context.Context, r Request) (int32, error) {
 	return w.update(ctx, r, "restart", func(c *change) (service.Desired, error) {
-		return c.oldState.Restart(r.Author), nil
+		lost, _, _, err := records.Get[service.LostPeriod](ctx, w.Store, service.KindRestore, service.RestoreName)
+		next := c.oldState.Restart(r.Author)
+		next.RestartGeneration = max(next.RestartGeneration, restartOffset(lost)+next.Generation)
+		return next, err
 	})
+}
+
+// restartOffset returns a number above those of the restarts that a restored store lacks, because hosts
+// ignore a number that they have passed. It is the time of the restore, in seconds since 2020.
+func restartOffset(lost service.LostPeriod) int32 {
+	restored, _ := ulid.Parse(lost.To) // the zero value if there was no restore
+	seconds := restored.Timestamp().Sub(time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC)).Seconds()
+	return int32(min(max(seconds, 0), 2e9))
 }
 
 // SetTraffic changes the traffic split or points tags at revisions, and returns the new generation.

@@ -1,0 +1,40 @@
+package desired
+
+import (
+	"testing"
+	"time"
+
+	"github.com/oklog/ulid/v2"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+func TestRestart_ExceedsTheRestartsThatARestoreLost(t *testing.T) {
+	var highest int32 // as on a host, which outlives the stores
+	for restores := range 3 {
+		st := memory.Open(memory.Options{})
+		defer st.Close()
+		w := &Writer{Store: st, State: &state.Reader{Store: st}}
+		var backup records.Tx
+		backup.Put(service.KindDesired, "web", 0, service.Desired{Service: "web", Generation: 1, Instances: 1})
+		if at := time.Date(2026, 1, 1, 0, restores, 0, 0, time.UTC); restores > 0 {
+			backup.Put(service.KindRestore, service.RestoreName, 0, service.LostPeriod{To: ulid.MustNewDefault(at).String()})
+		}
+		if err := backup.Commit(t.Context(), st); err != nil {
+			t.Fatal(err)
+		}
+		for range 3 {
+			if _, err := w.Restart(t.Context(), Request{Service: "web"}); err != nil {
+				t.Fatal(err)
+			}
+			d, _, err := w.State.Desired(t.Context(), "web")
+			if err != nil || d.RestartGeneration <= highest {
+				t.Fatalf("after %d restores, restart %d follows restart %d: %v", restores, d.RestartGeneration, highest, err)
+			}
+			highest = d.RestartGeneration
+		}
+	}
+}
