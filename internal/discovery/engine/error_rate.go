@@ -12,13 +12,19 @@ import (
 type errorRate struct {
 	results, failed float64 // exponentially decayed counts
 	failingTicks    int     // consecutive ticks in which at least half failed
-	alerting        bool
+	idleTicks       int     // consecutive ticks without a result
+	// streak counts the failures since the last success, and streakTicks the ticks since the first of them.
+	// They show an outage of a service with too little traffic for the decayed counts.
+	streak, streakTicks int
+	alerting            bool
 }
 
 const (
 	errorRateDecay       = 0.875 // fraction of the request counts that remains after each tick
 	errorRateMinRequests = 50    // recent requests needed to raise an alert
 	errorRateAlertTicks  = 10    // delay before alerting; lets a single bad instance be ejected first
+	errorRateMinStreak   = 20    // consecutive failures that raise an alert at any request rate
+	errorRateIdleTicks   = 90    // time without requests after which earlier failures are forgotten
 )
 
 // checkErrorRates raises and resolves HighErrorRate alerts.
@@ -33,8 +39,7 @@ func (ls *leaderState) checkErrorRates(tick evidence.Tick) {
 		}
 		f := &ls.services.get(name).errors
 		for _, o := range row.Outcomes {
-			f.results += float64(o.OK) + float64(o.Failed)
-			f.failed += float64(o.Failed)
+			f.add(int(o.OK), int(o.Failed))
 		}
 	}
 	for name, s := range ls.services {
@@ -46,24 +51,36 @@ func (ls *leaderState) checkErrorRates(tick evidence.Tick) {
 		} else {
 			ls.alerts.resolve(name, ReasonHighErrorRate)
 		}
-		if f.results < 1 && !f.alerting {
-			*f = errorRate{}
-		}
+	}
+}
+
+func (r *errorRate) add(ok, failed int) {
+	if ok+failed > 0 {
+		r.results, r.failed, r.idleTicks = r.results+float64(ok+failed), r.failed+float64(failed), 0
+	}
+	if r.streak += failed; ok > 0 {
+		r.streak, r.streakTicks = 0, 0
 	}
 }
 
 // advance ends one tick of counting and reports whether the high error rate alert is active. It
-// stays active until fewer than a quarter of requests fail or traffic almost stops.
+// stays active until fewer than a quarter of requests fail or traffic stops.
 func (r *errorRate) advance() bool {
 	mostFailed := r.results >= errorRateMinRequests && 2*r.failed >= r.results
 	r.failingTicks++
 	if !mostFailed {
 		r.failingTicks = 0
 	}
-	switch {
-	case r.failingTicks >= errorRateAlertTicks:
+	if r.streak > 0 {
+		r.streakTicks++
+	}
+	allFailed := r.idleTicks == 0 && r.streak >= errorRateMinStreak && r.streakTicks >= errorRateAlertTicks && 2*r.failed >= r.results
+	switch r.idleTicks++; {
+	case r.idleTicks > errorRateIdleTicks:
+		*r = errorRate{}
+	case r.failingTicks >= errorRateAlertTicks, allFailed:
 		r.alerting = true
-	case r.results < errorRateMinRequests/10 || 4*r.failed < r.results:
+	case 4*r.failed < r.results:
 		r.alerting = false
 	}
 	r.results, r.failed = r.results*errorRateDecay, r.failed*errorRateDecay

@@ -77,6 +77,42 @@ func TestErrorRate_DecaysWithoutTraffic(t *testing.T) {
 	}
 }
 
+func TestErrorRate_AlertsAtAnyRequestRate(t *testing.T) {
+	for _, interval := range []int{1, 5, 60} { // in ticks
+		var r errorRate
+		request := func(ok, failed int) (alerting bool) {
+			r.add(ok, failed)
+			for range interval {
+				alerting = r.advance()
+			}
+			return alerting
+		}
+		for i := range 100 {
+			if request(i%2, 1-i%2) {
+				t.Fatalf("every %d ticks: alerting although every second request succeeds", interval)
+			}
+		}
+		for i := 1; i < 2*errorRateMinStreak; i++ {
+			if got := request(0, 1); got != (i >= errorRateMinStreak) {
+				t.Fatalf("every %d ticks: alerting = %t after %d failures", interval, got, i)
+			}
+		}
+		for range errorRateMinStreak {
+			request(1, 0)
+		}
+		if r.alerting {
+			t.Errorf("every %d ticks: still alerting after the recovery", interval)
+		}
+	}
+	var burst errorRate
+	burst.add(0, errorRateMinRequests)
+	for range errorRateIdleTicks {
+		if burst.advance() {
+			t.Fatal("alerting for one burst of failures")
+		}
+	}
+}
+
 func TestAlerts_ClearedWhenServiceIsDeleted(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		r.hosts.run(3)

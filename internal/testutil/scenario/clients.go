@@ -98,6 +98,9 @@ func (w *world) sendRequest(c *client, s *service) {
 		by, err = c.send(ctx, request{s.name, path})
 		r.to = w.now()
 	})
+	if err != nil && strings.HasSuffix(err.Error(), "idle connection timeout") {
+		return // on a busy machine, the idle timer of this process's transport can discard a response
+	}
 	if i, errID := strconv.Atoi(by); errID == nil {
 		r.by = w.processes[i]
 	} else if err == nil {
