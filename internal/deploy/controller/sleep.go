@@ -82,11 +82,37 @@ func (sl *sleeper) wake(ctx context.Context, cause alert.Alert) error {
 	if !s.Catalog.Value.Sleep.Asleep() {
 		return sendErr
 	}
+	if sendErr == nil {
+		sendErr = sl.awaitReports(ctx, c.Value.Sleep)
+	}
+	sl.withdrawStopped()
 	_, err := sl.op.commit(ctx, putCatalog(c), sl.op.serviceEventWrite("scale", alert.New("WokeUp", "woke up because {cause}", cause.Message)))
 	if err == nil {
 		sl.metrics.wakeUps.WithLabelValues(string(cause.Reason)).Inc()
 	}
 	return errors.Join(sendErr, err)
+}
+
+// awaitReports waits until reports show which processes an earlier command to sleep has stopped.
+func (sl *sleeper) awaitReports(ctx context.Context, awake fleet.SleepGeneration) error {
+	return ignoreError(sl.op.await(ctx, nil, reportTimeout, func() (bool, time.Duration, error) {
+		cs := sl.op.clusterState()
+		return !slices.ContainsFunc(sl.op.snapshot().SleepingInstances(cs), func(i fleet.Instance) bool {
+			return i.State == fleet.InstanceLive && i.Sleep < awake && cs.Hosts[i.Host].Reachable()
+		}), 0, nil
+	}), errWaitTimeout)
+}
+
+// withdrawStopped tells discovery which processes went to sleep. It may learn that from their hosts only
+// after it learns that the service is awake, and would send clients to them in between.
+func (sl *sleeper) withdrawStopped() {
+	var ids []string
+	for _, i := range sl.op.snapshot().SleepingInstances(sl.op.clusterState()) {
+		if i.State == fleet.InstanceDraining || !i.State.HasProcess() {
+			ids = append(ids, i.ID)
+		}
+	}
+	sl.op.callers.Withdraw(sl.op.service, ids)
 }
 
 // send moves the slots on reachable hosts to the given generation. It includes slots that already seem
