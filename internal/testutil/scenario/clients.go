@@ -182,7 +182,7 @@ func (w *world) startEnvoy() func(context.Context, request) (string, error) {
 	w.check(err)
 	defer log.Close()
 	cmd := exec.Command("envoy", "-c", w.path("envoy.yaml"), "--disable-hot-restart", "--concurrency", "1", "--log-level", "warn")
-	cmd.Stderr = log
+	cmd.Stderr, cmd.SysProcAttr = log, &syscall.SysProcAttr{Setsid: true} // for a share of the CPU, like each role
 	w.check(cmd.Start())
 	return proxyClient(envoyAddress)
 }
