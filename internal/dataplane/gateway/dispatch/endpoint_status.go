@@ -9,7 +9,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// EndpointStatus is an instance's health and weight in the view. Unlisted instances have full weight.
+// EndpointStatus is an instance's health and weight in the view. Unlisted instances have full weight,
+// unless they had none when they were last listed, or their slot is overridden or evacuated.
 type EndpointStatus struct {
 	// Weight is in thousandths. Zero means ejected: used only if no other instance can serve.
 	Weight int
@@ -23,6 +24,8 @@ type EndpointStatus struct {
 	Excluded bool
 	// Overridden is set if the instance is a standby or an operator took it out of rotation. It gets no requests.
 	Overridden bool
+	// Evacuated is set if the instance has no weight because of its zone.
+	Evacuated bool
 }
 
 // priority returns the instance's load-balancing tier. Lower tiers receive requests first.
@@ -71,7 +74,7 @@ func (c viewContext) status(e *view.Endpoint) EndpointStatus {
 		Weight: e.Weight, Revision: e.Revision, HealthIgnored: e.InRotation() && c.view.HealthIgnored(c.group, e.Zone),
 		RemoteZone: c.preferredZone != "" && e.Zone != c.preferredZone,
 		Excluded:   !e.InRotation() && !e.IsLastResort() && (c.view.GuardFloor == view.NoFloor || e.RemovalReason == view.RemovedByEvacuation),
-		Overridden: e.IsForbidden(),
+		Overridden: e.IsForbidden(), Evacuated: e.RemovalReason == view.RemovedByEvacuation,
 	}
 }
 
@@ -209,24 +212,24 @@ func (q *Queue) expectsHealthyInstance() bool {
 	return false
 }
 
-// updateOverriddenSlots records the slots whose instance is overridden. A host can offer a restarted
-// instance before the view lists it, so a slot stays overridden until the view shows otherwise.
-func (q *Queue) updateOverriddenSlots() {
-	if len(q.overriddenSlots) > 0 {
+// updateWithdrawnSlots records the slots whose instance is overridden or evacuated. A host can offer a
+// restarted instance before the view lists it, so a slot stays withdrawn until the view shows otherwise.
+func (q *Queue) updateWithdrawnSlots() {
+	if len(q.withdrawnSlots) > 0 {
 		for _, inst := range q.ordered {
-			if inst.listed && !inst.status.Overridden {
-				delete(q.overriddenSlots, inst.Slot)
+			if inst.listed {
+				delete(q.withdrawnSlots, inst.Slot)
 			}
 		}
 	}
 	for _, inst := range q.ordered {
-		if inst.status.Overridden && inst.Slot != "" {
-			q.overriddenSlots[inst.Slot] = true
+		if s := inst.status; (s.Overridden || s.Evacuated) && inst.Slot != "" {
+			q.withdrawnSlots[inst.Slot] = s
 		}
 	}
-	for slot := range q.overriddenSlots {
+	for slot := range q.withdrawnSlots {
 		if q.rules != nil && q.rules.isSlotRevoked(slot) {
-			delete(q.overriddenSlots, slot)
+			delete(q.withdrawnSlots, slot)
 		}
 	}
 }
@@ -239,7 +242,7 @@ func (q *Queue) updateSelectable() {
 	for i := range q.tiers {
 		q.tiers[i].reset()
 	}
-	q.updateOverriddenSlots()
+	q.updateWithdrawnSlots()
 	healthy, credits := 0, 0
 	for _, inst := range q.ordered {
 		inst.selectable = inst.state == Live && inst.routed
@@ -247,8 +250,9 @@ func (q *Queue) updateSelectable() {
 		if s := &inst.status; inst.listed {
 			inst.weight, inst.priority = s.Weight, s.priority()
 			inst.selectable = inst.selectable && !s.Excluded && !s.Overridden
-		} else if q.overriddenSlots[inst.Slot] {
-			inst.selectable = false
+			inst.wasEjected = s.Weight == 0
+		} else if slot, withdrawn := q.withdrawnSlots[inst.Slot]; withdrawn || inst.wasEjected { // it is starting or about to stop
+			inst.weight, inst.selectable = 0, inst.selectable && !slot.Overridden
 		}
 		if r := q.histories[inst.ID]; r != nil && r.ejected {
 			inst.weight = 0

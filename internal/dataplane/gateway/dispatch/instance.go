@@ -50,6 +50,8 @@ type Instance struct {
 	// status is valid if listed is set, which means that the view has the instance.
 	status EndpointStatus
 	listed bool
+	// wasEjected is set if the last view that listed the instance gave it no weight.
+	wasEjected bool
 
 	// History holds the latest results, which the caller may record without the queue's lock.
 	History outlier.History

@@ -40,3 +40,25 @@ func TestFailOpen_SkipsStandbyAndDeadEvacuatedInstances(t *testing.T) {
 		t.Error("the request was dispatched")
 	}
 }
+
+func TestUnlistedInstances_StayOutOfRotation(t *testing.T) {
+	// A host offers an instance before the view lists it, and after the view has dropped it for a planned stop.
+	for reason, want := range map[view.RemovalReason][2]bool{
+		view.RemovedByHealth: {false, true}, view.RemovedByOverride: {false, false}, view.RemovedByEvacuation: {false, false},
+	} {
+		q := benchQueue(3, 10)
+		instances := q.Instances()
+		old, replacement := instances[0], instances[1]
+		old.Slot, replacement.Slot = "slot", "slot"
+		other := view.Endpoint{ID: instances[2].ID, Weight: view.FullWeight}
+		q.SetView(&view.Service{Endpoints: []view.Endpoint{{ID: old.ID, RemovalReason: reason}, other}}, "", "")
+		q.SetView(&view.Service{Endpoints: []view.Endpoint{other}}, "", "")
+		if got := [2]bool{old.Selectable(), replacement.Selectable()}; got != want {
+			t.Errorf("%s: the old and the new process are selectable: %v, want %v", reason, got, want)
+		}
+		q.SetView(&view.Service{Endpoints: []view.Endpoint{{ID: replacement.ID, Weight: view.FullWeight}, other}}, "", "")
+		if old.Selectable() || !replacement.Selectable() {
+			t.Errorf("%s: once the new process is listed, selectable = %t and %t", reason, old.Selectable(), replacement.Selectable())
+		}
+	}
+}

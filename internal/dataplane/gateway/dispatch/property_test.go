@@ -21,6 +21,7 @@ type ledger struct {
 	*fixture
 	granted  map[string]int // outstanding credits, keyed by instance ID
 	dead     map[string]bool
+	ejected  map[string]bool // by the last view that listed the instance
 	counter  uint64
 	allowed  map[string][]string // revisions, keyed by group
 	t        *rapid.T
@@ -35,6 +36,7 @@ var (
 
 func newLedger(t *rapid.T) *ledger {
 	l := &ledger{
+		ejected: map[string]bool{},
 		fixture: newFixture(), t: t, granted: map[string]int{}, dead: map[string]bool{},
 		allowed: map[string][]string{},
 	}
@@ -69,15 +71,11 @@ func (l *ledger) checkGrant(name string, c dispatch.Command) {
 
 // checkEligibility checks that an ejected instance gets no permit while an eligible one has credits.
 func (l *ledger) checkEligibility(name string, c dispatch.Command) {
-	out := func(inst *dispatch.Instance) bool {
-		s, known := l.statuses[inst.ID]
-		return known && s.Weight == 0
-	}
-	if !out(c.Instance) {
+	if s, listed := l.statuses[c.Instance.ID]; !listed || s.Weight > 0 {
 		return
 	}
 	for _, inst := range l.queues[l.requestGroup[name]].Instances() {
-		if inst.State() == dispatch.Live && c.Rules.AllowsRevision(inst.Revision, inst.RevisionUID) && !out(inst) && inst.Credits() > 0 {
+		if inst.State() == dispatch.Live && c.Rules.AllowsRevision(inst.Revision, inst.RevisionUID) && !l.ejected[inst.ID] && inst.Credits() > 0 {
 			l.t.Fatalf("%s was dispatched to ejected %s while %s is eligible", name, c.Instance.ID, inst.ID)
 		}
 	}
@@ -87,7 +85,7 @@ func (l *ledger) newView() {
 	var f []string
 	for _, id := range slices.Sorted(maps.Keys(l.granted)) {
 		if s := rapid.SampledFrom([]string{"", "0", "100", "500", "1000", "1000m"}).Draw(l.t, "status"); s != "" {
-			f = append(f, id+"="+s)
+			f, l.ejected[id] = append(f, id+"="+s), s == "0"
 		}
 	}
 	l.must(l.view(f))

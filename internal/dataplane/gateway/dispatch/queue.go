@@ -10,29 +10,29 @@ import (
 // arrival order while no credit is free. A Queue is not safe for concurrent use. Its methods return
 // commands for the caller to execute, which are valid until the next call.
 type Queue struct {
-	rules           *Rules // nil if the group has no route
-	instances       map[string]*Instance
-	ordered         []*Instance // all instances, sorted by ID
-	selectable      []*Instance
-	tiers           [numPriorities]tier        // the selectable instances by priority
-	freeCredits     int                        // summed over the selectable instances
-	random          *rand.Rand                 // nil means the runtime's unpredictable generator
-	ties, sample    []*Instance                // scratch space for leastBusy and compared
-	viewed          viewContext                // the source of statuses
-	statuses        map[string]EndpointStatus  // keyed by instance ID; empty without a view
-	uneven          bool                       // selectable instances differ in weight or priority
-	failingOpen     bool                       // unhealthy instances are used as a last resort
-	histories       map[string]*requestHistory // keyed by instance ID
-	overriddenSlots map[string]bool            // slots whose unlisted instances must not be used
-	waiting         fifo
-	reportedDemand  int       // queue length last reported to hosts
-	commands        []Command // result of the current call
+	rules          *Rules // nil if the group has no route
+	instances      map[string]*Instance
+	ordered        []*Instance // all instances, sorted by ID
+	selectable     []*Instance
+	tiers          [numPriorities]tier        // the selectable instances by priority
+	freeCredits    int                        // summed over the selectable instances
+	random         *rand.Rand                 // nil means the runtime's unpredictable generator
+	ties, sample   []*Instance                // scratch space for leastBusy and compared
+	viewed         viewContext                // the source of statuses
+	statuses       map[string]EndpointStatus  // keyed by instance ID; empty without a view
+	uneven         bool                       // selectable instances differ in weight or priority
+	failingOpen    bool                       // unhealthy instances are used as a last resort
+	histories      map[string]*requestHistory // keyed by instance ID
+	withdrawnSlots map[string]EndpointStatus  // the status of unlisted instances, by slot
+	waiting        fifo
+	reportedDemand int       // queue length last reported to hosts
+	commands       []Command // result of the current call
 }
 
 // NewQueue returns an empty queue with no rules.
 func NewQueue() *Queue {
 	return &Queue{
-		instances: map[string]*Instance{}, histories: map[string]*requestHistory{}, overriddenSlots: map[string]bool{},
+		instances: map[string]*Instance{}, histories: map[string]*requestHistory{}, withdrawnSlots: map[string]EndpointStatus{},
 		statuses: map[string]EndpointStatus{},
 	}
 }
