@@ -269,6 +269,9 @@ func (h *history) reachedWithdrawn(r response) bool {
 func (h *history) silentOutage(service string, responses []response) (outage span, found bool) {
 	outage.from = forever
 	for _, r := range responses {
+		if r.from > outage.to+sampleTime { // clients were idle
+			outage.from = forever
+		}
 		if r.failure == "" || h.during(r.span, 0, alerting, service) || h.during(r.span, recoveryTime, stale, control) ||
 			h.during(r.span, propagationTime, absent, service) {
 			outage.from = forever
