@@ -80,7 +80,7 @@ func (c *cluster) recallFailures(now time.Time) {
 	for _, s := range c.cache.serviceSnapshots() {
 		for _, rev := range s.Revisions {
 			for host, at := range rev.Value.FailedHosts {
-				if age := now.Sub(at); age >= 0 && age < service.FailureMemory {
+				if age := now.Sub(at); age >= 0 && age < service.FailureMemory && at.After(c.cache.hostRecord(host).Value.UndrainedAt) {
 					c.failures.Fail(rev.Value, host, "instances failed there and were moved", at)
 				}
 			}

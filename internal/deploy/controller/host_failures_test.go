@@ -250,3 +250,27 @@ func TestBadHost_NewLeaderAvoidsIt(t *testing.T) {
 		}
 	})
 }
+
+func TestBadHost_NewLeaderRemembersUndrain(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		c := r.start(options{})
+		admit := func() {
+			if _, err := c.AdmitHost(r.t.Context(), fleet.Host{Name: "a", Zone: "z1"}, c.Epoch()); err != nil {
+				r.t.Fatal(err)
+			}
+		}
+		r.breakHosts(hostFaults["hangs"], "a")
+		r.deploy("hello", "one")
+		r.within(3*time.Minute, "host a is flagged", func() bool { return c.hasAlert(controller.ReasonHostUnhealthy, "host", "a") })
+		admit()
+		if err := c.DrainHost(r.t.Context(), "a", false); err != nil {
+			r.t.Fatal(err)
+		}
+		admit() // a reconnection rewrites the host's record
+		c.stop()
+		c = r.start(options{})
+		if time.Sleep(time.Minute); c.hasAlert(controller.ReasonHostUnhealthy) {
+			r.t.Errorf("alerts = %v", c.Alerts())
+		}
+	})
+}

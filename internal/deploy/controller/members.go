@@ -100,7 +100,7 @@ func (c *Controller) AdmitHost(ctx context.Context, h fleet.Host, peerEpoch view
 	h.IPConfirmed = false
 	for {
 		old := t.cache.hostRecord(h.Name)
-		h.Draining = old.Value.Draining
+		h.Draining, h.UndrainedAt = old.Value.Draining, old.Value.UndrainedAt
 		h.Reconciled, h.DeclaredVolumes = old.Value.Reconciled, old.Value.DeclaredVolumes
 		h.Joined = cmp.Or(old.Value.Joined, time.Now())
 		if old.Version != 0 && h == old.Value {
@@ -358,14 +358,13 @@ func (c *Controller) DrainHost(ctx context.Context, name string, drain bool) err
 		if old.Version == 0 || old.Value.Retired {
 			return errcode.New(errcode.NotFound, "to list hosts, run: fairlead hosts", "host %q not found", name)
 		}
-		if !drain { // the operator considers the host fit for use
-			t.cluster.failures.Forget(time.Now(), func(host string) bool { return host == name })
-		}
-		if old.Value.Draining == drain {
+		next := old.Value
+		if next.Draining = drain; !drain {
+			next.UndrainedAt = time.Now()
+			t.cluster.failures.Forget(next.UndrainedAt, func(host string) bool { return host == name })
+		} else if old.Value.Draining {
 			return nil
 		}
-		next := old.Value
-		next.Draining = drain
 		_, err := t.writer.commit(ctx, put(key(service.KindHost, name), old.Version, next))
 		if err == nil {
 			c.cfg.Logger.Info("host drain state changed", "host", name, "drain", drain)

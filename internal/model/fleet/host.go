@@ -18,6 +18,8 @@ type Host struct {
 	Retired bool `json:"retired,omitempty"`
 	// Draining is set when an operator has asked to move all instances off the host.
 	Draining bool `json:"draining,omitempty"`
+	// UndrainedAt is when an operator last declared the host fit for use. Earlier failures do not count against it.
+	UndrainedAt time.Time `json:"undrainedAt,omitzero"`
 	// Reconciled identifies the latest restore from a backup after which the store has accounted for
 	// all of the host's use of volumes.
 	Reconciled string `json:"reconciled,omitempty"`
