@@ -22,6 +22,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/testutil/clustertest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/historytest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/netns"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
@@ -346,7 +347,7 @@ func (w *fixture) run(args ...string) result {
 	defer cancel()
 	line := w.commandLine(append([]string{fairlead}, args...)...)
 	cmd := exec.CommandContext(ctx, line[0], line[1:]...)
-	cmd.Env = w.env()
+	cmd.Env = append(w.env(), clustertest.LazyGC)
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	err := cmd.Run()
