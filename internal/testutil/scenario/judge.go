@@ -42,6 +42,8 @@ const (
 	recoveryTime = 25 * time.Second
 	// readmissionTime is how long an instance may stay out of rotation after it has recovered.
 	readmissionTime = 60 * time.Second
+	// drainTime is how long a host may keep an instance that was scaled down, while it has connections.
+	drainTime = 65 * time.Second
 	// alertTime is the longest outage that may pass without an alert.
 	alertTime = 25 * time.Second
 	// residualShare is the share of a client's requests that may test whether a sick instance has recovered.
@@ -205,16 +207,17 @@ func (h *history) hasSickProcess(r response) bool {
 // leftUnnoticed reports whether p stopped while a fault kept that from the client of r. Fairlead itself
 // stops no instance without the control plane, nor one that a gateway may use.
 func (h *history) leftUnnoticed(p *process, r response) bool {
-	subjects := path(r)
+	subjects, notice := path(r), podGracePeriod
 	if p.host != "" && p.terminated {
 		if r.client.queues {
 			return false
 		}
-		subjects = r.client.informedBy
+		subjects, notice = r.client.informedBy, drainTime
 	}
 	stopped := p.listening.to
-	return stopped-reportDelay <= r.to && h.during(span{stopped - podGracePeriod, stopped}, recoveryTime, stale, subjects...) &&
-		r.from <= h.informed(r, stopped-podGracePeriod, podGracePeriod+propagationTime)
+	return stopped-reportDelay <= r.to && slices.ContainsFunc(h.spans(stale, subjects...), func(s span) bool {
+		return s.plus(recoveryTime).overlaps(span{stopped - notice, stopped}) && r.from <= h.informed(r, s.from, podGracePeriod+propagationTime)
+	})
 }
 
 // inHandover reports whether an exclusive service was between two processes, as far as the client of r knew.
