@@ -73,7 +73,7 @@ var operations = []action{
 func deploy(b behavior) func(call) {
 	return func(c call) {
 		if c.pinned { // the documented way to let deploys receive traffic again
-			c.must("traffic", c.name, "LATEST=100", "--no-wait")
+			c.try("traffic", c.name, "LATEST=100", "--no-wait") // refused if an uncertain rollback had no effect
 			c.allow(c.fallbacks...)
 			c.pinned = false
 		}

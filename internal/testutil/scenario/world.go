@@ -250,10 +250,10 @@ func (w *world) try(args ...string) (r result) {
 	}
 }
 
-// must runs a command that has no reason to be refused.
+// must runs a command that has no reason to be refused, unless an earlier attempt had its effect.
 func (w *world) must(args ...string) result {
 	r := w.try(args...)
-	if !r.accepted {
+	if !r.accepted && !r.uncertain {
 		target := region
 		if i := slices.IndexFunc(args, func(a string) bool { return w.services[a] != nil }); i >= 0 {
 			target = args[i]
