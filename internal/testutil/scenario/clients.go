@@ -94,9 +94,11 @@ func (w *world) sendRequest(c *client, s *service) {
 	w.unlocked(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), timeout)
 		defer cancel()
+		lateness := w.lateness.Load()
 		r.from = w.now()
 		by, err = c.send(ctx, request{s.name, path})
 		r.to = w.now()
+		r.starved = r.to-r.from >= timeout-time.Second && time.Duration(w.lateness.Load()-lateness) > timeout/2
 	})
 	if err != nil && strings.HasSuffix(err.Error(), "idle connection timeout") {
 		return // on a busy machine, the idle timer of this process's transport can discard a response

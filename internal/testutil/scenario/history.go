@@ -72,6 +72,7 @@ type response struct {
 	feature int      // the endpoint; 0 is the one that every release has
 	by      *process // nil if no process answered
 	failure string   // empty for a success
+	starved bool     // it took about its whole timeout, for half of which the tester was waiting for a CPU
 	excuse  string   // the reason why it was allowed to fail, once it has been judged
 }
 

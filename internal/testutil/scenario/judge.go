@@ -119,7 +119,7 @@ func (h *history) excuse(r response) string {
 		return "bad release"
 	case r.by != nil && r.feature > r.by.release.features:
 		return "new endpoint"
-	case h.during(r.span, propagationTime, down, machine):
+	case r.starved || h.during(r.span, propagationTime, down, machine):
 		return "machine overloaded"
 	case h.during(r.span, propagationTime, down, r.client.needs...):
 		return "client down"

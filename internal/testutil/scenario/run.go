@@ -103,7 +103,8 @@ func (w *world) watchForStalls() {
 	for {
 		start := w.now()
 		time.Sleep(interval)
-		if s := (span{start, w.now()}); s.to-s.from > limit {
+		s := span{start, w.now()}
+		if w.lateness.Add(int64(s.to - s.from - interval)); s.to-s.from > limit {
 			w.mu.Lock()
 			w.logf("the machine stalled for %s", clock(s.to-s.from))
 			w.conditions = append(w.conditions, &condition{s, down, machine}, &condition{s, stale, control})

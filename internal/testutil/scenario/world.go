@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -46,6 +47,8 @@ type world struct {
 	alertAPI fairleadv1connect.AlertAPIServiceClient
 	roles    map[string]*clustertest.Process
 	clients  []*client
+	// lateness is the total time, in nanoseconds, for which the tester was ready to run but had to wait.
+	lateness atomic.Int64
 
 	mu sync.Mutex
 	history
