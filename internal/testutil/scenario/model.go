@@ -20,6 +20,8 @@ type intent struct {
 	split bool
 	// fallbacks lists the last verified release, and the good ones that were deployed since.
 	fallbacks []release
+	// goodReleases lists all that were deployed. A rollback may choose any of them.
+	goodReleases []release
 	// counts lists the possible numbers of instances.
 	counts []int
 	// earlierCounts lists the counts to which an abort or rollback may return.

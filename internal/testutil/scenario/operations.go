@@ -90,7 +90,7 @@ func deploy(b behavior) func(call) {
 			c.want, c.split = []release{r}, false
 		}
 		if !r.bad() {
-			c.fallbacks = union(c.fallbacks, []release{r})
+			c.fallbacks, c.goodReleases = union(c.fallbacks, []release{r}), union(c.goodReleases, []release{r})
 		}
 		c.approval, c.pinned, c.mustSleep = c.Variant == "approval", c.Variant == "no-traffic", false
 	}
@@ -121,7 +121,7 @@ func (c call) newRelease(b behavior) (r release, args []string) {
 // create deploys a service from nothing, and waits until it serves.
 func (c call) create() {
 	r, args := c.newRelease(good)
-	c.intent = intent{want: []release{r}, fallbacks: []release{r}, counts: []int{3}}
+	c.intent = intent{want: []release{r}, fallbacks: []release{r}, goodReleases: []release{r}, counts: []int{3}}
 	c.verified, c.mustSleep = nil, false
 	flags := []string{"deploy", c.name, "--no-wait", "--ready-path", "/healthz"}
 	if kindOf(c.name) == exclusive {
@@ -222,9 +222,7 @@ func (c call) rollBackToPrevious() {
 	if !r.accepted && !r.uncertain {
 		return
 	}
-	for _, p := range c.verified {
-		c.fallbacks = union(c.fallbacks, []release{p.release})
-	}
+	c.fallbacks = union(c.fallbacks, c.goodReleases)
 	c.allow(c.fallbacks...)
 	if settled && !r.uncertain && len(c.want) > 1 {
 		c.want = slices.DeleteFunc(c.want, func(r release) bool { return r == current })
