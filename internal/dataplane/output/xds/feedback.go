@@ -2,6 +2,7 @@ package xds
 
 import (
 	"maps"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -19,6 +20,10 @@ const (
 	feedbackInterval = time.Second
 	// resultsMaxAge is how long an instance's latest results say whether its zone is failing.
 	resultsMaxAge = 30 * time.Second
+	// A penalized instance's weight doubles with each trialInterval without a request, up to maxTrialWeight.
+	// An Envoy with little traffic would otherwise take many minutes to notice a recovery.
+	trialInterval  = 4 * time.Second
+	maxTrialWeight = 0.125
 )
 
 // proxy links the access log streams of one Envoy to its discovery stream. What an Envoy logs changes
@@ -73,6 +78,11 @@ type feedback struct {
 type instanceResults struct {
 	history outlier.History
 	last    time.Time
+}
+
+func (r *instanceResults) weightFactor() float64 {
+	factor := r.history.WeightFactor()
+	return max(factor, min(math.Ldexp(factor, int(time.Since(r.last)/trialInterval)), maxTrialWeight))
 }
 
 // adjustment is how one Envoy's endpoint lists differ from the view. It is immutable, and nil if they
@@ -174,7 +184,7 @@ func (f *feedback) evaluate(v *view.Service, zone string, uptime time.Duration) 
 	weights = map[string]float64{}
 	for id, r := range f.instances {
 		if r.history.Penalized() {
-			weights[id] = r.history.WeightFactor()
+			weights[id] = r.weightFactor()
 		}
 	}
 	return weights, anyZone

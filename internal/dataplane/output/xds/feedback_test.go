@@ -57,7 +57,10 @@ func (x *client) shares() map[string]float64 {
 // drive sends 30 requests a second by the client's weights, and logs them a second later as Envoy does.
 // It returns the fraction that were not answered promptly.
 func (x *client) drive(server string, seconds int, random *rand.Rand, respond func(ip string) attempt) (bad float64) {
-	const rate = 30
+	return x.driveAt(30, server, seconds, random, respond)
+}
+
+func (x *client) driveAt(rate int, server string, seconds int, random *rand.Rand, respond func(ip string) attempt) (bad float64) {
 	for range seconds {
 		end, shares := time.Now().Add(time.Second), x.shares()
 		var entries []*logdatav3.HTTPAccessLogEntry
@@ -153,6 +156,24 @@ func TestFeedback_EnvoyAvoidsBadInstances(t *testing.T) {
 	}
 }
 
+func TestFeedback_QuietEnvoyNoticesRecovery(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, random := newCluster(t), rand.New(rand.NewPCG(1, 2))
+		c.publish("a", view.Attributes{}, zonedEndpoints(2)...)
+		c.startAgent(t.TempDir(), "leader")
+		x := c.connectInZone("agent", "web-token", "x")
+		normal := x.shares()
+		firstFails := func(ip string) attempt { return map[bool]attempt{true: failed, false: prompt}[ip == "127.0.0.1"] }
+		x.driveAt(3, "agent", 30, random, firstFails)
+		if bad := x.driveAt(3, "agent", 300, random, firstFails); bad > 0.03 {
+			t.Errorf("%.1f%% of requests failed", 100*bad)
+		}
+		if x.driveAt(3, "agent", 120, random, func(string) attempt { return prompt }); !maps.Equal(x.shares(), normal) {
+			t.Errorf("the shares are %v after the recovery, want %v", x.shares(), normal)
+		}
+	})
+}
+
 func TestFeedback_KeepsSplitsAndIgnoresSharedFailures(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, random, endpoints := newCluster(t), rand.New(rand.NewPCG(1, 2)), zonedEndpoints(3)
@@ -165,7 +186,7 @@ func TestFeedback_KeepsSplitsAndIgnoresSharedFailures(t *testing.T) {
 			t.Errorf("the shares are %v while all instances fail, want %v", x.shares(), normal)
 		}
 		x.drive("agent", 15, random, func(ip string) attempt { return map[bool]attempt{true: failed, false: prompt}[ip == "127.0.0.1"] })
-		if got := x.shares(); got["127.0.0.1"] > 0.01 || got["127.0.0.3"] < 0.199 || got["127.0.0.3"] > 0.201 {
+		if got := x.shares(); got["127.0.0.1"] > 0.04 || got["127.0.0.3"] < 0.199 || got["127.0.0.3"] > 0.201 {
 			t.Errorf("the shares are %v, want a trickle for the first instance and 20%% for the third", got)
 		}
 	})
