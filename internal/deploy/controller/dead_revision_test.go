@@ -103,6 +103,11 @@ func TestDeadRevision_DoesNotBlockOthers(t *testing.T) {
 		"pinned/deploy":             {pinned(), deployAndUnpin, rev3},
 		"split/deploy":              {pinned(half...), deployAndUnpin, rev3},
 		"failed split/deploy":       {failedSplit, deploy, rev3},
+		"failed split/deploy that waits for room": {failedSplit, func(r scenario) {
+			r.release("unwanted", service.Strategy{})
+			time.Sleep(time.Second)
+			fix(service.Strategy{MaxSurge: "1"})(r)
+		}, rev4},
 		"failed abort/two deploys": {failedAbort, func(r scenario) {
 			r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 				return hosttest.Behaviour{NeverListens: runs(a, "one") || runs(a, "bad")}

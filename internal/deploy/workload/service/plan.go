@@ -330,7 +330,17 @@ func (p planner) planTrafficChange() Work {
 	if latest == c.Latest && slices.Equal(parts, c.Traffic) && sameAccess || p.hasWaitingSaga(WorkTraffic) {
 		return Work{}
 	}
+	if sameAccess && p.deployReplacesTrafficCommand() {
+		return Work{}
+	}
 	return Work{Kind: WorkTraffic, Reason: fmt.Sprintf("generation %d changes traffic, host names or visibility", p.snapshot.Desired.Value.Generation)}
+}
+
+// deployReplacesTrafficCommand reports whether a deploy that has yet to start was requested after the last
+// traffic command. It applies that command itself, whose failure would otherwise count as the deploy's.
+func (p planner) deployReplacesTrafficCommand() bool {
+	d := p.snapshot.Desired.Value
+	return d.TrafficGeneration < d.RolloutGeneration() && !p.snapshot.CurrentRollout().startedTrafficChange() && p.planDeploy().Kind == WorkDeploy
 }
 
 // ActiveRevisions returns the latest revision and those in the traffic split. If a revision is
