@@ -103,11 +103,6 @@ func TestDeadRevision_DoesNotBlockOthers(t *testing.T) {
 		"pinned/deploy":             {pinned(), deployAndUnpin, rev3},
 		"split/deploy":              {pinned(half...), deployAndUnpin, rev3},
 		"failed split/deploy":       {failedSplit, deploy, rev3},
-		"failed split/deploy that waits for room": {failedSplit, func(r scenario) {
-			r.release("unwanted", service.Strategy{})
-			time.Sleep(time.Second)
-			fix(service.Strategy{MaxSurge: "1"})(r)
-		}, rev4},
 		"failed abort/two deploys": {failedAbort, func(r scenario) {
 			r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 				return hosttest.Behaviour{NeverListens: runs(a, "one") || runs(a, "bad")}
@@ -146,4 +141,18 @@ func TestDeadRevision_DoesNotBlockOthers(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestDeploy_ThatWaitsForRoomIsNotBlockedByAnEarlierTrafficCommand(t *testing.T) {
+	withRollout(t, 2, nil, func(r *rolloutFixture) {
+		r.traffic("hello", service.Target{Revision: rev1, Percent: 100})
+		r.release("two", service.Strategy{})
+		r.within(time.Minute, "the release is staged", func() bool { return r.catalog("hello").Latest == rev2 })
+		r.crash("two", rev2)
+		r.traffic("hello", service.Target{Percent: 100})
+		r.release("unwanted", service.Strategy{})
+		r.within(3*time.Minute, "the release starts", func() bool { return len(r.live(rev3)) > 0 })
+		r.release("fix", service.Strategy{MaxSurge: "1"})
+		r.awaitShare(3*time.Minute, "hello-00004", 100)
+	})
 }
