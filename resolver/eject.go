@@ -18,8 +18,8 @@ import (
 // ConsecutiveFailures and skips that comparison. A [Stale] outcome ejects the endpoint immediately.
 //
 // The duration doubles with each ejection, and resets once the endpoint has stayed in use for as long
-// as its next ejection would last. If the first request after an ejection fails, the endpoint is
-// ejected again. The last available endpoint is never ejected.
+// as its next ejection would last. If the first request after an ejection fails or is overdue, the
+// endpoint is ejected again. The last available endpoint is never ejected.
 //
 // Usually a failing endpoint is penalized first; see [PenalizedEndpoint]. It is then ejected only if it
 // refuses connections or is stale. The same holds for all endpoints while traffic is split between
@@ -71,6 +71,7 @@ const (
 	EjectedConsecutive EjectionReason = "consecutive failures"
 	EjectedRate        EjectionReason = "failure rate"
 	EjectedRefused     EjectionReason = "connection refused"
+	EjectedUnanswered  EjectionReason = "no response after an ejection"
 	EjectedStale       EjectionReason = "another instance at its address"
 )
 
@@ -119,6 +120,17 @@ func (sb *serviceBalancer) maybeEject(stats *endpointStats, reason EjectionReaso
 		sb.dirty.Store(true)
 		sb.requestRebuild()
 	}
+}
+
+// ejectIfStillHungLocked ejects an endpoint with an overdue request, if it has had no success since an
+// ejection. It would otherwise get its full share until the first request timed out.
+func (sb *serviceBalancer) ejectIfStillHungLocked(stats *endpointStats, uptime time.Duration) bool {
+	onTrial := stats.ejectionCount > 0 && int(stats.failureStreak.Load()) >= max(1, sb.ejection.ConsecutiveFailures-1)
+	if !onTrial || stats.isActivator() || stats.history.Penalized() || sb.view == nil || sb.view.Slow.Disabled || splitsTraffic(sb.view) {
+		return false
+	}
+	totals := sb.summarizeLocked(false)
+	return sb.tryEjectLocked(stats, EjectedUnanswered, uptime, &totals)
 }
 
 // endpointTotals aggregates the statistics of a service's endpoints.

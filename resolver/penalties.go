@@ -94,14 +94,15 @@ func (sb *serviceBalancer) recordResult(s *endpointStats, o Outcome, latency tim
 	}
 }
 
-// recordOverdueLocked counts the open requests that are already slow.
-func (sb *serviceBalancer) recordOverdueLocked(now time.Time) {
+// recordOverdueLocked counts the open requests that are already slow, and reports whether that ejected an endpoint.
+func (sb *serviceBalancer) recordOverdueLocked(now time.Time, uptime time.Duration) (ejected bool) {
 	sb.detector.Tick()
 	for _, m := range sb.endpoints {
-		if m.inflight.Load() > 0 {
-			sb.detector.RecordOverdue(&m.history, &m.waits, &m.timing, now)
+		if m.inflight.Load() > 0 && sb.detector.RecordOverdue(&m.history, &m.waits, &m.timing, now) {
+			ejected = sb.ejectIfStillHungLocked(m.endpointStats, uptime) || ejected
 		}
 	}
+	return ejected
 }
 
 // evaluatePenaltiesLocked starts and ends penalties, and reports whether the pick table must be rebuilt.

@@ -185,3 +185,30 @@ func TestWait_CanceledSlowRequestsCausePenalty(t *testing.T) {
 		}
 	})
 }
+
+// An endpoint that is alone in its zone has no peers, and so gets no penalty.
+func TestEject_EndpointThatStillHangsGoesAgainBeforeItsTimeout(t *testing.T) {
+	for _, recovered := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newFixture("z1", eligible("a", "z1", 1000), eligible("b", "z2", 1000))
+			r.serve(t, 100, latencies(0))
+			r.serve(t, 100, latencies(0, "a"))
+			if r.ejectedIDs() != "a" {
+				t.Fatalf("ejected = %q, want a", r.ejectedIDs())
+			}
+			r.now += 5 * time.Second
+			if r.balancer().tick(r.now); recovered {
+				r.serve(t, 1, latencies(0), Instance("a"))
+			}
+			p, err := r.Pick("a", Instance("a"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			p.BeginWait().Sent()
+			time.Sleep(2 * time.Second)
+			if r.balancer().tick(r.now + 2*time.Second); (r.ejectedIDs() == "") != recovered {
+				t.Errorf("recovered = %t, but ejected = %q", recovered, r.ejectedIDs())
+			}
+		})
+	}
+}

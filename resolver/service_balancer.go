@@ -197,7 +197,7 @@ func (sb *serviceBalancer) saveRemovedStats(m *lbEndpoint) {
 func (sb *serviceBalancer) tick(uptime time.Duration) (outcomes []*pb.InstanceOutcomes) {
 	sb.mu.Lock()
 	defer sb.mu.Unlock()
-	sb.recordOverdueLocked(time.Now())
+	hung := sb.recordOverdueLocked(time.Now(), uptime)
 	var requests uint64
 	flush := func(n *endpointStats) (active bool) {
 		r := n.flush()
@@ -222,7 +222,7 @@ func (sb *serviceBalancer) tick(uptime time.Duration) (outcomes []*pb.InstanceOu
 	}
 	sb.budget.refill(requests)
 	restored, penalized := sb.restoreExpiredLocked(uptime), sb.evaluatePenaltiesLocked(uptime)
-	if ejected := sb.ejectByRateLocked(uptime); restored || penalized || ejected {
+	if ejected := sb.ejectByRateLocked(uptime); hung || restored || penalized || ejected {
 		sb.rebuildPickTableLocked()
 	}
 	return outcomes

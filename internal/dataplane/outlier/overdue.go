@@ -81,8 +81,8 @@ func (w *Wait) Sampled() bool { return w.sampled }
 func (w *Wait) Reported() bool { return w.reported }
 
 // RecordOverdue counts the instance's open requests that are already slow, each of them once: in h,
-// and from the age of one second in timing.
-func (d *Detector) RecordOverdue(h *History, l *Waits, timing *outcome.Recorder, now time.Time) {
+// and from the age of one second in timing. It reports whether it added any to timing.
+func (d *Detector) RecordOverdue(h *History, l *Waits, timing *outcome.Recorder, now time.Time) (found bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.answered.Swap(false) {
@@ -101,10 +101,11 @@ func (d *Detector) RecordOverdue(h *History, l *Waits, timing *outcome.Recorder,
 			d.active.Store(true)
 		}
 		if !w.reported && age >= minReportedAge && (slow || levelOf(age) > l.threshold) {
-			w.reported = true
+			w.reported, found = true, true
 			timing.RecordOverdue(age)
 		}
 	}
+	return found
 }
 
 // RecordCanceled is like [Detector.RecordSuccess] for a request that its caller canceled after waiting
