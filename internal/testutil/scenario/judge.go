@@ -36,6 +36,9 @@ func (v Violation) String() string { return fmt.Sprintf("%s: %s: %s", v.Target, 
 const (
 	// detectionTime is how long a client may use an instance that has started to fail.
 	detectionTime = 25 * time.Second
+	// verdictTime replaces it for a client that waits for the control plane. The evidence against a hung
+	// instance is the timeouts of the few requests that other clients still send to it.
+	verdictTime = 40 * time.Second
 	// propagationTime is how long a client may take to receive a change.
 	propagationTime = 10 * time.Second
 	// recoveryTime is how long a role may take to be current again after a fault.
@@ -159,7 +162,7 @@ func (h *history) failsRequests(p *process, r response) bool {
 	for _, s := range h.harm(p) {
 		detected := s.from + detectionTime
 		if !r.client.avoids {
-			detected = h.informed(r, s.from, detectionTime)
+			detected = h.informed(r, s.from, verdictTime)
 		}
 		for _, blind := range h.spans(impaired, p.service) { // a new instance enters rotation only afterwards
 			if blind.overlaps(instant(p.listening.from)) {
