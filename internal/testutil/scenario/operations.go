@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
+	"filippo.io/age"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
@@ -413,9 +414,10 @@ func (c call) runJob() {
 
 // backUp writes a backup, and returns a function that restores it and the models of deployed services.
 func (w *world) backUp() (restore func()) {
-	w.check(os.WriteFile(w.path("passphrase"), []byte("a passphrase for scenarios"), 0o600))
-	args := []string{w.path("backup"), "--passphrase-file", w.path("passphrase")}
-	w.must(append([]string{"backup"}, args...)...)
+	key, err := age.GenerateX25519Identity() // a passphrase takes seconds of CPU time
+	w.check(err)
+	w.check(os.WriteFile(w.path("backup.key"), []byte(key.String()), 0o600))
+	w.must("backup", w.path("backup"), "--recipient", key.Recipient().String())
 	saved := map[*service]service{}
 	for _, s := range w.services {
 		saved[s] = *s
@@ -424,7 +426,8 @@ func (w *world) backUp() (restore func()) {
 		defer w.begin(stale, control)()
 		w.logf("restoring the backup")
 		w.stopRoles(kill, "control-1", "control-2")
-		w.unlocked(func() { w.check(w.cluster.Restore(context.Background(), append(args, "--replace")...)) })
+		args := []string{w.path("backup"), "--identity-file", w.path("backup.key"), "--replace"}
+		w.unlocked(func() { w.check(w.cluster.Restore(context.Background(), args...)) })
 		w.resumeRoles("control-1", "control-2")
 		for s, old := range saved {
 			if kindOf(s.name) != pods {
