@@ -152,6 +152,21 @@ func TestBadHost_FailedLaunchesRollNothingBack(t *testing.T) {
 	})
 }
 
+func TestBadHost_ExitsRollBackOnlyIfTheyFollowTheInstance(t *testing.T) {
+	for want, hosts := range map[string][]string{rev2: {"b"}, rev1: {"a", "b"}} { // the third instance starts on b
+		t.Run(want, func(t *testing.T) {
+			withRollout(t, 3, nil, func(r *rolloutFixture) {
+				r.release("two", canaryAt(50))
+				r.awaitShare(15*time.Second, rev2, 50)
+				r.breakHosts(hosttest.Behaviour{ExitAfter: 4 * time.Second, NeverListens: true, EarlyExits: 1}, hosts...)
+				r.within(10*time.Minute, "the canary ends", func() bool { return r.share(rev2) != 50 })
+				time.Sleep(time.Minute)
+				r.awaitShare(0, want, 100)
+			})
+		})
+	}
+}
+
 func TestBadHost_FailedLaunchesRollBackOnlyToARunningRevision(t *testing.T) {
 	for name, handover := range map[string]string{rev1: "", rev2: service.HandoverExclusive} {
 		t.Run(name, func(t *testing.T) {

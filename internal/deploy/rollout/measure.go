@@ -3,6 +3,7 @@ package rollout
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -15,6 +16,9 @@ import (
 // A revision is in a crash loop if it has had minCrashes exits, and a third of its instances have had two. The loop
 // has ended once they have all been live for stableAfter.
 const minCrashes, stableAfter = 3, 20 * time.Second
+
+// exitsOnOneHost is how often an instance may exit while only its host is suspected. It is normally moved sooner.
+const exitsOnOneHost = 7
 
 // A revision is never verified if a quarter of its requests, and at least minFailingRequests, have failed.
 const minFailingRequests = 5
@@ -139,10 +143,11 @@ type crashCount struct {
 	healthy      int           // slots whose process is live and healthy
 	dead         bool          // see [isDead]
 	down         bool          // see [isDown]
+	hostSuspect  bool          // see [judge.suspectsHost]
 }
 
 func (c crashCount) looping() bool {
-	return c.exits >= minCrashes && 3*c.repeated >= c.slots && c.recovering(stableAfter)
+	return c.exits >= minCrashes && 3*c.repeated >= c.slots && c.recovering(stableAfter) && !c.hostSuspect
 }
 
 // recovering reports whether an instance has exited within about the given period.
@@ -175,7 +180,31 @@ func (j *judge) countCrashes(revision string) crashCount {
 			c.repeated++
 		}
 	}
+	c.hostSuspect = c.exits > 0 && j.suspectsHost(r)
 	return c
+}
+
+// suspectsHost reports whether r's instances exit only on one host, soon after they start, while they run
+// on another. Moving them shows whether the host or the revision is at fault.
+func (j *judge) suspectsHost(r service.Revision) bool {
+	failing, working := map[string]bool{}, map[string]bool{}
+	for host := range r.FailedHosts {
+		failing[host] = true
+	}
+	for _, slot := range r.Slots {
+		exits, liveFor, _ := r.SlotExits(slot, j.cs)
+		early := slices.ContainsFunc(r.Processes(slot.ID, j.cs), func(i fleet.Instance) bool { return i.EarlyExits > 0 })
+		switch exits -= j.ExitsBefore[slot.ID]; {
+		case exits >= exitsOnOneHost || exits > 0 && !early:
+			return false
+		case exits > 0:
+			failing[slot.Host] = true
+		case liveFor > 0:
+			working[slot.Host] = true
+		}
+	}
+	maps.DeleteFunc(working, func(host string, _ bool) bool { return failing[host] })
+	return len(failing) == 1 && len(working) > 0
 }
 
 // slotHealth is like [service.Revision.SlotHealth], with the verdicts that cs has.
