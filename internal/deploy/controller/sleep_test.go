@@ -21,7 +21,9 @@ func (noRequests) LastRequest(string) time.Time { return time.Time{} }
 func TestWake_WithdrawsProcessThatIsGoingToSleep(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
 		callers := &fakeCallers{acknowledged: true}
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{DrainFor: 20 * time.Second} })
+		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+			return hosttest.Behaviour{DrainFor: 20 * time.Second}
+		})
 		r.start(options{edit: func(c *controller.Config) { c.Callers, c.Requests = callers, noRequests{} }})
 		r.write("hello", func(d *service.Desired) {
 			d.Template.Command, d.Autoscaling = []string{"one"}, service.Autoscaling{Max: 1, IdleTimeout: 30 * time.Second}
