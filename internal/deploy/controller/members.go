@@ -100,7 +100,8 @@ func (c *Controller) AdmitHost(ctx context.Context, h fleet.Host, peerEpoch view
 	h.IPConfirmed = false
 	for {
 		old := t.cache.hostRecord(h.Name)
-		h.Draining, h.UndrainedAt = old.Value.Draining, old.Value.UndrainedAt
+		h.Draining = old.Value.Draining
+		h.UndrainedAt = old.Value.UndrainedAt
 		h.Reconciled, h.DeclaredVolumes = old.Value.Reconciled, old.Value.DeclaredVolumes
 		h.Joined = cmp.Or(old.Value.Joined, time.Now())
 		if old.Version != 0 && h == old.Value {
