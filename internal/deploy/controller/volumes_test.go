@@ -177,6 +177,14 @@ func (r *volumeFixture) expect(want string) {
 	}
 }
 
+// expectRevision checks that the only running instance is of the revision.
+func (r *volumeFixture) expectRevision(want string) {
+	r.t.Helper()
+	if running := r.hosts.Running(); len(running) != 1 || running[0].Revision != want {
+		r.t.Fatalf("running: %v, want %s\n%s", running, want, r.dump())
+	}
+}
+
 // expectRunRefused checks that a job cannot start a worker on host a, with the code if it is not "".
 func (r *volumeFixture) expectRunRefused(volume string, code saga.Code) {
 	r.t.Helper()
@@ -193,7 +201,32 @@ func TestVolume_SurvivesTheLossOfItsRecords(t *testing.T) {
 		r.remove("old")
 		r.mountOnB("new", networkVolume)
 	}
+	// changeVolume deploys with the given volume after restoring a service that has moved to another.
+	changeVolume := func(volume string) func(*volumeFixture) {
+		return func(r *volumeFixture) {
+			r.mount("db", localVolume)
+			r.saveBackup()
+			r.mount("db", networkVolume)
+			r.restore()
+			time.Sleep(5 * time.Minute)
+			r.expectRevision("db-00002")
+			if problem := r.leader.NeedsOperator("db"); !strings.Contains(problem, networkVolume) {
+				r.t.Errorf("the alert %q does not name the newer volume", problem)
+			}
+			r.write("db", func(d *service.Desired) { d.Template, d.Force = volumeTemplate(volume), "again" })
+			time.Sleep(time.Minute)
+			r.expectRevision(r.catalog("db").Latest)
+			if r.deploySaga("db").State != saga.Done {
+				r.t.Errorf("the deploy has not finished:\n%s", r.dump())
+			}
+			if routes, _ := get[service.Routes](r.fixture, service.KindRoutes, "db"); routes.Withheld || r.leader.NeedsOperator("db") != "" {
+				r.t.Errorf("the restore has not ended:\n%s", r.dump())
+			}
+		}
+	}
 	for name, test := range map[string]func(r *volumeFixture){
+		"service keeps its newer volume":    changeVolume(networkVolume),
+		"service returns to its old volume": changeVolume(localVolume),
 		"orphan is deployed again": func(r *volumeFixture) {
 			r.saveBackup()
 			r.mountOnB("db", localVolume)

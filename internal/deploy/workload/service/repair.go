@@ -211,7 +211,13 @@ func (r Revision) hasLiveInstance(cs *ClusterState) bool {
 // planRepairSlots plans to restart instances that should run but are missing on their hosts.
 func (p planner) planRepairSlots() Work {
 	for _, r := range p.snapshot.Revisions {
-		if !p.snapshot.Catalog.Value.KeepsRunning(r.Value.Name) || p.snapshot.mustStayStopped(r.Value) || p.snapshot.startBlockedByRestore(r.Value, p.cluster) {
+		if !p.snapshot.Catalog.Value.KeepsRunning(r.Value.Name) || p.snapshot.mustStayStopped(r.Value) {
+			continue
+		}
+		if err := r.Value.checkVolumesCurrent(p.cluster); err != nil {
+			return Work{NeedsOperator: err.Error()}
+		}
+		if p.snapshot.startBlockedByRestore(r.Value, p.cluster) {
 			continue
 		}
 		if p.cluster.RecentlyScaled != nil && p.cluster.RecentlyScaled(r.Value.Name) {

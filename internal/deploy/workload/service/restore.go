@@ -1,6 +1,8 @@
 package service
 
 import (
+	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -129,6 +131,9 @@ type RestoreProgress struct {
 func (s *Snapshot) RestorePending(cs *ClusterState, p RestoreProgress) bool {
 	for _, split := range s.Routes.Value.Current.Splits {
 		rev, ready := s.Revision(split.Revision).Value, 0
+		if rev.checkVolumesCurrent(cs) != nil {
+			return true
+		}
 		for _, slot := range rev.Slots {
 			if slices.ContainsFunc(rev.Processes(slot.ID, cs), p.Ready) {
 				ready++
@@ -146,6 +151,32 @@ func (s *Snapshot) RestorePending(cs *ClusterState, p RestoreProgress) bool {
 		}
 	}
 	return false
+}
+
+// checkVolumesCurrent returns an error if r is from a restored backup, and a running instance shows that the
+// service has since moved to another volume. Starting r would return the service to its old data.
+func (r Revision) checkVolumesCurrent(cs *ClusterState) error {
+	if r.UID >= cs.LostPeriod.From || len(r.Template.Container.Volumes) == 0 {
+		return nil
+	}
+	added := map[string]bool{}
+	for name, h := range cs.Hosts {
+		for _, w := range h.VolumeWriters {
+			if w.Service == r.Service && !w.Task && cs.LostPeriod.Created(w.RevisionUID) && !cs.IsRetired(name) {
+				added[w.Volume] = true
+			}
+		}
+	}
+	dropped := filter(r.Template.Container.Volumes, func(v VolumeMount) bool { return !v.ReadOnly && !added[v.Name] })
+	for _, v := range r.Template.Container.Volumes {
+		delete(added, v.Name)
+	}
+	if len(added) == 0 || len(dropped) == 0 {
+		return nil
+	}
+	return fmt.Errorf("the restored revision %s writes to volume %s, but the service has moved to volume %s since the backup. "+
+		"To keep the newer data, run `fairlead deploy %[4]s --volume %[3]s:%[5]s`. To return to the old data, run `fairlead deploy %[4]s --force`",
+		r.Name, dropped[0].Name, slices.Min(slices.Collect(maps.Keys(added))), r.Service, dropped[0].Path)
 }
 
 // guessCachedRoute returns the route that gateways are assumed to have after a restore from backup.
