@@ -16,8 +16,9 @@ const (
 )
 
 // clockAlerts compares the clocks of the leader and the connected hosts. If most hosts, and at least two,
-// differ from the leader in the same direction, it is the leader's clock that is reported.
-func clockAlerts(hosts map[string]fleet.HostState) (out []alert.Alert) {
+// differ from the leader in the same direction, it is the leader's clock that is reported. A wrong clock can
+// disconnect a host, so its alert stays until the host has shut down or is retired.
+func clockAlerts(hosts map[string]fleet.HostState, isRetired func(string) bool) (out []alert.Alert) {
 	var offsets []time.Duration
 	for _, h := range hosts {
 		if h.Connected {
@@ -33,7 +34,7 @@ func clockAlerts(hosts map[string]fleet.HostState) (out []alert.Alert) {
 		}
 	}
 	for name, h := range hosts {
-		if h.Connected && h.ClockOffset != 0 {
+		if h.ClockOffset != 0 && !h.Left && !isRetired(name) {
 			out = append(out, newAlert(ReasonHostClockSkew, details{"host": name, "offset": describeOffset(h.ClockOffset)},
 				"The clock of host $host is $offset the control plane's, so certificates may be rejected as expired or "+
 					"not yet valid. Check the clocks of both machines."))

@@ -10,6 +10,15 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
+func isRetired(host string) bool { return host == "retired" }
+
+func TestClockAlerts_OutlastTheConnection(t *testing.T) {
+	got := clockAlerts(map[string]fleet.HostState{"h": {ClockOffset: time.Hour}}, isRetired)
+	if len(got) != 1 || got[0].Reason != ReasonHostClockSkew {
+		t.Errorf("alerts = %v, want %s", got, ReasonHostClockSkew)
+	}
+}
+
 func TestClockAlerts_NameTheMachineThatDisagrees(t *testing.T) {
 	for _, tc := range []struct {
 		hoursAhead []time.Duration
@@ -24,12 +33,12 @@ func TestClockAlerts_NameTheMachineThatDisagrees(t *testing.T) {
 		{[]time.Duration{24, 24}, "ControlClockSkew/"},
 		{[]time.Duration{0, -1, -1}, "ControlClockSkew/"},
 	} {
-		hosts := map[string]fleet.HostState{"disconnected": {ClockOffset: time.Hour}}
+		hosts := map[string]fleet.HostState{"shut down": {ClockOffset: time.Hour, Left: true}, "retired": {ClockOffset: time.Hour}}
 		for i, hours := range tc.hoursAhead {
 			hosts[fmt.Sprint("h", i)] = fleet.HostState{Connected: true, ClockOffset: hours * time.Hour}
 		}
 		var got []string
-		for _, a := range clockAlerts(hosts) {
+		for _, a := range clockAlerts(hosts, isRetired) {
 			got = append(got, string(a.Reason)+"/"+a.Details["host"])
 		}
 		if slices.Sort(got); strings.Join(got, " ") != tc.want {
