@@ -74,6 +74,9 @@ func (w *Writer) SetTraffic(ctx context.Context, r Request, split []service.Targ
 				next, err = kept, nil
 			}
 		}
+		if err == nil && next.Generation == c.oldState.Generation {
+			return next, s.checkTrafficInEffect(next)
+		}
 		c.action += " " + formatTraffic(next)
 		return next, err
 	})
@@ -148,7 +151,8 @@ func (w *Writer) Rollback(ctx context.Context, r Request, o RollbackOptions) (ge
 				r.Service, choice.Revision, o.ExpectedRevision)
 		}
 		for _, rev := range s.revisions {
-			if rev.Name == choice.Revision && len(rev.CrashingSlots(cs)) > 0 {
+			lost := func(s service.Slot) bool { return cs.IsRetired(s.Host) || cs.Expired[s.Host] }
+			if rev.Name == choice.Revision && (len(rev.CrashingSlots(cs)) > 0 || slices.ContainsFunc(rev.Slots, lost)) {
 				choice.Warm = false
 			}
 		}
@@ -199,6 +203,16 @@ type rolloutState struct {
 	catalog   service.Catalog
 	revisions []service.Revision
 	sagas     []saga.Record
+}
+
+// checkTrafficInEffect returns an error if something keeps d's split from taking effect. Repeating the
+// command that set it would then not help.
+func (s rolloutState) checkTrafficInEffect(d service.Desired) error {
+	if s.catalog.Rollout.SetsTraffic() || s.catalog.Rollout.Unanswered(d) || slices.ContainsFunc(s.sagas, d.BlockedBy) {
+		return errcode.New(errcode.Invalid, "to see what the rollout needs, run: fairlead status "+d.Service,
+			"service %s already has the requested traffic settings, but a rollout is unfinished or has failed", d.Service)
+	}
+	return nil
 }
 
 // rolledBackAutomatically reports whether the latest release is being rolled back or was, and no

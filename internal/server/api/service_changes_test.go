@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -100,12 +101,35 @@ func TestSetTraffic_ChecksExpectedGeneration(t *testing.T) {
 	})
 }
 
+func TestSetTraffic_CanBeRepeated(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.seedTwoRevisions()
+		req := &fairleadv1.SetTrafficRequest{Service: "hello", Traffic: []*fairleadv1.TrafficTarget{{Revision: "hello-00001", Percent: 100}}}
+		for range 2 {
+			if r, err := w.services.SetTraffic(w.ctx, connect.NewRequest(req)); err != nil || r.Msg.Generation != 3 {
+				t.Fatalf("SetTraffic = %v, %v; want generation 3", r, err)
+			}
+		}
+	})
+}
+
 func targetsText(all []*fairleadv1.TrafficTarget) string {
 	var out []string
 	for _, t := range all {
 		out = append(out, fmt.Sprint(t.Revision, " ", t.Percent, " ", t.Tag))
 	}
 	return strings.Join(out, ",")
+}
+
+func TestRollback_RevisionOnRetiredHostIsNotWarm(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.seedTwoRevisions()
+		w.put(service.KindHost, "h1", fleet.Host{Name: "h1", Retired: true})
+		r, err := w.services.RollbackService(w.ctx, connect.NewRequest(&fairleadv1.RollbackServiceRequest{Service: "hello", DryRun: true}))
+		if err != nil || r.Msg.Warm {
+			t.Errorf("RollbackService = %v, %v; want a revision that must be started", r, err)
+		}
+	})
 }
 
 func TestRollback_MatchesDryRun(t *testing.T) {

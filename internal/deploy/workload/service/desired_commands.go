@@ -19,7 +19,8 @@ const LatestRevision = "LATEST"
 
 // SetTraffic returns d with a new traffic split and tags. split must add up to 100%, or be empty to
 // keep the current one. tags maps a tag to its new revision, or to "" to remove the tag. Every
-// revision name must be in revs or be [LatestRevision].
+// revision name must be in revs or be [LatestRevision]. Unlike the other commands, it returns d itself if
+// nothing would change.
 func SetTraffic(d Desired, split []Target, tags map[string]string, revs []Revision) (Desired, error) {
 	if err := d.checkExists(); err != nil {
 		return Desired{}, err
@@ -53,7 +54,7 @@ func SetTraffic(d Desired, split []Target, tags map[string]string, revs []Revisi
 		next.PreviousSettings = &before
 	}
 	if !changes {
-		return Desired{}, naming.Invalidf("", "service %s already has the requested traffic settings", d.Service)
+		return d, nil
 	}
 	return next, next.Validate()
 }

@@ -67,7 +67,6 @@ func TestSetTraffic_ValidatesAndAppliesTargets(t *testing.T) {
 		"a failed revision by its tag":        {tags: map[string]string{"x": "s-00004"}, wantErr: "failed revision s-00004"},
 		"unknown tag":                         {tags: map[string]string{"x": ""}, wantErr: `no tag "x"`},
 		"nothing":                             {wantErr: "no traffic percentages or tags"},
-		"unchanged":                           {current: []Target{{Revision: "s-00002", Percent: 100}}, parts: []Target{{Revision: "s-00002", Percent: 100}}, wantErr: "already"},
 		"two revisions of one shared group":   {group: "shared", parts: []Target{{Revision: "s-00002", Percent: 50}, {Revision: "s-00003", Percent: 50}}, wantErr: "share request group"},
 		"latest revision in a shared group":   {group: "shared", parts: []Target{{Revision: "s-00002", Percent: 50}, {Percent: 50}}, wantErr: "share request group"},
 		"one revision of a shared group":      {group: "shared", parts: []Target{{Revision: "s-00002", Percent: 100}}, want: "[{s-00002 100  }]"},
