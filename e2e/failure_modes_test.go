@@ -37,13 +37,35 @@ func TestHealth_ExplainsEachFailureMode(t *testing.T) {
 		}
 	}
 	killed, stalled, closed, failing, slow := all[0], all[1], all[2], all[3], all[4]
-	t.Cleanup(func() {
+	defer func() {
 		for _, id := range []string{stalled.ID, closed.ID, failing.ID, slow.ID} {
 			if t.Failed() {
 				t.Log(w.run("explain", "hello/"+id).all())
 			}
 		}
-	})
+	}()
+
+	for _, tc := range []struct {
+		id, name string
+		rules    []string
+		wantAny  []string
+	}{
+		// This one is first, because its host replaces it after 30 s.
+		{closed.ID, "the instance with a closed port", []string{"probe-connection-refused", "client-connection-refused", "self-reported-unready"}, []string{"refused", "not ready"}},
+		{stalled.ID, "the suspended instance", []string{"failing-probes", "self-reported-unready", "failing-requests"}, []string{"timed out", "not ready", "failed"}},
+		{failing.ID, "the instance that returns errors", []string{"failing-requests"}, []string{"clients see more failures on this instance"}},
+		{slow.ID, "the slow instance", []string{"failing-probes", "self-reported-unready"}, []string{"timed out"}},
+	} {
+		eventually(t, tc.name+" is ejected by a matching rule", func() bool {
+			s := health(tc.id)
+			return s.Verdict == "ineligible" && slices.Contains(tc.rules, s.Rule)
+		})
+
+		out := w.must("explain", "hello/"+tc.id).stdout
+		if !strings.Contains(out, "ineligible") || !strings.Contains(out, "\nnext      ") || !containsAny(out, tc.wantAny) {
+			t.Errorf("incomplete explanation for %s:\n%s", tc.name, out)
+		}
+	}
 
 	eventually(t, "the killed instance is replaced", func() bool {
 		now := w.instances("hello")
@@ -60,26 +82,6 @@ func TestHealth_ExplainsEachFailureMode(t *testing.T) {
 
 	if out := w.must("health", "history", "hello", "--instance", killed.ID).stdout; !strings.Contains(out, "exited") {
 		t.Errorf("health history lacks the exit:\n%s", out)
-	}
-	for id, tc := range map[string]struct {
-		name    string
-		rules   []string
-		wantAny []string
-	}{
-		stalled.ID: {"the suspended instance", []string{"failing-probes", "self-reported-unready", "failing-requests"}, []string{"timed out", "not ready", "failed"}},
-		closed.ID:  {"the instance with a closed port", []string{"probe-connection-refused", "client-connection-refused", "self-reported-unready"}, []string{"refused", "not ready"}},
-		failing.ID: {"the instance that returns errors", []string{"failing-requests"}, []string{"clients see more failures on this instance"}},
-		slow.ID:    {"the slow instance", []string{"failing-probes", "self-reported-unready"}, []string{"timed out"}},
-	} {
-		eventually(t, tc.name+" is ejected by a matching rule", func() bool {
-			s := health(id)
-			return s.Verdict == "ineligible" && slices.Contains(tc.rules, s.Rule)
-		})
-
-		out := w.must("explain", "hello/"+id).stdout
-		if !strings.Contains(out, "ineligible") || !strings.Contains(out, "\nnext      ") || !containsAny(out, tc.wantAny) {
-			t.Errorf("incomplete explanation for %s:\n%s", tc.name, out)
-		}
 	}
 	for id, s := range w.instances("hello") {
 		if broken := slices.Contains([]string{killed.ID, stalled.ID, closed.ID, failing.ID, slow.ID}, id); broken == (s.Verdict == "eligible") {

@@ -71,7 +71,11 @@ func TestRetries_PoisonousRequestSparesAnInstance(t *testing.T) {
 	for _, n := range []int{2, 3, 4} {
 		for _, client := range []string{"envoy", "gateway"} {
 			name := fmt.Sprint(client, n)
-			c.must("deploy", name, "--instances", fmt.Sprint(n), "--no-auto-rollback", "--", testapp)
+			args := []string{"deploy", name, "--instances", fmt.Sprint(n), "--no-auto-rollback", "--", testapp}
+			if client == "gateway" && n > 2 { // it would otherwise spare a replacement instead of one of the first instances
+				args = append(args, "-slow-start", "5s")
+			}
+			c.must(args...)
 			r := route{c.gateway, name + ".localhost"}
 			if client == "envoy" {
 				r = c.startClients([]clientKind{{"envoy", name, "delta"}})[0].route
