@@ -12,9 +12,9 @@ import (
 
 // rotationLog records when endpoints left a service's rotation, oldest first.
 //
-// An endpoint that loses its weight but stays listed may still be in caches, such as DNS answers, which
-// subscribers wait out only when it is no longer listed. So for routing.AckGracePeriod it counts as in use,
-// and leaves a second time if it is removed from the list.
+// An ejected endpoint may still be in cached DNS answers, but subscribers wait for those to expire only
+// when an endpoint is removed from the view. So an ejected endpoint counts as in use for
+// routing.AckGracePeriod, and its removal during that time is logged too.
 type rotationLog []rotationEntry
 
 // rotationEntry describes one published view.

@@ -122,7 +122,7 @@ func TestBadProgram_FlagsNoHostAndStopsMoving(t *testing.T) {
 	}
 }
 
-// The release ends just after its instance was moved, and so never fails often enough on the second host.
+// The release is rolled back before the moved instance has failed repeatedly on the second host.
 func TestBadProgram_GoodStartElsewhereFlagsNoHost(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
 		c := r.start(options{})

@@ -13,10 +13,9 @@ type errorRate struct {
 	results, failed float64 // exponentially decayed counts
 	failingTicks    int     // consecutive ticks in which at least half failed
 	idleTicks       int     // consecutive ticks without a result
-	// streak counts the failures since the last success, and streakTicks the ticks since the first of them.
-	// They show an outage of a service with too little traffic for the decayed counts.
-	streak, streakTicks int
-	alerting            bool
+	streak          int     // consecutive failures; detects an outage at a low request rate
+	streakTicks     int     // ticks since the streak began
+	alerting        bool
 }
 
 const (

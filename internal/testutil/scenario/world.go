@@ -163,7 +163,7 @@ func (w *world) prepareSandbox() {
 	w.check(syscall.Mount("tmpfs", "/run", "tmpfs", 0, "mode=755"))
 	w.check(os.Setenv("TMPDIR", "/run")) // so that the database's files end with the sandbox
 	rules := "add table ip marks\nadd chain ip marks output { type filter hook output priority 0; }\n"
-	// A connection that gets the port of a blocked attempt takes over its entry, and must not keep its mark.
+	// Reset the mark first: a new connection can reuse the conntrack entry of a blocked one.
 	rules += "add rule ip marks output ct state new ct mark set 0\n"
 	for _, name := range roleNames {
 		rules += fmt.Sprintf("add rule ip marks output ct state new meta skgid %d ct mark set %[1]d\n", groupOf(name))
