@@ -38,6 +38,7 @@ type rolloutHealth struct {
 	idle        bool   // no requests arrive
 	bad         string // the revisions that fail their requests
 	bothFailing bool
+	pastOutage  bool   // the baseline failed while it had the traffic, so failures raise no suspicion
 	slow        string // the revision that is slower
 	unfit       bool   // the baseline lacks an endpoint
 	dissenter   string
@@ -116,6 +117,9 @@ func (r *rolloutFixture) Compare(k canary.Key, o canary.Options) canary.Result {
 
 func (r *rolloutFixture) Suspect(_, revision, _ string, o canary.Options) canary.Suspicion {
 	h, n := r.observe()
+	if h.fails(revision) && h.pastOutage {
+		return canary.Suspicion{Revision: canary.Summary{Requests: n, Errors: n}, Baseline: canary.Summary{Requests: 100, Errors: 100}}
+	}
 	if h.fails(revision) || h.bothFailing || h.undecided {
 		return canary.Suspicion{Kind: canary.ErrorRate, Revision: canary.Summary{Requests: n, Errors: n / 2}}
 	}
@@ -436,6 +440,15 @@ func TestAutoRollback_ConfirmsWithTheWarmRevision(t *testing.T) {
 			t.Errorf("shares = %v, rollout = %+v", got, r.catalog("hello").Rollout)
 		}
 		r.awaitRollback(0, "ErrorRateRegression", 4)
+	})
+}
+
+func TestAutoRollback_ChecksBaselineThatFailedInAnEarlierOutage(t *testing.T) {
+	withRollout(t, 2, nil, func(r *rolloutFixture) {
+		r.release("two", service.Strategy{})
+		r.awaitShare(10*time.Second, rev2, 100)
+		r.set(rolloutHealth{bad: rev2, pastOutage: true})
+		r.awaitStatus(10*time.Second, service.PhaseRolledBack, "ErrorRateRegression")
 	})
 }
 

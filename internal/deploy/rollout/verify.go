@@ -121,6 +121,9 @@ func (j *judge) watch() service.Rollout {
 	} else {
 		s := j.observer.Suspect(j.s.Service, j.Revision, j.reference(), j.options())
 		j.suspicion, past = s.Kind, s.Baseline
+		if s.Kind == "" && failsLikeBaseline(s) {
+			s.Kind, j.suspicion = canary.ErrorRate, canary.ErrorRate
+		}
 		quietFor, answered := j.observer.Progress(j.s.Service, j.Revision+" errors", fmt.Sprint(s.Revision.Errors), s.Revision.Requests)
 		if s.Kind == canary.ErrorRate && quietFor >= recoveredAfter && answered >= recoveredRequests {
 			j.suspicion = ""
@@ -167,6 +170,12 @@ func (j *judge) watch() service.Rollout {
 		next.Reason, next.Message = service.ReasonNotVerified, j.Revision+" had too few requests to be verified, and is no longer watched."
 	}
 	return next
+}
+
+// failsLikeBaseline reports whether most of a revision's requests fail, as the baseline's did before. That may
+// have been in an outage that has since ended, which only a comparison can show.
+func failsLikeBaseline(s canary.Suspicion) bool {
+	return s.Revision.Requests >= minBetterRequests && failsOften(s.Baseline) && errorRate(s.Revision) >= max(0.5, 0.9*errorRate(s.Baseline))
 }
 
 // obstacleToCheck says why the baseline cannot get traffic for a comparison now, or returns "".
