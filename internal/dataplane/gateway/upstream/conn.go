@@ -19,6 +19,10 @@ import (
 // ErrNoHTTP2 means that the instance accepted a connection but closed it during the HTTP/2 handshake.
 var ErrNoHTTP2 = errors.New("the HTTP/2 handshake failed")
 
+// userTimeout is the TCP_USER_TIMEOUT of HTTP/2 connections. Requests share them, and after a partition
+// would otherwise wait for TCP's next retransmission, which can be two minutes away.
+const userTimeout = 10 * time.Second
+
 var http1Transport, http2Transport = newTransport(false), newTransport(true)
 
 var gatewayTransport = func() *http.Transport {
@@ -82,6 +86,9 @@ func dialConn(ctx context.Context, p *Pool, http2 bool) (*conn, error) {
 	c := &conn{
 		socket: tcp.(*net.TCPConn), mtls: p.mtls.Load(),
 		pool: p, http2: http2, settled: make(chan struct{}), closed: make(chan struct{}),
+	}
+	if http2 {
+		setUserTimeout(c.socket)
 	}
 	if c.mtls != nil {
 		err = c.mtls.secure(ctx, c)
