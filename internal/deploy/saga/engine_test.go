@@ -254,6 +254,9 @@ func TestDrive_FailedUndoStopsAndIsRetried(t *testing.T) {
 	if !w.applied["a"] || !w.applied["b"] {
 		t.Error("undo continued past the failure")
 	}
+	if r.Backoff > 5*time.Second {
+		t.Errorf("the undo is first retried after %v", r.Backoff)
+	}
 	r = drive(t, newEngine(j), d, j.record, j.version)
 	if r.State != Waiting || len(w.applied) != 0 || r.Effects["undo"] != "" || r.Error != "injected" {
 		t.Errorf("record = %+v, applied = %v; want waiting and undone", r, w.applied)

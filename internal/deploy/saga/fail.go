@@ -19,6 +19,8 @@ const (
 const (
 	initialBackoff = 30 * time.Second
 	maxBackoff     = 10 * time.Minute
+	// initialUndoBackoff is short, because a service may be down until its attempt is undone.
+	initialUndoBackoff = 2 * time.Second
 )
 
 // failAttempt records a failed attempt and undoes it. The undo runs even if the record cannot be saved.
@@ -125,9 +127,11 @@ func (r *Run) finishAttempt(e *Engine, d Definition, cause, undoErr error) {
 	now := e.Now()
 	switch {
 	case undoErr != nil:
-		rec.State = Compensating
+		if rec.State = Compensating; rec.Effects["undo"] == "" {
+			rec.Backoff = 0
+		}
 		r.SetEffect("undo", undoErr.Error())
-		r.scheduleRetry(now)
+		r.scheduleRetry(now, initialUndoBackoff)
 		return
 	case errors.Is(cause, ErrSuperseded):
 		rec.State, rec.Ended = Superseded, now
@@ -135,7 +139,7 @@ func (r *Run) finishAttempt(e *Engine, d Definition, cause, undoErr error) {
 		rec.State, rec.Ended = Failed, now
 	default:
 		rec.State = Waiting
-		r.scheduleRetry(now)
+		r.scheduleRetry(now, initialBackoff)
 	}
 	delete(rec.Effects, "undo")
 	if rec.State != Waiting {
@@ -146,8 +150,7 @@ func (r *Run) finishAttempt(e *Engine, d Definition, cause, undoErr error) {
 	}
 }
 
-func (r *Run) scheduleRetry(now time.Time) {
-	first, next := initialBackoff, min(2*r.Record.Backoff, maxBackoff)
-	r.Record.Backoff = max(next, first)
+func (r *Run) scheduleRetry(now time.Time, minDelay time.Duration) {
+	r.Record.Backoff = max(min(2*r.Record.Backoff, maxBackoff), minDelay)
 	r.Record.RetryAt = now.Add(r.Record.Backoff)
 }
