@@ -163,6 +163,7 @@ func (c call) loseMachine() {
 	defer c.begin(sick, c.Variant)()
 	defer c.begin(impaired, region)()
 	c.drop(from(c.Variant), "ct original ip daddr "+hostAddress(c.Variant))
+	c.conditions = append(c.conditions, &condition{instant(c.now()).plus(c.Length), backoff, c.Variant})
 }
 
 func (c call) blockProbes() {

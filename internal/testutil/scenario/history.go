@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -76,6 +77,8 @@ type response struct {
 	excuse  string   // the reason why it was allowed to fail, once it has been judged
 }
 
+func (r response) timedOut() bool { return strings.Contains(strings.ToLower(r.failure), "deadline") }
+
 func (r response) String() string {
 	text := fmt.Sprintf("at %s, after %s, %s got ", clock(r.from), (r.to - r.from).Round(time.Millisecond), r.client.name)
 	if r.failure == "" {
@@ -99,6 +102,8 @@ const (
 	stale effect = "stale"
 	// sick: the processes that the subject names fail requests. It is a process, host or service.
 	sick effect = "sick"
+	// backoff: TCP connections to a host may wait for a retransmission, although its partition has ended.
+	backoff effect = "backoff"
 	// absent: the user has removed the service.
 	absent effect = "absent"
 	// impaired: new instances may be unable to start or to pass their checks. The subject is a

@@ -130,9 +130,14 @@ func (h *history) excuse(r response) string {
 		return "service deleted"
 	case anyProcess(h.failsRequests):
 		return "sick instance"
+	case r.by == nil && speaksGRPC(r.service) && !r.client.queues &&
+		anyProcess(func(p *process, r response) bool {
+			return p.running.overlaps(r.span) && h.during(r.span, 0, backoff, p.host)
+		}):
+		return "stalled connection"
 	case anyProcess(h.leftUnnoticed):
 		return "stale view"
-	case kindOf(r.service) == exclusive && !r.client.queues && h.inHandover(r):
+	case kindOf(r.service) == exclusive && (!r.client.queues || r.timedOut() && h.during(r.span, 0, impaired, region)) && h.inHandover(r):
 		return "exclusive handover"
 	}
 	return ""
