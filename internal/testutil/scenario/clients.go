@@ -92,10 +92,10 @@ func (w *world) sendRequest(c *client, s *service) {
 	var by string
 	var err error
 	w.unlocked(func() {
+		lateness := w.lateness.Load()
+		r.from = w.now() // before the timeout starts, because a busy machine can pause this goroutine for seconds
 		ctx, cancel := context.WithTimeout(context.Background(), timeout)
 		defer cancel()
-		lateness := w.lateness.Load()
-		r.from = w.now()
 		by, err = c.send(ctx, request{s.name, path})
 		r.to = w.now()
 		r.starved = r.to-r.from >= timeout-time.Second && time.Duration(w.lateness.Load()-lateness) > timeout/2
