@@ -108,6 +108,11 @@ func (e *executor) execute(ctx context.Context, s *service.Snapshot, work servic
 	case service.WorkMoveWarm:
 		return e.repair.moveRollbackRevision(ctx, work)
 	case service.WorkNeedsOperator:
+		if s := e.op.snapshot(); s.CheckVolumesCurrent(e.op.clusterState()) != nil {
+			if err := e.repair.recovery.withholdRestoredRoutes(ctx, s); err != nil {
+				return err
+			}
+		}
 		return e.housekeeper.recordNeedsOperator(ctx, work)
 	case service.WorkRecordExits:
 		return e.housekeeper.recordExits(ctx)

@@ -201,15 +201,25 @@ func TestVolume_SurvivesTheLossOfItsRecords(t *testing.T) {
 		r.remove("old")
 		r.mountOnB("new", networkVolume)
 	}
+	restoreMoved := func(r *volumeFixture, lateGateway bool) {
+		r.mount("db", localVolume)
+		r.saveBackup()
+		r.mount("db", networkVolume)
+		if lateGateway {
+			r.gateways.Gateway("g1").Partition()
+			defer r.gateways.Gateway("g1").Heal()
+		}
+		r.restore()
+		time.Sleep(5 * time.Minute)
+		r.expectRevision("db-00002")
+		if routes, _ := get[service.Routes](r.fixture, service.KindRoutes, "db"); !routes.Withheld {
+			r.t.Error("clients get routes to the restored revision, which does not run")
+		}
+	}
 	// changeVolume deploys with the given volume after restoring a service that has moved to another.
-	changeVolume := func(volume string) func(*volumeFixture) {
+	changeVolume := func(volume string, lateGateway bool) func(*volumeFixture) {
 		return func(r *volumeFixture) {
-			r.mount("db", localVolume)
-			r.saveBackup()
-			r.mount("db", networkVolume)
-			r.restore()
-			time.Sleep(5 * time.Minute)
-			r.expectRevision("db-00002")
+			restoreMoved(r, lateGateway)
 			if problem := r.leader.NeedsOperator("db"); !strings.Contains(problem, networkVolume) {
 				r.t.Errorf("the alert %q does not name the newer volume", problem)
 			}
@@ -225,8 +235,21 @@ func TestVolume_SurvivesTheLossOfItsRecords(t *testing.T) {
 		}
 	}
 	for name, test := range map[string]func(r *volumeFixture){
-		"service keeps its newer volume":    changeVolume(networkVolume),
-		"service returns to its old volume": changeVolume(localVolume),
+		"service keeps its newer volume":    changeVolume(networkVolume, false),
+		"gateway reveals the restore late":  changeVolume(networkVolume, true),
+		"service returns to its old volume": changeVolume(localVolume, false),
+		"service with a newer volume is restarted": func(r *volumeFixture) {
+			restoreMoved(r, false)
+			r.write("db", func(d *service.Desired) { d.RestartGeneration++ })
+			time.Sleep(10 * time.Minute)
+			r.expectRevision("db-00002")
+		},
+		"service with a newer volume is deleted": func(r *volumeFixture) {
+			restoreMoved(r, true)
+			r.remove("db")
+			time.Sleep(time.Minute)
+			r.expect("")
+		},
 		"orphan is deployed again": func(r *volumeFixture) {
 			r.saveBackup()
 			r.mountOnB("db", localVolume)

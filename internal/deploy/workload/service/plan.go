@@ -100,6 +100,11 @@ func (p planner) nextWork() Work {
 	if work, blocking := p.planResumeSaga(); blocking {
 		return work
 	}
+	if err := p.snapshot.CheckVolumesCurrent(p.cluster); err != nil {
+		work := p.planDeployAfterCleanup() // no other work may replace the running instances
+		work.NeedsOperator = err.Error()
+		return work
+	}
 	needs := ""
 	for _, next := range []func() Work{
 		p.planLostExclusive, p.planRollout, p.planDeployAfterCleanup, p.planTrafficChange, p.planScaleIfPossible, p.planReplaceLost, p.planRestart, p.planMarkApplied,

@@ -153,6 +153,20 @@ func (s *Snapshot) RestorePending(cs *ClusterState, p RestoreProgress) bool {
 	return false
 }
 
+// CheckVolumesCurrent returns an error if a restored revision must not replace the running instances,
+// because they write to a newer volume. That lasts until the operator deploys.
+func (s *Snapshot) CheckVolumesCurrent(cs *ClusterState) (err error) {
+	for _, r := range s.Revisions {
+		if r.Value.UID >= cs.LostPeriod.To {
+			return nil
+		}
+		if err == nil && s.Catalog.Value.KeepsRunning(r.Value.Name) {
+			err = r.Value.checkVolumesCurrent(cs)
+		}
+	}
+	return err
+}
+
 // checkVolumesCurrent returns an error if r is from a restored backup, and a running instance shows that the
 // service has since moved to another volume. Starting r would return the service to its old data.
 func (r Revision) checkVolumesCurrent(cs *ClusterState) error {
