@@ -26,14 +26,15 @@ type balancerBuilder struct{}
 
 func (balancerBuilder) Name() string { return balancerName }
 
-func (balancerBuilder) Build(cc balancer.ClientConn, _ balancer.BuildOptions) balancer.Balancer {
-	return &connBalancer{cc: cc, conns: map[endpointKey]*connection{}}
+func (balancerBuilder) Build(cc balancer.ClientConn, options balancer.BuildOptions) balancer.Balancer {
+	return &connBalancer{cc: cc, dial: options, conns: map[endpointKey]*connection{}}
 }
 
 // connBalancer maintains one connection per endpoint for a ClientConn. grpc-go serializes calls to
 // its methods and listeners.
 type connBalancer struct {
 	cc     balancer.ClientConn
+	dial   balancer.BuildOptions
 	target *serviceTarget
 	conns  map[endpointKey]*connection // copy-on-write, because pickers read it
 }
@@ -109,10 +110,14 @@ func (b *connBalancer) newConnection(addresses []grpcresolver.Address, mtls bool
 			b.updatePicker()
 		}
 	}}
+	creds := bundle{transport: b.dial.DialCreds}
 	if mtls {
-		//lint:ignore SA1019 its replacement would need the application to install our credentials
-		options.CredsBundle = mtlsBundle{credentials.NewTLS(b.target.r.ClientTLS(b.target.service))}
+		creds.transport = credentials.NewTLS(b.target.r.ClientTLS(b.target.service))
+	} else if own := b.dial.CredsBundle; own != nil {
+		creds = bundle{own.TransportCredentials(), own.PerRPCCredentials()}
 	}
+	//lint:ignore SA1019 its replacement would need the application to install our credentials
+	options.CredsBundle = creds
 	//lint:ignore SA1019 only passing several addresses is deprecated
 	c.sub, err = b.cc.NewSubConn(addresses, options)
 	return c, err

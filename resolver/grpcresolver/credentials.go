@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/platform/egress"
 )
 
 // Credentials wraps c to detect that another instance has taken over an endpoint's address. c must
@@ -46,13 +47,28 @@ func identityMismatch(id *url.URL, expected endpointKey) bool {
 	return naming.IdentityMismatch(id.Path, expected.service, expected.id)
 }
 
-// mtlsBundle replaces the client's transport credentials for the connection to one mTLS endpoint.
-type mtlsBundle struct {
-	tls credentials.TransportCredentials
+// bundle holds the credentials of the connection to one endpoint.
+type bundle struct {
+	transport credentials.TransportCredentials
+	perRPC    credentials.PerRPCCredentials
 }
 
-func (b mtlsBundle) TransportCredentials() credentials.TransportCredentials { return b.tls }
+func (b bundle) TransportCredentials() credentials.TransportCredentials {
+	return timeoutCredentials{b.transport}
+}
 
-func (mtlsBundle) PerRPCCredentials() credentials.PerRPCCredentials { return nil }
+func (b bundle) PerRPCCredentials() credentials.PerRPCCredentials { return b.perRPC }
 
-func (b mtlsBundle) NewWithMode(string) (credentials.Bundle, error) { return b, nil }
+func (b bundle) NewWithMode(string) (credentials.Bundle, error) { return b, nil }
+
+// timeoutCredentials sets the connection's TCP user timeout. A balancer has no other access to the socket.
+type timeoutCredentials struct {
+	credentials.TransportCredentials
+}
+
+func (c timeoutCredentials) ClientHandshake(
+	ctx context.Context, authority string, raw net.Conn,
+) (net.Conn, credentials.AuthInfo, error) {
+	egress.SetUserTimeout(raw)
+	return c.TransportCredentials.ClientHandshake(ctx, authority, raw)
+}

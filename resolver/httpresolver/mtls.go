@@ -3,6 +3,7 @@ package httpresolver
 import (
 	"net/http"
 	"sync"
+	"time"
 )
 
 // mtlsTransports holds a transport for each service with mTLS endpoints, so that a connection is used
@@ -26,6 +27,9 @@ func (t *Transport) mtlsTransport(service string) *http.Transport {
 	c.Protocols = new(http.Protocols)
 	c.Protocols.SetHTTP1(true)
 	c.Protocols.SetHTTP2(true)
+	if c.HTTP2 == nil { // requests share the connection, so it must not stay stalled after a partition
+		c.HTTP2 = &http.HTTP2Config{SendPingTimeout: 10 * time.Second, PingTimeout: 10 * time.Second}
+	}
 	cached, _ := t.mtls.byService.LoadOrStore(service, c)
 	return cached.(*http.Transport)
 }

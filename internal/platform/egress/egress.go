@@ -62,3 +62,17 @@ func (d Dialer) DialContext(ctx context.Context, network, address string) (net.C
 	}}
 	return dialer.DialContext(ctx, network, address)
 }
+
+// UserTimeout is the TCP_USER_TIMEOUT of HTTP/2 connections to instances. Requests share them, and after
+// a partition would otherwise wait for TCP's next retransmission, which can be two minutes away.
+const UserTimeout = 10 * time.Second
+
+// SetUserTimeout makes a TCP connection fail once sent data has been unacknowledged for [UserTimeout].
+// It has effect only on Linux, and keeps a timeout that is already set.
+func SetUserTimeout(c net.Conn) {
+	if tcp, ok := c.(*net.TCPConn); ok {
+		if raw, err := tcp.SyscallConn(); err == nil {
+			setUserTimeout(raw)
+		}
+	}
+}

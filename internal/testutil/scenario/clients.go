@@ -37,7 +37,9 @@ type client struct {
 	// avoids is set if it avoids a sick instance without the control plane.
 	avoids bool
 	// queues is set for a gateway, which holds requests while there is no instance.
-	queues   bool
+	queues bool
+	// dials is set if the application, and not Fairlead, opens or configures the connections to instances.
+	dials    bool
 	grpcOnly bool
 	// send makes a request. It returns the ID of the process that answered, if any.
 	send func(ctx context.Context, r request) (process string, err error)
@@ -65,10 +67,10 @@ func (w *world) startClients() {
 	}
 	w.clients = append(w.clients,
 		&client{name: "envoy", informedBy: agentA, avoids: true, send: w.startEnvoy()},
-		&client{name: "pick", needs: agentA[:1], informedBy: agentA, avoids: true, send: pickClient(w.path("agent-a/agent.sock"))},
+		&client{name: "pick", needs: agentA[:1], informedBy: agentA, avoids: true, dials: true, send: pickClient(w.path("agent-a/agent.sock"))},
 		&client{name: "resolver", informedBy: relays, avoids: true, send: w.resolverClient()},
-		&client{name: "dns", needs: agentB[:1], informedBy: agentB, send: dnsClient()},
-		&client{name: "grpc-xds", informedBy: agentB, grpcOnly: true, send: grpcClient("xds:///")})
+		&client{name: "dns", needs: agentB[:1], informedBy: agentB, dials: true, send: dnsClient()},
+		&client{name: "grpc-xds", informedBy: agentB, grpcOnly: true, dials: true, send: grpcClient("xds:///")})
 	w.must("bootstrap", "grpc", "--data", w.path("agent-b"), "--xds", xdsAddressB, "--workload", "grpc", "--out", w.path(XDSBootstrapFile))
 }
 

@@ -130,7 +130,7 @@ func (h *history) excuse(r response) string {
 		return "service deleted"
 	case anyProcess(h.failsRequests):
 		return "sick instance"
-	case r.by == nil && speaksGRPC(r.service) && !r.client.queues &&
+	case r.by == nil && speaksGRPC(r.service) && r.client.dials &&
 		anyProcess(func(p *process, r response) bool {
 			return p.running.overlaps(r.span) && h.during(r.span, 0, backoff, p.host)
 		}):

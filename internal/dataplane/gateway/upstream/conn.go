@@ -19,10 +19,6 @@ import (
 // ErrNoHTTP2 means that the instance accepted a connection but closed it during the HTTP/2 handshake.
 var ErrNoHTTP2 = errors.New("the HTTP/2 handshake failed")
 
-// userTimeout is the TCP_USER_TIMEOUT of HTTP/2 connections. Requests share them, and after a partition
-// would otherwise wait for TCP's next retransmission, which can be two minutes away.
-const userTimeout = 10 * time.Second
-
 var http1Transport, http2Transport = newTransport(false), newTransport(true)
 
 var gatewayTransport = func() *http.Transport {
@@ -88,7 +84,7 @@ func dialConn(ctx context.Context, p *Pool, http2 bool) (*conn, error) {
 		pool: p, http2: http2, settled: make(chan struct{}), closed: make(chan struct{}),
 	}
 	if http2 {
-		setUserTimeout(c.socket)
+		egress.SetUserTimeout(c.socket)
 	}
 	if c.mtls != nil {
 		err = c.mtls.secure(ctx, c)

@@ -6,12 +6,14 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/egress"
 )
 
 func TestDial_OnlyHTTP2HasUserTimeout(t *testing.T) {
 	s := httptest.NewServer(http.NotFoundHandler())
 	defer s.Close()
-	for http2, want := range map[bool]int64{false: 0, true: userTimeout.Milliseconds()} {
+	for http2, want := range map[bool]int64{false: 0, true: egress.UserTimeout.Milliseconds()} {
 		c, err := dialConn(t.Context(), NewPool(s.Listener.Addr().String()), http2)
 		if err != nil {
 			t.Fatal(err)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/netip"
+	"runtime"
 	"slices"
 	"strings"
 	"time"
@@ -27,6 +28,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/platform/egress"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -122,6 +124,7 @@ func cluster(t target, protocol view.Protocol, failures view.FailureCodes) *clus
 	}
 	if protocol == view.HTTP2 || protocol == view.GRPC {
 		version.ProtocolConfig = &upstreamv3.HttpProtocolOptions_ExplicitHttpConfig_Http2ProtocolOptions{Http2ProtocolOptions: &corev3.Http2ProtocolOptions{}}
+		c.UpstreamBindConfig = userTimeout()
 	}
 	options := &upstreamv3.HttpProtocolOptions{
 		CommonHttpProtocolOptions: &corev3.HttpProtocolOptions{IdleTimeout: durationpb.New(upstreamIdleTimeout)},
@@ -130,6 +133,19 @@ func cluster(t target, protocol view.Protocol, failures view.FailureCodes) *clus
 	}
 	c.TypedExtensionProtocolOptions = map[string]*anypb.Any{string(proto.MessageName(options)): pack(options)}
 	return c
+}
+
+// userTimeout returns the socket option for [egress.UserTimeout]. HTTP/2 pings would also find a stalled
+// connection, but gRPC servers disconnect clients that send them often.
+func userTimeout() *corev3.BindConfig {
+	if runtime.GOOS != "linux" {
+		return nil
+	}
+	const levelTCP, tcpUserTimeout = 6, 18
+	return &corev3.BindConfig{SocketOptions: []*corev3.SocketOption{{
+		Description: "TCP_USER_TIMEOUT", Level: levelTCP, Name: tcpUserTimeout,
+		Value: &corev3.SocketOption_IntValue{IntValue: egress.UserTimeout.Milliseconds()},
+	}}}
 }
 
 func connectionManager(routeName string, router *routerv3.Router, filters ...*hcmv3.HttpFilter) *hcmv3.HttpConnectionManager {

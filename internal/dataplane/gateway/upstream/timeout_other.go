@@ -1,7 +1,0 @@
-//go:build !linux
-
-package upstream
-
-import "net"
-
-func setUserTimeout(*net.TCPConn) {}
