@@ -56,8 +56,9 @@ func (p *player) line(line string) error {
 		return errors.New("no call")
 	}
 	rest = strings.TrimLeft(rest, " ")
-	if strings.HasPrefix(rest, "+++") {
-		return nil // thread exit
+	if strings.HasPrefix(rest, "+++") || strings.HasPrefix(rest, "???(") || strings.HasPrefix(rest, "<... ??? ") ||
+		strings.HasSuffix(rest, "<detached ...>") {
+		return nil // a thread exited, possibly before strace could read its last call
 	}
 	if strings.HasPrefix(rest, "<... ") {
 		c := p.unfinished[thread]
