@@ -12,8 +12,8 @@ VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo unkn
 
 # CONTRIBUTING.md describes the test tiers. Tests mostly wait, so run two for each CPU.
 JOBS ?= $(shell echo $$((2 * $$(nproc))))
-# The slow end-to-end tests wait even more.
-E2E_JOBS ?= $(shell echo $$((2 * $(JOBS))))
+# The slow end-to-end tests wait even more, but four for each CPU starve one another.
+E2E_JOBS ?= $(shell echo $$((3 * $(JOBS) / 2)))
 GOTEST = go test -vet=off -timeout 45m -p $(JOBS) -parallel $(JOBS) $(TESTFLAGS)
 # The race detector can crash when two threads fire timers of one synctest bubble
 # (https://go.dev/issue/78156). It still finds races with -cpu 1, and child processes use all CPUs.

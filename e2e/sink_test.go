@@ -124,8 +124,14 @@ func TestSink_AWS(t *testing.T) {
 	w.expectOutput("sink add target-group alb --service web --interval 1s --arn "+arn, 1, "PermissionDenied", "allow elasticloadbalancing:DescribeTargetGroups")
 	m.EnforceIAM(t, "../deploy/iam/target-group-sink.json", "../deploy/iam/cloud-map-sink.json", "../deploy/iam/route53-sink.json")
 	await("10.200.0.9 10.200.0.1 10.200.0.2")
-	w.expectOutput("sink add cloud-map map --service web --service-id srv-missing", 2, "GetService")
-	w.expectOutput("sink add route53 dns --service web --zone-id Z1 --record web.example.test", 2, "ListResourceRecordSets")
+	for call, command := range map[string]string{
+		"GetService":             "sink add cloud-map map --service web --service-id srv-missing",
+		"ListResourceRecordSets": "sink add route53 dns --service web --zone-id Z1 --record web.example.test",
+	} {
+		// The emulator loads each service on first use, and a sink whose destination is that slow is accepted.
+		eventually(t, call+" answers", func() bool { return w.run(strings.Fields(command+" --dry-run")...).code == 2 })
+		w.expectOutput(command, 2, call)
+	}
 
 	up.kill()
 	w.up()
