@@ -52,6 +52,9 @@ func (h *handover) checkConflicts(name string, shares []service.TrafficShare) er
 // evictOldRevisions marks all revisions except newRevision to stop when that is assigned. It first makes
 // gateways queue the requests for route, so that they can wait while nothing is running.
 func (h *handover) evictOldRevisions(ctx context.Context, r *saga.Run, newRevision string, route routetable.Route) error {
+	if err := h.op.checkVolumeMove(newRevision); err != nil {
+		return reportFailure(ctx, r, err)
+	}
 	if len(h.stopper.otherRevisions(newRevision)) == 0 {
 		return nil
 	}
@@ -160,6 +163,9 @@ func (h *handover) revert(ctx context.Context, r *saga.Run, reason string) error
 	changed := s.IsPool() || !routetable.SameRouting(s.Routes.Value.Current, s.AppliedRoute())
 	if changed && !h.readiness.hasCapacity(service.TrafficShare{Revision: primary, Percent: 100}) {
 		placed, err := h.restartPrimary(ctx, r, primary, reason)
+		if f, ok := errors.AsType[*saga.Failure](err); ok && f.Code == service.FailureTrafficConflict {
+			return nil // it uses an old volume, so requests stay queued until the deploy of a fix
+		}
 		if errors.Is(err, service.ErrNoCapacity) {
 			// For example, its volume was on a retired host. The compensation ends here, because its retries would
 			// block the deploy of a fix. Scaling starts the revision as soon as a host can take it.

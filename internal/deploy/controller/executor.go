@@ -108,7 +108,7 @@ func (e *executor) execute(ctx context.Context, s *service.Snapshot, work servic
 	case service.WorkMoveWarm:
 		return e.repair.moveRollbackRevision(ctx, work)
 	case service.WorkNeedsOperator:
-		if s := e.op.snapshot(); s.CheckVolumesCurrent(e.op.clusterState()) != nil {
+		if s := e.op.snapshot(); s.UsesOldVolume(s.Catalog.Value.Latest, e.op.clusterState()) {
 			if err := e.repair.recovery.withholdRestoredRoutes(ctx, s); err != nil {
 				return err
 			}

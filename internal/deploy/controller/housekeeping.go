@@ -36,6 +36,7 @@ func (h *housekeeper) recordNeedsOperator(ctx context.Context, work service.Work
 		a = alert.New("NeedsOperatorResolved", "resolved: {cause}", c.Value.NeedsOperator)
 	}
 	c.Value.NeedsOperator = work.NeedsOperator
+	c.Value.VolumeMove = h.op.snapshot().VolumeMoveToRecord(h.op.clusterState())
 	_, err := h.op.commit(ctx, putCatalog(c), h.op.serviceEventWrite("needs-operator", a))
 	return err
 }

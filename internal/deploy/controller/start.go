@@ -211,6 +211,9 @@ func (st *starter) handOver(ctx context.Context, r *saga.Run, rev service.Revisi
 
 // sendAssignments assigns the slots, whatever else is running. edit, if not nil, changes each command.
 func (st *starter) sendAssignments(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot, edit func(*service.Assignment)) error {
+	if err := st.op.checkVolumeMove(rev.Name); err != nil {
+		return err
+	}
 	cs := st.op.clusterState()
 	for _, s := range slots {
 		if rev.SlotTaken(s, cs) { // its host has reported since this work was planned

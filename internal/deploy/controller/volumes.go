@@ -58,6 +58,14 @@ func (c *Controller) BindVolumes(ctx context.Context, run service.Revision, host
 	return term.writer.bindVolumes(ctx, run.Template, host, cs)
 }
 
+// checkVolumeMove fails if starting the revision would reverse a [service.VolumeMove].
+func (op *operation) checkVolumeMove(revision string) error {
+	if s, cs := op.snapshot(), op.clusterState(); s.UsesOldVolume(revision, cs) {
+		return newFailure(service.FailureTrafficConflict, "cannot start %s: %s", revision, s.VolumeMove(cs).Advice(s.Service))
+	}
+	return nil
+}
+
 // awaitVolumes returns the error of [service.Snapshot.CheckVolumes], unless it ends within reportTimeout.
 // Hosts report the end of a writer only with their next heartbeat.
 func (st *starter) awaitVolumes(ctx context.Context, t service.Template, host string) error {

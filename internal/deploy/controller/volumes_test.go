@@ -238,6 +238,33 @@ func TestVolume_SurvivesTheLossOfItsRecords(t *testing.T) {
 		"service keeps its newer volume":    changeVolume(networkVolume, false),
 		"gateway reveals the restore late":  changeVolume(networkVolume, true),
 		"service returns to its old volume": changeVolume(localVolume, false),
+		"unrelated deploy does not choose the old volume": func(r *volumeFixture) {
+			restoreMoved(r, false)
+			r.write("db", func(d *service.Desired) { d.Template.Command = []string{"run", "faster"} })
+			time.Sleep(5 * time.Minute)
+			r.expectRevision("db-00002")
+		},
+		"deploy on the newer volume fails": func(r *volumeFixture) {
+			restoreMoved(r, false)
+			r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+				if a.Revision == "db-00003" {
+					return hosttest.Behaviour{ExitAfter: time.Second}
+				}
+				return hosttest.Behaviour{}
+			})
+			r.write("db", func(d *service.Desired) {
+				d.Template = volumeTemplate(networkVolume)
+				d.Template.Command = []string{"crash"}
+			})
+			time.Sleep(10 * time.Minute)
+			r.elect()
+			r.expect("")
+			if problem := r.leader.NeedsOperator("db"); !strings.Contains(problem, networkVolume) {
+				r.t.Errorf("the alert %q does not name the newer volume", problem)
+			}
+			r.mount("db", networkVolume)
+			r.awaitServing(time.Minute, "db", "db-00004")
+		},
 		"service with a newer volume is restarted": func(r *volumeFixture) {
 			restoreMoved(r, false)
 			r.write("db", func(d *service.Desired) { d.RestartGeneration++ })

@@ -1,6 +1,7 @@
 package desired
 
 import (
+	"errors"
 	"testing"
 	"time"
 
@@ -8,9 +9,41 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
+
+func TestCommit_ReversesAVolumeMoveOnlyIfForced(t *testing.T) {
+	mounting := func(volume string) service.Template {
+		return service.Template{Container: service.Container{Volumes: []service.VolumeMount{{Name: volume, Path: "/data"}}}}
+	}
+	for _, tc := range []struct {
+		name    string
+		next    service.Desired
+		refused bool
+	}{
+		{"old volume", service.Desired{Template: mounting("old")}, true},
+		{"forced", service.Desired{Template: mounting("old"), Force: "again"}, false},
+		{"newer volume", service.Desired{Template: mounting("new")}, false},
+		{"deletion", service.Desired{Template: mounting("old"), Deleted: true}, false},
+	} {
+		st := memory.Open(memory.Options{})
+		defer st.Close()
+		var restored records.Tx
+		restored.Put(service.KindDesired, "db", 0, service.Desired{Service: "db", Generation: 1, Template: mounting("old")})
+		restored.Put(service.KindCatalog, "db", 0, service.Catalog{VolumeMove: service.VolumeMove{From: "old", To: "new"}})
+		if err := restored.Commit(t.Context(), st); err != nil {
+			t.Fatal(err)
+		}
+		tc.next.Service, tc.next.Generation = "db", 2
+		w := &Writer{Store: st, State: &state.Reader{Store: st}}
+		_, err := w.update(t.Context(), Request{Service: "db"}, "deploy", func(*change) (service.Desired, error) { return tc.next, nil })
+		if errors.Is(err, errcode.Invalid) != tc.refused || !tc.refused && err != nil {
+			t.Errorf("%s: error %v, want refused = %t", tc.name, err, tc.refused)
+		}
+	}
+}
 
 func TestRestart_ExceedsTheRestartsThatARestoreLost(t *testing.T) {
 	var highest int32 // as on a host, which outlives the stores

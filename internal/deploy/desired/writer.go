@@ -61,10 +61,26 @@ type change struct {
 	action   string // names the change in the event log, such as "scale"
 }
 
+// checkVolumeMove refuses a change that would reverse a [service.VolumeMove].
+func (w *Writer) checkVolumeMove(ctx context.Context, c *change) error {
+	d := c.newState
+	if d.Deleted || c.action == "abort" || len(d.Template.Container.Volumes) == 0 {
+		return nil
+	}
+	catalog, _, _, err := records.Get[service.Catalog](ctx, w.Store, service.KindCatalog, d.Service)
+	if err == nil && catalog.VolumeMove.Forbids(d) {
+		return errcode.New(errcode.Invalid, "choose a volume first", "%s", catalog.VolumeMove.Advice(d.Service))
+	}
+	return err
+}
+
 // commit atomically stores the new desired state and an event, and reserves the service's name and
 // host names so that no other service can take them.
 func (w *Writer) commit(ctx context.Context, c *change) error {
 	name := c.newState.Service
+	if err := w.checkVolumeMove(ctx, c); err != nil {
+		return err
+	}
 	c.Essential = c.newState.Deleted || c.oldState != nil && !c.oldState.Deleted // any change may be a recovery
 	created := !c.newState.Deleted && (c.oldState == nil || c.oldState.Deleted)
 	var allocation records.Tx

@@ -100,9 +100,7 @@ func (p planner) nextWork() Work {
 	if work, blocking := p.planResumeSaga(); blocking {
 		return work
 	}
-	if err := p.snapshot.CheckVolumesCurrent(p.cluster); err != nil {
-		work := p.planDeployAfterCleanup() // no other work may replace the running instances
-		work.NeedsOperator = err.Error()
+	if work, blocking := p.planOldVolume(); blocking {
 		return work
 	}
 	needs := ""

@@ -222,6 +222,8 @@ type Catalog struct {
 	Sleep fleet.SleepGeneration `json:"sleep,omitempty"`
 	// NeedsOperator describes a problem that requires manual action, if any.
 	NeedsOperator string `json:"needsOperator,omitempty"`
+	// VolumeMove is a change of volume that a restore from backup lost, if any.
+	VolumeMove VolumeMove `json:"volumeMove,omitzero"`
 	// PastPrimaries lists the revisions that used to have the most traffic, newest first.
 	PastPrimaries []PastPrimary `json:"earlier,omitempty"`
 	// Warm is the previous primary revision while it is kept running for a fast rollback. WarmUntil is

@@ -214,10 +214,7 @@ func (p planner) planRepairSlots() Work {
 		if !p.snapshot.Catalog.Value.KeepsRunning(r.Value.Name) || p.snapshot.mustStayStopped(r.Value) {
 			continue
 		}
-		if err := r.Value.checkVolumesCurrent(p.cluster); err != nil {
-			return Work{NeedsOperator: err.Error()}
-		}
-		if p.snapshot.startBlockedByRestore(r.Value, p.cluster) {
+		if p.snapshot.UsesOldVolume(r.Value.Name, p.cluster) || p.snapshot.startBlockedByRestore(r.Value, p.cluster) {
 			continue
 		}
 		if p.cluster.RecentlyScaled != nil && p.cluster.RecentlyScaled(r.Value.Name) {

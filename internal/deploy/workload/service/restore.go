@@ -131,7 +131,7 @@ type RestoreProgress struct {
 func (s *Snapshot) RestorePending(cs *ClusterState, p RestoreProgress) bool {
 	for _, split := range s.Routes.Value.Current.Splits {
 		rev, ready := s.Revision(split.Revision).Value, 0
-		if rev.checkVolumesCurrent(cs) != nil {
+		if s.UsesOldVolume(rev.Name, cs) {
 			return true
 		}
 		for _, slot := range rev.Slots {
@@ -153,25 +153,42 @@ func (s *Snapshot) RestorePending(cs *ClusterState, p RestoreProgress) bool {
 	return false
 }
 
-// CheckVolumesCurrent returns an error if a restored revision must not replace the running instances,
-// because they write to a newer volume. That lasts until the operator deploys.
-func (s *Snapshot) CheckVolumesCurrent(cs *ClusterState) (err error) {
-	for _, r := range s.Revisions {
-		if r.Value.UID >= cs.LostPeriod.To {
-			return nil
-		}
-		if err == nil && s.Catalog.Value.KeepsRunning(r.Value.Name) {
-			err = r.Value.checkVolumesCurrent(cs)
-		}
-	}
-	return err
+// VolumeMove records that a service moved to another volume after the restored backup. Its restored
+// configuration would return it to old data, so only a forced deploy may use that. The zero value is no move.
+type VolumeMove struct {
+	From string `json:"from"`
+	To   string `json:"to"`
+	Path string `json:"path"` // where the restored revision mounts From
+	// Force is the Force token of the restored desired state.
+	Force string `json:"force,omitempty"`
 }
 
-// checkVolumesCurrent returns an error if r is from a restored backup, and a running instance shows that the
-// service has since moved to another volume. Starting r would return the service to its old data.
-func (r Revision) checkVolumesCurrent(cs *ClusterState) error {
+// reversedBy reports whether t writes to the old volume without using the newer one.
+func (m VolumeMove) reversedBy(t Template) bool {
+	return slices.ContainsFunc(t.Container.Volumes, func(v VolumeMount) bool { return v.Name == m.From && !v.ReadOnly }) &&
+		!slices.ContainsFunc(t.Container.Volumes, func(v VolumeMount) bool { return v.Name == m.To })
+}
+
+// Forbids reports whether d would return the service to the old volume without having been forced to.
+func (m VolumeMove) Forbids(d Desired) bool {
+	return !d.Deleted && d.Force == m.Force && m.reversedBy(d.Template)
+}
+
+// Advice describes the move of a service and the operator's choices.
+func (m VolumeMove) Advice(service string) string {
+	return fmt.Sprintf("%s has moved from volume %s to volume %s since the restored backup, which also lacks later changes to its "+
+		"image and settings. To keep the newer data, run `fairlead deploy %[1]s --volume %[3]s:%[4]s`. "+
+		"To return to the old data, run `fairlead deploy %[1]s --volume %[2]s:%[4]s --force`", service, m.From, m.To, m.Path)
+}
+
+// VolumeMove returns the recorded move, or else one that a running instance reveals.
+func (s *Snapshot) VolumeMove(cs *ClusterState) VolumeMove {
+	if m := s.Catalog.Value.VolumeMove; m.From != "" {
+		return m
+	}
+	r := s.Revision(s.Catalog.Value.Latest).Value
 	if r.UID >= cs.LostPeriod.From || len(r.Template.Container.Volumes) == 0 {
-		return nil
+		return VolumeMove{}
 	}
 	added := map[string]bool{}
 	for name, h := range cs.Hosts {
@@ -186,11 +203,42 @@ func (r Revision) checkVolumesCurrent(cs *ClusterState) error {
 		delete(added, v.Name)
 	}
 	if len(added) == 0 || len(dropped) == 0 {
-		return nil
+		return VolumeMove{}
 	}
-	return fmt.Errorf("the restored revision %s writes to volume %s, but the service has moved to volume %s since the backup. "+
-		"To keep the newer data, run `fairlead deploy %[4]s --volume %[3]s:%[5]s`. To return to the old data, run `fairlead deploy %[4]s --force`",
-		r.Name, dropped[0].Name, slices.Min(slices.Collect(maps.Keys(added))), r.Service, dropped[0].Path)
+	return VolumeMove{dropped[0].Name, slices.Min(slices.Collect(maps.Keys(added))), dropped[0].Path, s.Desired.Value.Force}
+}
+
+// VolumeMoveToRecord is like [Snapshot.VolumeMove], but returns no move once a forced deploy has reversed it.
+func (s *Snapshot) VolumeMoveToRecord(cs *ClusterState) VolumeMove {
+	m, latest := s.VolumeMove(cs), s.Revision(s.Catalog.Value.Latest).Value
+	if latest.UID >= cs.LostPeriod.From && m.reversedBy(latest.Template) {
+		return VolumeMove{}
+	}
+	return m
+}
+
+// UsesOldVolume reports whether the named revision is from the restored backup and must not start, because
+// it would reverse the service's [VolumeMove].
+func (s *Snapshot) UsesOldVolume(revision string, cs *ClusterState) bool {
+	r := s.Revision(revision).Value
+	return r.UID < cs.LostPeriod.From && s.VolumeMove(cs).reversedBy(r.Template)
+}
+
+// planOldVolume blocks all work except a deploy that chooses a volume, while the latest revision must not
+// start. It records the move first, because the deploy stops the instance that reveals it.
+func (p planner) planOldVolume() (work Work, blocking bool) {
+	s := p.snapshot
+	if !s.UsesOldVolume(s.Catalog.Value.Latest, p.cluster) {
+		return Work{}, false
+	}
+	switch m := s.VolumeMove(p.cluster); {
+	case m != s.Catalog.Value.VolumeMove:
+		work = Work{Kind: WorkNeedsOperator, Reason: "the service has moved to another volume"}
+	case !m.Forbids(s.Desired.Value):
+		work = p.planDeployAfterCleanup()
+	}
+	work.NeedsOperator = s.VolumeMove(p.cluster).Advice(s.Service)
+	return work, true
 }
 
 // guessCachedRoute returns the route that gateways are assumed to have after a restore from backup.
