@@ -26,6 +26,7 @@ func TestCommit_ReversesAVolumeMoveOnlyIfForced(t *testing.T) {
 		{"old volume", service.Desired{Template: mounting("old")}, true},
 		{"forced", service.Desired{Template: mounting("old"), Force: "again"}, false},
 		{"newer volume", service.Desired{Template: mounting("new")}, false},
+		{"traffic", service.Desired{Template: mounting("new"), Traffic: []service.Target{{Revision: "db-00001", Percent: 100}}}, true},
 		{"deletion", service.Desired{Template: mounting("old"), Deleted: true}, false},
 	} {
 		st := memory.Open(memory.Options{})
@@ -33,6 +34,7 @@ func TestCommit_ReversesAVolumeMoveOnlyIfForced(t *testing.T) {
 		var restored records.Tx
 		restored.Put(service.KindDesired, "db", 0, service.Desired{Service: "db", Generation: 1, Template: mounting("old")})
 		restored.Put(service.KindCatalog, "db", 0, service.Catalog{VolumeMove: service.VolumeMove{From: "old", To: "new"}})
+		restored.Put(service.KindRevision, "db-00001", 0, service.Revision{Name: "db-00001", Service: "db", Number: 1, Template: mounting("old")})
 		if err := restored.Commit(t.Context(), st); err != nil {
 			t.Fatal(err)
 		}

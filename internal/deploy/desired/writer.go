@@ -68,8 +68,15 @@ func (w *Writer) checkVolumeMove(ctx context.Context, c *change) error {
 		return nil
 	}
 	catalog, _, _, err := records.Get[service.Catalog](ctx, w.Store, service.KindCatalog, d.Service)
-	if err == nil && catalog.VolumeMove.Forbids(d) {
-		return errcode.New(errcode.Invalid, "choose a volume first", "%s", catalog.VolumeMove.Advice(d.Service))
+	if err != nil || catalog.VolumeMove.From == "" {
+		return err
+	}
+	revisions, err := w.State.Revisions(ctx, d.Service)
+	if catalog.VolumeMove.Forbids(d) || slices.ContainsFunc(revisions, func(r service.Revision) bool {
+		added := d.TargetsRevision(r.Name) && (c.oldState == nil || !c.oldState.TargetsRevision(r.Name))
+		return added && catalog.VolumeMove.Forbids(service.Desired{Template: r.Template, Force: r.Force})
+	}) {
+		return errcode.New(errcode.Invalid, "nothing was changed", "%s", catalog.VolumeMove.Advice(d.Service))
 	}
 	return err
 }
