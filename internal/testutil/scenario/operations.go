@@ -44,7 +44,7 @@ var operations = []action{
 	{name: "deploy-crashing", targets: deployed, variants: strategyNames, run: deploy(crashing)},
 	{name: "deploy-crashing-later", targets: deployed, variants: strategyNames, run: deploy(crashingLater)},
 	{name: "deploy-erroring", targets: deployed, variants: strategyNames, run: deploy(erroring)},
-	{name: "fix-badly", targets: deployed, run: call.fixBadly},
+	{name: "fix-badly", targets: deployed, weight: 1, run: call.fixBadly},
 	{name: "deploy-good", targets: exclusive, run: deploy(good)},
 	{name: "deploy-slow", targets: exclusive, run: deploy(slow)},
 	{name: "deploy-crashing", targets: exclusive, run: deploy(crashing)},

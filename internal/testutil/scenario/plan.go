@@ -8,6 +8,7 @@ package scenario
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -63,6 +64,9 @@ type action struct {
 	variants []string
 	// weight is the number of additional copies in the deck that plans draw from.
 	weight int
+	// spans names an operation that a fault harms only if it lasts from the operation's start to its end,
+	// which chance seldom arranges. Plans run it on each of its targets during the fault.
+	spans string
 	// run is called with the world's lock held. For a fault, it must call call.hold.
 	run func(call)
 }
@@ -72,11 +76,8 @@ func findAction(s Step) (action, bool) {
 	if s.Length > 0 {
 		table = faults
 	}
-	i := slices.IndexFunc(table, func(a action) bool { return a.name == s.Action && a.targets&kindOf(s.Target) != 0 })
-	if i < 0 || !slices.Contains(table[i].variantNames(), s.Variant) {
-		return action{}, false
-	}
-	return table[i], true
+	a := lookUp(table, s.Action, kindOf(s.Target))
+	return a, a.name != "" && slices.Contains(a.variantNames(), s.Variant)
 }
 
 func (a action) variantNames() []string {
@@ -86,17 +87,29 @@ func (a action) variantNames() []string {
 	return a.variants
 }
 
-// generator draws from shuffled decks instead of independently, so that even a short run covers every
-// operation and fault.
+// generator draws from shuffled decks instead of independently, so that even a short run covers most
+// operations and faults.
 type generator struct {
 	*rand.Rand
-	decks map[string][]int
+	decks map[string][]string
 }
 
-// draw returns the next card of a deck of the numbers below size.
-func (g generator) draw(deck string, size int) int {
+// draw returns the next card of the named deck. The copies of a card are spread evenly, so that a card
+// with two copies has one in each half.
+func (g generator) draw(deck string, cards []string) string {
 	if len(g.decks[deck]) == 0 {
-		g.decks[deck] = g.Perm(size)
+		copies, at := map[string]float64{}, map[float64]string{}
+		for _, card := range cards {
+			copies[card]++
+		}
+		for _, card := range slices.Sorted(maps.Keys(copies)) {
+			for i := range int(copies[card]) {
+				at[(float64(i)+g.Float64())/copies[card]] = card
+			}
+		}
+		for _, position := range slices.Sorted(maps.Keys(at)) {
+			g.decks[deck] = append(g.decks[deck], at[position])
+		}
 	}
 	card := g.decks[deck][0]
 	g.decks[deck] = g.decks[deck][1:]
@@ -108,23 +121,34 @@ func (g generator) seconds(low, high float64) time.Duration {
 }
 
 func (g generator) step(at time.Duration, target string, a action) Step {
-	variants := a.variantNames()
-	return Step{At: at, Target: target, Action: a.name, Variant: variants[g.draw(fmt.Sprint(a.name, a.targets), len(variants))]}
+	return Step{At: at, Target: target, Action: a.name, Variant: g.draw(fmt.Sprint(a.name, a.targets), a.variantNames())}
 }
 
-// deckOf returns the actions that apply to any of the targets, repeated according to their weights.
-func deckOf(table []action, targets kind) (deck []action) {
+// deckOf returns the names of the actions that apply to any of the targets, repeated according to their weights.
+func deckOf(table []action, targets kind) (deck []string) {
 	for _, a := range table {
 		if a.targets&targets != 0 {
-			deck = append(deck, slices.Repeat([]action{a}, 1+a.weight)...)
+			deck = append(deck, slices.Repeat([]string{a.name}, 1+a.weight)...)
 		}
 	}
 	return deck
 }
 
+// lookUp returns the named action for any of the targets, or the zero action.
+func lookUp(table []action, name string, targets kind) action {
+	if i := slices.IndexFunc(table, func(a action) bool { return a.name == name && a.targets&targets != 0 }); i >= 0 {
+		return table[i]
+	}
+	return action{}
+}
+
+func (a action) targetNames() []string {
+	return slices.DeleteFunc(append(slices.Clone(serviceNames), region), func(t string) bool { return kindOf(t)&a.targets == 0 })
+}
+
 // NewPlan returns the rounds that a seed determines. A longer plan begins with the shorter one.
 func NewPlan(seed uint64, rounds int) (plan Plan) {
-	g := generator{rand.New(rand.NewPCG(seed, 0)), map[string][]int{}}
+	g := generator{rand.New(rand.NewPCG(seed, 0)), map[string][]string{}}
 	for range rounds {
 		round := slices.Concat(g.faults(), g.faults())
 		for _, target := range append(slices.Clone(serviceNames), region) {
@@ -138,31 +162,37 @@ func NewPlan(seed uint64, rounds int) (plan Plan) {
 
 // operations returns the same operation twice, or one that up to two others interrupt.
 func (g generator) operations(target string) []Step {
-	deck := deckOf(operations, kindOf(target))
-	card := g.draw(fmt.Sprint("operations", kindOf(target)), 2*len(deck))
-	first, twice := deck[card/2], card%2 == 0
+	k := kindOf(target)
+	deck := deckOf(operations, k)
+	first := lookUp(operations, g.draw(fmt.Sprint("operations", k), deck), k)
 	steps := []Step{g.step(g.seconds(0, 10), target, first)}
 	then := func(a action, gap time.Duration) {
 		steps = append(steps, g.step(steps[len(steps)-1].At+gap, target, a))
 	}
-	if twice {
+	if g.draw(fmt.Sprint("repeat ", first.name, k), []string{"once", "twice"}) == "twice" {
 		then(first, g.seconds(0.5, 7))
 	} else {
 		for range g.IntN(3) {
-			then(deck[g.IntN(len(deck))], g.seconds(0.2, 2+13*float64(g.IntN(2))))
+			then(lookUp(operations, deck[g.IntN(len(deck))], k), g.seconds(0.2, 2+13*float64(g.IntN(2))))
 		}
 	}
 	return steps
 }
 
-// faults returns faults that do not overlap each other.
+// faults returns faults that do not overlap each other, and the operations that they span.
 func (g generator) faults() (steps []Step) {
-	deck := deckOf(faults, anyService|wholeRegion)
+	const all = anyService | wholeRegion
 	for at := g.seconds(0, 8); at < 25*time.Second; {
-		a := deck[g.draw("faults", len(deck))]
-		targets := slices.DeleteFunc(append(slices.Clone(serviceNames), region), func(t string) bool { return kindOf(t)&a.targets == 0 })
+		a := lookUp(faults, g.draw("faults", deckOf(faults, all)), all)
+		targets := a.targetNames()
 		s := g.step(at, targets[g.IntN(len(targets))], a)
-		s.Length = g.seconds(8, 45)
+		if s.Length = g.seconds(8, 45); a.spans != "" {
+			s.Length = g.seconds(32, 45)
+			operation := lookUp(operations, a.spans, all)
+			for _, target := range operation.targetNames() {
+				steps = append(steps, g.step(at+g.seconds(1, 7), target, operation))
+			}
+		}
 		steps, at = append(steps, s), at+s.Length+g.seconds(1, 5)
 	}
 	return steps

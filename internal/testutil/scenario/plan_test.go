@@ -37,6 +37,25 @@ func TestPlan_CoversEveryActionWithAtMostTwoFaults(t *testing.T) {
 	}
 }
 
+// A run of ten minutes has at least four rounds.
+func TestPlan_ShortRunHasAWholeRolloutDuringAWrongCheck(t *testing.T) {
+	const rolloutTime = 10*time.Second + podGracePeriod
+	missed := 0
+	for seed := range uint64(1000) {
+		if !slices.ContainsFunc(NewPlan(seed, 4), func(round Round) bool {
+			i := slices.IndexFunc(round, func(s Step) bool { return s.Action == "wrong-check" })
+			return i >= 0 && slices.ContainsFunc(round, func(s Step) bool {
+				return s.Action == "rollout" && s.At > round[i].At && s.At+rolloutTime < round[i].At+round[i].Length
+			})
+		}) {
+			missed++
+		}
+	}
+	if missed > 10 {
+		t.Errorf("%d of 1000 seeds have none", missed)
+	}
+}
+
 func TestParsePlan_RejectsInvalidSteps(t *testing.T) {
 	for _, text := range []string{
 		"", "1s web-1 restart", "round\n1s web-1 explode", "round\nsoon web-1 restart", "round\n1s pods-1 restart",
