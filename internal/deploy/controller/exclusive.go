@@ -163,8 +163,8 @@ func (h *handover) revert(ctx context.Context, r *saga.Run, reason string) error
 	changed := s.IsPool() || !routetable.SameRouting(s.Routes.Value.Current, s.AppliedRoute())
 	if changed && !h.readiness.hasCapacity(service.TrafficShare{Revision: primary, Percent: 100}) {
 		placed, err := h.restartPrimary(ctx, r, primary, reason)
-		if f, ok := errors.AsType[*saga.Failure](err); ok && f.Code == service.FailureTrafficConflict {
-			return nil // it uses an old volume, so requests stay queued until the deploy of a fix
+		if f, ok := errors.AsType[*saga.Failure](err); ok && f.Code == service.FailureVolumeMoved {
+			return nil // requests stay queued until the deploy of a fix
 		}
 		if errors.Is(err, service.ErrNoCapacity) {
 			// For example, its volume was on a retired host. The compensation ends here, because its retries would

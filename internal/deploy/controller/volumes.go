@@ -61,7 +61,7 @@ func (c *Controller) BindVolumes(ctx context.Context, run service.Revision, host
 // checkVolumeMove fails if starting the revision would reverse a [service.VolumeMove].
 func (op *operation) checkVolumeMove(revision string) error {
 	if s, cs := op.snapshot(), op.clusterState(); s.UsesOldVolume(revision, cs) {
-		return newFailure(service.FailureTrafficConflict, "cannot start %s: %s", revision, s.VolumeMove(cs).Advice(s.Service))
+		return newFailure(service.FailureVolumeMoved, "cannot start %s: %s", revision, s.VolumeMove(cs).Advice(s.Service))
 	}
 	return nil
 }

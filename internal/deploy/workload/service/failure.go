@@ -30,6 +30,7 @@ const (
 	FailureOverridden      saga.Code = "InstanceOverridden" // an exclusive drain or restart waits for an override to end
 	FailureVolumeInUse     saga.Code = "VolumeInUse"        // a host reports another writer of a volume
 	FailureTrafficConflict saga.Code = "TrafficConflict"    // traffic targets another revision, which cannot run
+	FailureVolumeMoved     saga.Code = "VolumeMoved"        // starting the revision would reverse a [VolumeMove]
 )
 
 // MaxRestartsInRollout is how often an instance may be restarted during a rollout. One more exit fails it.

@@ -159,7 +159,7 @@ type VolumeMove struct {
 	From string `json:"from"`
 	To   string `json:"to"`
 	Path string `json:"path"` // where the restored revision mounts From
-	// Force is the Force token of the restored desired state.
+	// Force is the restored [Desired.Force]. A different value shows that the operator has forced a deploy since.
 	Force string `json:"force,omitempty"`
 }
 
@@ -208,7 +208,8 @@ func (s *Snapshot) VolumeMove(cs *ClusterState) VolumeMove {
 	return VolumeMove{dropped[0].Name, slices.Min(slices.Collect(maps.Keys(added))), dropped[0].Path, s.Desired.Value.Force}
 }
 
-// VolumeMoveToRecord is like [Snapshot.VolumeMove], but returns no move once a forced deploy has reversed it.
+// VolumeMoveToRecord returns the move that the catalog must hold: [Snapshot.VolumeMove], or none if a revision
+// that was deployed after the restore uses the old volume again.
 func (s *Snapshot) VolumeMoveToRecord(cs *ClusterState) VolumeMove {
 	m, latest := s.VolumeMove(cs), s.Revision(s.Catalog.Value.Latest).Value
 	if latest.UID >= cs.LostPeriod.From && m.reversedBy(latest.Template) {
