@@ -28,8 +28,10 @@ type intent struct {
 	earlierCounts []int
 	// pinned is set if a deploy may get no traffic.
 	pinned bool
-	// approval is set while a canary may wait to be promoted.
+	// approval is set while the newest release may wait to be promoted.
 	approval bool
+	// mayPause is set while any release may. An earlier one keeps waiting if its successors never start.
+	mayPause bool
 	// restarted is the time before which no serving process may have started.
 	restarted time.Duration
 }
@@ -160,12 +162,21 @@ func (w *world) sample(s *service) (sample []response) {
 
 // unsettled returns the first way in which a service differs from the user's intent, or nil.
 func (w *world) unsettled(s *service) *Violation {
-	for _, check := range []func(*service) (Rule, string){w.checkProgress, w.checkTraffic, w.checkProcesses, w.checkStatus} {
+	for _, check := range []func(*service) (Rule, string){w.checkRelease, w.checkProgress, w.checkTraffic, w.checkProcesses, w.checkStatus} {
 		if rule, problem := check(s); problem != "" {
 			return &Violation{rule, s.name, problem}
 		}
 	}
 	return nil
+}
+
+func (w *world) checkRelease(s *service) (Rule, string) {
+	for _, r := range w.sample(s) {
+		if r.by != nil && r.by.release.bad() {
+			return RuleBad, r.String() + "; " + describe(s.status)
+		}
+	}
+	return "", ""
 }
 
 func (w *world) checkProgress(s *service) (Rule, string) {
@@ -187,8 +198,6 @@ func (w *world) checkTraffic(s *service) (Rule, string) {
 	shares := map[release]float64{}
 	for _, r := range sample {
 		switch {
-		case r.by != nil && r.by.release.bad():
-			return RuleBad, r.String()
 		case r.by != nil && r.feature > r.by.release.features:
 		case r.failure != "":
 			return RuleRequests, r.String()
@@ -312,7 +321,7 @@ func (w *world) checkNoReturn(s *service) {
 // commit makes a settled service's state the only possible one.
 func (w *world) commit(s *service) {
 	running := w.serving(s)
-	s.want, s.approval, s.restarted = nil, false, 0
+	s.want, s.approval, s.mayPause, s.restarted = nil, false, false, 0
 	for _, p := range running {
 		s.want = union(s.want, []release{p.release})
 		if !slices.ContainsFunc(s.verified, func(q *process) bool { return q.revision == p.revision }) {

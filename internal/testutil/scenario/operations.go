@@ -94,6 +94,7 @@ func deploy(b behavior) func(call) {
 			c.fallbacks, c.goodReleases = union(c.fallbacks, []release{r}), union(c.goodReleases, []release{r})
 		}
 		c.approval, c.pinned, c.mustSleep = c.Variant == "approval", c.Variant == "no-traffic", false
+		c.mayPause = c.mayPause || c.approval
 	}
 }
 

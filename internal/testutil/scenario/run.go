@@ -220,7 +220,7 @@ func (w *world) findProblems() (problems []Violation) {
 		return problem == ""
 	})
 	for _, s := range w.services {
-		if s.approval && s.status.GetRollout().GetReasonCode() == "AwaitingPromotion" {
+		if s.mayPause && s.status.GetRollout().GetReasonCode() == "AwaitingPromotion" {
 			w.try("promote", s.name, "--no-wait")
 			s.status = nil
 		}
