@@ -11,7 +11,7 @@ import (
 )
 
 func TestAppendEndpoint_MatchesGeneratedTypes(t *testing.T) {
-	state := endpointState{corev3.HealthStatus_HEALTHY, maxWeight, "eligible"}.encode()
+	state := endpointState{maxWeight, "eligible"}.encode()
 	var encoded []byte
 	var got, want endpointv3.LocalityLbEndpoints
 	for _, text := range []string{"10.0.0.1:80", "[::1]:1", "[2001:db8:1111:2222:3333:4444:5555:6666]:65535"} {

@@ -27,12 +27,15 @@ const (
 	// maxTotalWeight keeps sums of weights within the 32-bit integers that clients use.
 	maxTotalWeight = 1 << 30
 	// overprovisioning makes Envoy use standby endpoints only when no other endpoint is healthy. With
-	// the default, the unhealthy endpoints in a list would divert traffic to them.
+	// the default, its own ejections could divert traffic to them.
 	overprovisioning = 10_000_000
 )
 
 // loadAssignment returns the endpoints of a cluster for a client in the given zone, and the number of
 // endpoints that it omits because xDS cannot express their addresses. v and a may be nil.
+//
+// Endpoints that are out of rotation are not listed as unhealthy. They would count towards the half of a
+// cluster that outlier detection must leave, and would get requests in panic mode.
 //
 // Envoy follows the endpoints' weights. gRPC follows only those of localities, so each locality holds
 // endpoints of equal weight. They also have the same revision, because gRPC reports load by locality.
@@ -56,19 +59,12 @@ func loadAssignment(v *view.Service, t target, clientZone string, a *adjustment)
 	for _, standby := range []bool{false, true} {
 		group := slices.DeleteFunc(slices.Clone(usable), func(x balance.Target) bool { return x.Standby != standby })
 		if len(group) > 0 {
-			b.addHealthy(group, priority)
+			b.addPriority(group, priority)
 			priority++
 		}
 	}
 	if evacuated := balance.LastResorts(v, t.tag); len(evacuated) > 0 {
-		b.addHealthy(evacuated, priority)
-	}
-	revisions := v.TaggedRevisions(t.tag)
-	for i := range slices.Backward(v.Endpoints) {
-		// Listed standbys would count towards the half of a cluster that outlier detection must leave.
-		if e := &v.Endpoints[i]; !e.InRotation() && e.RemovalReason != view.RemovedAsStandby && (t.tag == "" || slices.Contains(revisions, e.Revision)) {
-			b.add(e, 0, 1, corev3.HealthStatus_UNHEALTHY)
-		}
+		b.addPriority(evacuated, priority)
 	}
 	return b.out, len(all) - len(usable)
 }
@@ -93,7 +89,6 @@ type assignmentBuilder struct {
 
 // endpointState holds the fields of an LbEndpoint other than its address. Many endpoints share them.
 type endpointState struct {
-	health  corev3.HealthStatus
 	weight  uint32
 	verdict view.Verdict
 }
@@ -103,7 +98,7 @@ func (s endpointState) encode() []byte {
 	metadata := subsetMetadata()
 	metadata.FilterMetadata[bootstrap.MetadataKey] = &structpb.Struct{Fields: fields}
 	return pack(&endpointv3.LbEndpoint{
-		HealthStatus: s.health, LoadBalancingWeight: wrapperspb.UInt32(s.weight), Metadata: metadata,
+		HealthStatus: corev3.HealthStatus_HEALTHY, LoadBalancingWeight: wrapperspb.UInt32(s.weight), Metadata: metadata,
 	}).GetValue()
 }
 
@@ -113,19 +108,19 @@ type localityKey struct {
 	priority               uint32
 }
 
-func (b *assignmentBuilder) addHealthy(targets []balance.Target, priority uint32) {
+func (b *assignmentBuilder) addPriority(targets []balance.Target, priority uint32) {
 	largest := 0.0
 	for _, t := range targets {
 		largest = max(largest, t.Share)
 	}
 	scale := float64(min(maxWeight, maxTotalWeight/len(targets))) / largest
 	for _, t := range targets {
-		b.add(t.Endpoint, priority, uint32(max(1, math.Round(t.Share*scale))), corev3.HealthStatus_HEALTHY)
+		b.add(t.Endpoint, priority, uint32(max(1, math.Round(t.Share*scale))))
 	}
 }
 
 // add lists an endpoint, unless its address is unusable or already listed.
-func (b *assignmentBuilder) add(e *view.Endpoint, priority, weight uint32, health corev3.HealthStatus) {
+func (b *assignmentBuilder) add(e *view.Endpoint, priority, weight uint32) {
 	address := socketAddress(e)
 	if !address.IsValid() || b.listed[address] {
 		return
@@ -146,7 +141,7 @@ func (b *assignmentBuilder) add(e *view.Endpoint, priority, weight uint32, healt
 		}
 		b.localities[key], b.out.Endpoints = l, append(b.out.Endpoints, l)
 	}
-	state := endpointState{health, weight, e.Verdict}
+	state := endpointState{weight, e.Verdict}
 	if b.states[state] == nil {
 		b.states[state] = state.encode()
 	}

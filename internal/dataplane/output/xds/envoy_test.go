@@ -13,6 +13,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -39,6 +40,8 @@ type realEnvoy struct {
 	t                *testing.T
 	url, contentType string
 	server           *grpc.Server
+	views            viewwatch.Watch
+	view             *view.Service
 
 	mu       sync.Mutex
 	reported map[string]*outcome.Accumulator // by instance
@@ -83,12 +86,12 @@ func startRealEnvoy(t *testing.T, attributes view.Attributes, instances map[stri
 		e.reported[id] = new(outcome.Accumulator)
 	}
 
-	var views viewwatch.Watch
-	hub := downstream.New(downstream.Config{Views: &views, Upstream: e, Status: func(string) (viewclient.ViewStatus, time.Duration, bool) {
+	e.view = v
+	hub := downstream.New(downstream.Config{Views: &e.views, Upstream: e, Status: func(string) (viewclient.ViewStatus, time.Duration, bool) {
 		return viewclient.ViewStatus{}, 0, true
 	}})
 	t.Cleanup(run(hub.Run))
-	views.Deliver(v, viewdiff.Adds, nil)
+	e.views.Deliver(v, viewdiff.Adds, nil)
 	xds.New(xds.Config{Hub: hub, Authenticate: func(context.Context, string) (downstream.Identity, error) {
 		return downstream.Identity{Caller: authz.Caller{Role: "caller", Name: "shop"}}, nil
 	}}).Register(e.server)
@@ -260,6 +263,45 @@ func TestEnvoy_EjectsFastFailingInstanceWithoutServer(t *testing.T) {
 				t.Error("the failing instance received over half of its even share")
 			}
 		})
+	}
+}
+
+// Envoy's cap on ejections applies only when it ejects, and the view may then remove the other instances.
+func TestEnvoy_UsesLastInstanceDespiteItsOwnEjection(t *testing.T) {
+	var failed atomic.Int32
+	e := startRealEnvoy(t, plain, map[string]http.HandlerFunc{
+		"withdrawn": func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusAccepted) },
+		"last": func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/fail" {
+				failed.Add(1)
+				w.WriteHeader(http.StatusInternalServerError)
+			}
+		},
+	})
+	e.await("an instance has failed five times", func() bool { e.send("/fail"); return failed.Load() >= 5 })
+	v := *e.view
+	v.Version.Counter++
+	v.Endpoints = slices.Clone(v.Endpoints)
+	withdrawn := &v.Endpoints[slices.IndexFunc(v.Endpoints, func(x view.Endpoint) bool { return x.ID == "withdrawn" })]
+	withdrawn.Weight, withdrawn.Verdict = 0, view.Ineligible
+	e.views.Deliver(&v, viewdiff.Removes, nil)
+
+	successes := 0
+	e.await("the last instance gets all requests", func() bool {
+		switch status := e.send("/"); status {
+		case http.StatusOK:
+			successes++
+		case http.StatusAccepted:
+			successes = 0
+		default:
+			t.Fatalf("status %d while an instance is in rotation", status)
+		}
+		return successes == 20
+	})
+	for range 20 {
+		if status := e.send("/fail"); status != http.StatusInternalServerError {
+			t.Fatalf("status %d, want the 500 of the only instance in rotation", status)
+		}
 	}
 }
 

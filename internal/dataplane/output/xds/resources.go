@@ -108,7 +108,8 @@ func cluster(t target, protocol view.Protocol, failures view.FailureCodes) *clus
 		EdsClusterConfig:     &clusterv3.Cluster_EdsClusterConfig{EdsConfig: adsSource()},
 		ConnectTimeout:       durationpb.New(2 * time.Second),
 		CommonLbConfig: &clusterv3.Cluster_CommonLbConfig{
-			HealthyPanicThreshold: &typev3.Percent{}, // disabled, because the view has been through the fraction guard
+			// Envoy ignores its own ejections if they leave nothing, as they can after the view removes the other instances.
+			HealthyPanicThreshold: &typev3.Percent{Value: 1},
 			UpdateMergeWindow:     durationpb.New(0), // otherwise new weights apply up to a second after the ACK
 		},
 		OutlierDetection: outlierDetection(),
