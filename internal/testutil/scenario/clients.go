@@ -79,7 +79,7 @@ func (w *world) generateLoad(c *client, s *service) {
 	for {
 		time.Sleep(time.Duration(rand.Float64() * 2 * float64(requestInterval)))
 		w.mu.Lock() // so that requests do not pile up while a round is judged
-		if !s.idle {
+		if !s.idle && w.now() > s.quietUntil {
 			w.background(new(sync.WaitGroup), func() { w.sendRequest(c, s) })
 		}
 		w.mu.Unlock()

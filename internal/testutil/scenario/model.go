@@ -57,7 +57,8 @@ type service struct {
 	verified    []*process    // one process of each revision that a round ended with
 	lastCommand time.Duration // when the last operation ended
 	mustSleep   bool
-	idle        bool // clients send no requests
+	idle        bool          // clients send no requests
+	quietUntil  time.Duration // nor do they before this time
 	canSleep    bool
 	pods        []*pod
 	podCount    int

@@ -44,7 +44,8 @@ var operations = []action{
 	{name: "deploy-crashing", targets: deployed, variants: strategyNames, run: deploy(crashing)},
 	{name: "deploy-crashing-later", targets: deployed, variants: strategyNames, run: deploy(crashingLater)},
 	{name: "deploy-erroring", targets: deployed, variants: strategyNames, run: deploy(erroring)},
-	{name: "fix-badly", targets: deployed, weight: 1, run: call.fixBadly},
+	{name: "fix-badly", targets: deployed, run: call.fixBadly},
+	{name: "deploy-unnoticed", targets: deployed, weight: 1, run: call.deployUnnoticed},
 	{name: "deploy-good", targets: exclusive, run: deploy(good)},
 	{name: "deploy-slow", targets: exclusive, run: deploy(slow)},
 	{name: "deploy-crashing", targets: exclusive, run: deploy(crashing)},
@@ -108,6 +109,23 @@ func (c call) fixBadly() {
 	deploy(erroring)(c)
 }
 
+// deployUnnoticed deploys two releases that fail requests while no client calls the service, as at night.
+func (c call) deployUnnoticed() {
+	c.Variant, c.quietUntil = "default", c.now()+30*time.Second // less than the rollback window
+	for range 2 {
+		deploy(erroring)(c)
+		c.await(c.quietUntil-c.now(), func() bool { return c.routesTo(release{c.releases, erroring, c.features}) })
+	}
+	c.quietUntil = 0
+}
+
+// routesTo reports whether the status lists a running revision of r in the traffic split.
+func (c call) routesTo(r release) bool {
+	return slices.ContainsFunc(c.running(c.name), func(p *process) bool {
+		return p.release == r && slices.ContainsFunc(c.status.GetTraffic(), func(t *pb.TrafficShare) bool { return t.GetRevision() == p.revision })
+	})
+}
+
 // newRelease returns a service's next release, and the arguments that deploy it.
 func (c call) newRelease(b behavior) (r release, args []string) {
 	if c.releases++; b == addingEndpoint {
@@ -137,9 +155,7 @@ func (c call) create() {
 			c.try("retry", c.name, "--no-wait")
 			c.sleep(2 * time.Second)
 		}
-		return slices.ContainsFunc(c.running(c.name), func(p *process) bool {
-			return p.release == r && slices.ContainsFunc(c.status.GetTraffic(), func(t *pb.TrafficShare) bool { return t.GetRevision() == p.revision })
-		}) && c.status.GetDeployment().GetState() == "done"
+		return c.routesTo(r) && c.status.GetDeployment().GetState() == "done"
 	}) {
 		c.violate(RuleProgress, c.name, "the new service does not start: %s", describe(c.status))
 	}
