@@ -280,6 +280,9 @@ func (h *history) reachedWithdrawn(r response) bool {
 func (h *history) silentOutage(service string, responses []response) (outage span, found bool) {
 	outage.from = forever
 	for _, r := range responses {
+		if kindOf(service) == exclusive && !r.client.queues { // a handover alerts only once queued requests time out
+			continue
+		}
 		if r.from > outage.to+sampleTime { // clients were idle
 			outage.from = forever
 		}

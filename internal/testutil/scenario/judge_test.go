@@ -80,3 +80,15 @@ func TestJudge(t *testing.T) {
 		}
 	}
 }
+
+func TestSilentOutage_JudgesExclusiveServiceByItsGateways(t *testing.T) {
+	for _, queues := range []bool{false, true} {
+		var responses []response
+		for second := range 40 {
+			responses = append(responses, response{span: seconds(second, second), client: &client{queues: queues}, failure: "status 503"})
+		}
+		if _, found := new(history).silentOutage("solo-1", responses); found != queues {
+			t.Errorf("client queues: %t, but outage found: %t", queues, found)
+		}
+	}
+}
