@@ -33,7 +33,9 @@ func (p *publisher) routesWrite(s *service.Snapshot, route routetable.Route, sag
 		version = corruptRoutesVersion(s)
 	}
 	next := s.NextRoutesRecord(route, sagaID, reason, p.op.clusterState())
-	next.At = time.Now()
+	if next.At = time.Now(); next.Queueing() && next.QueuedAt.IsZero() {
+		next.QueuedAt = next.At
+	}
 	return put(key(service.KindRoutes, s.Service), version, next)
 }
 

@@ -3,7 +3,6 @@ package controller
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"maps"
 	"strconv"
@@ -125,7 +124,7 @@ func (o *rolloutObserver) alerts(s *service.Snapshot, cluster func() *service.Cl
 	}
 	if routes := s.Routes; routes.Value.Queueing() && len(traffic) > 0 {
 		t := s.Revision(service.Primary(traffic)).Value.Template
-		queued, _ := o.Progress(s.Service, "queueing", fmt.Sprint(s.Desired.Value.Generation), 0)
+		queued, _ := o.Progress(s.Service, "queueing", routes.Value.QueuedAt.Format(time.RFC3339Nano), 0)
 		if queued > min(t.EffectiveRequestTimeout(), t.EffectiveReadyTimeout()) {
 			out.Add("NoHealthyInstances", "Requests time out while they wait for a handover to finish. Run `fairlead explain {service}`.", s.Service)
 		}

@@ -415,6 +415,23 @@ func TestAlerts_OutagesThatDiscoveryCannotSee(t *testing.T) {
 	}
 }
 
+func TestAlerts_HandoverThatDeploysKeepReplacing(t *testing.T) {
+	withRollout(t, 1, nil, func(r *rolloutFixture) {
+		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{NeverListens: true} })
+		for attempt := range 3 {
+			r.write("hello", func(d *service.Desired) {
+				d.Template.Command, d.Template.Handover = []string{"two"}, service.HandoverExclusive
+				d.Template.ReadyTimeout = time.Duration(1+attempt) * time.Hour
+			})
+			for range 5 {
+				time.Sleep(5 * time.Second)
+				r.leader.AllServiceAlerts("")
+			}
+			r.wantAlert("NoHealthyInstances", attempt == 2)
+		}
+	})
+}
+
 // The release crashes, its baseline does not start, and then the cause goes away.
 func TestAutoRollback_AfterItHasStalled(t *testing.T) {
 	keep := func(r *rolloutFixture) { r.traffic("hello", service.Target{Revision: rev2, Percent: 100}) }

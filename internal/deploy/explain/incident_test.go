@@ -217,6 +217,7 @@ func TestExplain_ExclusiveHandover(t *testing.T) {
 	f := deployingFacts()
 	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 30, Value: service.Routes{
 		Service: "shop", Current: service.WithQueueing(plan(2)), Reason: "deploy operation, generation 2", At: now.Add(-20 * time.Second),
+		QueuedAt: now.Add(-20 * time.Second),
 	}}
 	f.Snapshot.Revisions[0].Value.Slots, f.Snapshot.Revisions[1].Value.Slots = nil, nil
 	*f.Cluster.Reports("shop") = *service.NewReports(nil)
@@ -243,7 +244,7 @@ func TestExplain_ExclusiveHandover(t *testing.T) {
 	wantLines(t, Explain(f), "routes", "AwaitingReady revision=shop-00002")
 
 	f = deployingFacts()
-	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 30, Value: service.Routes{Service: "shop", Current: service.WithQueueing(plan(2)), At: now}}
+	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 30, Value: service.Routes{Service: "shop", Current: service.WithQueueing(plan(2)), At: now, QueuedAt: now}}
 	*f.Cluster.Reports("shop") = *service.NewReports(nil)
 	f.addInstance(2, fleet.Instance{ID: "i2", State: fleet.InstanceStarting, Pid: 4712})
 	wantLines(t, Explain(f), "routes", "AwaitingStart slot=shop-00002.0")

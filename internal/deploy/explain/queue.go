@@ -25,7 +25,7 @@ func (e *explainer) describeRequestQueues() (out alert.List) {
 		}
 		counts = append(counts, g.Name+"="+count)
 	}
-	out.Add("RequestsQueued", "Requests queued since {since}: {requests} ({gateways}).", e.stored.Routes.Value.At, total, counts)
+	out.Add("RequestsQueued", "Requests queued since {since}: {requests} ({gateways}).", e.stored.Routes.Value.QueuedAt, total, counts)
 	return append(out, e.queueCauses()...)
 }
 

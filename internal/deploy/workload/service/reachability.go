@@ -255,6 +255,9 @@ func (f cachedRouteFinder) routesSince(minVersion uint64) []routetable.Route {
 func (s *Snapshot) NextRoutesRecord(route routetable.Route, sagaID, reason string, cs *ClusterState) Routes {
 	route.Sequence = 0
 	next := Routes{Service: s.Service, Current: route, Saga: sagaID, Reason: reason}
+	if next.Queueing() {
+		next.QueuedAt = s.Routes.Value.QueuedAt
+	}
 	if !s.Routes.Exists() {
 		next.Earlier = cachedRouteFinder{s, cs}.worstCaseRoutes()
 		return next

@@ -187,6 +187,9 @@ type Routes struct {
 	Reason string `json:"reason,omitempty"`
 	// At is the publication time, for display only.
 	At time.Time `json:"at,omitzero"`
+	// QueuedAt is when gateways began to queue requests, which may be several publications ago. It is zero
+	// unless they do. It identifies the handover, but is not used to measure it, because clocks can be wrong.
+	QueuedAt time.Time `json:"queuedAt,omitzero"`
 }
 
 // Queueing reports whether the route makes gateways queue requests instead of forwarding them.
