@@ -8,4 +8,4 @@ plugins:
     opt: [paths=source_relative]
   - local: ["go", "tool", "-modfile=tools/go.mod", "protoc-gen-connect-go"]
     out: api
-    opt: [paths=source_relative, package_suffix=connect]
+    opt: [paths=source_relative, package_suffix=connect, simple]

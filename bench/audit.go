@@ -10,8 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
-
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -44,12 +42,12 @@ var auditedMutations = []struct {
 }{
 	{"SetSecret", func(ctx context.Context, t *mutationTarget, i int) error {
 		client := fairleadv1connect.NewSecretAPIServiceClient(t, "https://"+t.api)
-		_, err := client.SetSecret(ctx, connect.NewRequest(&pb.SetSecretRequest{Name: fmt.Sprint("bench-", i%20), Values: map[string][]byte{"key": fmt.Append(nil, i)}}))
+		_, err := client.SetSecret(ctx, &pb.SetSecretRequest{Name: fmt.Sprint("bench-", i%20), Values: map[string][]byte{"key": fmt.Append(nil, i)}})
 		return err
 	}},
 	{"PublishTasks", func(ctx context.Context, t *mutationTarget, i int) error {
 		client := fairleadv1connect.NewQueueAPIServiceClient(t, "https://"+t.api)
-		_, err := client.PublishTasks(ctx, connect.NewRequest(&pb.PublishTasksRequest{Queue: "bench-queue", Payloads: []string{strconv.Itoa(i)}}))
+		_, err := client.PublishTasks(ctx, &pb.PublishTasksRequest{Queue: "bench-queue", Payloads: []string{strconv.Itoa(i)}})
 		return err
 	}},
 }
@@ -152,11 +150,11 @@ func (b *bench) startMutationTarget(ctx context.Context, program string, asUser 
 	}
 	if asUser {
 		admin := fairleadv1connect.NewUserAPIServiceClient(t.apiClient(), "http://api")
-		user, err := admin.CreateUser(ctx, connect.NewRequest(&pb.CreateUserRequest{Name: "bench-user", Grants: []*pb.RoleGrant{{Role: "deployer", Services: []string{"bench-*"}}}}))
+		user, err := admin.CreateUser(ctx, &pb.CreateUserRequest{Name: "bench-user", Grants: []*pb.RoleGrant{{Role: "deployer", Services: []string{"bench-*"}}}})
 		if err != nil {
 			return nil, err
 		}
-		t.authorization = "Bearer " + user.Msg.GetIssued().GetToken()
+		t.authorization = "Bearer " + user.GetIssued().GetToken()
 	}
 	t.http = &http.Client{Transport: &http.Transport{TLSClientConfig: config}}
 	_, err = t.runCLI(ctx, "queue", "create", "bench-queue")

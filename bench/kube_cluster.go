@@ -11,7 +11,6 @@ import (
 	"strings"
 	"sync"
 
-	"connectrpc.com/connect"
 	"golang.org/x/sync/errgroup"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -153,13 +152,13 @@ func (k *kubeCluster) spec() *pb.KubernetesSource {
 func (k *kubeCluster) addTo(ctx context.Context, c *cluster) error {
 	sources := fairleadv1connect.NewSourceAPIServiceClient(c.apiClient(), "http://api")
 	spec := &pb.SourceSpec{Type: &pb.SourceSpec_Kubernetes{Kubernetes: k.spec()}}
-	if _, err := sources.SetSource(ctx, connect.NewRequest(&pb.SetSourceRequest{Name: "bench", Spec: spec})); err != nil {
+	if _, err := sources.SetSource(ctx, &pb.SetSourceRequest{Name: "bench", Spec: spec}); err != nil {
 		return err
 	}
 	return c.await(ctx, "the source to sync", func() bool {
 		sleep(ctx, kubePollInterval)
-		resp, err := sources.ListSources(ctx, connect.NewRequest(&pb.ListSourcesRequest{}))
-		return err == nil && int(resp.Msg.GetSources()[0].GetInstances()) == k.pods()
+		resp, err := sources.ListSources(ctx, &pb.ListSourcesRequest{})
+		return err == nil && int(resp.GetSources()[0].GetInstances()) == k.pods()
 	})
 }
 
@@ -167,10 +166,10 @@ func (k *kubeCluster) addTo(ctx context.Context, c *cluster) error {
 func (k *kubeCluster) awaitInRotation(ctx context.Context, c *cluster) error {
 	for i := range k.endpoints {
 		err := c.await(ctx, "all pods to be in rotation", func() bool {
-			resp, err := c.discovery().ListInstances(ctx, connect.NewRequest(&pb.ListInstancesRequest{Service: kubeService(i)}))
+			resp, err := c.discovery().ListInstances(ctx, &pb.ListInstancesRequest{Service: kubeService(i)})
 			n := 0
-			for j := 0; err == nil && j < len(resp.Msg.GetInstances()); j++ {
-				if resp.Msg.GetInstances()[j].GetWeight() > 0 {
+			for j := 0; err == nil && j < len(resp.GetInstances()); j++ {
+				if resp.GetInstances()[j].GetWeight() > 0 {
 					n++
 				}
 			}

@@ -8,8 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"connectrpc.com/connect"
-
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/testutil/kubetest"
 	"github.com/fairlead-platform/fairlead/resolver"
@@ -94,8 +92,8 @@ func (k *kubeCluster) withdraw(ctx context.Context, c *cluster, r *resolver.Reso
 		if inRotation() {
 			return false
 		}
-		resp, err := c.discovery().ListSubscribers(ctx, connect.NewRequest(&pb.ListSubscribersRequest{Service: name}))
-		return err == nil && slices.ContainsFunc(resp.Msg.GetSubscribers(), func(s *pb.SubscriberStatus) bool {
+		resp, err := c.discovery().ListSubscribers(ctx, &pb.ListSubscribersRequest{Service: name})
+		return err == nil && slices.ContainsFunc(resp.GetSubscribers(), func(s *pb.SubscriberStatus) bool {
 			return s.GetName() == "bench" && s.GetCurrent()
 		})
 	})

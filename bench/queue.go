@@ -11,7 +11,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/riverqueue/river"
 	"github.com/riverqueue/river/riverdriver/riverpgxv5"
@@ -109,8 +108,8 @@ func (b *bench) queueRate(ctx context.Context, worker string, tasks int, flags .
 	start := time.Now()
 	err = os.WriteFile(gate, nil, 0o600)
 	for ; err == nil; err = sleep(ctx, 10*time.Millisecond) {
-		resp, err := api.GetQueue(ctx, connect.NewRequest(&fairleadv1.GetQueueRequest{Name: "bench"}))
-		if err != nil || resp.Msg.GetQueue().GetCompleted() == int64(tasks) {
+		resp, err := api.GetQueue(ctx, &fairleadv1.GetQueueRequest{Name: "bench"})
+		if err != nil || resp.GetQueue().GetCompleted() == int64(tasks) {
 			return float64(tasks) / time.Since(start).Seconds(), err
 		}
 	}

@@ -13,8 +13,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
-
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/testutil/clustertest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/regionsim"
@@ -241,7 +239,7 @@ func (r *regionRun) measureSmallService(ctx context.Context) error {
 				return err
 			}
 			start := time.Now()
-			if _, err := r.sim.Services.GetStatus(ctx, connect.NewRequest(&pb.GetStatusRequest{Service: name})); err != nil {
+			if _, err := r.sim.Services.GetStatus(ctx, &pb.GetStatusRequest{Service: name}); err != nil {
 				return err
 			}
 			requests = append(requests, time.Since(start))

@@ -13,7 +13,6 @@ import (
 	"slices"
 	"time"
 
-	"connectrpc.com/connect"
 	"golang.org/x/sync/errgroup"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -119,7 +118,7 @@ func routeService(i int) string { return fmt.Sprintf("route-%04d", i) }
 func (r *routesBench) grow(ctx context.Context, n int) error {
 	for _, step := range []func(ctx context.Context, service string) error{
 		func(ctx context.Context, service string) error {
-			_, err := r.static.SetStaticService(ctx, connect.NewRequest(&pb.SetStaticServiceRequest{Service: service, Endpoints: []*pb.StaticEndpoint{{Address: r.backend}}}))
+			_, err := r.static.SetStaticService(ctx, &pb.SetStaticServiceRequest{Service: service, Endpoints: []*pb.StaticEndpoint{{Address: r.backend}}})
 			return err
 		},
 		func(ctx context.Context, service string) error { return r.expose(ctx, service, service+".example.com") },
@@ -139,7 +138,7 @@ func (r *routesBench) grow(ctx context.Context, n int) error {
 }
 
 func (r *routesBench) expose(ctx context.Context, service, host string) error {
-	_, err := r.exposures.Expose(ctx, connect.NewRequest(&pb.ExposeRequest{Service: service, HostNames: []string{host}}))
+	_, err := r.exposures.Expose(ctx, &pb.ExposeRequest{Service: service, HostNames: []string{host}})
 	return err
 }
 

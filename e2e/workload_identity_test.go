@@ -188,13 +188,14 @@ func TestWorkloadIdentity_Kubernetes(t *testing.T) {
 	for _, server := range c.servers {
 		for _, h2 := range []bool{false, true} { // two different servers handle these
 			client := &http.Client{Transport: &http.Transport{TLSClientConfig: creds.TLS("control"), ForceAttemptHTTP2: h2}}
-			req := connect.NewRequest(&pb.ReportSelfRequest{Report: &pb.SelfReport{Unready: true}})
-			req.Header().Set("Fairlead-Principal", creds.ID())
-			req.Header()["Fairlead-Attestation"] = identity.Attestation{Binding: "x", Source: "prod", Workload: pods[1].UID}.Fields()
-			if _, err := fairleadv1connect.NewWorkloadServiceClient(client, "https://"+server, connect.WithGRPC()).ReportSelf(t.Context(), req); err != nil {
+			req := &pb.ReportSelfRequest{Report: &pb.SelfReport{Unready: true}}
+			ctx, call := connect.NewClientContext(t.Context())
+call.RequestHeader().Set("Fairlead-Principal", creds.ID())
+			call.RequestHeader()["Fairlead-Attestation"] = identity.Attestation{Binding: "x", Source: "prod", Workload: pods[1].UID}.Fields()
+			if _, err := fairleadv1connect.NewWorkloadServiceClient(client, "https://"+server, connect.WithGRPC()).ReportSelf(ctx, req); err != nil {
 				t.Errorf("report to %s, HTTP/2 %v: %v", server, h2, err)
 			}
-			_, err := fairleadv1connect.NewIdentityServiceClient(client, "https://"+server, connect.WithGRPC()).Renew(t.Context(), connect.NewRequest(&pb.RenewRequest{}))
+			_, err := fairleadv1connect.NewIdentityServiceClient(client, "https://"+server, connect.WithGRPC()).Renew(t.Context(), &pb.RenewRequest{})
 			if connect.CodeOf(err) != connect.CodePermissionDenied {
 				t.Errorf("Renew = %v, want it denied", err)
 			}

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -204,16 +203,16 @@ type receiverTestCmd struct {
 }
 
 func (cmd *receiverTestCmd) Run(c *invocation, cl *client) error {
-	resp, err := cl.alerts.TestAlertReceiver(c.ctx, connect.NewRequest(&fairleadv1.TestAlertReceiverRequest{Name: cmd.Name}))
+	resp, err := cl.alerts.TestAlertReceiver(c.ctx, &fairleadv1.TestAlertReceiverRequest{Name: cmd.Name})
 	if err != nil {
 		return apiError(err)
 	}
-	err = printMessage(c.out, resp.Msg, func(m *fairleadv1.TestAlertReceiverResponse) {
+	err = printMessage(c.out, resp, func(m *fairleadv1.TestAlertReceiverResponse) {
 		for _, e := range m.GetEndpoints() {
 			c.out.line("%s: %s", e.GetAddress(), cmp.Or(e.GetError(), "accepted"))
 		}
 	})
-	for _, e := range resp.Msg.GetEndpoints() {
+	for _, e := range resp.GetEndpoints() {
 		if err == nil && e.GetError() != "" {
 			return exitError{ExitFailed}
 		}

@@ -10,8 +10,6 @@ import (
 	"path/filepath"
 	"slices"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -141,14 +139,14 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 
 func (inv *invocation) applySecrets(cl *client, secrets map[string]manifest.Secret) (written bool, _ error) {
 	for _, name := range slices.Sorted(maps.Keys(secrets)) {
-		resp, err := cl.secrets.SetSecret(inv.ctx, connect.NewRequest(&fairleadv1.SetSecretRequest{
+		resp, err := cl.secrets.SetSecret(inv.ctx, &fairleadv1.SetSecretRequest{
 			Name: name, Namespace: secrets[name].Namespace, Values: secrets[name].Values,
-		}))
+		})
 		if err != nil {
 			return written, fmt.Errorf("secret %s: %w", name, apiError(err))
 		}
 		outcome := "is already up to date"
-		if !resp.Msg.GetUnchanged() {
+		if !resp.GetUnchanged() {
 			written, outcome = true, "has a new version"
 		}
 		fmt.Fprintln(inv.env.Stderr, "secret", name, outcome)
@@ -177,14 +175,14 @@ func (inv *invocation) submitManifest(cl *client, s *manifestService) (applyResu
 	if err := s.uploadProgram(inv, cl); err != nil {
 		return applyResult{}, err
 	}
-	resp, err := cl.Deploy(inv.ctx, newDeployRequest(s.request))
+	resp, err := cl.Deploy(deployContext(inv.ctx, s.request), s.request)
 	if err != nil {
 		return applyResult{}, apiError(err)
 	}
-	if text := resp.Msg.GetMessage(); text != "" {
+	if text := resp.GetMessage(); text != "" {
 		fmt.Fprintf(inv.env.Stderr, "%s: %s\n", s.Name, sanitize(text))
 	}
-	return applyResult{service: s.Name, DeployResponse: resp.Msg}, nil
+	return applyResult{service: s.Name, DeployResponse: resp}, nil
 }
 
 // printSubmitted lists the rollouts that were submitted before a later manifest failed.

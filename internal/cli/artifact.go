@@ -11,8 +11,6 @@ import (
 	"path/filepath"
 	"strings"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
@@ -158,11 +156,14 @@ func (inv *invocation) upload(cl *client, a *artifact) error {
 // uploadIfAbsent uploads the chunks that produce sends, unless the server already has the artifact.
 // The server discards an upload that does not match the header.
 func (inv *invocation) uploadIfAbsent(cl *client, header *fairleadv1.ArtifactHeader, produce func(send func([]byte) error) error) error {
-	has, err := cl.HasArtifact(inv.ctx, connect.NewRequest(&fairleadv1.HasArtifactRequest{Digest: header.GetDigest()}))
-	if err != nil || has.Msg.GetPresent() {
+	has, err := cl.HasArtifact(inv.ctx, &fairleadv1.HasArtifactRequest{Digest: header.GetDigest()})
+	if err != nil || has.GetPresent() {
 		return apiError(err)
 	}
-	s := cl.UploadArtifact(inv.ctx)
+	s, err := cl.UploadArtifact(inv.ctx)
+if err != nil {
+return apiError(err)
+}
 	err = s.Send(&fairleadv1.UploadArtifactRequest{Part: &fairleadv1.UploadArtifactRequest_Header{Header: header}})
 	if err == nil {
 		err = produce(func(b []byte) error {

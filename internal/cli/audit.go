@@ -6,7 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -44,12 +43,12 @@ func (cmd *auditListCmd) Run(c *invocation, cl *client) error {
 		if cmd.Limit > 0 {
 			req.Limit = int32(min(cmd.Limit-len(all.Records), pageSize))
 		}
-		page, err := cl.audit.ListAuditRecords(c.ctx, connect.NewRequest(req))
+		page, err := cl.audit.ListAuditRecords(c.ctx, req)
 		if err != nil {
 			return apiError(err)
 		}
-		all.Records, all.Problem = append(all.Records, page.Msg.GetRecords()...), cmp.Or(all.Problem, page.Msg.GetProblem())
-		req.PageToken, all.NextPageToken = page.Msg.GetNextPageToken(), page.Msg.GetNextPageToken()
+		all.Records, all.Problem = append(all.Records, page.GetRecords()...), cmp.Or(all.Problem, page.GetProblem())
+		req.PageToken, all.NextPageToken = page.GetNextPageToken(), page.GetNextPageToken()
 	}
 	err := printMessage(c.out, all, func(m *fairleadv1.ListAuditRecordsResponse) {
 		printAuditRecords(c.out, m.GetRecords())
@@ -96,11 +95,11 @@ type auditVerifyCmd struct {
 }
 
 func (cmd *auditVerifyCmd) Run(c *invocation, cl *client) error {
-	resp, err := cl.audit.VerifyAuditLog(c.ctx, connect.NewRequest(&fairleadv1.VerifyAuditLogRequest{Since: ago(cmd.Since)}))
+	resp, err := cl.audit.VerifyAuditLog(c.ctx, &fairleadv1.VerifyAuditLogRequest{Since: ago(cmd.Since)})
 	if err != nil {
 		return apiError(err)
 	}
-	err = printMessage(c.out, resp.Msg, func(m *fairleadv1.VerifyAuditLogResponse) {
+	err = printMessage(c.out, resp, func(m *fairleadv1.VerifyAuditLogResponse) {
 		if len(m.GetProblems()) == 0 {
 			c.out.line("The audit log is intact.")
 		} else {
@@ -115,7 +114,7 @@ func (cmd *auditVerifyCmd) Run(c *invocation, cl *client) error {
 			c.out.line("Note: %s", n.GetMessage())
 		}
 	})
-	if err == nil && len(resp.Msg.GetProblems()) > 0 {
+	if err == nil && len(resp.GetProblems()) > 0 {
 		return exitError{ExitFailed}
 	}
 	return err

@@ -47,9 +47,9 @@ func (cmd *backupCmd) Run(c *invocation) error {
 	if err != nil {
 		return err
 	}
-	stream, err := cl.backups.CreateBackup(c.ctx, connect.NewRequest(&fairleadv1.CreateBackupRequest{
+	stream, err := cl.backups.CreateBackup(c.ctx, &fairleadv1.CreateBackupRequest{
 		Recipient: session.Recipient().String(), OmitBucket: cmd.NoBucket,
-	}))
+	})
 	if err != nil {
 		return apiError(err)
 	}
@@ -61,7 +61,7 @@ func (cmd *backupCmd) Run(c *invocation) error {
 		// The code and hint of a corrupt backup are meant for a restore.
 		return fmt.Errorf("%s was not changed: %v", cmd.File, err)
 	}
-	if _, err := cl.backups.ConfirmBackup(c.ctx, connect.NewRequest(&fairleadv1.ConfirmBackupRequest{Id: summary.ID})); err != nil {
+	if _, err := cl.backups.ConfirmBackup(c.ctx, &fairleadv1.ConfirmBackupRequest{Id: summary.ID}); err != nil {
 		fmt.Fprintln(c.env.Stderr, "warning: the backup is complete, but the metric of the last backup was not updated: "+sanitize(apiError(err).Error()))
 	}
 	return printBackup(c, summary, "Wrote and verified "+cmd.File+".", "")

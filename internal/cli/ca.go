@@ -3,8 +3,6 @@ package cli
 import (
 	"cmp"
 
-	"connectrpc.com/connect"
-
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
@@ -27,11 +25,11 @@ func (*caStatusCmd) Run(c *invocation, cl *client) error {
 type caRotateCmd struct{}
 
 func (*caRotateCmd) Run(c *invocation, cl *client) error {
-	current, err := cl.ca.GetCAStatus(c.ctx, connect.NewRequest(&pb.GetCAStatusRequest{}))
+	current, err := cl.ca.GetCAStatus(c.ctx, &pb.GetCAStatusRequest{})
 	if err != nil {
 		return apiError(err)
 	}
-	req := &pb.RotateCARequest{Root: current.Msg.GetStatus().GetRoots()[0].GetFingerprint()}
+	req := &pb.RotateCARequest{Root: current.GetStatus().GetRoots()[0].GetFingerprint()}
 	return callAndPrint(c, cl.ca.RotateCA, req, func(*pb.RotateCAResponse) {
 		c.out.line("Added a new root. It starts to sign within a minute, and connected roles renew automatically.")
 		c.out.line("Follow the progress with `fairlead ca status`, and finish with `fairlead ca retire`.")

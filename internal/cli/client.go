@@ -254,18 +254,18 @@ func apiError(err error) error {
 	return errcode.FromConnect(err)
 }
 
-type unaryRPC[Req, Resp any] = func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error)
+type unaryRPC[Req, Resp any] = func(context.Context, *Req) (*Resp, error)
 
 // callAndPrint calls a unary RPC and prints the response with printMessage.
 func callAndPrint[Req, Resp any, Msg interface {
 	*Resp
 	proto.Message
 }](c *invocation, rpc unaryRPC[Req, Resp], req *Req, render func(Msg)) error {
-	resp, err := rpc(c.ctx, connect.NewRequest(req))
+	resp, err := rpc(c.ctx, req)
 	if err != nil {
 		return apiError(err)
 	}
-	return printMessage(c.out, Msg(resp.Msg), render)
+	return printMessage(c.out, Msg(resp), render)
 }
 
 // printMessage prints m in the format selected by --output. For text output, it escapes control
@@ -284,10 +284,10 @@ func submitAndWait[Req, Resp any, Msg interface {
 	*Resp
 	GetGeneration() int32
 }](c *invocation, cl *client, rpc unaryRPC[Req, Resp], req *Req, op operation) error {
-	resp, err := rpc(c.ctx, connect.NewRequest(req))
+	resp, err := rpc(c.ctx, req)
 	if err != nil {
 		return apiError(err)
 	}
-	op.generation = Msg(resp.Msg).GetGeneration()
+	op.generation = Msg(resp).GetGeneration()
 	return c.waitFor(cl, op)
 }

@@ -12,8 +12,6 @@ import (
 
 	"connectrpc.com/connect"
 
-	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -62,11 +60,3 @@ func TestAPIError_ExplainsRejectedCertificate(t *testing.T) {
 	}
 }
 
-func TestDeployRequest_PoolWithQueueRequiresLeader(t *testing.T) {
-	for queue, want := range map[string]bool{"": false, "mail": true} {
-		req := newDeployRequest(&fairleadv1.DeployRequest{Template: &fairleadv1.Template{Queue: queue}})
-		if got := req.Header().Get(rpcauth.LeaderRequiredHeader) != ""; got != want {
-			t.Errorf("queue %q requires the leader: %v, want %v", queue, got, want)
-		}
-	}
-}

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"strings"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -94,14 +93,14 @@ type clientsPropagationCmd struct {
 
 // Run prints how quickly updates reach clients. It exits with ExitFailed if a latency SLO is missed.
 func (cmd *clientsPropagationCmd) Run(c *invocation, cl *client) error {
-	resp, err := cl.GetPropagation(c.ctx, connect.NewRequest(&fairleadv1.GetPropagationRequest{Service: cmd.Name}))
+	resp, err := cl.GetPropagation(c.ctx, &fairleadv1.GetPropagationRequest{Service: cmd.Name})
 	if err != nil {
 		return apiError(err)
 	}
-	if err := printMessage(c.out, resp.Msg, c.printPropagation); err != nil {
+	if err := printMessage(c.out, resp, c.printPropagation); err != nil {
 		return err
 	}
-	for _, p := range resp.Msg.GetObjectives() {
+	for _, p := range resp.GetObjectives() {
 		if p.GetMissed() {
 			return exitError{ExitFailed}
 		}

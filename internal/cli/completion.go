@@ -10,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
 	"github.com/alecthomas/kong"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -171,13 +170,13 @@ func (l *partialLine) workloadNames(inv invocation, noun string) (names []string
 	}
 	defer cl.close()
 	if noun == "job" {
-		if resp, err := cl.jobs.ListJobs(ctx, connect.NewRequest(&fairleadv1.ListJobsRequest{})); err == nil {
-			for _, job := range resp.Msg.GetJobs() {
+		if resp, err := cl.jobs.ListJobs(ctx, &fairleadv1.ListJobsRequest{}); err == nil {
+			for _, job := range resp.GetJobs() {
 				names = append(names, job.GetName())
 			}
 		}
-	} else if resp, err := cl.ListServices(ctx, connect.NewRequest(&fairleadv1.ListServicesRequest{})); err == nil {
-		for _, service := range resp.Msg.GetServices() {
+	} else if resp, err := cl.ListServices(ctx, &fairleadv1.ListServicesRequest{}); err == nil {
+		for _, service := range resp.GetServices() {
 			names = append(names, service.GetService())
 		}
 	}

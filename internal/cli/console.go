@@ -12,8 +12,6 @@ import (
 	"net/url"
 	"time"
 
-	"connectrpc.com/connect"
-
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/console"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -28,14 +26,14 @@ func (cmd *consoleCmd) Run(c *invocation, cl *client) error {
 	if cmd.Listen != "" {
 		return cmd.serve(c, cl)
 	}
-	resp, err := cl.users.CreateConsoleLink(c.ctx, connect.NewRequest(&pb.CreateConsoleLinkRequest{}))
+	resp, err := cl.users.CreateConsoleLink(c.ctx, &pb.CreateConsoleLinkRequest{})
 	if err != nil {
 		return apiError(err)
 	}
-	if !canOpen(c.ctx, resp.Msg.GetUrl()) {
+	if !canOpen(c.ctx, resp.GetUrl()) {
 		return cmd.serve(c, cl)
 	}
-	return cmd.open(c, resp.Msg.GetUrl())
+	return cmd.open(c, resp.GetUrl())
 }
 
 // canOpen reports whether a browser on this machine can use a link.
@@ -72,7 +70,7 @@ func (cmd *consoleCmd) serve(c *invocation, cl *client) error {
 		return errcode.New(errcode.Invalid, "use a loopback address such as 127.0.0.1:7710; to share a console, set --console-url on the control plane",
 			"invalid --listen address %q", cmd.Listen)
 	}
-	if _, err := cl.users.WhoAmI(c.ctx, connect.NewRequest(&pb.WhoAmIRequest{})); err != nil {
+	if _, err := cl.users.WhoAmI(c.ctx, &pb.WhoAmIRequest{}); err != nil {
 		return apiError(err)
 	}
 	ln, err := net.Listen("tcp", cmp.Or(cmd.Listen, defaultConsoleAddress))

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -36,17 +35,17 @@ func (cmd *contractTestCmd) Run(c *invocation) error {
 	}
 	defer cl.close()
 	req := &fairleadv1.TestContractRequest{Service: cmd.Name, Contract: m, Since: durationpb.New(cmd.Since)}
-	resp, err := cl.TestContract(c.ctx, connect.NewRequest(req))
+	resp, err := cl.TestContract(c.ctx, req)
 	if err != nil {
 		return apiError(err)
 	}
 	if c.out.isTable() {
-		sanitizeFields(resp.Msg)
-		c.out.printContractTest(resp.Msg, cmd.AllowPartial)
-	} else if err := c.out.printProto(resp.Msg); err != nil {
+		sanitizeFields(resp)
+		c.out.printContractTest(resp, cmd.AllowPartial)
+	} else if err := c.out.printProto(resp); err != nil {
 		return err
 	}
-	switch m := resp.Msg; {
+	switch m := resp; {
 	case m.GetHasRegressions() || m.GetUnsafeReason() != "":
 		return exitError{ExitFailed}
 	case (m.GetInconclusive() != "" || m.GetFailureCodesChanged()) && !cmd.AllowPartial:
@@ -124,11 +123,11 @@ type contractGetCmd struct {
 }
 
 func (cmd *contractGetCmd) Run(c *invocation, cl *client) error {
-	resp, err := cl.GetContract(c.ctx, connect.NewRequest(&fairleadv1.GetContractRequest{Service: cmd.Name}))
+	resp, err := cl.GetContract(c.ctx, &fairleadv1.GetContractRequest{Service: cmd.Name})
 	if err != nil {
 		return apiError(err)
 	}
-	return c.out.printConfig(resp.Msg, resp.Msg.GetContract(), resp.Msg.GetDeclared())
+	return c.out.printConfig(resp, resp.GetContract(), resp.GetDeclared())
 }
 
 // printConfig prints a health contract or policy as editable YAML. customized is false if config
@@ -169,11 +168,11 @@ func (cmd *contractSetCmd) Run(c *invocation) error {
 		return err
 	}
 	defer cl.close()
-	resp, err := cl.SetContract(c.ctx, connect.NewRequest(&fairleadv1.SetContractRequest{Service: cmd.Name, Contract: m}))
+	resp, err := cl.SetContract(c.ctx, &fairleadv1.SetContractRequest{Service: cmd.Name, Contract: m})
 	if err != nil {
 		return apiError(err)
 	}
-	return c.out.printConfig(resp.Msg, resp.Msg.GetContract(), true)
+	return c.out.printConfig(resp, resp.GetContract(), true)
 }
 
 func (inv *invocation) readContract(file string) (*fairleadv1.HealthContract, error) {

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"io"
 	"maps"
@@ -89,25 +90,25 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	if err != nil {
 		return err
 	}
-	resp, err := cl.Deploy(c.ctx, newDeployRequest(req))
+	resp, err := cl.Deploy(deployContext(c.ctx, req), req)
 	if err != nil {
 		return apiError(err)
 	}
 	if cmd.Readiness != nil { // a new service can have a policy only now
-		if _, err := cl.SetPolicy(c.ctx, connect.NewRequest(readinessRequest(cmd.Name, *cmd.Readiness))); err != nil {
+		if _, err := cl.SetPolicy(c.ctx, readinessRequest(cmd.Name, *cmd.Readiness)); err != nil {
 			return fmt.Errorf("the deploy has started, but its readiness cannot be set: %w", apiError(err))
 		}
 	}
 	fmt.Fprint(c.env.Stderr, notice.String())
-	if resp.Msg.GetMessage() != "" {
-		fmt.Fprintln(c.env.Stderr, sanitize(resp.Msg.GetMessage()))
+	if resp.GetMessage() != "" {
+		fmt.Fprintln(c.env.Stderr, sanitize(resp.GetMessage()))
 	}
-	op := cmd.operation(cmd.Name, "deploy", resp.Msg.GetGeneration())
+	op := cmd.operation(cmd.Name, "deploy", resp.GetGeneration())
 	if cmd.NoTraffic {
 		op.tag = cmd.Tag
 	}
-	if resp.Msg.GetUnchanged() && !resp.Msg.GetInProgress() {
-		return c.reportUnchanged(cl, op, resp.Msg)
+	if resp.GetUnchanged() && !resp.GetInProgress() {
+		return c.reportUnchanged(cl, op, resp)
 	}
 	if attempt := readyTimeout(req.GetTemplate()); cmd.Wait != 0 && cmd.Wait < attempt {
 		fmt.Fprintf(c.env.Stderr, "warning: --wait %s is shorter than the ready timeout (%s); this command may exit before the deploy finishes\n",
@@ -116,12 +117,13 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	return c.waitFor(cl, op)
 }
 
-func newDeployRequest(m *fairleadv1.DeployRequest) *connect.Request[fairleadv1.DeployRequest] {
-	req := connect.NewRequest(m)
-	if m.GetTemplate().GetQueue() != "" {
-		req.Header().Set(rpcauth.LeaderRequiredHeader, "true")
+// deployContext asks for the leader if req has a queue, because only the leader can create one.
+func deployContext(ctx context.Context, req *fairleadv1.DeployRequest) context.Context {
+	ctx, call := connect.NewClientContext(ctx)
+	if req.GetTemplate().GetQueue() != "" {
+		call.RequestHeader().Set(rpcauth.LeaderRequiredHeader, "true")
 	}
-	return req
+	return ctx
 }
 
 // buildAndUpload calls build with the digest of --source, if any. If that succeeds, it uploads the

@@ -7,8 +7,6 @@ import (
 	"maps"
 	"slices"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
@@ -78,14 +76,14 @@ func (inv *invocation) compareSecrets(cl *client, name string, base, requested *
 	t := servicepb.TemplateFromProto(requested)
 	keepsTemplate := t.Metadata.Name == "" && t.Equal(servicepb.TemplateFromProto(base))
 	for _, ref := range t.Secrets {
-		resp, err := cl.secrets.GetSecret(inv.ctx, connect.NewRequest(&fairleadv1.GetSecretRequest{Name: ref.Name}))
+		resp, err := cl.secrets.GetSecret(inv.ctx, &fairleadv1.GetSecretRequest{Name: ref.Name})
 		if err = apiError(err); errors.Is(err, errcode.NotFound) || errors.Is(err, errcode.Forbidden) {
 			continue
 		} else if err != nil {
 			return nil, err
 		}
 		latest := 0
-		for _, v := range resp.Msg.GetSecret().GetVersions() {
+		for _, v := range resp.GetSecret().GetVersions() {
 			if latest = 0; ref.Key == "" || slices.Contains(v.GetKeys(), ref.Key) {
 				latest = int(v.GetVersion())
 			}

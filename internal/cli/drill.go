@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -41,18 +40,18 @@ command is killed.
 // Run starts a simulated control-plane outage and waits for it. A failed drill exits with ExitFailed.
 func (cmd *drillControlPlaneCmd) Run(c *invocation, cl *client) error {
 	// Check the preconditions before prompting.
-	ready, err := cl.PrepareDrill(c.ctx, connect.NewRequest(&fairleadv1.PrepareDrillRequest{Duration: durationpb.New(cmd.For)}))
+	ready, err := cl.PrepareDrill(c.ctx, &fairleadv1.PrepareDrillRequest{Duration: durationpb.New(cmd.For)})
 	if err != nil {
 		return apiError(err)
 	}
 	if c.out.isTable() {
 		c.out.line(drillWarning, formatDuration(cmd.For))
-		c.out.printDrillWarnings(ready.Msg)
+		c.out.printDrillWarnings(ready)
 	}
 	if !cmd.Yes && !c.confirm("Start the drill?") {
 		return errcode.New(errcode.Invalid, "type yes at the prompt, or pass --yes", "drill not started: confirmation required")
 	}
-	if _, err := cl.StartDrill(c.ctx, connect.NewRequest(&fairleadv1.StartDrillRequest{Duration: durationpb.New(cmd.For)})); err != nil {
+	if _, err := cl.StartDrill(c.ctx, &fairleadv1.StartDrillRequest{Duration: durationpb.New(cmd.For)}); err != nil {
 		return apiError(err)
 	}
 	d, err := c.waitForDrill(cl)
@@ -100,20 +99,20 @@ func (inv *invocation) waitForDrill(cl *client) (*fairleadv1.Drill, error) {
 		case <-inv.ctx.Done():
 			ctx, cancel := context.WithTimeout(context.WithoutCancel(inv.ctx), 5*time.Second)
 			defer cancel()
-			if _, err := cl.StopDrill(ctx, connect.NewRequest(&fairleadv1.StopDrillRequest{})); err != nil {
+			if _, err := cl.StopDrill(ctx, &fairleadv1.StopDrillRequest{}); err != nil {
 				return nil, fmt.Errorf("interrupted, but cannot stop the drill; it will run for its full duration: %w", apiError(err))
 			}
 			return nil, fmt.Errorf("drill interrupted; the control plane has resumed: %w", inv.ctx.Err())
 		case <-tick.C:
 		}
-		resp, err := cl.GetDrill(inv.ctx, connect.NewRequest(&fairleadv1.GetDrillRequest{}))
+		resp, err := cl.GetDrill(inv.ctx, &fairleadv1.GetDrillRequest{})
 		if err != nil {
 			if inv.ctx.Err() != nil {
 				continue
 			}
 			return nil, fmt.Errorf("cannot get the drill's status (the drill continues and its result will be recorded): %w", apiError(err))
 		}
-		d := resp.Msg.GetDrill()
+		d := resp.GetDrill()
 		if d.GetState() != state && inv.out.isTable() {
 			state = d.GetState()
 			switch state {
@@ -174,7 +173,7 @@ func (p *printer) printDrillClients(clients []*fairleadv1.DrillRouter) {
 type drillEndCmd struct{}
 
 func (cmd *drillEndCmd) Run(c *invocation, cl *client) error {
-	if _, err := cl.StopDrill(c.ctx, connect.NewRequest(&fairleadv1.StopDrillRequest{})); err != nil {
+	if _, err := cl.StopDrill(c.ctx, &fairleadv1.StopDrillRequest{}); err != nil {
 		return apiError(err)
 	}
 	if c.out.isTable() {

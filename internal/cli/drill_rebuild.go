@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -15,11 +14,11 @@ type drillRebuildCmd struct{}
 
 // Run runs a rebuild drill, and exits with ExitFailed or ExitInconclusive unless it passes.
 func (cmd *drillRebuildCmd) Run(c *invocation, cl *client) error {
-	resp, err := cl.rebuild.RunRebuildDrill(c.ctx, connect.NewRequest(&fairleadv1.RunRebuildDrillRequest{}))
+	resp, err := cl.rebuild.RunRebuildDrill(c.ctx, &fairleadv1.RunRebuildDrillRequest{})
 	if err != nil {
 		return apiError(err)
 	}
-	report := resp.Msg.GetReport()
+	report := resp.GetReport()
 	if err := printMessage(c.out, report, c.out.printRebuildReport); err != nil {
 		return err
 	}

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -57,14 +56,14 @@ func (cmd *failoverStartCmd) Run(c *invocation) error {
 		return err
 	}
 	defer cl.close()
-	resp, err := cl.StartFailover(c.ctx, connect.NewRequest(&fairleadv1.StartFailoverRequest{
+	resp, err := cl.StartFailover(c.ctx, &fairleadv1.StartFailoverRequest{
 		Zone: cmd.Zone, Region: cmd.Region, Reason: cmd.Reason, DryRun: cmd.DryRun, Force: cmd.Force,
-	}))
+	})
 	if err != nil {
 		return apiError(err)
 	}
 	if cmd.Wait.set && !cmd.DryRun {
-		resp.Msg.Evacuation, err = waitForEvacuation(c, cl, resp.Msg.GetEvacuation(), cmd.Wait.limit, func(e *fairleadv1.EvacuationStatus) (bool, error) {
+		resp.Evacuation, err = waitForEvacuation(c, cl, resp.GetEvacuation(), cmd.Wait.limit, func(e *fairleadv1.EvacuationStatus) (bool, error) {
 			if e.GetPhase() != string(shiftback.Evacuated) {
 				return false, errcode.New(errcode.Superseded, "run `fairlead failover status`", "a shift-back to %s has begun", cmd.target())
 			}
@@ -74,7 +73,7 @@ func (cmd *failoverStartCmd) Run(c *invocation) error {
 			return err
 		}
 	}
-	return printMessage(c.out, resp.Msg, func(m *fairleadv1.StartFailoverResponse) {
+	return printMessage(c.out, resp, func(m *fairleadv1.StartFailoverResponse) {
 		switch {
 		case cmd.DryRun:
 			c.out.line("Would evacuate %s. Nothing was changed.", cmd.target())
@@ -123,16 +122,16 @@ func (cmd *failoverRestoreCmd) Run(c *invocation) error {
 		}
 		req.StepInterval = durationpb.New(*cmd.StepInterval)
 	}
-	resp, err := cl.RestoreFailover(c.ctx, connect.NewRequest(req))
+	resp, err := cl.RestoreFailover(c.ctx, req)
 	if err != nil {
 		return apiError(err)
 	}
 	if cmd.Wait.set {
-		if resp.Msg.Evacuation, err = waitForShiftBack(c, cl, resp.Msg.GetEvacuation(), cmd.Wait.limit); err != nil {
+		if resp.Evacuation, err = waitForShiftBack(c, cl, resp.GetEvacuation(), cmd.Wait.limit); err != nil {
 			return err
 		}
 	}
-	return printMessage(c.out, resp.Msg, func(m *fairleadv1.RestoreFailoverResponse) {
+	return printMessage(c.out, resp, func(m *fairleadv1.RestoreFailoverResponse) {
 		e := m.GetEvacuation()
 		if e == nil {
 			c.out.line("The shift-back to %s is complete.", cmd.target())
@@ -177,13 +176,13 @@ func waitForEvacuation(c *invocation, cl *client, e *fairleadv1.EvacuationStatus
 		if time.Now().After(deadline) || !retry.Sleep(c.ctx, 200*time.Millisecond) {
 			return e, errcode.New(errcode.Timeout, "it continues in the background; run `fairlead failover status`", "stopped waiting: %s", evacuationProgress(e))
 		}
-		resp, err := cl.GetFailoverStatus(c.ctx, connect.NewRequest(&fairleadv1.GetFailoverStatusRequest{}))
+		resp, err := cl.GetFailoverStatus(c.ctx, &fairleadv1.GetFailoverStatusRequest{})
 		if isUnreachable(err) || errcode.CodeOf(err) == errcode.Unavailable {
 			continue
 		} else if err != nil {
 			return e, apiError(err)
 		}
-		all := resp.Msg.GetEvacuations()
+		all := resp.GetEvacuations()
 		e = nil
 		if i := slices.IndexFunc(all, func(e *fairleadv1.EvacuationStatus) bool { return evacuationTarget(e) == target }); i >= 0 {
 			e = all[i]

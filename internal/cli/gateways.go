@@ -3,8 +3,6 @@ package cli
 import (
 	"fmt"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
@@ -51,11 +49,11 @@ type gatewaysRetireCmd struct {
 }
 
 func (cmd *gatewaysRetireCmd) Run(c *invocation, cl *client) error {
-	resp, err := cl.admin.RetireGateway(c.ctx, connect.NewRequest(&fairleadv1.RetireGatewayRequest{Name: cmd.Name}))
+	resp, err := cl.admin.RetireGateway(c.ctx, &fairleadv1.RetireGatewayRequest{Name: cmd.Name})
 	if err != nil {
 		return apiError(err)
 	}
-	if resp.Msg.GetNameReusable() && c.out.isTable() {
+	if resp.GetNameReusable() && c.out.isTable() {
 		c.out.line("gateway %s is retired; its binding lets a replacement join under the same name", cmd.Name)
 		return nil
 	}

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -28,28 +27,28 @@ func (cmd *getCmd) Run(c *invocation, cl *client) error {
 	if len(cmd.Selector) > 0 {
 		return naming.Invalidf("omit one of them", "cannot combine a service name with --selector")
 	}
-	resp, err := cl.GetService(c.ctx, connect.NewRequest(&fairleadv1.GetServiceRequest{Service: cmd.Name}))
+	resp, err := cl.GetService(c.ctx, &fairleadv1.GetServiceRequest{Service: cmd.Name})
 	if err != nil {
 		return apiError(err)
 	}
-	status, err := cl.GetStatus(c.ctx, connect.NewRequest(&fairleadv1.GetStatusRequest{Service: cmd.Name}))
+	status, err := cl.GetStatus(c.ctx, &fairleadv1.GetStatusRequest{Service: cmd.Name})
 	if err != nil {
 		return apiError(err)
 	}
-	s := c.settingsToShow(resp.Msg, status.Msg)
+	s := c.settingsToShow(resp, status)
 	if !cmd.ShowEnv {
 		s = redactEnv(s)
 	}
 	if c.out.format == "yaml" {
-		return c.exportService(s, status.Msg)
+		return c.exportService(s, status)
 	}
 	if !c.out.isTable() {
 		return c.out.printProto(s)
 	}
 	sanitizeFields(s)
 	c.out.printService(s)
-	sanitizeFields(status.Msg)
-	c.out.line("%-16s %s", "health", healthText(status.Msg.GetHealth()))
+	sanitizeFields(status)
+	c.out.line("%-16s %s", "health", healthText(status.GetHealth()))
 	return nil
 }
 
@@ -96,14 +95,14 @@ func (inv *invocation) listServices(cl *client, terms []string) error {
 	if err != nil {
 		return err
 	}
-	resp, err := cl.ListServices(inv.ctx, connect.NewRequest(&fairleadv1.ListServicesRequest{}))
+	resp, err := cl.ListServices(inv.ctx, &fairleadv1.ListServicesRequest{})
 	if err != nil {
 		return apiError(err)
 	}
-	resp.Msg.Services = slices.DeleteFunc(resp.Msg.Services, func(s *fairleadv1.ServiceSummary) bool {
+	resp.Services = slices.DeleteFunc(resp.Services, func(s *fairleadv1.ServiceSummary) bool {
 		return !selector.Matches(s.GetLabels())
 	})
-	return printMessage(inv.out, resp.Msg, func(m *fairleadv1.ListServicesResponse) {
+	return printMessage(inv.out, resp, func(m *fairleadv1.ListServicesResponse) {
 		if len(m.GetServices()) == 0 && len(selector) > 0 {
 			inv.out.line("No services match the selector.")
 			return

@@ -3,8 +3,6 @@ package cli
 import (
 	"fmt"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 )
@@ -21,7 +19,7 @@ type hostsRetireCmd struct {
 }
 
 func (cmd *hostsRetireCmd) Run(c *invocation, cl *client) error {
-	if _, err := cl.admin.RetireHost(c.ctx, connect.NewRequest(&fairleadv1.RetireHostRequest{Name: cmd.Name})); err != nil {
+	if _, err := cl.admin.RetireHost(c.ctx, &fairleadv1.RetireHostRequest{Name: cmd.Name}); err != nil {
 		return apiError(err)
 	}
 	return c.out.printRetired("host", cmd.Name)
@@ -32,15 +30,15 @@ type hostsDrainCmd struct {
 }
 
 func (cmd *hostsDrainCmd) Run(c *invocation, cl *client) error {
-	resp, err := cl.admin.DrainHost(c.ctx, connect.NewRequest(&fairleadv1.DrainHostRequest{Name: cmd.Name}))
+	resp, err := cl.admin.DrainHost(c.ctx, &fairleadv1.DrainHostRequest{Name: cmd.Name})
 	if err != nil {
 		return apiError(err)
 	}
-	sanitizeFields(resp.Msg)
+	sanitizeFields(resp)
 	if !c.out.isTable() {
-		return c.out.printValue(map[string]string{"host": cmd.Name, "state": "draining", "reason": resp.Msg.GetDetail().GetReason(), "detail": resp.Msg.GetDetail().GetMessage()})
+		return c.out.printValue(map[string]string{"host": cmd.Name, "state": "draining", "reason": resp.GetDetail().GetReason(), "detail": resp.GetDetail().GetMessage()})
 	}
-	c.out.line("host %s: %s", cmd.Name, resp.Msg.GetDetail().GetMessage())
+	c.out.line("host %s: %s", cmd.Name, resp.GetDetail().GetMessage())
 	return nil
 }
 
@@ -49,7 +47,7 @@ type hostsUndrainCmd struct {
 }
 
 func (cmd *hostsUndrainCmd) Run(c *invocation, cl *client) error {
-	if _, err := cl.admin.UndrainHost(c.ctx, connect.NewRequest(&fairleadv1.UndrainHostRequest{Name: cmd.Name})); err != nil {
+	if _, err := cl.admin.UndrainHost(c.ctx, &fairleadv1.UndrainHostRequest{Name: cmd.Name}); err != nil {
 		return apiError(err)
 	}
 	if !c.out.isTable() {

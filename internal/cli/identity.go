@@ -69,11 +69,11 @@ func (cmd *identityCallerCmd) Run(c *invocation) error {
 		return err
 	}
 	defer cl.close()
-	resp, err := cl.identity.IssueCaller(c.ctx, connect.NewRequest(&fairleadv1.IssueCallerRequest{Name: cmd.Name, CsrPem: csr, Reissue: cmd.Reissue || exists && containsCaller(dir, cmd.Name)}))
+	resp, err := cl.identity.IssueCaller(c.ctx, &fairleadv1.IssueCallerRequest{Name: cmd.Name, CsrPem: csr, Reissue: cmd.Reissue || exists && containsCaller(dir, cmd.Name)})
 	if err != nil {
 		return apiError(err)
 	}
-	if err := (credential.Files{Key: key.PEM, Cert: resp.Msg.GetCertificatePem(), Bundle: resp.Msg.GetBundlePem()}).Write(dir); err != nil {
+	if err := (credential.Files{Key: key.PEM, Cert: resp.GetCertificatePem(), Bundle: resp.GetBundlePem()}).Write(dir); err != nil {
 		return err
 	}
 	return c.out.printIssuedIdentity(dir)
@@ -119,7 +119,7 @@ func (inv *invocation) checkRevoked(creds *credential.Dir) revocationStatus {
 	for _, address := range addresses {
 		transport := &http.Transport{TLSClientConfig: creds.TLS("control"), ForceAttemptHTTP2: true}
 		client := fairleadv1connect.NewIdentityServiceClient(&http.Client{Transport: transport}, "https://"+address, connect.WithGRPC())
-		_, err = client.ListIdentities(ctx, connect.NewRequest(&fairleadv1.ListIdentitiesRequest{}))
+		_, err = client.ListIdentities(ctx, &fairleadv1.ListIdentitiesRequest{})
 		transport.CloseIdleConnections()
 		err = apiError(err)
 		switch isRevoked := errcode.HasReason(err, errcode.ReasonRevoked); {
@@ -266,11 +266,11 @@ func renewFunc(creds *credential.Dir, address string) credential.SignFunc {
 		transport := &http.Transport{TLSClientConfig: creds.TLS("control"), ForceAttemptHTTP2: true}
 		defer transport.CloseIdleConnections()
 		client := fairleadv1connect.NewIdentityServiceClient(&http.Client{Transport: transport}, "https://"+address, connect.WithGRPC())
-		resp, err := client.Renew(ctx, connect.NewRequest(&fairleadv1.RenewRequest{CsrPem: csr}))
+		resp, err := client.Renew(ctx, &fairleadv1.RenewRequest{CsrPem: csr})
 		if err != nil {
 			return nil, nil, apiError(err)
 		}
-		return resp.Msg.GetCertificatePem(), resp.Msg.GetBundlePem(), nil
+		return resp.GetCertificatePem(), resp.GetBundlePem(), nil
 	}
 }
 
@@ -284,14 +284,14 @@ func (cmd *identityRevokeCmd) Run(c *invocation, cl *client) error {
 	if role, name, ok := strings.Cut(cmd.Name, "/"); ok {
 		m.Role, m.Name = role, name
 	}
-	resp, err := cl.identity.RevokeIdentity(c.ctx, connect.NewRequest(m))
+	resp, err := cl.identity.RevokeIdentity(c.ctx, m)
 	if err != nil {
 		return apiError(err)
 	}
 	if !c.out.isTable() {
-		return c.out.printValue(map[string]any{"identity": resp.Msg.GetIdentity(), "revoked": true})
+		return c.out.printValue(map[string]any{"identity": resp.GetIdentity(), "revoked": true})
 	}
-	c.out.line("%s is revoked. The name cannot be used again.", resp.Msg.GetIdentity())
+	c.out.line("%s is revoked. The name cannot be used again.", resp.GetIdentity())
 	switch identity.Role(m.GetRole()) {
 	case identity.Host:
 		c.out.line("Stop its processes, then run `fairlead hosts retire %s`. "+

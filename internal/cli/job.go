@@ -6,8 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
@@ -56,12 +54,12 @@ type jobCancelCmd struct {
 }
 
 func (cmd *jobCancelCmd) Run(c *invocation, cl *client) error {
-	resp, err := cl.jobs.CancelRun(c.ctx, connect.NewRequest(&fairleadv1.CancelRunRequest{Run: cmd.Name}))
+	resp, err := cl.jobs.CancelRun(c.ctx, &fairleadv1.CancelRunRequest{Run: cmd.Name})
 	if err != nil {
 		return apiError(err)
 	}
 	var lines []string
-	for _, name := range resp.Msg.GetRuns() {
+	for _, name := range resp.GetRuns() {
 		if cmd.NoWait {
 			lines = append(lines, name+" is being cancelled")
 			continue
@@ -72,7 +70,7 @@ func (cmd *jobCancelCmd) Run(c *invocation, cl *client) error {
 		}
 		lines = append(lines, runSummary(run))
 	}
-	return printMessage(c.out, resp.Msg, func(*fairleadv1.CancelRunResponse) {
+	return printMessage(c.out, resp, func(*fairleadv1.CancelRunResponse) {
 		c.out.line("%s", strings.Join(lines, "\n"))
 	})
 }
@@ -83,7 +81,7 @@ type jobDeleteCmd struct {
 }
 
 func (cmd *jobDeleteCmd) Run(c *invocation, cl *client) error {
-	resp, err := cl.jobs.DeleteJob(c.ctx, connect.NewRequest(&fairleadv1.DeleteJobRequest{Job: cmd.Name}))
+	resp, err := cl.jobs.DeleteJob(c.ctx, &fairleadv1.DeleteJobRequest{Job: cmd.Name})
 	if err != nil {
 		return apiError(err)
 	}
@@ -98,18 +96,18 @@ func (cmd *jobDeleteCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return err
 	}
-	return printMessage(c.out, resp.Msg, func(*fairleadv1.DeleteJobResponse) { c.out.line("%s %s", cmd.Name, outcome) })
+	return printMessage(c.out, resp, func(*fairleadv1.DeleteJobResponse) { c.out.line("%s %s", cmd.Name, outcome) })
 }
 
 // findJob returns the named job, or nil if there is none.
 func (inv *invocation) findJob(cl *client, name string) (*fairleadv1.Job, error) {
-	resp, err := cl.jobs.GetJob(inv.ctx, connect.NewRequest(&fairleadv1.GetJobRequest{Job: name}))
+	resp, err := cl.jobs.GetJob(inv.ctx, &fairleadv1.GetJobRequest{Job: name})
 	if err = apiError(err); errors.Is(err, errcode.NotFound) {
 		return nil, nil
 	} else if err != nil {
 		return nil, err
 	}
-	return resp.Msg.GetJob(), nil
+	return resp.GetJob(), nil
 }
 
 // nextRunText returns the job's next scheduled time, or why it has none.

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
@@ -74,16 +73,16 @@ func (cmd *jobDeployCmd) Run(c *invocation) error {
 	if err != nil {
 		return err
 	}
-	resp, err := cl.jobs.DeployJob(c.ctx, connect.NewRequest(req))
+	resp, err := cl.jobs.DeployJob(c.ctx, req)
 	if err != nil {
 		return apiError(err)
 	}
 	if !cmd.Start && !cmd.Wait.set {
-		return c.printDeployedJob(resp.Msg)
+		return c.printDeployedJob(resp)
 	}
 	if c.out.isTable() { // otherwise the run is the only document on standard output
-		sanitizeFields(resp.Msg)
-		c.out.line("%s", deployedJobText(resp.Msg))
+		sanitizeFields(resp)
+		c.out.line("%s", deployedJobText(resp))
 	}
 	return c.applyExitError(true, (&jobRunCmd{jobName: jobName{cmd.Name}, Wait: cmd.Wait}).Run(c, cl))
 }

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
@@ -21,11 +19,11 @@ type jobLogsCmd struct {
 
 func (cmd *jobLogsCmd) Run(c *invocation, cl *client) error {
 	// A job's name could select a newer run after a reconnect.
-	resp, err := cl.jobs.GetRun(c.ctx, connect.NewRequest(&fairleadv1.GetRunRequest{Run: cmd.Name}))
+	resp, err := cl.jobs.GetRun(c.ctx, &fairleadv1.GetRunRequest{Run: cmd.Name})
 	if err != nil {
 		return apiError(err)
 	}
-	req := &fairleadv1.StreamRunLogsRequest{Run: resp.Msg.GetRun().GetName(), Task: cmd.Task, Follow: cmd.Follow, TailLines: cmd.Tail}
+	req := &fairleadv1.StreamRunLogsRequest{Run: resp.GetRun().GetName(), Task: cmd.Task, Follow: cmd.Follow, TailLines: cmd.Tail}
 	r := &taskLogReader{invocation: c, cmd: cmd, printed: map[taskAttempt]time.Time{}}
 	if !cmd.Follow {
 		return apiError(r.printStream(cl, req))
@@ -52,7 +50,7 @@ type taskLogReader struct {
 }
 
 func (r *taskLogReader) printStream(cl *client, req *fairleadv1.StreamRunLogsRequest) error {
-	s, err := cl.jobs.StreamRunLogs(r.ctx, connect.NewRequest(req))
+	s, err := cl.jobs.StreamRunLogs(r.ctx, req)
 	if err != nil {
 		return err
 	}

@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"slices"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 )
@@ -45,9 +43,9 @@ func (j *manifestJob) apply(c *invocation, cl *client) (changed bool, _ error) {
 	if err := j.program.uploadProgram(c, cl); err != nil {
 		return false, err
 	}
-	resp, err := cl.jobs.DeployJob(c.ctx, connect.NewRequest(j.request))
+	resp, err := cl.jobs.DeployJob(c.ctx, j.request)
 	if err != nil {
 		return false, apiError(err)
 	}
-	return !resp.Msg.GetUnchanged(), c.printDeployedJob(resp.Msg)
+	return !resp.GetUnchanged(), c.printDeployedJob(resp)
 }

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -58,9 +57,9 @@ func (cmd *jobRunCmd) Run(c *invocation, cl *client) error {
 	}
 	var run *fairleadv1.Run
 	err = c.pollJobAPI("any run that was created", cmd.Name, func() (bool, error) {
-		resp, err := cl.jobs.RunJob(c.ctx, connect.NewRequest(req)) // the request ID makes a repeat safe
+		resp, err := cl.jobs.RunJob(c.ctx, req) // the request ID makes a repeat safe
 		if err == nil {
-			run = resp.Msg.GetRun()
+			run = resp.GetRun()
 		}
 		return true, err
 	})
@@ -106,9 +105,9 @@ func (inv *invocation) awaitRun(
 ) (run *fairleadv1.Run, _ error) {
 	start := time.Now()
 	err := inv.pollJobAPI("the run", name, func() (bool, error) {
-		resp, err := cl.jobs.GetRun(inv.ctx, connect.NewRequest(&fairleadv1.GetRunRequest{Run: name}))
+		resp, err := cl.jobs.GetRun(inv.ctx, &fairleadv1.GetRunRequest{Run: name})
 		if err == nil {
-			if run = resp.Msg.GetRun(); !isFinished(run) {
+			if run = resp.GetRun(); !isFinished(run) {
 				observe(run)
 			}
 		}

@@ -7,8 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job/jobpb"
@@ -18,14 +16,14 @@ import (
 type jobListCmd struct{}
 
 func (*jobListCmd) Run(c *invocation, cl *client) error {
-	resp, err := cl.jobs.ListJobs(c.ctx, connect.NewRequest(&fairleadv1.ListJobsRequest{}))
+	resp, err := cl.jobs.ListJobs(c.ctx, &fairleadv1.ListJobsRequest{})
 	if err != nil {
 		return apiError(err)
 	}
-	for _, job := range resp.Msg.GetJobs() {
+	for _, job := range resp.GetJobs() {
 		redactSpec(job.GetSpec())
 	}
-	return printMessage(c.out, resp.Msg, func(m *fairleadv1.ListJobsResponse) {
+	return printMessage(c.out, resp, func(m *fairleadv1.ListJobsResponse) {
 		if len(m.GetJobs()) == 0 {
 			c.out.line("No jobs found. Create one with `fairlead job deploy NAME -- COMMAND`.")
 			return
@@ -71,10 +69,10 @@ type jobStatusCmd struct {
 
 func (cmd *jobStatusCmd) Run(c *invocation, cl *client) error {
 	// The run comes first because its name may be too long for a job.
-	resp, err := cl.jobs.GetRun(c.ctx, connect.NewRequest(&fairleadv1.GetRunRequest{Run: cmd.Name}))
-	if err = apiError(err); err == nil && resp.Msg.GetRun().GetName() == cmd.Name {
-		redactSpec(resp.Msg.GetRun().GetSpec())
-		return printMessage(c.out, resp.Msg.GetRun(), c.out.printRun)
+	resp, err := cl.jobs.GetRun(c.ctx, &fairleadv1.GetRunRequest{Run: cmd.Name})
+	if err = apiError(err); err == nil && resp.GetRun().GetName() == cmd.Name {
+		redactSpec(resp.GetRun().GetSpec())
+		return printMessage(c.out, resp.GetRun(), c.out.printRun)
 	}
 	job, jobErr := c.findJob(cl, cmd.Name)
 	if job == nil {
@@ -86,9 +84,9 @@ func (cmd *jobStatusCmd) Run(c *invocation, cl *client) error {
 // showJob prints a job's status, including the tasks of its latest run.
 func (inv *invocation) showJob(cl *client, job *fairleadv1.Job) error {
 	if latest := job.GetLatestRun(); latest != nil {
-		resp, err := cl.jobs.GetRun(inv.ctx, connect.NewRequest(&fairleadv1.GetRunRequest{Run: latest.GetName()}))
+		resp, err := cl.jobs.GetRun(inv.ctx, &fairleadv1.GetRunRequest{Run: latest.GetName()})
 		if err = apiError(err); err == nil {
-			job.LatestRun = resp.Msg.GetRun()
+			job.LatestRun = resp.GetRun()
 		} else if !errors.Is(err, errcode.NotFound) { // it may just have left the history
 			return err
 		}

@@ -73,15 +73,15 @@ type scriptedJobs struct {
 
 var errConnectionLost = connect.NewError(connect.CodeUnavailable, errors.New("connection lost"))
 
-func (s *scriptedJobs) RunJob(_ context.Context, req *connect.Request[fairleadv1.RunJobRequest]) (*connect.Response[fairleadv1.RunJobResponse], error) {
-	if s.requestIDs = append(s.requestIDs, req.Msg.GetRequestId()); len(s.requestIDs) == 1 {
+func (s *scriptedJobs) RunJob(_ context.Context, req *fairleadv1.RunJobRequest) (*fairleadv1.RunJobResponse, error) {
+	if s.requestIDs = append(s.requestIDs, req.GetRequestId()); len(s.requestIDs) == 1 {
 		return nil, errConnectionLost
 	}
 	s.createdAt = time.Now()
-	return connect.NewResponse(&fairleadv1.RunJobResponse{Run: &fairleadv1.Run{Name: "report-1"}}), nil
+	return &fairleadv1.RunJobResponse{Run: &fairleadv1.Run{Name: "report-1"}}, nil
 }
 
-func (s *scriptedJobs) GetRun(context.Context, *connect.Request[fairleadv1.GetRunRequest]) (*connect.Response[fairleadv1.GetRunResponse], error) {
+func (s *scriptedJobs) GetRun(context.Context, *fairleadv1.GetRunRequest) (*fairleadv1.GetRunResponse, error) {
 	run := &fairleadv1.Run{
 		Name: "report-1", State: s.result, Counts: &fairleadv1.TaskCounts{Succeeded: 1, Failed: 1},
 		Tasks: []*fairleadv1.RunTask{{Index: 7, State: "failed", LastError: "exit status 3: \x1b[2J"}},
@@ -92,7 +92,7 @@ func (s *scriptedJobs) GetRun(context.Context, *connect.Request[fairleadv1.GetRu
 	case elapsed < s.outage:
 		return nil, errConnectionLost
 	}
-	return connect.NewResponse(&fairleadv1.GetRunResponse{Run: run}), nil
+	return &fairleadv1.GetRunResponse{Run: run}, nil
 }
 
 func TestJobRun_Wait(t *testing.T) {

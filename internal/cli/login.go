@@ -14,7 +14,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
 	"golang.org/x/term"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -56,11 +55,11 @@ func (cmd *loginCmd) Run(c *invocation) error {
 		return err
 	}
 	defer cl.close()
-	resp, err := cl.users.WhoAmI(c.ctx, connect.NewRequest(&pb.WhoAmIRequest{}))
+	resp, err := cl.users.WhoAmI(c.ctx, &pb.WhoAmIRequest{})
 	if err != nil {
 		return apiError(err)
 	}
-	t.User = resp.Msg.GetName()
+	t.User = resp.GetName()
 	err = updateConfig(c.env, func(config *userConfig) error {
 		config.Current, config.Contexts[name] = name, &t.savedContext
 		return nil
@@ -69,7 +68,7 @@ func (cmd *loginCmd) Run(c *invocation) error {
 		return err
 	}
 	defer warnIfContextIsOverridden(c.env)
-	return printMessage(c.out, resp.Msg, func(m *pb.WhoAmIResponse) {
+	return printMessage(c.out, resp, func(m *pb.WhoAmIResponse) {
 		c.out.line("Logged in to %s as %s (%s) until %s.", t.URL, m.GetName(), grantsText(m.GetGrants()), formatTimeToMinute(m.GetExpireTime()))
 		c.out.line("The current context is %s. For the cluster on this machine, run `fairlead context use local`.", name)
 	})
@@ -152,11 +151,11 @@ func (cmd *loginCmd) loginWithOIDC(c *invocation, t *target) error {
 		return err
 	}
 	defer cl.close()
-	params, err := cl.login.GetLoginParameters(c.ctx, connect.NewRequest(&pb.GetLoginParametersRequest{}))
+	params, err := cl.login.GetLoginParameters(c.ctx, &pb.GetLoginParametersRequest{})
 	if err != nil {
 		return apiError(err)
 	}
-	m := params.Msg
+	m := params
 	provider := openid.Provider{Issuer: m.GetIssuer(), ClientID: m.GetClientId(), Scopes: m.GetScopes(), CA: m.GetCaPem()}
 	ctx, cancel := context.WithTimeout(c.ctx, loginTimeout)
 	defer cancel()
@@ -174,11 +173,11 @@ func (cmd *loginCmd) loginWithOIDC(c *invocation, t *target) error {
 	if err != nil {
 		return err
 	}
-	resp, err := cl.login.Login(c.ctx, connect.NewRequest(&pb.LoginRequest{IdToken: idToken}))
+	resp, err := cl.login.Login(c.ctx, &pb.LoginRequest{IdToken: idToken})
 	if err != nil {
 		return apiError(err)
 	}
-	return t.setToken(resp.Msg.GetIssued().GetToken())
+	return t.setToken(resp.GetIssued().GetToken())
 }
 
 // openBrowser ignores failures, because the URL has also been printed.
@@ -246,7 +245,7 @@ func revokeOwnToken(c *invocation, t *target) error {
 		return err
 	}
 	defer cl.close()
-	_, err = cl.users.Logout(c.ctx, connect.NewRequest(&pb.LogoutRequest{}))
+	_, err = cl.users.Logout(c.ctx, &pb.LogoutRequest{})
 	if err = apiError(err); errors.Is(err, errcode.Unauthenticated) && !isUnreachable(err) {
 		return nil // it has already ended
 	}

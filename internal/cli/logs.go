@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -121,7 +120,7 @@ const (
 
 // printStream prints one log stream. With --follow, the end of the stream is an error.
 func (r *logReader) printStream(ctx context.Context, cl *client) error {
-	s, err := cl.StreamLogs(ctx, connect.NewRequest(r.req))
+	s, err := cl.StreamLogs(ctx, r.req)
 	if err != nil {
 		return err
 	}

@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"path/filepath"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -140,13 +138,13 @@ func (set *manifestSet) buildRequests(c *invocation, cl *client, force bool) err
 
 // findService returns the desired state of a service, or nil if there is no such service.
 func (inv *invocation) findService(cl *client, name string) (*fairleadv1.GetServiceResponse, error) {
-	resp, err := cl.GetService(inv.ctx, connect.NewRequest(&fairleadv1.GetServiceRequest{Service: name}))
+	resp, err := cl.GetService(inv.ctx, &fairleadv1.GetServiceRequest{Service: name})
 	if err = apiError(err); errors.Is(err, errcode.NotFound) {
 		return nil, nil
 	} else if err != nil {
 		return nil, err
 	}
-	return resp.Msg, nil
+	return resp, nil
 }
 
 type schemaCmd struct{}

@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -39,12 +37,12 @@ func (inv *invocation) setIntegration(cl *client, x manifest.Integration, dryRun
 	return result, nil
 }
 
-func resultOf[Req, Resp any](inv *invocation, call func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error), req *Req) (string, error) {
-	resp, err := call(inv.ctx, connect.NewRequest(req))
+func resultOf[Req, Resp any](inv *invocation, call func(context.Context, *Req) (*Resp, error), req *Req) (string, error) {
+	resp, err := call(inv.ctx, req)
 	if err != nil {
 		return "", apiError(err)
 	}
-	return any(resp.Msg).(interface{ GetResult() string }).GetResult(), nil
+	return any(resp).(interface{ GetResult() string }).GetResult(), nil
 }
 
 // checkIntegrations has the control plane validate the integrations, and returns those that would
@@ -71,12 +69,12 @@ func (set manifestSet) checkIntegrations(c *invocation, cl *client) (diffs []man
 
 // checkSourcesExist returns an error if one of the names is neither in inFile nor a stored source.
 func (inv *invocation) checkSourcesExist(cl *client, names []string, inFile map[string]bool) error {
-	resp, err := cl.ListSources(inv.ctx, connect.NewRequest(&fairleadv1.ListSourcesRequest{}))
+	resp, err := cl.ListSources(inv.ctx, &fairleadv1.ListSourcesRequest{})
 	if err != nil {
 		return apiError(err)
 	}
 	stored := map[string]bool{}
-	for _, s := range resp.Msg.GetSources() {
+	for _, s := range resp.GetSources() {
 		stored[s.GetName()] = true
 	}
 	for _, name := range names {

@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"slices"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -15,12 +13,12 @@ import (
 // checkReferences warns about each secret and revision that the services need and that does not exist,
 // and reports whether all do. It returns an error if the set would replace another namespace's secret.
 func (set manifestSet) checkReferences(c *invocation, cl *client) (complete bool, _ error) {
-	resp, err := cl.secrets.ListSecrets(c.ctx, connect.NewRequest(&fairleadv1.ListSecretsRequest{}))
+	resp, err := cl.secrets.ListSecrets(c.ctx, &fairleadv1.ListSecretsRequest{})
 	if err != nil {
 		return false, apiError(err)
 	}
 	stored := map[string]*fairleadv1.Secret{}
-	for _, s := range resp.Msg.GetSecrets() {
+	for _, s := range resp.GetSecrets() {
 		name := s.GetName()
 		if err := service.CheckSecretNamespace(name, s.GetNamespace(), set.secrets[name].Namespace); err != nil {
 			return false, err
@@ -57,7 +55,7 @@ func (set manifestSet) checkReferences(c *invocation, cl *client) (complete bool
 
 // isHiddenSecret reports whether the user lacks the permission to know if a secret exists.
 func isHiddenSecret(c *invocation, cl *client, name string) bool {
-	_, err := cl.secrets.GetSecret(c.ctx, connect.NewRequest(&fairleadv1.GetSecretRequest{Name: name}))
+	_, err := cl.secrets.GetSecret(c.ctx, &fairleadv1.GetSecretRequest{Name: name})
 	return errcode.HasReason(apiError(err), errcode.ReasonPermissionDenied)
 }
 
@@ -97,11 +95,11 @@ func (s *manifestService) loadRevisionNames(c *invocation, cl *client) error {
 	own := s.request.GetTemplate().GetMetadata().GetName()
 	names := map[string]string{"": "", service.LatestRevision: "", own: own}
 	if s.base != nil {
-		resp, err := cl.ListRevisions(c.ctx, connect.NewRequest(&fairleadv1.ListRevisionsRequest{Service: s.Name}))
+		resp, err := cl.ListRevisions(c.ctx, &fairleadv1.ListRevisionsRequest{Service: s.Name})
 		if err != nil {
 			return apiError(err)
 		}
-		for _, r := range resp.Msg.GetRevisions() {
+		for _, r := range resp.GetRevisions() {
 			names[r.GetName()], names[r.GetAlias()] = cmp.Or(r.GetAlias(), r.GetName()), r.GetAlias()
 		}
 	}

@@ -5,7 +5,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -40,14 +39,14 @@ func (cmd *overrideAddCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return err
 	}
-	resp, err := cl.AddOverride(c.ctx, connect.NewRequest(&fairleadv1.AddOverrideRequest{
+	resp, err := cl.AddOverride(c.ctx, &fairleadv1.AddOverrideRequest{
 		Service: service, Instance: instance, Duration: durationpb.New(cmd.For), Reason: cmd.Reason, ExceedBudget: cmd.ExceedBudget,
-	}))
+	})
 	if err != nil {
 		return apiError(err)
 	}
-	err = printMessage(c.out, resp.Msg, func(m *fairleadv1.AddOverrideResponse) { printOverride(c.out, m.GetOverride(), m.GetBudget()) })
-	if err == nil && resp.Msg.GetOverride().GetPending() {
+	err = printMessage(c.out, resp, func(m *fairleadv1.AddOverrideResponse) { printOverride(c.out, m.GetOverride(), m.GetBudget()) })
+	if err == nil && resp.GetOverride().GetPending() {
 		return exitError{ExitInconclusive} // a script must not assume that the instance gets no requests
 	}
 	return err

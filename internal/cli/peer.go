@@ -5,7 +5,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -132,13 +131,13 @@ func (cmd *unexportCmd) Run(c *invocation, cl *client) error {
 
 // resolveInPeer prints the last view of a service that was received from a peer.
 func (inv *invocation) resolveInPeer(cl *client, service, region string) error {
-	resp, err := cl.peering.ResolvePeerService(inv.ctx, connect.NewRequest(&fairleadv1.ResolvePeerServiceRequest{Service: service, Region: region}))
+	resp, err := cl.peering.ResolvePeerService(inv.ctx, &fairleadv1.ResolvePeerServiceRequest{Service: service, Region: region})
 	if err != nil {
 		return apiError(err)
 	}
 	if !inv.out.isTable() {
-		return inv.out.printProto(resp.Msg.GetView())
+		return inv.out.printProto(resp.GetView())
 	}
-	inv.out.printView(resp.Msg.GetView())
+	inv.out.printView(resp.GetView())
 	return nil
 }

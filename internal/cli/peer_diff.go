@@ -4,8 +4,6 @@ import (
 	"slices"
 	"strings"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
@@ -16,12 +14,12 @@ type peerDiffCmd struct {
 }
 
 func (cmd *peerDiffCmd) Run(c *invocation, cl *client) error {
-	resp, err := cl.DiffPeer(c.ctx, connect.NewRequest(&fairleadv1.DiffPeerRequest{Name: cmd.Region}))
+	resp, err := cl.DiffPeer(c.ctx, &fairleadv1.DiffPeerRequest{Name: cmd.Region})
 	if err != nil {
 		return apiError(err)
 	}
 	isOpen := func(d *fairleadv1.PeerDifference) bool { return d.GetKeptBy() == "" }
-	m := resp.Msg
+	m := resp
 	m.Differences = slices.DeleteFunc(m.Differences, func(d *fairleadv1.PeerDifference) bool { return !cmd.All && !isOpen(d) })
 	switch err := printMessage(c.out, m, func(m *fairleadv1.DiffPeerResponse) { printPeerDiff(c.out, cmd.Region, m) }); {
 	case err != nil:
@@ -87,11 +85,11 @@ func (cmd *peerReconcileCmd) Run(c *invocation, cl *client) error {
 	if cmd.ID == "" || cmd.Keep == "" {
 		return errcode.New(errcode.Invalid, "to list the differences, run: fairlead peer diff "+cmd.Region, "a choice needs the ID of a difference, and --keep local or --keep peer")
 	}
-	resp, err := cl.ReconcilePeer(c.ctx, connect.NewRequest(&fairleadv1.ReconcilePeerRequest{Name: cmd.Region, Id: cmd.ID, Keep: cmd.Keep, Reason: cmd.Reason}))
+	resp, err := cl.ReconcilePeer(c.ctx, &fairleadv1.ReconcilePeerRequest{Name: cmd.Region, Id: cmd.ID, Keep: cmd.Keep, Reason: cmd.Reason})
 	if err != nil {
 		return apiError(err)
 	}
-	return printMessage(c.out, resp.Msg, func(m *fairleadv1.ReconcilePeerResponse) {
+	return printMessage(c.out, resp, func(m *fairleadv1.ReconcilePeerResponse) {
 		if d := m.GetDifference(); d.GetKeptBy() != "" {
 			c.out.line("Kept the local value of %s. Region %s is unchanged, and lists the difference until it is resolved there.", d.GetItem(), cmd.Region)
 		} else {

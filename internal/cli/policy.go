@@ -8,7 +8,6 @@ import (
 	"strconv"
 	"strings"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"sigs.k8s.io/yaml"
@@ -31,14 +30,14 @@ type policyGetCmd struct {
 }
 
 func (cmd *policyGetCmd) Run(c *invocation, cl *client) error {
-	resp, err := cl.GetPolicy(c.ctx, connect.NewRequest(&fairleadv1.GetPolicyRequest{Service: cmd.Name}))
+	resp, err := cl.GetPolicy(c.ctx, &fairleadv1.GetPolicyRequest{Service: cmd.Name})
 	if err != nil {
 		return apiError(err)
 	}
-	if err := c.out.printConfig(resp.Msg, resp.Msg.GetPolicy(), resp.Msg.GetDeclared()); err != nil {
+	if err := c.out.printConfig(resp, resp.GetPolicy(), resp.GetDeclared()); err != nil {
 		return err
 	}
-	if mode := authz.Mode(resp.Msg.GetDefaultAccess()); c.out.isTable() && mode != authz.Allow {
+	if mode := authz.Mode(resp.GetDefaultAccess()); c.out.isTable() && mode != authz.Allow {
 		c.out.line("# region default: %s (%s)", mode, modeEffects[mode])
 	}
 	return nil
@@ -68,7 +67,7 @@ func (cmd *policySetCmd) Run(c *invocation) error {
 		return err
 	}
 	defer cl.close()
-	resp, err := cl.SetPolicy(c.ctx, connect.NewRequest(&fairleadv1.SetPolicyRequest{Service: cmd.Name, Policy: m, Force: cmd.Force}))
+	resp, err := cl.SetPolicy(c.ctx, &fairleadv1.SetPolicyRequest{Service: cmd.Name, Policy: m, Force: cmd.Force})
 	if err != nil {
 		return apiError(err)
 	}
@@ -76,10 +75,10 @@ func (cmd *policySetCmd) Run(c *invocation) error {
 		fmt.Fprintf(c.env.Stderr, "note: gateways serve a service with allowedCallers only if it is exposed, "+
 			"and then to all their clients; run `fairlead explain %s`\n", cmd.Name)
 	}
-	for _, line := range resp.Msg.GetRegions() {
+	for _, line := range resp.GetRegions() {
 		fmt.Fprintln(c.env.Stderr, "note:", line.GetMessage())
 	}
-	return c.out.printConfig(resp.Msg, resp.Msg.GetPolicy(), true)
+	return c.out.printConfig(resp, resp.GetPolicy(), true)
 }
 
 func (cmd *policySetCmd) setReadiness(c *invocation) error {

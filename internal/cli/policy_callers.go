@@ -5,8 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -19,14 +17,14 @@ type policyAllowCmd struct {
 }
 
 func (cmd *policyAllowCmd) Run(c *invocation, cl *client) error {
-	resp, err := cl.AllowCallers(c.ctx, connect.NewRequest(&fairleadv1.AllowCallersRequest{Service: cmd.Name, Callers: cmd.Callers, Force: cmd.Force}))
+	resp, err := cl.AllowCallers(c.ctx, &fairleadv1.AllowCallersRequest{Service: cmd.Name, Callers: cmd.Callers, Force: cmd.Force})
 	if err != nil {
 		return apiError(err)
 	}
 	if !c.out.isTable() {
-		return c.out.printProto(resp.Msg)
+		return c.out.printProto(resp)
 	}
-	c.out.line("%s allows %s", cmd.Name, strings.Join(resp.Msg.GetAllowedCallers(), ", "))
+	c.out.line("%s allows %s", cmd.Name, strings.Join(resp.GetAllowedCallers(), ", "))
 	return nil
 }
 
@@ -38,19 +36,19 @@ type policyDefaultCmd struct {
 func (cmd *policyDefaultCmd) Run(c *invocation, cl *client) error {
 	var refusal error
 	if cmd.Mode != "" {
-		if _, err := cl.SetDefaultAccess(c.ctx, connect.NewRequest(&fairleadv1.SetDefaultAccessRequest{Mode: cmd.Mode, Force: cmd.Force})); err != nil {
+		if _, err := cl.SetDefaultAccess(c.ctx, &fairleadv1.SetDefaultAccessRequest{Mode: cmd.Mode, Force: cmd.Force}); err != nil {
 			if refusal = apiError(err); errcode.CodeOf(refusal) != errcode.Conflict {
 				return refusal
 			}
 		}
 	}
-	resp, err := cl.GetDefaultAccess(c.ctx, connect.NewRequest(&fairleadv1.GetDefaultAccessRequest{}))
+	resp, err := cl.GetDefaultAccess(c.ctx, &fairleadv1.GetDefaultAccessRequest{})
 	if err != nil {
 		return apiError(err)
 	}
 	if c.out.isTable() {
-		printDefaultAccess(c.out, resp.Msg)
-	} else if err := c.out.printProto(resp.Msg); err != nil {
+		printDefaultAccess(c.out, resp)
+	} else if err := c.out.printProto(resp); err != nil {
 		return err
 	}
 	if cmd.Mode == string(authz.Deny) && refusal == nil {

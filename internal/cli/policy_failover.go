@@ -21,12 +21,12 @@ func (cmd *policyFailoverCmd) Run(c *invocation, cl *client) error {
 	if !cmd.Off {
 		req.Failover = &fairleadv1.FailoverPolicy{Regions: cmd.Regions, MaxSpillPercent: cmd.MaxSpillPercent}
 		if cmd.MaxSpillPercent == nil {
-			current, err := cl.GetPolicy(c.ctx, connect.NewRequest(&fairleadv1.GetPolicyRequest{Service: cmd.Name}))
+			current, err := cl.GetPolicy(c.ctx, &fairleadv1.GetPolicyRequest{Service: cmd.Name})
 			if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
 				return apiError(err)
 			}
-			if err == nil && current.Msg.GetPolicy().GetFailover() != nil {
-				req.Failover.MaxSpillPercent = current.Msg.GetPolicy().GetFailover().MaxSpillPercent
+			if err == nil && current.GetPolicy().GetFailover() != nil {
+				req.Failover.MaxSpillPercent = current.GetPolicy().GetFailover().MaxSpillPercent
 			}
 		}
 	} else if cmd.MaxSpillPercent != nil {

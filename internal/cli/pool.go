@@ -4,8 +4,6 @@ import (
 	"slices"
 	"time"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -107,14 +105,14 @@ func (f backlogQueryFlags) settings() autoscalingFlags {
 type poolListCmd struct{}
 
 func (*poolListCmd) Run(c *invocation, cl *client) error {
-	resp, err := cl.ListServices(c.ctx, connect.NewRequest(&fairleadv1.ListServicesRequest{}))
+	resp, err := cl.ListServices(c.ctx, &fairleadv1.ListServicesRequest{})
 	if err != nil {
 		return apiError(err)
 	}
-	resp.Msg.Services = slices.DeleteFunc(resp.Msg.Services, func(s *fairleadv1.ServiceSummary) bool {
+	resp.Services = slices.DeleteFunc(resp.Services, func(s *fairleadv1.ServiceSummary) bool {
 		return s.GetKind() != string(service.PoolWorkload)
 	})
-	return printMessage(c.out, resp.Msg, func(m *fairleadv1.ListServicesResponse) {
+	return printMessage(c.out, resp, func(m *fairleadv1.ListServicesResponse) {
 		if len(m.GetServices()) == 0 {
 			c.out.line("No pools found. Create one with `fairlead pool deploy NAME -- COMMAND`.")
 			return

@@ -100,12 +100,12 @@ func (inv *invocation) defaultWait(cl *client, name string) time.Duration {
 	const minWait = 2 * time.Minute
 	ctx, cancel := context.WithTimeout(inv.ctx, 5*time.Second)
 	defer cancel()
-	resp, err := cl.GetService(ctx, connect.NewRequest(&fairleadv1.GetServiceRequest{Service: name}))
+	resp, err := cl.GetService(ctx, &fairleadv1.GetServiceRequest{Service: name})
 	if err != nil {
 		return minWait // the watch reports any lasting error
 	}
 	// An instance that is not ready in time is tried once more, on another host.
-	return max(minWait, 2*readyTimeout(resp.Msg.GetService().GetTemplate())+30*time.Second)
+	return max(minWait, 2*readyTimeout(resp.GetService().GetTemplate())+30*time.Second)
 }
 
 // printAccepted confirms an operation submitted with --no-wait.
@@ -149,7 +149,7 @@ const reconnectDelay = 200 * time.Millisecond
 
 // watch streams progress over one connection and returns the operation's result.
 func (inv *invocation) watch(ctx context.Context, cl *client, op operation, p *progressPrinter) (*fairleadv1.DeploymentResult, error) {
-	s, err := cl.WatchDeployment(ctx, connect.NewRequest(&fairleadv1.WatchDeploymentRequest{Service: op.service, Generation: op.generation, Kind: op.sagaKind()}))
+	s, err := cl.WatchDeployment(ctx, &fairleadv1.WatchDeploymentRequest{Service: op.service, Generation: op.generation, Kind: op.sagaKind()})
 	if err != nil {
 		return nil, err
 	}
@@ -330,8 +330,8 @@ func (inv *invocation) printURL(cl *client, op operation, s serviceAccess) {
 	}
 	gateway := ""
 	// The deploy has succeeded, so a failed lookup is not an error.
-	if info, err := cl.admin.GetInfo(inv.ctx, connect.NewRequest(&fairleadv1.GetInfoRequest{})); err == nil {
-		gateway = info.Msg.GetGatewayUrl()
+	if info, err := cl.admin.GetInfo(inv.ctx, &fairleadv1.GetInfoRequest{}); err == nil {
+		gateway = info.GetGatewayUrl()
 	}
 	// The service's certificate may not cover the tag, and NAME.localhost reaches only a local gateway.
 	if !secure && !isRemoteURL(gateway) {
@@ -385,11 +385,11 @@ func (inv *invocation) printFailure(op operation, result *fairleadv1.DeploymentR
 // warnOfListeners warns if a workload that is not public can be reached directly, or if it redirects
 // clients to HTTPS that no gateway serves.
 func (inv *invocation) warnOfListeners(cl *client, name string) {
-	status, err := cl.GetStatus(inv.ctx, connect.NewRequest(&fairleadv1.GetStatusRequest{Service: name, OmitInstances: true}))
+	status, err := cl.GetStatus(inv.ctx, &fairleadv1.GetStatusRequest{Service: name, OmitInstances: true})
 	if err != nil {
 		return // the deploy has succeeded
 	}
-	for _, a := range status.Msg.GetNotes() {
+	for _, a := range status.GetNotes() {
 		if r := a.GetReason(); r == service.ReasonListensOnAllAddresses || r == service.ReasonRedirectsToHTTPS {
 			fmt.Fprintln(inv.env.Stderr, "warning:", sanitize(a.GetMessage()))
 		}

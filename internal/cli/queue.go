@@ -13,7 +13,6 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -190,7 +189,7 @@ func (cmd *queuePublishCmd) Run(c *invocation, cl *client) error {
 				return err
 			}
 		}
-		resp, err := cl.queues.PublishTasks(c.ctx, connect.NewRequest(req))
+		resp, err := cl.queues.PublishTasks(c.ctx, req)
 		if err != nil && i > 0 {
 			return errcode.New(errcode.Unknown, "to resume, publish the remaining tasks, or repeat the command if it has --idempotency-key",
 				"published the first %d tasks, but not the rest: %s", total.GetCount(), apiError(err).Error())
@@ -198,10 +197,10 @@ func (cmd *queuePublishCmd) Run(c *invocation, cl *client) error {
 			return apiError(err)
 		}
 		if i == 0 {
-			total.FirstId = resp.Msg.GetFirstId()
+			total.FirstId = resp.GetFirstId()
 		}
-		total.Count += resp.Msg.GetCount()
-		total.Duplicate = total.GetDuplicate() && resp.Msg.GetDuplicate()
+		total.Count += resp.GetCount()
+		total.Duplicate = total.GetDuplicate() && resp.GetDuplicate()
 	}
 	return printMessage(c.out, total, func(m *fairleadv1.PublishTasksResponse) {
 		what := fmt.Sprintf("%d tasks", m.GetCount())
@@ -219,11 +218,11 @@ func (cmd *queuePublishCmd) Run(c *invocation, cl *client) error {
 // checkRoom rejects input that would fill the queue part of the way through. With an idempotency key
 // some of it may be in the queue already, and the command can be repeated anyway.
 func (cmd *queuePublishCmd) checkRoom(c *invocation, cl *client, batches [][]string) error {
-	resp, err := cl.queues.GetQueue(c.ctx, connect.NewRequest(&fairleadv1.GetQueueRequest{Name: cmd.Name}))
+	resp, err := cl.queues.GetQueue(c.ctx, &fairleadv1.GetQueueRequest{Name: cmd.Name})
 	if err != nil || cmd.IdempotencyKey != "" {
 		return apiError(err)
 	}
-	q, payloads := resp.Msg.GetQueue(), slices.Concat(batches...)
+	q, payloads := resp.GetQueue(), slices.Concat(batches...)
 	var size int64
 	for _, p := range payloads {
 		size += int64(len(p))

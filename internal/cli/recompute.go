@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -28,18 +27,18 @@ func (cmd *recomputeCmd) Run(c *invocation, cl *client) error {
 		return errcode.New(errcode.Invalid, "set --window to between 1m and 1h", "window 0s is out of range")
 	}
 	window := durationpb.New(cmd.Window)
-	resp, err := cl.rebuild.PrepareRecompute(c.ctx, connect.NewRequest(&fairleadv1.PrepareRecomputeRequest{Service: cmd.Name, Window: window}))
+	resp, err := cl.rebuild.PrepareRecompute(c.ctx, &fairleadv1.PrepareRecomputeRequest{Service: cmd.Name, Window: window})
 	if err != nil {
 		return apiError(err)
 	}
-	preview := resp.Msg.GetPreview()
+	preview := resp.GetPreview()
 	req := &fairleadv1.RecomputeRequest{Service: cmd.Name, Window: window}
 	for _, x := range preview.GetChanges() {
 		req.Instances = append(req.Instances, x.GetInstance())
 	}
 	apply := !cmd.DryRun && len(req.Instances) > 0
 	if c.out.isTable() || !apply || !cmd.Yes { // JSON and YAML output is one document
-		if err := printMessage(c.out, resp.Msg, func(*fairleadv1.PrepareRecomputeResponse) { c.out.printRecomputePreview(preview) }); err != nil {
+		if err := printMessage(c.out, resp, func(*fairleadv1.PrepareRecomputeResponse) { c.out.printRecomputePreview(preview) }); err != nil {
 			return err
 		}
 	}
@@ -51,12 +50,12 @@ func (cmd *recomputeCmd) Run(c *invocation, cl *client) error {
 	case !cmd.Yes && !(c.out.isTable() && c.confirm("Apply these changes?")):
 		return errcode.New(errcode.Invalid, "type yes at the prompt, or pass --yes", "nothing was changed: confirmation required")
 	}
-	applied, err := cl.rebuild.Recompute(c.ctx, connect.NewRequest(req))
+	applied, err := cl.rebuild.Recompute(c.ctx, req)
 	if err != nil {
 		return apiError(err)
 	}
-	err = printMessage(c.out, applied.Msg, func(m *fairleadv1.RecomputeResponse) { c.out.printRecomputed(preview, m.GetApplied()) })
-	if err == nil && applied.Msg.GetApplied().GetInconclusive() {
+	err = printMessage(c.out, applied, func(m *fairleadv1.RecomputeResponse) { c.out.printRecomputed(preview, m.GetApplied()) })
+	if err == nil && applied.GetApplied().GetInconclusive() {
 		return exitError{ExitInconclusive}
 	}
 	return err

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 
-	"connectrpc.com/connect"
 	"github.com/alecthomas/kong"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -37,7 +36,7 @@ func (inv *invocation) redirect(command *kong.Node, err error) error {
 	if !errors.Is(err, errcode.NotFound) {
 		return err
 	}
-	if _, runErr := cl.jobs.GetRun(inv.ctx, connect.NewRequest(&fairleadv1.GetRunRequest{Run: name})); runErr == nil && noun != "job" {
+	if _, runErr := cl.jobs.GetRun(inv.ctx, &fairleadv1.GetRunRequest{Run: name}); runErr == nil && noun != "job" {
 		return inv.redirectToRun(cl, name, path, err)
 	}
 	if deployed, _ := inv.findService(cl, name); deployed != nil {

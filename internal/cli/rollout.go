@@ -3,8 +3,6 @@ package cli
 import (
 	"time"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
@@ -15,24 +13,24 @@ type promoteCmd struct {
 }
 
 func (cmd *promoteCmd) Run(c *invocation, cl *client) error {
-	resp, err := cl.PromoteService(c.ctx, connect.NewRequest(&fairleadv1.PromoteServiceRequest{Service: cmd.Name, Full: cmd.Full}))
+	resp, err := cl.PromoteService(c.ctx, &fairleadv1.PromoteServiceRequest{Service: cmd.Name, Full: cmd.Full})
 	if err != nil {
 		return apiError(err)
 	}
-	op := cmd.operation(cmd.Name, "promote", resp.Msg.GetGeneration())
+	op := cmd.operation(cmd.Name, "promote", resp.GetGeneration())
 	if cmd.NoWait {
 		return c.out.printAccepted(op)
 	}
 	f := newRolloutFollower(c, cl, op)
-	f.promotedTo = resp.Msg.GetPercent()
+	f.promotedTo = resp.GetPercent()
 	p := c.newProgressPrinter()
-	p.out.line("%s is promoted to %d%%", sanitize(resp.Msg.GetRevision()), f.promotedTo)
+	p.out.line("%s is promoted to %d%%", sanitize(resp.GetRevision()), f.promotedTo)
 	r, err := f.poll(p)
 	if err != nil {
 		return err
 	}
-	if r.GetRevision() != resp.Msg.GetRevision() {
-		return f.reportSuperseded(resp.Msg.GetRevision(), r)
+	if r.GetRevision() != resp.GetRevision() {
+		return f.reportSuperseded(resp.GetRevision(), r)
 	}
 	return f.follow(&fairleadv1.DeploymentResult{Rollout: r})
 }
@@ -45,11 +43,11 @@ type rolloutStatusCmd struct {
 
 // Run follows the service's latest change as the command that made it would have.
 func (cmd *rolloutStatusCmd) Run(c *invocation, cl *client) error {
-	resp, err := cl.GetStatus(c.ctx, connect.NewRequest(&fairleadv1.GetStatusRequest{Service: cmd.Name}))
+	resp, err := cl.GetStatus(c.ctx, &fairleadv1.GetStatusRequest{Service: cmd.Name})
 	if err != nil {
 		return apiError(err)
 	}
-	s := resp.Msg
+	s := resp
 	op := followFlags{Wait: cmd.Wait, Verify: cmd.Verify}.operation(cmd.Name, "rollout", s.GetGeneration())
 	r, failed := s.GetRollout(), s.GetFailedRelease()
 	settled := s.GetObservedGeneration() == s.GetGeneration()

@@ -195,11 +195,11 @@ func (f *rolloutFollower) poll(p *progressPrinter) (*fairleadv1.Rollout, error) 
 func getRollout(ctx context.Context, cl *client, name string) (*fairleadv1.Rollout, error) {
 	ctx, cancel := context.WithTimeout(ctx, rolloutPollTimeout)
 	defer cancel()
-	resp, err := cl.GetRollout(ctx, connect.NewRequest(&fairleadv1.GetRolloutRequest{Service: name}))
+	resp, err := cl.GetRollout(ctx, &fairleadv1.GetRolloutRequest{Service: name})
 	if err != nil {
 		return nil, err
 	}
-	return resp.Msg.GetRollout(), nil
+	return resp.GetRollout(), nil
 }
 
 // readTraffic updates the traffic split in result. The rollout's outcome is already known, so a failure
@@ -208,22 +208,22 @@ func (f *rolloutFollower) readTraffic(result *fairleadv1.DeploymentResult) {
 	result.Serving, result.Traffic = "", nil
 	ctx, cancel := context.WithTimeout(f.inv.ctx, rolloutPollTimeout)
 	defer cancel()
-	resp, err := f.cl.GetStatus(ctx, connect.NewRequest(&fairleadv1.GetStatusRequest{Service: f.op.service}))
+	resp, err := f.cl.GetStatus(ctx, &fairleadv1.GetStatusRequest{Service: f.op.service})
 	if err != nil {
 		return
 	}
 	c := service.Catalog{Service: f.op.service}
-	for _, t := range resp.Msg.GetTraffic() {
+	for _, t := range resp.GetTraffic() {
 		c.Traffic = append(c.Traffic, service.TrafficShare{Revision: t.GetRevision(), Percent: int(t.GetPercent())})
 	}
 	available := map[string]bool{}
-	for _, i := range resp.Msg.GetInstances() {
+	for _, i := range resp.GetInstances() {
 		if state := fleet.InstanceState(i.GetState()); state == fleet.InstanceLive || state == fleet.InstanceDormant || state == "host-unreachable" {
 			available[i.GetRevision()] = true
 		}
 	}
-	result.Serving, result.Traffic = c.ObservedTrafficSummary(available), resp.Msg.GetTraffic()
-	result.Url, result.Access = resp.Msg.GetUrl(), resp.Msg.GetAccess()
+	result.Serving, result.Traffic = c.ObservedTrafficSummary(available), resp.GetTraffic()
+	result.Url, result.Access = resp.GetUrl(), resp.GetAccess()
 }
 
 // report prints the result of following a rollout, and returns the command's exit code as an error.

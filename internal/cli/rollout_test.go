@@ -47,12 +47,12 @@ func (s *scriptedRollout) rollout() (*fairleadv1.Rollout, error) {
 	}, nil
 }
 
-func (s *scriptedRollout) GetRollout(context.Context, *connect.Request[fairleadv1.GetRolloutRequest]) (*connect.Response[fairleadv1.GetRolloutResponse], error) {
+func (s *scriptedRollout) GetRollout(context.Context, *fairleadv1.GetRolloutRequest) (*fairleadv1.GetRolloutResponse, error) {
 	r, err := s.rollout()
-	return connect.NewResponse(&fairleadv1.GetRolloutResponse{Rollout: r}), err
+	return &fairleadv1.GetRolloutResponse{Rollout: r}, err
 }
 
-func (s *scriptedRollout) GetStatus(context.Context, *connect.Request[fairleadv1.GetStatusRequest]) (*connect.Response[fairleadv1.GetStatusResponse], error) {
+func (s *scriptedRollout) GetStatus(context.Context, *fairleadv1.GetStatusRequest) (*fairleadv1.GetStatusResponse, error) {
 	return nil, errcode.New(errcode.Unavailable, "", "no status")
 }
 

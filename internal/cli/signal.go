@@ -9,8 +9,6 @@ import (
 	"slices"
 	"strings"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/regionsignal"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
@@ -107,11 +105,11 @@ func fetchRegionSignal(c *invocation) (*fairleadv1.GetRegionSignalResponse, erro
 		return nil, err
 	}
 	defer cl.close()
-	resp, err := cl.signals.GetRegionSignal(c.ctx, connect.NewRequest(&fairleadv1.GetRegionSignalRequest{}))
+	resp, err := cl.signals.GetRegionSignal(c.ctx, &fairleadv1.GetRegionSignalRequest{})
 	if err != nil {
 		return nil, apiError(err)
 	}
-	return resp.Msg, nil
+	return resp, nil
 }
 
 type signalKeyFlag struct {

@@ -6,7 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -96,23 +95,23 @@ func (cmd *sinkAddRoute53Cmd) Run(c *invocation, cl *client) error {
 // add stores a sink and prints its state, or previews its changes.
 func (f *sinkFlags) add(c *invocation, cl *client, spec *fairleadv1.SinkSpec) error {
 	spec.Service, spec.Delay, spec.Interval = f.Service, optionalDuration(f.Delay), optionalDuration(f.Interval)
-	resp, err := cl.SetSink(c.ctx, connect.NewRequest(&fairleadv1.SetSinkRequest{Name: f.Name, Spec: spec, DryRun: f.DryRun}))
+	resp, err := cl.SetSink(c.ctx, &fairleadv1.SetSinkRequest{Name: f.Name, Spec: spec, DryRun: f.DryRun})
 	if err != nil {
 		return apiError(err)
 	}
 	if f.DryRun {
-		err := printMessage(c.out, resp.Msg, func(m *fairleadv1.SetSinkResponse) {
+		err := printMessage(c.out, resp, func(m *fairleadv1.SetSinkResponse) {
 			if m.GetReachable() {
 				c.out.printSinkChanges(m.GetChanges())
 			}
 			c.out.printProblems(f.Name, m.GetProblems())
 		})
-		if err == nil && !resp.Msg.GetReachable() {
+		if err == nil && !resp.GetReachable() {
 			return exitError{ExitFailed}
 		}
 		return err
 	}
-	fmt.Fprintln(c.env.Stderr, "sink", f.Name, resp.Msg.GetResult())
+	fmt.Fprintln(c.env.Stderr, "sink", f.Name, resp.GetResult())
 	s, err := c.awaitSink(cl, f.Name)
 	if err == nil {
 		err = printMessage(c.out, s, func(s *fairleadv1.Sink) { c.out.printSinks(s) })
@@ -128,12 +127,12 @@ func (f *sinkFlags) add(c *invocation, cl *client, spec *fairleadv1.SinkSpec) er
 func (inv *invocation) awaitSink(cl *client, name string) (*fairleadv1.Sink, error) {
 	s := &fairleadv1.Sink{Name: name, State: fairleadv1.SinkState_SINK_STATE_SYNCING}
 	for start := time.Now(); s.GetState() == fairleadv1.SinkState_SINK_STATE_SYNCING && time.Since(start) < firstSyncTimeout && retry.Sleep(inv.ctx, 50*time.Millisecond); {
-		list, err := cl.ListSinks(inv.ctx, connect.NewRequest(&fairleadv1.ListSinksRequest{}))
+		list, err := cl.ListSinks(inv.ctx, &fairleadv1.ListSinksRequest{})
 		if err != nil {
 			return nil, apiError(err)
 		}
-		if i := slices.IndexFunc(list.Msg.GetSinks(), func(s *fairleadv1.Sink) bool { return s.GetName() == name }); i >= 0 {
-			s = list.Msg.GetSinks()[i]
+		if i := slices.IndexFunc(list.GetSinks(), func(s *fairleadv1.Sink) bool { return s.GetName() == name }); i >= 0 {
+			s = list.GetSinks()[i]
 		}
 	}
 	return s, nil

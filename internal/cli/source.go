@@ -5,8 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"connectrpc.com/connect"
-
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
@@ -16,17 +14,17 @@ type sourceDiffCmd struct{}
 // Run prints the differences between discovery's instances and those that the sources report. It
 // exits with ExitFailed if there are any, or if a source could not be checked.
 func (cmd *sourceDiffCmd) Run(c *invocation, cl *client) error {
-	resp, err := cl.DiffRuntime(c.ctx, connect.NewRequest(&fairleadv1.DiffRuntimeRequest{}))
+	resp, err := cl.DiffRuntime(c.ctx, &fairleadv1.DiffRuntimeRequest{})
 	if err != nil {
 		return apiError(err)
 	}
-	if err := printMessage(c.out, resp.Msg, c.out.printSourceDiff); err != nil {
+	if err := printMessage(c.out, resp, c.out.printSourceDiff); err != nil {
 		return err
 	}
-	if !resp.Msg.GetObserving() || len(resp.Msg.GetDifferences()) > 0 {
+	if !resp.GetObserving() || len(resp.GetDifferences()) > 0 {
 		return exitError{ExitFailed}
 	}
-	for _, s := range resp.Msg.GetSources() {
+	for _, s := range resp.GetSources() {
 		if !s.GetReachable() {
 			return exitError{ExitFailed}
 		}

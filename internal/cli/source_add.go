@@ -6,7 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -101,19 +100,19 @@ func (cmd *sourceAddAutoScalingCmd) Run(c *invocation, cl *client) error {
 // be read.
 func (inv *invocation) addSource(cl *client, args sourceAddArgs, spec *fairleadv1.SourceSpec) error {
 	name := args.Name
-	resp, err := cl.SetSource(inv.ctx, connect.NewRequest(&fairleadv1.SetSourceRequest{Name: name, Spec: spec, Force: args.Force}))
+	resp, err := cl.SetSource(inv.ctx, &fairleadv1.SetSourceRequest{Name: name, Spec: spec, Force: args.Force})
 	if err != nil {
 		return apiError(err)
 	}
-	fmt.Fprintln(inv.env.Stderr, "source", name, resp.Msg.GetResult())
+	fmt.Fprintln(inv.env.Stderr, "source", name, resp.GetResult())
 	var s *fairleadv1.Source
 	settled := 0 // one more poll lets the source claim its service names
 	for start := time.Now(); settled < 2 && time.Since(start) < firstListingTimeout && retry.Sleep(inv.ctx, 100*time.Millisecond); {
-		list, err := cl.ListSources(inv.ctx, connect.NewRequest(&fairleadv1.ListSourcesRequest{}))
+		list, err := cl.ListSources(inv.ctx, &fairleadv1.ListSourcesRequest{})
 		if err != nil {
 			return apiError(err)
 		}
-		for _, listed := range list.Msg.GetSources() {
+		for _, listed := range list.GetSources() {
 			if listed.GetName() == name {
 				s = listed
 			}

@@ -11,8 +11,6 @@ import (
 	"path/filepath"
 	"time"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
@@ -41,27 +39,27 @@ func (cmd *sourceRegisterCmd) Run(c *invocation) error {
 	}
 	defer cl.close()
 	req := &fairleadv1.RegisterRequest{Service: cmd.Name, Address: cmd.Address, Zone: cmd.Zone, Revision: cmd.Revision}
-	registered, err := cl.registry.Register(c.ctx, connect.NewRequest(req))
+	registered, err := cl.registry.Register(c.ctx, req)
 	if err != nil {
 		return apiError(err)
 	}
-	if registered.Msg.GetInstance() == "" { // otherwise an earlier run's lease was resumed
-		cleanup, err := cmd.serveChallenge(registered.Msg)
+	if registered.GetInstance() == "" { // otherwise an earlier run's lease was resumed
+		cleanup, err := cmd.serveChallenge(registered)
 		if err != nil {
 			return err
 		}
-		req.Challenge = registered.Msg.GetChallenge()
-		registered, err = cl.registry.Register(c.ctx, connect.NewRequest(req))
+		req.Challenge = registered.GetChallenge()
+		registered, err = cl.registry.Register(c.ctx, req)
 		if err := errors.Join(apiError(err), cleanup()); err != nil {
 			return err
 		}
 	}
 	if c.out.isTable() {
-		c.out.line("registered instance %s of %s at %s; renewing its lease until this command exits", registered.Msg.GetInstance(), cmd.Name, cmd.Address)
-	} else if err := c.out.printProto(registered.Msg); err != nil {
+		c.out.line("registered instance %s of %s at %s; renewing its lease until this command exits", registered.GetInstance(), cmd.Name, cmd.Address)
+	} else if err := c.out.printProto(registered); err != nil {
 		return err
 	}
-	return c.keepRegistered(cl, registered.Msg.GetInstance())
+	return c.keepRegistered(cl, registered.GetInstance())
 }
 
 // serveChallenge proves ownership of the instance's address by serving the challenge in m there. It
@@ -103,7 +101,7 @@ func (cmd *sourceRegisterCmd) serveChallenge(m *fairleadv1.RegisterResponse) (cl
 func (inv *invocation) keepRegistered(cl *client, id string) error {
 	wait := leaseRenewInterval
 	for retry.Sleep(inv.ctx, wait) {
-		_, err := cl.registry.RenewLease(inv.ctx, connect.NewRequest(&fairleadv1.RenewLeaseRequest{Instance: id}))
+		_, err := cl.registry.RenewLease(inv.ctx, &fairleadv1.RenewLeaseRequest{Instance: id})
 		switch {
 		case err == nil:
 			wait = leaseRenewInterval
@@ -115,6 +113,6 @@ func (inv *invocation) keepRegistered(cl *client, id string) error {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(inv.ctx), deregisterTimeout)
 	defer cancel()
-	_, err := cl.registry.Deregister(ctx, connect.NewRequest(&fairleadv1.DeregisterRequest{Instance: id}))
+	_, err := cl.registry.Deregister(ctx, &fairleadv1.DeregisterRequest{Instance: id})
 	return apiError(err)
 }

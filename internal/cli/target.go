@@ -15,8 +15,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
-
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -168,15 +166,15 @@ func dialTarget(inv *invocation, t *target) (*client, error) {
 func saveCurrentRoots(inv *invocation, cl *client, t *target) error {
 	ctx, cancel := context.WithTimeout(inv.ctx, dialTimeout)
 	defer cancel()
-	resp, err := cl.ca.GetTrustBundle(ctx, connect.NewRequest(&pb.GetTrustBundleRequest{}))
+	resp, err := cl.ca.GetTrustBundle(ctx, &pb.GetTrustBundleRequest{})
 	if err != nil {
 		return err
 	}
-	roots, err := credential.ParseCerts(resp.Msg.GetBundlePem())
+	roots, err := credential.ParseCerts(resp.GetBundlePem())
 	if err != nil {
 		return err
 	}
-	trust := serverTrust{CAVersion: resp.Msg.GetVersion()}
+	trust := serverTrust{CAVersion: resp.GetVersion()}
 	for _, root := range roots {
 		trust.CAFingerprints = append(trust.CAFingerprints, shortFingerprint(root))
 	}

@@ -4,8 +4,6 @@ import (
 	"strconv"
 	"strings"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -72,20 +70,20 @@ func (cmd *rollbackCmd) run(c *invocation, cl *client, kind service.WorkloadKind
 		return err
 	}
 	req := &fairleadv1.RollbackServiceRequest{Service: cmd.Name, To: cmd.To, DryRun: true}
-	choice, err := cl.RollbackService(c.ctx, connect.NewRequest(req))
+	choice, err := cl.RollbackService(c.ctx, req)
 	if err != nil {
 		return apiError(err)
 	}
 	if cmd.DryRun && !c.out.isTable() {
-		return c.out.printProto(choice.Msg)
+		return c.out.printProto(choice)
 	}
-	c.printRollbackPlan(cmd.Name, kind, choice.Msg)
+	c.printRollbackPlan(cmd.Name, kind, choice)
 	if cmd.DryRun {
 		return nil
 	}
 	// The server rejects the rollback if it would no longer choose the printed revision.
 	req = &fairleadv1.RollbackServiceRequest{
-		Service: cmd.Name, To: cmd.To, ExpectedGeneration: choice.Msg.GetGeneration(), ExpectedRevision: choice.Msg.GetRevision(),
+		Service: cmd.Name, To: cmd.To, ExpectedGeneration: choice.GetGeneration(), ExpectedRevision: choice.GetRevision(),
 	}
 	return submitAndWait(c, cl, cl.RollbackService, req, operation{service: cmd.Name, verb: "rollback", wait: cmd.waitFlags})
 }

@@ -16,7 +16,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 )
 
 const whoAmI = "api/UserAPIService/WhoAmI"
@@ -230,7 +230,7 @@ func TestAssets(t *testing.T) {
 		t.Errorf("the pages call\n%v\nbut sessions may call\n%v", got, procedures)
 	}
 	for _, procedure := range procedures {
-		if _, ok := rbac.RuleFor("fairlead.v1." + procedure); !ok {
+		if _, ok := rpcauth.RuleFor("fairlead.v1." + procedure); !ok {
 			t.Errorf("%s is not in the users' API", procedure)
 		}
 	}

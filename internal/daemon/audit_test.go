@@ -20,7 +20,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
-	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -207,7 +207,7 @@ func TestAudit_TwoReplicas(t *testing.T) {
 
 	// Every audited RPC is recorded, whatever its result. Starting a drill would suspend the leader.
 	for method := range allRPCs() {
-		if rule, _ := rbac.RuleFor(rpcPath(method)); rule.Audit != rbac.AuditNone {
+		if rule, _ := rpcauth.RuleFor(rpcPath(method)); rule.Audit != rpcauth.AuditNone {
 			request := `{}`
 			if method == "StartDrill" {
 				request = `{"duration": "-1s"}`

@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
@@ -70,11 +69,11 @@ func TestRegister_DeniedForOtherService(t *testing.T) {
 	grpcClient := fairleadv1.NewRegistryServiceClient(conn)
 	for protocol, register := range map[string]func(*fairleadv1.RegisterRequest) (*fairleadv1.RegisterResponse, error){
 		"connect": func(m *fairleadv1.RegisterRequest) (*fairleadv1.RegisterResponse, error) {
-			resp, err := connectClient.Register(t.Context(), connect.NewRequest(m))
+			resp, err := connectClient.Register(t.Context(), m)
 			if err != nil {
 				return nil, errcode.FromConnect(err)
 			}
-			return resp.Msg, nil
+			return resp, nil
 		},
 		"gRPC": func(m *fairleadv1.RegisterRequest) (*fairleadv1.RegisterResponse, error) {
 			resp, err := grpcClient.Register(t.Context(), m)

@@ -69,7 +69,7 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	guard.Authenticate = c.api.Users.Authenticator.Authenticate
 	c.grpc = grpc.NewServer(append(slices.Concat(routestream.ServerOptions(), viewstream.ServerOptions(), guard.ServerOptions(viewstream.Codec())),
 		grpc.Creds(rpcauth.LimitIncompleteMessages(c.keys.ServerCredentials(c.revoked))),
-		grpc.ChainUnaryInterceptor(auditor.Unary, validate.Unary),
+		grpc.ChainUnaryInterceptor(auditor.Unary, validate.Unary, api.ConvertErrors, c.leaderProxy.Unary),
 		grpc.ChainStreamInterceptor(auditor.Stream, validate.Stream))...)
 	c.hosts.Register(c.grpc)
 	c.gateways.Register(c.grpc)
@@ -80,8 +80,7 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 		Queues: c.queues, PeerName: peerName, Verify: c.ca.VerifyAssignment, PoolWorker: c.deploy.PoolWorker,
 		SpansHosts: c.deploy.PoolSpansHosts, RecordTask: c.deploy.RecordPoolTask,
 	})
-	fairleadv1.RegisterIdentityServiceServer(c.grpc, c.api.IdentityServer())
-	c.leaderProxy.Register(c.grpc, c.api.Registry, c.api.Resolver, c.api.Workloads)
+	c.api.Register(c.grpc)
 	handler := new(rpcauth.Limiter).HTTP(c.leaderProxy.Wrap(c.api.Handler()))
 	c.actAs = func(p identity.Peer, h http.Header) http.Handler { return guard.OnBehalfOf(p, h, handler) }
 	c.tlsServer = c.newAPIServer(guard.HTTP(handler))

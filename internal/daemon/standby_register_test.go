@@ -88,7 +88,7 @@ func TestStandby_ForwardsRegistration(t *testing.T) {
 	}}}
 	t.Cleanup(operator.CloseIdleConnections)
 	api := fairleadv1connect.NewDiscoveryAPIServiceClient(operator, "http://local")
-	if _, err := api.GetContract(t.Context(), connect.NewRequest(&fairleadv1.GetContractRequest{Service: "batch"})); err != nil {
+	if _, err := api.GetContract(t.Context(), &fairleadv1.GetContractRequest{Service: "batch"}); err != nil {
 		t.Errorf("GetContract on the standby: %v", err)
 	}
 	_, err = atStandby.Register(t.Context(), &fairleadv1.RegisterRequest{Service: "payments", Address: m.GetAddress()})
@@ -100,12 +100,13 @@ func TestStandby_ForwardsRegistration(t *testing.T) {
 	transport := &http.Transport{TLSClientConfig: f.TLS("control")}
 	t.Cleanup(transport.CloseIdleConnections)
 	connectClient := fairleadv1connect.NewRegistryServiceClient(&http.Client{Transport: transport}, "https://"+standby)
-	req := connect.NewRequest(&fairleadv1.RegisterRequest{Service: "payments", Address: "127.0.0.1:9"})
-	req.Header().Set("Fairlead-Principal", "spiffe://fairlead/caller/payments")
-	if _, err := connectClient.Register(t.Context(), req); !errors.Is(errcode.FromConnect(err), errcode.Forbidden) {
+	req := &fairleadv1.RegisterRequest{Service: "payments", Address: "127.0.0.1:9"}
+	forged, call := connect.NewClientContext(t.Context())
+call.RequestHeader().Set("Fairlead-Principal", "spiffe://fairlead/caller/payments")
+	if _, err := connectClient.Register(forged, req); !errors.Is(errcode.FromConnect(err), errcode.Forbidden) {
 		t.Errorf("Register with a forged principal = %v, want Forbidden", err)
 	}
-	if _, err := connectClient.Deregister(t.Context(), connect.NewRequest(&fairleadv1.DeregisterRequest{Instance: registered.GetInstance()})); err != nil {
+	if _, err := connectClient.Deregister(t.Context(), &fairleadv1.DeregisterRequest{Instance: registered.GetInstance()}); err != nil {
 		t.Errorf("Deregister on the standby: %v", err)
 	}
 }

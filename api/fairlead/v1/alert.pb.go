@@ -1053,7 +1053,7 @@ var File_fairlead_v1_alert_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_alert_proto_rawDesc = "" +
 	"\n" +
-	"\x17fairlead/v1/alert.proto\x12\vfairlead.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xaa\x03\n" +
+	"\x17fairlead/v1/alert.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xaa\x03\n" +
 	"\x05Alert\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -1123,14 +1123,19 @@ const file_fairlead_v1_alert_proto_rawDesc = "" +
 	"\x18TestAlertReceiverRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"U\n" +
 	"\x19TestAlertReceiverResponse\x128\n" +
-	"\tendpoints\x18\x01 \x03(\v2\x1a.fairlead.v1.AlertEndpointR\tendpoints2\xf6\x03\n" +
-	"\x0fAlertAPIService\x12M\n" +
+	"\tendpoints\x18\x01 \x03(\v2\x1a.fairlead.v1.AlertEndpointR\tendpoints2\x80\x05\n" +
+	"\x0fAlertAPIService\x12o\n" +
 	"\n" +
-	"ListAlerts\x12\x1e.fairlead.v1.ListAlertsRequest\x1a\x1f.fairlead.v1.ListAlertsResponse\x12_\n" +
-	"\x10SetAlertReceiver\x12$.fairlead.v1.SetAlertReceiverRequest\x1a%.fairlead.v1.SetAlertReceiverResponse\x12h\n" +
-	"\x13DeleteAlertReceiver\x12'.fairlead.v1.DeleteAlertReceiverRequest\x1a(.fairlead.v1.DeleteAlertReceiverResponse\x12e\n" +
-	"\x12ListAlertReceivers\x12&.fairlead.v1.ListAlertReceiversRequest\x1a'.fairlead.v1.ListAlertReceiversResponse\x12b\n" +
-	"\x11TestAlertReceiver\x12%.fairlead.v1.TestAlertReceiverRequest\x1a&.fairlead.v1.TestAlertReceiverResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"ListAlerts\x12\x1e.fairlead.v1.ListAlertsRequest\x1a\x1f.fairlead.v1.ListAlertsResponse\" \xea\xe0\x18\x1c\n" +
+	"\rservices.read\x12\aservice\x18\x02(\x01\x12x\n" +
+	"\x10SetAlertReceiver\x12$.fairlead.v1.SetAlertReceiverRequest\x1a%.fairlead.v1.SetAlertReceiverResponse\"\x17\xea\xe0\x18\x13\n" +
+	"\x11cluster.configure\x12\x81\x01\n" +
+	"\x13DeleteAlertReceiver\x12'.fairlead.v1.DeleteAlertReceiverRequest\x1a(.fairlead.v1.DeleteAlertReceiverResponse\"\x17\xea\xe0\x18\x13\n" +
+	"\x11cluster.configure\x12\x80\x01\n" +
+	"\x12ListAlertReceivers\x12&.fairlead.v1.ListAlertReceiversRequest\x1a'.fairlead.v1.ListAlertReceiversResponse\"\x19\xea\xe0\x18\x15\n" +
+	"\x11cluster.configure(\x01\x12{\n" +
+	"\x11TestAlertReceiver\x12%.fairlead.v1.TestAlertReceiverRequest\x1a&.fairlead.v1.TestAlertReceiverResponse\"\x17\xea\xe0\x18\x13\n" +
+	"\x11cluster.configureBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_alert_proto_rawDescOnce sync.Once
@@ -1201,6 +1206,7 @@ func file_fairlead_v1_alert_proto_init() {
 	if File_fairlead_v1_alert_proto != nil {
 		return
 	}
+	file_fairlead_v1_options_proto_init()
 	file_fairlead_v1_alert_proto_msgTypes[2].OneofWrappers = []any{
 		(*AlertReceiverSpec_Alertmanager)(nil),
 		(*AlertReceiverSpec_Webhook)(nil),

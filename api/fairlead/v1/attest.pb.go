@@ -1108,7 +1108,7 @@ var File_fairlead_v1_attest_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_attest_proto_rawDesc = "" +
 	"\n" +
-	"\x18fairlead/v1/attest.proto\x12\vfairlead.v1\x1a\x16fairlead/v1/host.proto\x1a\x18fairlead/v1/source.proto\"\xcf\x01\n" +
+	"\x18fairlead/v1/attest.proto\x12\vfairlead.v1\x1a\x16fairlead/v1/host.proto\x1a\x19fairlead/v1/options.proto\x1a\x18fairlead/v1/source.proto\"\xcf\x01\n" +
 	"\vBindingSpec\x12@\n" +
 	"\n" +
 	"kubernetes\x18\x01 \x01(\v2\x1e.fairlead.v1.KubernetesAccountH\x00R\n" +
@@ -1172,19 +1172,22 @@ const file_fairlead_v1_attest_proto_rawDesc = "" +
 	"\x06report\x18\x01 \x01(\v2\x17.fairlead.v1.SelfReportR\x06report\"\x14\n" +
 	"\x12ReportSelfResponse\"\x15\n" +
 	"\x13WithdrawSelfRequest\"\x16\n" +
-	"\x14WithdrawSelfResponse2\x8f\x02\n" +
-	"\x11BindingAPIService\x12M\n" +
+	"\x14WithdrawSelfResponse2\xdd\x02\n" +
+	"\x11BindingAPIService\x12h\n" +
 	"\n" +
-	"SetBinding\x12\x1e.fairlead.v1.SetBindingRequest\x1a\x1f.fairlead.v1.SetBindingResponse\x12V\n" +
-	"\rDeleteBinding\x12!.fairlead.v1.DeleteBindingRequest\x1a\".fairlead.v1.DeleteBindingResponse\x12S\n" +
-	"\fListBindings\x12 .fairlead.v1.ListBindingsRequest\x1a!.fairlead.v1.ListBindingsResponse2\xb8\x01\n" +
-	"\x12AttestationService\x12A\n" +
-	"\x06Attest\x12\x1a.fairlead.v1.AttestRequest\x1a\x1b.fairlead.v1.AttestResponse\x12_\n" +
-	"\x10GetSTSParameters\x12$.fairlead.v1.GetSTSParametersRequest\x1a%.fairlead.v1.GetSTSParametersResponse2\xb5\x01\n" +
-	"\x0fWorkloadService\x12M\n" +
+	"SetBinding\x12\x1e.fairlead.v1.SetBindingRequest\x1a\x1f.fairlead.v1.SetBindingResponse\"\x19\xea\xe0\x18\x15\n" +
+	"\x11identities.manage0\x01\x12q\n" +
+	"\rDeleteBinding\x12!.fairlead.v1.DeleteBindingRequest\x1a\".fairlead.v1.DeleteBindingResponse\"\x19\xea\xe0\x18\x15\n" +
+	"\x11identities.manage0\x01\x12k\n" +
+	"\fListBindings\x12 .fairlead.v1.ListBindingsRequest\x1a!.fairlead.v1.ListBindingsResponse\"\x16\xea\xe0\x18\x12\n" +
+	"\fcluster.read(\x010\x012\xca\x01\n" +
+	"\x12AttestationService\x12I\n" +
+	"\x06Attest\x12\x1a.fairlead.v1.AttestRequest\x1a\x1b.fairlead.v1.AttestResponse\"\x06\xea\xe0\x18\x020\x01\x12i\n" +
+	"\x10GetSTSParameters\x12$.fairlead.v1.GetSTSParametersRequest\x1a%.fairlead.v1.GetSTSParametersResponse\"\b\xea\xe0\x18\x04 \x010\x012\xc7\x01\n" +
+	"\x0fWorkloadService\x12U\n" +
 	"\n" +
-	"ReportSelf\x12\x1e.fairlead.v1.ReportSelfRequest\x1a\x1f.fairlead.v1.ReportSelfResponse\x12S\n" +
-	"\fWithdrawSelf\x12 .fairlead.v1.WithdrawSelfRequest\x1a!.fairlead.v1.WithdrawSelfResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"ReportSelf\x12\x1e.fairlead.v1.ReportSelfRequest\x1a\x1f.fairlead.v1.ReportSelfResponse\"\x06\xea\xe0\x18\x02 \x01\x12]\n" +
+	"\fWithdrawSelf\x12 .fairlead.v1.WithdrawSelfRequest\x1a!.fairlead.v1.WithdrawSelfResponse\"\b\xea\xe0\x18\x04 \x018\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_attest_proto_rawDescOnce sync.Once
@@ -1258,6 +1261,7 @@ func file_fairlead_v1_attest_proto_init() {
 		return
 	}
 	file_fairlead_v1_host_proto_init()
+	file_fairlead_v1_options_proto_init()
 	file_fairlead_v1_source_proto_init()
 	file_fairlead_v1_attest_proto_msgTypes[0].OneofWrappers = []any{
 		(*BindingSpec_Kubernetes)(nil),

@@ -434,7 +434,7 @@ var File_fairlead_v1_audit_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_audit_proto_rawDesc = "" +
 	"\n" +
-	"\x17fairlead/v1/audit.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe5\x02\n" +
+	"\x17fairlead/v1/audit.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe5\x02\n" +
 	"\vAuditRecord\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x14\n" +
@@ -471,10 +471,14 @@ const file_fairlead_v1_audit_proto_rawDesc = "" +
 	"\x10unsealed_records\x18\x03 \x01(\x03R\x0funsealedRecords\x12\x12\n" +
 	"\x04head\x18\x04 \x01(\tR\x04head\x122\n" +
 	"\bproblems\x18\x05 \x03(\v2\x16.fairlead.v1.ConditionR\bproblems\x12,\n" +
-	"\x05notes\x18\x06 \x03(\v2\x16.fairlead.v1.ConditionR\x05notes2\xcd\x01\n" +
-	"\x0fAuditAPIService\x12_\n" +
-	"\x10ListAuditRecords\x12$.fairlead.v1.ListAuditRecordsRequest\x1a%.fairlead.v1.ListAuditRecordsResponse\x12Y\n" +
-	"\x0eVerifyAuditLog\x12\".fairlead.v1.VerifyAuditLogRequest\x1a#.fairlead.v1.VerifyAuditLogResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"\x05notes\x18\x06 \x03(\v2\x16.fairlead.v1.ConditionR\x05notes2\x85\x02\n" +
+	"\x0fAuditAPIService\x12\x80\x01\n" +
+	"\x10ListAuditRecords\x12$.fairlead.v1.ListAuditRecordsRequest\x1a%.fairlead.v1.ListAuditRecordsResponse\"\x1f\xea\xe0\x18\x1b\n" +
+	"\n" +
+	"audit.read\x12\aservice\x18\x02(\x010\x01\x12o\n" +
+	"\x0eVerifyAuditLog\x12\".fairlead.v1.VerifyAuditLogRequest\x1a#.fairlead.v1.VerifyAuditLogResponse\"\x14\xea\xe0\x18\x10\n" +
+	"\n" +
+	"audit.read(\x018\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_audit_proto_rawDescOnce sync.Once
@@ -523,6 +527,7 @@ func file_fairlead_v1_audit_proto_init() {
 		return
 	}
 	file_fairlead_v1_operator_proto_init()
+	file_fairlead_v1_options_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -425,7 +425,7 @@ var File_fairlead_v1_backup_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x18fairlead/v1/backup.proto\x12\vfairlead.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"T\n" +
+	"\x18fairlead/v1/backup.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"T\n" +
 	"\x13CreateBackupRequest\x12\x1c\n" +
 	"\trecipient\x18\x01 \x01(\tR\trecipient\x12\x1f\n" +
 	"\vomit_bucket\x18\x02 \x01(\bR\n" +
@@ -461,10 +461,12 @@ const file_fairlead_v1_backup_proto_rawDesc = "" +
 	"\rSuspendedWork\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
-	"\x05count\x18\x03 \x01(\x03R\x05count2\xc1\x01\n" +
-	"\x10BackupAPIService\x12U\n" +
-	"\fCreateBackup\x12 .fairlead.v1.CreateBackupRequest\x1a!.fairlead.v1.CreateBackupResponse0\x01\x12V\n" +
-	"\rConfirmBackup\x12!.fairlead.v1.ConfirmBackupRequest\x1a\".fairlead.v1.ConfirmBackupResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"\x05count\x18\x03 \x01(\x03R\x05count2\xf3\x01\n" +
+	"\x10BackupAPIService\x12o\n" +
+	"\fCreateBackup\x12 .fairlead.v1.CreateBackupRequest\x1a!.fairlead.v1.CreateBackupResponse\"\x18\xea\xe0\x18\x14\n" +
+	"\x0ebackups.create \x020\x010\x01\x12n\n" +
+	"\rConfirmBackup\x12!.fairlead.v1.ConfirmBackupRequest\x1a\".fairlead.v1.ConfirmBackupResponse\"\x16\xea\xe0\x18\x12\n" +
+	"\x0ebackups.create0\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_backup_proto_rawDescOnce sync.Once
@@ -509,6 +511,7 @@ func file_fairlead_v1_backup_proto_init() {
 	if File_fairlead_v1_backup_proto != nil {
 		return
 	}
+	file_fairlead_v1_options_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

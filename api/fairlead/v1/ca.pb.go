@@ -593,7 +593,7 @@ var File_fairlead_v1_ca_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_ca_proto_rawDesc = "" +
 	"\n" +
-	"\x14fairlead/v1/ca.proto\x12\vfairlead.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\x14\n" +
+	"\x14fairlead/v1/ca.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x14\n" +
 	"\x12GetCAStatusRequest\"D\n" +
 	"\x13GetCAStatusResponse\x12-\n" +
 	"\x06status\x18\x01 \x01(\v2\x15.fairlead.v1.CAStatusR\x06status\"%\n" +
@@ -627,12 +627,16 @@ const file_fairlead_v1_ca_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x120\n" +
 	"\x05until\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12\x14\n" +
-	"\x05error\x18\x05 \x01(\tR\x05error2\xcd\x02\n" +
-	"\fCAAPIService\x12P\n" +
-	"\vGetCAStatus\x12\x1f.fairlead.v1.GetCAStatusRequest\x1a .fairlead.v1.GetCAStatusResponse\x12G\n" +
-	"\bRotateCA\x12\x1c.fairlead.v1.RotateCARequest\x1a\x1d.fairlead.v1.RotateCAResponse\x12G\n" +
-	"\bRetireCA\x12\x1c.fairlead.v1.RetireCARequest\x1a\x1d.fairlead.v1.RetireCAResponse\x12Y\n" +
-	"\x0eGetTrustBundle\x12\".fairlead.v1.GetTrustBundleRequest\x1a#.fairlead.v1.GetTrustBundleResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"\x05error\x18\x05 \x01(\tR\x05error2\xbb\x03\n" +
+	"\fCAAPIService\x12m\n" +
+	"\vGetCAStatus\x12\x1f.fairlead.v1.GetCAStatusRequest\x1a .fairlead.v1.GetCAStatusResponse\"\x1b\xea\xe0\x18\x17\n" +
+	"\x11identities.manage(\x010\x01\x12b\n" +
+	"\bRotateCA\x12\x1c.fairlead.v1.RotateCARequest\x1a\x1d.fairlead.v1.RotateCAResponse\"\x19\xea\xe0\x18\x15\n" +
+	"\x11identities.manage0\x01\x12b\n" +
+	"\bRetireCA\x12\x1c.fairlead.v1.RetireCARequest\x1a\x1d.fairlead.v1.RetireCAResponse\"\x19\xea\xe0\x18\x15\n" +
+	"\x11identities.manage0\x01\x12t\n" +
+	"\x0eGetTrustBundle\x12\".fairlead.v1.GetTrustBundleRequest\x1a#.fairlead.v1.GetTrustBundleResponse\"\x19\xea\xe0\x18\x15\n" +
+	"\rservices.read\x18\x03(\x010\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_ca_proto_rawDescOnce sync.Once
@@ -690,6 +694,7 @@ func file_fairlead_v1_ca_proto_init() {
 	if File_fairlead_v1_ca_proto != nil {
 		return
 	}
+	file_fairlead_v1_options_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

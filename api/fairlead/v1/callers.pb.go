@@ -465,7 +465,7 @@ var File_fairlead_v1_callers_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_callers_proto_rawDesc = "" +
 	"\n" +
-	"\x19fairlead/v1/callers.proto\x12\vfairlead.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\x19\n" +
+	"\x19fairlead/v1/callers.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x19\n" +
 	"\x17GetDefaultAccessRequest\"\xc9\x01\n" +
 	"\x18GetDefaultAccessResponse\x12\x12\n" +
 	"\x04mode\x18\x01 \x01(\tR\x04mode\x128\n" +
@@ -490,11 +490,14 @@ const file_fairlead_v1_callers_proto_rawDesc = "" +
 	"\acallers\x18\x02 \x03(\tR\acallers\x12\x14\n" +
 	"\x05force\x18\x03 \x01(\bR\x05force\"?\n" +
 	"\x14AllowCallersResponse\x12'\n" +
-	"\x0fallowed_callers\x18\x01 \x03(\tR\x0eallowedCallers2\xa9\x02\n" +
-	"\x10CallerAPIService\x12_\n" +
-	"\x10GetDefaultAccess\x12$.fairlead.v1.GetDefaultAccessRequest\x1a%.fairlead.v1.GetDefaultAccessResponse\x12_\n" +
-	"\x10SetDefaultAccess\x12$.fairlead.v1.SetDefaultAccessRequest\x1a%.fairlead.v1.SetDefaultAccessResponse\x12S\n" +
-	"\fAllowCallers\x12 .fairlead.v1.AllowCallersRequest\x1a!.fairlead.v1.AllowCallersResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"\x0fallowed_callers\x18\x01 \x03(\tR\x0eallowedCallers2\xf8\x02\n" +
+	"\x10CallerAPIService\x12u\n" +
+	"\x10GetDefaultAccess\x12$.fairlead.v1.GetDefaultAccessRequest\x1a%.fairlead.v1.GetDefaultAccessResponse\"\x14\xea\xe0\x18\x10\n" +
+	"\fcluster.read(\x01\x12x\n" +
+	"\x10SetDefaultAccess\x12$.fairlead.v1.SetDefaultAccessRequest\x1a%.fairlead.v1.SetDefaultAccessResponse\"\x17\xea\xe0\x18\x13\n" +
+	"\x11cluster.configure\x12s\n" +
+	"\fAllowCallers\x12 .fairlead.v1.AllowCallersRequest\x1a!.fairlead.v1.AllowCallersResponse\"\x1e\xea\xe0\x18\x1a\n" +
+	"\x0fservices.deploy\x12\aserviceBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_callers_proto_rawDescOnce sync.Once
@@ -543,6 +546,7 @@ func file_fairlead_v1_callers_proto_init() {
 	if File_fairlead_v1_callers_proto != nil {
 		return
 	}
+	file_fairlead_v1_options_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -6795,7 +6795,7 @@ var File_fairlead_v1_discovery_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\n" +
-	"\x1bfairlead/v1/discovery.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x82\x01\n" +
+	"\x1bfairlead/v1/discovery.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x82\x01\n" +
 	"\x19GetEvidenceHistoryRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\binstance\x18\x02 \x01(\tR\binstance\x12/\n" +
@@ -7373,34 +7373,59 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x17SYNC_STATE_DISCONNECTED\x10\x03\x12\x17\n" +
 	"\x13SYNC_STATE_REJECTED\x10\x04\x12\x15\n" +
 	"\x11SYNC_STATE_DENIED\x10\x05\x12\x16\n" +
-	"\x12SYNC_STATE_DRIFTED\x10\x062\x8f\x11\n" +
-	"\x13DiscoveryAPIService\x12V\n" +
-	"\rListInstances\x12!.fairlead.v1.ListInstancesRequest\x1a\".fairlead.v1.ListInstancesResponse\x12\\\n" +
-	"\x0fExplainInstance\x12#.fairlead.v1.ExplainInstanceRequest\x1a$.fairlead.v1.ExplainInstanceResponse\x12e\n" +
-	"\x12GetEvidenceHistory\x12&.fairlead.v1.GetEvidenceHistoryRequest\x1a'.fairlead.v1.GetEvidenceHistoryResponse\x12b\n" +
-	"\x11GetTrafficHistory\x12%.fairlead.v1.GetTrafficHistoryRequest\x1a&.fairlead.v1.GetTrafficHistoryResponse\x12\\\n" +
-	"\x0fListTransitions\x12#.fairlead.v1.ListTransitionsRequest\x1a$.fairlead.v1.ListTransitionsResponse\x12P\n" +
-	"\vGetContract\x12\x1f.fairlead.v1.GetContractRequest\x1a .fairlead.v1.GetContractResponse\x12P\n" +
-	"\vSetContract\x12\x1f.fairlead.v1.SetContractRequest\x1a .fairlead.v1.SetContractResponse\x12P\n" +
-	"\vListProbers\x12\x1f.fairlead.v1.ListProbersRequest\x1a .fairlead.v1.ListProbersResponse\x12J\n" +
-	"\tListFlaps\x12\x1d.fairlead.v1.ListFlapsRequest\x1a\x1e.fairlead.v1.ListFlapsResponse\x12P\n" +
-	"\vDiffRuntime\x12\x1f.fairlead.v1.DiffRuntimeRequest\x1a .fairlead.v1.DiffRuntimeResponse\x12S\n" +
-	"\fTestContract\x12 .fairlead.v1.TestContractRequest\x1a!.fairlead.v1.TestContractResponse\x12_\n" +
-	"\x10SetStaticService\x12$.fairlead.v1.SetStaticServiceRequest\x1a%.fairlead.v1.SetStaticServiceResponse\x12e\n" +
-	"\x12ListStaticServices\x12&.fairlead.v1.ListStaticServicesRequest\x1a'.fairlead.v1.ListStaticServicesResponse\x12J\n" +
-	"\tGetPolicy\x12\x1d.fairlead.v1.GetPolicyRequest\x1a\x1e.fairlead.v1.GetPolicyResponse\x12J\n" +
-	"\tSetPolicy\x12\x1d.fairlead.v1.SetPolicyRequest\x1a\x1e.fairlead.v1.SetPolicyResponse\x12h\n" +
-	"\x13SetDisruptionBudget\x12'.fairlead.v1.SetDisruptionBudgetRequest\x1a(.fairlead.v1.SetDisruptionBudgetResponse\x12P\n" +
-	"\vSetFailover\x12\x1f.fairlead.v1.SetFailoverRequest\x1a .fairlead.v1.SetFailoverResponse\x12P\n" +
-	"\vDecideGuard\x12\x1f.fairlead.v1.DecideGuardRequest\x1a .fairlead.v1.DecideGuardResponse\x12\\\n" +
-	"\x0fListSubscribers\x12#.fairlead.v1.ListSubscribersRequest\x1a$.fairlead.v1.ListSubscribersResponse\x12P\n" +
-	"\vListRouters\x12\x1f.fairlead.v1.ListRoutersRequest\x1a .fairlead.v1.ListRoutersResponse\x12Y\n" +
-	"\x0eGetPropagation\x12\".fairlead.v1.GetPropagationRequest\x1a#.fairlead.v1.GetPropagationResponse\x12S\n" +
-	"\fPrepareDrill\x12 .fairlead.v1.PrepareDrillRequest\x1a!.fairlead.v1.PrepareDrillResponse\x12M\n" +
+	"\x12SYNC_STATE_DRIFTED\x10\x062\x81\x17\n" +
+	"\x13DiscoveryAPIService\x12v\n" +
+	"\rListInstances\x12!.fairlead.v1.ListInstancesRequest\x1a\".fairlead.v1.ListInstancesResponse\"\x1e\xea\xe0\x18\x1a\n" +
+	"\rservices.read\x12\aservice(\x01\x12|\n" +
+	"\x0fExplainInstance\x12#.fairlead.v1.ExplainInstanceRequest\x1a$.fairlead.v1.ExplainInstanceResponse\"\x1e\xea\xe0\x18\x1a\n" +
+	"\rservices.read\x12\aservice(\x01\x12\x87\x01\n" +
+	"\x12GetEvidenceHistory\x12&.fairlead.v1.GetEvidenceHistoryRequest\x1a'.fairlead.v1.GetEvidenceHistoryResponse\" \xea\xe0\x18\x1c\n" +
+	"\rservices.read\x12\aservice(\x018\x01\x12\x82\x01\n" +
+	"\x11GetTrafficHistory\x12%.fairlead.v1.GetTrafficHistoryRequest\x1a&.fairlead.v1.GetTrafficHistoryResponse\"\x1e\xea\xe0\x18\x1a\n" +
+	"\rservices.read\x12\aservice(\x01\x12~\n" +
+	"\x0fListTransitions\x12#.fairlead.v1.ListTransitionsRequest\x1a$.fairlead.v1.ListTransitionsResponse\" \xea\xe0\x18\x1c\n" +
+	"\rservices.read\x12\aservice(\x010\x01\x12p\n" +
+	"\vGetContract\x12\x1f.fairlead.v1.GetContractRequest\x1a .fairlead.v1.GetContractResponse\"\x1e\xea\xe0\x18\x1a\n" +
+	"\rservices.read\x12\aservice(\x01\x12p\n" +
+	"\vSetContract\x12\x1f.fairlead.v1.SetContractRequest\x1a .fairlead.v1.SetContractResponse\"\x1e\xea\xe0\x18\x1a\n" +
+	"\x0fservices.deploy\x12\aservice\x12f\n" +
+	"\vListProbers\x12\x1f.fairlead.v1.ListProbersRequest\x1a .fairlead.v1.ListProbersResponse\"\x14\xea\xe0\x18\x10\n" +
+	"\fcluster.read(\x01\x12j\n" +
+	"\tListFlaps\x12\x1d.fairlead.v1.ListFlapsRequest\x1a\x1e.fairlead.v1.ListFlapsResponse\"\x1e\xea\xe0\x18\x1a\n" +
+	"\rservices.read\x12\aservice(\x01\x12f\n" +
+	"\vDiffRuntime\x12\x1f.fairlead.v1.DiffRuntimeRequest\x1a .fairlead.v1.DiffRuntimeResponse\"\x14\xea\xe0\x18\x10\n" +
+	"\fcluster.read(\x01\x12s\n" +
+	"\fTestContract\x12 .fairlead.v1.TestContractRequest\x1a!.fairlead.v1.TestContractResponse\"\x1e\xea\xe0\x18\x1a\n" +
+	"\rservices.read\x12\aservice(\x01\x12\x83\x01\n" +
+	"\x10SetStaticService\x12$.fairlead.v1.SetStaticServiceRequest\x1a%.fairlead.v1.SetStaticServiceResponse\"\"\xea\xe0\x18\x1e\n" +
+	"\x0fcluster.operate\x12\aservice\x18\x010\x01\x12\x80\x01\n" +
+	"\x12ListStaticServices\x12&.fairlead.v1.ListStaticServicesRequest\x1a'.fairlead.v1.ListStaticServicesResponse\"\x19\xea\xe0\x18\x15\n" +
+	"\rservices.read\x18\x02(\x010\x01\x12j\n" +
+	"\tGetPolicy\x12\x1d.fairlead.v1.GetPolicyRequest\x1a\x1e.fairlead.v1.GetPolicyResponse\"\x1e\xea\xe0\x18\x1a\n" +
+	"\rservices.read\x12\aservice(\x01\x12j\n" +
+	"\tSetPolicy\x12\x1d.fairlead.v1.SetPolicyRequest\x1a\x1e.fairlead.v1.SetPolicyResponse\"\x1e\xea\xe0\x18\x1a\n" +
+	"\x0fservices.deploy\x12\aservice\x12\x88\x01\n" +
+	"\x13SetDisruptionBudget\x12'.fairlead.v1.SetDisruptionBudgetRequest\x1a(.fairlead.v1.SetDisruptionBudgetResponse\"\x1e\xea\xe0\x18\x1a\n" +
+	"\x0fservices.deploy\x12\aservice\x12p\n" +
+	"\vSetFailover\x12\x1f.fairlead.v1.SetFailoverRequest\x1a .fairlead.v1.SetFailoverResponse\"\x1e\xea\xe0\x18\x1a\n" +
+	"\x0fservices.deploy\x12\aservice\x12q\n" +
+	"\vDecideGuard\x12\x1f.fairlead.v1.DecideGuardRequest\x1a .fairlead.v1.DecideGuardResponse\"\x1f\xea\xe0\x18\x1b\n" +
+	"\x10services.operate\x12\aservice\x12|\n" +
+	"\x0fListSubscribers\x12#.fairlead.v1.ListSubscribersRequest\x1a$.fairlead.v1.ListSubscribersResponse\"\x1e\xea\xe0\x18\x1a\n" +
+	"\rservices.read\x12\aservice(\x01\x12p\n" +
+	"\vListRouters\x12\x1f.fairlead.v1.ListRoutersRequest\x1a .fairlead.v1.ListRoutersResponse\"\x1e\xea\xe0\x18\x1a\n" +
+	"\rservices.read\x12\aservice(\x01\x12y\n" +
+	"\x0eGetPropagation\x12\".fairlead.v1.GetPropagationRequest\x1a#.fairlead.v1.GetPropagationResponse\"\x1e\xea\xe0\x18\x1a\n" +
+	"\rservices.read\x12\aservice(\x01\x12l\n" +
+	"\fPrepareDrill\x12 .fairlead.v1.PrepareDrillRequest\x1a!.fairlead.v1.PrepareDrillResponse\"\x17\xea\xe0\x18\x13\n" +
+	"\x0fcluster.operate(\x01\x12d\n" +
 	"\n" +
-	"StartDrill\x12\x1e.fairlead.v1.StartDrillRequest\x1a\x1f.fairlead.v1.StartDrillResponse\x12G\n" +
-	"\bGetDrill\x12\x1c.fairlead.v1.GetDrillRequest\x1a\x1d.fairlead.v1.GetDrillResponse\x12J\n" +
-	"\tStopDrill\x12\x1d.fairlead.v1.StopDrillRequest\x1a\x1e.fairlead.v1.StopDrillResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"StartDrill\x12\x1e.fairlead.v1.StartDrillRequest\x1a\x1f.fairlead.v1.StartDrillResponse\"\x15\xea\xe0\x18\x11\n" +
+	"\x0fcluster.operate\x12]\n" +
+	"\bGetDrill\x12\x1c.fairlead.v1.GetDrillRequest\x1a\x1d.fairlead.v1.GetDrillResponse\"\x14\xea\xe0\x18\x10\n" +
+	"\fcluster.read(\x01\x12a\n" +
+	"\tStopDrill\x12\x1d.fairlead.v1.StopDrillRequest\x1a\x1e.fairlead.v1.StopDrillResponse\"\x15\xea\xe0\x18\x11\n" +
+	"\x0fcluster.operateBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_discovery_proto_rawDescOnce sync.Once
@@ -7706,6 +7731,7 @@ func file_fairlead_v1_discovery_proto_init() {
 		return
 	}
 	file_fairlead_v1_operator_proto_init()
+	file_fairlead_v1_options_proto_init()
 	file_fairlead_v1_discovery_proto_msgTypes[24].OneofWrappers = []any{}
 	file_fairlead_v1_discovery_proto_msgTypes[25].OneofWrappers = []any{}
 	file_fairlead_v1_discovery_proto_msgTypes[29].OneofWrappers = []any{}

@@ -789,7 +789,7 @@ var File_fairlead_v1_evacuation_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_evacuation_proto_rawDesc = "" +
 	"\n" +
-	"\x1cfairlead/v1/evacuation.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe5\x03\n" +
+	"\x1cfairlead/v1/evacuation.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe5\x03\n" +
 	"\x10EvacuationStatus\x12\x12\n" +
 	"\x04zone\x18\x01 \x01(\tR\x04zone\x12\x16\n" +
 	"\x06region\x18\x02 \x01(\tR\x06region\x12\x14\n" +
@@ -853,12 +853,16 @@ const file_fairlead_v1_evacuation_proto_rawDesc = "" +
 	"\x03off\x18\x02 \x01(\bR\x03off\x12\x1c\n" +
 	"\tautomatic\x18\x03 \x01(\bR\tautomatic\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x14\n" +
-	"\x05actor\x18\x05 \x01(\tR\x05actor2\x8c\x03\n" +
-	"\x12FailoverAPIService\x12V\n" +
-	"\rStartFailover\x12!.fairlead.v1.StartFailoverRequest\x1a\".fairlead.v1.StartFailoverResponse\x12\\\n" +
-	"\x0fRestoreFailover\x12#.fairlead.v1.RestoreFailoverRequest\x1a$.fairlead.v1.RestoreFailoverResponse\x12\\\n" +
-	"\x0fConfirmFailover\x12#.fairlead.v1.ConfirmFailoverRequest\x1a$.fairlead.v1.ConfirmFailoverResponse\x12b\n" +
-	"\x11GetFailoverStatus\x12%.fairlead.v1.GetFailoverStatusRequest\x1a&.fairlead.v1.GetFailoverStatusResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"\x05actor\x18\x05 \x01(\tR\x05actor2\xe7\x03\n" +
+	"\x12FailoverAPIService\x12m\n" +
+	"\rStartFailover\x12!.fairlead.v1.StartFailoverRequest\x1a\".fairlead.v1.StartFailoverResponse\"\x15\xea\xe0\x18\x11\n" +
+	"\x0fcluster.operate\x12s\n" +
+	"\x0fRestoreFailover\x12#.fairlead.v1.RestoreFailoverRequest\x1a$.fairlead.v1.RestoreFailoverResponse\"\x15\xea\xe0\x18\x11\n" +
+	"\x0fcluster.operate\x12s\n" +
+	"\x0fConfirmFailover\x12#.fairlead.v1.ConfirmFailoverRequest\x1a$.fairlead.v1.ConfirmFailoverResponse\"\x15\xea\xe0\x18\x11\n" +
+	"\x0fcluster.operate\x12x\n" +
+	"\x11GetFailoverStatus\x12%.fairlead.v1.GetFailoverStatusRequest\x1a&.fairlead.v1.GetFailoverStatusResponse\"\x14\xea\xe0\x18\x10\n" +
+	"\fcluster.read(\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_evacuation_proto_rawDescOnce sync.Once
@@ -923,6 +927,7 @@ func file_fairlead_v1_evacuation_proto_init() {
 		return
 	}
 	file_fairlead_v1_operator_proto_init()
+	file_fairlead_v1_options_proto_init()
 	file_fairlead_v1_evacuation_proto_msgTypes[0].OneofWrappers = []any{}
 	file_fairlead_v1_evacuation_proto_msgTypes[9].OneofWrappers = []any{}
 	type x struct{}

@@ -449,7 +449,7 @@ var File_fairlead_v1_exposure_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_exposure_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/exposure.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x1egoogle/protobuf/duration.proto\"\xcf\x02\n" +
+	"\x1afairlead/v1/exposure.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\"\xcf\x02\n" +
 	"\bExposure\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1d\n" +
 	"\n" +
@@ -487,11 +487,14 @@ const file_fairlead_v1_exposure_proto_rawDesc = "" +
 	"\x10pending_gateways\x18\x02 \x03(\tR\x0fpendingGateways\"\x16\n" +
 	"\x14ListExposuresRequest\"L\n" +
 	"\x15ListExposuresResponse\x123\n" +
-	"\texposures\x18\x01 \x03(\v2\x15.fairlead.v1.ExposureR\texposures2\xf8\x01\n" +
-	"\x12ExposureAPIService\x12A\n" +
-	"\x06Expose\x12\x1a.fairlead.v1.ExposeRequest\x1a\x1b.fairlead.v1.ExposeResponse\x12G\n" +
-	"\bUnexpose\x12\x1c.fairlead.v1.UnexposeRequest\x1a\x1d.fairlead.v1.UnexposeResponse\x12V\n" +
-	"\rListExposures\x12!.fairlead.v1.ListExposuresRequest\x1a\".fairlead.v1.ListExposuresResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"\texposures\x18\x01 \x03(\v2\x15.fairlead.v1.ExposureR\texposures2\xd3\x02\n" +
+	"\x12ExposureAPIService\x12a\n" +
+	"\x06Expose\x12\x1a.fairlead.v1.ExposeRequest\x1a\x1b.fairlead.v1.ExposeResponse\"\x1e\xea\xe0\x18\x1a\n" +
+	"\x0fservices.deploy\x12\aservice\x12g\n" +
+	"\bUnexpose\x12\x1c.fairlead.v1.UnexposeRequest\x1a\x1d.fairlead.v1.UnexposeResponse\"\x1e\xea\xe0\x18\x1a\n" +
+	"\x0fservices.deploy\x12\aservice\x12q\n" +
+	"\rListExposures\x12!.fairlead.v1.ListExposuresRequest\x1a\".fairlead.v1.ListExposuresResponse\"\x19\xea\xe0\x18\x15\n" +
+	"\rservices.read\x18\x02(\x010\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_exposure_proto_rawDescOnce sync.Once
@@ -543,6 +546,7 @@ func file_fairlead_v1_exposure_proto_init() {
 		return
 	}
 	file_fairlead_v1_operator_proto_init()
+	file_fairlead_v1_options_proto_init()
 	file_fairlead_v1_exposure_proto_msgTypes[1].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -2950,7 +2950,7 @@ var File_fairlead_v1_host_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\n" +
-	"\x16fairlead/v1/host.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa5\x02\n" +
+	"\x16fairlead/v1/host.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x19fairlead/v1/options.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa5\x02\n" +
 	"\rAttachRequest\x12.\n" +
 	"\x05hello\x18\x01 \x01(\v2\x16.fairlead.v1.HostHelloH\x00R\x05hello\x121\n" +
 	"\x06report\x18\x02 \x01(\v2\x17.fairlead.v1.HostReportH\x00R\x06report\x124\n" +
@@ -3183,11 +3183,12 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x14FetchArtifactRequest\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\"-\n" +
 	"\x15FetchArtifactResponse\x12\x14\n" +
-	"\x05chunk\x18\x01 \x01(\fR\x05chunk2\xfc\x03\n" +
+	"\x05chunk\x18\x01 \x01(\fR\x05chunk2\x8c\x04\n" +
 	"\x12HostControlService\x12E\n" +
 	"\x06Attach\x12\x1a.fairlead.v1.AttachRequest\x1a\x1b.fairlead.v1.AttachResponse(\x010\x01\x12X\n" +
-	"\rFetchArtifact\x12!.fairlead.v1.FetchArtifactRequest\x1a\".fairlead.v1.FetchArtifactResponse0\x01\x12P\n" +
-	"\vFetchSecret\x12\x1f.fairlead.v1.FetchSecretRequest\x1a .fairlead.v1.FetchSecretResponse\x12F\n" +
+	"\rFetchArtifact\x12!.fairlead.v1.FetchArtifactRequest\x1a\".fairlead.v1.FetchArtifactResponse0\x01\x12`\n" +
+	"\vFetchSecret\x12\x1f.fairlead.v1.FetchSecretRequest\x1a .fairlead.v1.FetchSecretResponse\"\x0e\xea\xe0\x18\n" +
+	"\x12\x04name \x020\x01\x12F\n" +
 	"\aSendLog\x12\x1b.fairlead.v1.SendLogRequest\x1a\x1c.fairlead.v1.SendLogResponse(\x01\x12S\n" +
 	"\fLeaseJobTask\x12 .fairlead.v1.LeaseJobTaskRequest\x1a!.fairlead.v1.LeaseJobTaskResponse\x12V\n" +
 	"\rFinishJobTask\x12!.fairlead.v1.FinishJobTaskRequest\x1a\".fairlead.v1.FinishJobTaskResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
@@ -3315,6 +3316,7 @@ func file_fairlead_v1_host_proto_init() {
 		return
 	}
 	file_fairlead_v1_common_proto_init()
+	file_fairlead_v1_options_proto_init()
 	file_fairlead_v1_template_proto_init()
 	file_fairlead_v1_host_proto_msgTypes[0].OneofWrappers = []any{
 		(*AttachRequest_Hello)(nil),

@@ -959,7 +959,7 @@ var File_fairlead_v1_identity_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_identity_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/identity.proto\x12\vfairlead.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"i\n" +
+	"\x1afairlead/v1/identity.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"i\n" +
 	"\vJoinRequest\x12\x19\n" +
 	"\x05token\x18\x01 \x01(\tB\x03\x80\x01\x01R\x05token\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x17\n" +
@@ -1023,15 +1023,18 @@ const file_fairlead_v1_identity_proto_rawDesc = "" +
 	"\x17WatchRevocationsRequest\x12\x1a\n" +
 	"\benforced\x18\x01 \x03(\tR\benforced\"4\n" +
 	"\x18WatchRevocationsResponse\x12\x18\n" +
-	"\arevoked\x18\x01 \x03(\tR\arevoked2\xaf\x05\n" +
-	"\x0fIdentityService\x12;\n" +
-	"\x04Join\x12\x18.fairlead.v1.JoinRequest\x1a\x19.fairlead.v1.JoinResponse\x12>\n" +
-	"\x05Renew\x12\x19.fairlead.v1.RenewRequest\x1a\x1a.fairlead.v1.RenewResponse\x12P\n" +
-	"\vIssueCaller\x12\x1f.fairlead.v1.IssueCallerRequest\x1a .fairlead.v1.IssueCallerResponse\x12S\n" +
-	"\fIssueService\x12 .fairlead.v1.IssueServiceRequest\x1a!.fairlead.v1.IssueServiceResponse\x12_\n" +
-	"\x10RenewAssignments\x12$.fairlead.v1.RenewAssignmentsRequest\x1a%.fairlead.v1.RenewAssignmentsResponse\x12Y\n" +
-	"\x0eRevokeIdentity\x12\".fairlead.v1.RevokeIdentityRequest\x1a#.fairlead.v1.RevokeIdentityResponse\x12Y\n" +
-	"\x0eListIdentities\x12\".fairlead.v1.ListIdentitiesRequest\x1a#.fairlead.v1.ListIdentitiesResponse\x12a\n" +
+	"\arevoked\x18\x01 \x03(\tR\arevoked2\xa3\x06\n" +
+	"\x0fIdentityService\x12C\n" +
+	"\x04Join\x12\x18.fairlead.v1.JoinRequest\x1a\x19.fairlead.v1.JoinResponse\"\x06\xea\xe0\x18\x020\x01\x12H\n" +
+	"\x05Renew\x12\x19.fairlead.v1.RenewRequest\x1a\x1a.fairlead.v1.RenewResponse\"\b\xea\xe0\x18\x04 \x010\x01\x12k\n" +
+	"\vIssueCaller\x12\x1f.fairlead.v1.IssueCallerRequest\x1a .fairlead.v1.IssueCallerResponse\"\x19\xea\xe0\x18\x15\n" +
+	"\x11identities.manage0\x01\x12]\n" +
+	"\fIssueService\x12 .fairlead.v1.IssueServiceRequest\x1a!.fairlead.v1.IssueServiceResponse\"\b\xea\xe0\x18\x04 \x010\x01\x12i\n" +
+	"\x10RenewAssignments\x12$.fairlead.v1.RenewAssignmentsRequest\x1a%.fairlead.v1.RenewAssignmentsResponse\"\b\xea\xe0\x18\x04 \x010\x01\x12t\n" +
+	"\x0eRevokeIdentity\x12\".fairlead.v1.RevokeIdentityRequest\x1a#.fairlead.v1.RevokeIdentityResponse\"\x19\xea\xe0\x18\x15\n" +
+	"\x11identities.manage0\x01\x12q\n" +
+	"\x0eListIdentities\x12\".fairlead.v1.ListIdentitiesRequest\x1a#.fairlead.v1.ListIdentitiesResponse\"\x16\xea\xe0\x18\x12\n" +
+	"\fcluster.read(\x010\x01\x12a\n" +
 	"\x10WatchRevocations\x12$.fairlead.v1.WatchRevocationsRequest\x1a%.fairlead.v1.WatchRevocationsResponse0\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
@@ -1099,6 +1102,7 @@ func file_fairlead_v1_identity_proto_init() {
 	if File_fairlead_v1_identity_proto != nil {
 		return
 	}
+	file_fairlead_v1_options_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -1774,7 +1774,7 @@ var File_fairlead_v1_job_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_job_proto_rawDesc = "" +
 	"\n" +
-	"\x15fairlead/v1/job.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe5\x04\n" +
+	"\x15fairlead/v1/job.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe5\x04\n" +
 	"\aJobSpec\x121\n" +
 	"\btemplate\x18\x01 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\x12\x14\n" +
 	"\x05tasks\x18\x02 \x01(\x05R\x05tasks\x12 \n" +
@@ -1925,19 +1925,29 @@ const file_fairlead_v1_job_proto_rawDesc = "" +
 	"\x12RUN_STATE_STOPPING\x10\x03\x12\x17\n" +
 	"\x13RUN_STATE_SUCCEEDED\x10\x04\x12\x14\n" +
 	"\x10RUN_STATE_FAILED\x10\x05\x12\x17\n" +
-	"\x13RUN_STATE_CANCELLED\x10\x062\xf7\x05\n" +
-	"\rJobAPIService\x12J\n" +
-	"\tDeployJob\x12\x1d.fairlead.v1.DeployJobRequest\x1a\x1e.fairlead.v1.DeployJobResponse\x12A\n" +
-	"\x06GetJob\x12\x1a.fairlead.v1.GetJobRequest\x1a\x1b.fairlead.v1.GetJobResponse\x12G\n" +
-	"\bListJobs\x12\x1c.fairlead.v1.ListJobsRequest\x1a\x1d.fairlead.v1.ListJobsResponse\x12M\n" +
+	"\x13RUN_STATE_CANCELLED\x10\x062\x8a\b\n" +
+	"\rJobAPIService\x12h\n" +
+	"\tDeployJob\x12\x1d.fairlead.v1.DeployJobRequest\x1a\x1e.fairlead.v1.DeployJobResponse\"\x1c\xea\xe0\x18\x18\n" +
+	"\x0fservices.deploy\x12\x03job8\x01\x12]\n" +
+	"\x06GetJob\x12\x1a.fairlead.v1.GetJobRequest\x1a\x1b.fairlead.v1.GetJobResponse\"\x1a\xea\xe0\x18\x16\n" +
+	"\rservices.read\x12\x03job(\x01\x12`\n" +
+	"\bListJobs\x12\x1c.fairlead.v1.ListJobsRequest\x1a\x1d.fairlead.v1.ListJobsResponse\"\x17\xea\xe0\x18\x13\n" +
+	"\rservices.read\x18\x02(\x01\x12i\n" +
 	"\n" +
-	"SuspendJob\x12\x1e.fairlead.v1.SuspendJobRequest\x1a\x1f.fairlead.v1.SuspendJobResponse\x12J\n" +
-	"\tDeleteJob\x12\x1d.fairlead.v1.DeleteJobRequest\x1a\x1e.fairlead.v1.DeleteJobResponse\x12A\n" +
-	"\x06RunJob\x12\x1a.fairlead.v1.RunJobRequest\x1a\x1b.fairlead.v1.RunJobResponse\x12A\n" +
-	"\x06GetRun\x12\x1a.fairlead.v1.GetRunRequest\x1a\x1b.fairlead.v1.GetRunResponse\x12G\n" +
-	"\bListRuns\x12\x1c.fairlead.v1.ListRunsRequest\x1a\x1d.fairlead.v1.ListRunsResponse\x12J\n" +
-	"\tCancelRun\x12\x1d.fairlead.v1.CancelRunRequest\x1a\x1e.fairlead.v1.CancelRunResponse\x12X\n" +
-	"\rStreamRunLogs\x12!.fairlead.v1.StreamRunLogsRequest\x1a\".fairlead.v1.StreamRunLogsResponse0\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"SuspendJob\x12\x1e.fairlead.v1.SuspendJobRequest\x1a\x1f.fairlead.v1.SuspendJobResponse\"\x1a\xea\xe0\x18\x16\n" +
+	"\x0fservices.deploy\x12\x03job\x12f\n" +
+	"\tDeleteJob\x12\x1d.fairlead.v1.DeleteJobRequest\x1a\x1e.fairlead.v1.DeleteJobResponse\"\x1a\xea\xe0\x18\x16\n" +
+	"\x0fservices.deploy\x12\x03job\x12]\n" +
+	"\x06RunJob\x12\x1a.fairlead.v1.RunJobRequest\x1a\x1b.fairlead.v1.RunJobResponse\"\x1a\xea\xe0\x18\x16\n" +
+	"\x0fservices.deploy\x12\x03job\x12]\n" +
+	"\x06GetRun\x12\x1a.fairlead.v1.GetRunRequest\x1a\x1b.fairlead.v1.GetRunResponse\"\x1a\xea\xe0\x18\x16\n" +
+	"\rservices.read\x12\x03run(\x01\x12c\n" +
+	"\bListRuns\x12\x1c.fairlead.v1.ListRunsRequest\x1a\x1d.fairlead.v1.ListRunsResponse\"\x1a\xea\xe0\x18\x16\n" +
+	"\rservices.read\x12\x03job(\x01\x12f\n" +
+	"\tCancelRun\x12\x1d.fairlead.v1.CancelRunRequest\x1a\x1e.fairlead.v1.CancelRunResponse\"\x1a\xea\xe0\x18\x16\n" +
+	"\x0fservices.deploy\x12\x03run\x12p\n" +
+	"\rStreamRunLogs\x12!.fairlead.v1.StreamRunLogsRequest\x1a\".fairlead.v1.StreamRunLogsResponse\"\x16\xea\xe0\x18\x12\n" +
+	"\tlogs.read\x12\x03run(\x010\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_job_proto_rawDescOnce sync.Once
@@ -2056,6 +2066,7 @@ func file_fairlead_v1_job_proto_init() {
 		return
 	}
 	file_fairlead_v1_operator_proto_init()
+	file_fairlead_v1_options_proto_init()
 	file_fairlead_v1_template_proto_init()
 	file_fairlead_v1_job_proto_msgTypes[0].OneofWrappers = []any{}
 	file_fairlead_v1_job_proto_msgTypes[24].OneofWrappers = []any{}

@@ -5965,7 +5965,7 @@ var File_fairlead_v1_operator_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/operator.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/rollout.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xea\x01\n" +
+	"\x1afairlead/v1/operator.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x19fairlead/v1/rollout.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xea\x01\n" +
 	"\tCondition\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12=\n" +
 	"\adetails\x18\x02 \x03(\v2#.fairlead.v1.Condition.DetailsEntryR\adetails\x120\n" +
@@ -6493,46 +6493,77 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x14HEALTH_STATE_UNKNOWN\x10\x01\x12\x16\n" +
 	"\x12HEALTH_STATE_READY\x10\x02\x12\x19\n" +
 	"\x15HEALTH_STATE_DEGRADED\x10\x03\x12\x15\n" +
-	"\x11HEALTH_STATE_DOWN\x10\x042\xb9\x0f\n" +
-	"\x11ServiceAPIService\x12A\n" +
-	"\x06Deploy\x12\x1a.fairlead.v1.DeployRequest\x1a\x1b.fairlead.v1.DeployResponse\x12^\n" +
-	"\x0fWatchDeployment\x12#.fairlead.v1.WatchDeploymentRequest\x1a$.fairlead.v1.WatchDeploymentResponse0\x01\x12M\n" +
+	"\x11HEALTH_STATE_DOWN\x10\x042\xa7\x15\n" +
+	"\x11ServiceAPIService\x12e\n" +
+	"\x06Deploy\x12\x1a.fairlead.v1.DeployRequest\x1a\x1b.fairlead.v1.DeployResponse\"\"\xea\xe0\x18\x1e\n" +
+	"\x0fservices.deploy\x12\aservice0\x018\x01\x12\x80\x01\n" +
+	"\x0fWatchDeployment\x12#.fairlead.v1.WatchDeploymentRequest\x1a$.fairlead.v1.WatchDeploymentResponse\" \xea\xe0\x18\x1c\n" +
+	"\rservices.read\x12\aservice(\x010\x010\x01\x12o\n" +
 	"\n" +
-	"GetService\x12\x1e.fairlead.v1.GetServiceRequest\x1a\x1f.fairlead.v1.GetServiceResponse\x12S\n" +
-	"\fListServices\x12 .fairlead.v1.ListServicesRequest\x1a!.fairlead.v1.ListServicesResponse\x12J\n" +
-	"\tGetStatus\x12\x1d.fairlead.v1.GetStatusRequest\x1a\x1e.fairlead.v1.GetStatusResponse\x12V\n" +
-	"\rListRevisions\x12!.fairlead.v1.ListRevisionsRequest\x1a\".fairlead.v1.ListRevisionsResponse\x12S\n" +
-	"\fScaleService\x12 .fairlead.v1.ScaleServiceRequest\x1a!.fairlead.v1.ScaleServiceResponse\x12Y\n" +
-	"\x0eRestartService\x12\".fairlead.v1.RestartServiceRequest\x1a#.fairlead.v1.RestartServiceResponse\x12V\n" +
-	"\rDeleteService\x12!.fairlead.v1.DeleteServiceRequest\x1a\".fairlead.v1.DeleteServiceResponse\x12M\n" +
+	"GetService\x12\x1e.fairlead.v1.GetServiceRequest\x1a\x1f.fairlead.v1.GetServiceResponse\" \xea\xe0\x18\x1c\n" +
+	"\rservices.read\x12\aservice(\x010\x01\x12l\n" +
+	"\fListServices\x12 .fairlead.v1.ListServicesRequest\x1a!.fairlead.v1.ListServicesResponse\"\x17\xea\xe0\x18\x13\n" +
+	"\rservices.read\x18\x02(\x01\x12j\n" +
+	"\tGetStatus\x12\x1d.fairlead.v1.GetStatusRequest\x1a\x1e.fairlead.v1.GetStatusResponse\"\x1e\xea\xe0\x18\x1a\n" +
+	"\rservices.read\x12\aservice(\x01\x12x\n" +
+	"\rListRevisions\x12!.fairlead.v1.ListRevisionsRequest\x1a\".fairlead.v1.ListRevisionsResponse\" \xea\xe0\x18\x1c\n" +
+	"\rservices.read\x12\aservice(\x010\x01\x12u\n" +
+	"\fScaleService\x12 .fairlead.v1.ScaleServiceRequest\x1a!.fairlead.v1.ScaleServiceResponse\" \xea\xe0\x18\x1c\n" +
+	"\x0fservices.deploy\x12\aservice0\x01\x12{\n" +
+	"\x0eRestartService\x12\".fairlead.v1.RestartServiceRequest\x1a#.fairlead.v1.RestartServiceResponse\" \xea\xe0\x18\x1c\n" +
+	"\x0fservices.deploy\x12\aservice0\x01\x12x\n" +
+	"\rDeleteService\x12!.fairlead.v1.DeleteServiceRequest\x1a\".fairlead.v1.DeleteServiceResponse\" \xea\xe0\x18\x1c\n" +
+	"\x0fservices.deploy\x12\aservice0\x01\x12o\n" +
 	"\n" +
-	"SetTraffic\x12\x1e.fairlead.v1.SetTrafficRequest\x1a\x1f.fairlead.v1.SetTrafficResponse\x12\\\n" +
-	"\x0fRollbackService\x12#.fairlead.v1.RollbackServiceRequest\x1a$.fairlead.v1.RollbackServiceResponse\x12S\n" +
-	"\fAbortService\x12 .fairlead.v1.AbortServiceRequest\x1a!.fairlead.v1.AbortServiceResponse\x12Y\n" +
-	"\x0ePromoteService\x12\".fairlead.v1.PromoteServiceRequest\x1a#.fairlead.v1.PromoteServiceResponse\x12M\n" +
+	"SetTraffic\x12\x1e.fairlead.v1.SetTrafficRequest\x1a\x1f.fairlead.v1.SetTrafficResponse\" \xea\xe0\x18\x1c\n" +
+	"\x0fservices.deploy\x12\aservice0\x01\x12~\n" +
+	"\x0fRollbackService\x12#.fairlead.v1.RollbackServiceRequest\x1a$.fairlead.v1.RollbackServiceResponse\" \xea\xe0\x18\x1c\n" +
+	"\x0fservices.deploy\x12\aservice0\x01\x12u\n" +
+	"\fAbortService\x12 .fairlead.v1.AbortServiceRequest\x1a!.fairlead.v1.AbortServiceResponse\" \xea\xe0\x18\x1c\n" +
+	"\x0fservices.deploy\x12\aservice0\x01\x12{\n" +
+	"\x0ePromoteService\x12\".fairlead.v1.PromoteServiceRequest\x1a#.fairlead.v1.PromoteServiceResponse\" \xea\xe0\x18\x1c\n" +
+	"\x0fservices.deploy\x12\aservice0\x01\x12m\n" +
 	"\n" +
-	"GetRollout\x12\x1e.fairlead.v1.GetRolloutRequest\x1a\x1f.fairlead.v1.GetRolloutResponse\x12S\n" +
-	"\fRetryService\x12 .fairlead.v1.RetryServiceRequest\x1a!.fairlead.v1.RetryServiceResponse\x12S\n" +
-	"\fPauseService\x12 .fairlead.v1.PauseServiceRequest\x1a!.fairlead.v1.PauseServiceResponse\x12V\n" +
-	"\rResumeService\x12!.fairlead.v1.ResumeServiceRequest\x1a\".fairlead.v1.ResumeServiceResponse\x12Y\n" +
-	"\x0eDeleteRevision\x12\".fairlead.v1.DeleteRevisionRequest\x1a#.fairlead.v1.DeleteRevisionResponse\x12Y\n" +
-	"\x0eExplainService\x12\".fairlead.v1.ExplainServiceRequest\x1a#.fairlead.v1.ExplainServiceResponse\x12M\n" +
+	"GetRollout\x12\x1e.fairlead.v1.GetRolloutRequest\x1a\x1f.fairlead.v1.GetRolloutResponse\"\x1e\xea\xe0\x18\x1a\n" +
+	"\rservices.read\x12\aservice(\x01\x12u\n" +
+	"\fRetryService\x12 .fairlead.v1.RetryServiceRequest\x1a!.fairlead.v1.RetryServiceResponse\" \xea\xe0\x18\x1c\n" +
+	"\x0fservices.deploy\x12\aservice0\x01\x12u\n" +
+	"\fPauseService\x12 .fairlead.v1.PauseServiceRequest\x1a!.fairlead.v1.PauseServiceResponse\" \xea\xe0\x18\x1c\n" +
+	"\x0fservices.deploy\x12\aservice0\x01\x12x\n" +
+	"\rResumeService\x12!.fairlead.v1.ResumeServiceRequest\x1a\".fairlead.v1.ResumeServiceResponse\" \xea\xe0\x18\x1c\n" +
+	"\x0fservices.deploy\x12\aservice0\x01\x12y\n" +
+	"\x0eDeleteRevision\x12\".fairlead.v1.DeleteRevisionRequest\x1a#.fairlead.v1.DeleteRevisionResponse\"\x1e\xea\xe0\x18\x1a\n" +
+	"\x0fservices.deploy\x12\aservice\x12y\n" +
+	"\x0eExplainService\x12\".fairlead.v1.ExplainServiceRequest\x1a#.fairlead.v1.ExplainServiceResponse\"\x1e\xea\xe0\x18\x1a\n" +
+	"\rservices.read\x12\aservice(\x01\x12o\n" +
 	"\n" +
-	"ListEvents\x12\x1e.fairlead.v1.ListEventsRequest\x1a\x1f.fairlead.v1.ListEventsResponse\x12O\n" +
+	"ListEvents\x12\x1e.fairlead.v1.ListEventsRequest\x1a\x1f.fairlead.v1.ListEventsResponse\" \xea\xe0\x18\x1c\n" +
+	"\rservices.read\x12\aservice(\x010\x01\x12k\n" +
 	"\n" +
-	"StreamLogs\x12\x1e.fairlead.v1.StreamLogsRequest\x1a\x1f.fairlead.v1.StreamLogsResponse0\x01\x12[\n" +
-	"\x0eUploadArtifact\x12\".fairlead.v1.UploadArtifactRequest\x1a#.fairlead.v1.UploadArtifactResponse(\x01\x12P\n" +
-	"\vHasArtifact\x12\x1f.fairlead.v1.HasArtifactRequest\x1a .fairlead.v1.HasArtifactResponse2\x8f\x05\n" +
-	"\x0fAdminAPIService\x12P\n" +
-	"\vCreateToken\x12\x1f.fairlead.v1.CreateTokenRequest\x1a .fairlead.v1.CreateTokenResponse\x12S\n" +
-	"\fListGateways\x12 .fairlead.v1.ListGatewaysRequest\x1a!.fairlead.v1.ListGatewaysResponse\x12V\n" +
-	"\rRetireGateway\x12!.fairlead.v1.RetireGatewayRequest\x1a\".fairlead.v1.RetireGatewayResponse\x12J\n" +
-	"\tListHosts\x12\x1d.fairlead.v1.ListHostsRequest\x1a\x1e.fairlead.v1.ListHostsResponse\x12M\n" +
+	"StreamLogs\x12\x1e.fairlead.v1.StreamLogsRequest\x1a\x1f.fairlead.v1.StreamLogsResponse\"\x1a\xea\xe0\x18\x16\n" +
+	"\tlogs.read\x12\aservice(\x010\x01\x12v\n" +
+	"\x0eUploadArtifact\x12\".fairlead.v1.UploadArtifactRequest\x1a#.fairlead.v1.UploadArtifactResponse\"\x19\xea\xe0\x18\x15\n" +
+	"\x0fservices.deploy\x18\x030\x01(\x01\x12m\n" +
+	"\vHasArtifact\x12\x1f.fairlead.v1.HasArtifactRequest\x1a .fairlead.v1.HasArtifactResponse\"\x1b\xea\xe0\x18\x17\n" +
+	"\x0fservices.deploy\x18\x03 \x010\x012\xcc\x06\n" +
+	"\x0fAdminAPIService\x12k\n" +
+	"\vCreateToken\x12\x1f.fairlead.v1.CreateTokenRequest\x1a .fairlead.v1.CreateTokenResponse\"\x19\xea\xe0\x18\x15\n" +
+	"\x11identities.manage0\x01\x12i\n" +
+	"\fListGateways\x12 .fairlead.v1.ListGatewaysRequest\x1a!.fairlead.v1.ListGatewaysResponse\"\x14\xea\xe0\x18\x10\n" +
+	"\fcluster.read(\x01\x12m\n" +
+	"\rRetireGateway\x12!.fairlead.v1.RetireGatewayRequest\x1a\".fairlead.v1.RetireGatewayResponse\"\x15\xea\xe0\x18\x11\n" +
+	"\x0fcluster.operate\x12`\n" +
+	"\tListHosts\x12\x1d.fairlead.v1.ListHostsRequest\x1a\x1e.fairlead.v1.ListHostsResponse\"\x14\xea\xe0\x18\x10\n" +
+	"\fcluster.read(\x01\x12d\n" +
 	"\n" +
-	"RetireHost\x12\x1e.fairlead.v1.RetireHostRequest\x1a\x1f.fairlead.v1.RetireHostResponse\x12J\n" +
-	"\tDrainHost\x12\x1d.fairlead.v1.DrainHostRequest\x1a\x1e.fairlead.v1.DrainHostResponse\x12P\n" +
-	"\vUndrainHost\x12\x1f.fairlead.v1.UndrainHostRequest\x1a .fairlead.v1.UndrainHostResponse\x12D\n" +
-	"\aGetInfo\x12\x1b.fairlead.v1.GetInfoRequest\x1a\x1c.fairlead.v1.GetInfoResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"RetireHost\x12\x1e.fairlead.v1.RetireHostRequest\x1a\x1f.fairlead.v1.RetireHostResponse\"\x15\xea\xe0\x18\x11\n" +
+	"\x0fcluster.operate\x12a\n" +
+	"\tDrainHost\x12\x1d.fairlead.v1.DrainHostRequest\x1a\x1e.fairlead.v1.DrainHostResponse\"\x15\xea\xe0\x18\x11\n" +
+	"\x0fcluster.operate\x12g\n" +
+	"\vUndrainHost\x12\x1f.fairlead.v1.UndrainHostRequest\x1a .fairlead.v1.UndrainHostResponse\"\x15\xea\xe0\x18\x11\n" +
+	"\x0fcluster.operate\x12^\n" +
+	"\aGetInfo\x12\x1b.fairlead.v1.GetInfoRequest\x1a\x1c.fairlead.v1.GetInfoResponse\"\x18\xea\xe0\x18\x14\n" +
+	"\fcluster.read\x18\x02(\x010\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_operator_proto_rawDescOnce sync.Once
@@ -6816,6 +6847,7 @@ func file_fairlead_v1_operator_proto_init() {
 	if File_fairlead_v1_operator_proto != nil {
 		return
 	}
+	file_fairlead_v1_options_proto_init()
 	file_fairlead_v1_rollout_proto_init()
 	file_fairlead_v1_template_proto_init()
 	file_fairlead_v1_operator_proto_msgTypes[60].OneofWrappers = []any{

@@ -631,7 +631,7 @@ var File_fairlead_v1_override_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_override_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/override.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8f\x03\n" +
+	"\x1afairlead/v1/override.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8f\x03\n" +
 	"\bOverride\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1a\n" +
@@ -674,12 +674,16 @@ const file_fairlead_v1_override_proto_rawDesc = "" +
 	"\x14ListOverridesRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\"L\n" +
 	"\x15ListOverridesResponse\x123\n" +
-	"\toverrides\x18\x01 \x03(\v2\x15.fairlead.v1.OverrideR\toverrides2\xf7\x02\n" +
-	"\x12OverrideAPIService\x12P\n" +
-	"\vAddOverride\x12\x1f.fairlead.v1.AddOverrideRequest\x1a .fairlead.v1.AddOverrideResponse\x12\\\n" +
-	"\x0fApproveOverride\x12#.fairlead.v1.ApproveOverrideRequest\x1a$.fairlead.v1.ApproveOverrideResponse\x12Y\n" +
-	"\x0eRemoveOverride\x12\".fairlead.v1.RemoveOverrideRequest\x1a#.fairlead.v1.RemoveOverrideResponse\x12V\n" +
-	"\rListOverrides\x12!.fairlead.v1.ListOverridesRequest\x1a\".fairlead.v1.ListOverridesResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"\toverrides\x18\x01 \x03(\v2\x15.fairlead.v1.OverrideR\toverrides2\x84\x04\n" +
+	"\x12OverrideAPIService\x12s\n" +
+	"\vAddOverride\x12\x1f.fairlead.v1.AddOverrideRequest\x1a .fairlead.v1.AddOverrideResponse\"!\xea\xe0\x18\x1d\n" +
+	"\x10services.operate\x12\aservice \x02\x12\x7f\n" +
+	"\x0fApproveOverride\x12#.fairlead.v1.ApproveOverrideRequest\x1a$.fairlead.v1.ApproveOverrideResponse\"!\xea\xe0\x18\x1d\n" +
+	"\x10services.operate\x12\aservice \x02\x12|\n" +
+	"\x0eRemoveOverride\x12\".fairlead.v1.RemoveOverrideRequest\x1a#.fairlead.v1.RemoveOverrideResponse\"!\xea\xe0\x18\x1d\n" +
+	"\x10services.operate\x12\aservice \x02\x12z\n" +
+	"\rListOverrides\x12!.fairlead.v1.ListOverridesRequest\x1a\".fairlead.v1.ListOverridesResponse\"\"\xea\xe0\x18\x1e\n" +
+	"\rservices.read\x12\aservice\x18\x02(\x010\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_override_proto_rawDescOnce sync.Once
@@ -739,6 +743,7 @@ func file_fairlead_v1_override_proto_init() {
 	if File_fairlead_v1_override_proto != nil {
 		return
 	}
+	file_fairlead_v1_options_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

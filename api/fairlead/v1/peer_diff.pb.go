@@ -331,7 +331,7 @@ var File_fairlead_v1_peer_diff_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_peer_diff_proto_rawDesc = "" +
 	"\n" +
-	"\x1bfairlead/v1/peer_diff.proto\x12\vfairlead.v1\"\x8f\x01\n" +
+	"\x1bfairlead/v1/peer_diff.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\"\x8f\x01\n" +
 	"\x0ePeerDifference\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04item\x18\x02 \x01(\tR\x04item\x12\x14\n" +
@@ -353,10 +353,12 @@ const file_fairlead_v1_peer_diff_proto_rawDesc = "" +
 	"\x15ReconcilePeerResponse\x12;\n" +
 	"\n" +
 	"difference\x18\x01 \x01(\v2\x1b.fairlead.v1.PeerDifferenceR\n" +
-	"difference2\xb5\x01\n" +
-	"\x12PeerDiffAPIService\x12G\n" +
-	"\bDiffPeer\x12\x1c.fairlead.v1.DiffPeerRequest\x1a\x1d.fairlead.v1.DiffPeerResponse\x12V\n" +
-	"\rReconcilePeer\x12!.fairlead.v1.ReconcilePeerRequest\x1a\".fairlead.v1.ReconcilePeerResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"difference2\xe4\x01\n" +
+	"\x12PeerDiffAPIService\x12]\n" +
+	"\bDiffPeer\x12\x1c.fairlead.v1.DiffPeerRequest\x1a\x1d.fairlead.v1.DiffPeerResponse\"\x14\xea\xe0\x18\x10\n" +
+	"\fcluster.read(\x01\x12o\n" +
+	"\rReconcilePeer\x12!.fairlead.v1.ReconcilePeerRequest\x1a\".fairlead.v1.ReconcilePeerResponse\"\x17\xea\xe0\x18\x13\n" +
+	"\x11cluster.configureBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_peer_diff_proto_rawDescOnce sync.Once
@@ -397,6 +399,7 @@ func file_fairlead_v1_peer_diff_proto_init() {
 	if File_fairlead_v1_peer_diff_proto != nil {
 		return
 	}
+	file_fairlead_v1_options_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

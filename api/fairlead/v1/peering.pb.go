@@ -1568,7 +1568,7 @@ var File_fairlead_v1_peering_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_peering_proto_rawDesc = "" +
 	"\n" +
-	"\x19fairlead/v1/peering.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x19fairlead/v1/resolve.proto\x1a\x16fairlead/v1/view.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"w\n" +
+	"\x19fairlead/v1/peering.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x19fairlead/v1/options.proto\x1a\x19fairlead/v1/resolve.proto\x1a\x16fairlead/v1/view.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"w\n" +
 	"\x16CreatePeerTokenRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12+\n" +
 	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\x1c\n" +
@@ -1671,17 +1671,25 @@ const file_fairlead_v1_peering_proto_rawDesc = "" +
 	"\x11PeerServiceUpdate\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12/\n" +
 	"\x06change\x18\x02 \x01(\v2\x17.fairlead.v1.ViewChangeR\x06change\x12'\n" +
-	"\x0fhealthy_percent\x18\x03 \x01(\rR\x0ehealthyPercent2\xac\x05\n" +
-	"\x11PeeringAPIService\x12\\\n" +
-	"\x0fCreatePeerToken\x12#.fairlead.v1.CreatePeerTokenRequest\x1a$.fairlead.v1.CreatePeerTokenResponse\x12D\n" +
-	"\aAddPeer\x12\x1b.fairlead.v1.AddPeerRequest\x1a\x1c.fairlead.v1.AddPeerResponse\x12J\n" +
-	"\tListPeers\x12\x1d.fairlead.v1.ListPeersRequest\x1a\x1e.fairlead.v1.ListPeersResponse\x12M\n" +
+	"\x0fhealthy_percent\x18\x03 \x01(\rR\x0ehealthyPercent2\x89\a\n" +
+	"\x11PeeringAPIService\x12u\n" +
+	"\x0fCreatePeerToken\x12#.fairlead.v1.CreatePeerTokenRequest\x1a$.fairlead.v1.CreatePeerTokenResponse\"\x17\xea\xe0\x18\x13\n" +
+	"\x11identities.manage\x12_\n" +
+	"\aAddPeer\x12\x1b.fairlead.v1.AddPeerRequest\x1a\x1c.fairlead.v1.AddPeerResponse\"\x19\xea\xe0\x18\x15\n" +
+	"\x11identities.manage8\x01\x12`\n" +
+	"\tListPeers\x12\x1d.fairlead.v1.ListPeersRequest\x1a\x1e.fairlead.v1.ListPeersResponse\"\x14\xea\xe0\x18\x10\n" +
+	"\fcluster.read(\x01\x12f\n" +
 	"\n" +
-	"RemovePeer\x12\x1e.fairlead.v1.RemovePeerRequest\x1a\x1f.fairlead.v1.RemovePeerResponse\x12J\n" +
-	"\tSetExport\x12\x1d.fairlead.v1.SetExportRequest\x1a\x1e.fairlead.v1.SetExportResponse\x12S\n" +
-	"\fDeleteExport\x12 .fairlead.v1.DeleteExportRequest\x1a!.fairlead.v1.DeleteExportResponse\x12P\n" +
-	"\vListExports\x12\x1f.fairlead.v1.ListExportsRequest\x1a .fairlead.v1.ListExportsResponse\x12e\n" +
-	"\x12ResolvePeerService\x12&.fairlead.v1.ResolvePeerServiceRequest\x1a'.fairlead.v1.ResolvePeerServiceResponse2\xc4\x01\n" +
+	"RemovePeer\x12\x1e.fairlead.v1.RemovePeerRequest\x1a\x1f.fairlead.v1.RemovePeerResponse\"\x17\xea\xe0\x18\x13\n" +
+	"\x11identities.manage\x12j\n" +
+	"\tSetExport\x12\x1d.fairlead.v1.SetExportRequest\x1a\x1e.fairlead.v1.SetExportResponse\"\x1e\xea\xe0\x18\x1a\n" +
+	"\x0fservices.deploy\x12\aservice\x12s\n" +
+	"\fDeleteExport\x12 .fairlead.v1.DeleteExportRequest\x1a!.fairlead.v1.DeleteExportResponse\"\x1e\xea\xe0\x18\x1a\n" +
+	"\x0fservices.deploy\x12\aservice\x12i\n" +
+	"\vListExports\x12\x1f.fairlead.v1.ListExportsRequest\x1a .fairlead.v1.ListExportsResponse\"\x17\xea\xe0\x18\x13\n" +
+	"\rservices.read\x18\x02(\x01\x12\x85\x01\n" +
+	"\x12ResolvePeerService\x12&.fairlead.v1.ResolvePeerServiceRequest\x1a'.fairlead.v1.ResolvePeerServiceResponse\"\x1e\xea\xe0\x18\x1a\n" +
+	"\rservices.read\x12\aservice(\x012\xc4\x01\n" +
 	"\x16PeerReplicationService\x12\\\n" +
 	"\x0fRedeemPeerToken\x12#.fairlead.v1.RedeemPeerTokenRequest\x1a$.fairlead.v1.RedeemPeerTokenResponse\x12L\n" +
 	"\tWatchPeer\x12\x1d.fairlead.v1.WatchPeerRequest\x1a\x1e.fairlead.v1.WatchPeerResponse0\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
@@ -1788,6 +1796,7 @@ func file_fairlead_v1_peering_proto_init() {
 		return
 	}
 	file_fairlead_v1_common_proto_init()
+	file_fairlead_v1_options_proto_init()
 	file_fairlead_v1_resolve_proto_init()
 	file_fairlead_v1_view_proto_init()
 	file_fairlead_v1_peering_proto_msgTypes[9].OneofWrappers = []any{}

@@ -1259,7 +1259,7 @@ var File_fairlead_v1_queue_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_queue_proto_rawDesc = "" +
 	"\n" +
-	"\x17fairlead/v1/queue.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8a\x02\n" +
+	"\x17fairlead/v1/queue.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8a\x02\n" +
 	"\rQueueSettings\x12&\n" +
 	"\fmax_attempts\x18\x01 \x01(\x05H\x00R\vmaxAttempts\x88\x01\x01\x12@\n" +
 	"\x0elease_duration\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\rleaseDuration\x12 \n" +
@@ -1348,19 +1348,28 @@ const file_fairlead_v1_queue_proto_rawDesc = "" +
 	"\x03all\x18\x02 \x01(\bR\x03all\x12\x10\n" +
 	"\x03ids\x18\x03 \x03(\x03R\x03ids\"*\n" +
 	"\x12PurgeQueueResponse\x12\x14\n" +
-	"\x05count\x18\x01 \x01(\x05R\x05count2\xf3\x05\n" +
-	"\x0fQueueAPIService\x12P\n" +
-	"\vCreateQueue\x12\x1f.fairlead.v1.CreateQueueRequest\x1a .fairlead.v1.CreateQueueResponse\x12P\n" +
-	"\vUpdateQueue\x12\x1f.fairlead.v1.UpdateQueueRequest\x1a .fairlead.v1.UpdateQueueResponse\x12G\n" +
-	"\bGetQueue\x12\x1c.fairlead.v1.GetQueueRequest\x1a\x1d.fairlead.v1.GetQueueResponse\x12M\n" +
+	"\x05count\x18\x01 \x01(\x05R\x05count2\xe1\a\n" +
+	"\x0fQueueAPIService\x12j\n" +
+	"\vCreateQueue\x12\x1f.fairlead.v1.CreateQueueRequest\x1a .fairlead.v1.CreateQueueResponse\"\x18\xea\xe0\x18\x14\n" +
+	"\fqueues.write\x12\x04name\x12j\n" +
+	"\vUpdateQueue\x12\x1f.fairlead.v1.UpdateQueueRequest\x1a .fairlead.v1.UpdateQueueResponse\"\x18\xea\xe0\x18\x14\n" +
+	"\fqueues.write\x12\x04name\x12b\n" +
+	"\bGetQueue\x12\x1c.fairlead.v1.GetQueueRequest\x1a\x1d.fairlead.v1.GetQueueResponse\"\x19\xea\xe0\x18\x15\n" +
+	"\vqueues.read\x12\x04name(\x01\x12d\n" +
 	"\n" +
-	"ListQueues\x12\x1e.fairlead.v1.ListQueuesRequest\x1a\x1f.fairlead.v1.ListQueuesResponse\x12P\n" +
-	"\vDeleteQueue\x12\x1f.fairlead.v1.DeleteQueueRequest\x1a .fairlead.v1.DeleteQueueResponse\x12S\n" +
-	"\fPublishTasks\x12 .fairlead.v1.PublishTasksRequest\x1a!.fairlead.v1.PublishTasksResponse\x12Y\n" +
-	"\x0eListQueueTasks\x12\".fairlead.v1.ListQueueTasksRequest\x1a#.fairlead.v1.ListQueueTasksResponse\x12S\n" +
-	"\fRequeueTasks\x12 .fairlead.v1.RequeueTasksRequest\x1a!.fairlead.v1.RequeueTasksResponse\x12M\n" +
+	"ListQueues\x12\x1e.fairlead.v1.ListQueuesRequest\x1a\x1f.fairlead.v1.ListQueuesResponse\"\x15\xea\xe0\x18\x11\n" +
+	"\vqueues.read\x18\x02(\x01\x12j\n" +
+	"\vDeleteQueue\x12\x1f.fairlead.v1.DeleteQueueRequest\x1a .fairlead.v1.DeleteQueueResponse\"\x18\xea\xe0\x18\x14\n" +
+	"\fqueues.write\x12\x04name\x12n\n" +
+	"\fPublishTasks\x12 .fairlead.v1.PublishTasksRequest\x1a!.fairlead.v1.PublishTasksResponse\"\x19\xea\xe0\x18\x15\n" +
+	"\fqueues.write\x12\x05queue\x12v\n" +
+	"\x0eListQueueTasks\x12\".fairlead.v1.ListQueueTasksRequest\x1a#.fairlead.v1.ListQueueTasksResponse\"\x1b\xea\xe0\x18\x17\n" +
+	"\fqueues.write\x12\x05queue(\x01\x12n\n" +
+	"\fRequeueTasks\x12 .fairlead.v1.RequeueTasksRequest\x1a!.fairlead.v1.RequeueTasksResponse\"\x19\xea\xe0\x18\x15\n" +
+	"\fqueues.write\x12\x05queue\x12h\n" +
 	"\n" +
-	"PurgeQueue\x12\x1e.fairlead.v1.PurgeQueueRequest\x1a\x1f.fairlead.v1.PurgeQueueResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"PurgeQueue\x12\x1e.fairlead.v1.PurgeQueueRequest\x1a\x1f.fairlead.v1.PurgeQueueResponse\"\x19\xea\xe0\x18\x15\n" +
+	"\fqueues.write\x12\x05queueBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_queue_proto_rawDescOnce sync.Once
@@ -1444,6 +1453,7 @@ func file_fairlead_v1_queue_proto_init() {
 	if File_fairlead_v1_queue_proto != nil {
 		return
 	}
+	file_fairlead_v1_options_proto_init()
 	file_fairlead_v1_queue_proto_msgTypes[0].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

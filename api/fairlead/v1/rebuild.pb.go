@@ -1016,7 +1016,7 @@ var File_fairlead_v1_rebuild_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_rebuild_proto_rawDesc = "" +
 	"\n" +
-	"\x19fairlead/v1/rebuild.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x96\x01\n" +
+	"\x19fairlead/v1/rebuild.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x96\x01\n" +
 	"\x10EvidenceCoverage\x12\x18\n" +
 	"\aseconds\x18\x01 \x01(\x05R\aseconds\x12'\n" +
 	"\x0fmissing_seconds\x18\x02 \x01(\x05R\x0emissingSeconds\x12)\n" +
@@ -1090,13 +1090,18 @@ const file_fairlead_v1_rebuild_proto_rawDesc = "" +
 	"\binterval\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\binterval\x12\x10\n" +
 	"\x03off\x18\x02 \x01(\bR\x03off\"`\n" +
 	"\x1fSetRebuildDrillScheduleResponse\x12=\n" +
-	"\bschedule\x18\x01 \x01(\v2!.fairlead.v1.RebuildDrillScheduleR\bschedule2\xf8\x03\n" +
-	"\x11RebuildAPIService\x12_\n" +
-	"\x10PrepareRecompute\x12$.fairlead.v1.PrepareRecomputeRequest\x1a%.fairlead.v1.PrepareRecomputeResponse\x12J\n" +
-	"\tRecompute\x12\x1d.fairlead.v1.RecomputeRequest\x1a\x1e.fairlead.v1.RecomputeResponse\x12\\\n" +
-	"\x0fRunRebuildDrill\x12#.fairlead.v1.RunRebuildDrillRequest\x1a$.fairlead.v1.RunRebuildDrillResponse\x12b\n" +
-	"\x11ListRebuildDrills\x12%.fairlead.v1.ListRebuildDrillsRequest\x1a&.fairlead.v1.ListRebuildDrillsResponse\x12t\n" +
-	"\x17SetRebuildDrillSchedule\x12+.fairlead.v1.SetRebuildDrillScheduleRequest\x1a,.fairlead.v1.SetRebuildDrillScheduleResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"\bschedule\x18\x01 \x01(\v2!.fairlead.v1.RebuildDrillScheduleR\bschedule2\x8a\x05\n" +
+	"\x11RebuildAPIService\x12\x84\x01\n" +
+	"\x10PrepareRecompute\x12$.fairlead.v1.PrepareRecomputeRequest\x1a%.fairlead.v1.PrepareRecomputeResponse\"#\xea\xe0\x18\x1f\n" +
+	"\x10services.operate\x12\aservice(\x018\x01\x12m\n" +
+	"\tRecompute\x12\x1d.fairlead.v1.RecomputeRequest\x1a\x1e.fairlead.v1.RecomputeResponse\"!\xea\xe0\x18\x1d\n" +
+	"\x10services.operate\x12\aservice8\x01\x12u\n" +
+	"\x0fRunRebuildDrill\x12#.fairlead.v1.RunRebuildDrillRequest\x1a$.fairlead.v1.RunRebuildDrillResponse\"\x17\xea\xe0\x18\x13\n" +
+	"\x0fcluster.operate8\x01\x12x\n" +
+	"\x11ListRebuildDrills\x12%.fairlead.v1.ListRebuildDrillsRequest\x1a&.fairlead.v1.ListRebuildDrillsResponse\"\x14\xea\xe0\x18\x10\n" +
+	"\fcluster.read(\x01\x12\x8d\x01\n" +
+	"\x17SetRebuildDrillSchedule\x12+.fairlead.v1.SetRebuildDrillScheduleRequest\x1a,.fairlead.v1.SetRebuildDrillScheduleResponse\"\x17\xea\xe0\x18\x13\n" +
+	"\x11cluster.configureBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_rebuild_proto_rawDescOnce sync.Once
@@ -1177,6 +1182,7 @@ func file_fairlead_v1_rebuild_proto_init() {
 	if File_fairlead_v1_rebuild_proto != nil {
 		return
 	}
+	file_fairlead_v1_options_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -361,7 +361,7 @@ var File_fairlead_v1_registry_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_registry_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/registry.proto\x12\vfairlead.v1\x1a\x16fairlead/v1/host.proto\x1a\x1egoogle/protobuf/duration.proto\"\x98\x01\n" +
+	"\x1afairlead/v1/registry.proto\x12\vfairlead.v1\x1a\x16fairlead/v1/host.proto\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\"\x98\x01\n" +
 	"\x0fRegisterRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x12\n" +
@@ -382,13 +382,16 @@ const file_fairlead_v1_registry_proto_rawDesc = "" +
 	"\x05lease\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05lease\"/\n" +
 	"\x11DeregisterRequest\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\"\x14\n" +
-	"\x12DeregisterResponse2\xf8\x01\n" +
-	"\x0fRegistryService\x12G\n" +
-	"\bRegister\x12\x1c.fairlead.v1.RegisterRequest\x1a\x1d.fairlead.v1.RegisterResponse\x12M\n" +
+	"\x12DeregisterResponse2\xcc\x02\n" +
+	"\x0fRegistryService\x12g\n" +
+	"\bRegister\x12\x1c.fairlead.v1.RegisterRequest\x1a\x1d.fairlead.v1.RegisterResponse\"\x1e\xea\xe0\x18\x1a\n" +
+	"\x0fservices.deploy\x12\aservice\x12h\n" +
 	"\n" +
-	"RenewLease\x12\x1e.fairlead.v1.RenewLeaseRequest\x1a\x1f.fairlead.v1.RenewLeaseResponse\x12M\n" +
+	"RenewLease\x12\x1e.fairlead.v1.RenewLeaseRequest\x1a\x1f.fairlead.v1.RenewLeaseResponse\"\x19\xea\xe0\x18\x15\n" +
+	"\x0fservices.deploy\x18\x03 \x01\x12f\n" +
 	"\n" +
-	"Deregister\x12\x1e.fairlead.v1.DeregisterRequest\x1a\x1f.fairlead.v1.DeregisterResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"Deregister\x12\x1e.fairlead.v1.DeregisterRequest\x1a\x1f.fairlead.v1.DeregisterResponse\"\x17\xea\xe0\x18\x13\n" +
+	"\x0fservices.deploy\x18\x03BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_registry_proto_rawDescOnce sync.Once
@@ -436,6 +439,7 @@ func file_fairlead_v1_registry_proto_init() {
 		return
 	}
 	file_fairlead_v1_host_proto_init()
+	file_fairlead_v1_options_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -547,7 +547,7 @@ var File_fairlead_v1_resolve_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\n" +
-	"\x19fairlead/v1/resolve.proto\x12\vfairlead.v1\x1a\x16fairlead/v1/view.proto\x1a\x1egoogle/protobuf/duration.proto\"Y\n" +
+	"\x19fairlead/v1/resolve.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x16fairlead/v1/view.proto\x1a\x1egoogle/protobuf/duration.proto\"Y\n" +
 	"\x0eResolveRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12-\n" +
 	"\x04wait\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"\x99\b\n" +
@@ -600,9 +600,10 @@ const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\astopped\x18\v \x01(\bR\astopped\x12\x12\n" +
 	"\x04kept\x18\f \x01(\bR\x04kept\x12\x13\n" +
 	"\x04mtls\x18\x82\x01 \x01(\bR\x04mtls\x12\x19\n" +
-	"\astandby\x18\xa0\x01 \x01(\bR\astandby2V\n" +
-	"\x0eResolveService\x12D\n" +
-	"\aResolve\x12\x1b.fairlead.v1.ResolveRequest\x1a\x1c.fairlead.v1.ResolveResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"\astandby\x18\xa0\x01 \x01(\bR\astandby2v\n" +
+	"\x0eResolveService\x12d\n" +
+	"\aResolve\x12\x1b.fairlead.v1.ResolveRequest\x1a\x1c.fairlead.v1.ResolveResponse\"\x1e\xea\xe0\x18\x1a\n" +
+	"\rservices.read\x12\aservice(\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_resolve_proto_rawDescOnce sync.Once
@@ -657,6 +658,7 @@ func file_fairlead_v1_resolve_proto_init() {
 	if File_fairlead_v1_resolve_proto != nil {
 		return
 	}
+	file_fairlead_v1_options_proto_init()
 	file_fairlead_v1_view_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{

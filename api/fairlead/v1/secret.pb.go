@@ -608,7 +608,7 @@ var File_fairlead_v1_secret_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_secret_proto_rawDesc = "" +
 	"\n" +
-	"\x18fairlead/v1/secret.proto\x12\vfairlead.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa1\x01\n" +
+	"\x18fairlead/v1/secret.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa1\x01\n" +
 	"\x06Secret\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x126\n" +
 	"\bversions\x18\x02 \x03(\v2\x1a.fairlead.v1.SecretVersionR\bversions\x12-\n" +
@@ -647,12 +647,16 @@ const file_fairlead_v1_secret_proto_rawDesc = "" +
 	"\x13DeleteSecretRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"E\n" +
 	"\x14DeleteSecretResponse\x12-\n" +
-	"\x12affected_revisions\x18\x01 \x03(\tR\x11affectedRevisions2\xd1\x02\n" +
-	"\x10SecretAPIService\x12J\n" +
-	"\tSetSecret\x12\x1d.fairlead.v1.SetSecretRequest\x1a\x1e.fairlead.v1.SetSecretResponse\x12J\n" +
-	"\tGetSecret\x12\x1d.fairlead.v1.GetSecretRequest\x1a\x1e.fairlead.v1.GetSecretResponse\x12P\n" +
-	"\vListSecrets\x12\x1f.fairlead.v1.ListSecretsRequest\x1a .fairlead.v1.ListSecretsResponse\x12S\n" +
-	"\fDeleteSecret\x12 .fairlead.v1.DeleteSecretRequest\x1a!.fairlead.v1.DeleteSecretResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"\x12affected_revisions\x18\x01 \x03(\tR\x11affectedRevisions2\xc1\x03\n" +
+	"\x10SecretAPIService\x12e\n" +
+	"\tSetSecret\x12\x1d.fairlead.v1.SetSecretRequest\x1a\x1e.fairlead.v1.SetSecretResponse\"\x19\xea\xe0\x18\x15\n" +
+	"\rsecrets.write\x12\x04name\x12h\n" +
+	"\tGetSecret\x12\x1d.fairlead.v1.GetSecretRequest\x1a\x1e.fairlead.v1.GetSecretResponse\"\x1c\xea\xe0\x18\x18\n" +
+	"\fsecrets.list\x12\x04name(\x010\x01\x12j\n" +
+	"\vListSecrets\x12\x1f.fairlead.v1.ListSecretsRequest\x1a .fairlead.v1.ListSecretsResponse\"\x18\xea\xe0\x18\x14\n" +
+	"\fsecrets.list\x18\x02(\x010\x01\x12p\n" +
+	"\fDeleteSecret\x12 .fairlead.v1.DeleteSecretRequest\x1a!.fairlead.v1.DeleteSecretResponse\"\x1b\xea\xe0\x18\x17\n" +
+	"\rsecrets.write\x12\x04name0\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_secret_proto_rawDescOnce sync.Once
@@ -710,6 +714,7 @@ func file_fairlead_v1_secret_proto_init() {
 	if File_fairlead_v1_secret_proto != nil {
 		return
 	}
+	file_fairlead_v1_options_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

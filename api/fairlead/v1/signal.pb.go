@@ -567,7 +567,7 @@ var File_fairlead_v1_signal_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_signal_proto_rawDesc = "" +
 	"\n" +
-	"\x18fairlead/v1/signal.proto\x12\vfairlead.v1\"\xa2\x01\n" +
+	"\x18fairlead/v1/signal.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\"\xa2\x01\n" +
 	"\x11SignalSourcesSpec\x12\x1e\n" +
 	"\n" +
 	"federation\x18\x01 \x01(\tR\n" +
@@ -613,10 +613,12 @@ const file_fairlead_v1_signal_proto_rawDesc = "" +
 	"\blocation\x18\x01 \x01(\tR\blocation\x12\x1a\n" +
 	"\bsequence\x18\x02 \x01(\x04R\bsequence\x12\x18\n" +
 	"\aproblem\x18\x03 \x01(\tR\aproblem\x12\x18\n" +
-	"\amessage\x18\x04 \x01(\tR\amessage2\xd1\x01\n" +
-	"\x10SignalAPIService\x12_\n" +
-	"\x10SetSignalSources\x12$.fairlead.v1.SetSignalSourcesRequest\x1a%.fairlead.v1.SetSignalSourcesResponse\x12\\\n" +
-	"\x0fGetRegionSignal\x12#.fairlead.v1.GetRegionSignalRequest\x1a$.fairlead.v1.GetRegionSignalResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"\amessage\x18\x04 \x01(\tR\amessage2\x80\x02\n" +
+	"\x10SignalAPIService\x12x\n" +
+	"\x10SetSignalSources\x12$.fairlead.v1.SetSignalSourcesRequest\x1a%.fairlead.v1.SetSignalSourcesResponse\"\x17\xea\xe0\x18\x13\n" +
+	"\x11cluster.configure\x12r\n" +
+	"\x0fGetRegionSignal\x12#.fairlead.v1.GetRegionSignalRequest\x1a$.fairlead.v1.GetRegionSignalResponse\"\x14\xea\xe0\x18\x10\n" +
+	"\fcluster.read(\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_signal_proto_rawDescOnce sync.Once
@@ -668,6 +670,7 @@ func file_fairlead_v1_signal_proto_init() {
 	if File_fairlead_v1_signal_proto != nil {
 		return
 	}
+	file_fairlead_v1_options_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -1002,7 +1002,7 @@ var File_fairlead_v1_sink_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_sink_proto_rawDesc = "" +
 	"\n" +
-	"\x16fairlead/v1/sink.proto\x12\vfairlead.v1\x1a\x15fairlead/v1/aws.proto\x1a\x18fairlead/v1/source.proto\x1a\x1egoogle/protobuf/duration.proto\"\xfd\x02\n" +
+	"\x16fairlead/v1/sink.proto\x12\vfairlead.v1\x1a\x15fairlead/v1/aws.proto\x1a\x19fairlead/v1/options.proto\x1a\x18fairlead/v1/source.proto\x1a\x1egoogle/protobuf/duration.proto\"\xfd\x02\n" +
 	"\bSinkSpec\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x124\n" +
 	"\ahaproxy\x18\x02 \x01(\v2\x18.fairlead.v1.HAProxySinkH\x00R\ahaproxy\x12A\n" +
@@ -1073,12 +1073,15 @@ const file_fairlead_v1_sink_proto_rawDesc = "" +
 	"\x12SINK_STATE_SYNCING\x10\x02\x12\x16\n" +
 	"\x12SINK_STATE_WAITING\x10\x03\x12\x16\n" +
 	"\x12SINK_STATE_FAILING\x10\x04\x12\x17\n" +
-	"\x13SINK_STATE_REMOVING\x10\x052\xf1\x01\n" +
-	"\x0eSinkAPIService\x12D\n" +
-	"\aSetSink\x12\x1b.fairlead.v1.SetSinkRequest\x1a\x1c.fairlead.v1.SetSinkResponse\x12M\n" +
+	"\x13SINK_STATE_REMOVING\x10\x052\xb9\x02\n" +
+	"\x0eSinkAPIService\x12]\n" +
+	"\aSetSink\x12\x1b.fairlead.v1.SetSinkRequest\x1a\x1c.fairlead.v1.SetSinkResponse\"\x17\xea\xe0\x18\x13\n" +
+	"\x11cluster.configure\x12f\n" +
 	"\n" +
-	"DeleteSink\x12\x1e.fairlead.v1.DeleteSinkRequest\x1a\x1f.fairlead.v1.DeleteSinkResponse\x12J\n" +
-	"\tListSinks\x12\x1d.fairlead.v1.ListSinksRequest\x1a\x1e.fairlead.v1.ListSinksResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"DeleteSink\x12\x1e.fairlead.v1.DeleteSinkRequest\x1a\x1f.fairlead.v1.DeleteSinkResponse\"\x17\xea\xe0\x18\x13\n" +
+	"\x11cluster.configure\x12`\n" +
+	"\tListSinks\x12\x1d.fairlead.v1.ListSinksRequest\x1a\x1e.fairlead.v1.ListSinksResponse\"\x14\xea\xe0\x18\x10\n" +
+	"\fcluster.read(\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_sink_proto_rawDescOnce sync.Once
@@ -1152,6 +1155,7 @@ func file_fairlead_v1_sink_proto_init() {
 		return
 	}
 	file_fairlead_v1_aws_proto_init()
+	file_fairlead_v1_options_proto_init()
 	file_fairlead_v1_source_proto_init()
 	file_fairlead_v1_sink_proto_msgTypes[0].OneofWrappers = []any{
 		(*SinkSpec_Haproxy)(nil),

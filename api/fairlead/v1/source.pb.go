@@ -1028,7 +1028,7 @@ var File_fairlead_v1_source_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_source_proto_rawDesc = "" +
 	"\n" +
-	"\x18fairlead/v1/source.proto\x12\vfairlead.v1\x1a\x15fairlead/v1/aws.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc5\x01\n" +
+	"\x18fairlead/v1/source.proto\x12\vfairlead.v1\x1a\x15fairlead/v1/aws.proto\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc5\x01\n" +
 	"\n" +
 	"SourceSpec\x12?\n" +
 	"\n" +
@@ -1097,12 +1097,16 @@ const file_fairlead_v1_source_proto_rawDesc = "" +
 	"\asources\x18\x02 \x03(\tR\asources\x12\x17\n" +
 	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"3\n" +
 	"\x19SetServiceSourcesResponse\x12\x16\n" +
-	"\x06result\x18\x01 \x01(\tR\x06result2\xe9\x02\n" +
-	"\x10SourceAPIService\x12J\n" +
-	"\tSetSource\x12\x1d.fairlead.v1.SetSourceRequest\x1a\x1e.fairlead.v1.SetSourceResponse\x12S\n" +
-	"\fDeleteSource\x12 .fairlead.v1.DeleteSourceRequest\x1a!.fairlead.v1.DeleteSourceResponse\x12P\n" +
-	"\vListSources\x12\x1f.fairlead.v1.ListSourcesRequest\x1a .fairlead.v1.ListSourcesResponse\x12b\n" +
-	"\x11SetServiceSources\x12%.fairlead.v1.SetServiceSourcesRequest\x1a&.fairlead.v1.SetServiceSourcesResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"\x06result\x18\x01 \x01(\tR\x06result2\xca\x03\n" +
+	"\x10SourceAPIService\x12c\n" +
+	"\tSetSource\x12\x1d.fairlead.v1.SetSourceRequest\x1a\x1e.fairlead.v1.SetSourceResponse\"\x17\xea\xe0\x18\x13\n" +
+	"\x11cluster.configure\x12l\n" +
+	"\fDeleteSource\x12 .fairlead.v1.DeleteSourceRequest\x1a!.fairlead.v1.DeleteSourceResponse\"\x17\xea\xe0\x18\x13\n" +
+	"\x11cluster.configure\x12f\n" +
+	"\vListSources\x12\x1f.fairlead.v1.ListSourcesRequest\x1a .fairlead.v1.ListSourcesResponse\"\x14\xea\xe0\x18\x10\n" +
+	"\fcluster.read(\x01\x12{\n" +
+	"\x11SetServiceSources\x12%.fairlead.v1.SetServiceSourcesRequest\x1a&.fairlead.v1.SetServiceSourcesResponse\"\x17\xea\xe0\x18\x13\n" +
+	"\x11cluster.configureBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_source_proto_rawDescOnce sync.Once
@@ -1174,6 +1178,7 @@ func file_fairlead_v1_source_proto_init() {
 		return
 	}
 	file_fairlead_v1_aws_proto_init()
+	file_fairlead_v1_options_proto_init()
 	file_fairlead_v1_source_proto_msgTypes[0].OneofWrappers = []any{
 		(*SourceSpec_Kubernetes)(nil),
 		(*SourceSpec_Ecs)(nil),

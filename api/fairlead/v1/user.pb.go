@@ -1994,7 +1994,7 @@ var File_fairlead_v1_user_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_user_proto_rawDesc = "" +
 	"\n" +
-	"\x16fairlead/v1/user.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"m\n" +
+	"\x16fairlead/v1/user.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"m\n" +
 	"\tRoleGrant\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x1a\n" +
 	"\bservices\x18\x02 \x03(\tR\bservices\x12\x16\n" +
@@ -2113,27 +2113,40 @@ const file_fairlead_v1_user_proto_rawDesc = "" +
 	"\fLoginRequest\x12\x1e\n" +
 	"\bid_token\x18\x01 \x01(\tB\x03\x80\x01\x01R\aidToken\"A\n" +
 	"\rLoginResponse\x120\n" +
-	"\x06issued\x18\x01 \x01(\v2\x18.fairlead.v1.IssuedTokenR\x06issued2\xe7\b\n" +
-	"\x0eUserAPIService\x12M\n" +
+	"\x06issued\x18\x01 \x01(\v2\x18.fairlead.v1.IssuedTokenR\x06issued2\x91\v\n" +
+	"\x0eUserAPIService\x12c\n" +
 	"\n" +
-	"CreateUser\x12\x1e.fairlead.v1.CreateUserRequest\x1a\x1f.fairlead.v1.CreateUserResponse\x12M\n" +
+	"CreateUser\x12\x1e.fairlead.v1.CreateUserRequest\x1a\x1f.fairlead.v1.CreateUserResponse\"\x14\xea\xe0\x18\x10\n" +
+	"\fusers.manage0\x01\x12c\n" +
 	"\n" +
-	"UpdateUser\x12\x1e.fairlead.v1.UpdateUserRequest\x1a\x1f.fairlead.v1.UpdateUserResponse\x12M\n" +
+	"UpdateUser\x12\x1e.fairlead.v1.UpdateUserRequest\x1a\x1f.fairlead.v1.UpdateUserResponse\"\x14\xea\xe0\x18\x10\n" +
+	"\fusers.manage0\x01\x12c\n" +
 	"\n" +
-	"DeleteUser\x12\x1e.fairlead.v1.DeleteUserRequest\x1a\x1f.fairlead.v1.DeleteUserResponse\x12J\n" +
-	"\tListUsers\x12\x1d.fairlead.v1.ListUsersRequest\x1a\x1e.fairlead.v1.ListUsersResponse\x12\\\n" +
-	"\x0fCreateUserToken\x12#.fairlead.v1.CreateUserTokenRequest\x1a$.fairlead.v1.CreateUserTokenResponse\x12\\\n" +
-	"\x0fRevokeUserToken\x12#.fairlead.v1.RevokeUserTokenRequest\x1a$.fairlead.v1.RevokeUserTokenResponse\x12\\\n" +
-	"\x0fSetOIDCProvider\x12#.fairlead.v1.SetOIDCProviderRequest\x1a$.fairlead.v1.SetOIDCProviderResponse\x12\\\n" +
-	"\x0fGetOIDCProvider\x12#.fairlead.v1.GetOIDCProviderRequest\x1a$.fairlead.v1.GetOIDCProviderResponse\x12e\n" +
-	"\x12DeleteOIDCProvider\x12&.fairlead.v1.DeleteOIDCProviderRequest\x1a'.fairlead.v1.DeleteOIDCProviderResponse\x12S\n" +
-	"\fSetOIDCGroup\x12 .fairlead.v1.SetOIDCGroupRequest\x1a!.fairlead.v1.SetOIDCGroupResponse\x12A\n" +
-	"\x06WhoAmI\x12\x1a.fairlead.v1.WhoAmIRequest\x1a\x1b.fairlead.v1.WhoAmIResponse\x12A\n" +
-	"\x06Logout\x12\x1a.fairlead.v1.LogoutRequest\x1a\x1b.fairlead.v1.LogoutResponse\x12b\n" +
-	"\x11CreateConsoleLink\x12%.fairlead.v1.CreateConsoleLinkRequest\x1a&.fairlead.v1.CreateConsoleLinkResponse2\xb5\x01\n" +
-	"\fLoginService\x12e\n" +
-	"\x12GetLoginParameters\x12&.fairlead.v1.GetLoginParametersRequest\x1a'.fairlead.v1.GetLoginParametersResponse\x12>\n" +
-	"\x05Login\x12\x19.fairlead.v1.LoginRequest\x1a\x1a.fairlead.v1.LoginResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"DeleteUser\x12\x1e.fairlead.v1.DeleteUserRequest\x1a\x1f.fairlead.v1.DeleteUserResponse\"\x14\xea\xe0\x18\x10\n" +
+	"\fusers.manage0\x01\x12b\n" +
+	"\tListUsers\x12\x1d.fairlead.v1.ListUsersRequest\x1a\x1e.fairlead.v1.ListUsersResponse\"\x16\xea\xe0\x18\x12\n" +
+	"\fusers.manage(\x010\x01\x12r\n" +
+	"\x0fCreateUserToken\x12#.fairlead.v1.CreateUserTokenRequest\x1a$.fairlead.v1.CreateUserTokenResponse\"\x14\xea\xe0\x18\x10\n" +
+	"\fusers.manage0\x01\x12r\n" +
+	"\x0fRevokeUserToken\x12#.fairlead.v1.RevokeUserTokenRequest\x1a$.fairlead.v1.RevokeUserTokenResponse\"\x14\xea\xe0\x18\x10\n" +
+	"\fusers.manage0\x01\x12r\n" +
+	"\x0fSetOIDCProvider\x12#.fairlead.v1.SetOIDCProviderRequest\x1a$.fairlead.v1.SetOIDCProviderResponse\"\x14\xea\xe0\x18\x10\n" +
+	"\fusers.manage0\x01\x12t\n" +
+	"\x0fGetOIDCProvider\x12#.fairlead.v1.GetOIDCProviderRequest\x1a$.fairlead.v1.GetOIDCProviderResponse\"\x16\xea\xe0\x18\x12\n" +
+	"\fusers.manage(\x010\x01\x12{\n" +
+	"\x12DeleteOIDCProvider\x12&.fairlead.v1.DeleteOIDCProviderRequest\x1a'.fairlead.v1.DeleteOIDCProviderResponse\"\x14\xea\xe0\x18\x10\n" +
+	"\fusers.manage0\x01\x12i\n" +
+	"\fSetOIDCGroup\x12 .fairlead.v1.SetOIDCGroupRequest\x1a!.fairlead.v1.SetOIDCGroupResponse\"\x14\xea\xe0\x18\x10\n" +
+	"\fusers.manage0\x01\x12[\n" +
+	"\x06WhoAmI\x12\x1a.fairlead.v1.WhoAmIRequest\x1a\x1b.fairlead.v1.WhoAmIResponse\"\x18\xea\xe0\x18\x14\n" +
+	"\fcluster.read\x18\x03(\x010\x01\x12Y\n" +
+	"\x06Logout\x12\x1a.fairlead.v1.LogoutRequest\x1a\x1b.fairlead.v1.LogoutResponse\"\x16\xea\xe0\x18\x12\n" +
+	"\fcluster.read\x18\x030\x01\x12z\n" +
+	"\x11CreateConsoleLink\x12%.fairlead.v1.CreateConsoleLinkRequest\x1a&.fairlead.v1.CreateConsoleLinkResponse\"\x16\xea\xe0\x18\x12\n" +
+	"\fcluster.read\x18\x030\x012\xc7\x01\n" +
+	"\fLoginService\x12o\n" +
+	"\x12GetLoginParameters\x12&.fairlead.v1.GetLoginParametersRequest\x1a'.fairlead.v1.GetLoginParametersResponse\"\b\xea\xe0\x18\x04 \x010\x01\x12F\n" +
+	"\x05Login\x12\x19.fairlead.v1.LoginRequest\x1a\x1a.fairlead.v1.LoginResponse\"\x06\xea\xe0\x18\x020\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_user_proto_rawDescOnce sync.Once
@@ -2259,6 +2272,7 @@ func file_fairlead_v1_user_proto_init() {
 	if File_fairlead_v1_user_proto != nil {
 		return
 	}
+	file_fairlead_v1_options_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -23,10 +23,10 @@ type API struct {
 	Alerts fairleadv1connect.AlertAPIServiceClient
 }
 
-func call[Req, Resp any](ctx context.Context, rpc func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error)) (*connect.Response[Resp], error) {
+func call[Req, Resp any](ctx context.Context, rpc func(context.Context, *Req) (*Resp, error)) (*Resp, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	return rpc(ctx, connect.NewRequest(new(Req)))
+	return rpc(ctx, new(Req))
 }
 
 // checkCluster checks the API, and what it reports about the rest of the cluster.
@@ -48,16 +48,16 @@ func checkCluster(ctx context.Context, r *report, dial func(context.Context) (AP
 		r.unanswered("cluster", "gateways, hosts and their certificates", err)
 		return
 	}
-	checkGateways(r, gateways.Msg.GetGateways())
+	checkGateways(r, gateways.GetGateways())
 	if hosts, err := call(ctx, api.Admin.ListHosts); err != nil {
 		r.unanswered("hosts", "hosts", err)
 	} else {
-		checkHosts(r, hosts.Msg.GetHosts())
+		checkHosts(r, hosts.GetHosts())
 	}
 	if alerts, err := call(ctx, api.Alerts.ListAlerts); err != nil {
 		r.unanswered("certificates", "the cluster's certificates", err)
 	} else {
-		checkCertificateAlerts(r, alerts.Msg.GetAlerts())
+		checkCertificateAlerts(r, alerts.GetAlerts())
 	}
 }
 
@@ -75,18 +75,19 @@ func checkAPI(ctx context.Context, r *report, dial func(context.Context) (API, e
 		TLSHandshakeDone: func(s tls.ConnectionState, _ error) { handshake.Store(&s) },
 	})
 	sent := time.Now()
+	ctx, info := connect.NewClientContext(ctx)
 	resp, err := call(ctx, api.Admin.GetInfo)
 	if err != nil {
 		r.connectionFailed("api", err)
 		return api, nil
 	}
-	r.ok("api", "Connected", "The API is reachable. It runs version "+resp.Msg.GetVersion()+".")
-	checkClock(r, "the control plane", resp.Header().Get("Date"), sent, time.Now())
+	r.ok("api", "Connected", "The API is reachable. It runs version "+resp.GetVersion()+".")
+	checkClock(r, "the control plane", info.ResponseHeader().Get("Date"), sent, time.Now())
 	if s := handshake.Load(); s != nil && len(s.PeerCertificates) > 0 {
 		checkLifetime(r, "the API", s.PeerCertificates[0], time.Now(),
 			"If a proxy is in front of the API, renew its certificate. Otherwise read the control plane's log.")
 	}
-	return api, resp.Msg
+	return api, resp
 }
 
 // unanswered reports a request that failed although the API is reachable.

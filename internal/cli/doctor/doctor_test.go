@@ -54,26 +54,25 @@ type fakeAPI struct {
 	alerts        []*pb.Alert
 }
 
-func (f *fakeAPI) GetInfo(ctx context.Context, _ *connect.Request[pb.GetInfoRequest]) (*connect.Response[pb.GetInfoResponse], error) {
+func (f *fakeAPI) GetInfo(ctx context.Context, _ *pb.GetInfoRequest) (*pb.GetInfoResponse, error) {
 	if f.hung {
 		<-ctx.Done()
 		return nil, connect.NewError(connect.CodeDeadlineExceeded, ctx.Err())
 	}
-	resp := connect.NewResponse(&pb.GetInfoResponse{Leading: !f.standby, Alerts: []*pb.Condition{{Reason: f.condition, Message: "text"}}})
-	resp.Header().Set("Date", time.Now().UTC().Format(http.TimeFormat))
+	resp := &pb.GetInfoResponse{Leading: !f.standby, Alerts: []*pb.Condition{{Reason: f.condition, Message: "text"}}}
 	return resp, nil
 }
 
-func (f *fakeAPI) ListGateways(context.Context, *connect.Request[pb.ListGatewaysRequest]) (*connect.Response[pb.ListGatewaysResponse], error) {
-	return connect.NewResponse(&pb.ListGatewaysResponse{Gateways: append(f.gateways, &pb.GatewayStatus{Connected: true})}), f.leaderErr
+func (f *fakeAPI) ListGateways(context.Context, *pb.ListGatewaysRequest) (*pb.ListGatewaysResponse, error) {
+	return &pb.ListGatewaysResponse{Gateways: append(f.gateways, &pb.GatewayStatus{Connected: true})}, f.leaderErr
 }
 
-func (f *fakeAPI) ListHosts(context.Context, *connect.Request[pb.ListHostsRequest]) (*connect.Response[pb.ListHostsResponse], error) {
-	return connect.NewResponse(&pb.ListHostsResponse{Hosts: append(f.hosts, &pb.HostStatus{Connected: true})}), nil
+func (f *fakeAPI) ListHosts(context.Context, *pb.ListHostsRequest) (*pb.ListHostsResponse, error) {
+	return &pb.ListHostsResponse{Hosts: append(f.hosts, &pb.HostStatus{Connected: true})}, nil
 }
 
-func (f *fakeAPI) ListAlerts(context.Context, *connect.Request[pb.ListAlertsRequest]) (*connect.Response[pb.ListAlertsResponse], error) {
-	return connect.NewResponse(&pb.ListAlertsResponse{Alerts: f.alerts}), nil
+func (f *fakeAPI) ListAlerts(context.Context, *pb.ListAlertsRequest) (*pb.ListAlertsResponse, error) {
+	return &pb.ListAlertsResponse{Alerts: f.alerts}, nil
 }
 
 func TestCheckCluster(t *testing.T) {

@@ -96,7 +96,7 @@ func (c *Client) Report(ctx context.Context, r fleet.SelfReport) error {
 	return c.call(func(api fairleadv1connect.WorkloadServiceClient) error {
 		ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 		defer cancel()
-		_, err := api.ReportSelf(ctx, connect.NewRequest(&pb.ReportSelfRequest{Report: wire.SelfReportProto(r)}))
+		_, err := api.ReportSelf(ctx, &pb.ReportSelfRequest{Report: wire.SelfReportProto(r)})
 		return err
 	})
 }
@@ -106,7 +106,7 @@ func (c *Client) Report(ctx context.Context, r fleet.SelfReport) error {
 func (c *Client) Withdraw(ctx context.Context) error {
 	defer c.Close()
 	return c.call(func(api fairleadv1connect.WorkloadServiceClient) error {
-		_, err := api.WithdrawSelf(ctx, connect.NewRequest(&pb.WithdrawSelfRequest{}))
+		_, err := api.WithdrawSelf(ctx, &pb.WithdrawSelfRequest{})
 		return err
 	})
 }

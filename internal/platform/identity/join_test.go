@@ -10,7 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
@@ -45,25 +44,25 @@ type connectIssuer struct {
 	*issuer
 }
 
-func (i connectIssuer) Join(ctx context.Context, r *connect.Request[fairleadv1.JoinRequest]) (*connect.Response[fairleadv1.JoinResponse], error) {
-	req := JoinRequest{Token: r.Msg.GetToken(), Name: r.Msg.GetName(), CSR: r.Msg.GetCsrPem()}
+func (i connectIssuer) Join(ctx context.Context, r *fairleadv1.JoinRequest) (*fairleadv1.JoinResponse, error) {
+	req := JoinRequest{Token: r.GetToken(), Name: r.GetName(), CSR: r.GetCsrPem()}
 	id, err := Redeem(ctx, i.tokens, req, DefaultTrustDomain, time.Now())
 	if err != nil {
 		return nil, errcode.ToConnect(errcode.Wrap(errcode.Unauthenticated, "create a new token", err))
 	}
-	cert, err := i.ca.Sign(r.Msg.GetCsrPem(), id)
+	cert, err := i.ca.Sign(r.GetCsrPem(), id)
 	if err != nil {
 		return nil, errcode.ToConnect(err)
 	}
-	return connect.NewResponse(&fairleadv1.JoinResponse{CertificatePem: cert, BundlePem: i.ca.Bundle()}), nil
+	return &fairleadv1.JoinResponse{CertificatePem: cert, BundlePem: i.ca.Bundle()}, nil
 }
 
-func (i connectIssuer) Renew(ctx context.Context, r *connect.Request[fairleadv1.RenewRequest]) (*connect.Response[fairleadv1.RenewResponse], error) {
-	res, err := i.issuer.Renew(ctx, r.Msg)
+func (i connectIssuer) Renew(ctx context.Context, r *fairleadv1.RenewRequest) (*fairleadv1.RenewResponse, error) {
+	res, err := i.issuer.Renew(ctx, r)
 	if err != nil {
 		return nil, errcode.ToConnect(err)
 	}
-	return connect.NewResponse(res), nil
+	return res, nil
 }
 
 func startIssuer(t *testing.T, now func() time.Time) (*issuer, string) {

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -39,14 +38,13 @@ type adminAPI struct {
 	loadBalancerURL string // may be empty
 }
 
-func (a *adminAPI) CreateToken(ctx context.Context, req *connect.Request[fairleadv1.CreateTokenRequest]) (*connect.Response[fairleadv1.CreateTokenResponse], error) {
-	m := req.Msg
-	token, expires, err := a.enrollment.CreateToken(ctx, identity.Role(m.GetRole()), m.GetName(), m.GetTtl().AsDuration())
-	return respond(&fairleadv1.CreateTokenResponse{Token: token, ExpiresAt: timestampProto(expires)}, err)
+func (a *adminAPI) CreateToken(ctx context.Context, req *fairleadv1.CreateTokenRequest) (*fairleadv1.CreateTokenResponse, error) {
+	token, expires, err := a.enrollment.CreateToken(ctx, identity.Role(req.GetRole()), req.GetName(), req.GetTtl().AsDuration())
+	return &fairleadv1.CreateTokenResponse{Token: token, ExpiresAt: timestampProto(expires)}, err
 }
 
 // ListGateways returns the registered gateways and their live state, sorted by name.
-func (a *adminAPI) ListGateways(ctx context.Context, _ *connect.Request[fairleadv1.ListGatewaysRequest]) (*connect.Response[fairleadv1.ListGatewaysResponse], error) {
+func (a *adminAPI) ListGateways(ctx context.Context, _ *fairleadv1.ListGatewaysRequest) (*fairleadv1.ListGatewaysResponse, error) {
 	known, err := records.List[service.Gateway](ctx, a.store, service.KindGateway, "")
 	if err != nil {
 		return nil, err
@@ -66,7 +64,7 @@ func (a *adminAPI) ListGateways(ctx context.Context, _ *connect.Request[fairlead
 		status.Views, status.ViewsBehind, status.ViewsConnected = int32(v.Views), int32(v.Behind), v.Connected
 		out.Gateways = append(out.Gateways, status)
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 func gatewayProto(s routing.GatewayState) *fairleadv1.GatewayStatus {
@@ -82,8 +80,8 @@ func gatewayProto(s routing.GatewayState) *fairleadv1.GatewayStatus {
 }
 
 // RetireGateway removes a gateway from the cluster and, if it joined with a token, revokes its identity.
-func (a *adminAPI) RetireGateway(ctx context.Context, req *connect.Request[fairleadv1.RetireGatewayRequest]) (*connect.Response[fairleadv1.RetireGatewayResponse], error) {
-	name := req.Msg.GetName()
+func (a *adminAPI) RetireGateway(ctx context.Context, req *fairleadv1.RetireGatewayRequest) (*fairleadv1.RetireGatewayResponse, error) {
+	name := req.GetName()
 	known, err := records.List[service.Gateway](ctx, a.store, service.KindGateway, "")
 	if err != nil {
 		return nil, err
@@ -97,10 +95,10 @@ func (a *adminAPI) RetireGateway(ctx context.Context, req *connect.Request[fairl
 		return nil, err
 	}
 	if attested { // a StatefulSet gives the replacement the same name
-		return respond(&fairleadv1.RetireGatewayResponse{NameReusable: true}, a.leader.RetireGateway(ctx, name))
+		return &fairleadv1.RetireGatewayResponse{NameReusable: true}, a.leader.RetireGateway(ctx, name)
 	}
 	retire := func(w ...store.Write) error { return a.leader.RetireGateway(ctx, name, w...) }
-	return respond(&fairleadv1.RetireGatewayResponse{}, a.enrollment.RevokeInTransaction(ctx, identity.Gateway, name, "retired", retire))
+	return &fairleadv1.RetireGatewayResponse{}, a.enrollment.RevokeInTransaction(ctx, identity.Gateway, name, "retired", retire)
 }
 
 // checkKnownName returns an error such as `host "a" not found` unless knownNames contains name.
@@ -115,15 +113,15 @@ func checkKnownName(role, name string, knownNames []string) error {
 	return errcode.New(errcode.NotFound, hint, "%s %q not found", role, name)
 }
 
-func (a *adminAPI) GetInfo(ctx context.Context, _ *connect.Request[fairleadv1.GetInfoRequest]) (*connect.Response[fairleadv1.GetInfoResponse], error) {
+func (a *adminAPI) GetInfo(ctx context.Context, _ *fairleadv1.GetInfoRequest) (*fairleadv1.GetInfoResponse, error) {
 	g, epoch := a.store.Durability(), ""
 	if e := a.leader.Epoch(); !e.IsZero() { // a standby has none
 		epoch = e.String()
 	}
-	return connect.NewResponse(&fairleadv1.GetInfoResponse{
+	return &fairleadv1.GetInfoResponse{
 		Version: a.version, Region: a.region, Incarnation: a.store.Incarnation(), Epoch: epoch, Leading: a.leader.Leading(),
 		Store: g.Engine, Guarantee: g.Description, Alerts: conditionsProto(a.probeStore(ctx), a.leader.Alerts(), a.enrollment.Alerts()), GatewayUrl: cmp.Or(a.loadBalancerURL, a.gatewayURL()),
-	}), nil
+	}, nil
 }
 
 // probeStore returns an alert if the store does not answer a small query in time.
@@ -181,18 +179,18 @@ func (a *adminAPI) checkHostExists(ctx context.Context, name string) error {
 }
 
 // RetireHost removes a host from the cluster and revokes its identity.
-func (a *adminAPI) RetireHost(ctx context.Context, req *connect.Request[fairleadv1.RetireHostRequest]) (*connect.Response[fairleadv1.RetireHostResponse], error) {
-	name := req.Msg.GetName()
+func (a *adminAPI) RetireHost(ctx context.Context, req *fairleadv1.RetireHostRequest) (*fairleadv1.RetireHostResponse, error) {
+	name := req.GetName()
 	if err := a.checkHostExists(ctx, name); err != nil {
 		return nil, err
 	}
 	retire := func(w ...store.Write) error { return a.leader.RetireHost(ctx, name, w...) }
-	return respond(&fairleadv1.RetireHostResponse{}, a.enrollment.RevokeInTransaction(ctx, identity.Host, name, "retired", retire))
+	return &fairleadv1.RetireHostResponse{}, a.enrollment.RevokeInTransaction(ctx, identity.Host, name, "retired", retire)
 }
 
 // DrainHost starts moving a host's instances elsewhere and returns the drain status.
-func (a *adminAPI) DrainHost(ctx context.Context, req *connect.Request[fairleadv1.DrainHostRequest]) (*connect.Response[fairleadv1.DrainHostResponse], error) {
-	name := req.Msg.GetName()
+func (a *adminAPI) DrainHost(ctx context.Context, req *fairleadv1.DrainHostRequest) (*fairleadv1.DrainHostResponse, error) {
+	name := req.GetName()
 	if err := a.checkHostExists(ctx, name); err != nil {
 		return nil, err
 	}
@@ -203,20 +201,20 @@ func (a *adminAPI) DrainHost(ctx context.Context, req *connect.Request[fairleadv
 	if err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(&fairleadv1.DrainHostResponse{Detail: conditionProto(w.DrainStatus(name))}), nil
+	return &fairleadv1.DrainHostResponse{Detail: conditionProto(w.DrainStatus(name))}, nil
 }
 
 // UndrainHost makes a host available for placement again. It does not move instances back.
-func (a *adminAPI) UndrainHost(ctx context.Context, req *connect.Request[fairleadv1.UndrainHostRequest]) (*connect.Response[fairleadv1.UndrainHostResponse], error) {
-	name := req.Msg.GetName()
+func (a *adminAPI) UndrainHost(ctx context.Context, req *fairleadv1.UndrainHostRequest) (*fairleadv1.UndrainHostResponse, error) {
+	name := req.GetName()
 	if err := a.checkHostExists(ctx, name); err != nil {
 		return nil, err
 	}
-	return respond(&fairleadv1.UndrainHostResponse{}, a.leader.DrainHost(ctx, name, false))
+	return &fairleadv1.UndrainHostResponse{}, a.leader.DrainHost(ctx, name, false)
 }
 
 // ListHosts returns the active hosts, sorted by name.
-func (a *adminAPI) ListHosts(ctx context.Context, _ *connect.Request[fairleadv1.ListHostsRequest]) (*connect.Response[fairleadv1.ListHostsResponse], error) {
+func (a *adminAPI) ListHosts(ctx context.Context, _ *fairleadv1.ListHostsRequest) (*fairleadv1.ListHostsResponse, error) {
 	known, err := a.state.ActiveHosts(ctx)
 	if err != nil {
 		return nil, err
@@ -249,7 +247,7 @@ func (a *adminAPI) ListHosts(ctx context.Context, _ *connect.Request[fairleadv1.
 		byService[c.Service] = c
 	}
 	out.Notes = placementWarnings(revisions, byService, w)
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // placementWarnings warns of revisions in use whose instances are spread over too few hosts or zones.

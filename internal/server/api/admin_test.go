@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -44,20 +43,20 @@ func (w *fixture) join(k *identity.Keystore, token, name string) error {
 
 func TestJoin_TokenIsSingleUse(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
-		tok, err := w.admin.CreateToken(w.ctx, connect.NewRequest(&fairleadv1.CreateTokenRequest{Role: "gateway"}))
+		tok, err := w.admin.CreateToken(w.ctx, &fairleadv1.CreateTokenRequest{Role: "gateway"})
 		if err != nil {
 			t.Fatal(err)
 		}
 		first := w.keystore()
 		for range 2 { // a retry with the same key succeeds
-			if err := w.join(first, tok.Msg.Token, "gw-1"); err != nil {
+			if err := w.join(first, tok.Token, "gw-1"); err != nil {
 				t.Fatal(err)
 			}
 		}
 		if id, err := first.ID(); err != nil || id.Role != identity.Gateway || id.Name != "gw-1" {
 			t.Errorf("joined as %v, %v", id, err)
 		}
-		if err := w.join(w.keystore(), tok.Msg.Token, "gw-1"); !errors.Is(err, errcode.Unauthenticated) {
+		if err := w.join(w.keystore(), tok.Token, "gw-1"); !errors.Is(err, errcode.Unauthenticated) {
 			t.Errorf("join with another key = %v, want Unauthenticated", err)
 		}
 		if err := w.join(w.keystore(), "fl1.nonsense", "gw-1"); !errors.Is(err, errcode.Unauthenticated) {
@@ -85,7 +84,7 @@ func TestRenew_RequiresCertificateIdentity(t *testing.T) {
 			t.Fatal(err)
 		}
 		ctx := identity.ContextWithPeer(w.ctx, identity.Peer{ID: id, Expired: true})
-		resp, err := w.api.IdentityServer().Renew(ctx, &fairleadv1.RenewRequest{CsrPem: csr})
+		resp, err := w.api.identity.Renew(ctx, &fairleadv1.RenewRequest{CsrPem: csr})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -110,7 +109,7 @@ func TestToken_ValidationAndExpiry(t *testing.T) {
 			{Role: "host", Ttl: durationpb.New(-time.Hour)},
 			{Role: "host", Ttl: durationpb.New(1000 * time.Hour)},
 		} {
-			if _, err := w.admin.CreateToken(w.ctx, connect.NewRequest(m)); !errors.Is(errcode.FromConnect(err), errcode.Invalid) {
+			if _, err := w.admin.CreateToken(w.ctx, m); !errors.Is(errcode.FromConnect(err), errcode.Invalid) {
 				t.Errorf("%v: got %v", m, err)
 			}
 		}
@@ -137,35 +136,35 @@ func TestAdmin_ListsAndRetiresHostsAndGateways(t *testing.T) {
 		w.put(service.KindGateway, "gw-a", service.Gateway{Name: "gw-a", Public: "10.0.0.1:80"})
 		w.put(service.KindGateway, "gw-b", service.Gateway{Name: "gw-b"})
 		w.gateways = []routing.GatewayState{{Name: "gw-b", Connected: true, PublicAddress: "0.0.0.0:8080", Rejected: map[string]string{"hello": "bad"}}}
-		g, err := w.admin.ListGateways(w.ctx, connect.NewRequest(&fairleadv1.ListGatewaysRequest{}))
-		if err != nil || len(g.Msg.Gateways) != 2 || g.Msg.Gateways[0].Connected || !g.Msg.Gateways[1].Connected || g.Msg.Gateways[1].RejectedRoutes[0] != "hello: bad" {
+		g, err := w.admin.ListGateways(w.ctx, &fairleadv1.ListGatewaysRequest{})
+		if err != nil || len(g.Gateways) != 2 || g.Gateways[0].Connected || !g.Gateways[1].Connected || g.Gateways[1].RejectedRoutes[0] != "hello: bad" {
 			t.Errorf("got %v, %v", g, err)
 		}
 		w.put(service.KindHost, "h1", fleet.Host{Name: "h1", Zone: "a"})
 		w.hosts = []fleet.HostState{{Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Instances: []fleet.Instance{{State: fleet.InstanceLive}, {State: fleet.InstanceExited}}}}
-		h, err := w.admin.ListHosts(w.ctx, connect.NewRequest(&fairleadv1.ListHostsRequest{}))
-		if err != nil || len(h.Msg.Hosts) != 1 || h.Msg.Hosts[0].Instances != 1 || h.Msg.Hosts[0].Zone != "a" {
+		h, err := w.admin.ListHosts(w.ctx, &fairleadv1.ListHostsRequest{})
+		if err != nil || len(h.Hosts) != 1 || h.Hosts[0].Instances != 1 || h.Hosts[0].Zone != "a" {
 			t.Errorf("got %v, %v", h, err)
 		}
-		if _, err := w.admin.RetireGateway(w.ctx, connect.NewRequest(&fairleadv1.RetireGatewayRequest{Name: "unknown"})); !errors.Is(errcode.FromConnect(err), errcode.NotFound) {
+		if _, err := w.admin.RetireGateway(w.ctx, &fairleadv1.RetireGatewayRequest{Name: "unknown"}); !errors.Is(errcode.FromConnect(err), errcode.NotFound) {
 			t.Errorf("got %v", err)
 		}
-		if _, err := w.admin.RetireGateway(w.ctx, connect.NewRequest(&fairleadv1.RetireGatewayRequest{Name: "gw-a"})); err != nil || len(w.retired) != 1 {
+		if _, err := w.admin.RetireGateway(w.ctx, &fairleadv1.RetireGatewayRequest{Name: "gw-a"}); err != nil || len(w.retired) != 1 {
 			t.Errorf("got %v", err)
 		}
-		w.checkDrain(h.Msg.Hosts[0])
-		if _, err := w.admin.RetireHost(w.ctx, connect.NewRequest(&fairleadv1.RetireHostRequest{Name: "h1"})); err != nil || w.retired[1] != "host h1" {
+		w.checkDrain(h.Hosts[0])
+		if _, err := w.admin.RetireHost(w.ctx, &fairleadv1.RetireHostRequest{Name: "h1"}); err != nil || w.retired[1] != "host h1" {
 			t.Errorf("got %v", err)
 		}
 		w.put(service.KindHost, "h1", fleet.Host{Name: "h1", Zone: "a", Retired: true})
-		if h, err = w.admin.ListHosts(w.ctx, connect.NewRequest(&fairleadv1.ListHostsRequest{})); err != nil || len(h.Msg.Hosts) != 0 {
+		if h, err = w.admin.ListHosts(w.ctx, &fairleadv1.ListHostsRequest{}); err != nil || len(h.Hosts) != 0 {
 			t.Errorf("retired host is listed: %v, %v", h, err)
 		}
-		if _, err := w.admin.RetireHost(w.ctx, connect.NewRequest(&fairleadv1.RetireHostRequest{Name: "h1"})); !errors.Is(errcode.FromConnect(err), errcode.NotFound) {
+		if _, err := w.admin.RetireHost(w.ctx, &fairleadv1.RetireHostRequest{Name: "h1"}); !errors.Is(errcode.FromConnect(err), errcode.NotFound) {
 			t.Errorf("retired twice: %v", err)
 		}
-		info, err := w.admin.GetInfo(w.ctx, connect.NewRequest(&fairleadv1.GetInfoRequest{}))
-		if err != nil || info.Msg.GatewayUrl != "http://127.0.0.1:8080/" || info.Msg.Guarantee == "" || !info.Msg.Leading {
+		info, err := w.admin.GetInfo(w.ctx, &fairleadv1.GetInfoRequest{})
+		if err != nil || info.GatewayUrl != "http://127.0.0.1:8080/" || info.Guarantee == "" || !info.Leading {
 			t.Errorf("got %v, %v", info, err)
 		}
 	})
@@ -178,25 +177,25 @@ func (w *fixture) checkDrain(before *fairleadv1.HostStatus) {
 	if before.State != "" || before.Detail != nil {
 		t.Errorf("before drain: %v", before)
 	}
-	d, err := w.admin.DrainHost(w.ctx, connect.NewRequest(&fairleadv1.DrainHostRequest{Name: "h1"}))
-	if err != nil || d.Msg.Detail.GetReason() != "DrainBlocked" || !strings.Contains(d.Msg.Detail.Details["error"], "h1") {
+	d, err := w.admin.DrainHost(w.ctx, &fairleadv1.DrainHostRequest{Name: "h1"})
+	if err != nil || d.Detail.GetReason() != "DrainBlocked" || !strings.Contains(d.Detail.Details["error"], "h1") {
 		t.Errorf("draining the only host = %v, %v; want DrainBlocked", d, err)
 	}
 	w.mu.Lock()
 	w.hosts = append(w.hosts, fleet.HostState{Host: fleet.Host{Name: "h2", Zone: "b"}, Connected: true, FreeBytes: 5 << 30})
 	w.mu.Unlock()
 	w.put(service.KindHost, "h2", fleet.Host{Name: "h2", Zone: "b"})
-	h, err := w.admin.ListHosts(w.ctx, connect.NewRequest(&fairleadv1.ListHostsRequest{}))
-	if err != nil || h.Msg.Hosts[0].State != "draining" || h.Msg.Hosts[0].Detail.GetReason() != "HostDraining" || h.Msg.Hosts[1].FreeBytes != 5<<30 {
+	h, err := w.admin.ListHosts(w.ctx, &fairleadv1.ListHostsRequest{})
+	if err != nil || h.Hosts[0].State != "draining" || h.Hosts[0].Detail.GetReason() != "HostDraining" || h.Hosts[1].FreeBytes != 5<<30 {
 		t.Errorf("during drain: %v, %v", h, err)
 	}
-	if _, err := w.admin.DrainHost(w.ctx, connect.NewRequest(&fairleadv1.DrainHostRequest{Name: "unknown"})); !errors.Is(errcode.FromConnect(err), errcode.NotFound) {
+	if _, err := w.admin.DrainHost(w.ctx, &fairleadv1.DrainHostRequest{Name: "unknown"}); !errors.Is(errcode.FromConnect(err), errcode.NotFound) {
 		t.Errorf("draining an unknown host = %v, want NotFound", err)
 	}
-	if _, err := w.admin.UndrainHost(w.ctx, connect.NewRequest(&fairleadv1.UndrainHostRequest{Name: "h1"})); err != nil {
+	if _, err := w.admin.UndrainHost(w.ctx, &fairleadv1.UndrainHostRequest{Name: "h1"}); err != nil {
 		t.Error(err)
 	}
-	if h, err = w.admin.ListHosts(w.ctx, connect.NewRequest(&fairleadv1.ListHostsRequest{})); err != nil || h.Msg.Hosts[0].State != "" {
+	if h, err = w.admin.ListHosts(w.ctx, &fairleadv1.ListHostsRequest{}); err != nil || h.Hosts[0].State != "" {
 		t.Errorf("after undrain: %v, %v", h, err)
 	}
 	w.retire("h2")
@@ -216,7 +215,7 @@ func TestGetInfo_StandbyHasNoEpoch(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		a := *w.api.admin
 		a.leader = standbyLeader{a.leader}
-		if info, err := a.GetInfo(w.ctx, nil); err != nil || info.Msg.GetEpoch() != "" {
+		if info, err := a.GetInfo(w.ctx, nil); err != nil || info.GetEpoch() != "" {
 			t.Errorf("GetInfo = %v, %v; want no epoch", info, err)
 		}
 	})

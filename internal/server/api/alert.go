@@ -4,8 +4,6 @@ import (
 	"context"
 	"slices"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -18,8 +16,8 @@ type alertAPI struct {
 	health *healthReader
 }
 
-func (a *alertAPI) ListAlerts(ctx context.Context, req *connect.Request[fairleadv1.ListAlertsRequest]) (*connect.Response[fairleadv1.ListAlertsResponse], error) {
-	name := req.Msg.GetService()
+func (a *alertAPI) ListAlerts(ctx context.Context, req *fairleadv1.ListAlertsRequest) (*fairleadv1.ListAlertsResponse, error) {
+	name := req.GetService()
 	all, err := a.alerts.List(ctx, name)
 	own := func(s alerting.Status) bool { return s.Service == name }
 	if err == nil && name != "" && !slices.ContainsFunc(all, own) { // a misspelled name must not look healthy
@@ -27,27 +25,26 @@ func (a *alertAPI) ListAlerts(ctx context.Context, req *connect.Request[fairlead
 			return nil, err
 		}
 	}
-	return respond(&fairleadv1.ListAlertsResponse{Alerts: convertAll(all, alertProto)}, err)
+	return &fairleadv1.ListAlertsResponse{Alerts: convertAll(all, alertProto)}, err
 }
 
-func (a *alertAPI) SetAlertReceiver(ctx context.Context, req *connect.Request[fairleadv1.SetAlertReceiverRequest]) (*connect.Response[fairleadv1.SetAlertReceiverResponse], error) {
-	m := req.Msg
-	result, err := a.alerts.SetReceiver(ctx, m.GetName(), m.GetSpec(), alerting.SetOptions{By: authenticatedName(ctx), DryRun: m.GetDryRun()})
-	return respond(&fairleadv1.SetAlertReceiverResponse{Result: result}, err)
+func (a *alertAPI) SetAlertReceiver(ctx context.Context, req *fairleadv1.SetAlertReceiverRequest) (*fairleadv1.SetAlertReceiverResponse, error) {
+	result, err := a.alerts.SetReceiver(ctx, req.GetName(), req.GetSpec(), alerting.SetOptions{By: authenticatedName(ctx), DryRun: req.GetDryRun()})
+	return &fairleadv1.SetAlertReceiverResponse{Result: result}, err
 }
 
-func (a *alertAPI) DeleteAlertReceiver(ctx context.Context, req *connect.Request[fairleadv1.DeleteAlertReceiverRequest]) (*connect.Response[fairleadv1.DeleteAlertReceiverResponse], error) {
-	return respond(&fairleadv1.DeleteAlertReceiverResponse{}, a.alerts.DeleteReceiver(ctx, req.Msg.GetName()))
+func (a *alertAPI) DeleteAlertReceiver(ctx context.Context, req *fairleadv1.DeleteAlertReceiverRequest) (*fairleadv1.DeleteAlertReceiverResponse, error) {
+	return &fairleadv1.DeleteAlertReceiverResponse{}, a.alerts.DeleteReceiver(ctx, req.GetName())
 }
 
-func (a *alertAPI) ListAlertReceivers(ctx context.Context, _ *connect.Request[fairleadv1.ListAlertReceiversRequest]) (*connect.Response[fairleadv1.ListAlertReceiversResponse], error) {
+func (a *alertAPI) ListAlertReceivers(ctx context.Context, _ *fairleadv1.ListAlertReceiversRequest) (*fairleadv1.ListAlertReceiversResponse, error) {
 	all, err := a.alerts.Receivers(ctx)
-	return respond(&fairleadv1.ListAlertReceiversResponse{Receivers: convertAll(all, alertReceiverProto)}, err)
+	return &fairleadv1.ListAlertReceiversResponse{Receivers: convertAll(all, alertReceiverProto)}, err
 }
 
-func (a *alertAPI) TestAlertReceiver(ctx context.Context, req *connect.Request[fairleadv1.TestAlertReceiverRequest]) (*connect.Response[fairleadv1.TestAlertReceiverResponse], error) {
-	results, err := a.alerts.TestReceiver(ctx, req.Msg.GetName())
-	return respond(&fairleadv1.TestAlertReceiverResponse{Endpoints: convertAll(results, alertEndpointProto)}, err)
+func (a *alertAPI) TestAlertReceiver(ctx context.Context, req *fairleadv1.TestAlertReceiverRequest) (*fairleadv1.TestAlertReceiverResponse, error) {
+	results, err := a.alerts.TestReceiver(ctx, req.GetName())
+	return &fairleadv1.TestAlertReceiverResponse{Endpoints: convertAll(results, alertEndpointProto)}, err
 }
 
 func alertProto(s alerting.Status) *fairleadv1.Alert {

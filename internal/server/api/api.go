@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
+	"google.golang.org/grpc"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
@@ -355,7 +356,7 @@ func New(c Config) *API {
 	a.Attestation = attestation.New(a.Enrollment, c.SourceSpec)
 	a.Users = users.New(c.Store, c.CA, a.log)
 	a.users = &userAPI{users: a.Users, ca: c.CA, url: "https://" + c.Address, consoleLink: c.ConsoleLink}
-	a.Workloads = &WorkloadAPI{c.Sources}
+	a.Workloads = &WorkloadAPI{sources: c.Sources}
 	a.Registry = &RegistryAPI{store: c.Store, registry: c.Registry, challenges: challenges}
 	a.Resolver = &ResolveAPI{views: c.Views, health: health, onDenied: c.OnDenied, unlisted: c.Unlisted, allowedCallers: c.AllowedCallers}
 	return a
@@ -385,7 +386,7 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewAlertAPIServiceHandler(a.alerts, opts...))
 	mux.Handle(fairleadv1connect.NewRegistryServiceHandler(a.Registry, opts...))
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(a.Resolver, opts...))
-	mux.Handle(fairleadv1connect.NewIdentityServiceHandler(identityConnect{api: a.identity}, opts...))
+	mux.Handle(fairleadv1connect.NewIdentityServiceHandler(identityConnect{a.identity}, opts...))
 	if a.peerDiff.reconciler != nil {
 		mux.Handle(fairleadv1connect.NewPeerDiffAPIServiceHandler(&a.peerDiff, opts...))
 	}
@@ -407,7 +408,10 @@ func (a *API) Handler() http.Handler {
 	return rejectUnknownMethods(mux)
 }
 
-// IdentityServer returns the identity service for a grpc-go server.
-func (a *API) IdentityServer() fairleadv1.IdentityServiceServer {
-	return identityGRPC{api: a.identity}
+// Register adds the services that nodes and applications call over gRPC. s must use [ConvertErrors].
+func (a *API) Register(s grpc.ServiceRegistrar) {
+	fairleadv1.RegisterIdentityServiceServer(s, a.identity)
+	fairleadv1.RegisterRegistryServiceServer(s, a.Registry)
+	fairleadv1.RegisterResolveServiceServer(s, a.Resolver)
+	fairleadv1.RegisterWorkloadServiceServer(s, a.Workloads)
 }

@@ -4,8 +4,6 @@ import (
 	"context"
 	"net/netip"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
@@ -21,53 +19,56 @@ type attestationAPI struct {
 	ca          enrollment.CA
 }
 
-func (a *attestationAPI) SetBinding(ctx context.Context, req *connect.Request[fairleadv1.SetBindingRequest]) (*connect.Response[fairleadv1.SetBindingResponse], error) {
-	result, err := a.attestation.SetBinding(ctx, req.Msg.GetName(), req.Msg.GetSpec(), req.Msg.GetDryRun())
-	return respond(&fairleadv1.SetBindingResponse{Result: result}, err)
+func (a *attestationAPI) SetBinding(ctx context.Context, req *fairleadv1.SetBindingRequest) (*fairleadv1.SetBindingResponse, error) {
+	result, err := a.attestation.SetBinding(ctx, req.GetName(), req.GetSpec(), req.GetDryRun())
+	return &fairleadv1.SetBindingResponse{Result: result}, err
 }
 
-func (a *attestationAPI) DeleteBinding(ctx context.Context, req *connect.Request[fairleadv1.DeleteBindingRequest]) (*connect.Response[fairleadv1.DeleteBindingResponse], error) {
-	return respond(&fairleadv1.DeleteBindingResponse{}, a.attestation.DeleteBinding(ctx, req.Msg.GetName()))
+func (a *attestationAPI) DeleteBinding(ctx context.Context, req *fairleadv1.DeleteBindingRequest) (*fairleadv1.DeleteBindingResponse, error) {
+	return &fairleadv1.DeleteBindingResponse{}, a.attestation.DeleteBinding(ctx, req.GetName())
 }
 
-func (a *attestationAPI) ListBindings(ctx context.Context, _ *connect.Request[fairleadv1.ListBindingsRequest]) (*connect.Response[fairleadv1.ListBindingsResponse], error) {
+func (a *attestationAPI) ListBindings(ctx context.Context, _ *fairleadv1.ListBindingsRequest) (*fairleadv1.ListBindingsResponse, error) {
 	bindings, err := a.attestation.ListBindings(ctx)
-	return respond(&fairleadv1.ListBindingsResponse{Bindings: bindings}, err)
+	return &fairleadv1.ListBindingsResponse{Bindings: bindings}, err
 }
 
-func (a *attestationAPI) Attest(ctx context.Context, req *connect.Request[fairleadv1.AttestRequest]) (*connect.Response[fairleadv1.AttestResponse], error) {
-	cert, err := a.attestation.Attest(ctx, clientAddress(req.Peer()), req.Msg)
-	return respond(&fairleadv1.AttestResponse{CertificatePem: cert, BundlePem: a.ca.Bundle()}, err)
+func (a *attestationAPI) Attest(ctx context.Context, req *fairleadv1.AttestRequest) (*fairleadv1.AttestResponse, error) {
+	cert, err := a.attestation.Attest(ctx, clientAddress(ctx), req)
+	return &fairleadv1.AttestResponse{CertificatePem: cert, BundlePem: a.ca.Bundle()}, err
 }
 
-func (a *attestationAPI) GetSTSParameters(ctx context.Context, req *connect.Request[fairleadv1.GetSTSParametersRequest]) (*connect.Response[fairleadv1.GetSTSParametersResponse], error) {
-	return respond(a.attestation.STSParameters(ctx, clientAddress(req.Peer())))
+func (a *attestationAPI) GetSTSParameters(ctx context.Context, _ *fairleadv1.GetSTSParametersRequest) (*fairleadv1.GetSTSParametersResponse, error) {
+	return a.attestation.STSParameters(ctx, clientAddress(ctx))
 }
 
-func clientAddress(p connect.Peer) netip.Addr {
-	address, _ := netip.ParseAddrPort(p.Addr) // anonymous clients always use TCP
+func clientAddress(ctx context.Context) netip.Addr {
+	address, _ := netip.ParseAddrPort(identity.PeerFromContext(ctx).Address) // anonymous clients always use TCP
 	return address.Addr()
 }
 
 // WorkloadAPI serves the RPCs by which a pod, task or virtual machine acts on its own instances.
-type WorkloadAPI struct{ sources *orchestrator.Manager }
+type WorkloadAPI struct {
+	fairleadv1.UnimplementedWorkloadServiceServer
+	sources *orchestrator.Manager
+}
 
 // ReportSelf records the health that the calling workload reports for itself.
-func (a *WorkloadAPI) ReportSelf(ctx context.Context, req *connect.Request[fairleadv1.ReportSelfRequest]) (*connect.Response[fairleadv1.ReportSelfResponse], error) {
+func (a *WorkloadAPI) ReportSelf(ctx context.Context, req *fairleadv1.ReportSelfRequest) (*fairleadv1.ReportSelfResponse, error) {
 	w, err := callingWorkload(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return respond(&fairleadv1.ReportSelfResponse{}, a.sources.SelfReport(w, wire.SelfReport(req.Msg.GetReport())))
+	return &fairleadv1.ReportSelfResponse{}, a.sources.SelfReport(w, wire.SelfReport(req.GetReport()))
 }
 
 // WithdrawSelf takes the calling workload out of rotation, and waits for clients to acknowledge that.
-func (a *WorkloadAPI) WithdrawSelf(ctx context.Context, _ *connect.Request[fairleadv1.WithdrawSelfRequest]) (*connect.Response[fairleadv1.WithdrawSelfResponse], error) {
+func (a *WorkloadAPI) WithdrawSelf(ctx context.Context, _ *fairleadv1.WithdrawSelfRequest) (*fairleadv1.WithdrawSelfResponse, error) {
 	w, err := callingWorkload(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return respond(&fairleadv1.WithdrawSelfResponse{}, a.sources.Withdraw(ctx, w))
+	return &fairleadv1.WithdrawSelfResponse{}, a.sources.Withdraw(ctx, w)
 }
 
 // callingWorkload returns the workload in the caller's certificate. Requests cannot name another.

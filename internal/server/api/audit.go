@@ -5,7 +5,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -18,10 +17,10 @@ import (
 type auditAPI struct{ log *auditlog.Log }
 
 // ListAuditRecords returns one page of the records that the caller may read.
-func (a *auditAPI) ListAuditRecords(ctx context.Context, req *connect.Request[fairleadv1.ListAuditRecordsRequest]) (*connect.Response[fairleadv1.ListAuditRecordsResponse], error) {
-	m, grants := req.Msg, identity.PeerFromContext(ctx).Grants()
+func (a *auditAPI) ListAuditRecords(ctx context.Context, req *fairleadv1.ListAuditRecordsRequest) (*fairleadv1.ListAuditRecordsResponse, error) {
+	grants := identity.PeerFromContext(ctx).Grants()
 	page, err := a.log.List(ctx, auditlog.Query{
-		Service: m.GetService(), Actor: m.GetActor(), Since: timeOrZero(m.GetSince()), Limit: int(m.GetLimit()), PageToken: m.GetPageToken(),
+		Service: req.GetService(), Actor: req.GetActor(), Since: timeOrZero(req.GetSince()), Limit: int(req.GetLimit()), PageToken: req.GetPageToken(),
 		Visible: func(service, owner string) bool {
 			service, _, _ = strings.Cut(service, "/") // a job's queues are named JOB/NAME
 			return grants.Allow(rbac.ReadAudit, rbac.Object{Name: service, Owner: owner})
@@ -38,16 +37,16 @@ func (a *auditAPI) ListAuditRecords(ctx context.Context, req *connect.Request[fa
 			Result: r.Result, Reason: r.Reason, Committed: r.Committed, Count: int32(r.Count),
 		})
 	}
-	return respond(out, err)
+	return out, err
 }
 
 // VerifyAuditLog checks the segments in the bucket. Damage is reported in the response.
-func (a *auditAPI) VerifyAuditLog(ctx context.Context, req *connect.Request[fairleadv1.VerifyAuditLogRequest]) (*connect.Response[fairleadv1.VerifyAuditLogResponse], error) {
-	r, err := a.log.Verify(ctx, timeOrZero(req.Msg.GetSince()))
-	return respond(&fairleadv1.VerifyAuditLogResponse{
+func (a *auditAPI) VerifyAuditLog(ctx context.Context, req *fairleadv1.VerifyAuditLogRequest) (*fairleadv1.VerifyAuditLogResponse, error) {
+	r, err := a.log.Verify(ctx, timeOrZero(req.GetSince()))
+	return &fairleadv1.VerifyAuditLogResponse{
 		Segments: int64(r.Segments), Records: int64(r.Records), UnsealedRecords: int64(r.Unsealed), Head: r.Head,
 		Problems: conditionsProto(r.Problems), Notes: conditionsProto(r.Notes),
-	}, err)
+	}, err
 }
 
 func timeOrZero(t *timestamppb.Timestamp) time.Time {

@@ -10,30 +10,13 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
-	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
-
-// internalAuditRules lists the audited RPCs that users cannot call. Renewals and other heartbeats are
-// not audited.
-var internalAuditRules = map[string]rbac.Rule{
-	fairleadv1connect.IdentityServiceJoinProcedure:           {Audit: rbac.AuditCalls},
-	fairleadv1connect.AttestationServiceAttestProcedure:      {Audit: rbac.AuditCalls},
-	fairleadv1connect.LoginServiceLoginProcedure:             {Audit: rbac.AuditCalls},
-	fairleadv1connect.HostControlServiceFetchSecretProcedure: {Audit: rbac.AuditAttempts, Field: "name"},
-}
-
-func auditRule(procedure string) rbac.Rule {
-	if rule, ok := rbac.RuleFor(procedure); ok {
-		return rule
-	}
-	return internalAuditRules[procedure]
-}
 
 // Auditor records the calls that have an audit level, and counts the denials of all others. It is a
 // Connect interceptor, and its Unary and Stream methods are gRPC interceptors.
@@ -64,8 +47,8 @@ func (a Auditor) intercept(ctx context.Context, procedure string, call func(ctx 
 	if a.Recorder == nil {
 		return call(ctx, func(any) {})
 	}
-	rule := auditRule(procedure)
-	if rule.Audit == rbac.AuditNone {
+	rule, _ := rpcauth.RuleFor(procedure)
+	if rule.Audit == rpcauth.AuditNone {
 		var request any
 		err := call(ctx, func(m any) { request = m })
 		if audit.IsDenial(err) {
@@ -76,13 +59,13 @@ func (a Auditor) intercept(ctx context.Context, procedure string, call func(ctx 
 		return err
 	}
 	r := audit.NewRecord(identity.PeerFromContext(ctx), path.Base(procedure))
-	ctx, end := a.Recorder.Begin(ctx, r, rule.Audit == rbac.AuditAttempts)
+	ctx, end := a.Recorder.Begin(ctx, r, rule.Audit == rpcauth.AuditAttempts)
 	err := call(ctx, func(m any) { a.describeRequest(ctx, rule, m.(proto.Message)) })
 	end(err)
 	return err
 }
 
-func (a Auditor) describeRequest(ctx context.Context, rule rbac.Rule, m proto.Message) {
+func (a Auditor) describeRequest(ctx context.Context, rule rpcauth.MethodRule, m proto.Message) {
 	if dry, ok := m.(interface{ GetDryRun() bool }); ok && dry.GetDryRun() {
 		audit.Skip(ctx)
 	}

@@ -10,7 +10,6 @@ import (
 	"strings"
 	"testing"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 	"google.golang.org/protobuf/types/dynamicpb"
@@ -19,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 )
 
@@ -71,7 +71,7 @@ func TestAudit_RequestsDoNotLeakSecrets(t *testing.T) {
 			service := file.Services().Get(i)
 			for j := range service.Methods().Len() {
 				method := service.Methods().Get(j)
-				if auditRule(fmt.Sprintf("/%s/%s", service.FullName(), method.Name())).Audit == rbac.AuditNone {
+				if rule, _ := rpcauth.RuleFor(fmt.Sprintf("/%s/%s", service.FullName(), method.Name())); rule.Audit == rpcauth.AuditNone {
 					continue
 				}
 				request := dynamicpb.NewMessage(method.Input())
@@ -107,25 +107,25 @@ func TestAudit_RecordsCallsAndFiltersByScope(t *testing.T) {
 	defer server.Close()
 	bob := fairleadv1connect.NewServiceAPIServiceClient(server.Client(), server.URL)
 	for range 3 {
-		_, _ = bob.DeleteService(w.ctx, connect.NewRequest(&fairleadv1.DeleteServiceRequest{Service: "web"}))
-		_, _ = bob.GetService(w.ctx, connect.NewRequest(&fairleadv1.GetServiceRequest{Service: "web"}))
+		_, _ = bob.DeleteService(w.ctx, &fairleadv1.DeleteServiceRequest{Service: "web"})
+		_, _ = bob.GetService(w.ctx, &fairleadv1.GetServiceRequest{Service: "web"})
 	}
-	_, _ = bob.GetService(w.ctx, connect.NewRequest(&fairleadv1.GetServiceRequest{Service: "pay-api"}))
-	_, _ = bob.RollbackService(w.ctx, connect.NewRequest(&fairleadv1.RollbackServiceRequest{Service: "pay-api", DryRun: true}))
-	_, _ = bob.RestartService(w.ctx, connect.NewRequest(&fairleadv1.RestartServiceRequest{Service: "pay-old"}))
-	_, _ = w.admin.CreateToken(w.ctx, connect.NewRequest(&fairleadv1.CreateTokenRequest{Role: "host"}))
+	_, _ = bob.GetService(w.ctx, &fairleadv1.GetServiceRequest{Service: "pay-api"})
+	_, _ = bob.RollbackService(w.ctx, &fairleadv1.RollbackServiceRequest{Service: "pay-api", DryRun: true})
+	_, _ = bob.RestartService(w.ctx, &fairleadv1.RestartServiceRequest{Service: "pay-old"})
+	_, _ = w.admin.CreateToken(w.ctx, &fairleadv1.CreateTokenRequest{Role: "host"})
 
 	w.setOwner("index", "search") // its earlier records may be those of another service with the name
-	_, _ = bob.RestartService(w.ctx, connect.NewRequest(&fairleadv1.RestartServiceRequest{Service: "index"}))
-	_, _ = fairleadv1connect.NewJobAPIServiceClient(server.Client(), server.URL).GetRun(w.ctx, connect.NewRequest(&fairleadv1.GetRunRequest{Run: "pay-00001"}))
+	_, _ = bob.RestartService(w.ctx, &fairleadv1.RestartServiceRequest{Service: "index"})
+	_, _ = fairleadv1connect.NewJobAPIServiceClient(server.Client(), server.URL).GetRun(w.ctx, &fairleadv1.GetRunRequest{Run: "pay-00001"})
 	list := func(url string) (got []string) {
 		client := fairleadv1connect.NewAuditAPIServiceClient(server.Client(), url)
 		for req := (&fairleadv1.ListAuditRecordsRequest{Limit: 2}); len(got) == 0 || req.PageToken != ""; {
-			page, err := client.ListAuditRecords(w.ctx, connect.NewRequest(req))
-			if req.PageToken = page.Msg.GetNextPageToken(); err != nil || len(page.Msg.GetRecords()) == 0 {
+			page, err := client.ListAuditRecords(w.ctx, req)
+			if req.PageToken = page.GetNextPageToken(); err != nil || len(page.GetRecords()) == 0 {
 				t.Fatalf("page = %v, %v", page, err)
 			}
-			for _, r := range page.Msg.GetRecords() {
+			for _, r := range page.GetRecords() {
 				got = append(got, strings.Join(strings.Fields(fmt.Sprintln(r.Actor, r.Address, r.Action, r.Service, r.Result, r.Reason, r.Committed, r.Count)), " "))
 				if r.Action == "Deploy" && !strings.Contains(r.Request, `"env":{"PW":"[redacted]"}`) {
 					t.Errorf("request = %s", r.Request)

@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
@@ -46,7 +47,7 @@ func (a authorizer) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 			return nil, err
 		}
 		resp, err := next(ctx, req)
-		if err != nil || rule.Scope != rbac.FilteredScope {
+		if err != nil || rule.Scope != rpcauth.FilteredScope {
 			return resp, err
 		}
 		return resp, user.filter(ctx, rule.Permission, resp.Any().(proto.Message).ProtoReflect())
@@ -114,13 +115,13 @@ func (a authorizer) permissions(ctx context.Context) *permissions {
 }
 
 // authorize returns an [errcode.Forbidden] error unless the caller may send the request.
-func (p *permissions) authorize(ctx context.Context, rule rbac.Rule, request any) error {
+func (p *permissions) authorize(ctx context.Context, rule rpcauth.MethodRule, request any) error {
 	name := stringField(request, rule.Field)
 	var err error
 	switch {
-	case rule.Scope == rbac.ClusterScope:
+	case rule.Scope == rpcauth.ClusterScope:
 		err = p.check(ctx, rule.Permission, "")
-	case rule.Scope != rbac.ObjectScope && name == "":
+	case rule.Scope != rpcauth.ObjectScope && name == "":
 		err = p.checkRole(rule.Permission)
 	case rule.Field == "run":
 		err = p.check(ctx, rule.Permission, objectOf(rule, request))
@@ -195,7 +196,7 @@ func (p *permissions) checkRole(permission rbac.Permission) error {
 }
 
 // objectOf returns the service, job, queue or secret that a request concerns. A run belongs to its job.
-func objectOf(rule rbac.Rule, request any) string {
+func objectOf(rule rpcauth.MethodRule, request any) string {
 	name := stringField(request, cmp.Or(rule.Field, "service"))
 	if rule.Field == "run" && job.IsRunName(name) {
 		return job.JobOf(name)

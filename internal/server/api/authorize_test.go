@@ -26,6 +26,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
@@ -213,10 +214,10 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 }
 
 // parseRequest returns the rule of the named method and its request, which is given as JSON.
-func parseRequest(t *testing.T, method, text string) (rbac.Rule, any) {
+func parseRequest(t *testing.T, method, text string) (rpcauth.MethodRule, any) {
 	t.Helper()
 	for _, api := range []string{"Service", "Job", "Queue", "Discovery", "Exposure", "Caller"} {
-		if rule, ok := rbac.RuleFor("fairlead.v1." + api + "APIService/" + method); ok {
+		if rule, ok := rpcauth.RuleFor("fairlead.v1." + api + "APIService/" + method); ok {
 			messageType, err := protoregistry.GlobalTypes.FindMessageByName(protoreflect.FullName("fairlead.v1." + method + "Request"))
 			if err != nil {
 				t.Fatal(err)
@@ -229,7 +230,7 @@ func parseRequest(t *testing.T, method, text string) (rbac.Rule, any) {
 		}
 	}
 	t.Fatalf("%s has no rule", method)
-	return rbac.Rule{}, nil
+	return rpcauth.MethodRule{}, nil
 }
 
 func TestDeploy_RecordsAttachmentsAndDropsFormerOwner(t *testing.T) {
@@ -299,7 +300,7 @@ func TestAuthorize_ScopeAppliesToLeasesAndSuggestions(t *testing.T) {
 	w.configure(func(c *Config) { c.Registry = &fakeRegistry{} })
 	ctx := asUser(w.ctx, payDeployer)
 	for name, allowed := range map[string]bool{"pay-api": true, "web": false} {
-		_, err := w.api.Registry.RenewLease(ctx, connect.NewRequest(&fairleadv1.RenewLeaseRequest{Instance: name}))
+		_, err := w.api.Registry.RenewLease(ctx, &fairleadv1.RenewLeaseRequest{Instance: name})
 		if errcode.HasReason(err, errcode.ReasonPermissionDenied) == allowed {
 			t.Errorf("renewing a lease of %s: %v, want allowed = %t", name, err, allowed)
 		}

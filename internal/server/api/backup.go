@@ -21,21 +21,21 @@ const backupMessageBytes = 256 << 10
 type backupAPI struct{ source *backup.Source }
 
 // CreateBackup streams a backup that is encrypted for the request's recipient.
-func (a backupAPI) CreateBackup(ctx context.Context, req *connect.Request[fairleadv1.CreateBackupRequest], stream *connect.ServerStream[fairleadv1.CreateBackupResponse]) error {
-	recipients, err := age.ParseRecipients(strings.NewReader(req.Msg.GetRecipient()))
+func (a backupAPI) CreateBackup(ctx context.Context, req *fairleadv1.CreateBackupRequest, stream *connect.ServerStream[fairleadv1.CreateBackupResponse]) error {
+	recipients, err := age.ParseRecipients(strings.NewReader(req.GetRecipient()))
 	if err != nil || len(recipients) != 1 {
 		return errcode.New(errcode.Invalid, "use the public key that age-keygen prints, which starts with age1", "the recipient is not one age public key")
 	}
 	out := bufio.NewWriterSize(backupStream{stream}, backupMessageBytes)
-	if err := a.source.Create(ctx, out, recipients[0], req.Msg.GetOmitBucket()); err != nil {
+	if err := a.source.Create(ctx, out, recipients[0], req.GetOmitBucket()); err != nil {
 		return err
 	}
 	return out.Flush()
 }
 
 // ConfirmBackup records a successful backup.
-func (a backupAPI) ConfirmBackup(ctx context.Context, req *connect.Request[fairleadv1.ConfirmBackupRequest]) (*connect.Response[fairleadv1.ConfirmBackupResponse], error) {
-	return respond(&fairleadv1.ConfirmBackupResponse{}, a.source.Confirm(ctx, req.Msg.GetId()))
+func (a backupAPI) ConfirmBackup(ctx context.Context, req *fairleadv1.ConfirmBackupRequest) (*fairleadv1.ConfirmBackupResponse, error) {
+	return &fairleadv1.ConfirmBackupResponse{}, a.source.Confirm(ctx, req.GetId())
 }
 
 // backupStream sends each write as one message.

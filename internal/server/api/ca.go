@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -16,30 +15,30 @@ const maxListedDependents = 1000
 // caAPI serves the RPCs that show and rotate the CA. They need only the store, so any replica serves them.
 type caAPI struct{ rotation *carotation.Manager }
 
-func (a caAPI) GetCAStatus(ctx context.Context, _ *connect.Request[pb.GetCAStatusRequest]) (*connect.Response[pb.GetCAStatusResponse], error) {
+func (a caAPI) GetCAStatus(ctx context.Context, _ *pb.GetCAStatusRequest) (*pb.GetCAStatusResponse, error) {
 	status, err := a.status(ctx)
-	return respond(&pb.GetCAStatusResponse{Status: status}, err)
+	return &pb.GetCAStatusResponse{Status: status}, err
 }
 
-func (a caAPI) RotateCA(ctx context.Context, req *connect.Request[pb.RotateCARequest]) (*connect.Response[pb.RotateCAResponse], error) {
-	if err := a.rotation.Rotate(ctx, req.Msg.GetRoot()); err != nil {
+func (a caAPI) RotateCA(ctx context.Context, req *pb.RotateCARequest) (*pb.RotateCAResponse, error) {
+	if err := a.rotation.Rotate(ctx, req.GetRoot()); err != nil {
 		return nil, err
 	}
 	status, err := a.status(ctx)
-	return respond(&pb.RotateCAResponse{Status: status}, err)
+	return &pb.RotateCAResponse{Status: status}, err
 }
 
-func (a caAPI) RetireCA(ctx context.Context, req *connect.Request[pb.RetireCARequest]) (*connect.Response[pb.RetireCAResponse], error) {
-	if err := a.rotation.Retire(ctx, req.Msg.GetForce()); err != nil {
+func (a caAPI) RetireCA(ctx context.Context, req *pb.RetireCARequest) (*pb.RetireCAResponse, error) {
+	if err := a.rotation.Retire(ctx, req.GetForce()); err != nil {
 		return nil, err
 	}
 	status, err := a.status(ctx)
-	return respond(&pb.RetireCAResponse{Status: status}, err)
+	return &pb.RetireCAResponse{Status: status}, err
 }
 
-func (a caAPI) GetTrustBundle(context.Context, *connect.Request[pb.GetTrustBundleRequest]) (*connect.Response[pb.GetTrustBundleResponse], error) {
+func (a caAPI) GetTrustBundle(context.Context, *pb.GetTrustBundleRequest) (*pb.GetTrustBundleResponse, error) {
 	roots := a.rotation.CA.Roots()
-	return connect.NewResponse(&pb.GetTrustBundleResponse{BundlePem: roots.Bundle(), Version: roots.Version}), nil
+	return &pb.GetTrustBundleResponse{BundlePem: roots.Bundle(), Version: roots.Version}, nil
 }
 
 func (a caAPI) status(ctx context.Context) (*pb.CAStatus, error) {

@@ -4,8 +4,6 @@ import (
 	"context"
 	"slices"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
@@ -21,7 +19,7 @@ type callerAPI struct {
 	discovery *discoveryAPI
 }
 
-func (a *callerAPI) GetDefaultAccess(ctx context.Context, _ *connect.Request[fairleadv1.GetDefaultAccessRequest]) (*connect.Response[fairleadv1.GetDefaultAccessResponse], error) {
+func (a *callerAPI) GetDefaultAccess(ctx context.Context, _ *fairleadv1.GetDefaultAccessRequest) (*fairleadv1.GetDefaultAccessResponse, error) {
 	s, err := a.defaults.Status(ctx, "")
 	out := &fairleadv1.GetDefaultAccessResponse{Mode: string(s.Mode), ObservedSince: timestampProto(s.ObservedSince), Truncated: s.Truncated}
 	for _, x := range s.Services {
@@ -31,16 +29,15 @@ func (a *callerAPI) GetDefaultAccess(ctx context.Context, _ *connect.Request[fai
 		}
 		out.Services = append(out.Services, m)
 	}
-	return respond(out, err)
+	return out, err
 }
 
-func (a *callerAPI) SetDefaultAccess(ctx context.Context, req *connect.Request[fairleadv1.SetDefaultAccessRequest]) (*connect.Response[fairleadv1.SetDefaultAccessResponse], error) {
-	return respond(&fairleadv1.SetDefaultAccessResponse{}, a.defaults.Set(ctx, authz.Mode(req.Msg.GetMode()), req.Msg.GetForce()))
+func (a *callerAPI) SetDefaultAccess(ctx context.Context, req *fairleadv1.SetDefaultAccessRequest) (*fairleadv1.SetDefaultAccessResponse, error) {
+	return &fairleadv1.SetDefaultAccessResponse{}, a.defaults.Set(ctx, authz.Mode(req.GetMode()), req.GetForce())
 }
 
-func (a *callerAPI) AllowCallers(ctx context.Context, req *connect.Request[fairleadv1.AllowCallersRequest]) (*connect.Response[fairleadv1.AllowCallersResponse], error) {
-	m := req.Msg
-	r, err := a.discovery.newChangeRequest(ctx, m.GetService())
+func (a *callerAPI) AllowCallers(ctx context.Context, req *fairleadv1.AllowCallersRequest) (*fairleadv1.AllowCallersResponse, error) {
+	r, err := a.discovery.newChangeRequest(ctx, req.GetService())
 	if err != nil {
 		return nil, err
 	}
@@ -48,12 +45,12 @@ func (a *callerAPI) AllowCallers(ctx context.Context, req *connect.Request[fairl
 	if err != nil {
 		return nil, err
 	}
-	if access.Reason == exposure.ReasonPublic && authz.Restricts(slices.Concat(access.Callers, m.GetCallers())) && !m.GetForce() {
+	if access.Reason == exposure.ReasonPublic && authz.Restricts(slices.Concat(access.Callers, req.GetCallers())) && !req.GetForce() {
 		return nil, errcode.New(errcode.Invalid, "to keep it public, first run `fairlead expose "+r.Service+"`; to make it private, add --force",
 			"gateways would stop serving %s, because they cannot check allowed callers", r.Service)
 	}
-	list, err := a.discovery.settings.AllowCallers(ctx, r, m.GetCallers())
-	return respond(&fairleadv1.AllowCallersResponse{AllowedCallers: list}, err)
+	list, err := a.discovery.settings.AllowCallers(ctx, r, req.GetCallers())
+	return &fairleadv1.AllowCallersResponse{AllowedCallers: list}, err
 }
 
 // sinkUses returns a use for each sink. m may be nil.

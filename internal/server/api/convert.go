@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -68,13 +67,6 @@ func structToProto(record any, m proto.Message) error {
 	return protojson.Unmarshal(text, m)
 }
 
-// respond wraps m in a Connect response, or returns err if it is not nil.
-func respond[T any](m *T, err error) (*connect.Response[T], error) {
-	if err != nil {
-		return nil, err
-	}
-	return connect.NewResponse(m), nil
-}
 
 // viewSubscribers returns the version of a service's latest view, and the view's subscribers.
 func viewSubscribers(views Views, serviceName string) (version string, out []*fairleadv1.ViewSubscriber) {

@@ -4,8 +4,6 @@ import (
 	"strings"
 	"testing"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -17,15 +15,15 @@ import (
 )
 
 func (w *fixture) delete(name string) (int32, error) {
-	r, err := w.services.DeleteService(w.ctx, connect.NewRequest(&fairleadv1.DeleteServiceRequest{Service: name}))
+	r, err := w.services.DeleteService(w.ctx, &fairleadv1.DeleteServiceRequest{Service: name})
 	if err != nil {
 		return 0, err
 	}
-	return r.Msg.GetGeneration(), nil
+	return r.GetGeneration(), nil
 }
 
 func (w *fixture) deleteRevision(name string) error {
-	_, err := w.services.DeleteRevision(w.ctx, connect.NewRequest(&fairleadv1.DeleteRevisionRequest{Service: "hello", Revision: name}))
+	_, err := w.services.DeleteRevision(w.ctx, &fairleadv1.DeleteRevisionRequest{Service: "hello", Revision: name})
 	return err
 }
 
@@ -34,7 +32,7 @@ func TestDelete_OrphanedServiceGetsTombstone(t *testing.T) {
 		w.gateways = []routing.GatewayState{{Name: "gw", Orphaned: []string{"lost"}, Rejected: map[string]string{"lost": routetable.ReasonOrphaned + "absent without a tombstone", "bad": "no such group"}}}
 		_, err := w.delete("bad")
 		wantError(t, err, errcode.NotFound, `" not found`)
-		_, err = w.services.GetStatus(w.ctx, connect.NewRequest(&fairleadv1.GetStatusRequest{Service: "lost"}))
+		_, err = w.services.GetStatus(w.ctx, &fairleadv1.GetStatusRequest{Service: "lost"})
 		wantError(t, err, errcode.NotFound, `service "lost" is not in the store, but gateway gw still serves it`)
 		if hint := errcode.HintOf(errcode.FromConnect(err)); !strings.Contains(hint, "fairlead delete lost") {
 			t.Errorf("the hint is %q", hint)

@@ -9,8 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
@@ -153,15 +151,15 @@ func TestDeploy_OneConcurrentHostNameClaimWins(t *testing.T) {
 func TestDeploy_ContinuesGenerationAfterDelete(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", Instances: 3})
-		del, err := w.services.DeleteService(w.ctx, connect.NewRequest(&fairleadv1.DeleteServiceRequest{Service: "hello"}))
-		if err != nil || del.Msg.Generation != 2 {
+		del, err := w.services.DeleteService(w.ctx, &fairleadv1.DeleteServiceRequest{Service: "hello"})
+		if err != nil || del.Generation != 2 {
 			t.Fatalf("got %v, %v", del, err)
 		}
-		again, err := w.services.DeleteService(w.ctx, connect.NewRequest(&fairleadv1.DeleteServiceRequest{Service: "hello"}))
-		if err != nil || again.Msg.Generation != 2 {
+		again, err := w.services.DeleteService(w.ctx, &fairleadv1.DeleteServiceRequest{Service: "hello"})
+		if err != nil || again.Generation != 2 {
 			t.Errorf("deleting twice gives %v, %v", again, err)
 		}
-		if _, err := w.services.ScaleService(w.ctx, connect.NewRequest(&fairleadv1.ScaleServiceRequest{Service: "hello", Instances: 2})); !errors.Is(errcode.FromConnect(err), errcode.Conflict) {
+		if _, err := w.services.ScaleService(w.ctx, &fairleadv1.ScaleServiceRequest{Service: "hello", Instances: 2}); !errors.Is(errcode.FromConnect(err), errcode.Conflict) {
 			t.Errorf("scaling a tombstone gives %v", err)
 		}
 		if r := w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"}); r.Generation != 3 {
@@ -199,17 +197,17 @@ func TestScaleAndRestart_IncrementGeneration(t *testing.T) {
 		var wg sync.WaitGroup
 		for range 4 {
 			wg.Go(func() {
-				if _, err := w.services.RestartService(w.ctx, connect.NewRequest(&fairleadv1.RestartServiceRequest{Service: "hello"})); err != nil {
+				if _, err := w.services.RestartService(w.ctx, &fairleadv1.RestartServiceRequest{Service: "hello"}); err != nil {
 					t.Error(err)
 				}
 			})
 		}
 		wg.Wait()
-		s, err := w.services.ScaleService(w.ctx, connect.NewRequest(&fairleadv1.ScaleServiceRequest{Service: "hello", Instances: 4}))
-		if err != nil || s.Msg.Generation != 6 {
+		s, err := w.services.ScaleService(w.ctx, &fairleadv1.ScaleServiceRequest{Service: "hello", Instances: 4})
+		if err != nil || s.Generation != 6 {
 			t.Errorf("got %v, %v", s, err)
 		}
-		if _, err := w.services.ScaleService(w.ctx, connect.NewRequest(&fairleadv1.ScaleServiceRequest{Service: "hello", Instances: -4})); !errors.Is(errcode.FromConnect(err), errcode.Invalid) {
+		if _, err := w.services.ScaleService(w.ctx, &fairleadv1.ScaleServiceRequest{Service: "hello", Instances: -4}); !errors.Is(errcode.FromConnect(err), errcode.Invalid) {
 			t.Errorf("got %v", err)
 		}
 		d, _, err := w.api.services.state.Desired(w.ctx, "hello")
@@ -222,12 +220,12 @@ func TestScaleAndRestart_IncrementGeneration(t *testing.T) {
 func TestUnknownService_SuggestsClosestName(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
-		_, err := w.services.GetStatus(w.ctx, connect.NewRequest(&fairleadv1.GetStatusRequest{Service: "helo"}))
+		_, err := w.services.GetStatus(w.ctx, &fairleadv1.GetStatusRequest{Service: "helo"})
 		err = errcode.FromConnect(err)
 		if !errors.Is(err, errcode.NotFound) || errcode.HintOf(err) != "did you mean hello?" {
 			t.Errorf("got %v, hint %q", err, errcode.HintOf(err))
 		}
-		_, err = w.services.DeleteService(w.ctx, connect.NewRequest(&fairleadv1.DeleteServiceRequest{Service: "zebra"}))
+		_, err = w.services.DeleteService(w.ctx, &fairleadv1.DeleteServiceRequest{Service: "zebra"})
 		if err = errcode.FromConnect(err); !errors.Is(err, errcode.NotFound) || strings.Contains(errcode.HintOf(err), "did you mean") {
 			t.Errorf("got %v, hint %q", err, errcode.HintOf(err))
 		}
@@ -252,14 +250,14 @@ func TestHandler_ServesJSON(t *testing.T) {
 func TestDeploy_WarnsWithoutHostsOrGateways(t *testing.T) {
 	w := newFixture(t, memory.Open(memory.Options{}))
 	deploy := func(env string, generation int32) string {
-		r, err := w.services.Deploy(w.ctx, connect.NewRequest(&fairleadv1.DeployRequest{
+		r, err := w.services.Deploy(w.ctx, &fairleadv1.DeployRequest{
 			Service: "hello", ExpectedGeneration: generation, Instances: 1,
 			Template: &fairleadv1.Template{Command: []string{"true"}, Env: map[string]string{"A": env}},
-		}))
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
-		return r.Msg.GetMessage()
+		return r.GetMessage()
 	}
 	if got := deploy("1", 0); !strings.Contains(got, "no host has joined") || !strings.Contains(got, "no gateway has joined") || !strings.Contains(got, "token create --role host") {
 		t.Errorf("empty cluster: message = %q", got)

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -45,8 +44,8 @@ type discoveryAPI struct {
 	failover    failoverPolicies
 }
 
-func (a *discoveryAPI) ListInstances(ctx context.Context, req *connect.Request[fairleadv1.ListInstancesRequest]) (*connect.Response[fairleadv1.ListInstancesResponse], error) {
-	name := req.Msg.GetService()
+func (a *discoveryAPI) ListInstances(ctx context.Context, req *fairleadv1.ListInstancesRequest) (*fairleadv1.ListInstancesResponse, error) {
+	name := req.GetService()
 	if err := a.health.checkServiceExists(ctx, name); err != nil {
 		return nil, err
 	}
@@ -58,14 +57,14 @@ func (a *discoveryAPI) ListInstances(ctx context.Context, req *connect.Request[f
 	out := &fairleadv1.ListInstancesResponse{
 		Service: name, Observing: observing, Health: healthProto(a.health.snapshotHealth(snapshot, w)),
 	}
-	selected, omitted := selectInstances(all, req.Msg.GetSearch(), int(req.Msg.GetLimit()))
+	selected, omitted := selectInstances(all, req.GetSearch(), int(req.GetLimit()))
 	for _, s := range selected {
 		out.Instances = append(out.Instances, instanceHealthProto(*s, w))
 	}
 	out.Omitted, out.Zones = int32(omitted), countByZone(all)
 	out.Guards = convertAll(a.discovery.FractionGuards(name), fractionGuardProto)
 	out.Traffic = convertAll(a.discovery.Traffic(name), revisionTrafficProto)
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 func revisionTrafficProto(t engine.RevisionTraffic) *fairleadv1.RevisionTraffic {
@@ -99,8 +98,8 @@ func confidenceProto(s engine.InstanceStatus) *fairleadv1.Confidence {
 	return c
 }
 
-func (a *discoveryAPI) ExplainInstance(ctx context.Context, req *connect.Request[fairleadv1.ExplainInstanceRequest]) (*connect.Response[fairleadv1.ExplainInstanceResponse], error) {
-	name, id := req.Msg.GetService(), req.Msg.GetInstance()
+func (a *discoveryAPI) ExplainInstance(ctx context.Context, req *fairleadv1.ExplainInstanceRequest) (*fairleadv1.ExplainInstanceResponse, error) {
+	name, id := req.GetService(), req.GetInstance()
 	if err := a.health.checkServiceExists(ctx, name); err != nil {
 		return nil, err
 	}
@@ -130,13 +129,13 @@ func (a *discoveryAPI) ExplainInstance(ctx context.Context, req *connect.Request
 	}
 	out.View, out.Subscribers = viewSubscribers(a.views, name)
 	out.Guards = convertAll(a.discovery.FractionGuards(name), fractionGuardProto)
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // ListTransitions returns the changes to a service's instance health and settings, oldest first.
-func (a *discoveryAPI) ListTransitions(ctx context.Context, req *connect.Request[fairleadv1.ListTransitionsRequest]) (*connect.Response[fairleadv1.ListTransitionsResponse], error) {
-	name, instance := req.Msg.GetService(), req.Msg.GetInstance()
-	limit := cmp.Or(max(int(req.Msg.GetLimit()), 0), 100)
+func (a *discoveryAPI) ListTransitions(ctx context.Context, req *fairleadv1.ListTransitionsRequest) (*fairleadv1.ListTransitionsResponse, error) {
+	name, instance := req.GetService(), req.GetInstance()
+	limit := cmp.Or(max(int(req.GetLimit()), 0), 100)
 	other := func(r history.Record) bool { return instance != "" && r.Instance != instance }
 	all, incomplete, err := a.loadTransitions(ctx, name, func(all []history.Record) bool {
 		own := slices.DeleteFunc(slices.Clone(all), other)
@@ -162,7 +161,7 @@ func (a *discoveryAPI) ListTransitions(ctx context.Context, req *connect.Request
 			out.Policies = append(out.Policies, p)
 		}
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 func isFirstChange(r history.Record) bool {
@@ -182,17 +181,16 @@ func requestStatsProto(s outcome.Stats) *fairleadv1.RequestStats {
 }
 
 // DecideGuard records whether an operator allows the ejections that the fraction guard is blocking.
-func (a *discoveryAPI) DecideGuard(ctx context.Context, req *connect.Request[fairleadv1.DecideGuardRequest]) (*connect.Response[fairleadv1.DecideGuardResponse], error) {
-	m := req.Msg
-	if err := a.health.checkServiceExists(ctx, m.GetService()); err != nil {
+func (a *discoveryAPI) DecideGuard(ctx context.Context, req *fairleadv1.DecideGuardRequest) (*fairleadv1.DecideGuardResponse, error) {
+	if err := a.health.checkServiceExists(ctx, req.GetService()); err != nil {
 		return nil, err
 	}
-	d := engine.EjectionDecision{Group: m.GetGroup(), Zone: m.GetZone(), Decision: assemble.Declined, By: authenticatedName(ctx)}
-	if m.GetAccept() {
+	d := engine.EjectionDecision{Group: req.GetGroup(), Zone: req.GetZone(), Decision: assemble.Declined, By: authenticatedName(ctx)}
+	if req.GetAccept() {
 		d.Decision = assemble.Accepted
 	}
-	all, err := a.discovery.DecideEjections(ctx, m.GetService(), d)
-	return respond(&fairleadv1.DecideGuardResponse{Decided: convertAll(all, fractionGuardProto)}, err)
+	all, err := a.discovery.DecideEjections(ctx, req.GetService(), d)
+	return &fairleadv1.DecideGuardResponse{Decided: convertAll(all, fractionGuardProto)}, err
 }
 
 func fractionGuardProto(g engine.FractionGuardStatus) *fairleadv1.FractionGuardStatus {
@@ -202,7 +200,7 @@ func fractionGuardProto(g engine.FractionGuardStatus) *fairleadv1.FractionGuardS
 	}
 }
 
-func (a *discoveryAPI) ListProbers(context.Context, *connect.Request[fairleadv1.ListProbersRequest]) (*connect.Response[fairleadv1.ListProbersResponse], error) {
+func (a *discoveryAPI) ListProbers(context.Context, *fairleadv1.ListProbersRequest) (*fairleadv1.ListProbersResponse, error) {
 	out := &fairleadv1.ListProbersResponse{}
 	all, unprobed, observing := a.discovery.Probers()
 	out.Observing, out.Unprobed = observing, int32(unprobed)
@@ -216,14 +214,14 @@ func (a *discoveryAPI) ListProbers(context.Context, *connect.Request[fairleadv1.
 		}
 		out.Probers = append(out.Probers, m)
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // flapLookback is how far back ListFlaps searches the archive for quarantined instances.
 const flapLookback = 24 * time.Hour
 
 // DiffRuntime compares the instances that each source reports with those that discovery knows.
-func (a *discoveryAPI) DiffRuntime(context.Context, *connect.Request[fairleadv1.DiffRuntimeRequest]) (*connect.Response[fairleadv1.DiffRuntimeResponse], error) {
+func (a *discoveryAPI) DiffRuntime(context.Context, *fairleadv1.DiffRuntimeRequest) (*fairleadv1.DiffRuntimeResponse, error) {
 	out := &fairleadv1.DiffRuntimeResponse{}
 	sources, differences, observing := a.diagnostics.DiffSources()
 	out.Observing = observing
@@ -241,12 +239,12 @@ func (a *discoveryAPI) DiffRuntime(context.Context, *connect.Request[fairleadv1.
 			Source: string(d.Source), Name: d.Scope, Service: d.Service, Instance: d.Instance, Kind: d.Kind, SourceValue: d.SourceValue, RegistryValue: d.RegistryValue,
 		})
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // ListFlaps lists a service's instances that were quarantined for changing health too often.
-func (a *discoveryAPI) ListFlaps(ctx context.Context, req *connect.Request[fairleadv1.ListFlapsRequest]) (*connect.Response[fairleadv1.ListFlapsResponse], error) {
-	name := req.Msg.GetService()
+func (a *discoveryAPI) ListFlaps(ctx context.Context, req *fairleadv1.ListFlapsRequest) (*fairleadv1.ListFlapsResponse, error) {
+	name := req.GetService()
 	cutoff := time.Now().Add(-flapLookback)
 	all, _, err := a.loadTransitions(ctx, name, func(all []history.Record) bool {
 		return len(all) == 0 || slices.MinFunc(all, func(x, y history.Record) int { return x.At.Compare(y.At) }).At.After(cutoff)
@@ -269,7 +267,7 @@ func (a *discoveryAPI) ListFlaps(ctx context.Context, req *connect.Request[fairl
 		m.CausedBy = convertAll(q.Causes, transitionProto)
 		out.Quarantines = append(out.Quarantines, m)
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // loadTransitions returns the verdict changes of a service's instances, oldest first. It adds

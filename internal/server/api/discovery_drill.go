@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -36,30 +35,30 @@ func drillDurationOrDefault(d *durationpb.Duration) time.Duration {
 }
 
 // PrepareDrill checks that a drill can start, and warns of clients that may misroute during it.
-func (a *discoveryAPI) PrepareDrill(_ context.Context, req *connect.Request[fairleadv1.PrepareDrillRequest]) (*connect.Response[fairleadv1.PrepareDrillResponse], error) {
-	duration := drillDurationOrDefault(req.Msg.GetDuration())
+func (a *discoveryAPI) PrepareDrill(_ context.Context, req *fairleadv1.PrepareDrillRequest) (*fairleadv1.PrepareDrillResponse, error) {
+	duration := drillDurationOrDefault(req.GetDuration())
 	participants, warnings, err := a.drills.Prepare(duration)
-	return respond(&fairleadv1.PrepareDrillResponse{Duration: durationpb.New(duration), Participants: int32(participants), Warnings: conditionsProto(warnings)}, err)
+	return &fairleadv1.PrepareDrillResponse{Duration: durationpb.New(duration), Participants: int32(participants), Warnings: conditionsProto(warnings)}, err
 }
 
-func (a *discoveryAPI) StartDrill(ctx context.Context, req *connect.Request[fairleadv1.StartDrillRequest]) (*connect.Response[fairleadv1.StartDrillResponse], error) {
-	if err := a.drills.Start(ctx, drillDurationOrDefault(req.Msg.GetDuration())); err != nil {
+func (a *discoveryAPI) StartDrill(ctx context.Context, req *fairleadv1.StartDrillRequest) (*fairleadv1.StartDrillResponse, error) {
+	if err := a.drills.Start(ctx, drillDurationOrDefault(req.GetDuration())); err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(&fairleadv1.StartDrillResponse{Drill: a.lastDrill()}), nil
+	return &fairleadv1.StartDrillResponse{Drill: a.lastDrill()}, nil
 }
 
-func (a *discoveryAPI) GetDrill(context.Context, *connect.Request[fairleadv1.GetDrillRequest]) (*connect.Response[fairleadv1.GetDrillResponse], error) {
+func (a *discoveryAPI) GetDrill(context.Context, *fairleadv1.GetDrillRequest) (*fairleadv1.GetDrillResponse, error) {
 	d := a.lastDrill()
 	if d == nil {
 		return nil, errcode.New(errcode.NotFound, "to start one, run `fairlead cluster drill control-plane`", "no outage drill has run since this control-plane replica started")
 	}
-	return connect.NewResponse(&fairleadv1.GetDrillResponse{Drill: d}), nil
+	return &fairleadv1.GetDrillResponse{Drill: d}, nil
 }
 
 // StopDrill ends the current simulated control-plane outage early.
-func (a *discoveryAPI) StopDrill(context.Context, *connect.Request[fairleadv1.StopDrillRequest]) (*connect.Response[fairleadv1.StopDrillResponse], error) {
-	return respond(&fairleadv1.StopDrillResponse{}, a.drills.Stop())
+func (a *discoveryAPI) StopDrill(context.Context, *fairleadv1.StopDrillRequest) (*fairleadv1.StopDrillResponse, error) {
+	return &fairleadv1.StopDrillResponse{}, a.drills.Stop()
 }
 
 // maxDrillEntries limits the length of each list of processes in the report of an outage drill.

@@ -5,38 +5,36 @@ import (
 	"context"
 	"time"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-func (a *discoveryAPI) GetEvidenceHistory(ctx context.Context, req *connect.Request[fairleadv1.GetEvidenceHistoryRequest]) (*connect.Response[fairleadv1.GetEvidenceHistoryResponse], error) {
-	period := cmp.Or(req.Msg.GetSince().AsDuration(), 5*time.Minute)
+func (a *discoveryAPI) GetEvidenceHistory(ctx context.Context, req *fairleadv1.GetEvidenceHistoryRequest) (*fairleadv1.GetEvidenceHistoryResponse, error) {
+	period := cmp.Or(req.GetSince().AsDuration(), 5*time.Minute)
 	if period < time.Minute || period > time.Hour {
 		return nil, errcode.New(errcode.Invalid, "use a period from 1m to 1h", "invalid period %s", period)
 	}
-	if err := a.health.checkServiceExists(ctx, req.Msg.GetService()); err != nil {
+	if err := a.health.checkServiceExists(ctx, req.GetService()); err != nil {
 		return nil, err
 	}
-	samples, err := a.diagnostics.EvidenceHistory(ctx, req.Msg.GetService(), req.Msg.GetInstance(), period)
-	return respond(&fairleadv1.GetEvidenceHistoryResponse{Samples: convertAll(samples, func(s engine.EvidenceSample) *fairleadv1.EvidenceSample {
+	samples, err := a.diagnostics.EvidenceHistory(ctx, req.GetService(), req.GetInstance(), period)
+	return &fairleadv1.GetEvidenceHistoryResponse{Samples: convertAll(samples, func(s engine.EvidenceSample) *fairleadv1.EvidenceSample {
 		return &fairleadv1.EvidenceSample{At: timestampProto(s.At), Evidence: evidenceSummaryProto(s.EvidenceSummary)}
-	})}, err)
+	})}, err
 }
 
-func (a *discoveryAPI) GetTrafficHistory(ctx context.Context, req *connect.Request[fairleadv1.GetTrafficHistoryRequest]) (*connect.Response[fairleadv1.GetTrafficHistoryResponse], error) {
-	samples := a.diagnostics.TrafficHistory(req.Msg.GetService())
+func (a *discoveryAPI) GetTrafficHistory(ctx context.Context, req *fairleadv1.GetTrafficHistoryRequest) (*fairleadv1.GetTrafficHistoryResponse, error) {
+	samples := a.diagnostics.TrafficHistory(req.GetService())
 	if len(samples) == 0 {
-		if err := a.health.checkServiceExists(ctx, req.Msg.GetService()); err != nil {
+		if err := a.health.checkServiceExists(ctx, req.GetService()); err != nil {
 			return nil, err
 		}
 	}
-	return connect.NewResponse(&fairleadv1.GetTrafficHistoryResponse{Samples: convertAll(samples, func(s engine.TrafficSample) *fairleadv1.TrafficSample {
+	return &fairleadv1.GetTrafficHistoryResponse{Samples: convertAll(samples, func(s engine.TrafficSample) *fairleadv1.TrafficSample {
 		return &fairleadv1.TrafficSample{At: timestampProto(time.Unix(s.UnixTime, 0)), Revision: s.Revision, Requests: requestRatesProto(s.RequestRates)}
-	})}), nil
+	})}, nil
 }
 
 func requestRatesProto(r engine.RequestRates) *fairleadv1.RequestRates {

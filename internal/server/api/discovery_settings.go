@@ -5,8 +5,6 @@ import (
 	"context"
 	"time"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
@@ -22,8 +20,8 @@ import (
 )
 
 // GetContract returns a service's health contract.
-func (a *discoveryAPI) GetContract(ctx context.Context, req *connect.Request[fairleadv1.GetContractRequest]) (*connect.Response[fairleadv1.GetContractResponse], error) {
-	name := req.Msg.GetService()
+func (a *discoveryAPI) GetContract(ctx context.Context, req *fairleadv1.GetContractRequest) (*fairleadv1.GetContractResponse, error) {
+	name := req.GetService()
 	if err := a.health.checkServiceExists(ctx, name); err != nil {
 		return nil, err
 	}
@@ -32,24 +30,24 @@ func (a *discoveryAPI) GetContract(ctx context.Context, req *connect.Request[fai
 		return nil, err
 	}
 	out, err := contractProto(c)
-	return respond(&fairleadv1.GetContractResponse{Service: name, Contract: out, Declared: declared}, err)
+	return &fairleadv1.GetContractResponse{Service: name, Contract: out, Declared: declared}, err
 }
 
 // SetContract replaces a service's health contract.
-func (a *discoveryAPI) SetContract(ctx context.Context, req *connect.Request[fairleadv1.SetContractRequest]) (*connect.Response[fairleadv1.SetContractResponse], error) {
-	r, err := a.newChangeRequest(ctx, req.Msg.GetService())
+func (a *discoveryAPI) SetContract(ctx context.Context, req *fairleadv1.SetContractRequest) (*fairleadv1.SetContractResponse, error) {
+	r, err := a.newChangeRequest(ctx, req.GetService())
 	if err != nil {
 		return nil, err
 	}
-	c, err := contractFromProto(req.Msg.GetContract())
+	c, err := contractFromProto(req.GetContract())
 	if err != nil {
 		return nil, errcode.New(errcode.Invalid, settings.ContractHint, "invalid health contract: %w", err)
 	}
-	if c, err = a.settings.SetContract(ctx, r, c, req.Msg.GetContract().GetProfile() != nil); err != nil {
+	if c, err = a.settings.SetContract(ctx, r, c, req.GetContract().GetProfile() != nil); err != nil {
 		return nil, err
 	}
 	out, err := contractProto(c)
-	return respond(&fairleadv1.SetContractResponse{Contract: out}, err)
+	return &fairleadv1.SetContractResponse{Contract: out}, err
 }
 
 // contractProto encodes a health contract, with the default failure codes filled in.
@@ -69,8 +67,8 @@ func contractFromProto(m *fairleadv1.HealthContract) (eligibility.Contract, erro
 	return c, err
 }
 
-func (a *discoveryAPI) GetPolicy(ctx context.Context, req *connect.Request[fairleadv1.GetPolicyRequest]) (*connect.Response[fairleadv1.GetPolicyResponse], error) {
-	name := req.Msg.GetService()
+func (a *discoveryAPI) GetPolicy(ctx context.Context, req *fairleadv1.GetPolicyRequest) (*fairleadv1.GetPolicyResponse, error) {
+	name := req.GetService()
 	if err := a.health.checkServiceExists(ctx, name); err != nil {
 		return nil, err
 	}
@@ -86,18 +84,18 @@ func (a *discoveryAPI) GetPolicy(ctx context.Context, req *connect.Request[fairl
 		return nil, err
 	}
 	out := &fairleadv1.ServicePolicy{}
-	return respond(&fairleadv1.GetPolicyResponse{Service: name, Policy: out, Declared: declared, DefaultAccess: string(mode)}, structToProto(p, out))
+	return &fairleadv1.GetPolicyResponse{Service: name, Policy: out, Declared: declared, DefaultAccess: string(mode)}, structToProto(p, out)
 }
 
-func (a *discoveryAPI) SetPolicy(ctx context.Context, req *connect.Request[fairleadv1.SetPolicyRequest]) (*connect.Response[fairleadv1.SetPolicyResponse], error) {
-	if req.Msg.GetOnlyReadiness() {
-		return a.setReadiness(ctx, req.Msg.GetService(), policy.Readiness(req.Msg.GetPolicy().GetReadiness()))
+func (a *discoveryAPI) SetPolicy(ctx context.Context, req *fairleadv1.SetPolicyRequest) (*fairleadv1.SetPolicyResponse, error) {
+	if req.GetOnlyReadiness() {
+		return a.setReadiness(ctx, req.GetService(), policy.Readiness(req.GetPolicy().GetReadiness()))
 	}
 	p := policy.DefaultPolicy()
-	if err := protoToStruct(req.Msg.GetPolicy(), &p); err != nil {
+	if err := protoToStruct(req.GetPolicy(), &p); err != nil {
 		return nil, errcode.New(errcode.Invalid, settings.PolicyHint, "invalid policy: %w", err)
 	}
-	r, err := a.newPolicyChange(ctx, req.Msg.GetService(), p)
+	r, err := a.newPolicyChange(ctx, req.GetService(), p)
 	if err != nil {
 		return nil, err
 	}
@@ -109,41 +107,40 @@ func (a *discoveryAPI) SetPolicy(ctx context.Context, req *connect.Request[fairl
 		return nil, err
 	}
 	if deployed {
-		if req.Msg.GetPolicy().GetProtocol() == "" {
+		if req.GetPolicy().GetProtocol() == "" {
 			p.Protocol = effective.Protocol
 		}
 		if p, err = p.WithoutDeployedFields(r.Service, effective); err != nil {
 			return nil, err
 		}
 	}
-	if err := a.settings.SetPolicy(ctx, r, p, req.Msg.GetForce()); err != nil {
+	if err := a.settings.SetPolicy(ctx, r, p, req.GetForce()); err != nil {
 		return nil, err
 	}
 	out := &fairleadv1.ServicePolicy{}
-	return respond(&fairleadv1.SetPolicyResponse{Policy: out, Regions: a.failover.conditions(ctx, r.Service)}, structToProto(effective, out))
+	return &fairleadv1.SetPolicyResponse{Policy: out, Regions: a.failover.conditions(ctx, r.Service)}, structToProto(effective, out)
 }
 
 // setReadiness changes one field of a service's policy. The response has only that field.
-func (a *discoveryAPI) setReadiness(ctx context.Context, name string, mode policy.Readiness) (*connect.Response[fairleadv1.SetPolicyResponse], error) {
+func (a *discoveryAPI) setReadiness(ctx context.Context, name string, mode policy.Readiness) (*fairleadv1.SetPolicyResponse, error) {
 	r, err := a.newChangeRequest(ctx, name)
 	if err == nil {
 		err = a.settings.EditPolicy(ctx, r, func(p *policy.Policy) error { p.Readiness = mode; return nil })
 	}
-	return respond(&fairleadv1.SetPolicyResponse{Policy: &fairleadv1.ServicePolicy{Readiness: string(mode)}}, err)
+	return &fairleadv1.SetPolicyResponse{Policy: &fairleadv1.ServicePolicy{Readiness: string(mode)}}, err
 }
 
-func (a *discoveryAPI) SetDisruptionBudget(ctx context.Context, req *connect.Request[fairleadv1.SetDisruptionBudgetRequest]) (*connect.Response[fairleadv1.SetDisruptionBudgetResponse], error) {
-	m := req.Msg
+func (a *discoveryAPI) SetDisruptionBudget(ctx context.Context, req *fairleadv1.SetDisruptionBudgetRequest) (*fairleadv1.SetDisruptionBudgetResponse, error) {
 	var budget override.Budget
-	r, err := settings.ChangeRequest{Service: m.GetService()}, protoToStruct(m.GetBudget(), &budget)
-	if err == nil && !m.GetDryRun() {
-		r, err = a.newChangeRequest(ctx, m.GetService())
+	r, err := settings.ChangeRequest{Service: req.GetService()}, protoToStruct(req.GetBudget(), &budget)
+	if err == nil && !req.GetDryRun() {
+		r, err = a.newChangeRequest(ctx, req.GetService())
 	}
 	if err != nil {
 		return nil, err
 	}
-	result, err := a.settings.SetDisruptionBudget(ctx, r, budget, m.GetDryRun())
-	return respond(&fairleadv1.SetDisruptionBudgetResponse{Result: result}, err)
+	result, err := a.settings.SetDisruptionBudget(ctx, r, budget, req.GetDryRun())
+	return &fairleadv1.SetDisruptionBudgetResponse{Result: result}, err
 }
 
 // withDeployedFields returns p with the protocol, labels and mTLS setting of the service, if it is deployed.
@@ -185,18 +182,18 @@ const (
 
 // TestContract evaluates a proposed health contract against a service's recorded evidence. A contract
 // that fails validation is still evaluated, so that the operator can see its effect.
-func (a *discoveryAPI) TestContract(ctx context.Context, req *connect.Request[fairleadv1.TestContractRequest]) (*connect.Response[fairleadv1.TestContractResponse], error) {
-	name := req.Msg.GetService()
+func (a *discoveryAPI) TestContract(ctx context.Context, req *fairleadv1.TestContractRequest) (*fairleadv1.TestContractResponse, error) {
+	name := req.GetService()
 	if err := a.health.checkServiceExists(ctx, name); err != nil {
 		return nil, err
 	}
-	c, err := contractFromProto(req.Msg.GetContract())
+	c, err := contractFromProto(req.GetContract())
 	if err != nil {
 		return nil, errcode.New(errcode.Invalid, settings.ContractHint, "invalid health contract: %w", err)
 	}
 	since := defaultReplayWindow
-	if req.Msg.GetSince() != nil {
-		since = req.Msg.GetSince().AsDuration()
+	if req.GetSince() != nil {
+		since = req.GetSince().AsDuration()
 	}
 	if since < time.Second || since > maxReplayWindow {
 		return nil, errcode.New(errcode.Invalid, "use a duration between 1s and 168h", "replay window %s is out of range", since)
@@ -210,7 +207,7 @@ func (a *discoveryAPI) TestContract(ctx context.Context, req *connect.Request[fa
 	if err := c.Validate(); err != nil {
 		out.UnsafeReason = err.Error()
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 func contractReplayProto(t engine.ReplayResult) *fairleadv1.TestContractResponse {
@@ -233,23 +230,23 @@ func replayedEjectionProto(r engine.ReplayedEjection) *fairleadv1.ReplayedEjecti
 
 // SetStaticService replaces the endpoints of a service whose addresses are listed by hand. An empty
 // list deletes the service. Existing endpoints keep their IDs.
-func (a *discoveryAPI) SetStaticService(ctx context.Context, req *connect.Request[fairleadv1.SetStaticServiceRequest]) (*connect.Response[fairleadv1.SetStaticServiceResponse], error) {
+func (a *discoveryAPI) SetStaticService(ctx context.Context, req *fairleadv1.SetStaticServiceRequest) (*fairleadv1.SetStaticServiceResponse, error) {
 	var endpoints []static.Endpoint
-	for _, e := range req.Msg.GetEndpoints() {
+	for _, e := range req.GetEndpoints() {
 		endpoints = append(endpoints, static.Endpoint{Address: e.GetAddress(), Zone: e.GetZone()})
 	}
-	declared, err := static.Declare(ctx, a.store, req.Msg.GetService(), endpoints)
-	return respond(&fairleadv1.SetStaticServiceResponse{Service: staticServiceProto(declared)}, err)
+	declared, err := static.Declare(ctx, a.store, req.GetService(), endpoints)
+	return &fairleadv1.SetStaticServiceResponse{Service: staticServiceProto(declared)}, err
 }
 
-func (a *discoveryAPI) ListStaticServices(ctx context.Context, _ *connect.Request[fairleadv1.ListStaticServicesRequest]) (*connect.Response[fairleadv1.ListStaticServicesResponse], error) {
+func (a *discoveryAPI) ListStaticServices(ctx context.Context, _ *fairleadv1.ListStaticServicesRequest) (*fairleadv1.ListStaticServicesResponse, error) {
 	all, err := records.List[static.Service](ctx, a.store, static.Kind, "")
 	if err != nil {
 		return nil, err
 	}
 	out := &fairleadv1.ListStaticServicesResponse{}
 	out.Services = convertAll(all, staticServiceProto)
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 func staticServiceProto(x static.Service) *fairleadv1.StaticService {

@@ -6,8 +6,6 @@ import (
 	"strings"
 	"testing"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
@@ -23,7 +21,7 @@ func TestSetPolicy_DangerousPolicyRequiresForce(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		client := fairleadv1connect.NewDiscoveryAPIServiceClient(http.DefaultClient, w.url)
 		set := func(name string, p *fairleadv1.ServicePolicy, force bool) error {
-			_, err := client.SetPolicy(w.ctx, connect.NewRequest(&fairleadv1.SetPolicyRequest{Service: name, Policy: p, Force: force}))
+			_, err := client.SetPolicy(w.ctx, &fairleadv1.SetPolicyRequest{Service: name, Policy: p, Force: force})
 			return errcode.FromConnect(err)
 		}
 		if err := set("hello", nil, false); errcode.CodeOf(err) != errcode.NotFound {
@@ -37,8 +35,8 @@ func TestSetPolicy_DangerousPolicyRequiresForce(t *testing.T) {
 		if err := set("hello", &fairleadv1.ServicePolicy{ZonePolicy: "near"}, true); errcode.CodeOf(err) != errcode.Invalid {
 			t.Errorf("forced invalid policy: %v, want Invalid", err)
 		}
-		got, err := client.GetPolicy(w.ctx, connect.NewRequest(&fairleadv1.GetPolicyRequest{Service: "hello"}))
-		if err != nil || got.Msg.GetDeclared() || got.Msg.GetPolicy().GetGuard().GetFraction() != 0.5 || got.Msg.GetPolicy().GetZonePolicy() != "prefer" {
+		got, err := client.GetPolicy(w.ctx, &fairleadv1.GetPolicyRequest{Service: "hello"})
+		if err != nil || got.GetDeclared() || got.GetPolicy().GetGuard().GetFraction() != 0.5 || got.GetPolicy().GetZonePolicy() != "prefer" {
 			t.Errorf("the default is %v, %v", got, err)
 		}
 		for _, p := range []*fairleadv1.ServicePolicy{honor, {Owner: "greeters", Ramp: &fairleadv1.RampPolicy{}, AllowedCallers: []string{"service/web"}}} {
@@ -50,12 +48,12 @@ func TestSetPolicy_DangerousPolicyRequiresForce(t *testing.T) {
 		if err != nil || !declared || p.Owner != "greeters" || p.Guard.Mode != "serve-all" || p.Ramp == nil || len(p.AllowedCallers) != 1 {
 			t.Errorf("the record is %+v, %v", p, err)
 		}
-		resp, err := w.discovery.ListTransitions(w.ctx, connect.NewRequest(&fairleadv1.ListTransitionsRequest{Service: "hello"}))
+		resp, err := w.discovery.ListTransitions(w.ctx, &fairleadv1.ListTransitionsRequest{Service: "hello"})
 		if err != nil {
 			t.Fatal(err)
 		}
 		var lines []string
-		for _, p := range resp.Msg.GetPolicies() {
+		for _, p := range resp.GetPolicies() {
 			lines = append(lines, fmt.Sprint(p.GetAuthor(), " ", p.GetKind(), " ", strings.Join(fieldChanges(p), "; ")))
 		}
 		want := `ann policy guard {"fraction":0.5,"mode":"serve-all"} → {"fraction":0.5,"mode":"honor"}
@@ -70,7 +68,7 @@ func TestSetPolicy_MarksSettingsOfRegisteredService(t *testing.T) {
 	w := newFixture(t, memory.Open(memory.Options{}))
 	w.setSource("legacy", ownership.Lease)
 	w.put(exposure.Kind, "legacy", exposure.Exposure{Service: "legacy"})
-	if _, err := w.discovery.SetPolicy(w.ctx, connect.NewRequest(&fairleadv1.SetPolicyRequest{Service: "legacy", Policy: &fairleadv1.ServicePolicy{Owner: "pay"}})); err != nil {
+	if _, err := w.discovery.SetPolicy(w.ctx, &fairleadv1.SetPolicyRequest{Service: "legacy", Policy: &fairleadv1.ServicePolicy{Owner: "pay"}}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := w.st.Get(w.ctx, ownership.RegisteredSettingsKey("legacy")); err != nil {

@@ -5,7 +5,6 @@ import (
 	"math"
 	"slices"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -17,10 +16,10 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-func (a *discoveryAPI) ListSubscribers(ctx context.Context, req *connect.Request[fairleadv1.ListSubscribersRequest]) (*connect.Response[fairleadv1.ListSubscribersResponse], error) {
-	name := req.Msg.GetService()
+func (a *discoveryAPI) ListSubscribers(ctx context.Context, req *fairleadv1.ListSubscribersRequest) (*fairleadv1.ListSubscribersResponse, error) {
+	name := req.GetService()
 	out := &fairleadv1.ListSubscribersResponse{Service: name}
-	h := a.views.Subscriptions(ctx, name, int(req.Msg.GetLimit()))
+	h := a.views.Subscriptions(ctx, name, int(req.GetLimit()))
 	if h.Published.IsZero() && len(h.Subscribers) == 0 {
 		if err := a.health.checkServiceExists(ctx, name); err != nil {
 			return nil, err
@@ -39,7 +38,7 @@ func (a *discoveryAPI) ListSubscribers(ctx context.Context, req *connect.Request
 		}
 		out.Subscribers = append(out.Subscribers, row)
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // routeVersions returns the active route table versions, keyed by gateway name.
@@ -65,12 +64,12 @@ func subscriberProto(r routing.Subscription) *fairleadv1.SubscriberStatus {
 const maxListedClients = 10
 
 // GetPropagation reports how quickly clients acknowledge changes to a service's endpoints.
-func (a *discoveryAPI) GetPropagation(ctx context.Context, req *connect.Request[fairleadv1.GetPropagationRequest]) (*connect.Response[fairleadv1.GetPropagationResponse], error) {
-	name := req.Msg.GetService()
+func (a *discoveryAPI) GetPropagation(ctx context.Context, req *fairleadv1.GetPropagationRequest) (*fairleadv1.GetPropagationResponse, error) {
+	name := req.GetService()
 	out := &fairleadv1.GetPropagationResponse{Service: name}
 	r, published := a.views.Propagation(name)
 	if !published {
-		return connect.NewResponse(out), a.health.checkServiceExists(ctx, name)
+		return out, a.health.checkServiceExists(ctx, name)
 	}
 	out.Published, out.Callers = r.Published.String(), int32(r.Callers)
 	out.Disconnected, out.ExpectedWithin = int32(r.Disconnected), wire.DurationProto(r.ExpectedWithin)
@@ -86,7 +85,7 @@ func (a *discoveryAPI) GetPropagation(ctx context.Context, req *connect.Request[
 	out.Behind = convertAll(slices.DeleteFunc(h.Subscribers, func(r routing.Subscription) bool { return r.Current || r.DeniedFor > 0 }), subscriberProto)
 	window, reason := a.views.ShedDelay()
 	out.ShedDelay, out.ShedReason = wire.DurationProto(window), reason
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 func latencyProto(k slo.Kind, h *slo.Histogram) *fairleadv1.PropagationLatency {
@@ -98,13 +97,13 @@ func latencyProto(k slo.Kind, h *slo.Histogram) *fairleadv1.PropagationLatency {
 }
 
 // ListRouters lists a service's gateways and clients, and the revisions each may still route to.
-func (a *discoveryAPI) ListRouters(ctx context.Context, req *connect.Request[fairleadv1.ListRoutersRequest]) (*connect.Response[fairleadv1.ListRoutersResponse], error) {
-	name := req.Msg.GetService()
+func (a *discoveryAPI) ListRouters(ctx context.Context, req *fairleadv1.ListRoutersRequest) (*fairleadv1.ListRoutersResponse, error) {
+	name := req.GetService()
 	s, w, err := a.state.Snapshot(ctx, name)
 	if err != nil {
 		return nil, err
 	}
-	h := a.views.Subscriptions(ctx, name, int(req.Msg.GetLimit()))
+	h := a.views.Subscriptions(ctx, name, int(req.GetLimit()))
 	if s.Empty() && h.Published.IsZero() && len(h.Subscribers) == 0 && a.state.GatewayWithOrphanedRoute(name) == "" {
 		return nil, a.state.NotFound(ctx, name)
 	}
@@ -116,7 +115,7 @@ func (a *discoveryAPI) ListRouters(ctx context.Context, req *connect.Request[fai
 		out.Routes = view.Version{Incarnation: w.Incarnation, Epoch: a.leader.Epoch().Number, Counter: s.Routes.Version}.String()
 	}
 	out.Routers = convertAll(s.Routers(w, h), routerProto)
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // routerProto converts the routing status of a gateway or calling application to its API form.

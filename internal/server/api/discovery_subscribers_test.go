@@ -7,8 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
@@ -25,8 +23,8 @@ func TestStatus_ReportsPendingStops(t *testing.T) {
 		if got := w.status().Stops; len(got) != 1 || got[0].Clients != 3 || !slices.Equal(got[0].Instances, stop.Instances) || !got[0].Deadline.AsTime().Equal(stop.Until) {
 			t.Errorf("stops = %q", got)
 		}
-		r, err := w.services.ExplainService(w.ctx, connect.NewRequest(&fairleadv1.ExplainServiceRequest{Service: "hello"}))
-		if err != nil || !strings.Contains(r.Msg.String(), "StopPending") {
+		r, err := w.services.ExplainService(w.ctx, &fairleadv1.ExplainServiceRequest{Service: "hello"})
+		if err != nil || !strings.Contains(r.String(), "StopPending") {
 			t.Errorf("ExplainService = %v, %v", r, err)
 		}
 	})
@@ -43,11 +41,11 @@ func TestListRouters_IncludesOutdatedGateways(t *testing.T) {
 			Service: "hello", Current: plan("hello-00002"), Earlier: []service.PublishedRoute{{Sequence: 1, Route: plan("hello-00001")}},
 		})
 		w.gateways = []routing.GatewayState{w.gatewayAt("gw", 1)}
-		resp, err := w.api.discovery.ListRouters(w.ctx, connect.NewRequest(&fairleadv1.ListRoutersRequest{Service: "hello"}))
+		resp, err := w.api.discovery.ListRouters(w.ctx, &fairleadv1.ListRoutersRequest{Service: "hello"})
 		if err != nil {
 			t.Fatal(err)
 		}
-		out := resp.Msg
+		out := resp
 		if out.GetPlan() != "100% to hello-00002" || !strings.HasSuffix(out.GetRoutes(), "/"+fmt.Sprint(seq)) || len(out.GetRouters()) != 1 {
 			t.Fatalf("got %v", out)
 		}

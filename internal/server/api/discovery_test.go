@@ -10,7 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
@@ -114,21 +113,21 @@ func TestListInstances_ReturnsVerdictsAndGuards(t *testing.T) {
 			}},
 		}
 		w.useDiscovery(b)
-		r, err := w.discovery.ListInstances(w.ctx, connect.NewRequest(&fairleadv1.ListInstancesRequest{Service: "hello"}))
+		r, err := w.discovery.ListInstances(w.ctx, &fairleadv1.ListInstancesRequest{Service: "hello"})
 		if err != nil {
 			t.Fatal(err)
 		}
-		all := r.Msg.GetInstances()
+		all := r.GetInstances()
 		if len(all) != 2 || all[0].GetId() != "i1" || all[1].GetId() != "i2" {
 			t.Fatalf("instances = %v", all)
 		}
 		if x := all[0]; x.GetVerdict() != "degraded" || x.GetRule() != "elevated-errors" || x.GetWeight() != 0.4 || x.GetSince().AsTime().Unix() != 7 || x.GetChanges() != 2 || x.GetZone() != "a" {
 			t.Errorf("i1 is %v", x)
 		}
-		if g := r.Msg.GetGuards(); len(g) != 1 || g[0].GetMode() != "hold" || g[0].GetServed() != 3 || g[0].GetInRotation() != 1 || g[0].GetDecision() != "" || g[0].GetSince().AsTime().Unix() != 9 {
+		if g := r.GetGuards(); len(g) != 1 || g[0].GetMode() != "hold" || g[0].GetServed() != 3 || g[0].GetInRotation() != 1 || g[0].GetDecision() != "" || g[0].GetSince().AsTime().Unix() != 9 {
 			t.Errorf("guards are %v", g)
 		}
-		if _, err := w.discovery.ListInstances(w.ctx, connect.NewRequest(&fairleadv1.ListInstancesRequest{Service: "unknown"})); errcode.CodeOf(errcode.FromConnect(err)) != errcode.NotFound {
+		if _, err := w.discovery.ListInstances(w.ctx, &fairleadv1.ListInstancesRequest{Service: "unknown"}); errcode.CodeOf(errcode.FromConnect(err)) != errcode.NotFound {
 			t.Errorf("unknown service: %v, want NotFound", err)
 		}
 	})
@@ -147,11 +146,11 @@ func TestListInstances_ReturnsConfidence(t *testing.T) {
 			all = append(all, s)
 		}
 		w.useDiscovery(&fakeDiscovery{observing: true, statuses: all})
-		r, err := w.discovery.ListInstances(w.ctx, connect.NewRequest(&fairleadv1.ListInstancesRequest{Service: "hello"}))
+		r, err := w.discovery.ListInstances(w.ctx, &fairleadv1.ListInstancesRequest{Service: "hello"})
 		if err != nil {
 			t.Fatal(err)
 		}
-		i := r.Msg.GetInstances()
+		i := r.GetInstances()
 		if c := i[0].GetConfidence(); !slices.Equal(c.GetFreshClasses(), []string{"probes", "self"}) || c.GetDeclared() != 3 || c.GetAge().AsDuration() != 4*time.Second {
 			t.Errorf("serving instance: confidence = %v", c)
 		}
@@ -170,8 +169,8 @@ func TestExplain_ReportsCapabilityMismatch(t *testing.T) {
 		s.SignalWarnings = []string{"the profile names probes"}
 		w.useDiscovery(&fakeDiscovery{observing: true, statuses: []engine.InstanceStatus{s}, mismatches: []engine.SignalMismatch{{Signal: "probes", Text: "the profile names probes"}}})
 		w.wantExplanation("hello", "actions: CapabilityMismatch")
-		r, err := w.discovery.ExplainInstance(w.ctx, connect.NewRequest(&fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: "i1"}))
-		if err != nil || !slices.Contains(r.Msg.GetEvidence(), "the profile names probes") {
+		r, err := w.discovery.ExplainInstance(w.ctx, &fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: "i1"})
+		if err != nil || !slices.Contains(r.GetEvidence(), "the profile names probes") {
 			t.Errorf("ExplainInstance = %v, %v", r, err)
 		}
 	})
@@ -190,11 +189,11 @@ func TestExplainInstance_ReturnsRuleAndEvidence(t *testing.T) {
 		b := &fakeDiscovery{statuses: []engine.InstanceStatus{newInstanceStatus("i1", view.Ineligible, eligibility.FailingRequests, 0)}}
 		w.useDiscovery(b)
 		explain := func(id string) (*fairleadv1.ExplainInstanceResponse, error) {
-			r, err := w.discovery.ExplainInstance(w.ctx, connect.NewRequest(&fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: id}))
+			r, err := w.discovery.ExplainInstance(w.ctx, &fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: id})
 			if err != nil {
 				return nil, errcode.FromConnect(err)
 			}
-			return r.Msg, nil
+			return r, nil
 		}
 		if _, err := explain("i1"); errcode.CodeOf(err) != errcode.Unavailable || !strings.Contains(err.Error(), "still starting") {
 			t.Errorf("before discovery starts: %v", err)
@@ -219,19 +218,19 @@ func TestDecideGuard_RecordsOperator(t *testing.T) {
 		b := &fakeDiscovery{observing: true, guards: []engine.FractionGuardStatus{{ActiveGuard: assemble.ActiveGuard{ZoneStatus: view.ZoneStatus{Group: "g", Zone: "a"}, Decision: assemble.Accepted}, DecidedBy: "ann"}}}
 		client := w.useDiscovery(b)
 		for accept, want := range map[bool]assemble.Decision{true: assemble.Accepted, false: assemble.Declined} {
-			r, err := client.DecideGuard(w.ctx, connect.NewRequest(&fairleadv1.DecideGuardRequest{Service: "hello", Group: "g", Zone: "a", Accept: accept}))
+			r, err := client.DecideGuard(w.ctx, &fairleadv1.DecideGuardRequest{Service: "hello", Group: "g", Zone: "a", Accept: accept})
 			if err != nil {
 				t.Fatal(err)
 			}
 			if b.decided.Decision != want || b.decided.Group != "g" || b.decided.Zone != "a" || !strings.Contains(b.decided.By, "ann") {
 				t.Errorf("decision = %+v", b.decided)
 			}
-			if d := r.Msg.GetDecided(); len(d) != 1 || d[0].GetDecidedBy() != "ann" || d[0].GetDecision() != "accepted" {
+			if d := r.GetDecided(); len(d) != 1 || d[0].GetDecidedBy() != "ann" || d[0].GetDecision() != "accepted" {
 				t.Errorf("DecideGuard = %v", d)
 			}
 		}
 		w.configure(func(c *Config) { c.Discovery = notObserving{&fakeDiscovery{}} })
-		_, err := client.DecideGuard(w.ctx, connect.NewRequest(&fairleadv1.DecideGuardRequest{Service: "hello", Accept: true}))
+		_, err := client.DecideGuard(w.ctx, &fairleadv1.DecideGuardRequest{Service: "hello", Accept: true})
 		if errcode.CodeOf(errcode.FromConnect(err)) != errcode.Unavailable {
 			t.Errorf("on a standby: %v, want Unavailable", err)
 		}
@@ -245,13 +244,13 @@ func TestListProbers_ReturnsStatus(t *testing.T) {
 			{Name: "p2", Zone: "b", SinceLastSeen: time.Hour, Unreachable: true},
 		}}
 		w.useDiscovery(b)
-		r, err := w.discovery.ListProbers(w.ctx, connect.NewRequest(&fairleadv1.ListProbersRequest{}))
+		r, err := w.discovery.ListProbers(w.ctx, &fairleadv1.ListProbersRequest{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		all := r.Msg.GetProbers()
-		if len(all) != 2 || !r.Msg.GetObserving() || r.Msg.GetUnprobed() != 4 {
-			t.Fatalf("ListProbers = %v", r.Msg)
+		all := r.GetProbers()
+		if len(all) != 2 || !r.GetObserving() || r.GetUnprobed() != 4 {
+			t.Fatalf("ListProbers = %v", r)
 		}
 		if p := all[0]; !p.GetSuspect() || p.GetSuspectSince().AsTime().Unix() != 8 || p.GetSuspectReason() != "10 of 12 fail" || p.GetTargets() != 12 || p.GetCrossZoneTargets() != 2 || p.GetLastProbeAge().AsDuration() < time.Minute {
 			t.Errorf("p1 is %v", p)
@@ -272,19 +271,19 @@ func TestDiffRuntime_ReportsUnreachableSources(t *testing.T) {
 			differences: []inventory.Difference{{Source: registry.Host, Scope: "h1", Service: "hello", Instance: "i4", Kind: inventory.Missing, SourceValue: "-", RegistryValue: "registered"}},
 		}
 		client := w.useDiscovery(b)
-		r, err := client.DiffRuntime(w.ctx, connect.NewRequest(&fairleadv1.DiffRuntimeRequest{}))
+		r, err := client.DiffRuntime(w.ctx, &fairleadv1.DiffRuntimeRequest{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		s := r.Msg.GetSources()
+		s := r.GetSources()
 		if len(s) != 2 || !s[0].GetReachable() || s[0].GetLag().AsDuration() != 2*time.Second || s[1].GetReachable() || s[1].GetLag() != nil {
 			t.Errorf("sources are %v", s)
 		}
-		if d := r.Msg.GetDifferences(); len(d) != 1 || d[0].GetInstance() != "i4" || d[0].GetKind() != "missing" || d[0].GetRegistryValue() != "registered" {
+		if d := r.GetDifferences(); len(d) != 1 || d[0].GetInstance() != "i4" || d[0].GetKind() != "missing" || d[0].GetRegistryValue() != "registered" {
 			t.Errorf("differences are %v", d)
 		}
 		w.configure(func(c *Config) { c.Diagnostics = notObserving{&fakeDiscovery{}} })
-		if r, err := client.DiffRuntime(w.ctx, connect.NewRequest(&fairleadv1.DiffRuntimeRequest{})); err != nil || r.Msg.GetObserving() {
+		if r, err := client.DiffRuntime(w.ctx, &fairleadv1.DiffRuntimeRequest{}); err != nil || r.GetObserving() {
 			t.Errorf("on a standby: %v, %v", r, err)
 		}
 	})
@@ -335,13 +334,13 @@ func TestListFlaps_ReportsQuarantines(t *testing.T) {
 			}
 			w.put(history.KindTransition, fmt.Sprintf("hello.%012d.1", r.Tick), r)
 		}
-		r, err := client.ListFlaps(w.ctx, connect.NewRequest(&fairleadv1.ListFlapsRequest{Service: "hello"}))
+		r, err := client.ListFlaps(w.ctx, &fairleadv1.ListFlapsRequest{Service: "hello"})
 		if err != nil {
 			t.Fatal(err)
 		}
-		q := r.Msg.GetQuarantines()
-		if len(q) != 1 || q[0].GetInstance() != "i1" || !q[0].GetActive() || len(q[0].GetCausedBy()) != 5 || r.Msg.GetChanges() != 2 || q[0].GetDuration().AsDuration() != time.Minute {
-			t.Errorf("ListFlaps = %v", r.Msg)
+		q := r.GetQuarantines()
+		if len(q) != 1 || q[0].GetInstance() != "i1" || !q[0].GetActive() || len(q[0].GetCausedBy()) != 5 || r.GetChanges() != 2 || q[0].GetDuration().AsDuration() != time.Minute {
+			t.Errorf("ListFlaps = %v", r)
 		}
 	})
 }
@@ -352,11 +351,11 @@ func TestExplainInstance_ReturnsRequestStats(t *testing.T) {
 		s.RequestStats = outcome.Stats{Requests: 105, Errors: 5}
 		s.RequestStats.BusyMicros, s.RequestStats.Latency = math.MaxUint64, outcome.Histogram{50*32 + 2, 49*32 + 10, 32 + 20}
 		w.useDiscovery(&fakeDiscovery{observing: true, statuses: []engine.InstanceStatus{s}})
-		r, err := w.discovery.ExplainInstance(w.ctx, connect.NewRequest(&fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: "i1"}))
+		r, err := w.discovery.ExplainInstance(w.ctx, &fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: "i1"})
 		if err != nil {
 			t.Fatal(err)
 		}
-		got := r.Msg.GetRequestStats()
+		got := r.GetRequestStats()
 		if got.GetRequests() != 105 || got.GetErrors() != 5 || got.GetBusy().AsDuration() <= 0 ||
 			got.GetP50().AsDuration() != time.Millisecond || got.GetP99().AsDuration() != 16*time.Millisecond {
 			t.Errorf("got %v", got)
@@ -373,7 +372,7 @@ func TestExplainInstance_ReturnsEvidenceSummary(t *testing.T) {
 			SelfReady: true, Requests: 50, Reporters: 3, FailingReporters: 2,
 		}
 		w.useDiscovery(&fakeDiscovery{observing: true, statuses: []engine.InstanceStatus{s}})
-		r, err := w.discovery.ExplainInstance(w.ctx, connect.NewRequest(&fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: "i1"}))
+		r, err := w.discovery.ExplainInstance(w.ctx, &fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: "i1"})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -382,8 +381,8 @@ func TestExplainInstance_ReturnsEvidenceSummary(t *testing.T) {
 			ProbeFailureRatio: 0.1, ErrorRatio: 0.4, PeerErrorRatio: 0.25,
 			SelfReady: true, Requests: 50, Reporters: 3, FailingReporters: 2,
 		}
-		if !proto.Equal(r.Msg.GetEvidenceSummary(), want) || r.Msg.GetEjectionBlocker() != "peers-fail-too" {
-			t.Errorf("got %v, want %v and peers-fail-too", r.Msg, want)
+		if !proto.Equal(r.GetEvidenceSummary(), want) || r.GetEjectionBlocker() != "peers-fail-too" {
+			t.Errorf("got %v, want %v and peers-fail-too", r, want)
 		}
 	})
 }
@@ -398,8 +397,8 @@ func TestExplainInstance_AcceptsSlot(t *testing.T) {
 		}
 		w.useDiscovery(b)
 		for name, want := range map[string]string{"hello-00001.0": "running", "leaving": "leaving", "exited": "exited"} {
-			r, err := w.discovery.ExplainInstance(w.ctx, connect.NewRequest(&fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: name}))
-			if err != nil || r.Msg.GetInstance().GetId() != want {
+			r, err := w.discovery.ExplainInstance(w.ctx, &fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: name})
+			if err != nil || r.GetInstance().GetId() != want {
 				t.Errorf("ExplainInstance(%s) = %v, %v; want %s", name, r, err, want)
 			}
 		}

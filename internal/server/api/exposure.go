@@ -5,8 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
@@ -33,16 +31,15 @@ type exposureAPI struct {
 }
 
 // Expose creates or updates an exposure, and waits for the gateways to apply it.
-func (a *exposureAPI) Expose(ctx context.Context, req *connect.Request[fairleadv1.ExposeRequest]) (*connect.Response[fairleadv1.ExposeResponse], error) {
-	m := req.Msg
-	edit := exposure.Edit{HostNames: wire.NilIfEmpty(m.GetHostNames()), ClusterLocal: m.ClusterLocal, Idempotent: m.Idempotent}
-	if m.Concurrency != nil {
-		edit.Concurrency = new(int(m.GetConcurrency()))
+func (a *exposureAPI) Expose(ctx context.Context, req *fairleadv1.ExposeRequest) (*fairleadv1.ExposeResponse, error) {
+	edit := exposure.Edit{HostNames: wire.NilIfEmpty(req.GetHostNames()), ClusterLocal: req.ClusterLocal, Idempotent: req.Idempotent}
+	if req.Concurrency != nil {
+		edit.Concurrency = new(int(req.GetConcurrency()))
 	}
-	if m.RequestTimeout != nil {
-		edit.RequestTimeout = new(m.GetRequestTimeout().AsDuration())
+	if req.RequestTimeout != nil {
+		edit.RequestTimeout = new(req.GetRequestTimeout().AsDuration())
 	}
-	e, sequence, err := a.writer.Expose(ctx, desiredStateRequest(ctx, m), edit)
+	e, sequence, err := a.writer.Expose(ctx, desiredStateRequest(ctx, req), edit)
 	if err != nil {
 		return nil, err
 	}
@@ -50,7 +47,7 @@ func (a *exposureAPI) Expose(ctx context.Context, req *connect.Request[fairleadv
 	if e.External {
 		a.awaitView(ctx, e.Service)
 	}
-	return respond(&fairleadv1.ExposeResponse{Exposure: a.exposureProto(ctx, e), PendingGateways: pending}, err)
+	return &fairleadv1.ExposeResponse{Exposure: a.exposureProto(ctx, e), PendingGateways: pending}, err
 }
 
 // awaitView waits until the connected gateways have the service's view, without which they respond
@@ -71,24 +68,24 @@ func (a *exposureAPI) awaitView(ctx context.Context, name string) {
 }
 
 // Unexpose deletes an exposure, and waits for the gateways to apply that.
-func (a *exposureAPI) Unexpose(ctx context.Context, req *connect.Request[fairleadv1.UnexposeRequest]) (*connect.Response[fairleadv1.UnexposeResponse], error) {
-	sequence, err := a.writer.Unexpose(ctx, desiredStateRequest(ctx, req.Msg))
+func (a *exposureAPI) Unexpose(ctx context.Context, req *fairleadv1.UnexposeRequest) (*fairleadv1.UnexposeResponse, error) {
+	sequence, err := a.writer.Unexpose(ctx, desiredStateRequest(ctx, req))
 	if err != nil {
 		return nil, err
 	}
 	pending, err := a.state.AwaitGateways(ctx, sequence, routeAckTimeout)
-	_, access := a.access.lookup(ctx, req.Msg.GetService())
-	return respond(&fairleadv1.UnexposeResponse{Access: access, PendingGateways: pending}, err)
+	_, access := a.access.lookup(ctx, req.GetService())
+	return &fairleadv1.UnexposeResponse{Access: access, PendingGateways: pending}, err
 }
 
 // ListExposures returns all exposures, sorted by service.
-func (a *exposureAPI) ListExposures(ctx context.Context, _ *connect.Request[fairleadv1.ListExposuresRequest]) (*connect.Response[fairleadv1.ListExposuresResponse], error) {
+func (a *exposureAPI) ListExposures(ctx context.Context, _ *fairleadv1.ListExposuresRequest) (*fairleadv1.ListExposuresResponse, error) {
 	all, err := records.List[exposure.Exposure](ctx, a.state.Store, exposure.Kind, "")
 	out := &fairleadv1.ListExposuresResponse{}
 	for _, e := range all {
 		out.Exposures = append(out.Exposures, a.exposureProto(ctx, e))
 	}
-	return respond(out, err)
+	return out, err
 }
 
 func (a *exposureAPI) exposureProto(ctx context.Context, e exposure.Exposure) *fairleadv1.Exposure {

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -18,30 +17,28 @@ import (
 // failoverAPI serves the RPCs that evacuate zones and regions.
 type failoverAPI struct{ evacuations *evacuation.Manager }
 
-func (a *failoverAPI) StartFailover(ctx context.Context, req *connect.Request[fairleadv1.StartFailoverRequest]) (*connect.Response[fairleadv1.StartFailoverResponse], error) {
-	m := req.Msg
+func (a *failoverAPI) StartFailover(ctx context.Context, req *fairleadv1.StartFailoverRequest) (*fairleadv1.StartFailoverResponse, error) {
 	s, staying, err := a.evacuations.Start(ctx, shiftback.StartRequest{
-		Target: shiftback.Target{Zone: m.GetZone(), Region: m.GetRegion()}, Reason: m.GetReason(), Actor: authenticatedName(ctx), Force: m.GetForce(),
-	}, m.GetDryRun())
-	return respond(&fairleadv1.StartFailoverResponse{Evacuation: evacuationStatusProto(s), Staying: conditionsProto(staying)}, err)
+		Target: shiftback.Target{Zone: req.GetZone(), Region: req.GetRegion()}, Reason: req.GetReason(), Actor: authenticatedName(ctx), Force: req.GetForce(),
+	}, req.GetDryRun())
+	return &fairleadv1.StartFailoverResponse{Evacuation: evacuationStatusProto(s), Staying: conditionsProto(staying)}, err
 }
 
-func (a *failoverAPI) RestoreFailover(ctx context.Context, req *connect.Request[fairleadv1.RestoreFailoverRequest]) (*connect.Response[fairleadv1.RestoreFailoverResponse], error) {
-	m := req.Msg
-	schedule := shiftback.Schedule{Interval: m.GetStepInterval().AsDuration(), Force: m.GetForce()}
-	for _, step := range m.GetSteps() {
+func (a *failoverAPI) RestoreFailover(ctx context.Context, req *fairleadv1.RestoreFailoverRequest) (*fairleadv1.RestoreFailoverResponse, error) {
+	schedule := shiftback.Schedule{Interval: req.GetStepInterval().AsDuration(), Force: req.GetForce()}
+	for _, step := range req.GetSteps() {
 		schedule.Steps = append(schedule.Steps, int(step))
 	}
-	s, err := a.evacuations.Restore(ctx, shiftback.Target{Zone: m.GetZone(), Region: m.GetRegion()}, schedule, authenticatedName(ctx))
-	return respond(&fairleadv1.RestoreFailoverResponse{Evacuation: evacuationStatusProto(s)}, err)
+	s, err := a.evacuations.Restore(ctx, shiftback.Target{Zone: req.GetZone(), Region: req.GetRegion()}, schedule, authenticatedName(ctx))
+	return &fairleadv1.RestoreFailoverResponse{Evacuation: evacuationStatusProto(s)}, err
 }
 
-func (a *failoverAPI) ConfirmFailover(ctx context.Context, req *connect.Request[fairleadv1.ConfirmFailoverRequest]) (*connect.Response[fairleadv1.ConfirmFailoverResponse], error) {
-	t, err := a.evacuations.Confirm(ctx, shiftback.Target{Zone: req.Msg.GetZone(), Region: req.Msg.GetRegion()}, authenticatedName(ctx))
-	return respond(&fairleadv1.ConfirmFailoverResponse{Zone: t.Zone, Region: t.Region}, err)
+func (a *failoverAPI) ConfirmFailover(ctx context.Context, req *fairleadv1.ConfirmFailoverRequest) (*fairleadv1.ConfirmFailoverResponse, error) {
+	t, err := a.evacuations.Confirm(ctx, shiftback.Target{Zone: req.GetZone(), Region: req.GetRegion()}, authenticatedName(ctx))
+	return &fairleadv1.ConfirmFailoverResponse{Zone: t.Zone, Region: t.Region}, err
 }
 
-func (a *failoverAPI) GetFailoverStatus(context.Context, *connect.Request[fairleadv1.GetFailoverStatusRequest]) (*connect.Response[fairleadv1.GetFailoverStatusResponse], error) {
+func (a *failoverAPI) GetFailoverStatus(context.Context, *fairleadv1.GetFailoverStatusRequest) (*fairleadv1.GetFailoverStatusResponse, error) {
 	r, err := a.evacuations.Report()
 	if err != nil {
 		return nil, err
@@ -57,7 +54,7 @@ func (a *failoverAPI) GetFailoverStatus(context.Context, *connect.Request[fairle
 		s := signal.Regions[name]
 		out.Signal = append(out.Signal, &fairleadv1.FailoverSignal{Region: name, Off: s.Off, Automatic: s.Automatic, Reason: s.Reason, Actor: s.Actor})
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 func evacuationStatusProto(s evacuation.Status) *fairleadv1.EvacuationStatus {

@@ -3,8 +3,6 @@ package api
 import (
 	"context"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/discovery/settings"
@@ -47,8 +45,8 @@ func (fp failoverPolicies) sections(ctx context.Context, name string) []*fairlea
 	return nil
 }
 
-func (a *discoveryAPI) SetFailover(ctx context.Context, req *connect.Request[fairleadv1.SetFailoverRequest]) (*connect.Response[fairleadv1.SetFailoverResponse], error) {
-	m, name := req.Msg, req.Msg.GetService()
+func (a *discoveryAPI) SetFailover(ctx context.Context, req *fairleadv1.SetFailoverRequest) (*fairleadv1.SetFailoverResponse, error) {
+	name := req.GetService()
 	if err := naming.CheckServiceName(name); err != nil {
 		return nil, err
 	}
@@ -56,8 +54,8 @@ func (a *discoveryAPI) SetFailover(ctx context.Context, req *connect.Request[fai
 	if err == nil {
 		p, _, err = a.withDeployedFields(ctx, name, p)
 	}
-	if p.Failover = nil; err == nil && m.GetFailover() != nil {
-		err = protoToStruct(m.GetFailover(), &p.Failover)
+	if p.Failover = nil; err == nil && req.GetFailover() != nil {
+		err = protoToStruct(req.GetFailover(), &p.Failover)
 	}
 	if err == nil {
 		err = a.failover.check(p.Failover, p.Protocol)
@@ -69,8 +67,8 @@ func (a *discoveryAPI) SetFailover(ctx context.Context, req *connect.Request[fai
 	if err != nil {
 		return nil, err
 	}
-	result, err := a.settings.SetFailover(ctx, r, p.Failover, m.GetDryRun())
-	return respond(&fairleadv1.SetFailoverResponse{Result: result, Regions: a.failover.conditions(ctx, name)}, err)
+	result, err := a.settings.SetFailover(ctx, r, p.Failover, req.GetDryRun())
+	return &fairleadv1.SetFailoverResponse{Result: result, Regions: a.failover.conditions(ctx, name)}, err
 }
 
 // newPolicyChange is like newChangeRequest, but accepts an unknown service if its new policy lists

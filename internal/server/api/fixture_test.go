@@ -15,7 +15,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
 	"github.com/oklog/ulid/v2"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -209,11 +208,11 @@ func (w *fixture) deploy(m *fairleadv1.DeployRequest) (*fairleadv1.DeployRespons
 	if m.Template == nil {
 		m.Template = &fairleadv1.Template{Command: []string{"python3"}}
 	}
-	resp, err := w.services.Deploy(w.ctx, connect.NewRequest(m))
+	resp, err := w.services.Deploy(w.ctx, m)
 	if err != nil {
 		return nil, err
 	}
-	return resp.Msg, nil
+	return resp, nil
 }
 
 func (w *fixture) mustDeploy(m *fairleadv1.DeployRequest) *fairleadv1.DeployResponse {

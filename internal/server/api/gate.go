@@ -54,8 +54,8 @@ func (g gate) admit(ctx context.Context, spec connect.Spec, _ connect.Peer, _ ht
 			Code: errcode.Exhausted, Reason: errcode.ReasonRateLimited, Hint: "retry in a few seconds",
 			Message: "too many calls without a valid credential have come from this address",
 		}
-	case !isUser, rule.Audit == rbac.AuditAttempts: // the record of such a denial includes the request
-	case rule.Scope == rbac.ClusterScope && !p.Grants().Allow(rule.Permission, rbac.Object{}):
+	case !isUser, rule.Audit == rpcauth.AuditAttempts: // the record of such a denial includes the request
+	case rule.Scope == rpcauth.ClusterScope && !p.Grants().Allow(rule.Permission, rbac.Object{}):
 		err = authorizer{}.permissions(ctx).denied(rule.Permission, "for the whole cluster")
 	default:
 		err = authorizer{}.permissions(ctx).checkRole(rule.Permission)
@@ -83,7 +83,7 @@ func (g gate) penalizeRejections(next connect.UnaryFunc) connect.UnaryFunc {
 
 // userRule checks that p's kind of principal may call the procedure at all. If p is a user, isUser is
 // set, and the caller must also enforce rule.
-func userRule(p identity.Peer, procedure string) (rule rbac.Rule, isUser bool, _ error) {
+func userRule(p identity.Peer, procedure string) (rule rpcauth.MethodRule, isUser bool, _ error) {
 	socket := rpcauth.SocketControl
 	if p.Local {
 		socket = rpcauth.SocketLocal
@@ -91,7 +91,7 @@ func userRule(p identity.Peer, procedure string) (rule rbac.Rule, isUser bool, _
 	if forbidden, ok := errors.AsType[*rpcauth.ForbiddenError](rpcauth.Authorize(socket, procedure, p)); ok {
 		return rule, false, errcode.Wrap(errcode.Forbidden, forbidden.Hint(), forbidden)
 	}
-	rule, _ = rbac.RuleFor(procedure)
+	rule, _ = rpcauth.RuleFor(procedure)
 	return rule, p.User != nil, nil
 }
 

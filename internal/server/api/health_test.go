@@ -4,7 +4,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -127,17 +126,17 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 					t.Errorf("health = %v, want %v %s %d/2", h, tc.state, tc.reason, tc.healthy)
 				}
 				explained, err := w.services.ExplainService(w.ctx,
-					connect.NewRequest(&fairleadv1.ExplainServiceRequest{Service: "hello"}))
+					&fairleadv1.ExplainServiceRequest{Service: "hello"})
 				if err != nil {
 					t.Fatal(err)
 				}
 				listed, err := w.discovery.ListInstances(w.ctx,
-					connect.NewRequest(&fairleadv1.ListInstancesRequest{Service: "hello"}))
+					&fairleadv1.ListInstancesRequest{Service: "hello"})
 				if err != nil {
 					t.Fatal(err)
 				}
 				for command, got := range map[string]*fairleadv1.ServiceHealth{
-					"get": w.summary().Health, "explain": explained.Msg.Health, "instances": listed.Msg.Health,
+					"get": w.summary().Health, "explain": explained.Health, "instances": listed.Health,
 				} {
 					if !proto.Equal(got, h) {
 						t.Errorf("%s reports %v, but status reports %v", command, got, h)

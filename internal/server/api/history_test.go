@@ -7,8 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
@@ -21,20 +19,20 @@ func TestHistory_RecordsContractChanges(t *testing.T) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		ramp, half := int32(120), int32(4)
 		for _, c := range []*fairleadv1.HealthContract{{Ramp: &ramp}, {Ramp: &ramp, HalfLife: &half}} {
-			if _, err := w.discovery.SetContract(w.ctx, connect.NewRequest(&fairleadv1.SetContractRequest{Service: "hello", Contract: c})); err != nil {
+			if _, err := w.discovery.SetContract(w.ctx, &fairleadv1.SetContractRequest{Service: "hello", Contract: c}); err != nil {
 				t.Fatal(err)
 			}
 		}
 		tooShort := int32(1)
-		if _, err := w.discovery.SetContract(w.ctx, connect.NewRequest(&fairleadv1.SetContractRequest{Service: "hello", Contract: &fairleadv1.HealthContract{Ramp: &tooShort}})); err == nil {
+		if _, err := w.discovery.SetContract(w.ctx, &fairleadv1.SetContractRequest{Service: "hello", Contract: &fairleadv1.HealthContract{Ramp: &tooShort}}); err == nil {
 			t.Error("a dangerous contract was accepted")
 		}
-		resp, err := w.discovery.ListTransitions(w.ctx, connect.NewRequest(&fairleadv1.ListTransitionsRequest{Service: "hello"}))
+		resp, err := w.discovery.ListTransitions(w.ctx, &fairleadv1.ListTransitionsRequest{Service: "hello"})
 		if err != nil {
 			t.Fatal(err)
 		}
 		var got []string
-		for _, p := range resp.Msg.GetPolicies() {
+		for _, p := range resp.GetPolicies() {
 			got = append(got, fmt.Sprint(p.GetAuthor(), " ", p.GetKind(), " ", fieldChanges(p)))
 		}
 		if s := strings.Join(got, "\n"); s != "ann contract [ramp 60 → 120]\nann contract [halfLife 5 → 4]" {
@@ -67,14 +65,14 @@ func TestHistory_MergesStoreAndArchive(t *testing.T) {
 			t.Fatal(err)
 		}
 		list := func(limit int32, instance string) (names string, incomplete string) {
-			resp, err := w.discovery.ListTransitions(w.ctx, connect.NewRequest(&fairleadv1.ListTransitionsRequest{Service: "hello", Instance: instance, Limit: limit}))
+			resp, err := w.discovery.ListTransitions(w.ctx, &fairleadv1.ListTransitionsRequest{Service: "hello", Instance: instance, Limit: limit})
 			if err != nil {
 				t.Fatal(err)
 			}
-			for _, x := range resp.Msg.GetTransitions() {
+			for _, x := range resp.GetTransitions() {
 				names += x.GetInstance()
 			}
-			return names, resp.Msg.GetIncompleteReason()
+			return names, resp.GetIncompleteReason()
 		}
 		for _, c := range []struct {
 			limit    int32

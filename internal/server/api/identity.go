@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"strings"
@@ -11,7 +12,6 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
@@ -19,6 +19,7 @@ import (
 
 // identityAPI serves the RPCs that issue, renew and revoke certificates, over both Connect and gRPC.
 type identityAPI struct {
+	fairleadv1.UnimplementedIdentityServiceServer
 	enrollment *enrollment.Service
 }
 
@@ -41,9 +42,9 @@ func (a *identityAPI) Renew(ctx context.Context, m *fairleadv1.RenewRequest) (*f
 }
 
 // IssueCaller signs a certificate for a client program that Fairlead does not run.
-func (i identityConnect) IssueCaller(ctx context.Context, req *connect.Request[fairleadv1.IssueCallerRequest]) (*connect.Response[fairleadv1.IssueCallerResponse], error) {
-	cert, err := i.api.enrollment.IssueCaller(ctx, req.Msg.GetName(), req.Msg.GetCsrPem(), req.Msg.GetReissue())
-	return respond(&fairleadv1.IssueCallerResponse{CertificatePem: cert, BundlePem: i.api.enrollment.CA.Bundle()}, err)
+func (a *identityAPI) IssueCaller(ctx context.Context, req *fairleadv1.IssueCallerRequest) (*fairleadv1.IssueCallerResponse, error) {
+	cert, err := a.enrollment.IssueCaller(ctx, req.GetName(), req.GetCsrPem(), req.GetReissue())
+	return &fairleadv1.IssueCallerResponse{CertificatePem: cert, BundlePem: a.enrollment.CA.Bundle()}, err
 }
 
 // IssueService signs a service's certificate for a host that runs the service.
@@ -55,69 +56,35 @@ func (a *identityAPI) IssueService(ctx context.Context, m *fairleadv1.IssueServi
 	return &fairleadv1.IssueServiceResponse{CertificatePem: cert, BundlePem: a.enrollment.CA.Bundle()}, nil
 }
 
-// identityConnect adapts identityAPI to the Connect protocol. It serves operators, and clients whose
-// certificate has expired or that have none yet.
-type identityConnect struct {
-	fairleadv1connect.UnimplementedIdentityServiceHandler
-	api *identityAPI
-}
+// identityConnect serves identityAPI over Connect, to operators and to clients without a valid certificate.
+type identityConnect struct{ *identityAPI }
 
-func (i identityConnect) Join(ctx context.Context, req *connect.Request[fairleadv1.JoinRequest]) (*connect.Response[fairleadv1.JoinResponse], error) {
-	return respond(i.api.Join(ctx, req.Msg))
-}
-
-func (i identityConnect) Renew(ctx context.Context, req *connect.Request[fairleadv1.RenewRequest]) (*connect.Response[fairleadv1.RenewResponse], error) {
-	return respond(i.api.Renew(ctx, req.Msg))
-}
-
-// IssueService signs a service's certificate for a host that runs the service.
-func (i identityConnect) IssueService(ctx context.Context, req *connect.Request[fairleadv1.IssueServiceRequest]) (*connect.Response[fairleadv1.IssueServiceResponse], error) {
-	return respond(i.api.IssueService(ctx, req.Msg))
-}
-
-// identityGRPC adapts identityAPI to the gRPC server that hosts, gateways and other components use.
-type identityGRPC struct {
-	fairleadv1.UnimplementedIdentityServiceServer
-	api *identityAPI
-}
-
-func (i identityGRPC) Join(ctx context.Context, m *fairleadv1.JoinRequest) (*fairleadv1.JoinResponse, error) {
-	resp, err := i.api.Join(ctx, m)
-	return resp, errcode.ToGRPC(WithErrorCode(err))
-}
-
-func (i identityGRPC) Renew(ctx context.Context, m *fairleadv1.RenewRequest) (*fairleadv1.RenewResponse, error) {
-	resp, err := i.api.Renew(ctx, m)
-	return resp, errcode.ToGRPC(WithErrorCode(err))
-}
-
-// IssueService signs a service's certificate for a host that runs the service.
-func (i identityGRPC) IssueService(ctx context.Context, m *fairleadv1.IssueServiceRequest) (*fairleadv1.IssueServiceResponse, error) {
-	resp, err := i.api.IssueService(ctx, m)
-	return resp, errcode.ToGRPC(WithErrorCode(err))
+// WatchRevocations is served only over gRPC.
+func (identityConnect) WatchRevocations(context.Context, *fairleadv1.WatchRevocationsRequest, *connect.ServerStream[fairleadv1.WatchRevocationsResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.ErrUnsupported)
 }
 
 // RenewAssignments signs a host's assignment tokens again during a CA rotation.
-func (i identityGRPC) RenewAssignments(ctx context.Context, m *fairleadv1.RenewAssignmentsRequest) (*fairleadv1.RenewAssignmentsResponse, error) {
-	tokens, err := i.api.enrollment.RenewAssignments(ctx, m.GetTokens(), m.GetCaVersion())
-	return &fairleadv1.RenewAssignmentsResponse{Tokens: tokens}, errcode.ToGRPC(WithErrorCode(err))
+func (a *identityAPI) RenewAssignments(ctx context.Context, m *fairleadv1.RenewAssignmentsRequest) (*fairleadv1.RenewAssignmentsResponse, error) {
+	tokens, err := a.enrollment.RenewAssignments(ctx, m.GetTokens(), m.GetCaVersion())
+	return &fairleadv1.RenewAssignmentsResponse{Tokens: tokens}, err
 }
 
-func (i identityConnect) RevokeIdentity(ctx context.Context, req *connect.Request[fairleadv1.RevokeIdentityRequest]) (*connect.Response[fairleadv1.RevokeIdentityResponse], error) {
-	subject := req.Msg.GetName()
-	if req.Msg.GetRole() != "" {
-		subject = req.Msg.GetRole() + "/" + subject
+func (a *identityAPI) RevokeIdentity(ctx context.Context, req *fairleadv1.RevokeIdentityRequest) (*fairleadv1.RevokeIdentityResponse, error) {
+	subject := req.GetName()
+	if req.GetRole() != "" {
+		subject = req.GetRole() + "/" + subject
 	}
 	if name, ok := strings.CutPrefix(subject, string(identity.Binding)+"/"); ok {
 		return nil, errcode.New(errcode.Invalid, "run: fairlead identity unbind "+name, "a binding is revoked by deleting it")
 	}
-	id, err := i.api.enrollment.Revoke(ctx, subject, req.Msg.GetReason())
-	return respond(&fairleadv1.RevokeIdentityResponse{Identity: id.String()}, err)
+	id, err := a.enrollment.Revoke(ctx, subject, req.GetReason())
+	return &fairleadv1.RevokeIdentityResponse{Identity: id.String()}, err
 }
 
 // ListIdentities lists the issued and the revoked identities, sorted by role and name.
-func (i identityConnect) ListIdentities(ctx context.Context, _ *connect.Request[fairleadv1.ListIdentitiesRequest]) (*connect.Response[fairleadv1.ListIdentitiesResponse], error) {
-	issued, revoked, err := i.api.enrollment.List(ctx)
+func (a *identityAPI) ListIdentities(ctx context.Context, _ *fairleadv1.ListIdentitiesRequest) (*fairleadv1.ListIdentitiesResponse, error) {
+	issued, revoked, err := a.enrollment.List(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -141,14 +108,14 @@ func (i identityConnect) ListIdentities(ctx context.Context, _ *connect.Request[
 	for _, key := range slices.Sorted(maps.Keys(all)) {
 		resp.Identities = append(resp.Identities, all[key])
 	}
-	return connect.NewResponse(resp), nil
+	return resp, nil
 }
 
 // WatchRevocations streams the revocation list to a relay, gateway or host.
-func (i identityGRPC) WatchRevocations(m *fairleadv1.WatchRevocationsRequest, s grpc.ServerStreamingServer[fairleadv1.WatchRevocationsResponse]) error {
-	defer i.api.enrollment.TrackPeerRevocations(identity.PeerFromContext(s.Context()), m.GetEnforced())()
+func (a *identityAPI) WatchRevocations(m *fairleadv1.WatchRevocationsRequest, s grpc.ServerStreamingServer[fairleadv1.WatchRevocationsResponse]) error {
+	defer a.enrollment.TrackPeerRevocations(identity.PeerFromContext(s.Context()), m.GetEnforced())()
 	for {
-		revoked, changed := i.api.enrollment.Revocations.List()
+		revoked, changed := a.enrollment.Revocations.List()
 		if err := s.Send(&fairleadv1.WatchRevocationsResponse{Revoked: revoked}); err != nil {
 			return err
 		}

@@ -46,92 +46,89 @@ func (a *jobAPI) describe(ctx context.Context, name string) (*fairleadv1.Job, er
 }
 
 // DeployJob creates or replaces a job.
-func (a *jobAPI) DeployJob(ctx context.Context, req *connect.Request[fairleadv1.DeployJobRequest]) (*connect.Response[fairleadv1.DeployJobResponse], error) {
-	m := req.Msg
-	r := desired.Request{Service: m.GetJob(), Author: authorOf(ctx), ExpectedGeneration: m.GetExpectedGeneration()}
+func (a *jobAPI) DeployJob(ctx context.Context, req *fairleadv1.DeployJobRequest) (*fairleadv1.DeployJobResponse, error) {
+	r := desired.Request{Service: req.GetJob(), Author: authorOf(ctx), ExpectedGeneration: req.GetExpectedGeneration()}
 	if err := a.jobs.Sync(ctx, 0); err != nil { // a standby must change nothing
 		return nil, err
 	}
-	version, changed, err := a.writer.DeployJob(ctx, r, jobpb.SpecFromProto(m.GetSpec()))
+	version, changed, err := a.writer.DeployJob(ctx, r, jobpb.SpecFromProto(req.GetSpec()))
 	if err != nil {
 		return nil, err
 	}
 	var j *fairleadv1.Job
 	if err = a.jobs.Sync(ctx, version); err == nil {
-		j, err = a.describe(ctx, m.GetJob())
+		j, err = a.describe(ctx, req.GetJob())
 	}
-	err = errcode.Wrap(errcode.Unknown, "the job was stored; check `fairlead job status "+m.GetJob()+"`", err)
-	return respond(&fairleadv1.DeployJobResponse{Job: j, Unchanged: !changed}, err)
+	err = errcode.Wrap(errcode.Unknown, "the job was stored; check `fairlead job status "+req.GetJob()+"`", err)
+	return &fairleadv1.DeployJobResponse{Job: j, Unchanged: !changed}, err
 }
 
 // GetJob describes a job.
-func (a *jobAPI) GetJob(ctx context.Context, req *connect.Request[fairleadv1.GetJobRequest]) (*connect.Response[fairleadv1.GetJobResponse], error) {
-	j, err := a.describe(ctx, req.Msg.GetJob())
-	return respond(&fairleadv1.GetJobResponse{Job: j}, err)
+func (a *jobAPI) GetJob(ctx context.Context, req *fairleadv1.GetJobRequest) (*fairleadv1.GetJobResponse, error) {
+	j, err := a.describe(ctx, req.GetJob())
+	return &fairleadv1.GetJobResponse{Job: j}, err
 }
 
 // ListJobs describes all jobs.
-func (a *jobAPI) ListJobs(ctx context.Context, _ *connect.Request[fairleadv1.ListJobsRequest]) (*connect.Response[fairleadv1.ListJobsResponse], error) {
+func (a *jobAPI) ListJobs(ctx context.Context, _ *fairleadv1.ListJobsRequest) (*fairleadv1.ListJobsResponse, error) {
 	jobs, err := a.jobs.ListJobs(ctx)
-	return respond(&fairleadv1.ListJobsResponse{Jobs: convertAll(jobs, jobProto)}, err)
+	return &fairleadv1.ListJobsResponse{Jobs: convertAll(jobs, jobProto)}, err
 }
 
 // SuspendJob suspends or resumes a job's schedule.
-func (a *jobAPI) SuspendJob(ctx context.Context, req *connect.Request[fairleadv1.SuspendJobRequest]) (*connect.Response[fairleadv1.SuspendJobResponse], error) {
-	if err := a.jobs.Suspend(ctx, req.Msg.GetJob(), req.Msg.GetSuspend(), authorOf(ctx)); err != nil {
+func (a *jobAPI) SuspendJob(ctx context.Context, req *fairleadv1.SuspendJobRequest) (*fairleadv1.SuspendJobResponse, error) {
+	if err := a.jobs.Suspend(ctx, req.GetJob(), req.GetSuspend(), authorOf(ctx)); err != nil {
 		return nil, err
 	}
-	j, err := a.describe(ctx, req.Msg.GetJob())
-	return respond(&fairleadv1.SuspendJobResponse{Job: j}, err)
+	j, err := a.describe(ctx, req.GetJob())
+	return &fairleadv1.SuspendJobResponse{Job: j}, err
 }
 
 // DeleteJob marks a job for deletion.
-func (a *jobAPI) DeleteJob(ctx context.Context, req *connect.Request[fairleadv1.DeleteJobRequest]) (*connect.Response[fairleadv1.DeleteJobResponse], error) {
-	return respond(&fairleadv1.DeleteJobResponse{}, a.jobs.Delete(ctx, req.Msg.GetJob(), authorOf(ctx)))
+func (a *jobAPI) DeleteJob(ctx context.Context, req *fairleadv1.DeleteJobRequest) (*fairleadv1.DeleteJobResponse, error) {
+	return &fairleadv1.DeleteJobResponse{}, a.jobs.Delete(ctx, req.GetJob(), authorOf(ctx))
 }
 
 // RunJob creates a run.
-func (a *jobAPI) RunJob(ctx context.Context, req *connect.Request[fairleadv1.RunJobRequest]) (*connect.Response[fairleadv1.RunJobResponse], error) {
-	m := req.Msg
-	r, err := a.jobs.Run(ctx, m.GetJob(), jobcontroller.RunRequest{ID: m.GetRequestId(), Author: authorOf(ctx), Overrides: job.Overrides{
-		Tasks: int(m.GetTasks()), Parallelism: int(m.GetParallelism()), TaskTimeout: m.GetTaskTimeout().AsDuration(), Env: m.GetEnv(),
+func (a *jobAPI) RunJob(ctx context.Context, req *fairleadv1.RunJobRequest) (*fairleadv1.RunJobResponse, error) {
+	r, err := a.jobs.Run(ctx, req.GetJob(), jobcontroller.RunRequest{ID: req.GetRequestId(), Author: authorOf(ctx), Overrides: job.Overrides{
+		Tasks: int(req.GetTasks()), Parallelism: int(req.GetParallelism()), TaskTimeout: req.GetTaskTimeout().AsDuration(), Env: req.GetEnv(),
 	}})
-	return respond(&fairleadv1.RunJobResponse{Run: runProto(r)}, err)
+	return &fairleadv1.RunJobResponse{Run: runProto(r)}, err
 }
 
 // GetRun describes a run and its unsuccessful tasks.
-func (a *jobAPI) GetRun(ctx context.Context, req *connect.Request[fairleadv1.GetRunRequest]) (*connect.Response[fairleadv1.GetRunResponse], error) {
-	r, err := a.jobs.GetRun(ctx, req.Msg.GetRun())
-	return respond(&fairleadv1.GetRunResponse{Run: runProto(r)}, err)
+func (a *jobAPI) GetRun(ctx context.Context, req *fairleadv1.GetRunRequest) (*fairleadv1.GetRunResponse, error) {
+	r, err := a.jobs.GetRun(ctx, req.GetRun())
+	return &fairleadv1.GetRunResponse{Run: runProto(r)}, err
 }
 
 // ListRuns summarizes a job's runs.
-func (a *jobAPI) ListRuns(ctx context.Context, req *connect.Request[fairleadv1.ListRunsRequest]) (*connect.Response[fairleadv1.ListRunsResponse], error) {
-	runs, err := a.jobs.ListRuns(ctx, req.Msg.GetJob())
-	return respond(&fairleadv1.ListRunsResponse{Runs: convertAll(runs, runSummaryProto)}, err)
+func (a *jobAPI) ListRuns(ctx context.Context, req *fairleadv1.ListRunsRequest) (*fairleadv1.ListRunsResponse, error) {
+	runs, err := a.jobs.ListRuns(ctx, req.GetJob())
+	return &fairleadv1.ListRunsResponse{Runs: convertAll(runs, runSummaryProto)}, err
 }
 
 // CancelRun cancels one or all runs of a job.
-func (a *jobAPI) CancelRun(ctx context.Context, req *connect.Request[fairleadv1.CancelRunRequest]) (*connect.Response[fairleadv1.CancelRunResponse], error) {
-	runs, err := a.jobs.Cancel(ctx, req.Msg.GetRun(), authorOf(ctx))
-	return respond(&fairleadv1.CancelRunResponse{Runs: runs}, err)
+func (a *jobAPI) CancelRun(ctx context.Context, req *fairleadv1.CancelRunRequest) (*fairleadv1.CancelRunResponse, error) {
+	runs, err := a.jobs.Cancel(ctx, req.GetRun(), authorOf(ctx))
+	return &fairleadv1.CancelRunResponse{Runs: runs}, err
 }
 
 // StreamRunLogs sends the output of a run's tasks.
-func (a *jobAPI) StreamRunLogs(ctx context.Context, req *connect.Request[fairleadv1.StreamRunLogsRequest], stream *connect.ServerStream[fairleadv1.StreamRunLogsResponse]) error {
-	m := req.Msg
-	r, err := a.jobs.GetRun(ctx, m.GetRun())
+func (a *jobAPI) StreamRunLogs(ctx context.Context, req *fairleadv1.StreamRunLogsRequest, stream *connect.ServerStream[fairleadv1.StreamRunLogsResponse]) error {
+	r, err := a.jobs.GetRun(ctx, req.GetRun())
 	switch {
 	case err != nil:
 		return err
-	case m.GetTailLines() < 0:
-		return errcode.New(errcode.Invalid, "", "invalid number of log lines %d: must not be negative", m.GetTailLines())
-	case m.GetTask() < 0 || int(m.GetTask()) >= r.Spec.Tasks:
-		return errcode.New(errcode.Invalid, "", "run %s has no task %d: its tasks are 0 to %d", r.Name, m.GetTask(), r.Spec.Tasks-1)
+	case req.GetTailLines() < 0:
+		return errcode.New(errcode.Invalid, "", "invalid number of log lines %d: must not be negative", req.GetTailLines())
+	case req.GetTask() < 0 || int(req.GetTask()) >= r.Spec.Tasks:
+		return errcode.New(errcode.Invalid, "", "run %s has no task %d: its tasks are 0 to %d", r.Name, req.GetTask(), r.Spec.Tasks-1)
 	}
 	q := service.LogQuery{
 		Service: r.Job, Revision: r.Name, SavedLogRevisionUIDs: []string{r.UID}, Hosts: r.Workers.Hosts,
-		Task: m.Task, Tail: cmp.Or(int(m.GetTailLines()), 100),
+		Task: req.Task, Tail: cmp.Or(int(req.GetTailLines()), 100),
 	}
 	if err := stream.Send(&fairleadv1.StreamRunLogsResponse{}); err != nil { // flushes the headers
 		return err
@@ -149,7 +146,7 @@ func (a *jobAPI) StreamRunLogs(ctx context.Context, req *connect.Request[fairlea
 		}
 		return stream.Send(out)
 	}
-	if m.GetFollow() && r.Phase != job.Finished {
+	if req.GetFollow() && r.Phase != job.Finished {
 		if err := a.followLogs(ctx, q, send); err != nil {
 			return err
 		}

@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"connectrpc.com/connect"
+	"google.golang.org/grpc"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -25,6 +26,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
+	"google.golang.org/grpc/status"
 )
 
 // rejectUnknownMethods responds to unknown paths with a NotFound error that lists the valid ones.
@@ -171,4 +173,13 @@ func WithErrorCode(err error) error {
 		return errcode.Wrap(errcode.Conflict, "retry the command", err)
 	}
 	return err
+}
+
+// ConvertErrors is a gRPC interceptor that gives errors their status codes and hints.
+func ConvertErrors(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+	resp, err := next(ctx, req)
+	if _, converted := err.(interface{ GRPCStatus() *status.Status }); converted {
+		return resp, err
+	}
+	return resp, errcode.ToGRPC(WithErrorCode(err))
 }

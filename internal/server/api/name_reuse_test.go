@@ -5,8 +5,6 @@ import (
 	"strings"
 	"testing"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
@@ -56,9 +54,9 @@ func (w nameFixture) create(source string) (err error) {
 	template := service.Template{Command: []string{"true"}}
 	switch source {
 	case ownership.Host:
-		_, err = w.api.services.Deploy(w.ctx, connect.NewRequest(&fairleadv1.DeployRequest{
+		_, err = w.api.services.Deploy(w.ctx, &fairleadv1.DeployRequest{
 			Service: reusedName, Template: &fairleadv1.Template{Command: template.Command},
-		}))
+		})
 	case ownership.Job:
 		_, _, err = w.writer.DeployJob(w.ctx, w.request, job.Spec{Template: template})
 	case ownership.Static:

@@ -7,8 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -45,11 +43,11 @@ func hostWithSlots(connected bool, lastSeen time.Duration, slots ...string) flee
 
 func (w *fixture) summary() *fairleadv1.ServiceSummary {
 	w.t.Helper()
-	r, err := w.services.ListServices(w.ctx, connect.NewRequest(&fairleadv1.ListServicesRequest{}))
-	if err != nil || len(r.Msg.Services) != 1 {
+	r, err := w.services.ListServices(w.ctx, &fairleadv1.ListServicesRequest{})
+	if err != nil || len(r.Services) != 1 {
 		w.t.Fatalf("got %v, %v", r, err)
 	}
-	return r.Msg.Services[0]
+	return r.Services[0]
 }
 
 func TestStatus_InstanceOnUnreachableHost(t *testing.T) {
@@ -140,14 +138,14 @@ func TestExplain_UnenforcedLimitsAreNotTheSummary(t *testing.T) {
 		}
 		w.hosts = []fleet.HostState{hostWithSlots(true, 0)}
 		w.hosts[0].NoLimitsReason = "no cgroups"
-		resp, err := w.services.ExplainService(w.ctx, connect.NewRequest(&fairleadv1.ExplainServiceRequest{Service: "hello"}))
+		resp, err := w.services.ExplainService(w.ctx, &fairleadv1.ExplainServiceRequest{Service: "hello"})
 		if err != nil {
 			t.Fatal(err)
 		}
 		unenforced := func(c *fairleadv1.Condition) bool { return c.GetReason() == "LimitsNotEnforced" }
-		actions := resp.Msg.Sections[len(resp.Msg.Sections)-1].Lines
-		if unenforced(resp.Msg.Summary) || !slices.ContainsFunc(actions, unenforced) {
-			t.Errorf("report = %v, want LimitsNotEnforced only among the actions", resp.Msg)
+		actions := resp.Sections[len(resp.Sections)-1].Lines
+		if unenforced(resp.Summary) || !slices.ContainsFunc(actions, unenforced) {
+			t.Errorf("report = %v, want LimitsNotEnforced only among the actions", resp)
 		}
 		if got := w.status(); !slices.ContainsFunc(got.Notes, unenforced) || slices.ContainsFunc(got.Alerts, unenforced) {
 			t.Errorf("status = %v, want LimitsNotEnforced as a note", got)

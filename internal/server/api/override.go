@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -15,41 +14,38 @@ import (
 // overrideAPI serves the RPCs that take instances out of rotation.
 type overrideAPI struct{ overrides *overrides.Manager }
 
-func (a *overrideAPI) AddOverride(ctx context.Context, req *connect.Request[fairleadv1.AddOverrideRequest]) (*connect.Response[fairleadv1.AddOverrideResponse], error) {
-	m := req.Msg
+func (a *overrideAPI) AddOverride(ctx context.Context, req *fairleadv1.AddOverrideRequest) (*fairleadv1.AddOverrideResponse, error) {
 	r, err := a.overrides.Add(ctx, overrides.Request{
-		Service: m.GetService(), Instance: m.GetInstance(), Duration: m.GetDuration().AsDuration(),
-		Reason: m.GetReason(), Actor: authenticatedName(ctx), ExceedBudget: m.GetExceedBudget(),
+		Service: req.GetService(), Instance: req.GetInstance(), Duration: req.GetDuration().AsDuration(),
+		Reason: req.GetReason(), Actor: authenticatedName(ctx), ExceedBudget: req.GetExceedBudget(),
 	})
-	return respond(&fairleadv1.AddOverrideResponse{Override: overrideProto(m.GetService(), r.Override), Budget: disruptionProto(r.Budget)}, err)
+	return &fairleadv1.AddOverrideResponse{Override: overrideProto(req.GetService(), r.Override), Budget: disruptionProto(r.Budget)}, err
 }
 
-func (a *overrideAPI) ApproveOverride(ctx context.Context, req *connect.Request[fairleadv1.ApproveOverrideRequest]) (*connect.Response[fairleadv1.ApproveOverrideResponse], error) {
-	m := req.Msg
-	r, err := a.overrides.Approve(ctx, m.GetService(), m.GetOverride(), authenticatedName(ctx))
-	return respond(&fairleadv1.ApproveOverrideResponse{Override: overrideProto(m.GetService(), r.Override), Budget: disruptionProto(r.Budget)}, err)
+func (a *overrideAPI) ApproveOverride(ctx context.Context, req *fairleadv1.ApproveOverrideRequest) (*fairleadv1.ApproveOverrideResponse, error) {
+	r, err := a.overrides.Approve(ctx, req.GetService(), req.GetOverride(), authenticatedName(ctx))
+	return &fairleadv1.ApproveOverrideResponse{Override: overrideProto(req.GetService(), r.Override), Budget: disruptionProto(r.Budget)}, err
 }
 
-func (a *overrideAPI) RemoveOverride(ctx context.Context, req *connect.Request[fairleadv1.RemoveOverrideRequest]) (*connect.Response[fairleadv1.RemoveOverrideResponse], error) {
-	m := req.Msg
-	removed, err := a.overrides.Remove(ctx, m.GetService(), m.GetOverride(), authenticatedName(ctx))
+func (a *overrideAPI) RemoveOverride(ctx context.Context, req *fairleadv1.RemoveOverrideRequest) (*fairleadv1.RemoveOverrideResponse, error) {
+	removed, err := a.overrides.Remove(ctx, req.GetService(), req.GetOverride(), authenticatedName(ctx))
 	out := &fairleadv1.RemoveOverrideResponse{}
 	for _, o := range removed {
-		out.Removed = append(out.Removed, overrideProto(m.GetService(), o))
+		out.Removed = append(out.Removed, overrideProto(req.GetService(), o))
 	}
-	return respond(out, err)
+	return out, err
 }
 
 // ListOverrides returns overrides and pending requests, sorted by service and then by age.
-func (a *overrideAPI) ListOverrides(ctx context.Context, req *connect.Request[fairleadv1.ListOverridesRequest]) (*connect.Response[fairleadv1.ListOverridesResponse], error) {
-	all, err := a.overrides.List(ctx, req.Msg.GetService())
+func (a *overrideAPI) ListOverrides(ctx context.Context, req *fairleadv1.ListOverridesRequest) (*fairleadv1.ListOverridesResponse, error) {
+	all, err := a.overrides.List(ctx, req.GetService())
 	out := &fairleadv1.ListOverridesResponse{}
 	for _, r := range all {
 		for _, o := range r.Overrides {
 			out.Overrides = append(out.Overrides, overrideProto(r.Service, o))
 		}
 	}
-	return respond(out, err)
+	return out, err
 }
 
 func overrideProto(service string, o override.Override) *fairleadv1.Override {

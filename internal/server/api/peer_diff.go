@@ -4,8 +4,6 @@ import (
 	"context"
 	"slices"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/shiftback"
@@ -21,30 +19,29 @@ type peerDiffAPI struct {
 	editor     regionEditor
 }
 
-func (a *peerDiffAPI) DiffPeer(ctx context.Context, req *connect.Request[fairleadv1.DiffPeerRequest]) (*connect.Response[fairleadv1.DiffPeerResponse], error) {
+func (a *peerDiffAPI) DiffPeer(ctx context.Context, req *fairleadv1.DiffPeerRequest) (*fairleadv1.DiffPeerResponse, error) {
 	if _, err := a.editor.peering.Peers(); err != nil { // no region, or not the leader
 		return nil, err
 	}
-	all, connected, err := a.reconciler.Diff(ctx, req.Msg.GetName())
+	all, connected, err := a.reconciler.Diff(ctx, req.GetName())
 	out := &fairleadv1.DiffPeerResponse{Region: a.reconciler.Region, Connected: connected}
 	for _, s := range all {
 		out.Differences = append(out.Differences, peerDifferenceProto(s))
 	}
-	return respond(out, err)
+	return out, err
 }
 
-func (a *peerDiffAPI) ReconcilePeer(ctx context.Context, req *connect.Request[fairleadv1.ReconcilePeerRequest]) (*connect.Response[fairleadv1.ReconcilePeerResponse], error) {
-	m := req.Msg
-	if m.GetKeep() != "local" && m.GetKeep() != "peer" {
-		return nil, errcode.New(errcode.Invalid, "use local or peer", "cannot keep %q", m.GetKeep())
+func (a *peerDiffAPI) ReconcilePeer(ctx context.Context, req *fairleadv1.ReconcilePeerRequest) (*fairleadv1.ReconcilePeerResponse, error) {
+	if req.GetKeep() != "local" && req.GetKeep() != "peer" {
+		return nil, errcode.New(errcode.Invalid, "use local or peer", "cannot keep %q", req.GetKeep())
 	}
 	if _, err := a.editor.peering.Peers(); err != nil {
 		return nil, err
 	}
 	s, err := a.reconciler.Reconcile(ctx, peerdiff.Choice{
-		Peer: m.GetName(), ID: m.GetId(), KeepLocal: m.GetKeep() == "local", Actor: authenticatedName(ctx), Reason: m.GetReason(),
+		Peer: req.GetName(), ID: req.GetId(), KeepLocal: req.GetKeep() == "local", Actor: authenticatedName(ctx), Reason: req.GetReason(),
 	}, a.editor)
-	return respond(&fairleadv1.ReconcilePeerResponse{Difference: peerDifferenceProto(s)}, err)
+	return &fairleadv1.ReconcilePeerResponse{Difference: peerDifferenceProto(s)}, err
 }
 
 func peerDifferenceProto(s peerdiff.Status) *fairleadv1.PeerDifference {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -19,15 +18,13 @@ const peerConnectTimeout = 2 * time.Second
 // peeringAPI serves the RPCs that manage peers and exports.
 type peeringAPI struct{ peering *peering.Manager }
 
-func (a peeringAPI) CreatePeerToken(ctx context.Context, req *connect.Request[fairleadv1.CreatePeerTokenRequest]) (*connect.Response[fairleadv1.CreatePeerTokenResponse], error) {
-	m := req.Msg
-	token, expiresAt, err := a.peering.CreateToken(ctx, m.GetName(), m.GetTtl().AsDuration(), m.GetAddresses())
-	return respond(&fairleadv1.CreatePeerTokenResponse{Token: token, ExpiresAt: timestampProto(expiresAt)}, err)
+func (a peeringAPI) CreatePeerToken(ctx context.Context, req *fairleadv1.CreatePeerTokenRequest) (*fairleadv1.CreatePeerTokenResponse, error) {
+	token, expiresAt, err := a.peering.CreateToken(ctx, req.GetName(), req.GetTtl().AsDuration(), req.GetAddresses())
+	return &fairleadv1.CreatePeerTokenResponse{Token: token, ExpiresAt: timestampProto(expiresAt)}, err
 }
 
-func (a peeringAPI) AddPeer(ctx context.Context, req *connect.Request[fairleadv1.AddPeerRequest]) (*connect.Response[fairleadv1.AddPeerResponse], error) {
-	m := req.Msg
-	result, err := a.peering.Add(ctx, peering.AddRequest{Region: m.GetName(), Token: m.GetToken(), Addresses: m.GetAddresses(), Advertise: m.GetAdvertise()})
+func (a peeringAPI) AddPeer(ctx context.Context, req *fairleadv1.AddPeerRequest) (*fairleadv1.AddPeerResponse, error) {
+	result, err := a.peering.Add(ctx, peering.AddRequest{Region: req.GetName(), Token: req.GetToken(), Addresses: req.GetAddresses(), Advertise: req.GetAdvertise()})
 	if err != nil {
 		return nil, err
 	}
@@ -37,61 +34,60 @@ func (a peeringAPI) AddPeer(ctx context.Context, req *connect.Request[fairleadv1
 	for {
 		peers, _ := a.peering.Peers() // the status is optional
 		for _, p := range peers {
-			if p.Region == m.GetName() {
+			if p.Region == req.GetName() {
 				out.Peer = peerProto(p)
 			}
 		}
 		if out.GetPeer().GetState() == string(peering.Connected) || !retry.Sleep(ctx, 10*time.Millisecond) {
-			return connect.NewResponse(out), nil
+			return out, nil
 		}
 	}
 }
 
-func (a peeringAPI) ListPeers(context.Context, *connect.Request[fairleadv1.ListPeersRequest]) (*connect.Response[fairleadv1.ListPeersResponse], error) {
+func (a peeringAPI) ListPeers(context.Context, *fairleadv1.ListPeersRequest) (*fairleadv1.ListPeersResponse, error) {
 	peers, err := a.peering.Peers()
 	out := &fairleadv1.ListPeersResponse{}
 	for _, p := range peers {
 		out.Peers = append(out.Peers, peerProto(p))
 	}
-	return respond(out, err)
+	return out, err
 }
 
-func (a peeringAPI) RemovePeer(ctx context.Context, req *connect.Request[fairleadv1.RemovePeerRequest]) (*connect.Response[fairleadv1.RemovePeerResponse], error) {
-	unexported, err := a.peering.Remove(ctx, req.Msg.GetName())
-	return respond(&fairleadv1.RemovePeerResponse{UnexportedServices: unexported}, err)
+func (a peeringAPI) RemovePeer(ctx context.Context, req *fairleadv1.RemovePeerRequest) (*fairleadv1.RemovePeerResponse, error) {
+	unexported, err := a.peering.Remove(ctx, req.GetName())
+	return &fairleadv1.RemovePeerResponse{UnexportedServices: unexported}, err
 }
 
-func (a peeringAPI) SetExport(ctx context.Context, req *connect.Request[fairleadv1.SetExportRequest]) (*connect.Response[fairleadv1.SetExportResponse], error) {
-	m := req.Msg
-	e := peering.Export{Service: m.GetService(), To: m.GetSpec().GetTo(), MaxRequests: peering.DefaultMaxRequests, UpdatedBy: authenticatedName(ctx)}
-	if m.Spec != nil && m.Spec.MaxRequests != nil {
-		e.MaxRequests = int(m.Spec.GetMaxRequests())
+func (a peeringAPI) SetExport(ctx context.Context, req *fairleadv1.SetExportRequest) (*fairleadv1.SetExportResponse, error) {
+	e := peering.Export{Service: req.GetService(), To: req.GetSpec().GetTo(), MaxRequests: peering.DefaultMaxRequests, UpdatedBy: authenticatedName(ctx)}
+	if req.Spec != nil && req.Spec.MaxRequests != nil {
+		e.MaxRequests = int(req.Spec.GetMaxRequests())
 	}
-	e, result, err := a.peering.SetExport(ctx, e, m.GetDryRun())
-	return respond(&fairleadv1.SetExportResponse{Export: exportProto(e), Result: string(result)}, err)
+	e, result, err := a.peering.SetExport(ctx, e, req.GetDryRun())
+	return &fairleadv1.SetExportResponse{Export: exportProto(e), Result: string(result)}, err
 }
 
-func (a peeringAPI) DeleteExport(ctx context.Context, req *connect.Request[fairleadv1.DeleteExportRequest]) (*connect.Response[fairleadv1.DeleteExportResponse], error) {
-	return respond(&fairleadv1.DeleteExportResponse{}, a.peering.DeleteExport(ctx, req.Msg.GetService()))
+func (a peeringAPI) DeleteExport(ctx context.Context, req *fairleadv1.DeleteExportRequest) (*fairleadv1.DeleteExportResponse, error) {
+	return &fairleadv1.DeleteExportResponse{}, a.peering.DeleteExport(ctx, req.GetService())
 }
 
-func (a peeringAPI) ListExports(context.Context, *connect.Request[fairleadv1.ListExportsRequest]) (*connect.Response[fairleadv1.ListExportsResponse], error) {
+func (a peeringAPI) ListExports(context.Context, *fairleadv1.ListExportsRequest) (*fairleadv1.ListExportsResponse, error) {
 	exports, err := a.peering.Exports()
 	out := &fairleadv1.ListExportsResponse{}
 	for _, e := range exports {
 		out.Exports = append(out.Exports, exportProto(e))
 	}
-	return respond(out, err)
+	return out, err
 }
 
-func (a peeringAPI) ResolvePeerService(_ context.Context, req *connect.Request[fairleadv1.ResolvePeerServiceRequest]) (*connect.Response[fairleadv1.ResolvePeerServiceResponse], error) {
-	p, err := a.peering.Resolve(req.Msg.GetRegion(), req.Msg.GetService())
+func (a peeringAPI) ResolvePeerService(_ context.Context, req *fairleadv1.ResolvePeerServiceRequest) (*fairleadv1.ResolvePeerServiceResponse, error) {
+	p, err := a.peering.Resolve(req.GetRegion(), req.GetService())
 	if err != nil {
 		return nil, err
 	}
-	v := wire.ResolvedProto(p.Services[req.Msg.GetService()].View)
+	v := wire.ResolvedProto(p.Services[req.GetService()].View)
 	v.Source, v.Connected, v.Age = "peer", p.Connected, peerAge(p)
-	return connect.NewResponse(&fairleadv1.ResolvePeerServiceResponse{View: v}), nil
+	return &fairleadv1.ResolvePeerServiceResponse{View: v}, nil
 }
 
 func peerAge(p peering.Status) *durationpb.Duration {

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -28,30 +27,30 @@ type queueAPI struct {
 }
 
 // CreateQueue creates a user's queue.
-func (a *queueAPI) CreateQueue(ctx context.Context, req *connect.Request[fairleadv1.CreateQueueRequest]) (*connect.Response[fairleadv1.CreateQueueResponse], error) {
-	edit, err := queueEdit(req.Msg.GetSettings())
+func (a *queueAPI) CreateQueue(ctx context.Context, req *fairleadv1.CreateQueueRequest) (*fairleadv1.CreateQueueResponse, error) {
+	edit, err := queueEdit(req.GetSettings())
 	if err != nil {
 		return nil, err
 	}
-	spec := taskqueue.Spec{Name: req.Msg.GetName()}
+	spec := taskqueue.Spec{Name: req.GetName()}
 	edit(&spec)
 	info, err := a.queues.Create(ctx, spec)
-	return respond(&fairleadv1.CreateQueueResponse{Queue: queueProto(info)}, err)
+	return &fairleadv1.CreateQueueResponse{Queue: queueProto(info)}, err
 }
 
 // UpdateQueue changes the settings that the request contains.
-func (a *queueAPI) UpdateQueue(ctx context.Context, req *connect.Request[fairleadv1.UpdateQueueRequest]) (*connect.Response[fairleadv1.UpdateQueueResponse], error) {
-	edit, err := queueEdit(req.Msg.GetSettings())
-	if err := cmp.Or(taskqueue.CheckUserQueue(req.Msg.GetName()), err); err != nil {
+func (a *queueAPI) UpdateQueue(ctx context.Context, req *fairleadv1.UpdateQueueRequest) (*fairleadv1.UpdateQueueResponse, error) {
+	edit, err := queueEdit(req.GetSettings())
+	if err := cmp.Or(taskqueue.CheckUserQueue(req.GetName()), err); err != nil {
 		return nil, err
 	}
-	info, err := a.queues.Update(ctx, taskqueue.Ref{Name: req.Msg.GetName()}, func(s *taskqueue.Spec) {
-		if req.Msg.GetAnyPublisher() {
+	info, err := a.queues.Update(ctx, taskqueue.Ref{Name: req.GetName()}, func(s *taskqueue.Spec) {
+		if req.GetAnyPublisher() {
 			s.Publishers = nil
 		}
 		edit(s)
 	})
-	return respond(&fairleadv1.UpdateQueueResponse{Queue: queueProto(info)}, err)
+	return &fairleadv1.UpdateQueueResponse{Queue: queueProto(info)}, err
 }
 
 // queueEdit returns a function that applies the settings that are present.
@@ -73,29 +72,29 @@ func queueEdit(p *fairleadv1.QueueSettings) (func(*taskqueue.Spec), error) {
 }
 
 // GetQueue describes a queue.
-func (a *queueAPI) GetQueue(ctx context.Context, req *connect.Request[fairleadv1.GetQueueRequest]) (*connect.Response[fairleadv1.GetQueueResponse], error) {
-	info, err := a.queues.Get(ctx, taskqueue.Ref{Name: req.Msg.GetName()})
-	return respond(&fairleadv1.GetQueueResponse{Queue: queueProto(info)}, err)
+func (a *queueAPI) GetQueue(ctx context.Context, req *fairleadv1.GetQueueRequest) (*fairleadv1.GetQueueResponse, error) {
+	info, err := a.queues.Get(ctx, taskqueue.Ref{Name: req.GetName()})
+	return &fairleadv1.GetQueueResponse{Queue: queueProto(info)}, err
 }
 
 // ListQueues describes all queues.
-func (a *queueAPI) ListQueues(ctx context.Context, _ *connect.Request[fairleadv1.ListQueuesRequest]) (*connect.Response[fairleadv1.ListQueuesResponse], error) {
+func (a *queueAPI) ListQueues(ctx context.Context, _ *fairleadv1.ListQueuesRequest) (*fairleadv1.ListQueuesResponse, error) {
 	all, err := a.queues.List(ctx)
 	out := &fairleadv1.ListQueuesResponse{}
 	for _, info := range all {
 		out.Queues = append(out.Queues, queueProto(info))
 	}
-	return respond(out, err)
+	return out, err
 }
 
 // DeleteQueue deletes a user's queue, unless a pool uses it.
-func (a *queueAPI) DeleteQueue(ctx context.Context, req *connect.Request[fairleadv1.DeleteQueueRequest]) (*connect.Response[fairleadv1.DeleteQueueResponse], error) {
-	ref := taskqueue.Ref{Name: req.Msg.GetName()}
+func (a *queueAPI) DeleteQueue(ctx context.Context, req *fairleadv1.DeleteQueueRequest) (*fairleadv1.DeleteQueueResponse, error) {
+	ref := taskqueue.Ref{Name: req.GetName()}
 	if err := taskqueue.CheckUserQueue(ref.Name); err != nil {
 		return nil, err
 	}
 	err := a.writer.IfQueueUnused(ctx, ref.Name, func() error {
-		if !req.Msg.GetForce() {
+		if !req.GetForce() {
 			return a.queues.DeleteIfEmpty(ctx, ref)
 		}
 		if _, err := a.queues.Get(audit.Detach(ctx), ref); errors.Is(err, errcode.NotFound) {
@@ -106,32 +105,32 @@ func (a *queueAPI) DeleteQueue(ctx context.Context, req *connect.Request[fairlea
 	if err == nil {
 		a.log.Info("deleted a queue", "queue", ref.Name, "by", authenticatedName(ctx))
 	}
-	return respond(&fairleadv1.DeleteQueueResponse{}, err)
+	return &fairleadv1.DeleteQueueResponse{}, err
 }
 
 // PublishTasks appends tasks to a user's queue.
-func (a *queueAPI) PublishTasks(ctx context.Context, req *connect.Request[fairleadv1.PublishTasksRequest]) (*connect.Response[fairleadv1.PublishTasksResponse], error) {
-	if err := taskqueue.CheckUserQueue(req.Msg.GetQueue()); err != nil {
+func (a *queueAPI) PublishTasks(ctx context.Context, req *fairleadv1.PublishTasksRequest) (*fairleadv1.PublishTasksResponse, error) {
+	if err := taskqueue.CheckUserQueue(req.GetQueue()); err != nil {
 		return nil, err
 	}
-	batch := taskqueue.Batch{Key: req.Msg.GetIdempotencyKey()}
-	for _, p := range req.Msg.GetPayloads() {
+	batch := taskqueue.Batch{Key: req.GetIdempotencyKey()}
+	for _, p := range req.GetPayloads() {
 		batch.Payloads = append(batch.Payloads, json.RawMessage(p))
 	}
-	r, err := a.queues.Publish(ctx, taskqueue.Ref{Name: req.Msg.GetQueue()}, batch)
-	return respond(&fairleadv1.PublishTasksResponse{FirstId: r.First, Count: int32(r.Count), Duplicate: r.Duplicate}, err)
+	r, err := a.queues.Publish(ctx, taskqueue.Ref{Name: req.GetQueue()}, batch)
+	return &fairleadv1.PublishTasksResponse{FirstId: r.First, Count: int32(r.Count), Duplicate: r.Duplicate}, err
 }
 
 // ListQueueTasks returns one page of tasks. It does not reveal their leases.
-func (a *queueAPI) ListQueueTasks(ctx context.Context, req *connect.Request[fairleadv1.ListQueueTasksRequest]) (*connect.Response[fairleadv1.ListQueueTasksResponse], error) {
-	state := taskqueue.TaskState(req.Msg.GetState())
+func (a *queueAPI) ListQueueTasks(ctx context.Context, req *fairleadv1.ListQueueTasksRequest) (*fairleadv1.ListQueueTasksResponse, error) {
+	state := taskqueue.TaskState(req.GetState())
 	if !slices.Contains([]taskqueue.TaskState{"", taskqueue.TaskReady, taskqueue.TaskLeased, taskqueue.TaskRetrying, taskqueue.TaskFailed}, state) {
 		return nil, errcode.New(errcode.Invalid, "use ready, leased, retrying or failed", "unknown task state %q", state)
 	}
-	if req.Msg.GetLimit() < 0 {
+	if req.GetLimit() < 0 {
 		return nil, errcode.New(errcode.Invalid, "", "the limit cannot be negative")
 	}
-	tasks, more, err := a.queues.Tasks(ctx, taskqueue.Ref{Name: req.Msg.GetQueue()}, state, req.Msg.GetFromId(), cmp.Or(int(req.Msg.GetLimit()), 100))
+	tasks, more, err := a.queues.Tasks(ctx, taskqueue.Ref{Name: req.GetQueue()}, state, req.GetFromId(), cmp.Or(int(req.GetLimit()), 100))
 	out := &fairleadv1.ListQueueTasksResponse{}
 	for _, t := range tasks {
 		p := &fairleadv1.QueueTask{
@@ -145,35 +144,35 @@ func (a *queueAPI) ListQueueTasks(ctx context.Context, req *connect.Request[fair
 			out.NextId = t.ID + 1
 		}
 	}
-	return respond(out, err)
+	return out, err
 }
 
 // RequeueTasks makes failed tasks ready again.
-func (a *queueAPI) RequeueTasks(ctx context.Context, req *connect.Request[fairleadv1.RequeueTasksRequest]) (*connect.Response[fairleadv1.RequeueTasksResponse], error) {
-	if err := taskqueue.CheckUserQueue(req.Msg.GetQueue()); err != nil {
+func (a *queueAPI) RequeueTasks(ctx context.Context, req *fairleadv1.RequeueTasksRequest) (*fairleadv1.RequeueTasksResponse, error) {
+	if err := taskqueue.CheckUserQueue(req.GetQueue()); err != nil {
 		return nil, err
 	}
-	n, err := a.queues.Requeue(ctx, taskqueue.Ref{Name: req.Msg.GetQueue()}, req.Msg.GetIds())
-	return respond(&fairleadv1.RequeueTasksResponse{Count: int32(n)}, err)
+	n, err := a.queues.Requeue(ctx, taskqueue.Ref{Name: req.GetQueue()}, req.GetIds())
+	return &fairleadv1.RequeueTasksResponse{Count: int32(n)}, err
 }
 
 // PurgeQueue deletes tasks.
-func (a *queueAPI) PurgeQueue(ctx context.Context, req *connect.Request[fairleadv1.PurgeQueueRequest]) (*connect.Response[fairleadv1.PurgeQueueResponse], error) {
-	ref, n := taskqueue.Ref{Name: req.Msg.GetQueue()}, 0
+func (a *queueAPI) PurgeQueue(ctx context.Context, req *fairleadv1.PurgeQueueRequest) (*fairleadv1.PurgeQueueResponse, error) {
+	ref, n := taskqueue.Ref{Name: req.GetQueue()}, 0
 	err := taskqueue.CheckUserQueue(ref.Name)
 	switch {
 	case err != nil:
-	case req.Msg.GetAll() && len(req.Msg.GetIds()) > 0:
+	case req.GetAll() && len(req.GetIds()) > 0:
 		err = errcode.New(errcode.Invalid, "", "cannot purge all tasks and specific tasks at once")
-	case req.Msg.GetAll():
+	case req.GetAll():
 		n, err = a.queues.Purge(ctx, ref)
 	default:
-		n, err = a.queues.PurgeFailed(ctx, ref, req.Msg.GetIds())
+		n, err = a.queues.PurgeFailed(ctx, ref, req.GetIds())
 	}
 	if err == nil {
 		a.log.Info("purged tasks", "queue", ref.Name, "tasks", n, "by", authenticatedName(ctx))
 	}
-	return respond(&fairleadv1.PurgeQueueResponse{Count: int32(n)}, err)
+	return &fairleadv1.PurgeQueueResponse{Count: int32(n)}, err
 }
 
 func queueProto(q taskqueue.Info) *fairleadv1.Queue {

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -21,23 +20,22 @@ type rebuildAPI struct {
 	drills    *rebuilddrill.Manager
 }
 
-func (a *rebuildAPI) PrepareRecompute(ctx context.Context, req *connect.Request[fairleadv1.PrepareRecomputeRequest]) (*connect.Response[fairleadv1.PrepareRecomputeResponse], error) {
-	r, err := a.recompute(ctx, rebuild.Request{Service: req.Msg.GetService(), Window: req.Msg.GetWindow().AsDuration()})
-	return respond(&fairleadv1.PrepareRecomputeResponse{Preview: recomputationProto(r)}, err)
+func (a *rebuildAPI) PrepareRecompute(ctx context.Context, req *fairleadv1.PrepareRecomputeRequest) (*fairleadv1.PrepareRecomputeResponse, error) {
+	r, err := a.recompute(ctx, rebuild.Request{Service: req.GetService(), Window: req.GetWindow().AsDuration()})
+	return &fairleadv1.PrepareRecomputeResponse{Preview: recomputationProto(r)}, err
 }
 
-func (a *rebuildAPI) Recompute(ctx context.Context, req *connect.Request[fairleadv1.RecomputeRequest]) (*connect.Response[fairleadv1.RecomputeResponse], error) {
-	m := req.Msg
-	r, err := a.recompute(ctx, rebuild.Request{Service: m.GetService(), Window: m.GetWindow().AsDuration(), Apply: true, Instances: m.GetInstances()})
-	return respond(&fairleadv1.RecomputeResponse{Applied: recomputationProto(r)}, err)
+func (a *rebuildAPI) Recompute(ctx context.Context, req *fairleadv1.RecomputeRequest) (*fairleadv1.RecomputeResponse, error) {
+	r, err := a.recompute(ctx, rebuild.Request{Service: req.GetService(), Window: req.GetWindow().AsDuration(), Apply: true, Instances: req.GetInstances()})
+	return &fairleadv1.RecomputeResponse{Applied: recomputationProto(r)}, err
 }
 
-func (a *rebuildAPI) RunRebuildDrill(ctx context.Context, _ *connect.Request[fairleadv1.RunRebuildDrillRequest]) (*connect.Response[fairleadv1.RunRebuildDrillResponse], error) {
+func (a *rebuildAPI) RunRebuildDrill(ctx context.Context, _ *fairleadv1.RunRebuildDrillRequest) (*fairleadv1.RunRebuildDrillResponse, error) {
 	r, err := a.drills.RunNow(ctx, authenticatedName(ctx))
-	return respond(&fairleadv1.RunRebuildDrillResponse{Report: rebuildReportProto(r)}, err)
+	return &fairleadv1.RunRebuildDrillResponse{Report: rebuildReportProto(r)}, err
 }
 
-func (a *rebuildAPI) ListRebuildDrills(ctx context.Context, _ *connect.Request[fairleadv1.ListRebuildDrillsRequest]) (*connect.Response[fairleadv1.ListRebuildDrillsResponse], error) {
+func (a *rebuildAPI) ListRebuildDrills(ctx context.Context, _ *fairleadv1.ListRebuildDrillsRequest) (*fairleadv1.ListRebuildDrillsResponse, error) {
 	s, running, err := a.drills.Status(ctx)
 	if err != nil {
 		return nil, err
@@ -47,15 +45,15 @@ func (a *rebuildAPI) ListRebuildDrills(ctx context.Context, _ *connect.Request[f
 	for _, r := range s.Reports {
 		out.Reports = append(out.Reports, rebuildReportProto(r))
 	}
-	return respond(out, nil)
+	return out, nil
 }
 
-func (a *rebuildAPI) SetRebuildDrillSchedule(ctx context.Context, req *connect.Request[fairleadv1.SetRebuildDrillScheduleRequest]) (*connect.Response[fairleadv1.SetRebuildDrillScheduleResponse], error) {
-	s, err := a.drills.SetSchedule(ctx, req.Msg.GetInterval().AsDuration(), req.Msg.GetOff())
+func (a *rebuildAPI) SetRebuildDrillSchedule(ctx context.Context, req *fairleadv1.SetRebuildDrillScheduleRequest) (*fairleadv1.SetRebuildDrillScheduleResponse, error) {
+	s, err := a.drills.SetSchedule(ctx, req.GetInterval().AsDuration(), req.GetOff())
 	if err != nil {
 		return nil, err
 	}
-	return respond(&fairleadv1.SetRebuildDrillScheduleResponse{Schedule: rebuildScheduleProto(s)}, nil)
+	return &fairleadv1.SetRebuildDrillScheduleResponse{Schedule: rebuildScheduleProto(s)}, nil
 }
 
 func rebuildScheduleProto(s *rebuilddrill.State) *fairleadv1.RebuildDrillSchedule {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"net"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -24,6 +23,7 @@ import (
 
 // RegistryAPI serves the RPCs by which instances register themselves and renew their leases.
 type RegistryAPI struct {
+	fairleadv1.UnimplementedRegistryServiceServer
 	store      store.Store
 	registry   Registry
 	challenges *challenge.Verifier
@@ -46,11 +46,10 @@ type Registry interface {
 // its address, as proof of ownership. The second verifies it and grants a lease. A caller that
 // repeats its own registration gets that lease at once. A DNS name is resolved once, and the instance
 // keeps that IP address.
-func (a *RegistryAPI) Register(ctx context.Context, req *connect.Request[fairleadv1.RegisterRequest]) (*connect.Response[fairleadv1.RegisterResponse], error) {
-	m := req.Msg
+func (a *RegistryAPI) Register(ctx context.Context, req *fairleadv1.RegisterRequest) (*fairleadv1.RegisterResponse, error) {
 	peer := identity.PeerFromContext(ctx)
 	caller := peer.ID
-	r := lease.Registration{Service: m.GetService(), Address: m.GetAddress(), Zone: m.GetZone(), Revision: m.GetRevision(), Registrant: caller.String(), AllowedService: allowedService(caller)}
+	r := lease.Registration{Service: req.GetService(), Address: req.GetAddress(), Zone: req.GetZone(), Revision: req.GetRevision(), Registrant: caller.String(), AllowedService: allowedService(caller)}
 	if err := naming.CheckServiceName(r.Service); err != nil {
 		return nil, err
 	}
@@ -61,26 +60,26 @@ func (a *RegistryAPI) Register(ctx context.Context, req *connect.Request[fairlea
 		return nil, err
 	}
 	if id := a.resume(ctx, r); id != "" {
-		return connect.NewResponse(&fairleadv1.RegisterResponse{Instance: id, Lease: durationpb.New(lease.TTL)}), nil
+		return &fairleadv1.RegisterResponse{Instance: id, Lease: durationpb.New(lease.TTL)}, nil
 	}
 	// Fail before the challenge if the name is taken. The registry commits the actual claim.
 	if err := ownership.Claim(ctx, a.store, &records.Tx{}, r.Service, ownership.Lease); err != nil {
 		return nil, err
 	}
-	if m.GetChallenge() == "" {
+	if req.GetChallenge() == "" {
 		audit.Skip(ctx)
 		token, path, content := a.challenges.Issue(r)
-		return connect.NewResponse(&fairleadv1.RegisterResponse{Challenge: token, Path: path, Content: content}), nil
+		return &fairleadv1.RegisterResponse{Challenge: token, Path: path, Content: content}, nil
 	}
 	var err error
-	if r.Address, err = a.challenges.Verify(ctx, peer, m.GetChallenge(), r); err != nil {
+	if r.Address, err = a.challenges.Verify(ctx, peer, req.GetChallenge(), r); err != nil {
 		return nil, err
 	}
 	if err := a.registry.CheckRegistration(r); err != nil { // again, now that a DNS name is resolved
 		return nil, err
 	}
 	id, err := a.registry.Register(ctx, r)
-	return respond(&fairleadv1.RegisterResponse{Instance: id, Lease: durationpb.New(lease.TTL)}, err)
+	return &fairleadv1.RegisterResponse{Instance: id, Lease: durationpb.New(lease.TTL)}, err
 }
 
 // resume renews the caller's lease on r.Address or on an IP address that it resolves to, if there is one.
@@ -105,21 +104,21 @@ func allowedService(id identity.ID) string {
 }
 
 // RenewLease extends an instance's registration and records the health it reports for itself.
-func (a *RegistryAPI) RenewLease(ctx context.Context, req *connect.Request[fairleadv1.RenewLeaseRequest]) (*connect.Response[fairleadv1.RenewLeaseResponse], error) {
+func (a *RegistryAPI) RenewLease(ctx context.Context, req *fairleadv1.RenewLeaseRequest) (*fairleadv1.RenewLeaseResponse, error) {
 	peer := identity.PeerFromContext(ctx)
 	if peer.User != nil { // the user's scope, or the service's owner, may have changed
-		if name := a.registry.ServiceOf(req.Msg.GetInstance()); name != "" {
+		if name := a.registry.ServiceOf(req.GetInstance()); name != "" {
 			if err := (authorizer{store: a.store}).permissions(ctx).check(ctx, rbac.DeployServices, name); err != nil {
 				return nil, err
 			}
 		}
 	}
-	err := a.registry.Renew(peer.ID.String(), req.Msg.GetInstance(), wire.SelfReport(req.Msg.GetSelfReport()))
-	return respond(&fairleadv1.RenewLeaseResponse{Lease: durationpb.New(lease.TTL)}, err)
+	err := a.registry.Renew(peer.ID.String(), req.GetInstance(), wire.SelfReport(req.GetSelfReport()))
+	return &fairleadv1.RenewLeaseResponse{Lease: durationpb.New(lease.TTL)}, err
 }
 
 // Deregister releases a lease and removes its instance gracefully.
-func (a *RegistryAPI) Deregister(ctx context.Context, req *connect.Request[fairleadv1.DeregisterRequest]) (*connect.Response[fairleadv1.DeregisterResponse], error) {
+func (a *RegistryAPI) Deregister(ctx context.Context, req *fairleadv1.DeregisterRequest) (*fairleadv1.DeregisterResponse, error) {
 	caller := identity.PeerFromContext(ctx).ID
-	return respond(&fairleadv1.DeregisterResponse{}, a.registry.Deregister(caller.String(), req.Msg.GetInstance()))
+	return &fairleadv1.DeregisterResponse{}, a.registry.Deregister(caller.String(), req.GetInstance())
 }

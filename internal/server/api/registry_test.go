@@ -10,8 +10,6 @@ import (
 	"strings"
 	"testing"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
@@ -49,11 +47,11 @@ func TestRegister_RequiresChallenge(t *testing.T) {
 		defer instance.Close()
 		address := strings.TrimPrefix(instance.URL, "http://")
 		register := func(service, address, challenge string) (*fairleadv1.RegisterResponse, error) {
-			resp, err := registry.Register(w.ctx, connect.NewRequest(&fairleadv1.RegisterRequest{Service: service, Address: address, Zone: "z", Challenge: challenge}))
+			resp, err := registry.Register(w.ctx, &fairleadv1.RegisterRequest{Service: service, Address: address, Zone: "z", Challenge: challenge})
 			if err != nil {
 				return nil, errcode.FromConnect(err)
 			}
-			return resp.Msg, nil
+			return resp, nil
 		}
 		newChallenge := func() *fairleadv1.RegisterResponse {
 			t.Helper()
@@ -135,11 +133,11 @@ func TestStaticService_KeepsEndpointIDs(t *testing.T) {
 			for _, a := range addresses {
 				req.Endpoints = append(req.Endpoints, &fairleadv1.StaticEndpoint{Address: a})
 			}
-			resp, err := client.SetStaticService(w.ctx, connect.NewRequest(req))
+			resp, err := client.SetStaticService(w.ctx, req)
 			if err != nil {
 				return nil, errcode.FromConnect(err)
 			}
-			return resp.Msg.GetService(), nil
+			return resp.GetService(), nil
 		}
 		first, err := set("pay", "a.example:443", "https://b.example/v1")
 		if err != nil {
@@ -166,7 +164,7 @@ func TestStaticService_KeepsEndpointIDs(t *testing.T) {
 		if _, err := set("pay"); err != nil {
 			t.Fatal(err)
 		}
-		if all, err := client.ListStaticServices(w.ctx, connect.NewRequest(&fairleadv1.ListStaticServicesRequest{})); err != nil || len(all.Msg.GetServices()) != 0 {
+		if all, err := client.ListStaticServices(w.ctx, &fairleadv1.ListStaticServicesRequest{}); err != nil || len(all.GetServices()) != 0 {
 			t.Errorf("static services after deletion = %v, %v", all, err)
 		}
 		if _, err := set("pay"); errcode.CodeOf(err) != errcode.NotFound {
@@ -181,7 +179,7 @@ func TestStaticService_RejectsUnsupportedContract(t *testing.T) {
 		w.setSource("pay", ownership.Static)
 		w.configure(func(c *Config) { c.Discovery = singleInstance{} })
 		set := func(c *fairleadv1.HealthContract) error {
-			_, err := w.discovery.SetContract(w.ctx, connect.NewRequest(&fairleadv1.SetContractRequest{Service: "pay", Contract: c}))
+			_, err := w.discovery.SetContract(w.ctx, &fairleadv1.SetContractRequest{Service: "pay", Contract: c})
 			return errcode.FromConnect(err)
 		}
 		if err := set(&fairleadv1.HealthContract{Profile: &fairleadv1.HealthProfile{Probe: true, Outcomes: true}}); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "supports only outcomes") {
@@ -208,13 +206,13 @@ func TestOwnership_LeaseAndStaticAreExclusive(t *testing.T) {
 		discover := fairleadv1connect.NewDiscoveryAPIServiceClient(http.DefaultClient, w.url)
 		registrations := fairleadv1connect.NewRegistryServiceClient(http.DefaultClient, w.url)
 		declare := func(name string) error {
-			_, err := discover.SetStaticService(w.ctx, connect.NewRequest(&fairleadv1.SetStaticServiceRequest{Service: name, Endpoints: []*fairleadv1.StaticEndpoint{{Address: "a.example:443"}}}))
+			_, err := discover.SetStaticService(w.ctx, &fairleadv1.SetStaticServiceRequest{Service: name, Endpoints: []*fairleadv1.StaticEndpoint{{Address: "a.example:443"}}})
 			return errcode.FromConnect(err)
 		}
 		if err := declare("pay"); err != nil {
 			t.Fatal(err)
 		}
-		_, err := registrations.Register(w.ctx, connect.NewRequest(&fairleadv1.RegisterRequest{Service: "pay", Address: "127.0.0.1:1"}))
+		_, err := registrations.Register(w.ctx, &fairleadv1.RegisterRequest{Service: "pay", Address: "127.0.0.1:1"})
 		if err := errcode.FromConnect(err); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "static service") {
 			t.Errorf("Register for a static service: %v", err)
 		}
@@ -228,13 +226,13 @@ func TestOwnership_LeaseAndStaticAreExclusive(t *testing.T) {
 
 func TestSettings_AcceptedBeforeDiscoverySeesAStaticService(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
-		_, err := w.discovery.SetStaticService(w.ctx, connect.NewRequest(&fairleadv1.SetStaticServiceRequest{
+		_, err := w.discovery.SetStaticService(w.ctx, &fairleadv1.SetStaticServiceRequest{
 			Service: "pay", Endpoints: []*fairleadv1.StaticEndpoint{{Address: "a.example:443"}},
-		}))
-		_, policyErr := w.discovery.SetPolicy(w.ctx, connect.NewRequest(&fairleadv1.SetPolicyRequest{Service: "pay", Policy: &fairleadv1.ServicePolicy{}}))
-		_, contractErr := w.discovery.SetContract(w.ctx, connect.NewRequest(&fairleadv1.SetContractRequest{Service: "pay", Contract: &fairleadv1.HealthContract{}}))
+		})
+		_, policyErr := w.discovery.SetPolicy(w.ctx, &fairleadv1.SetPolicyRequest{Service: "pay", Policy: &fairleadv1.ServicePolicy{}})
+		_, contractErr := w.discovery.SetContract(w.ctx, &fairleadv1.SetContractRequest{Service: "pay", Contract: &fairleadv1.HealthContract{}})
 		_, allowErr := fairleadv1connect.NewCallerAPIServiceClient(http.DefaultClient, w.url).AllowCallers(w.ctx,
-			connect.NewRequest(&fairleadv1.AllowCallersRequest{Service: "pay", Callers: []string{"service/web"}}))
+			&fairleadv1.AllowCallersRequest{Service: "pay", Callers: []string{"service/web"}})
 		if err := errors.Join(err, policyErr, contractErr, allowErr); err != nil {
 			t.Error(err)
 		}
@@ -244,7 +242,7 @@ func TestSettings_AcceptedBeforeDiscoverySeesAStaticService(t *testing.T) {
 func TestStatus_LeasedServiceSuggestsInstances(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.setSource("legacy", ownership.Lease)
-		_, err := w.services.GetStatus(w.ctx, connect.NewRequest(&fairleadv1.GetStatusRequest{Service: "legacy"}))
+		_, err := w.services.GetStatus(w.ctx, &fairleadv1.GetStatusRequest{Service: "legacy"})
 		if err := errcode.FromConnect(err); errcode.CodeOf(err) != errcode.NotFound || !strings.Contains(err.Error(), "not deployed by Fairlead") || !strings.Contains(errcode.HintOf(err), "fairlead instances legacy") {
 			t.Errorf("GetStatus = %v, hint %s", err, errcode.HintOf(err))
 		}
@@ -263,12 +261,12 @@ func TestListServices_IncludesAllSources(t *testing.T) {
 		w.put(history.KindInstance, "i2", leasedInstance("i2", "batch"))
 		w.put(static.Kind, "pay", static.Service{Service: "pay", Endpoints: []static.Endpoint{{ID: "e1", Address: "127.0.0.1:9"}}})
 		w.setSource("pay", ownership.Static)
-		r, err := w.services.ListServices(w.ctx, connect.NewRequest(&fairleadv1.ListServicesRequest{}))
+		r, err := w.services.ListServices(w.ctx, &fairleadv1.ListServicesRequest{})
 		if err != nil {
 			t.Fatal(err)
 		}
 		got := ""
-		for _, s := range r.Msg.GetServices() {
+		for _, s := range r.GetServices() {
 			got += fmt.Sprintf("%s %s; ", s.GetService(), s.GetSource())
 		}
 		if got != "batch lease; hello host; pay static; " {
@@ -284,11 +282,11 @@ func TestRegister_ChallengeLimitIsPerCaller(t *testing.T) {
 		register := func(name, challenge string) (*fairleadv1.RegisterResponse, error) {
 			id := identity.ID{TrustDomain: "fairlead", Role: identity.Caller, Name: name}
 			ctx := identity.ContextWithPeer(w.ctx, identity.Peer{ID: id})
-			resp, err := w.api.Registry.Register(ctx, connect.NewRequest(&fairleadv1.RegisterRequest{Service: name, Address: "127.0.0.1:1", Challenge: challenge}))
+			resp, err := w.api.Registry.Register(ctx, &fairleadv1.RegisterRequest{Service: name, Address: "127.0.0.1:1", Challenge: challenge})
 			if err != nil {
 				return nil, err
 			}
-			return resp.Msg, nil
+			return resp, nil
 		}
 		first, err := register("quiet", "")
 		if err != nil {
@@ -314,12 +312,12 @@ func TestRegister_ChallengeDoesNotRevealPortState(t *testing.T) {
 		ctx := identity.ContextWithPeer(w.ctx, identity.Peer{ID: caller})
 		address := server.Listener.Addr().String()
 		register := func() (challenged bool, err error) {
-			req := connect.NewRequest(&fairleadv1.RegisterRequest{Service: "m", Address: address})
+			req := &fairleadv1.RegisterRequest{Service: "m", Address: address}
 			resp, err := w.api.Registry.Register(ctx, req)
 			if err != nil {
 				return false, err
 			}
-			req.Msg.Challenge = resp.Msg.GetChallenge()
+			req.Challenge = resp.GetChallenge()
 			_, err = w.api.Registry.Register(ctx, req)
 			return true, err
 		}

@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -16,6 +15,7 @@ import (
 
 // ResolveAPI serves one-off lookups of a service's endpoints.
 type ResolveAPI struct {
+	fairleadv1.UnimplementedResolveServiceServer
 	views          Views
 	health         *healthReader
 	onDenied       func(error) // called when a service's policy denies a lookup
@@ -24,8 +24,8 @@ type ResolveAPI struct {
 }
 
 // Resolve returns a service's published endpoints if the service's policy allows the caller.
-func (a *ResolveAPI) Resolve(ctx context.Context, req *connect.Request[fairleadv1.ResolveRequest]) (*connect.Response[fairleadv1.ResolveResponse], error) {
-	name := req.Msg.GetService()
+func (a *ResolveAPI) Resolve(ctx context.Context, req *fairleadv1.ResolveRequest) (*fairleadv1.ResolveResponse, error) {
+	name := req.GetService()
 	peer := identity.PeerFromContext(ctx).ID
 	caller := authz.Caller{Role: string(peer.Role), Name: peer.Name}
 	v, age := a.views.NewestView(name)
@@ -50,7 +50,7 @@ func (a *ResolveAPI) Resolve(ctx context.Context, req *connect.Request[fairleadv
 	}
 	m := wire.ResolvedProto(v)
 	m.Source, m.Connected, m.Age = "published", true, durationpb.New(age)
-	return connect.NewResponse(m), nil
+	return m, nil
 }
 
 // noViewError explains a failed lookup: the service is unknown or has no published endpoints yet.

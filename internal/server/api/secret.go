@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -21,9 +20,9 @@ type secretAPI struct {
 }
 
 // SetSecret adds a version to a secret.
-func (a *secretAPI) SetSecret(ctx context.Context, req *connect.Request[fairleadv1.SetSecretRequest]) (*connect.Response[fairleadv1.SetSecretResponse], error) {
+func (a *secretAPI) SetSecret(ctx context.Context, req *fairleadv1.SetSecretRequest) (*fairleadv1.SetSecretResponse, error) {
 	author := service.Author{By: authenticatedName(ctx), At: time.Now()}
-	s, added, err := a.secrets.Set(ctx, req.Msg.GetNamespace(), req.Msg.GetName(), req.Msg.GetValues(), author)
+	s, added, err := a.secrets.Set(ctx, req.GetNamespace(), req.GetName(), req.GetValues(), author)
 	if err != nil {
 		return nil, err
 	}
@@ -32,21 +31,21 @@ func (a *secretAPI) SetSecret(ctx context.Context, req *connect.Request[fairlead
 		a.log.Warn("cannot list the users of a secret", "secret", s.Name, "error", err)
 	}
 	out := &fairleadv1.SetSecretResponse{Secret: secretProto(s, users[s.Name]), Unchanged: !added}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // GetSecret describes a secret's versions and users.
-func (a *secretAPI) GetSecret(ctx context.Context, req *connect.Request[fairleadv1.GetSecretRequest]) (*connect.Response[fairleadv1.GetSecretResponse], error) {
-	s, err := a.secrets.Get(ctx, req.Msg.GetName())
+func (a *secretAPI) GetSecret(ctx context.Context, req *fairleadv1.GetSecretRequest) (*fairleadv1.GetSecretResponse, error) {
+	s, err := a.secrets.Get(ctx, req.GetName())
 	if err != nil {
 		return nil, err
 	}
 	users, err := a.secrets.Users(ctx)
-	return respond(&fairleadv1.GetSecretResponse{Secret: secretProto(s, users[s.Name])}, err)
+	return &fairleadv1.GetSecretResponse{Secret: secretProto(s, users[s.Name])}, err
 }
 
 // ListSecrets describes all secrets.
-func (a *secretAPI) ListSecrets(ctx context.Context, _ *connect.Request[fairleadv1.ListSecretsRequest]) (*connect.Response[fairleadv1.ListSecretsResponse], error) {
+func (a *secretAPI) ListSecrets(ctx context.Context, _ *fairleadv1.ListSecretsRequest) (*fairleadv1.ListSecretsResponse, error) {
 	all, err := a.secrets.List(ctx)
 	if err != nil {
 		return nil, err
@@ -56,21 +55,21 @@ func (a *secretAPI) ListSecrets(ctx context.Context, _ *connect.Request[fairlead
 	for _, s := range all {
 		out.Secrets = append(out.Secrets, secretProto(s, users[s.Name]))
 	}
-	return respond(out, err)
+	return out, err
 }
 
 // DeleteSecret deletes a secret that is not in use.
-func (a *secretAPI) DeleteSecret(ctx context.Context, req *connect.Request[fairleadv1.DeleteSecretRequest]) (*connect.Response[fairleadv1.DeleteSecretResponse], error) {
-	stopped, err := a.secrets.Delete(ctx, req.Msg.GetName())
+func (a *secretAPI) DeleteSecret(ctx context.Context, req *fairleadv1.DeleteSecretRequest) (*fairleadv1.DeleteSecretResponse, error) {
+	stopped, err := a.secrets.Delete(ctx, req.GetName())
 	if err != nil {
 		return nil, err
 	}
-	a.log.Info("deleted a secret", "secret", req.Msg.GetName(), "by", authenticatedName(ctx))
+	a.log.Info("deleted a secret", "secret", req.GetName(), "by", authenticatedName(ctx))
 	var revisions []string
 	for _, u := range stopped {
 		revisions = append(revisions, u.Revision)
 	}
-	return connect.NewResponse(&fairleadv1.DeleteSecretResponse{AffectedRevisions: slices.Compact(revisions)}), nil
+	return &fairleadv1.DeleteSecretResponse{AffectedRevisions: slices.Compact(revisions)}, nil
 }
 
 func secretProto(s secret.Secret, users []secret.User) *fairleadv1.Secret {

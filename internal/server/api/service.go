@@ -61,8 +61,8 @@ type serviceAPI struct {
 }
 
 // GetService returns a service's desired state, even if the service is being deleted.
-func (a *serviceAPI) GetService(ctx context.Context, req *connect.Request[fairleadv1.GetServiceRequest]) (*connect.Response[fairleadv1.GetServiceResponse], error) {
-	d, _, err := a.state.Desired(ctx, req.Msg.GetService())
+func (a *serviceAPI) GetService(ctx context.Context, req *fairleadv1.GetServiceRequest) (*fairleadv1.GetServiceResponse, error) {
+	d, _, err := a.state.Desired(ctx, req.GetService())
 	if err != nil {
 		return nil, err
 	}
@@ -78,16 +78,16 @@ func (a *serviceAPI) GetService(ctx context.Context, req *connect.Request[fairle
 	if base := serviceProto(d.LastSuccessful(catalog, revisions)); !d.Deleted && !proto.Equal(base, out.Service) {
 		out.LastSuccessful = base
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // ListServices summarizes all deployed, self-registered and static services, sorted by name.
-func (a *serviceAPI) ListServices(ctx context.Context, req *connect.Request[fairleadv1.ListServicesRequest]) (*connect.Response[fairleadv1.ListServicesResponse], error) {
-	if req.Msg.GetAllowStale() && a.cachedServices != nil {
-		return respond(a.listCache.get(func() ([]*fairleadv1.ServiceSummary, error) { return a.summarize(ctx, a.cachedServices()) }))
+func (a *serviceAPI) ListServices(ctx context.Context, req *fairleadv1.ListServicesRequest) (*fairleadv1.ListServicesResponse, error) {
+	if req.GetAllowStale() && a.cachedServices != nil {
+		return a.listCache.get(func() ([]*fairleadv1.ServiceSummary, error) { return a.summarize(ctx, a.cachedServices()) })
 	}
 	services, err := a.summarize(ctx, nil)
-	return respond(&fairleadv1.ListServicesResponse{Services: services}, err)
+	return &fairleadv1.ListServicesResponse{Services: services}, err
 }
 
 // summarize describes all services, sorted by name. If deployed is nil, it is read from the store.
@@ -147,21 +147,21 @@ func (a *serviceAPI) summaryProto(s *service.Snapshot, source string, ix *exposu
 }
 
 // ListRevisions returns a service's revisions, ordered by name.
-func (a *serviceAPI) ListRevisions(ctx context.Context, req *connect.Request[fairleadv1.ListRevisionsRequest]) (*connect.Response[fairleadv1.ListRevisionsResponse], error) {
-	if _, _, err := a.state.Desired(ctx, req.Msg.GetService()); err != nil {
+func (a *serviceAPI) ListRevisions(ctx context.Context, req *fairleadv1.ListRevisionsRequest) (*fairleadv1.ListRevisionsResponse, error) {
+	if _, _, err := a.state.Desired(ctx, req.GetService()); err != nil {
 		return nil, err
 	}
-	catalog, _, _, err := records.Get[service.Catalog](ctx, a.store, service.KindCatalog, req.Msg.GetService())
+	catalog, _, _, err := records.Get[service.Catalog](ctx, a.store, service.KindCatalog, req.GetService())
 	if err != nil {
 		return nil, err
 	}
-	all, err := a.state.Revisions(ctx, req.Msg.GetService())
-	return respond(&fairleadv1.ListRevisionsResponse{Revisions: revisionsProto(all, catalog)}, err)
+	all, err := a.state.Revisions(ctx, req.GetService())
+	return &fairleadv1.ListRevisionsResponse{Revisions: revisionsProto(all, catalog)}, err
 }
 
 // ListEvents returns a service's most recent events, oldest first.
-func (a *serviceAPI) ListEvents(ctx context.Context, req *connect.Request[fairleadv1.ListEventsRequest]) (*connect.Response[fairleadv1.ListEventsResponse], error) {
-	name := req.Msg.GetService()
+func (a *serviceAPI) ListEvents(ctx context.Context, req *fairleadv1.ListEventsRequest) (*fairleadv1.ListEventsResponse, error) {
+	name := req.GetService()
 	events, err := records.List[event.Event](ctx, a.store, event.KindEvent, name+".")
 	if err != nil {
 		return nil, err
@@ -171,7 +171,7 @@ func (a *serviceAPI) ListEvents(ctx context.Context, req *connect.Request[fairle
 			return nil, err
 		}
 	}
-	limit := cmp.Or(max(int(req.Msg.GetLimit()), 0), 100)
+	limit := cmp.Or(max(int(req.GetLimit()), 0), 100)
 	slices.SortStableFunc(events, func(x, y event.Event) int { return x.At.Compare(y.At) })
 	out := &fairleadv1.ListEventsResponse{}
 	for _, e := range events[max(0, len(events)-limit):] {
@@ -180,7 +180,7 @@ func (a *serviceAPI) ListEvents(ctx context.Context, req *connect.Request[fairle
 			Reason: string(e.Reason), Details: e.Details,
 		})
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // publicURL returns the URL at which clients reach hostName through a gateway. The port is that of a
@@ -207,24 +207,23 @@ func portOf(address string) uint16 {
 	return uint16(n)
 }
 
-func (a *serviceAPI) StreamLogs(ctx context.Context, req *connect.Request[fairleadv1.StreamLogsRequest], stream *connect.ServerStream[fairleadv1.StreamLogsResponse]) error {
-	m := req.Msg
-	d, _, err := a.state.Desired(ctx, m.GetService())
+func (a *serviceAPI) StreamLogs(ctx context.Context, req *fairleadv1.StreamLogsRequest, stream *connect.ServerStream[fairleadv1.StreamLogsResponse]) error {
+	d, _, err := a.state.Desired(ctx, req.GetService())
 	if err != nil {
 		return err
 	}
-	if m.GetTailLines() < 0 {
-		return errcode.New(errcode.Invalid, "", "invalid number of log lines %d: must not be negative", m.GetTailLines())
+	if req.GetTailLines() < 0 {
+		return errcode.New(errcode.Invalid, "", "invalid number of log lines %d: must not be negative", req.GetTailLines())
 	}
 	q := service.LogQuery{
-		Service: m.GetService(), Revision: m.GetRevision(), Instance: m.GetInstance(),
-		Tail: cmp.Or(int(m.GetTailLines()), 100), Follow: m.GetFollow(), Previous: m.GetPrevious(),
+		Service: req.GetService(), Revision: req.GetRevision(), Instance: req.GetInstance(),
+		Tail: cmp.Or(int(req.GetTailLines()), 100), Follow: req.GetFollow(), Previous: req.GetPrevious(),
 	}
 	if q.Previous && q.Follow {
 		return errcode.New(errcode.Invalid, "", "cannot follow the logs of previous processes: they have exited")
 	}
-	if m.GetSince() != nil {
-		q.Since, q.Tail = m.GetSince().AsTime(), int(cmp.Or(m.GetTailLines(), math.MaxInt32))
+	if req.GetSince() != nil {
+		q.Since, q.Tail = req.GetSince().AsTime(), int(cmp.Or(req.GetTailLines(), math.MaxInt32))
 	}
 	if err := a.state.PrepareLogQuery(ctx, d, &q); err != nil {
 		return err

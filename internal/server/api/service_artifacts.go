@@ -13,13 +13,13 @@ import (
 
 // HasArtifact reports whether an artifact is stored. If so, it is temporarily protected from garbage
 // collection, so that a deploy can refer to it.
-func (a *serviceAPI) HasArtifact(ctx context.Context, req *connect.Request[fairleadv1.HasArtifactRequest]) (*connect.Response[fairleadv1.HasArtifactResponse], error) {
-	present, err := a.artifacts.Has(ctx, req.Msg.GetDigest())
-	return respond(&fairleadv1.HasArtifactResponse{Present: present}, err)
+func (a *serviceAPI) HasArtifact(ctx context.Context, req *fairleadv1.HasArtifactRequest) (*fairleadv1.HasArtifactResponse, error) {
+	present, err := a.artifacts.Has(ctx, req.GetDigest())
+	return &fairleadv1.HasArtifactResponse{Present: present}, err
 }
 
 // UploadArtifact stores a file if it matches the digest and size in the first message.
-func (a *serviceAPI) UploadArtifact(ctx context.Context, stream *connect.ClientStream[fairleadv1.UploadArtifactRequest]) (*connect.Response[fairleadv1.UploadArtifactResponse], error) {
+func (a *serviceAPI) UploadArtifact(ctx context.Context, stream *connect.ClientStream[fairleadv1.UploadArtifactRequest]) (*fairleadv1.UploadArtifactResponse, error) {
 	if !stream.Receive() {
 		return nil, cmp.Or[error](stream.Err(), errcode.New(errcode.Invalid, "", "the upload is empty"))
 	}
@@ -28,7 +28,7 @@ func (a *serviceAPI) UploadArtifact(ctx context.Context, stream *connect.ClientS
 		return nil, errcode.New(errcode.Invalid, "send the header with digest and size first", "the first message of the upload is not a header")
 	}
 	err := a.artifacts.Put(ctx, header.GetDigest(), header.GetSize(), &chunkReader{stream: stream})
-	return respond(&fairleadv1.UploadArtifactResponse{Digest: header.GetDigest()}, err)
+	return &fairleadv1.UploadArtifactResponse{Digest: header.GetDigest()}, err
 }
 
 // chunkReader adapts an upload stream to io.Reader.

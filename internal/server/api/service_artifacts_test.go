@@ -8,8 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -22,7 +20,7 @@ func digestOf(b []byte) string {
 }
 
 func (w *fixture) upload(h *fairleadv1.ArtifactHeader, body []byte) error {
-	s := w.services.UploadArtifact(w.ctx)
+	s, _ := w.services.UploadArtifact(w.ctx)
 	// CloseAndReceive returns the cause of any Send error.
 	_ = s.Send(&fairleadv1.UploadArtifactRequest{Part: &fairleadv1.UploadArtifactRequest_Header{Header: h}})
 	for len(body) > 0 {
@@ -36,11 +34,11 @@ func (w *fixture) upload(h *fairleadv1.ArtifactHeader, body []byte) error {
 
 func (w *fixture) hasArtifact(digest string) bool {
 	w.t.Helper()
-	r, err := w.services.HasArtifact(w.ctx, connect.NewRequest(&fairleadv1.HasArtifactRequest{Digest: digest}))
+	r, err := w.services.HasArtifact(w.ctx, &fairleadv1.HasArtifactRequest{Digest: digest})
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	return r.Msg.Present
+	return r.Present
 }
 
 func TestUploadArtifact_DuplicateIsReadFully(t *testing.T) {
@@ -49,7 +47,7 @@ func TestUploadArtifact_DuplicateIsReadFully(t *testing.T) {
 		w.api.Artifacts.MaxSize = int64(len(body))
 		h := &fairleadv1.ArtifactHeader{Digest: digestOf(body), Size: int64(len(body))}
 		for range 3 {
-			s := w.services.UploadArtifact(w.ctx)
+			s, _ := w.services.UploadArtifact(w.ctx)
 			err := s.Send(&fairleadv1.UploadArtifactRequest{Part: &fairleadv1.UploadArtifactRequest_Header{Header: h}})
 			for rest := body; len(rest) > 0 && err == nil; rest = rest[64<<10:] {
 				err = s.Send(&fairleadv1.UploadArtifactRequest{Part: &fairleadv1.UploadArtifactRequest_Chunk{Chunk: rest[:64<<10]}})

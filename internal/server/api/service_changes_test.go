@@ -8,8 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
@@ -45,21 +43,21 @@ func (w *fixture) catalog(latest string, earlier ...service.PastPrimary) {
 
 func (w *fixture) desiredState() *fairleadv1.Service {
 	w.t.Helper()
-	r, err := w.services.GetService(w.ctx, connect.NewRequest(&fairleadv1.GetServiceRequest{Service: "hello"}))
+	r, err := w.services.GetService(w.ctx, &fairleadv1.GetServiceRequest{Service: "hello"})
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	return r.Msg.GetService()
+	return r.GetService()
 }
 
 func (w *fixture) history() string {
 	w.t.Helper()
-	r, err := w.services.ListEvents(w.ctx, connect.NewRequest(&fairleadv1.ListEventsRequest{Service: "hello"}))
+	r, err := w.services.ListEvents(w.ctx, &fairleadv1.ListEventsRequest{Service: "hello"})
 	if err != nil {
 		w.t.Fatal(err)
 	}
 	var out []string
-	for _, e := range r.Msg.GetEvents() {
+	for _, e := range r.GetEvents() {
 		out = append(out, e.GetText())
 	}
 	return strings.Join(out, "\n")
@@ -78,21 +76,21 @@ func TestSetTraffic_ChecksExpectedGeneration(t *testing.T) {
 		w.seedTwoRevisions()
 		split := []*fairleadv1.TrafficTarget{{Revision: "hello-00001", Percent: 90}, {Revision: "LATEST", Percent: 10}}
 		before := w.dumpStore()
-		_, err := w.services.SetTraffic(w.ctx, connect.NewRequest(&fairleadv1.SetTrafficRequest{Service: "hello", ExpectedGeneration: 1, Traffic: split}))
+		_, err := w.services.SetTraffic(w.ctx, &fairleadv1.SetTrafficRequest{Service: "hello", ExpectedGeneration: 1, Traffic: split})
 		wantError(t, err, errcode.Conflict, "hello is now at generation 2")
-		_, err = w.services.SetTraffic(w.ctx, connect.NewRequest(&fairleadv1.SetTrafficRequest{Service: "hello", Traffic: split[:1]}))
+		_, err = w.services.SetTraffic(w.ctx, &fairleadv1.SetTrafficRequest{Service: "hello", Traffic: split[:1]})
 		wantError(t, err, errcode.Invalid, "add up to 90")
 		if w.dumpStore() != before {
 			t.Error("a rejected request changed the store")
 		}
-		r, err := w.services.SetTraffic(w.ctx, connect.NewRequest(&fairleadv1.SetTrafficRequest{
+		r, err := w.services.SetTraffic(w.ctx, &fairleadv1.SetTrafficRequest{
 			Service: "hello", ExpectedGeneration: 2, Traffic: split, Tags: map[string]string{"blue": "hello-00002"},
-		}))
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
 		got := w.desiredState()
-		if r.Msg.Generation != 3 || got.Generation != 3 || targetsText(got.Traffic) != "hello-00001 90 , 10 ,hello-00002 0 blue" {
+		if r.Generation != 3 || got.Generation != 3 || targetsText(got.Traffic) != "hello-00001 90 , 10 ,hello-00002 0 blue" {
 			t.Errorf("generation %d: %s", got.Generation, targetsText(got.Traffic))
 		}
 		if !strings.Contains(w.history(), "traffic 90% to hello-00001, 10% to the latest revision, 0% to hello-00002 (tag blue) requested by ann") {
@@ -106,7 +104,7 @@ func TestSetTraffic_CanBeRepeated(t *testing.T) {
 		w.seedTwoRevisions()
 		req := &fairleadv1.SetTrafficRequest{Service: "hello", Traffic: []*fairleadv1.TrafficTarget{{Revision: "hello-00001", Percent: 100}}}
 		for range 2 {
-			if r, err := w.services.SetTraffic(w.ctx, connect.NewRequest(req)); err != nil || r.Msg.Generation != 3 {
+			if r, err := w.services.SetTraffic(w.ctx, req); err != nil || r.Generation != 3 {
 				t.Fatalf("SetTraffic = %v, %v; want generation 3", r, err)
 			}
 		}
@@ -125,8 +123,8 @@ func TestRollback_RevisionOnRetiredHostIsNotWarm(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedTwoRevisions()
 		w.put(service.KindHost, "h1", fleet.Host{Name: "h1", Retired: true})
-		r, err := w.services.RollbackService(w.ctx, connect.NewRequest(&fairleadv1.RollbackServiceRequest{Service: "hello", DryRun: true}))
-		if err != nil || r.Msg.Warm {
+		r, err := w.services.RollbackService(w.ctx, &fairleadv1.RollbackServiceRequest{Service: "hello", DryRun: true})
+		if err != nil || r.Warm {
 			t.Errorf("RollbackService = %v, %v; want a revision that must be started", r, err)
 		}
 	})
@@ -136,24 +134,24 @@ func TestRollback_MatchesDryRun(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedTwoRevisions()
 		before := w.dumpStore()
-		dry, err := w.services.RollbackService(w.ctx, connect.NewRequest(&fairleadv1.RollbackServiceRequest{Service: "hello", DryRun: true}))
+		dry, err := w.services.RollbackService(w.ctx, &fairleadv1.RollbackServiceRequest{Service: "hello", DryRun: true})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if m := dry.Msg; m.Revision != "hello-00001" || !m.Warm || m.Generation != 2 || m.ReasonCode != "ServedBefore" {
+		if m := dry; m.Revision != "hello-00001" || !m.Warm || m.Generation != 2 || m.ReasonCode != "ServedBefore" {
 			t.Errorf("chose %v", m)
 		}
-		_, err = w.services.RollbackService(w.ctx, connect.NewRequest(&fairleadv1.RollbackServiceRequest{Service: "hello", ExpectedRevision: "hello-00002"}))
+		_, err = w.services.RollbackService(w.ctx, &fairleadv1.RollbackServiceRequest{Service: "hello", ExpectedRevision: "hello-00002"})
 		wantError(t, err, errcode.Conflict, "is now hello-00001")
 		if w.dumpStore() != before {
 			t.Error("a dry run or rejected rollback changed the store")
 		}
-		r, err := w.services.RollbackService(w.ctx, connect.NewRequest(&fairleadv1.RollbackServiceRequest{Service: "hello", ExpectedGeneration: 2, ExpectedRevision: "hello-00001"}))
+		r, err := w.services.RollbackService(w.ctx, &fairleadv1.RollbackServiceRequest{Service: "hello", ExpectedGeneration: 2, ExpectedRevision: "hello-00001"})
 		if err != nil {
 			t.Fatal(err)
 		}
 		got := w.desiredState()
-		if r.Msg.Generation != 3 || targetsText(got.Traffic) != "hello-00001 100 " || got.Template.Command[0] != "one" {
+		if r.Generation != 3 || targetsText(got.Traffic) != "hello-00001 100 " || got.Template.Command[0] != "one" {
 			t.Errorf("got %v", got)
 		}
 		if !strings.Contains(w.history(), "rollback to hello-00001 (it served until") {
@@ -190,14 +188,14 @@ func TestAbort_RetriesAfterConcurrentChange(t *testing.T) {
 func TestAbort_FinishesAfterCompensation(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedTwoRevisions()
-		_, err := w.services.AbortService(w.ctx, connect.NewRequest(&fairleadv1.AbortServiceRequest{Service: "hello"}))
+		_, err := w.services.AbortService(w.ctx, &fairleadv1.AbortServiceRequest{Service: "hello"})
 		wantError(t, err, errcode.Invalid, "no operation in progress")
 		w.put(service.KindSaga, "hello.s2", sagaRecord(2, saga.Running, step("ready", "running", "")))
-		r, err := w.services.AbortService(w.ctx, connect.NewRequest(&fairleadv1.AbortServiceRequest{Service: "hello", ExpectedGeneration: 2}))
+		r, err := w.services.AbortService(w.ctx, &fairleadv1.AbortServiceRequest{Service: "hello", ExpectedGeneration: 2})
 		if err != nil {
 			t.Fatal(err)
 		}
-		p := w.watchKind(r.Msg.Generation, "abort")
+		p := w.watchKind(r.Generation, "abort")
 		p.readUntil("ready running")
 		w.put(service.KindSaga, "hello.s2", sagaRecord(2, saga.Compensating, step("ready", "failed", "aborted")))
 		p.readUntil("ready failed")
@@ -206,7 +204,7 @@ func TestAbort_FinishesAfterCompensation(t *testing.T) {
 		if p.result.Outcome != "done" || p.result.Serving != "hello-00002 has 100% of the traffic but no live instance" {
 			t.Errorf("result = %v", p.result)
 		}
-		late := w.watchKind(r.Msg.Generation, "abort")
+		late := w.watchKind(r.Generation, "abort")
 		late.readUntil("")
 		if late.result.Outcome != "done" {
 			t.Errorf("late watcher: result = %v", late.result)
@@ -218,11 +216,11 @@ func TestPauseAndResume_ReportCompletion(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedTwoRevisions()
 		w.put(service.KindSaga, "hello.s2", sagaRecord(2, saga.Running, step("ready", "running", "")))
-		paused, err := w.services.PauseService(w.ctx, connect.NewRequest(&fairleadv1.PauseServiceRequest{Service: "hello"}))
+		paused, err := w.services.PauseService(w.ctx, &fairleadv1.PauseServiceRequest{Service: "hello"})
 		if err != nil {
 			t.Fatal(err)
 		}
-		p := w.watchKind(paused.Msg.Generation, "pause")
+		p := w.watchKind(paused.Generation, "pause")
 		p.readUntil("ready running")
 		held := sagaRecord(2, saga.Running, step("ready", "done", ""), step("routes", "", ""))
 		held.PauseReason = "paused before routes"
@@ -234,17 +232,17 @@ func TestPauseAndResume_ReportCompletion(t *testing.T) {
 		if s := w.status(); !s.Paused || s.Deployment.GetHeld() != held.PauseReason {
 			t.Errorf("status %v", s)
 		}
-		_, err = w.services.PauseService(w.ctx, connect.NewRequest(&fairleadv1.PauseServiceRequest{Service: "hello"}))
+		_, err = w.services.PauseService(w.ctx, &fairleadv1.PauseServiceRequest{Service: "hello"})
 		wantError(t, err, errcode.Invalid, "already paused")
-		resumed, err := w.services.ResumeService(w.ctx, connect.NewRequest(&fairleadv1.ResumeServiceRequest{Service: "hello"}))
+		resumed, err := w.services.ResumeService(w.ctx, &fairleadv1.ResumeServiceRequest{Service: "hello"})
 		if err != nil {
 			t.Fatal(err)
 		}
-		q := w.watchKind(resumed.Msg.Generation, "resume")
+		q := w.watchKind(resumed.Generation, "resume")
 		w.put(service.KindSaga, "hello.s2", sagaRecord(2, saga.Running, step("ready", "done", ""), step("routes", "running", "")))
 		q.readUntil("routes running")
 		w.put(service.KindSaga, "hello.s2", sagaRecord(2, saga.Done, step("ready", "done", ""), step("routes", "done", "")))
-		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", ObservedGeneration: resumed.Msg.Generation, Latest: "hello-00002"})
+		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", ObservedGeneration: resumed.Generation, Latest: "hello-00002"})
 		q.readUntil("")
 		if q.result.Outcome != "done" {
 			t.Errorf("result = %v", q.result)
@@ -256,7 +254,7 @@ func TestDeploy_WarnsWhenTrafficIsPinned(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedTwoRevisions()
 		pin := []*fairleadv1.TrafficTarget{{Revision: "hello-00002", Percent: 100}}
-		if _, err := w.services.SetTraffic(w.ctx, connect.NewRequest(&fairleadv1.SetTrafficRequest{Service: "hello", Traffic: pin})); err != nil {
+		if _, err := w.services.SetTraffic(w.ctx, &fairleadv1.SetTrafficRequest{Service: "hello", Traffic: pin}); err != nil {
 			t.Fatal(err)
 		}
 		r := w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", ExpectedGeneration: 3, Template: &fairleadv1.Template{Command: []string{"three"}}})

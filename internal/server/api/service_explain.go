@@ -7,8 +7,6 @@ import (
 	"math"
 	"time"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/explain"
 	"github.com/fairlead-platform/fairlead/internal/deploy/progress"
@@ -21,14 +19,14 @@ import (
 
 // ExplainService reports a service's problems and their causes, by comparing its stored and observed
 // state. It works even if the service's records are corrupt, or only a gateway knows the service.
-func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fairleadv1.ExplainServiceRequest]) (*connect.Response[fairleadv1.ExplainServiceResponse], error) {
-	name := req.Msg.GetService()
+func (a *serviceAPI) ExplainService(ctx context.Context, req *fairleadv1.ExplainServiceRequest) (*fairleadv1.ExplainServiceResponse, error) {
+	name := req.GetService()
 	s, w, err := a.state.Snapshot(ctx, name)
 	if err != nil {
 		return nil, err
 	}
 	if s.Empty() && a.state.GatewayWithOrphanedRoute(name) == "" {
-		return respond(a.explainExternal(ctx, name))
+		return a.explainExternal(ctx, name)
 	}
 	for i := range s.Sagas {
 		s.Sagas[i].Value.RetryAt = progress.NextRetry(s.Sagas[i].Value, a.leader)
@@ -59,7 +57,7 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 	for _, section := range r.Sections {
 		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: section.Title, Lines: conditionsProto(section.Lines)})
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // explainExternal reports the reachability and health of a service that Fairlead does not deploy.

@@ -7,8 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
@@ -20,12 +18,12 @@ import (
 
 // explain returns the reasons and details from ExplainService, one per line.
 func (w *fixture) explain(name string) (string, error) {
-	r, err := w.services.ExplainService(w.ctx, connect.NewRequest(&fairleadv1.ExplainServiceRequest{Service: name}))
+	r, err := w.services.ExplainService(w.ctx, &fairleadv1.ExplainServiceRequest{Service: name})
 	if err != nil {
 		return "", err
 	}
-	lines := []string{r.Msg.GetSummary().GetReason()}
-	for _, s := range r.Msg.GetSections() {
+	lines := []string{r.GetSummary().GetReason()}
+	for _, s := range r.GetSections() {
 		for _, l := range s.GetLines() {
 			lines = append(lines, s.GetTitle()+": "+l.GetReason()+" "+fmt.Sprint(l.GetDetails()))
 		}

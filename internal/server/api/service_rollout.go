@@ -4,8 +4,6 @@ import (
 	"context"
 	"time"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
@@ -15,18 +13,18 @@ import (
 )
 
 // GetRollout returns the progress of a service's latest revision.
-func (a *serviceAPI) GetRollout(ctx context.Context, req *connect.Request[fairleadv1.GetRolloutRequest]) (*connect.Response[fairleadv1.GetRolloutResponse], error) {
-	if _, _, err := a.state.Desired(ctx, req.Msg.GetService()); err != nil {
+func (a *serviceAPI) GetRollout(ctx context.Context, req *fairleadv1.GetRolloutRequest) (*fairleadv1.GetRolloutResponse, error) {
+	if _, _, err := a.state.Desired(ctx, req.GetService()); err != nil {
 		return nil, err
 	}
-	r, err := a.readRollout(ctx, req.Msg.GetService())
-	return respond(&fairleadv1.GetRolloutResponse{Rollout: r}, err)
+	r, err := a.readRollout(ctx, req.GetService())
+	return &fairleadv1.GetRolloutResponse{Rollout: r}, err
 }
 
 // PromoteService ends the current step of a rollout, or all of its steps.
-func (a *serviceAPI) PromoteService(ctx context.Context, req *connect.Request[fairleadv1.PromoteServiceRequest]) (*connect.Response[fairleadv1.PromoteServiceResponse], error) {
-	generation, revision, percent, err := a.writer.Promote(ctx, desiredStateRequest(ctx, req.Msg), req.Msg.GetFull())
-	return respond(&fairleadv1.PromoteServiceResponse{Generation: generation, Revision: revision, Percent: int32(percent)}, err)
+func (a *serviceAPI) PromoteService(ctx context.Context, req *fairleadv1.PromoteServiceRequest) (*fairleadv1.PromoteServiceResponse, error) {
+	generation, revision, percent, err := a.writer.Promote(ctx, desiredStateRequest(ctx, req), req.GetFull())
+	return &fairleadv1.PromoteServiceResponse{Generation: generation, Revision: revision, Percent: int32(percent)}, err
 }
 
 func (a *serviceAPI) readRollout(ctx context.Context, name string) (*fairleadv1.Rollout, error) {

@@ -3,8 +3,6 @@ package api
 import (
 	"testing"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
@@ -29,11 +27,11 @@ func TestGetRollout_IsNeverOlderThanTheStore(t *testing.T) {
 	} {
 		w.rollout = service.RolloutStatus{Rollout: stored, Serving: 25, Waiting: true}
 		tc.edit(&w.rollout.Rollout)
-		resp, err := w.services.GetRollout(w.ctx, connect.NewRequest(&fairleadv1.GetRolloutRequest{Service: "hello"}))
+		resp, err := w.services.GetRollout(w.ctx, &fairleadv1.GetRolloutRequest{Service: "hello"})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if r := resp.Msg.GetRollout(); r.GetRevision() != stored.Revision || r.GetStep() != 1 || r.GetPercent() != 25 || r.GetWaiting() != tc.live {
+		if r := resp.GetRollout(); r.GetRevision() != stored.Revision || r.GetStep() != 1 || r.GetPercent() != 25 || r.GetWaiting() != tc.live {
 			t.Errorf("%s: rollout = %v, want step 1 of %s at 25%%, with live status: %t", name, r, stored.Revision, tc.live)
 		}
 	}

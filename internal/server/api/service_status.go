@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -24,8 +23,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairleadv1.GetStatusRequest]) (*connect.Response[fairleadv1.GetStatusResponse], error) {
-	name := req.Msg.GetService()
+func (a *serviceAPI) GetStatus(ctx context.Context, req *fairleadv1.GetStatusRequest) (*fairleadv1.GetStatusResponse, error) {
+	name := req.GetService()
 	d, _, err := a.state.Desired(ctx, name)
 	if err != nil {
 		return nil, err
@@ -81,7 +80,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 		}
 	}
 	out.Notes = append(out.Notes, conditionsProto(d.SleepWarnings(cluster), d.ListenerWarnings(catalog, cluster))...)
-	if !req.Msg.GetOmitInstances() {
+	if !req.GetOmitInstances() {
 		out.Instances = a.instanceStatuses(name, revisions, cluster)
 	}
 	out.MissingCredits = convertAll(service.FindStrandedCredits(cluster.InstancesOf(name), revisions, cluster), strandedCreditsProto)
@@ -102,7 +101,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 		out.FailedRelease = deploymentProto(sagas[i : i+1])
 		out.Pinned = out.Pinned && sagas[i].Kind != service.WorkTraffic // the pin has not taken effect
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // strandedCreditsProto converts the count of credits stranded at a gateway that hosts cannot reach.

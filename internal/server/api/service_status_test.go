@@ -19,11 +19,11 @@ import (
 
 func (w *fixture) status() *fairleadv1.GetStatusResponse {
 	w.t.Helper()
-	r, err := w.services.GetStatus(w.ctx, connect.NewRequest(&fairleadv1.GetStatusRequest{Service: "hello"}))
+	r, err := w.services.GetStatus(w.ctx, &fairleadv1.GetStatusRequest{Service: "hello"})
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	return r.Msg
+	return r
 }
 
 func (w *fixture) gatewayAt(name string, sequence uint64) routing.GatewayState {
@@ -108,11 +108,11 @@ func TestListServices_ReportsRolloutState(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		state := func() string {
-			r, err := w.services.ListServices(w.ctx, connect.NewRequest(&fairleadv1.ListServicesRequest{}))
-			if err != nil || len(r.Msg.Services) != 1 {
+			r, err := w.services.ListServices(w.ctx, &fairleadv1.ListServicesRequest{})
+			if err != nil || len(r.Services) != 1 {
 				t.Fatalf("got %v, %v", r, err)
 			}
-			return r.Msg.Services[0].Rollout
+			return r.Services[0].Rollout
 		}
 		for _, c := range []struct {
 			want string
@@ -128,7 +128,7 @@ func TestListServices_ReportsRolloutState(t *testing.T) {
 				})
 			}},
 			{"deploying", func() {
-				if _, err := w.services.ScaleService(w.ctx, connect.NewRequest(&fairleadv1.ScaleServiceRequest{Service: "hello", Instances: 2})); err != nil {
+				if _, err := w.services.ScaleService(w.ctx, &fairleadv1.ScaleServiceRequest{Service: "hello", Instances: 2}); err != nil {
 					t.Fatal(err)
 				}
 			}},
@@ -169,8 +169,8 @@ func TestListServices_IgnoresOtherRevisionUID(t *testing.T) {
 			{[]fleet.Instance{process("before"), process("now")}, 1},
 		} {
 			w.hosts = []fleet.HostState{{Connected: true, Instances: c.runs}}
-			r, err := w.services.ListServices(w.ctx, connect.NewRequest(&fairleadv1.ListServicesRequest{}))
-			if err != nil || len(r.Msg.Services) != 1 || r.Msg.Services[0].Health.Healthy != c.live {
+			r, err := w.services.ListServices(w.ctx, &fairleadv1.ListServicesRequest{})
+			if err != nil || len(r.Services) != 1 || r.Services[0].Health.Healthy != c.live {
 				t.Errorf("%+v: got %v, %v", c.runs, r, err)
 			}
 		}
@@ -182,13 +182,13 @@ func TestListEvents_ReturnsNewestInOrder(t *testing.T) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", Template: &fairleadv1.Template{Command: []string{"x"}, Env: map[string]string{"A": "secret"}}})
 		w.put(event.KindEvent, "hello.1", event.Event{Service: "hello", At: time.Unix(1, 0), Kind: "step", Text: "first"})
 		w.put(event.KindEvent, "hello-b.1", event.Event{Service: "hello-b", At: time.Unix(1, 0), Kind: "step", Text: "another's"})
-		r, err := w.services.ListEvents(w.ctx, connect.NewRequest(&fairleadv1.ListEventsRequest{Service: "hello"}))
-		if err != nil || len(r.Msg.Events) != 2 || r.Msg.Events[0].Text != "first" || r.Msg.Events[1].Reason != "ChangeRequested" ||
-			r.Msg.Events[1].Details["change"] != "deploy" || r.Msg.Events[1].Details["by"] != "ann" {
+		r, err := w.services.ListEvents(w.ctx, &fairleadv1.ListEventsRequest{Service: "hello"})
+		if err != nil || len(r.Events) != 2 || r.Events[0].Text != "first" || r.Events[1].Reason != "ChangeRequested" ||
+			r.Events[1].Details["change"] != "deploy" || r.Events[1].Details["by"] != "ann" {
 			t.Errorf("got %v, %v", r, err)
 		}
-		r, err = w.services.ListEvents(w.ctx, connect.NewRequest(&fairleadv1.ListEventsRequest{Service: "hello", Limit: 1}))
-		if err != nil || len(r.Msg.Events) != 1 || r.Msg.Events[0].Text == "first" {
+		r, err = w.services.ListEvents(w.ctx, &fairleadv1.ListEventsRequest{Service: "hello", Limit: 1})
+		if err != nil || len(r.Events) != 1 || r.Events[0].Text == "first" {
 			t.Errorf("got %v, %v", r, err)
 		}
 	})
@@ -197,7 +197,7 @@ func TestListEvents_ReturnsNewestInOrder(t *testing.T) {
 func TestStreamLogs_RejectsUnknownInstance(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
-		s, err := w.services.StreamLogs(w.ctx, connect.NewRequest(&fairleadv1.StreamLogsRequest{Service: "hello", Instance: "x", Follow: true}))
+		s, err := w.services.StreamLogs(w.ctx, &fairleadv1.StreamLogsRequest{Service: "hello", Instance: "x", Follow: true})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -212,7 +212,7 @@ func TestStreamLogs_SendsEntries(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		w.lines = []service.LogLine{{Instance: "i", Revision: "hello-00001", Text: "GET /\xe9"}}
-		s, err := w.services.StreamLogs(w.ctx, connect.NewRequest(&fairleadv1.StreamLogsRequest{Service: "hello"}))
+		s, err := w.services.StreamLogs(w.ctx, &fairleadv1.StreamLogsRequest{Service: "hello"})
 		if err != nil {
 			t.Fatal(err)
 		}

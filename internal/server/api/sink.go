@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -15,23 +14,21 @@ import (
 // sinkAPI serves the RPCs that manage sinks.
 type sinkAPI struct{ sinks *sinks.Manager }
 
-func (a *sinkAPI) SetSink(ctx context.Context, req *connect.Request[fairleadv1.SetSinkRequest]) (*connect.Response[fairleadv1.SetSinkResponse], error) {
-	m := req.Msg
-	r, err := a.sinks.Set(ctx, m.GetName(), m.GetSpec(), sinks.SetOptions{By: authenticatedName(ctx), DryRun: m.GetDryRun()})
-	return respond(&fairleadv1.SetSinkResponse{
+func (a *sinkAPI) SetSink(ctx context.Context, req *fairleadv1.SetSinkRequest) (*fairleadv1.SetSinkResponse, error) {
+	r, err := a.sinks.Set(ctx, req.GetName(), req.GetSpec(), sinks.SetOptions{By: authenticatedName(ctx), DryRun: req.GetDryRun()})
+	return &fairleadv1.SetSinkResponse{
 		Result: r.Result, Reachable: r.Reachable, Changes: convertAll(r.Changes, sinkChangeProto), Problems: convertAll(r.Problems, sinkProblemProto),
-	}, err)
+	}, err
 }
 
-func (a *sinkAPI) DeleteSink(ctx context.Context, req *connect.Request[fairleadv1.DeleteSinkRequest]) (*connect.Response[fairleadv1.DeleteSinkResponse], error) {
-	m := req.Msg
-	changes, deleted, err := a.sinks.Delete(ctx, m.GetName(), sinks.DeleteOptions{KeepEntries: m.GetKeepEntries(), Force: m.GetForce(), DryRun: m.GetDryRun()})
-	return respond(&fairleadv1.DeleteSinkResponse{Changes: convertAll(changes, sinkChangeProto), Deleted: deleted}, err)
+func (a *sinkAPI) DeleteSink(ctx context.Context, req *fairleadv1.DeleteSinkRequest) (*fairleadv1.DeleteSinkResponse, error) {
+	changes, deleted, err := a.sinks.Delete(ctx, req.GetName(), sinks.DeleteOptions{KeepEntries: req.GetKeepEntries(), Force: req.GetForce(), DryRun: req.GetDryRun()})
+	return &fairleadv1.DeleteSinkResponse{Changes: convertAll(changes, sinkChangeProto), Deleted: deleted}, err
 }
 
-func (a *sinkAPI) ListSinks(context.Context, *connect.Request[fairleadv1.ListSinksRequest]) (*connect.Response[fairleadv1.ListSinksResponse], error) {
+func (a *sinkAPI) ListSinks(context.Context, *fairleadv1.ListSinksRequest) (*fairleadv1.ListSinksResponse, error) {
 	all, err := a.sinks.List()
-	return respond(&fairleadv1.ListSinksResponse{Sinks: convertAll(all, sinkProto)}, err)
+	return &fairleadv1.ListSinksResponse{Sinks: convertAll(all, sinkProto)}, err
 }
 
 func sinkProto(s sinks.Status) *fairleadv1.Sink {

@@ -5,7 +5,6 @@ import (
 	"maps"
 	"slices"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -17,29 +16,27 @@ import (
 // sourceAPI serves the RPCs that manage Kubernetes and AWS sources.
 type sourceAPI struct{ sources *orchestrator.Manager }
 
-func (a *sourceAPI) SetSource(ctx context.Context, req *connect.Request[fairleadv1.SetSourceRequest]) (*connect.Response[fairleadv1.SetSourceResponse], error) {
-	m := req.Msg
-	result, err := a.sources.SetSource(ctx, m.GetName(), m.GetSpec(), orchestrator.WriteOptions{By: authenticatedName(ctx), DryRun: m.GetDryRun(), Force: m.GetForce()})
-	return respond(&fairleadv1.SetSourceResponse{Result: string(result)}, err)
+func (a *sourceAPI) SetSource(ctx context.Context, req *fairleadv1.SetSourceRequest) (*fairleadv1.SetSourceResponse, error) {
+	result, err := a.sources.SetSource(ctx, req.GetName(), req.GetSpec(), orchestrator.WriteOptions{By: authenticatedName(ctx), DryRun: req.GetDryRun(), Force: req.GetForce()})
+	return &fairleadv1.SetSourceResponse{Result: string(result)}, err
 }
 
-func (a *sourceAPI) DeleteSource(ctx context.Context, req *connect.Request[fairleadv1.DeleteSourceRequest]) (*connect.Response[fairleadv1.DeleteSourceResponse], error) {
-	return respond(&fairleadv1.DeleteSourceResponse{}, a.sources.DeleteSource(ctx, req.Msg.GetName(), req.Msg.GetForce()))
+func (a *sourceAPI) DeleteSource(ctx context.Context, req *fairleadv1.DeleteSourceRequest) (*fairleadv1.DeleteSourceResponse, error) {
+	return &fairleadv1.DeleteSourceResponse{}, a.sources.DeleteSource(ctx, req.GetName(), req.GetForce())
 }
 
-func (a *sourceAPI) SetServiceSources(ctx context.Context, req *connect.Request[fairleadv1.SetServiceSourcesRequest]) (*connect.Response[fairleadv1.SetServiceSourcesResponse], error) {
-	m := req.Msg
-	result, err := a.sources.SetServiceSources(ctx, m.GetService(), m.GetSources(), orchestrator.WriteOptions{DryRun: m.GetDryRun()})
-	return respond(&fairleadv1.SetServiceSourcesResponse{Result: string(result)}, err)
+func (a *sourceAPI) SetServiceSources(ctx context.Context, req *fairleadv1.SetServiceSourcesRequest) (*fairleadv1.SetServiceSourcesResponse, error) {
+	result, err := a.sources.SetServiceSources(ctx, req.GetService(), req.GetSources(), orchestrator.WriteOptions{DryRun: req.GetDryRun()})
+	return &fairleadv1.SetServiceSourcesResponse{Result: string(result)}, err
 }
 
-func (a *sourceAPI) ListSources(ctx context.Context, _ *connect.Request[fairleadv1.ListSourcesRequest]) (*connect.Response[fairleadv1.ListSourcesResponse], error) {
+func (a *sourceAPI) ListSources(ctx context.Context, _ *fairleadv1.ListSourcesRequest) (*fairleadv1.ListSourcesResponse, error) {
 	sources, declarations, err := a.sources.List(ctx)
 	out := &fairleadv1.ListSourcesResponse{Sources: convertAll(sources, sourceProto)}
 	for _, service := range slices.Sorted(maps.Keys(declarations)) {
 		out.Declarations = append(out.Declarations, &fairleadv1.ServiceSources{Service: service, Sources: declarations[service]})
 	}
-	return respond(out, err)
+	return out, err
 }
 
 func sourceProto(s orchestrator.Status) *fairleadv1.Source {

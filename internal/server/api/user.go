@@ -28,32 +28,30 @@ type userAPI struct {
 	consoleLink func(identity.Peer, http.Header) string
 }
 
-func (a *userAPI) CreateConsoleLink(ctx context.Context, req *connect.Request[pb.CreateConsoleLinkRequest]) (*connect.Response[pb.CreateConsoleLinkResponse], error) {
+func (a *userAPI) CreateConsoleLink(ctx context.Context, _ *pb.CreateConsoleLinkRequest) (*pb.CreateConsoleLinkResponse, error) {
 	out := &pb.CreateConsoleLinkResponse{}
-	if a.consoleLink != nil {
-		out.Url = a.consoleLink(identity.PeerFromContext(ctx), req.Header())
+	if call, ok := connect.CallInfoForHandlerContext(ctx); ok && a.consoleLink != nil {
+		out.Url = a.consoleLink(identity.PeerFromContext(ctx), call.RequestHeader())
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
-func (a *userAPI) CreateUser(ctx context.Context, req *connect.Request[pb.CreateUserRequest]) (*connect.Response[pb.CreateUserResponse], error) {
-	m := req.Msg
-	issued, err := a.users.Create(ctx, m.GetName(), grantsFromProto(m.GetGrants()), m.GetTtl().AsDuration())
-	return respond(&pb.CreateUserResponse{Issued: a.issuedProto(issued)}, err)
+func (a *userAPI) CreateUser(ctx context.Context, req *pb.CreateUserRequest) (*pb.CreateUserResponse, error) {
+	issued, err := a.users.Create(ctx, req.GetName(), grantsFromProto(req.GetGrants()), req.GetTtl().AsDuration())
+	return &pb.CreateUserResponse{Issued: a.issuedProto(issued)}, err
 }
 
-func (a *userAPI) UpdateUser(ctx context.Context, req *connect.Request[pb.UpdateUserRequest]) (*connect.Response[pb.UpdateUserResponse], error) {
-	m := req.Msg
-	grants, err := a.users.SetGrants(ctx, m.GetName(), grantsFromProto(m.GetGrants()), m.GetAdd())
-	return respond(&pb.UpdateUserResponse{Grants: grantsProto(grants)}, err)
+func (a *userAPI) UpdateUser(ctx context.Context, req *pb.UpdateUserRequest) (*pb.UpdateUserResponse, error) {
+	grants, err := a.users.SetGrants(ctx, req.GetName(), grantsFromProto(req.GetGrants()), req.GetAdd())
+	return &pb.UpdateUserResponse{Grants: grantsProto(grants)}, err
 }
 
-func (a *userAPI) DeleteUser(ctx context.Context, req *connect.Request[pb.DeleteUserRequest]) (*connect.Response[pb.DeleteUserResponse], error) {
-	return respond(&pb.DeleteUserResponse{}, a.users.Delete(ctx, req.Msg.GetName()))
+func (a *userAPI) DeleteUser(ctx context.Context, req *pb.DeleteUserRequest) (*pb.DeleteUserResponse, error) {
+	return &pb.DeleteUserResponse{}, a.users.Delete(ctx, req.GetName())
 }
 
-func (a *userAPI) ListUsers(ctx context.Context, req *connect.Request[pb.ListUsersRequest]) (*connect.Response[pb.ListUsersResponse], error) {
-	all, err := a.users.List(ctx, req.Msg.GetName())
+func (a *userAPI) ListUsers(ctx context.Context, req *pb.ListUsersRequest) (*pb.ListUsersResponse, error) {
+	all, err := a.users.List(ctx, req.GetName())
 	resp := &pb.ListUsersResponse{}
 	for _, u := range all {
 		m := &pb.User{Name: u.Name, Grants: grantsProto(u.Grants), Groups: u.Groups}
@@ -62,29 +60,28 @@ func (a *userAPI) ListUsers(ctx context.Context, req *connect.Request[pb.ListUse
 		}
 		resp.Users = append(resp.Users, m)
 	}
-	return respond(resp, err)
+	return resp, err
 }
 
-func (a *userAPI) CreateUserToken(ctx context.Context, req *connect.Request[pb.CreateUserTokenRequest]) (*connect.Response[pb.CreateUserTokenResponse], error) {
-	m := req.Msg
-	issued, err := a.users.CreateToken(ctx, m.GetUser(), m.GetDescription(), m.GetTtl().AsDuration())
-	return respond(&pb.CreateUserTokenResponse{Issued: a.issuedProto(issued)}, err)
+func (a *userAPI) CreateUserToken(ctx context.Context, req *pb.CreateUserTokenRequest) (*pb.CreateUserTokenResponse, error) {
+	issued, err := a.users.CreateToken(ctx, req.GetUser(), req.GetDescription(), req.GetTtl().AsDuration())
+	return &pb.CreateUserTokenResponse{Issued: a.issuedProto(issued)}, err
 }
 
-func (a *userAPI) RevokeUserToken(ctx context.Context, req *connect.Request[pb.RevokeUserTokenRequest]) (*connect.Response[pb.RevokeUserTokenResponse], error) {
-	return respond(&pb.RevokeUserTokenResponse{}, a.users.RevokeToken(ctx, req.Msg.GetUser(), req.Msg.GetId()))
+func (a *userAPI) RevokeUserToken(ctx context.Context, req *pb.RevokeUserTokenRequest) (*pb.RevokeUserTokenResponse, error) {
+	return &pb.RevokeUserTokenResponse{}, a.users.RevokeToken(ctx, req.GetUser(), req.GetId())
 }
 
-func (a *userAPI) SetOIDCProvider(ctx context.Context, req *connect.Request[pb.SetOIDCProviderRequest]) (*connect.Response[pb.SetOIDCProviderResponse], error) {
-	m := req.Msg.GetProvider()
+func (a *userAPI) SetOIDCProvider(ctx context.Context, req *pb.SetOIDCProviderRequest) (*pb.SetOIDCProviderResponse, error) {
+	m := req.GetProvider()
 	err := a.users.SetOIDC(ctx, users.OIDC{
 		Provider:      openid.Provider{Issuer: m.GetIssuer(), ClientID: m.GetClientId(), Scopes: m.GetScopes(), CA: m.GetCaPem()},
 		UsernameClaim: m.GetUsernameClaim(), GroupsClaim: m.GetGroupsClaim(), SessionTTL: m.GetSessionTtl().AsDuration(),
 	})
-	return respond(&pb.SetOIDCProviderResponse{CaFingerprint: identity.ShortFingerprint(a.ca.Fingerprint()), ApiUrl: a.url}, err)
+	return &pb.SetOIDCProviderResponse{CaFingerprint: identity.ShortFingerprint(a.ca.Fingerprint()), ApiUrl: a.url}, err
 }
 
-func (a *userAPI) GetOIDCProvider(ctx context.Context, _ *connect.Request[pb.GetOIDCProviderRequest]) (*connect.Response[pb.GetOIDCProviderResponse], error) {
+func (a *userAPI) GetOIDCProvider(ctx context.Context, _ *pb.GetOIDCProviderRequest) (*pb.GetOIDCProviderResponse, error) {
 	c, err := a.users.GetOIDC(ctx)
 	if err != nil {
 		return nil, err
@@ -96,20 +93,19 @@ func (a *userAPI) GetOIDCProvider(ctx context.Context, _ *connect.Request[pb.Get
 	for _, group := range slices.Sorted(maps.Keys(c.Groups)) {
 		resp.Groups = append(resp.Groups, &pb.OIDCGroup{Group: group, Grants: grantsProto(c.Groups[group])})
 	}
-	return connect.NewResponse(resp), nil
+	return resp, nil
 }
 
-func (a *userAPI) DeleteOIDCProvider(ctx context.Context, _ *connect.Request[pb.DeleteOIDCProviderRequest]) (*connect.Response[pb.DeleteOIDCProviderResponse], error) {
-	return respond(&pb.DeleteOIDCProviderResponse{}, a.users.DeleteOIDC(ctx))
+func (a *userAPI) DeleteOIDCProvider(ctx context.Context, _ *pb.DeleteOIDCProviderRequest) (*pb.DeleteOIDCProviderResponse, error) {
+	return &pb.DeleteOIDCProviderResponse{}, a.users.DeleteOIDC(ctx)
 }
 
-func (a *userAPI) SetOIDCGroup(ctx context.Context, req *connect.Request[pb.SetOIDCGroupRequest]) (*connect.Response[pb.SetOIDCGroupResponse], error) {
-	m := req.Msg
-	grants, err := a.users.SetGroup(ctx, m.GetGroup(), grantsFromProto(m.GetGrants()), m.GetAdd())
-	return respond(&pb.SetOIDCGroupResponse{Grants: grantsProto(grants)}, err)
+func (a *userAPI) SetOIDCGroup(ctx context.Context, req *pb.SetOIDCGroupRequest) (*pb.SetOIDCGroupResponse, error) {
+	grants, err := a.users.SetGroup(ctx, req.GetGroup(), grantsFromProto(req.GetGrants()), req.GetAdd())
+	return &pb.SetOIDCGroupResponse{Grants: grantsProto(grants)}, err
 }
 
-func (a *userAPI) WhoAmI(ctx context.Context, _ *connect.Request[pb.WhoAmIRequest]) (*connect.Response[pb.WhoAmIResponse], error) {
+func (a *userAPI) WhoAmI(ctx context.Context, _ *pb.WhoAmIRequest) (*pb.WhoAmIResponse, error) {
 	p := identity.PeerFromContext(ctx)
 	resp := &pb.WhoAmIResponse{Name: p.ID.Name, Grants: grantsProto(p.Grants()), ExpireTime: timestamppb.New(p.NotAfter)}
 	switch {
@@ -122,28 +118,28 @@ func (a *userAPI) WhoAmI(ctx context.Context, _ *connect.Request[pb.WhoAmIReques
 	default:
 		resp.Method, resp.TokenId = pb.WhoAmIResponse_METHOD_TOKEN, p.User.Credential
 	}
-	return connect.NewResponse(resp), nil
+	return resp, nil
 }
 
-func (a *userAPI) Logout(ctx context.Context, _ *connect.Request[pb.LogoutRequest]) (*connect.Response[pb.LogoutResponse], error) {
+func (a *userAPI) Logout(ctx context.Context, _ *pb.LogoutRequest) (*pb.LogoutResponse, error) {
 	p := identity.PeerFromContext(ctx)
 	if p.User == nil {
 		return nil, errcode.New(errcode.Invalid, "revoke a certificate with `fairlead identity revoke`", "the caller did not present a token")
 	}
-	return respond(&pb.LogoutResponse{}, a.users.RevokeToken(ctx, p.ID.Name, p.User.Credential))
+	return &pb.LogoutResponse{}, a.users.RevokeToken(ctx, p.ID.Name, p.User.Credential)
 }
 
-func (a *userAPI) GetLoginParameters(ctx context.Context, _ *connect.Request[pb.GetLoginParametersRequest]) (*connect.Response[pb.GetLoginParametersResponse], error) {
+func (a *userAPI) GetLoginParameters(ctx context.Context, _ *pb.GetLoginParametersRequest) (*pb.GetLoginParametersResponse, error) {
 	c, err := a.users.CachedOIDC(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(&pb.GetLoginParametersResponse{Issuer: c.Issuer, ClientId: c.ClientID, Scopes: c.Scopes, CaPem: c.CA}), nil
+	return &pb.GetLoginParametersResponse{Issuer: c.Issuer, ClientId: c.ClientID, Scopes: c.Scopes, CaPem: c.CA}, nil
 }
 
-func (a *userAPI) Login(ctx context.Context, req *connect.Request[pb.LoginRequest]) (*connect.Response[pb.LoginResponse], error) {
-	issued, err := a.users.Login(ctx, req.Msg.GetIdToken())
-	return respond(&pb.LoginResponse{Issued: a.issuedProto(issued)}, err)
+func (a *userAPI) Login(ctx context.Context, req *pb.LoginRequest) (*pb.LoginResponse, error) {
+	issued, err := a.users.Login(ctx, req.GetIdToken())
+	return &pb.LoginResponse{Issued: a.issuedProto(issued)}, err
 }
 
 func (a *userAPI) issuedProto(i users.Issued) *pb.IssuedToken {

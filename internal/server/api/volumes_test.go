@@ -33,7 +33,7 @@ func TestVolumes_RefusesASecondWriter(t *testing.T) {
 		}
 	}
 	scale := func(w *fixture) error {
-		_, err := w.services.ScaleService(w.ctx, connect.NewRequest(&fairleadv1.ScaleServiceRequest{Service: "db", Instances: 2}))
+		_, err := w.services.ScaleService(w.ctx, &fairleadv1.ScaleServiceRequest{Service: "db", Instances: 2})
 		return err
 	}
 	data, shared := mount{Name: "data", SubPath: "db"}, mount{Name: "data", SubPath: "db", Shared: true}

@@ -30,7 +30,7 @@ func (w *fixture) watch(generation int32) *watcher {
 
 func (w *fixture) watchKind(generation int32, kind string) *watcher {
 	w.t.Helper()
-	s, err := w.services.WatchDeployment(w.ctx, connect.NewRequest(&fairleadv1.WatchDeploymentRequest{Service: "hello", Generation: generation, Kind: kind}))
+	s, err := w.services.WatchDeployment(w.ctx, &fairleadv1.WatchDeploymentRequest{Service: "hello", Generation: generation, Kind: kind})
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -129,7 +129,7 @@ func TestWatch_ContinuesAcrossPause(t *testing.T) {
 		p := w.watch(1)
 		w.put(service.KindSaga, "hello.s1", sagaRecord(1, saga.Running, step("ready", "running", "")))
 		p.readUntil("ready running")
-		if _, err := w.services.PauseService(w.ctx, connect.NewRequest(&fairleadv1.PauseServiceRequest{Service: "hello"})); err != nil {
+		if _, err := w.services.PauseService(w.ctx, &fairleadv1.PauseServiceRequest{Service: "hello"}); err != nil {
 			t.Fatal(err)
 		}
 		paused := sagaRecord(1, saga.Running, step("ready", "done", ""), step("routes", "", ""))
@@ -183,7 +183,7 @@ func TestWatch_FinishedDeployIsNotSuperseded(t *testing.T) {
 func TestWatch_DeleteFinishesWhenRecordIsGone(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
-		if _, err := w.services.DeleteService(w.ctx, connect.NewRequest(&fairleadv1.DeleteServiceRequest{Service: "hello"})); err != nil {
+		if _, err := w.services.DeleteService(w.ctx, &fairleadv1.DeleteServiceRequest{Service: "hello"}); err != nil {
 			t.Fatal(err)
 		}
 		p := w.watch(2)
@@ -208,7 +208,7 @@ func TestWatch_DeleteFinishesWhenRecordIsGone(t *testing.T) {
 func TestWatch_DeleteWaitsForHost(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
-		if _, err := w.services.DeleteService(w.ctx, connect.NewRequest(&fairleadv1.DeleteServiceRequest{Service: "hello"})); err != nil {
+		if _, err := w.services.DeleteService(w.ctx, &fairleadv1.DeleteServiceRequest{Service: "hello"}); err != nil {
 			t.Fatal(err)
 		}
 		p := w.watchKind(2, "delete")
@@ -228,7 +228,7 @@ func TestWatch_DeleteWaitsForHost(t *testing.T) {
 func TestWatch_DeleteSupersededByDeploy(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
-		if _, err := w.services.DeleteService(w.ctx, connect.NewRequest(&fairleadv1.DeleteServiceRequest{Service: "hello"})); err != nil {
+		if _, err := w.services.DeleteService(w.ctx, &fairleadv1.DeleteServiceRequest{Service: "hello"}); err != nil {
 			t.Fatal(err)
 		}
 		p := w.watchKind(2, "delete")
@@ -300,7 +300,7 @@ func TestWatch_ScaleFailsIfNeverDeployed(t *testing.T) {
 func TestWatch_UnknownGenerationIsNotFound(t *testing.T) {
 	w := newFixture(t, memory.Open(memory.Options{}))
 	w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
-	s, err := w.services.WatchDeployment(w.ctx, connect.NewRequest(&fairleadv1.WatchDeploymentRequest{Service: "hello", Generation: 7}))
+	s, err := w.services.WatchDeployment(w.ctx, &fairleadv1.WatchDeploymentRequest{Service: "hello", Generation: 7})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -14,7 +14,6 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
-	"github.com/fairlead-platform/fairlead/internal/server/api"
 )
 
 func TestProxy_ForwardsGRPCCallsToTheSameProcedure(t *testing.T) {
@@ -37,8 +36,8 @@ func TestProxy_ForwardsGRPCCallsToTheSameProcedure(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	server := grpc.NewServer()
-	proxy.Register(server, &api.RegistryAPI{}, &api.ResolveAPI{}, &api.WorkloadAPI{})
+	server := grpc.NewServer(grpc.UnaryInterceptor(proxy.Unary))
+	pb.RegisterRegistryServiceServer(server, pb.UnimplementedRegistryServiceServer{})
 	go func() { _ = server.Serve(ln) }()
 	defer server.Stop()
 	conn, err := grpc.NewClient(ln.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))

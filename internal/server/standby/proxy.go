@@ -13,8 +13,11 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/emptypb"
 
-	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -63,126 +66,12 @@ func (px *Proxy) dial(ctx context.Context, network, address string) (net.Conn, e
 	return (&tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: cfg}).DialContext(ctx, network, address)
 }
 
-// leaderOnlyProcedures has a key for each RPC that other replicas must forward to the leader. The
-// value says whether the RPC streams or waits; such RPCs are forwarded without a timeout.
-var leaderOnlyProcedures = map[string]bool{
-	fairleadv1connect.ServiceAPIServiceGetStatusProcedure:         false,
-	fairleadv1connect.ServiceAPIServiceGetRolloutProcedure:        false,
-	fairleadv1connect.ServiceAPIServiceListServicesProcedure:      false,
-	fairleadv1connect.ServiceAPIServiceStreamLogsProcedure:        true,
-	fairleadv1connect.ServiceAPIServiceExplainServiceProcedure:    false,
-	fairleadv1connect.ServiceAPIServiceDeleteRevisionProcedure:    false,
-	fairleadv1connect.DiscoveryAPIServiceListInstancesProcedure:   false,
-	fairleadv1connect.DiscoveryAPIServiceExplainInstanceProcedure: false,
-	fairleadv1connect.DiscoveryAPIServiceListFlapsProcedure:       false,
-	fairleadv1connect.DiscoveryAPIServicePrepareDrillProcedure:    false,
-	fairleadv1connect.DiscoveryAPIServiceStartDrillProcedure:      false,
-	fairleadv1connect.DiscoveryAPIServiceGetDrillProcedure:        false,
-	fairleadv1connect.DiscoveryAPIServiceStopDrillProcedure:       false,
-	fairleadv1connect.DiscoveryAPIServiceListSubscribersProcedure: false,
-	fairleadv1connect.DiscoveryAPIServiceGetPropagationProcedure:  false,
-	fairleadv1connect.DiscoveryAPIServiceListRoutersProcedure:     false,
-	fairleadv1connect.DiscoveryAPIServiceTestContractProcedure:    false,
-	fairleadv1connect.DiscoveryAPIServiceDiffRuntimeProcedure:     false,
-	fairleadv1connect.WorkloadServiceReportSelfProcedure:          false,
-	fairleadv1connect.WorkloadServiceWithdrawSelfProcedure:        true,
-	fairleadv1connect.ResolveServiceResolveProcedure:              false,
-	fairleadv1connect.RegistryServiceRegisterProcedure:            false,
-	fairleadv1connect.RegistryServiceRenewLeaseProcedure:          false,
-	fairleadv1connect.RegistryServiceDeregisterProcedure:          false,
-	fairleadv1connect.DiscoveryAPIServiceDecideGuardProcedure:     false,
-	fairleadv1connect.DiscoveryAPIServiceGetContractProcedure:     false,
-	fairleadv1connect.DiscoveryAPIServiceSetContractProcedure:     false,
-	fairleadv1connect.DiscoveryAPIServiceGetPolicyProcedure:       false,
-	fairleadv1connect.DiscoveryAPIServiceSetPolicyProcedure:       false,
-	fairleadv1connect.CallerAPIServiceGetDefaultAccessProcedure:   false,
-	fairleadv1connect.CallerAPIServiceSetDefaultAccessProcedure:   false,
-	fairleadv1connect.CallerAPIServiceAllowCallersProcedure:       false,
-	fairleadv1connect.ExposureAPIServiceExposeProcedure:           false,
-	fairleadv1connect.ExposureAPIServiceUnexposeProcedure:         false,
-	fairleadv1connect.SourceAPIServiceSetSourceProcedure:          false,
-	fairleadv1connect.SourceAPIServiceDeleteSourceProcedure:       false,
-	fairleadv1connect.SourceAPIServiceListSourcesProcedure:        false,
-	fairleadv1connect.SourceAPIServiceSetServiceSourcesProcedure:  false,
-	fairleadv1connect.SecretAPIServiceSetSecretProcedure:          false, // the leader must be able to decrypt it
-	fairleadv1connect.AuditAPIServiceVerifyAuditLogProcedure:      true,
-	fairleadv1connect.SinkAPIServiceSetSinkProcedure:              false,
-	fairleadv1connect.SinkAPIServiceDeleteSinkProcedure:           false,
-	fairleadv1connect.SinkAPIServiceListSinksProcedure:            false,
-	fairleadv1connect.SignalAPIServiceSetSignalSourcesProcedure:   false,
-	fairleadv1connect.SignalAPIServiceGetRegionSignalProcedure:    false,
-	fairleadv1connect.AlertAPIServiceListAlertsProcedure:          false,
-	fairleadv1connect.AlertAPIServiceSetAlertReceiverProcedure:    false,
-	fairleadv1connect.AlertAPIServiceDeleteAlertReceiverProcedure: false,
-	fairleadv1connect.AlertAPIServiceListAlertReceiversProcedure:  false,
-	fairleadv1connect.AlertAPIServiceTestAlertReceiverProcedure:   false,
-	fairleadv1connect.JobAPIServiceDeployJobProcedure:             true,
-	fairleadv1connect.JobAPIServiceGetJobProcedure:                false,
-	fairleadv1connect.JobAPIServiceListJobsProcedure:              false,
-	fairleadv1connect.JobAPIServiceSuspendJobProcedure:            false,
-	fairleadv1connect.JobAPIServiceDeleteJobProcedure:             false,
-	fairleadv1connect.JobAPIServiceRunJobProcedure:                false,
-	fairleadv1connect.JobAPIServiceGetRunProcedure:                false,
-	fairleadv1connect.JobAPIServiceListRunsProcedure:              false,
-	fairleadv1connect.JobAPIServiceCancelRunProcedure:             false,
-	fairleadv1connect.JobAPIServiceStreamRunLogsProcedure:         true,
-	fairleadv1connect.QueueAPIServiceCreateQueueProcedure:         false,
-	fairleadv1connect.QueueAPIServiceUpdateQueueProcedure:         false,
-	fairleadv1connect.QueueAPIServiceGetQueueProcedure:            false,
-	fairleadv1connect.QueueAPIServiceListQueuesProcedure:          false,
-	fairleadv1connect.QueueAPIServiceDeleteQueueProcedure:         false,
-	fairleadv1connect.QueueAPIServicePublishTasksProcedure:        false,
-	fairleadv1connect.QueueAPIServiceListQueueTasksProcedure:      false,
-	fairleadv1connect.QueueAPIServiceRequeueTasksProcedure:        false,
-	fairleadv1connect.QueueAPIServicePurgeQueueProcedure:          false,
-	fairleadv1connect.AdminAPIServiceListGatewaysProcedure:        false,
-	fairleadv1connect.AdminAPIServiceListHostsProcedure:           false,
-	fairleadv1connect.DiscoveryAPIServiceListProbersProcedure:     false,
-	fairleadv1connect.AdminAPIServiceRetireGatewayProcedure:       false,
-	fairleadv1connect.AdminAPIServiceRetireHostProcedure:          false,
-	fairleadv1connect.AdminAPIServiceDrainHostProcedure:           false,
-	fairleadv1connect.AdminAPIServiceUndrainHostProcedure:         false,
-
-	fairleadv1connect.FailoverAPIServiceStartFailoverProcedure:     false,
-	fairleadv1connect.FailoverAPIServiceRestoreFailoverProcedure:   false,
-	fairleadv1connect.FailoverAPIServiceConfirmFailoverProcedure:   false,
-	fairleadv1connect.FailoverAPIServiceGetFailoverStatusProcedure: false,
-
-	fairleadv1connect.RebuildAPIServicePrepareRecomputeProcedure:        true,
-	fairleadv1connect.RebuildAPIServiceRecomputeProcedure:               true,
-	fairleadv1connect.RebuildAPIServiceRunRebuildDrillProcedure:         true,
-	fairleadv1connect.RebuildAPIServiceListRebuildDrillsProcedure:       false,
-	fairleadv1connect.RebuildAPIServiceSetRebuildDrillScheduleProcedure: false,
-
-	fairleadv1connect.PeeringAPIServiceCreatePeerTokenProcedure:    false,
-	fairleadv1connect.PeeringAPIServiceAddPeerProcedure:            true,
-	fairleadv1connect.PeeringAPIServiceListPeersProcedure:          false,
-	fairleadv1connect.PeeringAPIServiceRemovePeerProcedure:         false,
-	fairleadv1connect.PeeringAPIServiceSetExportProcedure:          false,
-	fairleadv1connect.PeeringAPIServiceDeleteExportProcedure:       false,
-	fairleadv1connect.PeerDiffAPIServiceDiffPeerProcedure:          false,
-	fairleadv1connect.PeerDiffAPIServiceReconcilePeerProcedure:     false,
-	fairleadv1connect.PeeringAPIServiceListExportsProcedure:        false,
-	fairleadv1connect.PeeringAPIServiceResolvePeerServiceProcedure: false,
-
-	fairleadv1connect.DiscoveryAPIServiceGetEvidenceHistoryProcedure:  true,
-	fairleadv1connect.DiscoveryAPIServiceGetTrafficHistoryProcedure:   false,
-	fairleadv1connect.DiscoveryAPIServiceSetDisruptionBudgetProcedure: false,
-	fairleadv1connect.DiscoveryAPIServiceSetFailoverProcedure:         false,
-	fairleadv1connect.OverrideAPIServiceAddOverrideProcedure:          false,
-	fairleadv1connect.OverrideAPIServiceApproveOverrideProcedure:      false,
-	fairleadv1connect.OverrideAPIServiceRemoveOverrideProcedure:       false,
-}
-
 // Wrap returns a handler that forwards leader-only requests while this replica is a standby. It
 // passes all other requests to localHandler.
 func (px *Proxy) Wrap(localHandler http.Handler) http.Handler {
 	return http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
-		streaming, leaderOnly := leaderOnlyProcedures[r.URL.Path]
-		if r.URL.Path == fairleadv1connect.ServiceAPIServiceDeployProcedure && r.Header.Get(rpcauth.LeaderRequiredHeader) != "" {
-			streaming, leaderOnly = true, true // a deploy may wait for an image registry
-		}
-		if !leaderOnly || !px.cfg.IsStandby() {
+		rule, _ := rpcauth.RuleFor(r.URL.Path)
+		if !rule.Forward && r.Header.Get(rpcauth.LeaderRequiredHeader) == "" || !px.cfg.IsStandby() {
 			localHandler.ServeHTTP(rw, r)
 			return
 		}
@@ -195,7 +84,7 @@ func (px *Proxy) Wrap(localHandler http.Handler) http.Handler {
 		ctx, cancel := rpcauth.WithGracePeriod(r.Context())
 		defer cancel()
 		r = r.WithContext(ctx)
-		if !streaming {
+		if !rule.Waits {
 			ctx, cancel := context.WithTimeout(r.Context(), forwardTimeout)
 			defer cancel()
 			r = r.WithContext(ctx)
@@ -227,4 +116,37 @@ func (px *Proxy) writeLeaderRequiredError(rw http.ResponseWriter, r *http.Reques
 		"this request requires the leader: %w", cause)
 	// The write fails only if the client has disconnected.
 	_ = px.errorWriter.Write(rw, r, errcode.ToConnect(err))
+}
+
+// Unary is a gRPC interceptor that forwards calls as [Proxy.Wrap] does.
+func (px *Proxy) Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+	rule, _ := rpcauth.RuleFor(info.FullMethod) // gRPC and Connect use the same paths
+	if !rule.Forward || !px.cfg.IsStandby() {
+		return next(ctx, req)
+	}
+	leader := px.cfg.Leader()
+	if leader.Address == "" {
+		return nil, errcode.New(errcode.Unavailable, "retry in a few seconds, or use another replica", "%s", DescribeLeader(leader))
+	}
+	audit.Forwarded(ctx)
+	if !rule.Waits {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, forwardTimeout)
+		defer cancel()
+	}
+	// An Empty carries any message, as unknown fields.
+	encoded, err := proto.Marshal(req.(proto.Message))
+	if err != nil {
+		return nil, err
+	}
+	forwarded := connect.NewRequest(&emptypb.Empty{})
+	forwarded.Msg.ProtoReflect().SetUnknown(encoded)
+	forwarded.Header().Set(forwardedHeader, px.cfg.Name)
+	rpcauth.SetPrincipal(forwarded.Header(), nil, identity.PeerFromContext(ctx))
+	url := "https://" + leader.Address + info.FullMethod
+	resp, err := connect.NewClient[emptypb.Empty, emptypb.Empty](&http.Client{Transport: px.transport}, url).CallUnary(ctx, forwarded)
+	if err != nil {
+		return nil, errcode.FromConnect(err)
+	}
+	return resp.Msg, nil
 }

@@ -9,8 +9,6 @@ import (
 	"strconv"
 	"time"
 
-	"connectrpc.com/connect"
-
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -43,11 +41,11 @@ func newAPIRecorder(ctx context.Context, c *clustertest.Cluster, seed uint64) (*
 }
 
 func (r apiRegister) read(ctx context.Context) (versioned, error) {
-	resp, err := r.api.GetService(ctx, connect.NewRequest(&pb.GetServiceRequest{Service: registerService}))
+	resp, err := r.api.GetService(ctx, &pb.GetServiceRequest{Service: registerService})
 	if err != nil {
 		return versioned{}, err
 	}
-	s := resp.Msg.GetService()
+	s := resp.GetService()
 	return versioned{s.GetAnnotations()[registerAnnotation], uint64(s.GetGeneration())}, nil
 }
 
@@ -61,12 +59,12 @@ func (r apiRegister) write(ctx context.Context, version uint64, value string) ou
 	return indeterminate
 }
 
-func (r apiRegister) deploy(ctx context.Context, generation uint64, value string) (*connect.Response[pb.DeployResponse], error) {
-	return r.api.Deploy(ctx, connect.NewRequest(&pb.DeployRequest{
+func (r apiRegister) deploy(ctx context.Context, generation uint64, value string) (*pb.DeployResponse, error) {
+	return r.api.Deploy(ctx, &pb.DeployRequest{
 		Service: registerService, ExpectedGeneration: int32(generation), Instances: 3,
 		Template:    &pb.Template{Command: []string{"/bin/true"}},
 		Annotations: map[string]string{registerAnnotation: value},
-	}))
+	})
 }
 
 var registerKey = store.Key{Kind: "register", Name: "faultrun"}

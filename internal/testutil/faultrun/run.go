@@ -14,8 +14,6 @@ import (
 	"sync"
 	"time"
 
-	"connectrpc.com/connect"
-
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/testutil/clustertest"
@@ -180,11 +178,11 @@ func (r *run) awaitConverged(ctx context.Context) error {
 // checkRollouts returns an error unless every service has completed its latest generation. All simulated
 // releases are good, so none may have been rolled back.
 func (r *run) checkRollouts(ctx context.Context) error {
-	list, err := r.region.Services.ListServices(ctx, connect.NewRequest(&pb.ListServicesRequest{}))
+	list, err := r.region.Services.ListServices(ctx, &pb.ListServicesRequest{})
 	if err != nil {
 		return fmt.Errorf("cannot list the services: %w", err)
 	}
-	for _, s := range list.Msg.GetServices() {
+	for _, s := range list.GetServices() {
 		if s.GetRollout() != "complete" || s.GetObservedGeneration() != s.GetGeneration() {
 			return fmt.Errorf("%s has applied generation %d of %d, and its rollout is %s", s.GetService(), s.GetObservedGeneration(), s.GetGeneration(), s.GetRollout())
 		}

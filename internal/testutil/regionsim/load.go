@@ -112,19 +112,19 @@ func (r *Region) redeploy() {
 // Deploy creates a service or a new revision of it through the API, and waits for the deploy to finish.
 func (r *Region) Deploy(ctx context.Context, name string, instances int) error {
 	var generation int32
-	current, err := r.Services.GetService(ctx, connect.NewRequest(&pb.GetServiceRequest{Service: name}))
+	current, err := r.Services.GetService(ctx, &pb.GetServiceRequest{Service: name})
 	if err == nil {
-		generation = current.Msg.GetService().GetGeneration()
+		generation = current.GetService().GetGeneration()
 	} else if connect.CodeOf(err) != connect.CodeNotFound {
 		return fmt.Errorf("cannot read %s: %w", name, err)
 	}
 	template := &pb.Template{Command: []string{"/usr/bin/simulated"}, Env: map[string]string{"BUILD": strconv.Itoa(int(generation))}, Concurrency: 80}
-	written, err := r.Services.Deploy(ctx, connect.NewRequest(&pb.DeployRequest{Service: name, ExpectedGeneration: generation, Template: template, Instances: int32(instances)}))
+	written, err := r.Services.Deploy(ctx, &pb.DeployRequest{Service: name, ExpectedGeneration: generation, Template: template, Instances: int32(instances)})
 	if err != nil {
 		return fmt.Errorf("cannot deploy %s: %w", name, err)
 	}
 	for {
-		result, err := r.watch(ctx, name, written.Msg.GetGeneration())
+		result, err := r.watch(ctx, name, written.GetGeneration())
 		switch {
 		case result.GetOutcome() == "done":
 			return nil
@@ -142,7 +142,7 @@ func (r *Region) Deploy(ctx context.Context, name string, instances int) error {
 
 // watch returns the result of a generation, or nil and the reason that the stream ended early.
 func (r *Region) watch(ctx context.Context, name string, generation int32) (*pb.DeploymentResult, error) {
-	stream, err := r.Services.WatchDeployment(ctx, connect.NewRequest(&pb.WatchDeploymentRequest{Service: name, Generation: generation, Kind: "deploy"}))
+	stream, err := r.Services.WatchDeployment(ctx, &pb.WatchDeploymentRequest{Service: name, Generation: generation, Kind: "deploy"})
 	if err != nil {
 		return nil, err
 	}

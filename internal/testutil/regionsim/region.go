@@ -15,8 +15,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"connectrpc.com/connect"
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc/credentials"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -24,7 +24,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/testutil/clustertest"
-	"golang.org/x/sync/semaphore"
 )
 
 const (
@@ -168,7 +167,7 @@ func forEach(ctx context.Context, n int, f func(context.Context, int) error) err
 func (r *Region) joinNodes(ctx context.Context, cluster *clustertest.Cluster) error {
 	admin := fairleadv1connect.NewAdminAPIServiceClient(cluster.API())
 	join := func(ctx context.Context, role identity.Role, name string) (*identity.Keystore, error) {
-		token, err := admin.CreateToken(ctx, connect.NewRequest(&pb.CreateTokenRequest{Role: string(role), Name: name}))
+		token, err := admin.CreateToken(ctx, &pb.CreateTokenRequest{Role: string(role), Name: name})
 		if err != nil {
 			return nil, fmt.Errorf("cannot create a token for %s: %w", name, err)
 		}
@@ -176,7 +175,7 @@ func (r *Region) joinNodes(ctx context.Context, cluster *clustertest.Cluster) er
 		if err != nil {
 			return nil, err
 		}
-		return keys, identity.Join(ctx, keys, identity.JoinConfig{Address: r.controls[0], Token: token.Msg.GetToken(), Name: name})
+		return keys, identity.Join(ctx, keys, identity.JoinConfig{Address: r.controls[0], Token: token.GetToken(), Name: name})
 	}
 	size := r.cfg.Size
 	err := forEach(ctx, size.Hosts+size.Probers, func(ctx context.Context, i int) (err error) {
@@ -201,11 +200,11 @@ func (r *Region) joinNodes(ctx context.Context, cluster *clustertest.Cluster) er
 		return err
 	}
 	return r.await(ctx, func() string {
-		resp, err := admin.ListHosts(ctx, connect.NewRequest(&pb.ListHostsRequest{}))
+		resp, err := admin.ListHosts(ctx, &pb.ListHostsRequest{})
 		if err != nil {
 			return err.Error()
 		}
-		if n := len(slices.DeleteFunc(resp.Msg.GetHosts(), func(h *pb.HostStatus) bool { return !h.GetConnected() })); n < size.Hosts {
+		if n := len(slices.DeleteFunc(resp.GetHosts(), func(h *pb.HostStatus) bool { return !h.GetConnected() })); n < size.Hosts {
 			return fmt.Sprintf("%d of %d hosts are connected", n, size.Hosts)
 		}
 		return ""
@@ -224,11 +223,11 @@ func (r *Region) issueCallers(ctx context.Context, cluster *clustertest.Cluster)
 		if err != nil {
 			return err
 		}
-		resp, err := client.IssueCaller(ctx, connect.NewRequest(&pb.IssueCallerRequest{Name: s.name, CsrPem: csr}))
+		resp, err := client.IssueCaller(ctx, &pb.IssueCallerRequest{Name: s.name, CsrPem: csr})
 		if err != nil {
 			return fmt.Errorf("cannot issue a certificate to %s: %w", s.name, err)
 		}
-		cred, err := credential.Files{Key: key.PEM, Cert: resp.Msg.GetCertificatePem(), Bundle: resp.Msg.GetBundlePem()}.Parse()
+		cred, err := credential.Files{Key: key.PEM, Cert: resp.GetCertificatePem(), Bundle: resp.GetBundlePem()}.Parse()
 		if err == nil {
 			s.creds = credentials.NewTLS(credential.ClientTLS(cred, time.Now, string(identity.Relay)))
 		}

@@ -7,8 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"connectrpc.com/connect"
-
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
@@ -89,25 +87,25 @@ func (s *service) rolloutIs(phases ...string) bool {
 func (w *world) observe(s *service) {
 	var alert *condition
 	for last := ""; ; w.sleep(time.Second) {
-		var resp *connect.Response[pb.GetStatusResponse]
-		var alerts *connect.Response[pb.ListAlertsResponse]
+		var resp *pb.GetStatusResponse
+		var alerts *pb.ListAlertsResponse
 		var err error
 		w.unlocked(func() {
 			ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 			defer cancel()
 			if kindOf(s.name) != pods {
-				resp, err = w.api.GetStatus(ctx, connect.NewRequest(&pb.GetStatusRequest{Service: s.name}))
-			} else if alerts, err = w.alertAPI.ListAlerts(ctx, connect.NewRequest(&pb.ListAlertsRequest{Service: s.name})); err == nil {
-				resp = connect.NewResponse(&pb.GetStatusResponse{})
-				for _, a := range alerts.Msg.GetAlerts() {
-					resp.Msg.Alerts = append(resp.Msg.Alerts, &pb.Condition{Reason: a.GetReason(), Details: a.GetDetails(), Message: a.GetMessage()})
+				resp, err = w.api.GetStatus(ctx, &pb.GetStatusRequest{Service: s.name})
+			} else if alerts, err = w.alertAPI.ListAlerts(ctx, &pb.ListAlertsRequest{Service: s.name}); err == nil {
+				resp = &pb.GetStatusResponse{}
+				for _, a := range alerts.GetAlerts() {
+					resp.Alerts = append(resp.Alerts, &pb.Condition{Reason: a.GetReason(), Details: a.GetDetails(), Message: a.GetMessage()})
 				}
 			}
 		})
 		if s.status = nil; err != nil {
 			continue
 		}
-		s.status = resp.Msg
+		s.status = resp
 		if slices.ContainsFunc(s.status.GetAlerts(), func(a *pb.Condition) bool { return !slices.Contains(backgroundAlerts, a.GetReason()) }) {
 			if alert == nil || alert.to < w.now()-3*time.Second {
 				alert = &condition{instant(w.now()), alerting, s.name}

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
 	"filippo.io/age"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -407,18 +406,18 @@ func (c call) runJob() {
 	output := c.must("job", "run", "batch", "--request-id", fmt.Sprint("at-", c.now().Milliseconds())).output
 	run := runName.FindString(output)
 	c.afterRound(func() (problem string) {
-		var resp *connect.Response[pb.GetRunResponse]
+		var resp *pb.GetRunResponse
 		var err error
 		c.unlocked(func() {
 			ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 			defer cancel()
-			resp, err = fairleadv1connect.NewJobAPIServiceClient(c.cluster.API()).GetRun(ctx, connect.NewRequest(&pb.GetRunRequest{Run: run}))
+			resp, err = fairleadv1connect.NewJobAPIServiceClient(c.cluster.API()).GetRun(ctx, &pb.GetRunRequest{Run: run})
 		})
 		if err != nil {
 			return fmt.Sprintf("cannot read the run %q: %v", run, err)
 		}
-		if state := resp.Msg.GetRun().GetState(); state != pb.RunState_RUN_STATE_SUCCEEDED || slices.ContainsFunc(c.running("batch"), func(p *process) bool { return p.revision == run }) {
-			return fmt.Sprintf("the run %s is in the state %s, with %v", run, state, resp.Msg.GetRun().GetCounts())
+		if state := resp.GetRun().GetState(); state != pb.RunState_RUN_STATE_SUCCEEDED || slices.ContainsFunc(c.running("batch"), func(p *process) bool { return p.revision == run }) {
+			return fmt.Sprintf("the run %s is in the state %s, with %v", run, state, resp.GetRun().GetCounts())
 		}
 		for i := range tasks {
 			if !slices.ContainsFunc(c.processes, func(p *process) bool { return p.finished && p.task == fmt.Sprint(run, "/", i) }) {

@@ -56,16 +56,16 @@ const (
 // ACMEStorageServiceClient is a client for the fairlead.v1.ACMEStorageService service.
 type ACMEStorageServiceClient interface {
 	// LoadItem fails with NOT_FOUND if the key does not exist.
-	LoadItem(context.Context, *connect.Request[v1.LoadItemRequest]) (*connect.Response[v1.LoadItemResponse], error)
+	LoadItem(context.Context, *v1.LoadItemRequest) (*v1.LoadItemResponse, error)
 	// StoreItem creates or replaces an item.
-	StoreItem(context.Context, *connect.Request[v1.StoreItemRequest]) (*connect.Response[v1.StoreItemResponse], error)
+	StoreItem(context.Context, *v1.StoreItemRequest) (*v1.StoreItemResponse, error)
 	// DeleteItem succeeds even if the key does not exist.
-	DeleteItem(context.Context, *connect.Request[v1.DeleteItemRequest]) (*connect.Response[v1.DeleteItemResponse], error)
-	ListItems(context.Context, *connect.Request[v1.ListItemsRequest]) (*connect.Response[v1.ListItemsResponse], error)
+	DeleteItem(context.Context, *v1.DeleteItemRequest) (*v1.DeleteItemResponse, error)
+	ListItems(context.Context, *v1.ListItemsRequest) (*v1.ListItemsResponse, error)
 	// AcquireLock takes a lock for 30 seconds, or extends the holder's lease. It does not wait.
-	AcquireLock(context.Context, *connect.Request[v1.AcquireLockRequest]) (*connect.Response[v1.AcquireLockResponse], error)
+	AcquireLock(context.Context, *v1.AcquireLockRequest) (*v1.AcquireLockResponse, error)
 	// ReleaseLock does nothing unless the caller holds the lock.
-	ReleaseLock(context.Context, *connect.Request[v1.ReleaseLockRequest]) (*connect.Response[v1.ReleaseLockResponse], error)
+	ReleaseLock(context.Context, *v1.ReleaseLockRequest) (*v1.ReleaseLockResponse, error)
 }
 
 // NewACMEStorageServiceClient constructs a client for the fairlead.v1.ACMEStorageService service.
@@ -129,48 +129,72 @@ type aCMEStorageServiceClient struct {
 }
 
 // LoadItem calls fairlead.v1.ACMEStorageService.LoadItem.
-func (c *aCMEStorageServiceClient) LoadItem(ctx context.Context, req *connect.Request[v1.LoadItemRequest]) (*connect.Response[v1.LoadItemResponse], error) {
-	return c.loadItem.CallUnary(ctx, req)
+func (c *aCMEStorageServiceClient) LoadItem(ctx context.Context, req *v1.LoadItemRequest) (*v1.LoadItemResponse, error) {
+	response, err := c.loadItem.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // StoreItem calls fairlead.v1.ACMEStorageService.StoreItem.
-func (c *aCMEStorageServiceClient) StoreItem(ctx context.Context, req *connect.Request[v1.StoreItemRequest]) (*connect.Response[v1.StoreItemResponse], error) {
-	return c.storeItem.CallUnary(ctx, req)
+func (c *aCMEStorageServiceClient) StoreItem(ctx context.Context, req *v1.StoreItemRequest) (*v1.StoreItemResponse, error) {
+	response, err := c.storeItem.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DeleteItem calls fairlead.v1.ACMEStorageService.DeleteItem.
-func (c *aCMEStorageServiceClient) DeleteItem(ctx context.Context, req *connect.Request[v1.DeleteItemRequest]) (*connect.Response[v1.DeleteItemResponse], error) {
-	return c.deleteItem.CallUnary(ctx, req)
+func (c *aCMEStorageServiceClient) DeleteItem(ctx context.Context, req *v1.DeleteItemRequest) (*v1.DeleteItemResponse, error) {
+	response, err := c.deleteItem.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListItems calls fairlead.v1.ACMEStorageService.ListItems.
-func (c *aCMEStorageServiceClient) ListItems(ctx context.Context, req *connect.Request[v1.ListItemsRequest]) (*connect.Response[v1.ListItemsResponse], error) {
-	return c.listItems.CallUnary(ctx, req)
+func (c *aCMEStorageServiceClient) ListItems(ctx context.Context, req *v1.ListItemsRequest) (*v1.ListItemsResponse, error) {
+	response, err := c.listItems.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // AcquireLock calls fairlead.v1.ACMEStorageService.AcquireLock.
-func (c *aCMEStorageServiceClient) AcquireLock(ctx context.Context, req *connect.Request[v1.AcquireLockRequest]) (*connect.Response[v1.AcquireLockResponse], error) {
-	return c.acquireLock.CallUnary(ctx, req)
+func (c *aCMEStorageServiceClient) AcquireLock(ctx context.Context, req *v1.AcquireLockRequest) (*v1.AcquireLockResponse, error) {
+	response, err := c.acquireLock.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ReleaseLock calls fairlead.v1.ACMEStorageService.ReleaseLock.
-func (c *aCMEStorageServiceClient) ReleaseLock(ctx context.Context, req *connect.Request[v1.ReleaseLockRequest]) (*connect.Response[v1.ReleaseLockResponse], error) {
-	return c.releaseLock.CallUnary(ctx, req)
+func (c *aCMEStorageServiceClient) ReleaseLock(ctx context.Context, req *v1.ReleaseLockRequest) (*v1.ReleaseLockResponse, error) {
+	response, err := c.releaseLock.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ACMEStorageServiceHandler is an implementation of the fairlead.v1.ACMEStorageService service.
 type ACMEStorageServiceHandler interface {
 	// LoadItem fails with NOT_FOUND if the key does not exist.
-	LoadItem(context.Context, *connect.Request[v1.LoadItemRequest]) (*connect.Response[v1.LoadItemResponse], error)
+	LoadItem(context.Context, *v1.LoadItemRequest) (*v1.LoadItemResponse, error)
 	// StoreItem creates or replaces an item.
-	StoreItem(context.Context, *connect.Request[v1.StoreItemRequest]) (*connect.Response[v1.StoreItemResponse], error)
+	StoreItem(context.Context, *v1.StoreItemRequest) (*v1.StoreItemResponse, error)
 	// DeleteItem succeeds even if the key does not exist.
-	DeleteItem(context.Context, *connect.Request[v1.DeleteItemRequest]) (*connect.Response[v1.DeleteItemResponse], error)
-	ListItems(context.Context, *connect.Request[v1.ListItemsRequest]) (*connect.Response[v1.ListItemsResponse], error)
+	DeleteItem(context.Context, *v1.DeleteItemRequest) (*v1.DeleteItemResponse, error)
+	ListItems(context.Context, *v1.ListItemsRequest) (*v1.ListItemsResponse, error)
 	// AcquireLock takes a lock for 30 seconds, or extends the holder's lease. It does not wait.
-	AcquireLock(context.Context, *connect.Request[v1.AcquireLockRequest]) (*connect.Response[v1.AcquireLockResponse], error)
+	AcquireLock(context.Context, *v1.AcquireLockRequest) (*v1.AcquireLockResponse, error)
 	// ReleaseLock does nothing unless the caller holds the lock.
-	ReleaseLock(context.Context, *connect.Request[v1.ReleaseLockRequest]) (*connect.Response[v1.ReleaseLockResponse], error)
+	ReleaseLock(context.Context, *v1.ReleaseLockRequest) (*v1.ReleaseLockResponse, error)
 }
 
 // NewACMEStorageServiceHandler builds an HTTP handler from the service implementation. It returns
@@ -180,37 +204,37 @@ type ACMEStorageServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewACMEStorageServiceHandler(svc ACMEStorageServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	aCMEStorageServiceMethods := v1.File_fairlead_v1_acme_proto.Services().ByName("ACMEStorageService").Methods()
-	aCMEStorageServiceLoadItemHandler := connect.NewUnaryHandler(
+	aCMEStorageServiceLoadItemHandler := connect.NewUnaryHandlerSimple(
 		ACMEStorageServiceLoadItemProcedure,
 		svc.LoadItem,
 		connect.WithSchema(aCMEStorageServiceMethods.ByName("LoadItem")),
 		connect.WithHandlerOptions(opts...),
 	)
-	aCMEStorageServiceStoreItemHandler := connect.NewUnaryHandler(
+	aCMEStorageServiceStoreItemHandler := connect.NewUnaryHandlerSimple(
 		ACMEStorageServiceStoreItemProcedure,
 		svc.StoreItem,
 		connect.WithSchema(aCMEStorageServiceMethods.ByName("StoreItem")),
 		connect.WithHandlerOptions(opts...),
 	)
-	aCMEStorageServiceDeleteItemHandler := connect.NewUnaryHandler(
+	aCMEStorageServiceDeleteItemHandler := connect.NewUnaryHandlerSimple(
 		ACMEStorageServiceDeleteItemProcedure,
 		svc.DeleteItem,
 		connect.WithSchema(aCMEStorageServiceMethods.ByName("DeleteItem")),
 		connect.WithHandlerOptions(opts...),
 	)
-	aCMEStorageServiceListItemsHandler := connect.NewUnaryHandler(
+	aCMEStorageServiceListItemsHandler := connect.NewUnaryHandlerSimple(
 		ACMEStorageServiceListItemsProcedure,
 		svc.ListItems,
 		connect.WithSchema(aCMEStorageServiceMethods.ByName("ListItems")),
 		connect.WithHandlerOptions(opts...),
 	)
-	aCMEStorageServiceAcquireLockHandler := connect.NewUnaryHandler(
+	aCMEStorageServiceAcquireLockHandler := connect.NewUnaryHandlerSimple(
 		ACMEStorageServiceAcquireLockProcedure,
 		svc.AcquireLock,
 		connect.WithSchema(aCMEStorageServiceMethods.ByName("AcquireLock")),
 		connect.WithHandlerOptions(opts...),
 	)
-	aCMEStorageServiceReleaseLockHandler := connect.NewUnaryHandler(
+	aCMEStorageServiceReleaseLockHandler := connect.NewUnaryHandlerSimple(
 		ACMEStorageServiceReleaseLockProcedure,
 		svc.ReleaseLock,
 		connect.WithSchema(aCMEStorageServiceMethods.ByName("ReleaseLock")),
@@ -239,26 +263,26 @@ func NewACMEStorageServiceHandler(svc ACMEStorageServiceHandler, opts ...connect
 // UnimplementedACMEStorageServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedACMEStorageServiceHandler struct{}
 
-func (UnimplementedACMEStorageServiceHandler) LoadItem(context.Context, *connect.Request[v1.LoadItemRequest]) (*connect.Response[v1.LoadItemResponse], error) {
+func (UnimplementedACMEStorageServiceHandler) LoadItem(context.Context, *v1.LoadItemRequest) (*v1.LoadItemResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ACMEStorageService.LoadItem is not implemented"))
 }
 
-func (UnimplementedACMEStorageServiceHandler) StoreItem(context.Context, *connect.Request[v1.StoreItemRequest]) (*connect.Response[v1.StoreItemResponse], error) {
+func (UnimplementedACMEStorageServiceHandler) StoreItem(context.Context, *v1.StoreItemRequest) (*v1.StoreItemResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ACMEStorageService.StoreItem is not implemented"))
 }
 
-func (UnimplementedACMEStorageServiceHandler) DeleteItem(context.Context, *connect.Request[v1.DeleteItemRequest]) (*connect.Response[v1.DeleteItemResponse], error) {
+func (UnimplementedACMEStorageServiceHandler) DeleteItem(context.Context, *v1.DeleteItemRequest) (*v1.DeleteItemResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ACMEStorageService.DeleteItem is not implemented"))
 }
 
-func (UnimplementedACMEStorageServiceHandler) ListItems(context.Context, *connect.Request[v1.ListItemsRequest]) (*connect.Response[v1.ListItemsResponse], error) {
+func (UnimplementedACMEStorageServiceHandler) ListItems(context.Context, *v1.ListItemsRequest) (*v1.ListItemsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ACMEStorageService.ListItems is not implemented"))
 }
 
-func (UnimplementedACMEStorageServiceHandler) AcquireLock(context.Context, *connect.Request[v1.AcquireLockRequest]) (*connect.Response[v1.AcquireLockResponse], error) {
+func (UnimplementedACMEStorageServiceHandler) AcquireLock(context.Context, *v1.AcquireLockRequest) (*v1.AcquireLockResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ACMEStorageService.AcquireLock is not implemented"))
 }
 
-func (UnimplementedACMEStorageServiceHandler) ReleaseLock(context.Context, *connect.Request[v1.ReleaseLockRequest]) (*connect.Response[v1.ReleaseLockResponse], error) {
+func (UnimplementedACMEStorageServiceHandler) ReleaseLock(context.Context, *v1.ReleaseLockRequest) (*v1.ReleaseLockResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ACMEStorageService.ReleaseLock is not implemented"))
 }

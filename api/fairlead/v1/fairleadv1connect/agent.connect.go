@@ -44,11 +44,11 @@ const (
 // AgentServiceClient is a client for the fairlead.v1.AgentService service.
 type AgentServiceClient interface {
 	// Pick selects an endpoint for one request.
-	Pick(context.Context, *connect.Request[v1.PickRequest]) (*connect.Response[v1.PickResponse], error)
+	Pick(context.Context, *v1.PickRequest) (*v1.PickResponse, error)
 	// Report records the outcomes of requests to picked endpoints.
-	Report(context.Context, *connect.Request[v1.ReportRequest]) (*connect.Response[v1.ReportResponse], error)
+	Report(context.Context, *v1.ReportRequest) (*v1.ReportResponse, error)
 	// GetAgent returns the agent's status.
-	GetAgent(context.Context, *connect.Request[v1.GetAgentRequest]) (*connect.Response[v1.GetAgentResponse], error)
+	GetAgent(context.Context, *v1.GetAgentRequest) (*v1.GetAgentResponse, error)
 }
 
 // NewAgentServiceClient constructs a client for the fairlead.v1.AgentService service. By default,
@@ -91,28 +91,40 @@ type agentServiceClient struct {
 }
 
 // Pick calls fairlead.v1.AgentService.Pick.
-func (c *agentServiceClient) Pick(ctx context.Context, req *connect.Request[v1.PickRequest]) (*connect.Response[v1.PickResponse], error) {
-	return c.pick.CallUnary(ctx, req)
+func (c *agentServiceClient) Pick(ctx context.Context, req *v1.PickRequest) (*v1.PickResponse, error) {
+	response, err := c.pick.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Report calls fairlead.v1.AgentService.Report.
-func (c *agentServiceClient) Report(ctx context.Context, req *connect.Request[v1.ReportRequest]) (*connect.Response[v1.ReportResponse], error) {
-	return c.report.CallUnary(ctx, req)
+func (c *agentServiceClient) Report(ctx context.Context, req *v1.ReportRequest) (*v1.ReportResponse, error) {
+	response, err := c.report.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetAgent calls fairlead.v1.AgentService.GetAgent.
-func (c *agentServiceClient) GetAgent(ctx context.Context, req *connect.Request[v1.GetAgentRequest]) (*connect.Response[v1.GetAgentResponse], error) {
-	return c.getAgent.CallUnary(ctx, req)
+func (c *agentServiceClient) GetAgent(ctx context.Context, req *v1.GetAgentRequest) (*v1.GetAgentResponse, error) {
+	response, err := c.getAgent.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // AgentServiceHandler is an implementation of the fairlead.v1.AgentService service.
 type AgentServiceHandler interface {
 	// Pick selects an endpoint for one request.
-	Pick(context.Context, *connect.Request[v1.PickRequest]) (*connect.Response[v1.PickResponse], error)
+	Pick(context.Context, *v1.PickRequest) (*v1.PickResponse, error)
 	// Report records the outcomes of requests to picked endpoints.
-	Report(context.Context, *connect.Request[v1.ReportRequest]) (*connect.Response[v1.ReportResponse], error)
+	Report(context.Context, *v1.ReportRequest) (*v1.ReportResponse, error)
 	// GetAgent returns the agent's status.
-	GetAgent(context.Context, *connect.Request[v1.GetAgentRequest]) (*connect.Response[v1.GetAgentResponse], error)
+	GetAgent(context.Context, *v1.GetAgentRequest) (*v1.GetAgentResponse, error)
 }
 
 // NewAgentServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -122,19 +134,19 @@ type AgentServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewAgentServiceHandler(svc AgentServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	agentServiceMethods := v1.File_fairlead_v1_agent_proto.Services().ByName("AgentService").Methods()
-	agentServicePickHandler := connect.NewUnaryHandler(
+	agentServicePickHandler := connect.NewUnaryHandlerSimple(
 		AgentServicePickProcedure,
 		svc.Pick,
 		connect.WithSchema(agentServiceMethods.ByName("Pick")),
 		connect.WithHandlerOptions(opts...),
 	)
-	agentServiceReportHandler := connect.NewUnaryHandler(
+	agentServiceReportHandler := connect.NewUnaryHandlerSimple(
 		AgentServiceReportProcedure,
 		svc.Report,
 		connect.WithSchema(agentServiceMethods.ByName("Report")),
 		connect.WithHandlerOptions(opts...),
 	)
-	agentServiceGetAgentHandler := connect.NewUnaryHandler(
+	agentServiceGetAgentHandler := connect.NewUnaryHandlerSimple(
 		AgentServiceGetAgentProcedure,
 		svc.GetAgent,
 		connect.WithSchema(agentServiceMethods.ByName("GetAgent")),
@@ -157,14 +169,14 @@ func NewAgentServiceHandler(svc AgentServiceHandler, opts ...connect.HandlerOpti
 // UnimplementedAgentServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedAgentServiceHandler struct{}
 
-func (UnimplementedAgentServiceHandler) Pick(context.Context, *connect.Request[v1.PickRequest]) (*connect.Response[v1.PickResponse], error) {
+func (UnimplementedAgentServiceHandler) Pick(context.Context, *v1.PickRequest) (*v1.PickResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.AgentService.Pick is not implemented"))
 }
 
-func (UnimplementedAgentServiceHandler) Report(context.Context, *connect.Request[v1.ReportRequest]) (*connect.Response[v1.ReportResponse], error) {
+func (UnimplementedAgentServiceHandler) Report(context.Context, *v1.ReportRequest) (*v1.ReportResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.AgentService.Report is not implemented"))
 }
 
-func (UnimplementedAgentServiceHandler) GetAgent(context.Context, *connect.Request[v1.GetAgentRequest]) (*connect.Response[v1.GetAgentResponse], error) {
+func (UnimplementedAgentServiceHandler) GetAgent(context.Context, *v1.GetAgentRequest) (*v1.GetAgentResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.AgentService.GetAgent is not implemented"))
 }

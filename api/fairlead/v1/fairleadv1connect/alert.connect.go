@@ -53,15 +53,15 @@ const (
 // AlertAPIServiceClient is a client for the fairlead.v1.AlertAPIService service.
 type AlertAPIServiceClient interface {
 	// ListAlerts returns the current alerts, most severe first.
-	ListAlerts(context.Context, *connect.Request[v1.ListAlertsRequest]) (*connect.Response[v1.ListAlertsResponse], error)
+	ListAlerts(context.Context, *v1.ListAlertsRequest) (*v1.ListAlertsResponse, error)
 	// SetAlertReceiver creates or updates a receiver.
-	SetAlertReceiver(context.Context, *connect.Request[v1.SetAlertReceiverRequest]) (*connect.Response[v1.SetAlertReceiverResponse], error)
+	SetAlertReceiver(context.Context, *v1.SetAlertReceiverRequest) (*v1.SetAlertReceiverResponse, error)
 	// DeleteAlertReceiver deletes a receiver. It gets no further notifications.
-	DeleteAlertReceiver(context.Context, *connect.Request[v1.DeleteAlertReceiverRequest]) (*connect.Response[v1.DeleteAlertReceiverResponse], error)
+	DeleteAlertReceiver(context.Context, *v1.DeleteAlertReceiverRequest) (*v1.DeleteAlertReceiverResponse, error)
 	// ListAlertReceivers returns all receivers without their credentials, sorted by name.
-	ListAlertReceivers(context.Context, *connect.Request[v1.ListAlertReceiversRequest]) (*connect.Response[v1.ListAlertReceiversResponse], error)
+	ListAlertReceivers(context.Context, *v1.ListAlertReceiversRequest) (*v1.ListAlertReceiversResponse, error)
 	// TestAlertReceiver sends a test alert to each of a receiver's URLs.
-	TestAlertReceiver(context.Context, *connect.Request[v1.TestAlertReceiverRequest]) (*connect.Response[v1.TestAlertReceiverResponse], error)
+	TestAlertReceiver(context.Context, *v1.TestAlertReceiverRequest) (*v1.TestAlertReceiverResponse, error)
 }
 
 // NewAlertAPIServiceClient constructs a client for the fairlead.v1.AlertAPIService service. By
@@ -118,42 +118,62 @@ type alertAPIServiceClient struct {
 }
 
 // ListAlerts calls fairlead.v1.AlertAPIService.ListAlerts.
-func (c *alertAPIServiceClient) ListAlerts(ctx context.Context, req *connect.Request[v1.ListAlertsRequest]) (*connect.Response[v1.ListAlertsResponse], error) {
-	return c.listAlerts.CallUnary(ctx, req)
+func (c *alertAPIServiceClient) ListAlerts(ctx context.Context, req *v1.ListAlertsRequest) (*v1.ListAlertsResponse, error) {
+	response, err := c.listAlerts.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetAlertReceiver calls fairlead.v1.AlertAPIService.SetAlertReceiver.
-func (c *alertAPIServiceClient) SetAlertReceiver(ctx context.Context, req *connect.Request[v1.SetAlertReceiverRequest]) (*connect.Response[v1.SetAlertReceiverResponse], error) {
-	return c.setAlertReceiver.CallUnary(ctx, req)
+func (c *alertAPIServiceClient) SetAlertReceiver(ctx context.Context, req *v1.SetAlertReceiverRequest) (*v1.SetAlertReceiverResponse, error) {
+	response, err := c.setAlertReceiver.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DeleteAlertReceiver calls fairlead.v1.AlertAPIService.DeleteAlertReceiver.
-func (c *alertAPIServiceClient) DeleteAlertReceiver(ctx context.Context, req *connect.Request[v1.DeleteAlertReceiverRequest]) (*connect.Response[v1.DeleteAlertReceiverResponse], error) {
-	return c.deleteAlertReceiver.CallUnary(ctx, req)
+func (c *alertAPIServiceClient) DeleteAlertReceiver(ctx context.Context, req *v1.DeleteAlertReceiverRequest) (*v1.DeleteAlertReceiverResponse, error) {
+	response, err := c.deleteAlertReceiver.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListAlertReceivers calls fairlead.v1.AlertAPIService.ListAlertReceivers.
-func (c *alertAPIServiceClient) ListAlertReceivers(ctx context.Context, req *connect.Request[v1.ListAlertReceiversRequest]) (*connect.Response[v1.ListAlertReceiversResponse], error) {
-	return c.listAlertReceivers.CallUnary(ctx, req)
+func (c *alertAPIServiceClient) ListAlertReceivers(ctx context.Context, req *v1.ListAlertReceiversRequest) (*v1.ListAlertReceiversResponse, error) {
+	response, err := c.listAlertReceivers.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // TestAlertReceiver calls fairlead.v1.AlertAPIService.TestAlertReceiver.
-func (c *alertAPIServiceClient) TestAlertReceiver(ctx context.Context, req *connect.Request[v1.TestAlertReceiverRequest]) (*connect.Response[v1.TestAlertReceiverResponse], error) {
-	return c.testAlertReceiver.CallUnary(ctx, req)
+func (c *alertAPIServiceClient) TestAlertReceiver(ctx context.Context, req *v1.TestAlertReceiverRequest) (*v1.TestAlertReceiverResponse, error) {
+	response, err := c.testAlertReceiver.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // AlertAPIServiceHandler is an implementation of the fairlead.v1.AlertAPIService service.
 type AlertAPIServiceHandler interface {
 	// ListAlerts returns the current alerts, most severe first.
-	ListAlerts(context.Context, *connect.Request[v1.ListAlertsRequest]) (*connect.Response[v1.ListAlertsResponse], error)
+	ListAlerts(context.Context, *v1.ListAlertsRequest) (*v1.ListAlertsResponse, error)
 	// SetAlertReceiver creates or updates a receiver.
-	SetAlertReceiver(context.Context, *connect.Request[v1.SetAlertReceiverRequest]) (*connect.Response[v1.SetAlertReceiverResponse], error)
+	SetAlertReceiver(context.Context, *v1.SetAlertReceiverRequest) (*v1.SetAlertReceiverResponse, error)
 	// DeleteAlertReceiver deletes a receiver. It gets no further notifications.
-	DeleteAlertReceiver(context.Context, *connect.Request[v1.DeleteAlertReceiverRequest]) (*connect.Response[v1.DeleteAlertReceiverResponse], error)
+	DeleteAlertReceiver(context.Context, *v1.DeleteAlertReceiverRequest) (*v1.DeleteAlertReceiverResponse, error)
 	// ListAlertReceivers returns all receivers without their credentials, sorted by name.
-	ListAlertReceivers(context.Context, *connect.Request[v1.ListAlertReceiversRequest]) (*connect.Response[v1.ListAlertReceiversResponse], error)
+	ListAlertReceivers(context.Context, *v1.ListAlertReceiversRequest) (*v1.ListAlertReceiversResponse, error)
 	// TestAlertReceiver sends a test alert to each of a receiver's URLs.
-	TestAlertReceiver(context.Context, *connect.Request[v1.TestAlertReceiverRequest]) (*connect.Response[v1.TestAlertReceiverResponse], error)
+	TestAlertReceiver(context.Context, *v1.TestAlertReceiverRequest) (*v1.TestAlertReceiverResponse, error)
 }
 
 // NewAlertAPIServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -163,31 +183,31 @@ type AlertAPIServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewAlertAPIServiceHandler(svc AlertAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	alertAPIServiceMethods := v1.File_fairlead_v1_alert_proto.Services().ByName("AlertAPIService").Methods()
-	alertAPIServiceListAlertsHandler := connect.NewUnaryHandler(
+	alertAPIServiceListAlertsHandler := connect.NewUnaryHandlerSimple(
 		AlertAPIServiceListAlertsProcedure,
 		svc.ListAlerts,
 		connect.WithSchema(alertAPIServiceMethods.ByName("ListAlerts")),
 		connect.WithHandlerOptions(opts...),
 	)
-	alertAPIServiceSetAlertReceiverHandler := connect.NewUnaryHandler(
+	alertAPIServiceSetAlertReceiverHandler := connect.NewUnaryHandlerSimple(
 		AlertAPIServiceSetAlertReceiverProcedure,
 		svc.SetAlertReceiver,
 		connect.WithSchema(alertAPIServiceMethods.ByName("SetAlertReceiver")),
 		connect.WithHandlerOptions(opts...),
 	)
-	alertAPIServiceDeleteAlertReceiverHandler := connect.NewUnaryHandler(
+	alertAPIServiceDeleteAlertReceiverHandler := connect.NewUnaryHandlerSimple(
 		AlertAPIServiceDeleteAlertReceiverProcedure,
 		svc.DeleteAlertReceiver,
 		connect.WithSchema(alertAPIServiceMethods.ByName("DeleteAlertReceiver")),
 		connect.WithHandlerOptions(opts...),
 	)
-	alertAPIServiceListAlertReceiversHandler := connect.NewUnaryHandler(
+	alertAPIServiceListAlertReceiversHandler := connect.NewUnaryHandlerSimple(
 		AlertAPIServiceListAlertReceiversProcedure,
 		svc.ListAlertReceivers,
 		connect.WithSchema(alertAPIServiceMethods.ByName("ListAlertReceivers")),
 		connect.WithHandlerOptions(opts...),
 	)
-	alertAPIServiceTestAlertReceiverHandler := connect.NewUnaryHandler(
+	alertAPIServiceTestAlertReceiverHandler := connect.NewUnaryHandlerSimple(
 		AlertAPIServiceTestAlertReceiverProcedure,
 		svc.TestAlertReceiver,
 		connect.WithSchema(alertAPIServiceMethods.ByName("TestAlertReceiver")),
@@ -214,22 +234,22 @@ func NewAlertAPIServiceHandler(svc AlertAPIServiceHandler, opts ...connect.Handl
 // UnimplementedAlertAPIServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedAlertAPIServiceHandler struct{}
 
-func (UnimplementedAlertAPIServiceHandler) ListAlerts(context.Context, *connect.Request[v1.ListAlertsRequest]) (*connect.Response[v1.ListAlertsResponse], error) {
+func (UnimplementedAlertAPIServiceHandler) ListAlerts(context.Context, *v1.ListAlertsRequest) (*v1.ListAlertsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.AlertAPIService.ListAlerts is not implemented"))
 }
 
-func (UnimplementedAlertAPIServiceHandler) SetAlertReceiver(context.Context, *connect.Request[v1.SetAlertReceiverRequest]) (*connect.Response[v1.SetAlertReceiverResponse], error) {
+func (UnimplementedAlertAPIServiceHandler) SetAlertReceiver(context.Context, *v1.SetAlertReceiverRequest) (*v1.SetAlertReceiverResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.AlertAPIService.SetAlertReceiver is not implemented"))
 }
 
-func (UnimplementedAlertAPIServiceHandler) DeleteAlertReceiver(context.Context, *connect.Request[v1.DeleteAlertReceiverRequest]) (*connect.Response[v1.DeleteAlertReceiverResponse], error) {
+func (UnimplementedAlertAPIServiceHandler) DeleteAlertReceiver(context.Context, *v1.DeleteAlertReceiverRequest) (*v1.DeleteAlertReceiverResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.AlertAPIService.DeleteAlertReceiver is not implemented"))
 }
 
-func (UnimplementedAlertAPIServiceHandler) ListAlertReceivers(context.Context, *connect.Request[v1.ListAlertReceiversRequest]) (*connect.Response[v1.ListAlertReceiversResponse], error) {
+func (UnimplementedAlertAPIServiceHandler) ListAlertReceivers(context.Context, *v1.ListAlertReceiversRequest) (*v1.ListAlertReceiversResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.AlertAPIService.ListAlertReceivers is not implemented"))
 }
 
-func (UnimplementedAlertAPIServiceHandler) TestAlertReceiver(context.Context, *connect.Request[v1.TestAlertReceiverRequest]) (*connect.Response[v1.TestAlertReceiverResponse], error) {
+func (UnimplementedAlertAPIServiceHandler) TestAlertReceiver(context.Context, *v1.TestAlertReceiverRequest) (*v1.TestAlertReceiverResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.AlertAPIService.TestAlertReceiver is not implemented"))
 }

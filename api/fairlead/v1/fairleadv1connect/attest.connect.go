@@ -63,11 +63,11 @@ const (
 // BindingAPIServiceClient is a client for the fairlead.v1.BindingAPIService service.
 type BindingAPIServiceClient interface {
 	// SetBinding creates or updates a binding. An update revokes the certificates issued under it.
-	SetBinding(context.Context, *connect.Request[v1.SetBindingRequest]) (*connect.Response[v1.SetBindingResponse], error)
+	SetBinding(context.Context, *v1.SetBindingRequest) (*v1.SetBindingResponse, error)
 	// DeleteBinding deletes a binding and revokes the certificates issued under it.
-	DeleteBinding(context.Context, *connect.Request[v1.DeleteBindingRequest]) (*connect.Response[v1.DeleteBindingResponse], error)
+	DeleteBinding(context.Context, *v1.DeleteBindingRequest) (*v1.DeleteBindingResponse, error)
 	// ListBindings returns all bindings, sorted by name.
-	ListBindings(context.Context, *connect.Request[v1.ListBindingsRequest]) (*connect.Response[v1.ListBindingsResponse], error)
+	ListBindings(context.Context, *v1.ListBindingsRequest) (*v1.ListBindingsResponse, error)
 }
 
 // NewBindingAPIServiceClient constructs a client for the fairlead.v1.BindingAPIService service. By
@@ -110,28 +110,40 @@ type bindingAPIServiceClient struct {
 }
 
 // SetBinding calls fairlead.v1.BindingAPIService.SetBinding.
-func (c *bindingAPIServiceClient) SetBinding(ctx context.Context, req *connect.Request[v1.SetBindingRequest]) (*connect.Response[v1.SetBindingResponse], error) {
-	return c.setBinding.CallUnary(ctx, req)
+func (c *bindingAPIServiceClient) SetBinding(ctx context.Context, req *v1.SetBindingRequest) (*v1.SetBindingResponse, error) {
+	response, err := c.setBinding.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DeleteBinding calls fairlead.v1.BindingAPIService.DeleteBinding.
-func (c *bindingAPIServiceClient) DeleteBinding(ctx context.Context, req *connect.Request[v1.DeleteBindingRequest]) (*connect.Response[v1.DeleteBindingResponse], error) {
-	return c.deleteBinding.CallUnary(ctx, req)
+func (c *bindingAPIServiceClient) DeleteBinding(ctx context.Context, req *v1.DeleteBindingRequest) (*v1.DeleteBindingResponse, error) {
+	response, err := c.deleteBinding.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListBindings calls fairlead.v1.BindingAPIService.ListBindings.
-func (c *bindingAPIServiceClient) ListBindings(ctx context.Context, req *connect.Request[v1.ListBindingsRequest]) (*connect.Response[v1.ListBindingsResponse], error) {
-	return c.listBindings.CallUnary(ctx, req)
+func (c *bindingAPIServiceClient) ListBindings(ctx context.Context, req *v1.ListBindingsRequest) (*v1.ListBindingsResponse, error) {
+	response, err := c.listBindings.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // BindingAPIServiceHandler is an implementation of the fairlead.v1.BindingAPIService service.
 type BindingAPIServiceHandler interface {
 	// SetBinding creates or updates a binding. An update revokes the certificates issued under it.
-	SetBinding(context.Context, *connect.Request[v1.SetBindingRequest]) (*connect.Response[v1.SetBindingResponse], error)
+	SetBinding(context.Context, *v1.SetBindingRequest) (*v1.SetBindingResponse, error)
 	// DeleteBinding deletes a binding and revokes the certificates issued under it.
-	DeleteBinding(context.Context, *connect.Request[v1.DeleteBindingRequest]) (*connect.Response[v1.DeleteBindingResponse], error)
+	DeleteBinding(context.Context, *v1.DeleteBindingRequest) (*v1.DeleteBindingResponse, error)
 	// ListBindings returns all bindings, sorted by name.
-	ListBindings(context.Context, *connect.Request[v1.ListBindingsRequest]) (*connect.Response[v1.ListBindingsResponse], error)
+	ListBindings(context.Context, *v1.ListBindingsRequest) (*v1.ListBindingsResponse, error)
 }
 
 // NewBindingAPIServiceHandler builds an HTTP handler from the service implementation. It returns
@@ -141,19 +153,19 @@ type BindingAPIServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewBindingAPIServiceHandler(svc BindingAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	bindingAPIServiceMethods := v1.File_fairlead_v1_attest_proto.Services().ByName("BindingAPIService").Methods()
-	bindingAPIServiceSetBindingHandler := connect.NewUnaryHandler(
+	bindingAPIServiceSetBindingHandler := connect.NewUnaryHandlerSimple(
 		BindingAPIServiceSetBindingProcedure,
 		svc.SetBinding,
 		connect.WithSchema(bindingAPIServiceMethods.ByName("SetBinding")),
 		connect.WithHandlerOptions(opts...),
 	)
-	bindingAPIServiceDeleteBindingHandler := connect.NewUnaryHandler(
+	bindingAPIServiceDeleteBindingHandler := connect.NewUnaryHandlerSimple(
 		BindingAPIServiceDeleteBindingProcedure,
 		svc.DeleteBinding,
 		connect.WithSchema(bindingAPIServiceMethods.ByName("DeleteBinding")),
 		connect.WithHandlerOptions(opts...),
 	)
-	bindingAPIServiceListBindingsHandler := connect.NewUnaryHandler(
+	bindingAPIServiceListBindingsHandler := connect.NewUnaryHandlerSimple(
 		BindingAPIServiceListBindingsProcedure,
 		svc.ListBindings,
 		connect.WithSchema(bindingAPIServiceMethods.ByName("ListBindings")),
@@ -176,24 +188,24 @@ func NewBindingAPIServiceHandler(svc BindingAPIServiceHandler, opts ...connect.H
 // UnimplementedBindingAPIServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedBindingAPIServiceHandler struct{}
 
-func (UnimplementedBindingAPIServiceHandler) SetBinding(context.Context, *connect.Request[v1.SetBindingRequest]) (*connect.Response[v1.SetBindingResponse], error) {
+func (UnimplementedBindingAPIServiceHandler) SetBinding(context.Context, *v1.SetBindingRequest) (*v1.SetBindingResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.BindingAPIService.SetBinding is not implemented"))
 }
 
-func (UnimplementedBindingAPIServiceHandler) DeleteBinding(context.Context, *connect.Request[v1.DeleteBindingRequest]) (*connect.Response[v1.DeleteBindingResponse], error) {
+func (UnimplementedBindingAPIServiceHandler) DeleteBinding(context.Context, *v1.DeleteBindingRequest) (*v1.DeleteBindingResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.BindingAPIService.DeleteBinding is not implemented"))
 }
 
-func (UnimplementedBindingAPIServiceHandler) ListBindings(context.Context, *connect.Request[v1.ListBindingsRequest]) (*connect.Response[v1.ListBindingsResponse], error) {
+func (UnimplementedBindingAPIServiceHandler) ListBindings(context.Context, *v1.ListBindingsRequest) (*v1.ListBindingsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.BindingAPIService.ListBindings is not implemented"))
 }
 
 // AttestationServiceClient is a client for the fairlead.v1.AttestationService service.
 type AttestationServiceClient interface {
 	// Attest exchanges a platform's proof of identity for a short-lived certificate.
-	Attest(context.Context, *connect.Request[v1.AttestRequest]) (*connect.Response[v1.AttestResponse], error)
+	Attest(context.Context, *v1.AttestRequest) (*v1.AttestResponse, error)
 	// GetSTSParameters returns what a client needs to sign an AWSProof.
-	GetSTSParameters(context.Context, *connect.Request[v1.GetSTSParametersRequest]) (*connect.Response[v1.GetSTSParametersResponse], error)
+	GetSTSParameters(context.Context, *v1.GetSTSParametersRequest) (*v1.GetSTSParametersResponse, error)
 }
 
 // NewAttestationServiceClient constructs a client for the fairlead.v1.AttestationService service.
@@ -229,21 +241,29 @@ type attestationServiceClient struct {
 }
 
 // Attest calls fairlead.v1.AttestationService.Attest.
-func (c *attestationServiceClient) Attest(ctx context.Context, req *connect.Request[v1.AttestRequest]) (*connect.Response[v1.AttestResponse], error) {
-	return c.attest.CallUnary(ctx, req)
+func (c *attestationServiceClient) Attest(ctx context.Context, req *v1.AttestRequest) (*v1.AttestResponse, error) {
+	response, err := c.attest.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetSTSParameters calls fairlead.v1.AttestationService.GetSTSParameters.
-func (c *attestationServiceClient) GetSTSParameters(ctx context.Context, req *connect.Request[v1.GetSTSParametersRequest]) (*connect.Response[v1.GetSTSParametersResponse], error) {
-	return c.getSTSParameters.CallUnary(ctx, req)
+func (c *attestationServiceClient) GetSTSParameters(ctx context.Context, req *v1.GetSTSParametersRequest) (*v1.GetSTSParametersResponse, error) {
+	response, err := c.getSTSParameters.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // AttestationServiceHandler is an implementation of the fairlead.v1.AttestationService service.
 type AttestationServiceHandler interface {
 	// Attest exchanges a platform's proof of identity for a short-lived certificate.
-	Attest(context.Context, *connect.Request[v1.AttestRequest]) (*connect.Response[v1.AttestResponse], error)
+	Attest(context.Context, *v1.AttestRequest) (*v1.AttestResponse, error)
 	// GetSTSParameters returns what a client needs to sign an AWSProof.
-	GetSTSParameters(context.Context, *connect.Request[v1.GetSTSParametersRequest]) (*connect.Response[v1.GetSTSParametersResponse], error)
+	GetSTSParameters(context.Context, *v1.GetSTSParametersRequest) (*v1.GetSTSParametersResponse, error)
 }
 
 // NewAttestationServiceHandler builds an HTTP handler from the service implementation. It returns
@@ -253,13 +273,13 @@ type AttestationServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewAttestationServiceHandler(svc AttestationServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	attestationServiceMethods := v1.File_fairlead_v1_attest_proto.Services().ByName("AttestationService").Methods()
-	attestationServiceAttestHandler := connect.NewUnaryHandler(
+	attestationServiceAttestHandler := connect.NewUnaryHandlerSimple(
 		AttestationServiceAttestProcedure,
 		svc.Attest,
 		connect.WithSchema(attestationServiceMethods.ByName("Attest")),
 		connect.WithHandlerOptions(opts...),
 	)
-	attestationServiceGetSTSParametersHandler := connect.NewUnaryHandler(
+	attestationServiceGetSTSParametersHandler := connect.NewUnaryHandlerSimple(
 		AttestationServiceGetSTSParametersProcedure,
 		svc.GetSTSParameters,
 		connect.WithSchema(attestationServiceMethods.ByName("GetSTSParameters")),
@@ -280,21 +300,21 @@ func NewAttestationServiceHandler(svc AttestationServiceHandler, opts ...connect
 // UnimplementedAttestationServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedAttestationServiceHandler struct{}
 
-func (UnimplementedAttestationServiceHandler) Attest(context.Context, *connect.Request[v1.AttestRequest]) (*connect.Response[v1.AttestResponse], error) {
+func (UnimplementedAttestationServiceHandler) Attest(context.Context, *v1.AttestRequest) (*v1.AttestResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.AttestationService.Attest is not implemented"))
 }
 
-func (UnimplementedAttestationServiceHandler) GetSTSParameters(context.Context, *connect.Request[v1.GetSTSParametersRequest]) (*connect.Response[v1.GetSTSParametersResponse], error) {
+func (UnimplementedAttestationServiceHandler) GetSTSParameters(context.Context, *v1.GetSTSParametersRequest) (*v1.GetSTSParametersResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.AttestationService.GetSTSParameters is not implemented"))
 }
 
 // WorkloadServiceClient is a client for the fairlead.v1.WorkloadService service.
 type WorkloadServiceClient interface {
 	// ReportSelf replaces the workload's self-report, which expires after 30 seconds.
-	ReportSelf(context.Context, *connect.Request[v1.ReportSelfRequest]) (*connect.Response[v1.ReportSelfResponse], error)
+	ReportSelf(context.Context, *v1.ReportSelfRequest) (*v1.ReportSelfResponse, error)
 	// WithdrawSelf marks the workload's instances as terminating. It returns when clients and sinks
 	// have acknowledged that, or after a limited time.
-	WithdrawSelf(context.Context, *connect.Request[v1.WithdrawSelfRequest]) (*connect.Response[v1.WithdrawSelfResponse], error)
+	WithdrawSelf(context.Context, *v1.WithdrawSelfRequest) (*v1.WithdrawSelfResponse, error)
 }
 
 // NewWorkloadServiceClient constructs a client for the fairlead.v1.WorkloadService service. By
@@ -330,22 +350,30 @@ type workloadServiceClient struct {
 }
 
 // ReportSelf calls fairlead.v1.WorkloadService.ReportSelf.
-func (c *workloadServiceClient) ReportSelf(ctx context.Context, req *connect.Request[v1.ReportSelfRequest]) (*connect.Response[v1.ReportSelfResponse], error) {
-	return c.reportSelf.CallUnary(ctx, req)
+func (c *workloadServiceClient) ReportSelf(ctx context.Context, req *v1.ReportSelfRequest) (*v1.ReportSelfResponse, error) {
+	response, err := c.reportSelf.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // WithdrawSelf calls fairlead.v1.WorkloadService.WithdrawSelf.
-func (c *workloadServiceClient) WithdrawSelf(ctx context.Context, req *connect.Request[v1.WithdrawSelfRequest]) (*connect.Response[v1.WithdrawSelfResponse], error) {
-	return c.withdrawSelf.CallUnary(ctx, req)
+func (c *workloadServiceClient) WithdrawSelf(ctx context.Context, req *v1.WithdrawSelfRequest) (*v1.WithdrawSelfResponse, error) {
+	response, err := c.withdrawSelf.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // WorkloadServiceHandler is an implementation of the fairlead.v1.WorkloadService service.
 type WorkloadServiceHandler interface {
 	// ReportSelf replaces the workload's self-report, which expires after 30 seconds.
-	ReportSelf(context.Context, *connect.Request[v1.ReportSelfRequest]) (*connect.Response[v1.ReportSelfResponse], error)
+	ReportSelf(context.Context, *v1.ReportSelfRequest) (*v1.ReportSelfResponse, error)
 	// WithdrawSelf marks the workload's instances as terminating. It returns when clients and sinks
 	// have acknowledged that, or after a limited time.
-	WithdrawSelf(context.Context, *connect.Request[v1.WithdrawSelfRequest]) (*connect.Response[v1.WithdrawSelfResponse], error)
+	WithdrawSelf(context.Context, *v1.WithdrawSelfRequest) (*v1.WithdrawSelfResponse, error)
 }
 
 // NewWorkloadServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -355,13 +383,13 @@ type WorkloadServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewWorkloadServiceHandler(svc WorkloadServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	workloadServiceMethods := v1.File_fairlead_v1_attest_proto.Services().ByName("WorkloadService").Methods()
-	workloadServiceReportSelfHandler := connect.NewUnaryHandler(
+	workloadServiceReportSelfHandler := connect.NewUnaryHandlerSimple(
 		WorkloadServiceReportSelfProcedure,
 		svc.ReportSelf,
 		connect.WithSchema(workloadServiceMethods.ByName("ReportSelf")),
 		connect.WithHandlerOptions(opts...),
 	)
-	workloadServiceWithdrawSelfHandler := connect.NewUnaryHandler(
+	workloadServiceWithdrawSelfHandler := connect.NewUnaryHandlerSimple(
 		WorkloadServiceWithdrawSelfProcedure,
 		svc.WithdrawSelf,
 		connect.WithSchema(workloadServiceMethods.ByName("WithdrawSelf")),
@@ -382,10 +410,10 @@ func NewWorkloadServiceHandler(svc WorkloadServiceHandler, opts ...connect.Handl
 // UnimplementedWorkloadServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedWorkloadServiceHandler struct{}
 
-func (UnimplementedWorkloadServiceHandler) ReportSelf(context.Context, *connect.Request[v1.ReportSelfRequest]) (*connect.Response[v1.ReportSelfResponse], error) {
+func (UnimplementedWorkloadServiceHandler) ReportSelf(context.Context, *v1.ReportSelfRequest) (*v1.ReportSelfResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.WorkloadService.ReportSelf is not implemented"))
 }
 
-func (UnimplementedWorkloadServiceHandler) WithdrawSelf(context.Context, *connect.Request[v1.WithdrawSelfRequest]) (*connect.Response[v1.WithdrawSelfResponse], error) {
+func (UnimplementedWorkloadServiceHandler) WithdrawSelf(context.Context, *v1.WithdrawSelfRequest) (*v1.WithdrawSelfResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.WorkloadService.WithdrawSelf is not implemented"))
 }

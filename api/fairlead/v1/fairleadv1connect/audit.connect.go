@@ -44,9 +44,9 @@ const (
 // AuditAPIServiceClient is a client for the fairlead.v1.AuditAPIService service.
 type AuditAPIServiceClient interface {
 	// ListAuditRecords returns one page of records, newest first.
-	ListAuditRecords(context.Context, *connect.Request[v1.ListAuditRecordsRequest]) (*connect.Response[v1.ListAuditRecordsResponse], error)
+	ListAuditRecords(context.Context, *v1.ListAuditRecordsRequest) (*v1.ListAuditRecordsResponse, error)
 	// VerifyAuditLog seals the waiting records, and then checks the segments in the bucket.
-	VerifyAuditLog(context.Context, *connect.Request[v1.VerifyAuditLogRequest]) (*connect.Response[v1.VerifyAuditLogResponse], error)
+	VerifyAuditLog(context.Context, *v1.VerifyAuditLogRequest) (*v1.VerifyAuditLogResponse, error)
 }
 
 // NewAuditAPIServiceClient constructs a client for the fairlead.v1.AuditAPIService service. By
@@ -82,21 +82,29 @@ type auditAPIServiceClient struct {
 }
 
 // ListAuditRecords calls fairlead.v1.AuditAPIService.ListAuditRecords.
-func (c *auditAPIServiceClient) ListAuditRecords(ctx context.Context, req *connect.Request[v1.ListAuditRecordsRequest]) (*connect.Response[v1.ListAuditRecordsResponse], error) {
-	return c.listAuditRecords.CallUnary(ctx, req)
+func (c *auditAPIServiceClient) ListAuditRecords(ctx context.Context, req *v1.ListAuditRecordsRequest) (*v1.ListAuditRecordsResponse, error) {
+	response, err := c.listAuditRecords.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // VerifyAuditLog calls fairlead.v1.AuditAPIService.VerifyAuditLog.
-func (c *auditAPIServiceClient) VerifyAuditLog(ctx context.Context, req *connect.Request[v1.VerifyAuditLogRequest]) (*connect.Response[v1.VerifyAuditLogResponse], error) {
-	return c.verifyAuditLog.CallUnary(ctx, req)
+func (c *auditAPIServiceClient) VerifyAuditLog(ctx context.Context, req *v1.VerifyAuditLogRequest) (*v1.VerifyAuditLogResponse, error) {
+	response, err := c.verifyAuditLog.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // AuditAPIServiceHandler is an implementation of the fairlead.v1.AuditAPIService service.
 type AuditAPIServiceHandler interface {
 	// ListAuditRecords returns one page of records, newest first.
-	ListAuditRecords(context.Context, *connect.Request[v1.ListAuditRecordsRequest]) (*connect.Response[v1.ListAuditRecordsResponse], error)
+	ListAuditRecords(context.Context, *v1.ListAuditRecordsRequest) (*v1.ListAuditRecordsResponse, error)
 	// VerifyAuditLog seals the waiting records, and then checks the segments in the bucket.
-	VerifyAuditLog(context.Context, *connect.Request[v1.VerifyAuditLogRequest]) (*connect.Response[v1.VerifyAuditLogResponse], error)
+	VerifyAuditLog(context.Context, *v1.VerifyAuditLogRequest) (*v1.VerifyAuditLogResponse, error)
 }
 
 // NewAuditAPIServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -106,13 +114,13 @@ type AuditAPIServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewAuditAPIServiceHandler(svc AuditAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	auditAPIServiceMethods := v1.File_fairlead_v1_audit_proto.Services().ByName("AuditAPIService").Methods()
-	auditAPIServiceListAuditRecordsHandler := connect.NewUnaryHandler(
+	auditAPIServiceListAuditRecordsHandler := connect.NewUnaryHandlerSimple(
 		AuditAPIServiceListAuditRecordsProcedure,
 		svc.ListAuditRecords,
 		connect.WithSchema(auditAPIServiceMethods.ByName("ListAuditRecords")),
 		connect.WithHandlerOptions(opts...),
 	)
-	auditAPIServiceVerifyAuditLogHandler := connect.NewUnaryHandler(
+	auditAPIServiceVerifyAuditLogHandler := connect.NewUnaryHandlerSimple(
 		AuditAPIServiceVerifyAuditLogProcedure,
 		svc.VerifyAuditLog,
 		connect.WithSchema(auditAPIServiceMethods.ByName("VerifyAuditLog")),
@@ -133,10 +141,10 @@ func NewAuditAPIServiceHandler(svc AuditAPIServiceHandler, opts ...connect.Handl
 // UnimplementedAuditAPIServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedAuditAPIServiceHandler struct{}
 
-func (UnimplementedAuditAPIServiceHandler) ListAuditRecords(context.Context, *connect.Request[v1.ListAuditRecordsRequest]) (*connect.Response[v1.ListAuditRecordsResponse], error) {
+func (UnimplementedAuditAPIServiceHandler) ListAuditRecords(context.Context, *v1.ListAuditRecordsRequest) (*v1.ListAuditRecordsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.AuditAPIService.ListAuditRecords is not implemented"))
 }
 
-func (UnimplementedAuditAPIServiceHandler) VerifyAuditLog(context.Context, *connect.Request[v1.VerifyAuditLogRequest]) (*connect.Response[v1.VerifyAuditLogResponse], error) {
+func (UnimplementedAuditAPIServiceHandler) VerifyAuditLog(context.Context, *v1.VerifyAuditLogRequest) (*v1.VerifyAuditLogResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.AuditAPIService.VerifyAuditLog is not implemented"))
 }

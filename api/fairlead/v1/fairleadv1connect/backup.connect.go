@@ -44,10 +44,10 @@ const (
 // BackupAPIServiceClient is a client for the fairlead.v1.BackupAPIService service.
 type BackupAPIServiceClient interface {
 	// CreateBackup streams one snapshot of the store, with the CA and the secret key, as an age file.
-	CreateBackup(context.Context, *connect.Request[v1.CreateBackupRequest]) (*connect.ServerStreamForClient[v1.CreateBackupResponse], error)
+	CreateBackup(context.Context, *v1.CreateBackupRequest) (*connect.ServerStreamForClient[v1.CreateBackupResponse], error)
 	// ConfirmBackup records that the caller has saved and verified a backup. It sets the metric
 	// fairlead_backup_last_success_timestamp_seconds.
-	ConfirmBackup(context.Context, *connect.Request[v1.ConfirmBackupRequest]) (*connect.Response[v1.ConfirmBackupResponse], error)
+	ConfirmBackup(context.Context, *v1.ConfirmBackupRequest) (*v1.ConfirmBackupResponse, error)
 }
 
 // NewBackupAPIServiceClient constructs a client for the fairlead.v1.BackupAPIService service. By
@@ -83,22 +83,26 @@ type backupAPIServiceClient struct {
 }
 
 // CreateBackup calls fairlead.v1.BackupAPIService.CreateBackup.
-func (c *backupAPIServiceClient) CreateBackup(ctx context.Context, req *connect.Request[v1.CreateBackupRequest]) (*connect.ServerStreamForClient[v1.CreateBackupResponse], error) {
-	return c.createBackup.CallServerStream(ctx, req)
+func (c *backupAPIServiceClient) CreateBackup(ctx context.Context, req *v1.CreateBackupRequest) (*connect.ServerStreamForClient[v1.CreateBackupResponse], error) {
+	return c.createBackup.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // ConfirmBackup calls fairlead.v1.BackupAPIService.ConfirmBackup.
-func (c *backupAPIServiceClient) ConfirmBackup(ctx context.Context, req *connect.Request[v1.ConfirmBackupRequest]) (*connect.Response[v1.ConfirmBackupResponse], error) {
-	return c.confirmBackup.CallUnary(ctx, req)
+func (c *backupAPIServiceClient) ConfirmBackup(ctx context.Context, req *v1.ConfirmBackupRequest) (*v1.ConfirmBackupResponse, error) {
+	response, err := c.confirmBackup.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // BackupAPIServiceHandler is an implementation of the fairlead.v1.BackupAPIService service.
 type BackupAPIServiceHandler interface {
 	// CreateBackup streams one snapshot of the store, with the CA and the secret key, as an age file.
-	CreateBackup(context.Context, *connect.Request[v1.CreateBackupRequest], *connect.ServerStream[v1.CreateBackupResponse]) error
+	CreateBackup(context.Context, *v1.CreateBackupRequest, *connect.ServerStream[v1.CreateBackupResponse]) error
 	// ConfirmBackup records that the caller has saved and verified a backup. It sets the metric
 	// fairlead_backup_last_success_timestamp_seconds.
-	ConfirmBackup(context.Context, *connect.Request[v1.ConfirmBackupRequest]) (*connect.Response[v1.ConfirmBackupResponse], error)
+	ConfirmBackup(context.Context, *v1.ConfirmBackupRequest) (*v1.ConfirmBackupResponse, error)
 }
 
 // NewBackupAPIServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -108,13 +112,13 @@ type BackupAPIServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewBackupAPIServiceHandler(svc BackupAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	backupAPIServiceMethods := v1.File_fairlead_v1_backup_proto.Services().ByName("BackupAPIService").Methods()
-	backupAPIServiceCreateBackupHandler := connect.NewServerStreamHandler(
+	backupAPIServiceCreateBackupHandler := connect.NewServerStreamHandlerSimple(
 		BackupAPIServiceCreateBackupProcedure,
 		svc.CreateBackup,
 		connect.WithSchema(backupAPIServiceMethods.ByName("CreateBackup")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupAPIServiceConfirmBackupHandler := connect.NewUnaryHandler(
+	backupAPIServiceConfirmBackupHandler := connect.NewUnaryHandlerSimple(
 		BackupAPIServiceConfirmBackupProcedure,
 		svc.ConfirmBackup,
 		connect.WithSchema(backupAPIServiceMethods.ByName("ConfirmBackup")),
@@ -135,10 +139,10 @@ func NewBackupAPIServiceHandler(svc BackupAPIServiceHandler, opts ...connect.Han
 // UnimplementedBackupAPIServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedBackupAPIServiceHandler struct{}
 
-func (UnimplementedBackupAPIServiceHandler) CreateBackup(context.Context, *connect.Request[v1.CreateBackupRequest], *connect.ServerStream[v1.CreateBackupResponse]) error {
+func (UnimplementedBackupAPIServiceHandler) CreateBackup(context.Context, *v1.CreateBackupRequest, *connect.ServerStream[v1.CreateBackupResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.BackupAPIService.CreateBackup is not implemented"))
 }
 
-func (UnimplementedBackupAPIServiceHandler) ConfirmBackup(context.Context, *connect.Request[v1.ConfirmBackupRequest]) (*connect.Response[v1.ConfirmBackupResponse], error) {
+func (UnimplementedBackupAPIServiceHandler) ConfirmBackup(context.Context, *v1.ConfirmBackupRequest) (*v1.ConfirmBackupResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.BackupAPIService.ConfirmBackup is not implemented"))
 }

@@ -48,13 +48,13 @@ const (
 // CAAPIServiceClient is a client for the fairlead.v1.CAAPIService service.
 type CAAPIServiceClient interface {
 	// GetCAStatus returns the trusted roots and the progress of a rotation.
-	GetCAStatus(context.Context, *connect.Request[v1.GetCAStatusRequest]) (*connect.Response[v1.GetCAStatusResponse], error)
+	GetCAStatus(context.Context, *v1.GetCAStatusRequest) (*v1.GetCAStatusResponse, error)
 	// RotateCA adds a new root. The control plane starts to sign with it within about a minute.
-	RotateCA(context.Context, *connect.Request[v1.RotateCARequest]) (*connect.Response[v1.RotateCAResponse], error)
+	RotateCA(context.Context, *v1.RotateCARequest) (*v1.RotateCAResponse, error)
 	// RetireCA ends a rotation by removing the old root from the trust bundle.
-	RetireCA(context.Context, *connect.Request[v1.RetireCARequest]) (*connect.Response[v1.RetireCAResponse], error)
+	RetireCA(context.Context, *v1.RetireCARequest) (*v1.RetireCAResponse, error)
 	// GetTrustBundle returns the roots that clients should trust.
-	GetTrustBundle(context.Context, *connect.Request[v1.GetTrustBundleRequest]) (*connect.Response[v1.GetTrustBundleResponse], error)
+	GetTrustBundle(context.Context, *v1.GetTrustBundleRequest) (*v1.GetTrustBundleResponse, error)
 }
 
 // NewCAAPIServiceClient constructs a client for the fairlead.v1.CAAPIService service. By default,
@@ -104,35 +104,51 @@ type cAAPIServiceClient struct {
 }
 
 // GetCAStatus calls fairlead.v1.CAAPIService.GetCAStatus.
-func (c *cAAPIServiceClient) GetCAStatus(ctx context.Context, req *connect.Request[v1.GetCAStatusRequest]) (*connect.Response[v1.GetCAStatusResponse], error) {
-	return c.getCAStatus.CallUnary(ctx, req)
+func (c *cAAPIServiceClient) GetCAStatus(ctx context.Context, req *v1.GetCAStatusRequest) (*v1.GetCAStatusResponse, error) {
+	response, err := c.getCAStatus.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RotateCA calls fairlead.v1.CAAPIService.RotateCA.
-func (c *cAAPIServiceClient) RotateCA(ctx context.Context, req *connect.Request[v1.RotateCARequest]) (*connect.Response[v1.RotateCAResponse], error) {
-	return c.rotateCA.CallUnary(ctx, req)
+func (c *cAAPIServiceClient) RotateCA(ctx context.Context, req *v1.RotateCARequest) (*v1.RotateCAResponse, error) {
+	response, err := c.rotateCA.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RetireCA calls fairlead.v1.CAAPIService.RetireCA.
-func (c *cAAPIServiceClient) RetireCA(ctx context.Context, req *connect.Request[v1.RetireCARequest]) (*connect.Response[v1.RetireCAResponse], error) {
-	return c.retireCA.CallUnary(ctx, req)
+func (c *cAAPIServiceClient) RetireCA(ctx context.Context, req *v1.RetireCARequest) (*v1.RetireCAResponse, error) {
+	response, err := c.retireCA.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetTrustBundle calls fairlead.v1.CAAPIService.GetTrustBundle.
-func (c *cAAPIServiceClient) GetTrustBundle(ctx context.Context, req *connect.Request[v1.GetTrustBundleRequest]) (*connect.Response[v1.GetTrustBundleResponse], error) {
-	return c.getTrustBundle.CallUnary(ctx, req)
+func (c *cAAPIServiceClient) GetTrustBundle(ctx context.Context, req *v1.GetTrustBundleRequest) (*v1.GetTrustBundleResponse, error) {
+	response, err := c.getTrustBundle.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CAAPIServiceHandler is an implementation of the fairlead.v1.CAAPIService service.
 type CAAPIServiceHandler interface {
 	// GetCAStatus returns the trusted roots and the progress of a rotation.
-	GetCAStatus(context.Context, *connect.Request[v1.GetCAStatusRequest]) (*connect.Response[v1.GetCAStatusResponse], error)
+	GetCAStatus(context.Context, *v1.GetCAStatusRequest) (*v1.GetCAStatusResponse, error)
 	// RotateCA adds a new root. The control plane starts to sign with it within about a minute.
-	RotateCA(context.Context, *connect.Request[v1.RotateCARequest]) (*connect.Response[v1.RotateCAResponse], error)
+	RotateCA(context.Context, *v1.RotateCARequest) (*v1.RotateCAResponse, error)
 	// RetireCA ends a rotation by removing the old root from the trust bundle.
-	RetireCA(context.Context, *connect.Request[v1.RetireCARequest]) (*connect.Response[v1.RetireCAResponse], error)
+	RetireCA(context.Context, *v1.RetireCARequest) (*v1.RetireCAResponse, error)
 	// GetTrustBundle returns the roots that clients should trust.
-	GetTrustBundle(context.Context, *connect.Request[v1.GetTrustBundleRequest]) (*connect.Response[v1.GetTrustBundleResponse], error)
+	GetTrustBundle(context.Context, *v1.GetTrustBundleRequest) (*v1.GetTrustBundleResponse, error)
 }
 
 // NewCAAPIServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -142,25 +158,25 @@ type CAAPIServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewCAAPIServiceHandler(svc CAAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	cAAPIServiceMethods := v1.File_fairlead_v1_ca_proto.Services().ByName("CAAPIService").Methods()
-	cAAPIServiceGetCAStatusHandler := connect.NewUnaryHandler(
+	cAAPIServiceGetCAStatusHandler := connect.NewUnaryHandlerSimple(
 		CAAPIServiceGetCAStatusProcedure,
 		svc.GetCAStatus,
 		connect.WithSchema(cAAPIServiceMethods.ByName("GetCAStatus")),
 		connect.WithHandlerOptions(opts...),
 	)
-	cAAPIServiceRotateCAHandler := connect.NewUnaryHandler(
+	cAAPIServiceRotateCAHandler := connect.NewUnaryHandlerSimple(
 		CAAPIServiceRotateCAProcedure,
 		svc.RotateCA,
 		connect.WithSchema(cAAPIServiceMethods.ByName("RotateCA")),
 		connect.WithHandlerOptions(opts...),
 	)
-	cAAPIServiceRetireCAHandler := connect.NewUnaryHandler(
+	cAAPIServiceRetireCAHandler := connect.NewUnaryHandlerSimple(
 		CAAPIServiceRetireCAProcedure,
 		svc.RetireCA,
 		connect.WithSchema(cAAPIServiceMethods.ByName("RetireCA")),
 		connect.WithHandlerOptions(opts...),
 	)
-	cAAPIServiceGetTrustBundleHandler := connect.NewUnaryHandler(
+	cAAPIServiceGetTrustBundleHandler := connect.NewUnaryHandlerSimple(
 		CAAPIServiceGetTrustBundleProcedure,
 		svc.GetTrustBundle,
 		connect.WithSchema(cAAPIServiceMethods.ByName("GetTrustBundle")),
@@ -185,18 +201,18 @@ func NewCAAPIServiceHandler(svc CAAPIServiceHandler, opts ...connect.HandlerOpti
 // UnimplementedCAAPIServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedCAAPIServiceHandler struct{}
 
-func (UnimplementedCAAPIServiceHandler) GetCAStatus(context.Context, *connect.Request[v1.GetCAStatusRequest]) (*connect.Response[v1.GetCAStatusResponse], error) {
+func (UnimplementedCAAPIServiceHandler) GetCAStatus(context.Context, *v1.GetCAStatusRequest) (*v1.GetCAStatusResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.CAAPIService.GetCAStatus is not implemented"))
 }
 
-func (UnimplementedCAAPIServiceHandler) RotateCA(context.Context, *connect.Request[v1.RotateCARequest]) (*connect.Response[v1.RotateCAResponse], error) {
+func (UnimplementedCAAPIServiceHandler) RotateCA(context.Context, *v1.RotateCARequest) (*v1.RotateCAResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.CAAPIService.RotateCA is not implemented"))
 }
 
-func (UnimplementedCAAPIServiceHandler) RetireCA(context.Context, *connect.Request[v1.RetireCARequest]) (*connect.Response[v1.RetireCAResponse], error) {
+func (UnimplementedCAAPIServiceHandler) RetireCA(context.Context, *v1.RetireCARequest) (*v1.RetireCAResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.CAAPIService.RetireCA is not implemented"))
 }
 
-func (UnimplementedCAAPIServiceHandler) GetTrustBundle(context.Context, *connect.Request[v1.GetTrustBundleRequest]) (*connect.Response[v1.GetTrustBundleResponse], error) {
+func (UnimplementedCAAPIServiceHandler) GetTrustBundle(context.Context, *v1.GetTrustBundleRequest) (*v1.GetTrustBundleResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.CAAPIService.GetTrustBundle is not implemented"))
 }

@@ -47,11 +47,11 @@ const (
 // CallerAPIServiceClient is a client for the fairlead.v1.CallerAPIService service.
 type CallerAPIServiceClient interface {
 	// GetDefaultAccess returns the region's mode and the callers that deny rejects or would reject.
-	GetDefaultAccess(context.Context, *connect.Request[v1.GetDefaultAccessRequest]) (*connect.Response[v1.GetDefaultAccessResponse], error)
+	GetDefaultAccess(context.Context, *v1.GetDefaultAccessRequest) (*v1.GetDefaultAccessResponse, error)
 	// SetDefaultAccess sets the region's mode. It takes effect within a few seconds.
-	SetDefaultAccess(context.Context, *connect.Request[v1.SetDefaultAccessRequest]) (*connect.Response[v1.SetDefaultAccessResponse], error)
+	SetDefaultAccess(context.Context, *v1.SetDefaultAccessRequest) (*v1.SetDefaultAccessResponse, error)
 	// AllowCallers adds entries to a service's allowed callers, and keeps the rest of its policy.
-	AllowCallers(context.Context, *connect.Request[v1.AllowCallersRequest]) (*connect.Response[v1.AllowCallersResponse], error)
+	AllowCallers(context.Context, *v1.AllowCallersRequest) (*v1.AllowCallersResponse, error)
 }
 
 // NewCallerAPIServiceClient constructs a client for the fairlead.v1.CallerAPIService service. By
@@ -94,28 +94,40 @@ type callerAPIServiceClient struct {
 }
 
 // GetDefaultAccess calls fairlead.v1.CallerAPIService.GetDefaultAccess.
-func (c *callerAPIServiceClient) GetDefaultAccess(ctx context.Context, req *connect.Request[v1.GetDefaultAccessRequest]) (*connect.Response[v1.GetDefaultAccessResponse], error) {
-	return c.getDefaultAccess.CallUnary(ctx, req)
+func (c *callerAPIServiceClient) GetDefaultAccess(ctx context.Context, req *v1.GetDefaultAccessRequest) (*v1.GetDefaultAccessResponse, error) {
+	response, err := c.getDefaultAccess.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetDefaultAccess calls fairlead.v1.CallerAPIService.SetDefaultAccess.
-func (c *callerAPIServiceClient) SetDefaultAccess(ctx context.Context, req *connect.Request[v1.SetDefaultAccessRequest]) (*connect.Response[v1.SetDefaultAccessResponse], error) {
-	return c.setDefaultAccess.CallUnary(ctx, req)
+func (c *callerAPIServiceClient) SetDefaultAccess(ctx context.Context, req *v1.SetDefaultAccessRequest) (*v1.SetDefaultAccessResponse, error) {
+	response, err := c.setDefaultAccess.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // AllowCallers calls fairlead.v1.CallerAPIService.AllowCallers.
-func (c *callerAPIServiceClient) AllowCallers(ctx context.Context, req *connect.Request[v1.AllowCallersRequest]) (*connect.Response[v1.AllowCallersResponse], error) {
-	return c.allowCallers.CallUnary(ctx, req)
+func (c *callerAPIServiceClient) AllowCallers(ctx context.Context, req *v1.AllowCallersRequest) (*v1.AllowCallersResponse, error) {
+	response, err := c.allowCallers.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CallerAPIServiceHandler is an implementation of the fairlead.v1.CallerAPIService service.
 type CallerAPIServiceHandler interface {
 	// GetDefaultAccess returns the region's mode and the callers that deny rejects or would reject.
-	GetDefaultAccess(context.Context, *connect.Request[v1.GetDefaultAccessRequest]) (*connect.Response[v1.GetDefaultAccessResponse], error)
+	GetDefaultAccess(context.Context, *v1.GetDefaultAccessRequest) (*v1.GetDefaultAccessResponse, error)
 	// SetDefaultAccess sets the region's mode. It takes effect within a few seconds.
-	SetDefaultAccess(context.Context, *connect.Request[v1.SetDefaultAccessRequest]) (*connect.Response[v1.SetDefaultAccessResponse], error)
+	SetDefaultAccess(context.Context, *v1.SetDefaultAccessRequest) (*v1.SetDefaultAccessResponse, error)
 	// AllowCallers adds entries to a service's allowed callers, and keeps the rest of its policy.
-	AllowCallers(context.Context, *connect.Request[v1.AllowCallersRequest]) (*connect.Response[v1.AllowCallersResponse], error)
+	AllowCallers(context.Context, *v1.AllowCallersRequest) (*v1.AllowCallersResponse, error)
 }
 
 // NewCallerAPIServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -125,19 +137,19 @@ type CallerAPIServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewCallerAPIServiceHandler(svc CallerAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	callerAPIServiceMethods := v1.File_fairlead_v1_callers_proto.Services().ByName("CallerAPIService").Methods()
-	callerAPIServiceGetDefaultAccessHandler := connect.NewUnaryHandler(
+	callerAPIServiceGetDefaultAccessHandler := connect.NewUnaryHandlerSimple(
 		CallerAPIServiceGetDefaultAccessProcedure,
 		svc.GetDefaultAccess,
 		connect.WithSchema(callerAPIServiceMethods.ByName("GetDefaultAccess")),
 		connect.WithHandlerOptions(opts...),
 	)
-	callerAPIServiceSetDefaultAccessHandler := connect.NewUnaryHandler(
+	callerAPIServiceSetDefaultAccessHandler := connect.NewUnaryHandlerSimple(
 		CallerAPIServiceSetDefaultAccessProcedure,
 		svc.SetDefaultAccess,
 		connect.WithSchema(callerAPIServiceMethods.ByName("SetDefaultAccess")),
 		connect.WithHandlerOptions(opts...),
 	)
-	callerAPIServiceAllowCallersHandler := connect.NewUnaryHandler(
+	callerAPIServiceAllowCallersHandler := connect.NewUnaryHandlerSimple(
 		CallerAPIServiceAllowCallersProcedure,
 		svc.AllowCallers,
 		connect.WithSchema(callerAPIServiceMethods.ByName("AllowCallers")),
@@ -160,14 +172,14 @@ func NewCallerAPIServiceHandler(svc CallerAPIServiceHandler, opts ...connect.Han
 // UnimplementedCallerAPIServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedCallerAPIServiceHandler struct{}
 
-func (UnimplementedCallerAPIServiceHandler) GetDefaultAccess(context.Context, *connect.Request[v1.GetDefaultAccessRequest]) (*connect.Response[v1.GetDefaultAccessResponse], error) {
+func (UnimplementedCallerAPIServiceHandler) GetDefaultAccess(context.Context, *v1.GetDefaultAccessRequest) (*v1.GetDefaultAccessResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.CallerAPIService.GetDefaultAccess is not implemented"))
 }
 
-func (UnimplementedCallerAPIServiceHandler) SetDefaultAccess(context.Context, *connect.Request[v1.SetDefaultAccessRequest]) (*connect.Response[v1.SetDefaultAccessResponse], error) {
+func (UnimplementedCallerAPIServiceHandler) SetDefaultAccess(context.Context, *v1.SetDefaultAccessRequest) (*v1.SetDefaultAccessResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.CallerAPIService.SetDefaultAccess is not implemented"))
 }
 
-func (UnimplementedCallerAPIServiceHandler) AllowCallers(context.Context, *connect.Request[v1.AllowCallersRequest]) (*connect.Response[v1.AllowCallersResponse], error) {
+func (UnimplementedCallerAPIServiceHandler) AllowCallers(context.Context, *v1.AllowCallersRequest) (*v1.AllowCallersResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.CallerAPIService.AllowCallers is not implemented"))
 }

@@ -41,7 +41,7 @@ const (
 type CreditServiceClient interface {
 	// Exchange is a long-lived stream that transfers credits. A credit allows one concurrent request
 	// to an instance and is owned by one gateway at a time.
-	Exchange(context.Context) *connect.BidiStreamForClient[v1.ExchangeRequest, v1.ExchangeResponse]
+	Exchange(context.Context) (*connect.BidiStreamForClientSimple[v1.ExchangeRequest, v1.ExchangeResponse], error)
 }
 
 // NewCreditServiceClient constructs a client for the fairlead.v1.CreditService service. By default,
@@ -70,8 +70,8 @@ type creditServiceClient struct {
 }
 
 // Exchange calls fairlead.v1.CreditService.Exchange.
-func (c *creditServiceClient) Exchange(ctx context.Context) *connect.BidiStreamForClient[v1.ExchangeRequest, v1.ExchangeResponse] {
-	return c.exchange.CallBidiStream(ctx)
+func (c *creditServiceClient) Exchange(ctx context.Context) (*connect.BidiStreamForClientSimple[v1.ExchangeRequest, v1.ExchangeResponse], error) {
+	return c.exchange.CallBidiStreamSimple(ctx)
 }
 
 // CreditServiceHandler is an implementation of the fairlead.v1.CreditService service.

@@ -113,61 +113,61 @@ const (
 // DiscoveryAPIServiceClient is a client for the fairlead.v1.DiscoveryAPIService service.
 type DiscoveryAPIServiceClient interface {
 	// ListInstances returns the verdict of each instance of a service.
-	ListInstances(context.Context, *connect.Request[v1.ListInstancesRequest]) (*connect.Response[v1.ListInstancesResponse], error)
+	ListInstances(context.Context, *v1.ListInstancesRequest) (*v1.ListInstancesResponse, error)
 	// ExplainInstance returns the evidence and rule behind a verdict, and what would change it.
-	ExplainInstance(context.Context, *connect.Request[v1.ExplainInstanceRequest]) (*connect.Response[v1.ExplainInstanceResponse], error)
+	ExplainInstance(context.Context, *v1.ExplainInstanceRequest) (*v1.ExplainInstanceResponse, error)
 	// GetEvidenceHistory replays an instance's recent evidence, and returns the figures that its health
 	// contract was applied to. It reads the evidence of the whole region for the period.
-	GetEvidenceHistory(context.Context, *connect.Request[v1.GetEvidenceHistoryRequest]) (*connect.Response[v1.GetEvidenceHistoryResponse], error)
+	GetEvidenceHistory(context.Context, *v1.GetEvidenceHistoryRequest) (*v1.GetEvidenceHistoryResponse, error)
 	// GetTrafficHistory returns a service's request rates and latency for the last 30 minutes, or since
 	// the leader was elected.
-	GetTrafficHistory(context.Context, *connect.Request[v1.GetTrafficHistoryRequest]) (*connect.Response[v1.GetTrafficHistoryResponse], error)
+	GetTrafficHistory(context.Context, *v1.GetTrafficHistoryRequest) (*v1.GetTrafficHistoryResponse, error)
 	// ListTransitions returns the history of verdict changes, oldest first.
-	ListTransitions(context.Context, *connect.Request[v1.ListTransitionsRequest]) (*connect.Response[v1.ListTransitionsResponse], error)
+	ListTransitions(context.Context, *v1.ListTransitionsRequest) (*v1.ListTransitionsResponse, error)
 	// GetContract returns a service's effective health contract.
-	GetContract(context.Context, *connect.Request[v1.GetContractRequest]) (*connect.Response[v1.GetContractResponse], error)
+	GetContract(context.Context, *v1.GetContractRequest) (*v1.GetContractResponse, error)
 	// SetContract replaces a health contract. Unset fields use the defaults. An unsafe contract is
 	// rejected.
-	SetContract(context.Context, *connect.Request[v1.SetContractRequest]) (*connect.Response[v1.SetContractResponse], error)
+	SetContract(context.Context, *v1.SetContractRequest) (*v1.SetContractResponse, error)
 	// ListProbers returns the status of every prober.
-	ListProbers(context.Context, *connect.Request[v1.ListProbersRequest]) (*connect.Response[v1.ListProbersResponse], error)
+	ListProbers(context.Context, *v1.ListProbersRequest) (*v1.ListProbersResponse, error)
 	// ListFlaps returns the instances quarantined for flapping and the transitions that caused it.
-	ListFlaps(context.Context, *connect.Request[v1.ListFlapsRequest]) (*connect.Response[v1.ListFlapsResponse], error)
+	ListFlaps(context.Context, *v1.ListFlapsRequest) (*v1.ListFlapsResponse, error)
 	// DiffRuntime compares the instances that each source reports with the registry.
-	DiffRuntime(context.Context, *connect.Request[v1.DiffRuntimeRequest]) (*connect.Response[v1.DiffRuntimeResponse], error)
+	DiffRuntime(context.Context, *v1.DiffRuntimeRequest) (*v1.DiffRuntimeResponse, error)
 	// TestContract replays retained evidence against a proposed contract, without applying it.
-	TestContract(context.Context, *connect.Request[v1.TestContractRequest]) (*connect.Response[v1.TestContractResponse], error)
+	TestContract(context.Context, *v1.TestContractRequest) (*v1.TestContractResponse, error)
 	// SetStaticService replaces the endpoints of a static service. An empty list deletes the service.
-	SetStaticService(context.Context, *connect.Request[v1.SetStaticServiceRequest]) (*connect.Response[v1.SetStaticServiceResponse], error)
-	ListStaticServices(context.Context, *connect.Request[v1.ListStaticServicesRequest]) (*connect.Response[v1.ListStaticServicesResponse], error)
+	SetStaticService(context.Context, *v1.SetStaticServiceRequest) (*v1.SetStaticServiceResponse, error)
+	ListStaticServices(context.Context, *v1.ListStaticServicesRequest) (*v1.ListStaticServicesResponse, error)
 	// GetPolicy returns a service's effective policy.
-	GetPolicy(context.Context, *connect.Request[v1.GetPolicyRequest]) (*connect.Response[v1.GetPolicyResponse], error)
+	GetPolicy(context.Context, *v1.GetPolicyRequest) (*v1.GetPolicyResponse, error)
 	// SetPolicy replaces a policy. Unset fields use the defaults. An unsafe policy is rejected unless
 	// force is set.
-	SetPolicy(context.Context, *connect.Request[v1.SetPolicyRequest]) (*connect.Response[v1.SetPolicyResponse], error)
+	SetPolicy(context.Context, *v1.SetPolicyRequest) (*v1.SetPolicyResponse, error)
 	// SetDisruptionBudget changes one field of a service's policy, and keeps the others.
-	SetDisruptionBudget(context.Context, *connect.Request[v1.SetDisruptionBudgetRequest]) (*connect.Response[v1.SetDisruptionBudgetResponse], error)
+	SetDisruptionBudget(context.Context, *v1.SetDisruptionBudgetRequest) (*v1.SetDisruptionBudgetResponse, error)
 	// SetFailover changes the failover field of a service's policy, and keeps the others. The service
 	// need not run in this region.
-	SetFailover(context.Context, *connect.Request[v1.SetFailoverRequest]) (*connect.Response[v1.SetFailoverResponse], error)
+	SetFailover(context.Context, *v1.SetFailoverRequest) (*v1.SetFailoverResponse, error)
 	// DecideGuard records an operator's decision on fraction guards that are active in hold mode.
-	DecideGuard(context.Context, *connect.Request[v1.DecideGuardRequest]) (*connect.Response[v1.DecideGuardResponse], error)
+	DecideGuard(context.Context, *v1.DecideGuardRequest) (*v1.DecideGuardResponse, error)
 	// ListSubscribers returns a service's subscribers and the view version that each uses.
-	ListSubscribers(context.Context, *connect.Request[v1.ListSubscribersRequest]) (*connect.Response[v1.ListSubscribersResponse], error)
+	ListSubscribers(context.Context, *v1.ListSubscribersRequest) (*v1.ListSubscribersResponse, error)
 	// ListRouters returns the gateways and clients that may route a service's requests, and whether
 	// each is up to date. Planned stops wait for those that are not.
-	ListRouters(context.Context, *connect.Request[v1.ListRoutersRequest]) (*connect.Response[v1.ListRoutersResponse], error)
+	ListRouters(context.Context, *v1.ListRoutersRequest) (*v1.ListRoutersResponse, error)
 	// GetPropagation returns the acknowledgement latency of a service's views and its SLO status.
-	GetPropagation(context.Context, *connect.Request[v1.GetPropagationRequest]) (*connect.Response[v1.GetPropagationResponse], error)
+	GetPropagation(context.Context, *v1.GetPropagationRequest) (*v1.GetPropagationResponse, error)
 	// PrepareDrill checks whether a drill can start and warns about clients that it could disrupt.
-	PrepareDrill(context.Context, *connect.Request[v1.PrepareDrillRequest]) (*connect.Response[v1.PrepareDrillResponse], error)
+	PrepareDrill(context.Context, *v1.PrepareDrillRequest) (*v1.PrepareDrillResponse, error)
 	// StartDrill simulates a control-plane outage on the live cluster: the server stops serving
 	// streams and stops leading until the drill expires.
-	StartDrill(context.Context, *connect.Request[v1.StartDrillRequest]) (*connect.Response[v1.StartDrillResponse], error)
+	StartDrill(context.Context, *v1.StartDrillRequest) (*v1.StartDrillResponse, error)
 	// GetDrill returns the status of the latest drill.
-	GetDrill(context.Context, *connect.Request[v1.GetDrillRequest]) (*connect.Response[v1.GetDrillResponse], error)
+	GetDrill(context.Context, *v1.GetDrillRequest) (*v1.GetDrillResponse, error)
 	// StopDrill stops the simulated outage early.
-	StopDrill(context.Context, *connect.Request[v1.StopDrillRequest]) (*connect.Response[v1.StopDrillResponse], error)
+	StopDrill(context.Context, *v1.StopDrillRequest) (*v1.StopDrillResponse, error)
 }
 
 // NewDiscoveryAPIServiceClient constructs a client for the fairlead.v1.DiscoveryAPIService service.
@@ -364,188 +364,288 @@ type discoveryAPIServiceClient struct {
 }
 
 // ListInstances calls fairlead.v1.DiscoveryAPIService.ListInstances.
-func (c *discoveryAPIServiceClient) ListInstances(ctx context.Context, req *connect.Request[v1.ListInstancesRequest]) (*connect.Response[v1.ListInstancesResponse], error) {
-	return c.listInstances.CallUnary(ctx, req)
+func (c *discoveryAPIServiceClient) ListInstances(ctx context.Context, req *v1.ListInstancesRequest) (*v1.ListInstancesResponse, error) {
+	response, err := c.listInstances.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ExplainInstance calls fairlead.v1.DiscoveryAPIService.ExplainInstance.
-func (c *discoveryAPIServiceClient) ExplainInstance(ctx context.Context, req *connect.Request[v1.ExplainInstanceRequest]) (*connect.Response[v1.ExplainInstanceResponse], error) {
-	return c.explainInstance.CallUnary(ctx, req)
+func (c *discoveryAPIServiceClient) ExplainInstance(ctx context.Context, req *v1.ExplainInstanceRequest) (*v1.ExplainInstanceResponse, error) {
+	response, err := c.explainInstance.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetEvidenceHistory calls fairlead.v1.DiscoveryAPIService.GetEvidenceHistory.
-func (c *discoveryAPIServiceClient) GetEvidenceHistory(ctx context.Context, req *connect.Request[v1.GetEvidenceHistoryRequest]) (*connect.Response[v1.GetEvidenceHistoryResponse], error) {
-	return c.getEvidenceHistory.CallUnary(ctx, req)
+func (c *discoveryAPIServiceClient) GetEvidenceHistory(ctx context.Context, req *v1.GetEvidenceHistoryRequest) (*v1.GetEvidenceHistoryResponse, error) {
+	response, err := c.getEvidenceHistory.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetTrafficHistory calls fairlead.v1.DiscoveryAPIService.GetTrafficHistory.
-func (c *discoveryAPIServiceClient) GetTrafficHistory(ctx context.Context, req *connect.Request[v1.GetTrafficHistoryRequest]) (*connect.Response[v1.GetTrafficHistoryResponse], error) {
-	return c.getTrafficHistory.CallUnary(ctx, req)
+func (c *discoveryAPIServiceClient) GetTrafficHistory(ctx context.Context, req *v1.GetTrafficHistoryRequest) (*v1.GetTrafficHistoryResponse, error) {
+	response, err := c.getTrafficHistory.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListTransitions calls fairlead.v1.DiscoveryAPIService.ListTransitions.
-func (c *discoveryAPIServiceClient) ListTransitions(ctx context.Context, req *connect.Request[v1.ListTransitionsRequest]) (*connect.Response[v1.ListTransitionsResponse], error) {
-	return c.listTransitions.CallUnary(ctx, req)
+func (c *discoveryAPIServiceClient) ListTransitions(ctx context.Context, req *v1.ListTransitionsRequest) (*v1.ListTransitionsResponse, error) {
+	response, err := c.listTransitions.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetContract calls fairlead.v1.DiscoveryAPIService.GetContract.
-func (c *discoveryAPIServiceClient) GetContract(ctx context.Context, req *connect.Request[v1.GetContractRequest]) (*connect.Response[v1.GetContractResponse], error) {
-	return c.getContract.CallUnary(ctx, req)
+func (c *discoveryAPIServiceClient) GetContract(ctx context.Context, req *v1.GetContractRequest) (*v1.GetContractResponse, error) {
+	response, err := c.getContract.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetContract calls fairlead.v1.DiscoveryAPIService.SetContract.
-func (c *discoveryAPIServiceClient) SetContract(ctx context.Context, req *connect.Request[v1.SetContractRequest]) (*connect.Response[v1.SetContractResponse], error) {
-	return c.setContract.CallUnary(ctx, req)
+func (c *discoveryAPIServiceClient) SetContract(ctx context.Context, req *v1.SetContractRequest) (*v1.SetContractResponse, error) {
+	response, err := c.setContract.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListProbers calls fairlead.v1.DiscoveryAPIService.ListProbers.
-func (c *discoveryAPIServiceClient) ListProbers(ctx context.Context, req *connect.Request[v1.ListProbersRequest]) (*connect.Response[v1.ListProbersResponse], error) {
-	return c.listProbers.CallUnary(ctx, req)
+func (c *discoveryAPIServiceClient) ListProbers(ctx context.Context, req *v1.ListProbersRequest) (*v1.ListProbersResponse, error) {
+	response, err := c.listProbers.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListFlaps calls fairlead.v1.DiscoveryAPIService.ListFlaps.
-func (c *discoveryAPIServiceClient) ListFlaps(ctx context.Context, req *connect.Request[v1.ListFlapsRequest]) (*connect.Response[v1.ListFlapsResponse], error) {
-	return c.listFlaps.CallUnary(ctx, req)
+func (c *discoveryAPIServiceClient) ListFlaps(ctx context.Context, req *v1.ListFlapsRequest) (*v1.ListFlapsResponse, error) {
+	response, err := c.listFlaps.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DiffRuntime calls fairlead.v1.DiscoveryAPIService.DiffRuntime.
-func (c *discoveryAPIServiceClient) DiffRuntime(ctx context.Context, req *connect.Request[v1.DiffRuntimeRequest]) (*connect.Response[v1.DiffRuntimeResponse], error) {
-	return c.diffRuntime.CallUnary(ctx, req)
+func (c *discoveryAPIServiceClient) DiffRuntime(ctx context.Context, req *v1.DiffRuntimeRequest) (*v1.DiffRuntimeResponse, error) {
+	response, err := c.diffRuntime.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // TestContract calls fairlead.v1.DiscoveryAPIService.TestContract.
-func (c *discoveryAPIServiceClient) TestContract(ctx context.Context, req *connect.Request[v1.TestContractRequest]) (*connect.Response[v1.TestContractResponse], error) {
-	return c.testContract.CallUnary(ctx, req)
+func (c *discoveryAPIServiceClient) TestContract(ctx context.Context, req *v1.TestContractRequest) (*v1.TestContractResponse, error) {
+	response, err := c.testContract.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetStaticService calls fairlead.v1.DiscoveryAPIService.SetStaticService.
-func (c *discoveryAPIServiceClient) SetStaticService(ctx context.Context, req *connect.Request[v1.SetStaticServiceRequest]) (*connect.Response[v1.SetStaticServiceResponse], error) {
-	return c.setStaticService.CallUnary(ctx, req)
+func (c *discoveryAPIServiceClient) SetStaticService(ctx context.Context, req *v1.SetStaticServiceRequest) (*v1.SetStaticServiceResponse, error) {
+	response, err := c.setStaticService.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListStaticServices calls fairlead.v1.DiscoveryAPIService.ListStaticServices.
-func (c *discoveryAPIServiceClient) ListStaticServices(ctx context.Context, req *connect.Request[v1.ListStaticServicesRequest]) (*connect.Response[v1.ListStaticServicesResponse], error) {
-	return c.listStaticServices.CallUnary(ctx, req)
+func (c *discoveryAPIServiceClient) ListStaticServices(ctx context.Context, req *v1.ListStaticServicesRequest) (*v1.ListStaticServicesResponse, error) {
+	response, err := c.listStaticServices.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetPolicy calls fairlead.v1.DiscoveryAPIService.GetPolicy.
-func (c *discoveryAPIServiceClient) GetPolicy(ctx context.Context, req *connect.Request[v1.GetPolicyRequest]) (*connect.Response[v1.GetPolicyResponse], error) {
-	return c.getPolicy.CallUnary(ctx, req)
+func (c *discoveryAPIServiceClient) GetPolicy(ctx context.Context, req *v1.GetPolicyRequest) (*v1.GetPolicyResponse, error) {
+	response, err := c.getPolicy.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetPolicy calls fairlead.v1.DiscoveryAPIService.SetPolicy.
-func (c *discoveryAPIServiceClient) SetPolicy(ctx context.Context, req *connect.Request[v1.SetPolicyRequest]) (*connect.Response[v1.SetPolicyResponse], error) {
-	return c.setPolicy.CallUnary(ctx, req)
+func (c *discoveryAPIServiceClient) SetPolicy(ctx context.Context, req *v1.SetPolicyRequest) (*v1.SetPolicyResponse, error) {
+	response, err := c.setPolicy.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetDisruptionBudget calls fairlead.v1.DiscoveryAPIService.SetDisruptionBudget.
-func (c *discoveryAPIServiceClient) SetDisruptionBudget(ctx context.Context, req *connect.Request[v1.SetDisruptionBudgetRequest]) (*connect.Response[v1.SetDisruptionBudgetResponse], error) {
-	return c.setDisruptionBudget.CallUnary(ctx, req)
+func (c *discoveryAPIServiceClient) SetDisruptionBudget(ctx context.Context, req *v1.SetDisruptionBudgetRequest) (*v1.SetDisruptionBudgetResponse, error) {
+	response, err := c.setDisruptionBudget.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetFailover calls fairlead.v1.DiscoveryAPIService.SetFailover.
-func (c *discoveryAPIServiceClient) SetFailover(ctx context.Context, req *connect.Request[v1.SetFailoverRequest]) (*connect.Response[v1.SetFailoverResponse], error) {
-	return c.setFailover.CallUnary(ctx, req)
+func (c *discoveryAPIServiceClient) SetFailover(ctx context.Context, req *v1.SetFailoverRequest) (*v1.SetFailoverResponse, error) {
+	response, err := c.setFailover.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DecideGuard calls fairlead.v1.DiscoveryAPIService.DecideGuard.
-func (c *discoveryAPIServiceClient) DecideGuard(ctx context.Context, req *connect.Request[v1.DecideGuardRequest]) (*connect.Response[v1.DecideGuardResponse], error) {
-	return c.decideGuard.CallUnary(ctx, req)
+func (c *discoveryAPIServiceClient) DecideGuard(ctx context.Context, req *v1.DecideGuardRequest) (*v1.DecideGuardResponse, error) {
+	response, err := c.decideGuard.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListSubscribers calls fairlead.v1.DiscoveryAPIService.ListSubscribers.
-func (c *discoveryAPIServiceClient) ListSubscribers(ctx context.Context, req *connect.Request[v1.ListSubscribersRequest]) (*connect.Response[v1.ListSubscribersResponse], error) {
-	return c.listSubscribers.CallUnary(ctx, req)
+func (c *discoveryAPIServiceClient) ListSubscribers(ctx context.Context, req *v1.ListSubscribersRequest) (*v1.ListSubscribersResponse, error) {
+	response, err := c.listSubscribers.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListRouters calls fairlead.v1.DiscoveryAPIService.ListRouters.
-func (c *discoveryAPIServiceClient) ListRouters(ctx context.Context, req *connect.Request[v1.ListRoutersRequest]) (*connect.Response[v1.ListRoutersResponse], error) {
-	return c.listRouters.CallUnary(ctx, req)
+func (c *discoveryAPIServiceClient) ListRouters(ctx context.Context, req *v1.ListRoutersRequest) (*v1.ListRoutersResponse, error) {
+	response, err := c.listRouters.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetPropagation calls fairlead.v1.DiscoveryAPIService.GetPropagation.
-func (c *discoveryAPIServiceClient) GetPropagation(ctx context.Context, req *connect.Request[v1.GetPropagationRequest]) (*connect.Response[v1.GetPropagationResponse], error) {
-	return c.getPropagation.CallUnary(ctx, req)
+func (c *discoveryAPIServiceClient) GetPropagation(ctx context.Context, req *v1.GetPropagationRequest) (*v1.GetPropagationResponse, error) {
+	response, err := c.getPropagation.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // PrepareDrill calls fairlead.v1.DiscoveryAPIService.PrepareDrill.
-func (c *discoveryAPIServiceClient) PrepareDrill(ctx context.Context, req *connect.Request[v1.PrepareDrillRequest]) (*connect.Response[v1.PrepareDrillResponse], error) {
-	return c.prepareDrill.CallUnary(ctx, req)
+func (c *discoveryAPIServiceClient) PrepareDrill(ctx context.Context, req *v1.PrepareDrillRequest) (*v1.PrepareDrillResponse, error) {
+	response, err := c.prepareDrill.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // StartDrill calls fairlead.v1.DiscoveryAPIService.StartDrill.
-func (c *discoveryAPIServiceClient) StartDrill(ctx context.Context, req *connect.Request[v1.StartDrillRequest]) (*connect.Response[v1.StartDrillResponse], error) {
-	return c.startDrill.CallUnary(ctx, req)
+func (c *discoveryAPIServiceClient) StartDrill(ctx context.Context, req *v1.StartDrillRequest) (*v1.StartDrillResponse, error) {
+	response, err := c.startDrill.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetDrill calls fairlead.v1.DiscoveryAPIService.GetDrill.
-func (c *discoveryAPIServiceClient) GetDrill(ctx context.Context, req *connect.Request[v1.GetDrillRequest]) (*connect.Response[v1.GetDrillResponse], error) {
-	return c.getDrill.CallUnary(ctx, req)
+func (c *discoveryAPIServiceClient) GetDrill(ctx context.Context, req *v1.GetDrillRequest) (*v1.GetDrillResponse, error) {
+	response, err := c.getDrill.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // StopDrill calls fairlead.v1.DiscoveryAPIService.StopDrill.
-func (c *discoveryAPIServiceClient) StopDrill(ctx context.Context, req *connect.Request[v1.StopDrillRequest]) (*connect.Response[v1.StopDrillResponse], error) {
-	return c.stopDrill.CallUnary(ctx, req)
+func (c *discoveryAPIServiceClient) StopDrill(ctx context.Context, req *v1.StopDrillRequest) (*v1.StopDrillResponse, error) {
+	response, err := c.stopDrill.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DiscoveryAPIServiceHandler is an implementation of the fairlead.v1.DiscoveryAPIService service.
 type DiscoveryAPIServiceHandler interface {
 	// ListInstances returns the verdict of each instance of a service.
-	ListInstances(context.Context, *connect.Request[v1.ListInstancesRequest]) (*connect.Response[v1.ListInstancesResponse], error)
+	ListInstances(context.Context, *v1.ListInstancesRequest) (*v1.ListInstancesResponse, error)
 	// ExplainInstance returns the evidence and rule behind a verdict, and what would change it.
-	ExplainInstance(context.Context, *connect.Request[v1.ExplainInstanceRequest]) (*connect.Response[v1.ExplainInstanceResponse], error)
+	ExplainInstance(context.Context, *v1.ExplainInstanceRequest) (*v1.ExplainInstanceResponse, error)
 	// GetEvidenceHistory replays an instance's recent evidence, and returns the figures that its health
 	// contract was applied to. It reads the evidence of the whole region for the period.
-	GetEvidenceHistory(context.Context, *connect.Request[v1.GetEvidenceHistoryRequest]) (*connect.Response[v1.GetEvidenceHistoryResponse], error)
+	GetEvidenceHistory(context.Context, *v1.GetEvidenceHistoryRequest) (*v1.GetEvidenceHistoryResponse, error)
 	// GetTrafficHistory returns a service's request rates and latency for the last 30 minutes, or since
 	// the leader was elected.
-	GetTrafficHistory(context.Context, *connect.Request[v1.GetTrafficHistoryRequest]) (*connect.Response[v1.GetTrafficHistoryResponse], error)
+	GetTrafficHistory(context.Context, *v1.GetTrafficHistoryRequest) (*v1.GetTrafficHistoryResponse, error)
 	// ListTransitions returns the history of verdict changes, oldest first.
-	ListTransitions(context.Context, *connect.Request[v1.ListTransitionsRequest]) (*connect.Response[v1.ListTransitionsResponse], error)
+	ListTransitions(context.Context, *v1.ListTransitionsRequest) (*v1.ListTransitionsResponse, error)
 	// GetContract returns a service's effective health contract.
-	GetContract(context.Context, *connect.Request[v1.GetContractRequest]) (*connect.Response[v1.GetContractResponse], error)
+	GetContract(context.Context, *v1.GetContractRequest) (*v1.GetContractResponse, error)
 	// SetContract replaces a health contract. Unset fields use the defaults. An unsafe contract is
 	// rejected.
-	SetContract(context.Context, *connect.Request[v1.SetContractRequest]) (*connect.Response[v1.SetContractResponse], error)
+	SetContract(context.Context, *v1.SetContractRequest) (*v1.SetContractResponse, error)
 	// ListProbers returns the status of every prober.
-	ListProbers(context.Context, *connect.Request[v1.ListProbersRequest]) (*connect.Response[v1.ListProbersResponse], error)
+	ListProbers(context.Context, *v1.ListProbersRequest) (*v1.ListProbersResponse, error)
 	// ListFlaps returns the instances quarantined for flapping and the transitions that caused it.
-	ListFlaps(context.Context, *connect.Request[v1.ListFlapsRequest]) (*connect.Response[v1.ListFlapsResponse], error)
+	ListFlaps(context.Context, *v1.ListFlapsRequest) (*v1.ListFlapsResponse, error)
 	// DiffRuntime compares the instances that each source reports with the registry.
-	DiffRuntime(context.Context, *connect.Request[v1.DiffRuntimeRequest]) (*connect.Response[v1.DiffRuntimeResponse], error)
+	DiffRuntime(context.Context, *v1.DiffRuntimeRequest) (*v1.DiffRuntimeResponse, error)
 	// TestContract replays retained evidence against a proposed contract, without applying it.
-	TestContract(context.Context, *connect.Request[v1.TestContractRequest]) (*connect.Response[v1.TestContractResponse], error)
+	TestContract(context.Context, *v1.TestContractRequest) (*v1.TestContractResponse, error)
 	// SetStaticService replaces the endpoints of a static service. An empty list deletes the service.
-	SetStaticService(context.Context, *connect.Request[v1.SetStaticServiceRequest]) (*connect.Response[v1.SetStaticServiceResponse], error)
-	ListStaticServices(context.Context, *connect.Request[v1.ListStaticServicesRequest]) (*connect.Response[v1.ListStaticServicesResponse], error)
+	SetStaticService(context.Context, *v1.SetStaticServiceRequest) (*v1.SetStaticServiceResponse, error)
+	ListStaticServices(context.Context, *v1.ListStaticServicesRequest) (*v1.ListStaticServicesResponse, error)
 	// GetPolicy returns a service's effective policy.
-	GetPolicy(context.Context, *connect.Request[v1.GetPolicyRequest]) (*connect.Response[v1.GetPolicyResponse], error)
+	GetPolicy(context.Context, *v1.GetPolicyRequest) (*v1.GetPolicyResponse, error)
 	// SetPolicy replaces a policy. Unset fields use the defaults. An unsafe policy is rejected unless
 	// force is set.
-	SetPolicy(context.Context, *connect.Request[v1.SetPolicyRequest]) (*connect.Response[v1.SetPolicyResponse], error)
+	SetPolicy(context.Context, *v1.SetPolicyRequest) (*v1.SetPolicyResponse, error)
 	// SetDisruptionBudget changes one field of a service's policy, and keeps the others.
-	SetDisruptionBudget(context.Context, *connect.Request[v1.SetDisruptionBudgetRequest]) (*connect.Response[v1.SetDisruptionBudgetResponse], error)
+	SetDisruptionBudget(context.Context, *v1.SetDisruptionBudgetRequest) (*v1.SetDisruptionBudgetResponse, error)
 	// SetFailover changes the failover field of a service's policy, and keeps the others. The service
 	// need not run in this region.
-	SetFailover(context.Context, *connect.Request[v1.SetFailoverRequest]) (*connect.Response[v1.SetFailoverResponse], error)
+	SetFailover(context.Context, *v1.SetFailoverRequest) (*v1.SetFailoverResponse, error)
 	// DecideGuard records an operator's decision on fraction guards that are active in hold mode.
-	DecideGuard(context.Context, *connect.Request[v1.DecideGuardRequest]) (*connect.Response[v1.DecideGuardResponse], error)
+	DecideGuard(context.Context, *v1.DecideGuardRequest) (*v1.DecideGuardResponse, error)
 	// ListSubscribers returns a service's subscribers and the view version that each uses.
-	ListSubscribers(context.Context, *connect.Request[v1.ListSubscribersRequest]) (*connect.Response[v1.ListSubscribersResponse], error)
+	ListSubscribers(context.Context, *v1.ListSubscribersRequest) (*v1.ListSubscribersResponse, error)
 	// ListRouters returns the gateways and clients that may route a service's requests, and whether
 	// each is up to date. Planned stops wait for those that are not.
-	ListRouters(context.Context, *connect.Request[v1.ListRoutersRequest]) (*connect.Response[v1.ListRoutersResponse], error)
+	ListRouters(context.Context, *v1.ListRoutersRequest) (*v1.ListRoutersResponse, error)
 	// GetPropagation returns the acknowledgement latency of a service's views and its SLO status.
-	GetPropagation(context.Context, *connect.Request[v1.GetPropagationRequest]) (*connect.Response[v1.GetPropagationResponse], error)
+	GetPropagation(context.Context, *v1.GetPropagationRequest) (*v1.GetPropagationResponse, error)
 	// PrepareDrill checks whether a drill can start and warns about clients that it could disrupt.
-	PrepareDrill(context.Context, *connect.Request[v1.PrepareDrillRequest]) (*connect.Response[v1.PrepareDrillResponse], error)
+	PrepareDrill(context.Context, *v1.PrepareDrillRequest) (*v1.PrepareDrillResponse, error)
 	// StartDrill simulates a control-plane outage on the live cluster: the server stops serving
 	// streams and stops leading until the drill expires.
-	StartDrill(context.Context, *connect.Request[v1.StartDrillRequest]) (*connect.Response[v1.StartDrillResponse], error)
+	StartDrill(context.Context, *v1.StartDrillRequest) (*v1.StartDrillResponse, error)
 	// GetDrill returns the status of the latest drill.
-	GetDrill(context.Context, *connect.Request[v1.GetDrillRequest]) (*connect.Response[v1.GetDrillResponse], error)
+	GetDrill(context.Context, *v1.GetDrillRequest) (*v1.GetDrillResponse, error)
 	// StopDrill stops the simulated outage early.
-	StopDrill(context.Context, *connect.Request[v1.StopDrillRequest]) (*connect.Response[v1.StopDrillResponse], error)
+	StopDrill(context.Context, *v1.StopDrillRequest) (*v1.StopDrillResponse, error)
 }
 
 // NewDiscoveryAPIServiceHandler builds an HTTP handler from the service implementation. It returns
@@ -555,151 +655,151 @@ type DiscoveryAPIServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewDiscoveryAPIServiceHandler(svc DiscoveryAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	discoveryAPIServiceMethods := v1.File_fairlead_v1_discovery_proto.Services().ByName("DiscoveryAPIService").Methods()
-	discoveryAPIServiceListInstancesHandler := connect.NewUnaryHandler(
+	discoveryAPIServiceListInstancesHandler := connect.NewUnaryHandlerSimple(
 		DiscoveryAPIServiceListInstancesProcedure,
 		svc.ListInstances,
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("ListInstances")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServiceExplainInstanceHandler := connect.NewUnaryHandler(
+	discoveryAPIServiceExplainInstanceHandler := connect.NewUnaryHandlerSimple(
 		DiscoveryAPIServiceExplainInstanceProcedure,
 		svc.ExplainInstance,
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("ExplainInstance")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServiceGetEvidenceHistoryHandler := connect.NewUnaryHandler(
+	discoveryAPIServiceGetEvidenceHistoryHandler := connect.NewUnaryHandlerSimple(
 		DiscoveryAPIServiceGetEvidenceHistoryProcedure,
 		svc.GetEvidenceHistory,
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("GetEvidenceHistory")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServiceGetTrafficHistoryHandler := connect.NewUnaryHandler(
+	discoveryAPIServiceGetTrafficHistoryHandler := connect.NewUnaryHandlerSimple(
 		DiscoveryAPIServiceGetTrafficHistoryProcedure,
 		svc.GetTrafficHistory,
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("GetTrafficHistory")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServiceListTransitionsHandler := connect.NewUnaryHandler(
+	discoveryAPIServiceListTransitionsHandler := connect.NewUnaryHandlerSimple(
 		DiscoveryAPIServiceListTransitionsProcedure,
 		svc.ListTransitions,
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("ListTransitions")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServiceGetContractHandler := connect.NewUnaryHandler(
+	discoveryAPIServiceGetContractHandler := connect.NewUnaryHandlerSimple(
 		DiscoveryAPIServiceGetContractProcedure,
 		svc.GetContract,
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("GetContract")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServiceSetContractHandler := connect.NewUnaryHandler(
+	discoveryAPIServiceSetContractHandler := connect.NewUnaryHandlerSimple(
 		DiscoveryAPIServiceSetContractProcedure,
 		svc.SetContract,
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("SetContract")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServiceListProbersHandler := connect.NewUnaryHandler(
+	discoveryAPIServiceListProbersHandler := connect.NewUnaryHandlerSimple(
 		DiscoveryAPIServiceListProbersProcedure,
 		svc.ListProbers,
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("ListProbers")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServiceListFlapsHandler := connect.NewUnaryHandler(
+	discoveryAPIServiceListFlapsHandler := connect.NewUnaryHandlerSimple(
 		DiscoveryAPIServiceListFlapsProcedure,
 		svc.ListFlaps,
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("ListFlaps")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServiceDiffRuntimeHandler := connect.NewUnaryHandler(
+	discoveryAPIServiceDiffRuntimeHandler := connect.NewUnaryHandlerSimple(
 		DiscoveryAPIServiceDiffRuntimeProcedure,
 		svc.DiffRuntime,
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("DiffRuntime")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServiceTestContractHandler := connect.NewUnaryHandler(
+	discoveryAPIServiceTestContractHandler := connect.NewUnaryHandlerSimple(
 		DiscoveryAPIServiceTestContractProcedure,
 		svc.TestContract,
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("TestContract")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServiceSetStaticServiceHandler := connect.NewUnaryHandler(
+	discoveryAPIServiceSetStaticServiceHandler := connect.NewUnaryHandlerSimple(
 		DiscoveryAPIServiceSetStaticServiceProcedure,
 		svc.SetStaticService,
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("SetStaticService")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServiceListStaticServicesHandler := connect.NewUnaryHandler(
+	discoveryAPIServiceListStaticServicesHandler := connect.NewUnaryHandlerSimple(
 		DiscoveryAPIServiceListStaticServicesProcedure,
 		svc.ListStaticServices,
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("ListStaticServices")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServiceGetPolicyHandler := connect.NewUnaryHandler(
+	discoveryAPIServiceGetPolicyHandler := connect.NewUnaryHandlerSimple(
 		DiscoveryAPIServiceGetPolicyProcedure,
 		svc.GetPolicy,
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("GetPolicy")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServiceSetPolicyHandler := connect.NewUnaryHandler(
+	discoveryAPIServiceSetPolicyHandler := connect.NewUnaryHandlerSimple(
 		DiscoveryAPIServiceSetPolicyProcedure,
 		svc.SetPolicy,
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("SetPolicy")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServiceSetDisruptionBudgetHandler := connect.NewUnaryHandler(
+	discoveryAPIServiceSetDisruptionBudgetHandler := connect.NewUnaryHandlerSimple(
 		DiscoveryAPIServiceSetDisruptionBudgetProcedure,
 		svc.SetDisruptionBudget,
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("SetDisruptionBudget")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServiceSetFailoverHandler := connect.NewUnaryHandler(
+	discoveryAPIServiceSetFailoverHandler := connect.NewUnaryHandlerSimple(
 		DiscoveryAPIServiceSetFailoverProcedure,
 		svc.SetFailover,
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("SetFailover")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServiceDecideGuardHandler := connect.NewUnaryHandler(
+	discoveryAPIServiceDecideGuardHandler := connect.NewUnaryHandlerSimple(
 		DiscoveryAPIServiceDecideGuardProcedure,
 		svc.DecideGuard,
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("DecideGuard")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServiceListSubscribersHandler := connect.NewUnaryHandler(
+	discoveryAPIServiceListSubscribersHandler := connect.NewUnaryHandlerSimple(
 		DiscoveryAPIServiceListSubscribersProcedure,
 		svc.ListSubscribers,
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("ListSubscribers")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServiceListRoutersHandler := connect.NewUnaryHandler(
+	discoveryAPIServiceListRoutersHandler := connect.NewUnaryHandlerSimple(
 		DiscoveryAPIServiceListRoutersProcedure,
 		svc.ListRouters,
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("ListRouters")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServiceGetPropagationHandler := connect.NewUnaryHandler(
+	discoveryAPIServiceGetPropagationHandler := connect.NewUnaryHandlerSimple(
 		DiscoveryAPIServiceGetPropagationProcedure,
 		svc.GetPropagation,
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("GetPropagation")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServicePrepareDrillHandler := connect.NewUnaryHandler(
+	discoveryAPIServicePrepareDrillHandler := connect.NewUnaryHandlerSimple(
 		DiscoveryAPIServicePrepareDrillProcedure,
 		svc.PrepareDrill,
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("PrepareDrill")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServiceStartDrillHandler := connect.NewUnaryHandler(
+	discoveryAPIServiceStartDrillHandler := connect.NewUnaryHandlerSimple(
 		DiscoveryAPIServiceStartDrillProcedure,
 		svc.StartDrill,
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("StartDrill")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServiceGetDrillHandler := connect.NewUnaryHandler(
+	discoveryAPIServiceGetDrillHandler := connect.NewUnaryHandlerSimple(
 		DiscoveryAPIServiceGetDrillProcedure,
 		svc.GetDrill,
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("GetDrill")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServiceStopDrillHandler := connect.NewUnaryHandler(
+	discoveryAPIServiceStopDrillHandler := connect.NewUnaryHandlerSimple(
 		DiscoveryAPIServiceStopDrillProcedure,
 		svc.StopDrill,
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("StopDrill")),
@@ -766,102 +866,102 @@ func NewDiscoveryAPIServiceHandler(svc DiscoveryAPIServiceHandler, opts ...conne
 // UnimplementedDiscoveryAPIServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedDiscoveryAPIServiceHandler struct{}
 
-func (UnimplementedDiscoveryAPIServiceHandler) ListInstances(context.Context, *connect.Request[v1.ListInstancesRequest]) (*connect.Response[v1.ListInstancesResponse], error) {
+func (UnimplementedDiscoveryAPIServiceHandler) ListInstances(context.Context, *v1.ListInstancesRequest) (*v1.ListInstancesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.ListInstances is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) ExplainInstance(context.Context, *connect.Request[v1.ExplainInstanceRequest]) (*connect.Response[v1.ExplainInstanceResponse], error) {
+func (UnimplementedDiscoveryAPIServiceHandler) ExplainInstance(context.Context, *v1.ExplainInstanceRequest) (*v1.ExplainInstanceResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.ExplainInstance is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) GetEvidenceHistory(context.Context, *connect.Request[v1.GetEvidenceHistoryRequest]) (*connect.Response[v1.GetEvidenceHistoryResponse], error) {
+func (UnimplementedDiscoveryAPIServiceHandler) GetEvidenceHistory(context.Context, *v1.GetEvidenceHistoryRequest) (*v1.GetEvidenceHistoryResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.GetEvidenceHistory is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) GetTrafficHistory(context.Context, *connect.Request[v1.GetTrafficHistoryRequest]) (*connect.Response[v1.GetTrafficHistoryResponse], error) {
+func (UnimplementedDiscoveryAPIServiceHandler) GetTrafficHistory(context.Context, *v1.GetTrafficHistoryRequest) (*v1.GetTrafficHistoryResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.GetTrafficHistory is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) ListTransitions(context.Context, *connect.Request[v1.ListTransitionsRequest]) (*connect.Response[v1.ListTransitionsResponse], error) {
+func (UnimplementedDiscoveryAPIServiceHandler) ListTransitions(context.Context, *v1.ListTransitionsRequest) (*v1.ListTransitionsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.ListTransitions is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) GetContract(context.Context, *connect.Request[v1.GetContractRequest]) (*connect.Response[v1.GetContractResponse], error) {
+func (UnimplementedDiscoveryAPIServiceHandler) GetContract(context.Context, *v1.GetContractRequest) (*v1.GetContractResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.GetContract is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) SetContract(context.Context, *connect.Request[v1.SetContractRequest]) (*connect.Response[v1.SetContractResponse], error) {
+func (UnimplementedDiscoveryAPIServiceHandler) SetContract(context.Context, *v1.SetContractRequest) (*v1.SetContractResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.SetContract is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) ListProbers(context.Context, *connect.Request[v1.ListProbersRequest]) (*connect.Response[v1.ListProbersResponse], error) {
+func (UnimplementedDiscoveryAPIServiceHandler) ListProbers(context.Context, *v1.ListProbersRequest) (*v1.ListProbersResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.ListProbers is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) ListFlaps(context.Context, *connect.Request[v1.ListFlapsRequest]) (*connect.Response[v1.ListFlapsResponse], error) {
+func (UnimplementedDiscoveryAPIServiceHandler) ListFlaps(context.Context, *v1.ListFlapsRequest) (*v1.ListFlapsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.ListFlaps is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) DiffRuntime(context.Context, *connect.Request[v1.DiffRuntimeRequest]) (*connect.Response[v1.DiffRuntimeResponse], error) {
+func (UnimplementedDiscoveryAPIServiceHandler) DiffRuntime(context.Context, *v1.DiffRuntimeRequest) (*v1.DiffRuntimeResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.DiffRuntime is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) TestContract(context.Context, *connect.Request[v1.TestContractRequest]) (*connect.Response[v1.TestContractResponse], error) {
+func (UnimplementedDiscoveryAPIServiceHandler) TestContract(context.Context, *v1.TestContractRequest) (*v1.TestContractResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.TestContract is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) SetStaticService(context.Context, *connect.Request[v1.SetStaticServiceRequest]) (*connect.Response[v1.SetStaticServiceResponse], error) {
+func (UnimplementedDiscoveryAPIServiceHandler) SetStaticService(context.Context, *v1.SetStaticServiceRequest) (*v1.SetStaticServiceResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.SetStaticService is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) ListStaticServices(context.Context, *connect.Request[v1.ListStaticServicesRequest]) (*connect.Response[v1.ListStaticServicesResponse], error) {
+func (UnimplementedDiscoveryAPIServiceHandler) ListStaticServices(context.Context, *v1.ListStaticServicesRequest) (*v1.ListStaticServicesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.ListStaticServices is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) GetPolicy(context.Context, *connect.Request[v1.GetPolicyRequest]) (*connect.Response[v1.GetPolicyResponse], error) {
+func (UnimplementedDiscoveryAPIServiceHandler) GetPolicy(context.Context, *v1.GetPolicyRequest) (*v1.GetPolicyResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.GetPolicy is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) SetPolicy(context.Context, *connect.Request[v1.SetPolicyRequest]) (*connect.Response[v1.SetPolicyResponse], error) {
+func (UnimplementedDiscoveryAPIServiceHandler) SetPolicy(context.Context, *v1.SetPolicyRequest) (*v1.SetPolicyResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.SetPolicy is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) SetDisruptionBudget(context.Context, *connect.Request[v1.SetDisruptionBudgetRequest]) (*connect.Response[v1.SetDisruptionBudgetResponse], error) {
+func (UnimplementedDiscoveryAPIServiceHandler) SetDisruptionBudget(context.Context, *v1.SetDisruptionBudgetRequest) (*v1.SetDisruptionBudgetResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.SetDisruptionBudget is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) SetFailover(context.Context, *connect.Request[v1.SetFailoverRequest]) (*connect.Response[v1.SetFailoverResponse], error) {
+func (UnimplementedDiscoveryAPIServiceHandler) SetFailover(context.Context, *v1.SetFailoverRequest) (*v1.SetFailoverResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.SetFailover is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) DecideGuard(context.Context, *connect.Request[v1.DecideGuardRequest]) (*connect.Response[v1.DecideGuardResponse], error) {
+func (UnimplementedDiscoveryAPIServiceHandler) DecideGuard(context.Context, *v1.DecideGuardRequest) (*v1.DecideGuardResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.DecideGuard is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) ListSubscribers(context.Context, *connect.Request[v1.ListSubscribersRequest]) (*connect.Response[v1.ListSubscribersResponse], error) {
+func (UnimplementedDiscoveryAPIServiceHandler) ListSubscribers(context.Context, *v1.ListSubscribersRequest) (*v1.ListSubscribersResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.ListSubscribers is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) ListRouters(context.Context, *connect.Request[v1.ListRoutersRequest]) (*connect.Response[v1.ListRoutersResponse], error) {
+func (UnimplementedDiscoveryAPIServiceHandler) ListRouters(context.Context, *v1.ListRoutersRequest) (*v1.ListRoutersResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.ListRouters is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) GetPropagation(context.Context, *connect.Request[v1.GetPropagationRequest]) (*connect.Response[v1.GetPropagationResponse], error) {
+func (UnimplementedDiscoveryAPIServiceHandler) GetPropagation(context.Context, *v1.GetPropagationRequest) (*v1.GetPropagationResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.GetPropagation is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) PrepareDrill(context.Context, *connect.Request[v1.PrepareDrillRequest]) (*connect.Response[v1.PrepareDrillResponse], error) {
+func (UnimplementedDiscoveryAPIServiceHandler) PrepareDrill(context.Context, *v1.PrepareDrillRequest) (*v1.PrepareDrillResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.PrepareDrill is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) StartDrill(context.Context, *connect.Request[v1.StartDrillRequest]) (*connect.Response[v1.StartDrillResponse], error) {
+func (UnimplementedDiscoveryAPIServiceHandler) StartDrill(context.Context, *v1.StartDrillRequest) (*v1.StartDrillResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.StartDrill is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) GetDrill(context.Context, *connect.Request[v1.GetDrillRequest]) (*connect.Response[v1.GetDrillResponse], error) {
+func (UnimplementedDiscoveryAPIServiceHandler) GetDrill(context.Context, *v1.GetDrillRequest) (*v1.GetDrillResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.GetDrill is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) StopDrill(context.Context, *connect.Request[v1.StopDrillRequest]) (*connect.Response[v1.StopDrillResponse], error) {
+func (UnimplementedDiscoveryAPIServiceHandler) StopDrill(context.Context, *v1.StopDrillRequest) (*v1.StopDrillResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.StopDrill is not implemented"))
 }

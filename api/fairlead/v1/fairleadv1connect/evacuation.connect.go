@@ -51,14 +51,14 @@ const (
 type FailoverAPIServiceClient interface {
 	// StartFailover evacuates a zone or region, or returns its shift-back to 0%. A refusal has the reason
 	// UnknownZone, UnknownRegion, LastZone, LastRegion or PeersDisconnected.
-	StartFailover(context.Context, *connect.Request[v1.StartFailoverRequest]) (*connect.Response[v1.StartFailoverResponse], error)
+	StartFailover(context.Context, *v1.StartFailoverRequest) (*v1.StartFailoverResponse, error)
 	// RestoreFailover begins the shift-back, or replaces the steps of one in progress. A refusal has the
 	// reason NotEvacuated or HeldBySignal.
-	RestoreFailover(context.Context, *connect.Request[v1.RestoreFailoverRequest]) (*connect.Response[v1.RestoreFailoverResponse], error)
+	RestoreFailover(context.Context, *v1.RestoreFailoverRequest) (*v1.RestoreFailoverResponse, error)
 	// ConfirmFailover takes a shift-back's last step, to 100%. A refusal has the reason NotEvacuated or
 	// NotAwaitingConfirmation.
-	ConfirmFailover(context.Context, *connect.Request[v1.ConfirmFailoverRequest]) (*connect.Response[v1.ConfirmFailoverResponse], error)
-	GetFailoverStatus(context.Context, *connect.Request[v1.GetFailoverStatusRequest]) (*connect.Response[v1.GetFailoverStatusResponse], error)
+	ConfirmFailover(context.Context, *v1.ConfirmFailoverRequest) (*v1.ConfirmFailoverResponse, error)
+	GetFailoverStatus(context.Context, *v1.GetFailoverStatusRequest) (*v1.GetFailoverStatusResponse, error)
 }
 
 // NewFailoverAPIServiceClient constructs a client for the fairlead.v1.FailoverAPIService service.
@@ -108,37 +108,53 @@ type failoverAPIServiceClient struct {
 }
 
 // StartFailover calls fairlead.v1.FailoverAPIService.StartFailover.
-func (c *failoverAPIServiceClient) StartFailover(ctx context.Context, req *connect.Request[v1.StartFailoverRequest]) (*connect.Response[v1.StartFailoverResponse], error) {
-	return c.startFailover.CallUnary(ctx, req)
+func (c *failoverAPIServiceClient) StartFailover(ctx context.Context, req *v1.StartFailoverRequest) (*v1.StartFailoverResponse, error) {
+	response, err := c.startFailover.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RestoreFailover calls fairlead.v1.FailoverAPIService.RestoreFailover.
-func (c *failoverAPIServiceClient) RestoreFailover(ctx context.Context, req *connect.Request[v1.RestoreFailoverRequest]) (*connect.Response[v1.RestoreFailoverResponse], error) {
-	return c.restoreFailover.CallUnary(ctx, req)
+func (c *failoverAPIServiceClient) RestoreFailover(ctx context.Context, req *v1.RestoreFailoverRequest) (*v1.RestoreFailoverResponse, error) {
+	response, err := c.restoreFailover.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ConfirmFailover calls fairlead.v1.FailoverAPIService.ConfirmFailover.
-func (c *failoverAPIServiceClient) ConfirmFailover(ctx context.Context, req *connect.Request[v1.ConfirmFailoverRequest]) (*connect.Response[v1.ConfirmFailoverResponse], error) {
-	return c.confirmFailover.CallUnary(ctx, req)
+func (c *failoverAPIServiceClient) ConfirmFailover(ctx context.Context, req *v1.ConfirmFailoverRequest) (*v1.ConfirmFailoverResponse, error) {
+	response, err := c.confirmFailover.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetFailoverStatus calls fairlead.v1.FailoverAPIService.GetFailoverStatus.
-func (c *failoverAPIServiceClient) GetFailoverStatus(ctx context.Context, req *connect.Request[v1.GetFailoverStatusRequest]) (*connect.Response[v1.GetFailoverStatusResponse], error) {
-	return c.getFailoverStatus.CallUnary(ctx, req)
+func (c *failoverAPIServiceClient) GetFailoverStatus(ctx context.Context, req *v1.GetFailoverStatusRequest) (*v1.GetFailoverStatusResponse, error) {
+	response, err := c.getFailoverStatus.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // FailoverAPIServiceHandler is an implementation of the fairlead.v1.FailoverAPIService service.
 type FailoverAPIServiceHandler interface {
 	// StartFailover evacuates a zone or region, or returns its shift-back to 0%. A refusal has the reason
 	// UnknownZone, UnknownRegion, LastZone, LastRegion or PeersDisconnected.
-	StartFailover(context.Context, *connect.Request[v1.StartFailoverRequest]) (*connect.Response[v1.StartFailoverResponse], error)
+	StartFailover(context.Context, *v1.StartFailoverRequest) (*v1.StartFailoverResponse, error)
 	// RestoreFailover begins the shift-back, or replaces the steps of one in progress. A refusal has the
 	// reason NotEvacuated or HeldBySignal.
-	RestoreFailover(context.Context, *connect.Request[v1.RestoreFailoverRequest]) (*connect.Response[v1.RestoreFailoverResponse], error)
+	RestoreFailover(context.Context, *v1.RestoreFailoverRequest) (*v1.RestoreFailoverResponse, error)
 	// ConfirmFailover takes a shift-back's last step, to 100%. A refusal has the reason NotEvacuated or
 	// NotAwaitingConfirmation.
-	ConfirmFailover(context.Context, *connect.Request[v1.ConfirmFailoverRequest]) (*connect.Response[v1.ConfirmFailoverResponse], error)
-	GetFailoverStatus(context.Context, *connect.Request[v1.GetFailoverStatusRequest]) (*connect.Response[v1.GetFailoverStatusResponse], error)
+	ConfirmFailover(context.Context, *v1.ConfirmFailoverRequest) (*v1.ConfirmFailoverResponse, error)
+	GetFailoverStatus(context.Context, *v1.GetFailoverStatusRequest) (*v1.GetFailoverStatusResponse, error)
 }
 
 // NewFailoverAPIServiceHandler builds an HTTP handler from the service implementation. It returns
@@ -148,25 +164,25 @@ type FailoverAPIServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewFailoverAPIServiceHandler(svc FailoverAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	failoverAPIServiceMethods := v1.File_fairlead_v1_evacuation_proto.Services().ByName("FailoverAPIService").Methods()
-	failoverAPIServiceStartFailoverHandler := connect.NewUnaryHandler(
+	failoverAPIServiceStartFailoverHandler := connect.NewUnaryHandlerSimple(
 		FailoverAPIServiceStartFailoverProcedure,
 		svc.StartFailover,
 		connect.WithSchema(failoverAPIServiceMethods.ByName("StartFailover")),
 		connect.WithHandlerOptions(opts...),
 	)
-	failoverAPIServiceRestoreFailoverHandler := connect.NewUnaryHandler(
+	failoverAPIServiceRestoreFailoverHandler := connect.NewUnaryHandlerSimple(
 		FailoverAPIServiceRestoreFailoverProcedure,
 		svc.RestoreFailover,
 		connect.WithSchema(failoverAPIServiceMethods.ByName("RestoreFailover")),
 		connect.WithHandlerOptions(opts...),
 	)
-	failoverAPIServiceConfirmFailoverHandler := connect.NewUnaryHandler(
+	failoverAPIServiceConfirmFailoverHandler := connect.NewUnaryHandlerSimple(
 		FailoverAPIServiceConfirmFailoverProcedure,
 		svc.ConfirmFailover,
 		connect.WithSchema(failoverAPIServiceMethods.ByName("ConfirmFailover")),
 		connect.WithHandlerOptions(opts...),
 	)
-	failoverAPIServiceGetFailoverStatusHandler := connect.NewUnaryHandler(
+	failoverAPIServiceGetFailoverStatusHandler := connect.NewUnaryHandlerSimple(
 		FailoverAPIServiceGetFailoverStatusProcedure,
 		svc.GetFailoverStatus,
 		connect.WithSchema(failoverAPIServiceMethods.ByName("GetFailoverStatus")),
@@ -191,18 +207,18 @@ func NewFailoverAPIServiceHandler(svc FailoverAPIServiceHandler, opts ...connect
 // UnimplementedFailoverAPIServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedFailoverAPIServiceHandler struct{}
 
-func (UnimplementedFailoverAPIServiceHandler) StartFailover(context.Context, *connect.Request[v1.StartFailoverRequest]) (*connect.Response[v1.StartFailoverResponse], error) {
+func (UnimplementedFailoverAPIServiceHandler) StartFailover(context.Context, *v1.StartFailoverRequest) (*v1.StartFailoverResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.FailoverAPIService.StartFailover is not implemented"))
 }
 
-func (UnimplementedFailoverAPIServiceHandler) RestoreFailover(context.Context, *connect.Request[v1.RestoreFailoverRequest]) (*connect.Response[v1.RestoreFailoverResponse], error) {
+func (UnimplementedFailoverAPIServiceHandler) RestoreFailover(context.Context, *v1.RestoreFailoverRequest) (*v1.RestoreFailoverResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.FailoverAPIService.RestoreFailover is not implemented"))
 }
 
-func (UnimplementedFailoverAPIServiceHandler) ConfirmFailover(context.Context, *connect.Request[v1.ConfirmFailoverRequest]) (*connect.Response[v1.ConfirmFailoverResponse], error) {
+func (UnimplementedFailoverAPIServiceHandler) ConfirmFailover(context.Context, *v1.ConfirmFailoverRequest) (*v1.ConfirmFailoverResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.FailoverAPIService.ConfirmFailover is not implemented"))
 }
 
-func (UnimplementedFailoverAPIServiceHandler) GetFailoverStatus(context.Context, *connect.Request[v1.GetFailoverStatusRequest]) (*connect.Response[v1.GetFailoverStatusResponse], error) {
+func (UnimplementedFailoverAPIServiceHandler) GetFailoverStatus(context.Context, *v1.GetFailoverStatusRequest) (*v1.GetFailoverStatusResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.FailoverAPIService.GetFailoverStatus is not implemented"))
 }

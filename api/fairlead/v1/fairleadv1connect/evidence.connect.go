@@ -49,10 +49,10 @@ const (
 type EvidenceServiceClient interface {
 	// ReportOutcomes is a long-lived stream on which a client, identified by its certificate, sends
 	// one batch per second.
-	ReportOutcomes(context.Context) *connect.ClientStreamForClient[v1.ReportOutcomesRequest, v1.ReportOutcomesResponse]
+	ReportOutcomes(context.Context) (*connect.ClientStreamForClientSimple[v1.ReportOutcomesRequest, v1.ReportOutcomesResponse], error)
 	// ReportMerged is a long-lived stream on which a relay sends the merged outcomes of its reporters
 	// once per second.
-	ReportMerged(context.Context) *connect.ClientStreamForClient[v1.ReportMergedRequest, v1.ReportMergedResponse]
+	ReportMerged(context.Context) (*connect.ClientStreamForClientSimple[v1.ReportMergedRequest, v1.ReportMergedResponse], error)
 }
 
 // NewEvidenceServiceClient constructs a client for the fairlead.v1.EvidenceService service. By
@@ -88,23 +88,23 @@ type evidenceServiceClient struct {
 }
 
 // ReportOutcomes calls fairlead.v1.EvidenceService.ReportOutcomes.
-func (c *evidenceServiceClient) ReportOutcomes(ctx context.Context) *connect.ClientStreamForClient[v1.ReportOutcomesRequest, v1.ReportOutcomesResponse] {
-	return c.reportOutcomes.CallClientStream(ctx)
+func (c *evidenceServiceClient) ReportOutcomes(ctx context.Context) (*connect.ClientStreamForClientSimple[v1.ReportOutcomesRequest, v1.ReportOutcomesResponse], error) {
+	return c.reportOutcomes.CallClientStreamSimple(ctx)
 }
 
 // ReportMerged calls fairlead.v1.EvidenceService.ReportMerged.
-func (c *evidenceServiceClient) ReportMerged(ctx context.Context) *connect.ClientStreamForClient[v1.ReportMergedRequest, v1.ReportMergedResponse] {
-	return c.reportMerged.CallClientStream(ctx)
+func (c *evidenceServiceClient) ReportMerged(ctx context.Context) (*connect.ClientStreamForClientSimple[v1.ReportMergedRequest, v1.ReportMergedResponse], error) {
+	return c.reportMerged.CallClientStreamSimple(ctx)
 }
 
 // EvidenceServiceHandler is an implementation of the fairlead.v1.EvidenceService service.
 type EvidenceServiceHandler interface {
 	// ReportOutcomes is a long-lived stream on which a client, identified by its certificate, sends
 	// one batch per second.
-	ReportOutcomes(context.Context, *connect.ClientStream[v1.ReportOutcomesRequest]) (*connect.Response[v1.ReportOutcomesResponse], error)
+	ReportOutcomes(context.Context, *connect.ClientStream[v1.ReportOutcomesRequest]) (*v1.ReportOutcomesResponse, error)
 	// ReportMerged is a long-lived stream on which a relay sends the merged outcomes of its reporters
 	// once per second.
-	ReportMerged(context.Context, *connect.ClientStream[v1.ReportMergedRequest]) (*connect.Response[v1.ReportMergedResponse], error)
+	ReportMerged(context.Context, *connect.ClientStream[v1.ReportMergedRequest]) (*v1.ReportMergedResponse, error)
 }
 
 // NewEvidenceServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -114,13 +114,13 @@ type EvidenceServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewEvidenceServiceHandler(svc EvidenceServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	evidenceServiceMethods := v1.File_fairlead_v1_evidence_proto.Services().ByName("EvidenceService").Methods()
-	evidenceServiceReportOutcomesHandler := connect.NewClientStreamHandler(
+	evidenceServiceReportOutcomesHandler := connect.NewClientStreamHandlerSimple(
 		EvidenceServiceReportOutcomesProcedure,
 		svc.ReportOutcomes,
 		connect.WithSchema(evidenceServiceMethods.ByName("ReportOutcomes")),
 		connect.WithHandlerOptions(opts...),
 	)
-	evidenceServiceReportMergedHandler := connect.NewClientStreamHandler(
+	evidenceServiceReportMergedHandler := connect.NewClientStreamHandlerSimple(
 		EvidenceServiceReportMergedProcedure,
 		svc.ReportMerged,
 		connect.WithSchema(evidenceServiceMethods.ByName("ReportMerged")),
@@ -141,11 +141,11 @@ func NewEvidenceServiceHandler(svc EvidenceServiceHandler, opts ...connect.Handl
 // UnimplementedEvidenceServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedEvidenceServiceHandler struct{}
 
-func (UnimplementedEvidenceServiceHandler) ReportOutcomes(context.Context, *connect.ClientStream[v1.ReportOutcomesRequest]) (*connect.Response[v1.ReportOutcomesResponse], error) {
+func (UnimplementedEvidenceServiceHandler) ReportOutcomes(context.Context, *connect.ClientStream[v1.ReportOutcomesRequest]) (*v1.ReportOutcomesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.EvidenceService.ReportOutcomes is not implemented"))
 }
 
-func (UnimplementedEvidenceServiceHandler) ReportMerged(context.Context, *connect.ClientStream[v1.ReportMergedRequest]) (*connect.Response[v1.ReportMergedResponse], error) {
+func (UnimplementedEvidenceServiceHandler) ReportMerged(context.Context, *connect.ClientStream[v1.ReportMergedRequest]) (*v1.ReportMergedResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.EvidenceService.ReportMerged is not implemented"))
 }
 
@@ -153,7 +153,7 @@ func (UnimplementedEvidenceServiceHandler) ReportMerged(context.Context, *connec
 type ProbeServiceClient interface {
 	// Probe is a long-lived stream of assignments to the prober and results from it. The prober
 	// starts with a hello and the server with an assignment. Both send a heartbeat every second.
-	Probe(context.Context) *connect.BidiStreamForClient[v1.ProbeRequest, v1.ProbeResponse]
+	Probe(context.Context) (*connect.BidiStreamForClientSimple[v1.ProbeRequest, v1.ProbeResponse], error)
 }
 
 // NewProbeServiceClient constructs a client for the fairlead.v1.ProbeService service. By default,
@@ -182,8 +182,8 @@ type probeServiceClient struct {
 }
 
 // Probe calls fairlead.v1.ProbeService.Probe.
-func (c *probeServiceClient) Probe(ctx context.Context) *connect.BidiStreamForClient[v1.ProbeRequest, v1.ProbeResponse] {
-	return c.probe.CallBidiStream(ctx)
+func (c *probeServiceClient) Probe(ctx context.Context) (*connect.BidiStreamForClientSimple[v1.ProbeRequest, v1.ProbeResponse], error) {
+	return c.probe.CallBidiStreamSimple(ctx)
 }
 
 // ProbeServiceHandler is an implementation of the fairlead.v1.ProbeService service.

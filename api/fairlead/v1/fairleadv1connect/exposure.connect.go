@@ -47,10 +47,10 @@ const (
 // ExposureAPIServiceClient is a client for the fairlead.v1.ExposureAPIService service.
 type ExposureAPIServiceClient interface {
 	// Expose creates or updates an exposure, and waits briefly for the gateways to apply it.
-	Expose(context.Context, *connect.Request[v1.ExposeRequest]) (*connect.Response[v1.ExposeResponse], error)
+	Expose(context.Context, *v1.ExposeRequest) (*v1.ExposeResponse, error)
 	// Unexpose deletes an exposure, and waits briefly for the gateways to apply that.
-	Unexpose(context.Context, *connect.Request[v1.UnexposeRequest]) (*connect.Response[v1.UnexposeResponse], error)
-	ListExposures(context.Context, *connect.Request[v1.ListExposuresRequest]) (*connect.Response[v1.ListExposuresResponse], error)
+	Unexpose(context.Context, *v1.UnexposeRequest) (*v1.UnexposeResponse, error)
+	ListExposures(context.Context, *v1.ListExposuresRequest) (*v1.ListExposuresResponse, error)
 }
 
 // NewExposureAPIServiceClient constructs a client for the fairlead.v1.ExposureAPIService service.
@@ -93,27 +93,39 @@ type exposureAPIServiceClient struct {
 }
 
 // Expose calls fairlead.v1.ExposureAPIService.Expose.
-func (c *exposureAPIServiceClient) Expose(ctx context.Context, req *connect.Request[v1.ExposeRequest]) (*connect.Response[v1.ExposeResponse], error) {
-	return c.expose.CallUnary(ctx, req)
+func (c *exposureAPIServiceClient) Expose(ctx context.Context, req *v1.ExposeRequest) (*v1.ExposeResponse, error) {
+	response, err := c.expose.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Unexpose calls fairlead.v1.ExposureAPIService.Unexpose.
-func (c *exposureAPIServiceClient) Unexpose(ctx context.Context, req *connect.Request[v1.UnexposeRequest]) (*connect.Response[v1.UnexposeResponse], error) {
-	return c.unexpose.CallUnary(ctx, req)
+func (c *exposureAPIServiceClient) Unexpose(ctx context.Context, req *v1.UnexposeRequest) (*v1.UnexposeResponse, error) {
+	response, err := c.unexpose.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListExposures calls fairlead.v1.ExposureAPIService.ListExposures.
-func (c *exposureAPIServiceClient) ListExposures(ctx context.Context, req *connect.Request[v1.ListExposuresRequest]) (*connect.Response[v1.ListExposuresResponse], error) {
-	return c.listExposures.CallUnary(ctx, req)
+func (c *exposureAPIServiceClient) ListExposures(ctx context.Context, req *v1.ListExposuresRequest) (*v1.ListExposuresResponse, error) {
+	response, err := c.listExposures.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ExposureAPIServiceHandler is an implementation of the fairlead.v1.ExposureAPIService service.
 type ExposureAPIServiceHandler interface {
 	// Expose creates or updates an exposure, and waits briefly for the gateways to apply it.
-	Expose(context.Context, *connect.Request[v1.ExposeRequest]) (*connect.Response[v1.ExposeResponse], error)
+	Expose(context.Context, *v1.ExposeRequest) (*v1.ExposeResponse, error)
 	// Unexpose deletes an exposure, and waits briefly for the gateways to apply that.
-	Unexpose(context.Context, *connect.Request[v1.UnexposeRequest]) (*connect.Response[v1.UnexposeResponse], error)
-	ListExposures(context.Context, *connect.Request[v1.ListExposuresRequest]) (*connect.Response[v1.ListExposuresResponse], error)
+	Unexpose(context.Context, *v1.UnexposeRequest) (*v1.UnexposeResponse, error)
+	ListExposures(context.Context, *v1.ListExposuresRequest) (*v1.ListExposuresResponse, error)
 }
 
 // NewExposureAPIServiceHandler builds an HTTP handler from the service implementation. It returns
@@ -123,19 +135,19 @@ type ExposureAPIServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewExposureAPIServiceHandler(svc ExposureAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	exposureAPIServiceMethods := v1.File_fairlead_v1_exposure_proto.Services().ByName("ExposureAPIService").Methods()
-	exposureAPIServiceExposeHandler := connect.NewUnaryHandler(
+	exposureAPIServiceExposeHandler := connect.NewUnaryHandlerSimple(
 		ExposureAPIServiceExposeProcedure,
 		svc.Expose,
 		connect.WithSchema(exposureAPIServiceMethods.ByName("Expose")),
 		connect.WithHandlerOptions(opts...),
 	)
-	exposureAPIServiceUnexposeHandler := connect.NewUnaryHandler(
+	exposureAPIServiceUnexposeHandler := connect.NewUnaryHandlerSimple(
 		ExposureAPIServiceUnexposeProcedure,
 		svc.Unexpose,
 		connect.WithSchema(exposureAPIServiceMethods.ByName("Unexpose")),
 		connect.WithHandlerOptions(opts...),
 	)
-	exposureAPIServiceListExposuresHandler := connect.NewUnaryHandler(
+	exposureAPIServiceListExposuresHandler := connect.NewUnaryHandlerSimple(
 		ExposureAPIServiceListExposuresProcedure,
 		svc.ListExposures,
 		connect.WithSchema(exposureAPIServiceMethods.ByName("ListExposures")),
@@ -158,14 +170,14 @@ func NewExposureAPIServiceHandler(svc ExposureAPIServiceHandler, opts ...connect
 // UnimplementedExposureAPIServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedExposureAPIServiceHandler struct{}
 
-func (UnimplementedExposureAPIServiceHandler) Expose(context.Context, *connect.Request[v1.ExposeRequest]) (*connect.Response[v1.ExposeResponse], error) {
+func (UnimplementedExposureAPIServiceHandler) Expose(context.Context, *v1.ExposeRequest) (*v1.ExposeResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ExposureAPIService.Expose is not implemented"))
 }
 
-func (UnimplementedExposureAPIServiceHandler) Unexpose(context.Context, *connect.Request[v1.UnexposeRequest]) (*connect.Response[v1.UnexposeResponse], error) {
+func (UnimplementedExposureAPIServiceHandler) Unexpose(context.Context, *v1.UnexposeRequest) (*v1.UnexposeResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ExposureAPIService.Unexpose is not implemented"))
 }
 
-func (UnimplementedExposureAPIServiceHandler) ListExposures(context.Context, *connect.Request[v1.ListExposuresRequest]) (*connect.Response[v1.ListExposuresResponse], error) {
+func (UnimplementedExposureAPIServiceHandler) ListExposures(context.Context, *v1.ListExposuresRequest) (*v1.ListExposuresResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ExposureAPIService.ListExposures is not implemented"))
 }

@@ -57,18 +57,18 @@ const (
 type HostControlServiceClient interface {
 	// Attach is a long-lived stream of commands to the host and reports from it. The host starts with
 	// a hello.
-	Attach(context.Context) *connect.BidiStreamForClient[v1.AttachRequest, v1.AttachResponse]
+	Attach(context.Context) (*connect.BidiStreamForClientSimple[v1.AttachRequest, v1.AttachResponse], error)
 	// FetchArtifact downloads an artifact by digest.
-	FetchArtifact(context.Context, *connect.Request[v1.FetchArtifactRequest]) (*connect.ServerStreamForClient[v1.FetchArtifactResponse], error)
+	FetchArtifact(context.Context, *v1.FetchArtifactRequest) (*connect.ServerStreamForClient[v1.FetchArtifactResponse], error)
 	// FetchSecret returns values of a secret to a host that runs a revision that refers to them.
-	FetchSecret(context.Context, *connect.Request[v1.FetchSecretRequest]) (*connect.Response[v1.FetchSecretResponse], error)
+	FetchSecret(context.Context, *v1.FetchSecretRequest) (*v1.FetchSecretResponse, error)
 	// SendLog uploads the lines requested by a LogRequest on the Attach stream.
-	SendLog(context.Context) *connect.ClientStreamForClient[v1.SendLogRequest, v1.SendLogResponse]
+	SendLog(context.Context) (*connect.ClientStreamForClientSimple[v1.SendLogRequest, v1.SendLogResponse], error)
 	// LeaseJobTask returns the task that a job's worker must run next. Until FinishJobTask, it returns the
 	// same attempt again. It fails with PermissionDenied if the worker must stop.
-	LeaseJobTask(context.Context, *connect.Request[v1.LeaseJobTaskRequest]) (*connect.Response[v1.LeaseJobTaskResponse], error)
+	LeaseJobTask(context.Context, *v1.LeaseJobTaskRequest) (*v1.LeaseJobTaskResponse, error)
 	// FinishJobTask reports the result of an attempt. Only the first result is accepted.
-	FinishJobTask(context.Context, *connect.Request[v1.FinishJobTaskRequest]) (*connect.Response[v1.FinishJobTaskResponse], error)
+	FinishJobTask(context.Context, *v1.FinishJobTaskRequest) (*v1.FinishJobTaskResponse, error)
 }
 
 // NewHostControlServiceClient constructs a client for the fairlead.v1.HostControlService service.
@@ -132,33 +132,45 @@ type hostControlServiceClient struct {
 }
 
 // Attach calls fairlead.v1.HostControlService.Attach.
-func (c *hostControlServiceClient) Attach(ctx context.Context) *connect.BidiStreamForClient[v1.AttachRequest, v1.AttachResponse] {
-	return c.attach.CallBidiStream(ctx)
+func (c *hostControlServiceClient) Attach(ctx context.Context) (*connect.BidiStreamForClientSimple[v1.AttachRequest, v1.AttachResponse], error) {
+	return c.attach.CallBidiStreamSimple(ctx)
 }
 
 // FetchArtifact calls fairlead.v1.HostControlService.FetchArtifact.
-func (c *hostControlServiceClient) FetchArtifact(ctx context.Context, req *connect.Request[v1.FetchArtifactRequest]) (*connect.ServerStreamForClient[v1.FetchArtifactResponse], error) {
-	return c.fetchArtifact.CallServerStream(ctx, req)
+func (c *hostControlServiceClient) FetchArtifact(ctx context.Context, req *v1.FetchArtifactRequest) (*connect.ServerStreamForClient[v1.FetchArtifactResponse], error) {
+	return c.fetchArtifact.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // FetchSecret calls fairlead.v1.HostControlService.FetchSecret.
-func (c *hostControlServiceClient) FetchSecret(ctx context.Context, req *connect.Request[v1.FetchSecretRequest]) (*connect.Response[v1.FetchSecretResponse], error) {
-	return c.fetchSecret.CallUnary(ctx, req)
+func (c *hostControlServiceClient) FetchSecret(ctx context.Context, req *v1.FetchSecretRequest) (*v1.FetchSecretResponse, error) {
+	response, err := c.fetchSecret.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SendLog calls fairlead.v1.HostControlService.SendLog.
-func (c *hostControlServiceClient) SendLog(ctx context.Context) *connect.ClientStreamForClient[v1.SendLogRequest, v1.SendLogResponse] {
-	return c.sendLog.CallClientStream(ctx)
+func (c *hostControlServiceClient) SendLog(ctx context.Context) (*connect.ClientStreamForClientSimple[v1.SendLogRequest, v1.SendLogResponse], error) {
+	return c.sendLog.CallClientStreamSimple(ctx)
 }
 
 // LeaseJobTask calls fairlead.v1.HostControlService.LeaseJobTask.
-func (c *hostControlServiceClient) LeaseJobTask(ctx context.Context, req *connect.Request[v1.LeaseJobTaskRequest]) (*connect.Response[v1.LeaseJobTaskResponse], error) {
-	return c.leaseJobTask.CallUnary(ctx, req)
+func (c *hostControlServiceClient) LeaseJobTask(ctx context.Context, req *v1.LeaseJobTaskRequest) (*v1.LeaseJobTaskResponse, error) {
+	response, err := c.leaseJobTask.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // FinishJobTask calls fairlead.v1.HostControlService.FinishJobTask.
-func (c *hostControlServiceClient) FinishJobTask(ctx context.Context, req *connect.Request[v1.FinishJobTaskRequest]) (*connect.Response[v1.FinishJobTaskResponse], error) {
-	return c.finishJobTask.CallUnary(ctx, req)
+func (c *hostControlServiceClient) FinishJobTask(ctx context.Context, req *v1.FinishJobTaskRequest) (*v1.FinishJobTaskResponse, error) {
+	response, err := c.finishJobTask.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // HostControlServiceHandler is an implementation of the fairlead.v1.HostControlService service.
@@ -167,16 +179,16 @@ type HostControlServiceHandler interface {
 	// a hello.
 	Attach(context.Context, *connect.BidiStream[v1.AttachRequest, v1.AttachResponse]) error
 	// FetchArtifact downloads an artifact by digest.
-	FetchArtifact(context.Context, *connect.Request[v1.FetchArtifactRequest], *connect.ServerStream[v1.FetchArtifactResponse]) error
+	FetchArtifact(context.Context, *v1.FetchArtifactRequest, *connect.ServerStream[v1.FetchArtifactResponse]) error
 	// FetchSecret returns values of a secret to a host that runs a revision that refers to them.
-	FetchSecret(context.Context, *connect.Request[v1.FetchSecretRequest]) (*connect.Response[v1.FetchSecretResponse], error)
+	FetchSecret(context.Context, *v1.FetchSecretRequest) (*v1.FetchSecretResponse, error)
 	// SendLog uploads the lines requested by a LogRequest on the Attach stream.
-	SendLog(context.Context, *connect.ClientStream[v1.SendLogRequest]) (*connect.Response[v1.SendLogResponse], error)
+	SendLog(context.Context, *connect.ClientStream[v1.SendLogRequest]) (*v1.SendLogResponse, error)
 	// LeaseJobTask returns the task that a job's worker must run next. Until FinishJobTask, it returns the
 	// same attempt again. It fails with PermissionDenied if the worker must stop.
-	LeaseJobTask(context.Context, *connect.Request[v1.LeaseJobTaskRequest]) (*connect.Response[v1.LeaseJobTaskResponse], error)
+	LeaseJobTask(context.Context, *v1.LeaseJobTaskRequest) (*v1.LeaseJobTaskResponse, error)
 	// FinishJobTask reports the result of an attempt. Only the first result is accepted.
-	FinishJobTask(context.Context, *connect.Request[v1.FinishJobTaskRequest]) (*connect.Response[v1.FinishJobTaskResponse], error)
+	FinishJobTask(context.Context, *v1.FinishJobTaskRequest) (*v1.FinishJobTaskResponse, error)
 }
 
 // NewHostControlServiceHandler builds an HTTP handler from the service implementation. It returns
@@ -192,31 +204,31 @@ func NewHostControlServiceHandler(svc HostControlServiceHandler, opts ...connect
 		connect.WithSchema(hostControlServiceMethods.ByName("Attach")),
 		connect.WithHandlerOptions(opts...),
 	)
-	hostControlServiceFetchArtifactHandler := connect.NewServerStreamHandler(
+	hostControlServiceFetchArtifactHandler := connect.NewServerStreamHandlerSimple(
 		HostControlServiceFetchArtifactProcedure,
 		svc.FetchArtifact,
 		connect.WithSchema(hostControlServiceMethods.ByName("FetchArtifact")),
 		connect.WithHandlerOptions(opts...),
 	)
-	hostControlServiceFetchSecretHandler := connect.NewUnaryHandler(
+	hostControlServiceFetchSecretHandler := connect.NewUnaryHandlerSimple(
 		HostControlServiceFetchSecretProcedure,
 		svc.FetchSecret,
 		connect.WithSchema(hostControlServiceMethods.ByName("FetchSecret")),
 		connect.WithHandlerOptions(opts...),
 	)
-	hostControlServiceSendLogHandler := connect.NewClientStreamHandler(
+	hostControlServiceSendLogHandler := connect.NewClientStreamHandlerSimple(
 		HostControlServiceSendLogProcedure,
 		svc.SendLog,
 		connect.WithSchema(hostControlServiceMethods.ByName("SendLog")),
 		connect.WithHandlerOptions(opts...),
 	)
-	hostControlServiceLeaseJobTaskHandler := connect.NewUnaryHandler(
+	hostControlServiceLeaseJobTaskHandler := connect.NewUnaryHandlerSimple(
 		HostControlServiceLeaseJobTaskProcedure,
 		svc.LeaseJobTask,
 		connect.WithSchema(hostControlServiceMethods.ByName("LeaseJobTask")),
 		connect.WithHandlerOptions(opts...),
 	)
-	hostControlServiceFinishJobTaskHandler := connect.NewUnaryHandler(
+	hostControlServiceFinishJobTaskHandler := connect.NewUnaryHandlerSimple(
 		HostControlServiceFinishJobTaskProcedure,
 		svc.FinishJobTask,
 		connect.WithSchema(hostControlServiceMethods.ByName("FinishJobTask")),
@@ -249,22 +261,22 @@ func (UnimplementedHostControlServiceHandler) Attach(context.Context, *connect.B
 	return connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.HostControlService.Attach is not implemented"))
 }
 
-func (UnimplementedHostControlServiceHandler) FetchArtifact(context.Context, *connect.Request[v1.FetchArtifactRequest], *connect.ServerStream[v1.FetchArtifactResponse]) error {
+func (UnimplementedHostControlServiceHandler) FetchArtifact(context.Context, *v1.FetchArtifactRequest, *connect.ServerStream[v1.FetchArtifactResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.HostControlService.FetchArtifact is not implemented"))
 }
 
-func (UnimplementedHostControlServiceHandler) FetchSecret(context.Context, *connect.Request[v1.FetchSecretRequest]) (*connect.Response[v1.FetchSecretResponse], error) {
+func (UnimplementedHostControlServiceHandler) FetchSecret(context.Context, *v1.FetchSecretRequest) (*v1.FetchSecretResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.HostControlService.FetchSecret is not implemented"))
 }
 
-func (UnimplementedHostControlServiceHandler) SendLog(context.Context, *connect.ClientStream[v1.SendLogRequest]) (*connect.Response[v1.SendLogResponse], error) {
+func (UnimplementedHostControlServiceHandler) SendLog(context.Context, *connect.ClientStream[v1.SendLogRequest]) (*v1.SendLogResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.HostControlService.SendLog is not implemented"))
 }
 
-func (UnimplementedHostControlServiceHandler) LeaseJobTask(context.Context, *connect.Request[v1.LeaseJobTaskRequest]) (*connect.Response[v1.LeaseJobTaskResponse], error) {
+func (UnimplementedHostControlServiceHandler) LeaseJobTask(context.Context, *v1.LeaseJobTaskRequest) (*v1.LeaseJobTaskResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.HostControlService.LeaseJobTask is not implemented"))
 }
 
-func (UnimplementedHostControlServiceHandler) FinishJobTask(context.Context, *connect.Request[v1.FinishJobTaskRequest]) (*connect.Response[v1.FinishJobTaskResponse], error) {
+func (UnimplementedHostControlServiceHandler) FinishJobTask(context.Context, *v1.FinishJobTaskRequest) (*v1.FinishJobTaskResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.HostControlService.FinishJobTask is not implemented"))
 }

@@ -60,26 +60,26 @@ const (
 // IdentityServiceClient is a client for the fairlead.v1.IdentityService service.
 type IdentityServiceClient interface {
 	// Join exchanges a single-use token for a certificate. It requires no client certificate.
-	Join(context.Context, *connect.Request[v1.JoinRequest]) (*connect.Response[v1.JoinResponse], error)
+	Join(context.Context, *v1.JoinRequest) (*v1.JoinResponse, error)
 	// Renew issues a new certificate for the caller's identity, even if the old one has expired.
 	// A service cannot call it; its host calls IssueService.
-	Renew(context.Context, *connect.Request[v1.RenewRequest]) (*connect.Response[v1.RenewResponse], error)
+	Renew(context.Context, *v1.RenewRequest) (*v1.RenewResponse, error)
 	// IssueCaller lets an operator obtain spiffe://<trust domain>/caller/NAME for a client that does
 	// not run on a Fairlead host. It rejects revoked names and, unless reissue is set, names already
 	// issued.
-	IssueCaller(context.Context, *connect.Request[v1.IssueCallerRequest]) (*connect.Response[v1.IssueCallerResponse], error)
+	IssueCaller(context.Context, *v1.IssueCallerRequest) (*v1.IssueCallerResponse, error)
 	// IssueService issues spiffe://<trust domain>/service/NAME to a host that is assigned instances
 	// of the service.
-	IssueService(context.Context, *connect.Request[v1.IssueServiceRequest]) (*connect.Response[v1.IssueServiceResponse], error)
+	IssueService(context.Context, *v1.IssueServiceRequest) (*v1.IssueServiceResponse, error)
 	// RenewAssignments signs a host's assignment tokens again during a CA rotation, and records the
 	// host's progress.
-	RenewAssignments(context.Context, *connect.Request[v1.RenewAssignmentsRequest]) (*connect.Response[v1.RenewAssignmentsResponse], error)
+	RenewAssignments(context.Context, *v1.RenewAssignmentsRequest) (*v1.RenewAssignmentsResponse, error)
 	// RevokeIdentity permanently revokes an identity and closes its connections.
-	RevokeIdentity(context.Context, *connect.Request[v1.RevokeIdentityRequest]) (*connect.Response[v1.RevokeIdentityResponse], error)
+	RevokeIdentity(context.Context, *v1.RevokeIdentityRequest) (*v1.RevokeIdentityResponse, error)
 	// ListIdentities lists the identities that joined, were issued to callers, or were revoked.
-	ListIdentities(context.Context, *connect.Request[v1.ListIdentitiesRequest]) (*connect.Response[v1.ListIdentitiesResponse], error)
+	ListIdentities(context.Context, *v1.ListIdentitiesRequest) (*v1.ListIdentitiesResponse, error)
 	// WatchRevocations sends a relay, gateway or host the whole revocation list, now and on every change.
-	WatchRevocations(context.Context, *connect.Request[v1.WatchRevocationsRequest]) (*connect.ServerStreamForClient[v1.WatchRevocationsResponse], error)
+	WatchRevocations(context.Context, *v1.WatchRevocationsRequest) (*connect.ServerStreamForClient[v1.WatchRevocationsResponse], error)
 }
 
 // NewIdentityServiceClient constructs a client for the fairlead.v1.IdentityService service. By
@@ -157,68 +157,96 @@ type identityServiceClient struct {
 }
 
 // Join calls fairlead.v1.IdentityService.Join.
-func (c *identityServiceClient) Join(ctx context.Context, req *connect.Request[v1.JoinRequest]) (*connect.Response[v1.JoinResponse], error) {
-	return c.join.CallUnary(ctx, req)
+func (c *identityServiceClient) Join(ctx context.Context, req *v1.JoinRequest) (*v1.JoinResponse, error) {
+	response, err := c.join.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Renew calls fairlead.v1.IdentityService.Renew.
-func (c *identityServiceClient) Renew(ctx context.Context, req *connect.Request[v1.RenewRequest]) (*connect.Response[v1.RenewResponse], error) {
-	return c.renew.CallUnary(ctx, req)
+func (c *identityServiceClient) Renew(ctx context.Context, req *v1.RenewRequest) (*v1.RenewResponse, error) {
+	response, err := c.renew.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // IssueCaller calls fairlead.v1.IdentityService.IssueCaller.
-func (c *identityServiceClient) IssueCaller(ctx context.Context, req *connect.Request[v1.IssueCallerRequest]) (*connect.Response[v1.IssueCallerResponse], error) {
-	return c.issueCaller.CallUnary(ctx, req)
+func (c *identityServiceClient) IssueCaller(ctx context.Context, req *v1.IssueCallerRequest) (*v1.IssueCallerResponse, error) {
+	response, err := c.issueCaller.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // IssueService calls fairlead.v1.IdentityService.IssueService.
-func (c *identityServiceClient) IssueService(ctx context.Context, req *connect.Request[v1.IssueServiceRequest]) (*connect.Response[v1.IssueServiceResponse], error) {
-	return c.issueService.CallUnary(ctx, req)
+func (c *identityServiceClient) IssueService(ctx context.Context, req *v1.IssueServiceRequest) (*v1.IssueServiceResponse, error) {
+	response, err := c.issueService.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RenewAssignments calls fairlead.v1.IdentityService.RenewAssignments.
-func (c *identityServiceClient) RenewAssignments(ctx context.Context, req *connect.Request[v1.RenewAssignmentsRequest]) (*connect.Response[v1.RenewAssignmentsResponse], error) {
-	return c.renewAssignments.CallUnary(ctx, req)
+func (c *identityServiceClient) RenewAssignments(ctx context.Context, req *v1.RenewAssignmentsRequest) (*v1.RenewAssignmentsResponse, error) {
+	response, err := c.renewAssignments.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RevokeIdentity calls fairlead.v1.IdentityService.RevokeIdentity.
-func (c *identityServiceClient) RevokeIdentity(ctx context.Context, req *connect.Request[v1.RevokeIdentityRequest]) (*connect.Response[v1.RevokeIdentityResponse], error) {
-	return c.revokeIdentity.CallUnary(ctx, req)
+func (c *identityServiceClient) RevokeIdentity(ctx context.Context, req *v1.RevokeIdentityRequest) (*v1.RevokeIdentityResponse, error) {
+	response, err := c.revokeIdentity.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListIdentities calls fairlead.v1.IdentityService.ListIdentities.
-func (c *identityServiceClient) ListIdentities(ctx context.Context, req *connect.Request[v1.ListIdentitiesRequest]) (*connect.Response[v1.ListIdentitiesResponse], error) {
-	return c.listIdentities.CallUnary(ctx, req)
+func (c *identityServiceClient) ListIdentities(ctx context.Context, req *v1.ListIdentitiesRequest) (*v1.ListIdentitiesResponse, error) {
+	response, err := c.listIdentities.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // WatchRevocations calls fairlead.v1.IdentityService.WatchRevocations.
-func (c *identityServiceClient) WatchRevocations(ctx context.Context, req *connect.Request[v1.WatchRevocationsRequest]) (*connect.ServerStreamForClient[v1.WatchRevocationsResponse], error) {
-	return c.watchRevocations.CallServerStream(ctx, req)
+func (c *identityServiceClient) WatchRevocations(ctx context.Context, req *v1.WatchRevocationsRequest) (*connect.ServerStreamForClient[v1.WatchRevocationsResponse], error) {
+	return c.watchRevocations.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // IdentityServiceHandler is an implementation of the fairlead.v1.IdentityService service.
 type IdentityServiceHandler interface {
 	// Join exchanges a single-use token for a certificate. It requires no client certificate.
-	Join(context.Context, *connect.Request[v1.JoinRequest]) (*connect.Response[v1.JoinResponse], error)
+	Join(context.Context, *v1.JoinRequest) (*v1.JoinResponse, error)
 	// Renew issues a new certificate for the caller's identity, even if the old one has expired.
 	// A service cannot call it; its host calls IssueService.
-	Renew(context.Context, *connect.Request[v1.RenewRequest]) (*connect.Response[v1.RenewResponse], error)
+	Renew(context.Context, *v1.RenewRequest) (*v1.RenewResponse, error)
 	// IssueCaller lets an operator obtain spiffe://<trust domain>/caller/NAME for a client that does
 	// not run on a Fairlead host. It rejects revoked names and, unless reissue is set, names already
 	// issued.
-	IssueCaller(context.Context, *connect.Request[v1.IssueCallerRequest]) (*connect.Response[v1.IssueCallerResponse], error)
+	IssueCaller(context.Context, *v1.IssueCallerRequest) (*v1.IssueCallerResponse, error)
 	// IssueService issues spiffe://<trust domain>/service/NAME to a host that is assigned instances
 	// of the service.
-	IssueService(context.Context, *connect.Request[v1.IssueServiceRequest]) (*connect.Response[v1.IssueServiceResponse], error)
+	IssueService(context.Context, *v1.IssueServiceRequest) (*v1.IssueServiceResponse, error)
 	// RenewAssignments signs a host's assignment tokens again during a CA rotation, and records the
 	// host's progress.
-	RenewAssignments(context.Context, *connect.Request[v1.RenewAssignmentsRequest]) (*connect.Response[v1.RenewAssignmentsResponse], error)
+	RenewAssignments(context.Context, *v1.RenewAssignmentsRequest) (*v1.RenewAssignmentsResponse, error)
 	// RevokeIdentity permanently revokes an identity and closes its connections.
-	RevokeIdentity(context.Context, *connect.Request[v1.RevokeIdentityRequest]) (*connect.Response[v1.RevokeIdentityResponse], error)
+	RevokeIdentity(context.Context, *v1.RevokeIdentityRequest) (*v1.RevokeIdentityResponse, error)
 	// ListIdentities lists the identities that joined, were issued to callers, or were revoked.
-	ListIdentities(context.Context, *connect.Request[v1.ListIdentitiesRequest]) (*connect.Response[v1.ListIdentitiesResponse], error)
+	ListIdentities(context.Context, *v1.ListIdentitiesRequest) (*v1.ListIdentitiesResponse, error)
 	// WatchRevocations sends a relay, gateway or host the whole revocation list, now and on every change.
-	WatchRevocations(context.Context, *connect.Request[v1.WatchRevocationsRequest], *connect.ServerStream[v1.WatchRevocationsResponse]) error
+	WatchRevocations(context.Context, *v1.WatchRevocationsRequest, *connect.ServerStream[v1.WatchRevocationsResponse]) error
 }
 
 // NewIdentityServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -228,49 +256,49 @@ type IdentityServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewIdentityServiceHandler(svc IdentityServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	identityServiceMethods := v1.File_fairlead_v1_identity_proto.Services().ByName("IdentityService").Methods()
-	identityServiceJoinHandler := connect.NewUnaryHandler(
+	identityServiceJoinHandler := connect.NewUnaryHandlerSimple(
 		IdentityServiceJoinProcedure,
 		svc.Join,
 		connect.WithSchema(identityServiceMethods.ByName("Join")),
 		connect.WithHandlerOptions(opts...),
 	)
-	identityServiceRenewHandler := connect.NewUnaryHandler(
+	identityServiceRenewHandler := connect.NewUnaryHandlerSimple(
 		IdentityServiceRenewProcedure,
 		svc.Renew,
 		connect.WithSchema(identityServiceMethods.ByName("Renew")),
 		connect.WithHandlerOptions(opts...),
 	)
-	identityServiceIssueCallerHandler := connect.NewUnaryHandler(
+	identityServiceIssueCallerHandler := connect.NewUnaryHandlerSimple(
 		IdentityServiceIssueCallerProcedure,
 		svc.IssueCaller,
 		connect.WithSchema(identityServiceMethods.ByName("IssueCaller")),
 		connect.WithHandlerOptions(opts...),
 	)
-	identityServiceIssueServiceHandler := connect.NewUnaryHandler(
+	identityServiceIssueServiceHandler := connect.NewUnaryHandlerSimple(
 		IdentityServiceIssueServiceProcedure,
 		svc.IssueService,
 		connect.WithSchema(identityServiceMethods.ByName("IssueService")),
 		connect.WithHandlerOptions(opts...),
 	)
-	identityServiceRenewAssignmentsHandler := connect.NewUnaryHandler(
+	identityServiceRenewAssignmentsHandler := connect.NewUnaryHandlerSimple(
 		IdentityServiceRenewAssignmentsProcedure,
 		svc.RenewAssignments,
 		connect.WithSchema(identityServiceMethods.ByName("RenewAssignments")),
 		connect.WithHandlerOptions(opts...),
 	)
-	identityServiceRevokeIdentityHandler := connect.NewUnaryHandler(
+	identityServiceRevokeIdentityHandler := connect.NewUnaryHandlerSimple(
 		IdentityServiceRevokeIdentityProcedure,
 		svc.RevokeIdentity,
 		connect.WithSchema(identityServiceMethods.ByName("RevokeIdentity")),
 		connect.WithHandlerOptions(opts...),
 	)
-	identityServiceListIdentitiesHandler := connect.NewUnaryHandler(
+	identityServiceListIdentitiesHandler := connect.NewUnaryHandlerSimple(
 		IdentityServiceListIdentitiesProcedure,
 		svc.ListIdentities,
 		connect.WithSchema(identityServiceMethods.ByName("ListIdentities")),
 		connect.WithHandlerOptions(opts...),
 	)
-	identityServiceWatchRevocationsHandler := connect.NewServerStreamHandler(
+	identityServiceWatchRevocationsHandler := connect.NewServerStreamHandlerSimple(
 		IdentityServiceWatchRevocationsProcedure,
 		svc.WatchRevocations,
 		connect.WithSchema(identityServiceMethods.ByName("WatchRevocations")),
@@ -303,34 +331,34 @@ func NewIdentityServiceHandler(svc IdentityServiceHandler, opts ...connect.Handl
 // UnimplementedIdentityServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedIdentityServiceHandler struct{}
 
-func (UnimplementedIdentityServiceHandler) Join(context.Context, *connect.Request[v1.JoinRequest]) (*connect.Response[v1.JoinResponse], error) {
+func (UnimplementedIdentityServiceHandler) Join(context.Context, *v1.JoinRequest) (*v1.JoinResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.IdentityService.Join is not implemented"))
 }
 
-func (UnimplementedIdentityServiceHandler) Renew(context.Context, *connect.Request[v1.RenewRequest]) (*connect.Response[v1.RenewResponse], error) {
+func (UnimplementedIdentityServiceHandler) Renew(context.Context, *v1.RenewRequest) (*v1.RenewResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.IdentityService.Renew is not implemented"))
 }
 
-func (UnimplementedIdentityServiceHandler) IssueCaller(context.Context, *connect.Request[v1.IssueCallerRequest]) (*connect.Response[v1.IssueCallerResponse], error) {
+func (UnimplementedIdentityServiceHandler) IssueCaller(context.Context, *v1.IssueCallerRequest) (*v1.IssueCallerResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.IdentityService.IssueCaller is not implemented"))
 }
 
-func (UnimplementedIdentityServiceHandler) IssueService(context.Context, *connect.Request[v1.IssueServiceRequest]) (*connect.Response[v1.IssueServiceResponse], error) {
+func (UnimplementedIdentityServiceHandler) IssueService(context.Context, *v1.IssueServiceRequest) (*v1.IssueServiceResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.IdentityService.IssueService is not implemented"))
 }
 
-func (UnimplementedIdentityServiceHandler) RenewAssignments(context.Context, *connect.Request[v1.RenewAssignmentsRequest]) (*connect.Response[v1.RenewAssignmentsResponse], error) {
+func (UnimplementedIdentityServiceHandler) RenewAssignments(context.Context, *v1.RenewAssignmentsRequest) (*v1.RenewAssignmentsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.IdentityService.RenewAssignments is not implemented"))
 }
 
-func (UnimplementedIdentityServiceHandler) RevokeIdentity(context.Context, *connect.Request[v1.RevokeIdentityRequest]) (*connect.Response[v1.RevokeIdentityResponse], error) {
+func (UnimplementedIdentityServiceHandler) RevokeIdentity(context.Context, *v1.RevokeIdentityRequest) (*v1.RevokeIdentityResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.IdentityService.RevokeIdentity is not implemented"))
 }
 
-func (UnimplementedIdentityServiceHandler) ListIdentities(context.Context, *connect.Request[v1.ListIdentitiesRequest]) (*connect.Response[v1.ListIdentitiesResponse], error) {
+func (UnimplementedIdentityServiceHandler) ListIdentities(context.Context, *v1.ListIdentitiesRequest) (*v1.ListIdentitiesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.IdentityService.ListIdentities is not implemented"))
 }
 
-func (UnimplementedIdentityServiceHandler) WatchRevocations(context.Context, *connect.Request[v1.WatchRevocationsRequest], *connect.ServerStream[v1.WatchRevocationsResponse]) error {
+func (UnimplementedIdentityServiceHandler) WatchRevocations(context.Context, *v1.WatchRevocationsRequest, *connect.ServerStream[v1.WatchRevocationsResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.IdentityService.WatchRevocations is not implemented"))
 }

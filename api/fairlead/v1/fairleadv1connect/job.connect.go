@@ -60,22 +60,22 @@ const (
 // JobAPIServiceClient is a client for the fairlead.v1.JobAPIService service.
 type JobAPIServiceClient interface {
 	// DeployJob creates or replaces a job. It does not start a run, and does not affect existing runs.
-	DeployJob(context.Context, *connect.Request[v1.DeployJobRequest]) (*connect.Response[v1.DeployJobResponse], error)
-	GetJob(context.Context, *connect.Request[v1.GetJobRequest]) (*connect.Response[v1.GetJobResponse], error)
-	ListJobs(context.Context, *connect.Request[v1.ListJobsRequest]) (*connect.Response[v1.ListJobsResponse], error)
+	DeployJob(context.Context, *v1.DeployJobRequest) (*v1.DeployJobResponse, error)
+	GetJob(context.Context, *v1.GetJobRequest) (*v1.GetJobResponse, error)
+	ListJobs(context.Context, *v1.ListJobsRequest) (*v1.ListJobsResponse, error)
 	// SuspendJob suspends or resumes a job's schedule. Resuming also continues the runs that a restore
 	// suspended.
-	SuspendJob(context.Context, *connect.Request[v1.SuspendJobRequest]) (*connect.Response[v1.SuspendJobResponse], error)
+	SuspendJob(context.Context, *v1.SuspendJobRequest) (*v1.SuspendJobResponse, error)
 	// DeleteJob cancels a job's runs, then deletes the job with its queues and history. It returns
 	// before that is done; GetJob returns NotFound afterwards.
-	DeleteJob(context.Context, *connect.Request[v1.DeleteJobRequest]) (*connect.Response[v1.DeleteJobResponse], error)
+	DeleteJob(context.Context, *v1.DeleteJobRequest) (*v1.DeleteJobResponse, error)
 	// RunJob creates a run. It returns once the run is stored.
-	RunJob(context.Context, *connect.Request[v1.RunJobRequest]) (*connect.Response[v1.RunJobResponse], error)
-	GetRun(context.Context, *connect.Request[v1.GetRunRequest]) (*connect.Response[v1.GetRunResponse], error)
-	ListRuns(context.Context, *connect.Request[v1.ListRunsRequest]) (*connect.Response[v1.ListRunsResponse], error)
+	RunJob(context.Context, *v1.RunJobRequest) (*v1.RunJobResponse, error)
+	GetRun(context.Context, *v1.GetRunRequest) (*v1.GetRunResponse, error)
+	ListRuns(context.Context, *v1.ListRunsRequest) (*v1.ListRunsResponse, error)
 	// CancelRun stops a run's tasks. It returns before they have exited.
-	CancelRun(context.Context, *connect.Request[v1.CancelRunRequest]) (*connect.Response[v1.CancelRunResponse], error)
-	StreamRunLogs(context.Context, *connect.Request[v1.StreamRunLogsRequest]) (*connect.ServerStreamForClient[v1.StreamRunLogsResponse], error)
+	CancelRun(context.Context, *v1.CancelRunRequest) (*v1.CancelRunResponse, error)
+	StreamRunLogs(context.Context, *v1.StreamRunLogsRequest) (*connect.ServerStreamForClient[v1.StreamRunLogsResponse], error)
 }
 
 // NewJobAPIServiceClient constructs a client for the fairlead.v1.JobAPIService service. By default,
@@ -167,74 +167,110 @@ type jobAPIServiceClient struct {
 }
 
 // DeployJob calls fairlead.v1.JobAPIService.DeployJob.
-func (c *jobAPIServiceClient) DeployJob(ctx context.Context, req *connect.Request[v1.DeployJobRequest]) (*connect.Response[v1.DeployJobResponse], error) {
-	return c.deployJob.CallUnary(ctx, req)
+func (c *jobAPIServiceClient) DeployJob(ctx context.Context, req *v1.DeployJobRequest) (*v1.DeployJobResponse, error) {
+	response, err := c.deployJob.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetJob calls fairlead.v1.JobAPIService.GetJob.
-func (c *jobAPIServiceClient) GetJob(ctx context.Context, req *connect.Request[v1.GetJobRequest]) (*connect.Response[v1.GetJobResponse], error) {
-	return c.getJob.CallUnary(ctx, req)
+func (c *jobAPIServiceClient) GetJob(ctx context.Context, req *v1.GetJobRequest) (*v1.GetJobResponse, error) {
+	response, err := c.getJob.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListJobs calls fairlead.v1.JobAPIService.ListJobs.
-func (c *jobAPIServiceClient) ListJobs(ctx context.Context, req *connect.Request[v1.ListJobsRequest]) (*connect.Response[v1.ListJobsResponse], error) {
-	return c.listJobs.CallUnary(ctx, req)
+func (c *jobAPIServiceClient) ListJobs(ctx context.Context, req *v1.ListJobsRequest) (*v1.ListJobsResponse, error) {
+	response, err := c.listJobs.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SuspendJob calls fairlead.v1.JobAPIService.SuspendJob.
-func (c *jobAPIServiceClient) SuspendJob(ctx context.Context, req *connect.Request[v1.SuspendJobRequest]) (*connect.Response[v1.SuspendJobResponse], error) {
-	return c.suspendJob.CallUnary(ctx, req)
+func (c *jobAPIServiceClient) SuspendJob(ctx context.Context, req *v1.SuspendJobRequest) (*v1.SuspendJobResponse, error) {
+	response, err := c.suspendJob.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DeleteJob calls fairlead.v1.JobAPIService.DeleteJob.
-func (c *jobAPIServiceClient) DeleteJob(ctx context.Context, req *connect.Request[v1.DeleteJobRequest]) (*connect.Response[v1.DeleteJobResponse], error) {
-	return c.deleteJob.CallUnary(ctx, req)
+func (c *jobAPIServiceClient) DeleteJob(ctx context.Context, req *v1.DeleteJobRequest) (*v1.DeleteJobResponse, error) {
+	response, err := c.deleteJob.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RunJob calls fairlead.v1.JobAPIService.RunJob.
-func (c *jobAPIServiceClient) RunJob(ctx context.Context, req *connect.Request[v1.RunJobRequest]) (*connect.Response[v1.RunJobResponse], error) {
-	return c.runJob.CallUnary(ctx, req)
+func (c *jobAPIServiceClient) RunJob(ctx context.Context, req *v1.RunJobRequest) (*v1.RunJobResponse, error) {
+	response, err := c.runJob.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetRun calls fairlead.v1.JobAPIService.GetRun.
-func (c *jobAPIServiceClient) GetRun(ctx context.Context, req *connect.Request[v1.GetRunRequest]) (*connect.Response[v1.GetRunResponse], error) {
-	return c.getRun.CallUnary(ctx, req)
+func (c *jobAPIServiceClient) GetRun(ctx context.Context, req *v1.GetRunRequest) (*v1.GetRunResponse, error) {
+	response, err := c.getRun.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListRuns calls fairlead.v1.JobAPIService.ListRuns.
-func (c *jobAPIServiceClient) ListRuns(ctx context.Context, req *connect.Request[v1.ListRunsRequest]) (*connect.Response[v1.ListRunsResponse], error) {
-	return c.listRuns.CallUnary(ctx, req)
+func (c *jobAPIServiceClient) ListRuns(ctx context.Context, req *v1.ListRunsRequest) (*v1.ListRunsResponse, error) {
+	response, err := c.listRuns.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CancelRun calls fairlead.v1.JobAPIService.CancelRun.
-func (c *jobAPIServiceClient) CancelRun(ctx context.Context, req *connect.Request[v1.CancelRunRequest]) (*connect.Response[v1.CancelRunResponse], error) {
-	return c.cancelRun.CallUnary(ctx, req)
+func (c *jobAPIServiceClient) CancelRun(ctx context.Context, req *v1.CancelRunRequest) (*v1.CancelRunResponse, error) {
+	response, err := c.cancelRun.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // StreamRunLogs calls fairlead.v1.JobAPIService.StreamRunLogs.
-func (c *jobAPIServiceClient) StreamRunLogs(ctx context.Context, req *connect.Request[v1.StreamRunLogsRequest]) (*connect.ServerStreamForClient[v1.StreamRunLogsResponse], error) {
-	return c.streamRunLogs.CallServerStream(ctx, req)
+func (c *jobAPIServiceClient) StreamRunLogs(ctx context.Context, req *v1.StreamRunLogsRequest) (*connect.ServerStreamForClient[v1.StreamRunLogsResponse], error) {
+	return c.streamRunLogs.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // JobAPIServiceHandler is an implementation of the fairlead.v1.JobAPIService service.
 type JobAPIServiceHandler interface {
 	// DeployJob creates or replaces a job. It does not start a run, and does not affect existing runs.
-	DeployJob(context.Context, *connect.Request[v1.DeployJobRequest]) (*connect.Response[v1.DeployJobResponse], error)
-	GetJob(context.Context, *connect.Request[v1.GetJobRequest]) (*connect.Response[v1.GetJobResponse], error)
-	ListJobs(context.Context, *connect.Request[v1.ListJobsRequest]) (*connect.Response[v1.ListJobsResponse], error)
+	DeployJob(context.Context, *v1.DeployJobRequest) (*v1.DeployJobResponse, error)
+	GetJob(context.Context, *v1.GetJobRequest) (*v1.GetJobResponse, error)
+	ListJobs(context.Context, *v1.ListJobsRequest) (*v1.ListJobsResponse, error)
 	// SuspendJob suspends or resumes a job's schedule. Resuming also continues the runs that a restore
 	// suspended.
-	SuspendJob(context.Context, *connect.Request[v1.SuspendJobRequest]) (*connect.Response[v1.SuspendJobResponse], error)
+	SuspendJob(context.Context, *v1.SuspendJobRequest) (*v1.SuspendJobResponse, error)
 	// DeleteJob cancels a job's runs, then deletes the job with its queues and history. It returns
 	// before that is done; GetJob returns NotFound afterwards.
-	DeleteJob(context.Context, *connect.Request[v1.DeleteJobRequest]) (*connect.Response[v1.DeleteJobResponse], error)
+	DeleteJob(context.Context, *v1.DeleteJobRequest) (*v1.DeleteJobResponse, error)
 	// RunJob creates a run. It returns once the run is stored.
-	RunJob(context.Context, *connect.Request[v1.RunJobRequest]) (*connect.Response[v1.RunJobResponse], error)
-	GetRun(context.Context, *connect.Request[v1.GetRunRequest]) (*connect.Response[v1.GetRunResponse], error)
-	ListRuns(context.Context, *connect.Request[v1.ListRunsRequest]) (*connect.Response[v1.ListRunsResponse], error)
+	RunJob(context.Context, *v1.RunJobRequest) (*v1.RunJobResponse, error)
+	GetRun(context.Context, *v1.GetRunRequest) (*v1.GetRunResponse, error)
+	ListRuns(context.Context, *v1.ListRunsRequest) (*v1.ListRunsResponse, error)
 	// CancelRun stops a run's tasks. It returns before they have exited.
-	CancelRun(context.Context, *connect.Request[v1.CancelRunRequest]) (*connect.Response[v1.CancelRunResponse], error)
-	StreamRunLogs(context.Context, *connect.Request[v1.StreamRunLogsRequest], *connect.ServerStream[v1.StreamRunLogsResponse]) error
+	CancelRun(context.Context, *v1.CancelRunRequest) (*v1.CancelRunResponse, error)
+	StreamRunLogs(context.Context, *v1.StreamRunLogsRequest, *connect.ServerStream[v1.StreamRunLogsResponse]) error
 }
 
 // NewJobAPIServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -244,61 +280,61 @@ type JobAPIServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewJobAPIServiceHandler(svc JobAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	jobAPIServiceMethods := v1.File_fairlead_v1_job_proto.Services().ByName("JobAPIService").Methods()
-	jobAPIServiceDeployJobHandler := connect.NewUnaryHandler(
+	jobAPIServiceDeployJobHandler := connect.NewUnaryHandlerSimple(
 		JobAPIServiceDeployJobProcedure,
 		svc.DeployJob,
 		connect.WithSchema(jobAPIServiceMethods.ByName("DeployJob")),
 		connect.WithHandlerOptions(opts...),
 	)
-	jobAPIServiceGetJobHandler := connect.NewUnaryHandler(
+	jobAPIServiceGetJobHandler := connect.NewUnaryHandlerSimple(
 		JobAPIServiceGetJobProcedure,
 		svc.GetJob,
 		connect.WithSchema(jobAPIServiceMethods.ByName("GetJob")),
 		connect.WithHandlerOptions(opts...),
 	)
-	jobAPIServiceListJobsHandler := connect.NewUnaryHandler(
+	jobAPIServiceListJobsHandler := connect.NewUnaryHandlerSimple(
 		JobAPIServiceListJobsProcedure,
 		svc.ListJobs,
 		connect.WithSchema(jobAPIServiceMethods.ByName("ListJobs")),
 		connect.WithHandlerOptions(opts...),
 	)
-	jobAPIServiceSuspendJobHandler := connect.NewUnaryHandler(
+	jobAPIServiceSuspendJobHandler := connect.NewUnaryHandlerSimple(
 		JobAPIServiceSuspendJobProcedure,
 		svc.SuspendJob,
 		connect.WithSchema(jobAPIServiceMethods.ByName("SuspendJob")),
 		connect.WithHandlerOptions(opts...),
 	)
-	jobAPIServiceDeleteJobHandler := connect.NewUnaryHandler(
+	jobAPIServiceDeleteJobHandler := connect.NewUnaryHandlerSimple(
 		JobAPIServiceDeleteJobProcedure,
 		svc.DeleteJob,
 		connect.WithSchema(jobAPIServiceMethods.ByName("DeleteJob")),
 		connect.WithHandlerOptions(opts...),
 	)
-	jobAPIServiceRunJobHandler := connect.NewUnaryHandler(
+	jobAPIServiceRunJobHandler := connect.NewUnaryHandlerSimple(
 		JobAPIServiceRunJobProcedure,
 		svc.RunJob,
 		connect.WithSchema(jobAPIServiceMethods.ByName("RunJob")),
 		connect.WithHandlerOptions(opts...),
 	)
-	jobAPIServiceGetRunHandler := connect.NewUnaryHandler(
+	jobAPIServiceGetRunHandler := connect.NewUnaryHandlerSimple(
 		JobAPIServiceGetRunProcedure,
 		svc.GetRun,
 		connect.WithSchema(jobAPIServiceMethods.ByName("GetRun")),
 		connect.WithHandlerOptions(opts...),
 	)
-	jobAPIServiceListRunsHandler := connect.NewUnaryHandler(
+	jobAPIServiceListRunsHandler := connect.NewUnaryHandlerSimple(
 		JobAPIServiceListRunsProcedure,
 		svc.ListRuns,
 		connect.WithSchema(jobAPIServiceMethods.ByName("ListRuns")),
 		connect.WithHandlerOptions(opts...),
 	)
-	jobAPIServiceCancelRunHandler := connect.NewUnaryHandler(
+	jobAPIServiceCancelRunHandler := connect.NewUnaryHandlerSimple(
 		JobAPIServiceCancelRunProcedure,
 		svc.CancelRun,
 		connect.WithSchema(jobAPIServiceMethods.ByName("CancelRun")),
 		connect.WithHandlerOptions(opts...),
 	)
-	jobAPIServiceStreamRunLogsHandler := connect.NewServerStreamHandler(
+	jobAPIServiceStreamRunLogsHandler := connect.NewServerStreamHandlerSimple(
 		JobAPIServiceStreamRunLogsProcedure,
 		svc.StreamRunLogs,
 		connect.WithSchema(jobAPIServiceMethods.ByName("StreamRunLogs")),
@@ -335,42 +371,42 @@ func NewJobAPIServiceHandler(svc JobAPIServiceHandler, opts ...connect.HandlerOp
 // UnimplementedJobAPIServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedJobAPIServiceHandler struct{}
 
-func (UnimplementedJobAPIServiceHandler) DeployJob(context.Context, *connect.Request[v1.DeployJobRequest]) (*connect.Response[v1.DeployJobResponse], error) {
+func (UnimplementedJobAPIServiceHandler) DeployJob(context.Context, *v1.DeployJobRequest) (*v1.DeployJobResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.JobAPIService.DeployJob is not implemented"))
 }
 
-func (UnimplementedJobAPIServiceHandler) GetJob(context.Context, *connect.Request[v1.GetJobRequest]) (*connect.Response[v1.GetJobResponse], error) {
+func (UnimplementedJobAPIServiceHandler) GetJob(context.Context, *v1.GetJobRequest) (*v1.GetJobResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.JobAPIService.GetJob is not implemented"))
 }
 
-func (UnimplementedJobAPIServiceHandler) ListJobs(context.Context, *connect.Request[v1.ListJobsRequest]) (*connect.Response[v1.ListJobsResponse], error) {
+func (UnimplementedJobAPIServiceHandler) ListJobs(context.Context, *v1.ListJobsRequest) (*v1.ListJobsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.JobAPIService.ListJobs is not implemented"))
 }
 
-func (UnimplementedJobAPIServiceHandler) SuspendJob(context.Context, *connect.Request[v1.SuspendJobRequest]) (*connect.Response[v1.SuspendJobResponse], error) {
+func (UnimplementedJobAPIServiceHandler) SuspendJob(context.Context, *v1.SuspendJobRequest) (*v1.SuspendJobResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.JobAPIService.SuspendJob is not implemented"))
 }
 
-func (UnimplementedJobAPIServiceHandler) DeleteJob(context.Context, *connect.Request[v1.DeleteJobRequest]) (*connect.Response[v1.DeleteJobResponse], error) {
+func (UnimplementedJobAPIServiceHandler) DeleteJob(context.Context, *v1.DeleteJobRequest) (*v1.DeleteJobResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.JobAPIService.DeleteJob is not implemented"))
 }
 
-func (UnimplementedJobAPIServiceHandler) RunJob(context.Context, *connect.Request[v1.RunJobRequest]) (*connect.Response[v1.RunJobResponse], error) {
+func (UnimplementedJobAPIServiceHandler) RunJob(context.Context, *v1.RunJobRequest) (*v1.RunJobResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.JobAPIService.RunJob is not implemented"))
 }
 
-func (UnimplementedJobAPIServiceHandler) GetRun(context.Context, *connect.Request[v1.GetRunRequest]) (*connect.Response[v1.GetRunResponse], error) {
+func (UnimplementedJobAPIServiceHandler) GetRun(context.Context, *v1.GetRunRequest) (*v1.GetRunResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.JobAPIService.GetRun is not implemented"))
 }
 
-func (UnimplementedJobAPIServiceHandler) ListRuns(context.Context, *connect.Request[v1.ListRunsRequest]) (*connect.Response[v1.ListRunsResponse], error) {
+func (UnimplementedJobAPIServiceHandler) ListRuns(context.Context, *v1.ListRunsRequest) (*v1.ListRunsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.JobAPIService.ListRuns is not implemented"))
 }
 
-func (UnimplementedJobAPIServiceHandler) CancelRun(context.Context, *connect.Request[v1.CancelRunRequest]) (*connect.Response[v1.CancelRunResponse], error) {
+func (UnimplementedJobAPIServiceHandler) CancelRun(context.Context, *v1.CancelRunRequest) (*v1.CancelRunResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.JobAPIService.CancelRun is not implemented"))
 }
 
-func (UnimplementedJobAPIServiceHandler) StreamRunLogs(context.Context, *connect.Request[v1.StreamRunLogsRequest], *connect.ServerStream[v1.StreamRunLogsResponse]) error {
+func (UnimplementedJobAPIServiceHandler) StreamRunLogs(context.Context, *v1.StreamRunLogsRequest, *connect.ServerStream[v1.StreamRunLogsResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.JobAPIService.StreamRunLogs is not implemented"))
 }

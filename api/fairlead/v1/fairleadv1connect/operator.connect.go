@@ -132,43 +132,43 @@ const (
 // ServiceAPIServiceClient is a client for the fairlead.v1.ServiceAPIService service.
 type ServiceAPIServiceClient interface {
 	// Deploy updates a service's desired state if its generation is the expected one.
-	Deploy(context.Context, *connect.Request[v1.DeployRequest]) (*connect.Response[v1.DeployResponse], error)
+	Deploy(context.Context, *v1.DeployRequest) (*v1.DeployResponse, error)
 	// WatchDeployment streams the progress of one generation until it finishes.
-	WatchDeployment(context.Context, *connect.Request[v1.WatchDeploymentRequest]) (*connect.ServerStreamForClient[v1.WatchDeploymentResponse], error)
+	WatchDeployment(context.Context, *v1.WatchDeploymentRequest) (*connect.ServerStreamForClient[v1.WatchDeploymentResponse], error)
 	// GetService returns a service's desired state.
-	GetService(context.Context, *connect.Request[v1.GetServiceRequest]) (*connect.Response[v1.GetServiceResponse], error)
-	ListServices(context.Context, *connect.Request[v1.ListServicesRequest]) (*connect.Response[v1.ListServicesResponse], error)
+	GetService(context.Context, *v1.GetServiceRequest) (*v1.GetServiceResponse, error)
+	ListServices(context.Context, *v1.ListServicesRequest) (*v1.ListServicesResponse, error)
 	// GetStatus returns a service's rollout, traffic, routes and instances.
-	GetStatus(context.Context, *connect.Request[v1.GetStatusRequest]) (*connect.Response[v1.GetStatusResponse], error)
-	ListRevisions(context.Context, *connect.Request[v1.ListRevisionsRequest]) (*connect.Response[v1.ListRevisionsResponse], error)
-	ScaleService(context.Context, *connect.Request[v1.ScaleServiceRequest]) (*connect.Response[v1.ScaleServiceResponse], error)
-	RestartService(context.Context, *connect.Request[v1.RestartServiceRequest]) (*connect.Response[v1.RestartServiceResponse], error)
-	DeleteService(context.Context, *connect.Request[v1.DeleteServiceRequest]) (*connect.Response[v1.DeleteServiceResponse], error)
+	GetStatus(context.Context, *v1.GetStatusRequest) (*v1.GetStatusResponse, error)
+	ListRevisions(context.Context, *v1.ListRevisionsRequest) (*v1.ListRevisionsResponse, error)
+	ScaleService(context.Context, *v1.ScaleServiceRequest) (*v1.ScaleServiceResponse, error)
+	RestartService(context.Context, *v1.RestartServiceRequest) (*v1.RestartServiceResponse, error)
+	DeleteService(context.Context, *v1.DeleteServiceRequest) (*v1.DeleteServiceResponse, error)
 	// SetTraffic divides the traffic among revisions, or moves tags.
-	SetTraffic(context.Context, *connect.Request[v1.SetTrafficRequest]) (*connect.Response[v1.SetTrafficResponse], error)
+	SetTraffic(context.Context, *v1.SetTrafficRequest) (*v1.SetTrafficResponse, error)
 	// RollbackService restores an earlier revision and its configuration, and sends it all traffic.
-	RollbackService(context.Context, *connect.Request[v1.RollbackServiceRequest]) (*connect.Response[v1.RollbackServiceResponse], error)
+	RollbackService(context.Context, *v1.RollbackServiceRequest) (*v1.RollbackServiceResponse, error)
 	// AbortService cancels and undoes the rollout in progress. It is not retried.
-	AbortService(context.Context, *connect.Request[v1.AbortServiceRequest]) (*connect.Response[v1.AbortServiceResponse], error)
+	AbortService(context.Context, *v1.AbortServiceRequest) (*v1.AbortServiceResponse, error)
 	// PromoteService ends the current step of a canary or slow start without waiting for its result.
-	PromoteService(context.Context, *connect.Request[v1.PromoteServiceRequest]) (*connect.Response[v1.PromoteServiceResponse], error)
+	PromoteService(context.Context, *v1.PromoteServiceRequest) (*v1.PromoteServiceResponse, error)
 	// GetRollout returns the progress of the latest revision and its comparison with the previous one.
-	GetRollout(context.Context, *connect.Request[v1.GetRolloutRequest]) (*connect.Response[v1.GetRolloutResponse], error)
+	GetRollout(context.Context, *v1.GetRolloutRequest) (*v1.GetRolloutResponse, error)
 	// RetryService runs a failed deploy, rollback or traffic change again.
-	RetryService(context.Context, *connect.Request[v1.RetryServiceRequest]) (*connect.Response[v1.RetryServiceResponse], error)
+	RetryService(context.Context, *v1.RetryServiceRequest) (*v1.RetryServiceResponse, error)
 	// PauseService pauses the rollout in progress before its next step.
-	PauseService(context.Context, *connect.Request[v1.PauseServiceRequest]) (*connect.Response[v1.PauseServiceResponse], error)
-	ResumeService(context.Context, *connect.Request[v1.ResumeServiceRequest]) (*connect.Response[v1.ResumeServiceResponse], error)
+	PauseService(context.Context, *v1.PauseServiceRequest) (*v1.PauseServiceResponse, error)
+	ResumeService(context.Context, *v1.ResumeServiceRequest) (*v1.ResumeServiceResponse, error)
 	// DeleteRevision deletes a revision that has no instances and is not referenced.
-	DeleteRevision(context.Context, *connect.Request[v1.DeleteRevisionRequest]) (*connect.Response[v1.DeleteRevisionResponse], error)
+	DeleteRevision(context.Context, *v1.DeleteRevisionRequest) (*v1.DeleteRevisionResponse, error)
 	// ExplainService compares a service's stored and observed state and explains any differences.
-	ExplainService(context.Context, *connect.Request[v1.ExplainServiceRequest]) (*connect.Response[v1.ExplainServiceResponse], error)
-	ListEvents(context.Context, *connect.Request[v1.ListEventsRequest]) (*connect.Response[v1.ListEventsResponse], error)
-	StreamLogs(context.Context, *connect.Request[v1.StreamLogsRequest]) (*connect.ServerStreamForClient[v1.StreamLogsResponse], error)
+	ExplainService(context.Context, *v1.ExplainServiceRequest) (*v1.ExplainServiceResponse, error)
+	ListEvents(context.Context, *v1.ListEventsRequest) (*v1.ListEventsResponse, error)
+	StreamLogs(context.Context, *v1.StreamLogsRequest) (*connect.ServerStreamForClient[v1.StreamLogsResponse], error)
 	// UploadArtifact stores a file. The first message carries its digest and size.
-	UploadArtifact(context.Context) *connect.ClientStreamForClient[v1.UploadArtifactRequest, v1.UploadArtifactResponse]
+	UploadArtifact(context.Context) (*connect.ClientStreamForClientSimple[v1.UploadArtifactRequest, v1.UploadArtifactResponse], error)
 	// HasArtifact reports whether an artifact is already stored.
-	HasArtifact(context.Context, *connect.Request[v1.HasArtifactRequest]) (*connect.Response[v1.HasArtifactResponse], error)
+	HasArtifact(context.Context, *v1.HasArtifactRequest) (*v1.HasArtifactResponse, error)
 }
 
 // NewServiceAPIServiceClient constructs a client for the fairlead.v1.ServiceAPIService service. By
@@ -351,160 +351,240 @@ type serviceAPIServiceClient struct {
 }
 
 // Deploy calls fairlead.v1.ServiceAPIService.Deploy.
-func (c *serviceAPIServiceClient) Deploy(ctx context.Context, req *connect.Request[v1.DeployRequest]) (*connect.Response[v1.DeployResponse], error) {
-	return c.deploy.CallUnary(ctx, req)
+func (c *serviceAPIServiceClient) Deploy(ctx context.Context, req *v1.DeployRequest) (*v1.DeployResponse, error) {
+	response, err := c.deploy.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // WatchDeployment calls fairlead.v1.ServiceAPIService.WatchDeployment.
-func (c *serviceAPIServiceClient) WatchDeployment(ctx context.Context, req *connect.Request[v1.WatchDeploymentRequest]) (*connect.ServerStreamForClient[v1.WatchDeploymentResponse], error) {
-	return c.watchDeployment.CallServerStream(ctx, req)
+func (c *serviceAPIServiceClient) WatchDeployment(ctx context.Context, req *v1.WatchDeploymentRequest) (*connect.ServerStreamForClient[v1.WatchDeploymentResponse], error) {
+	return c.watchDeployment.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // GetService calls fairlead.v1.ServiceAPIService.GetService.
-func (c *serviceAPIServiceClient) GetService(ctx context.Context, req *connect.Request[v1.GetServiceRequest]) (*connect.Response[v1.GetServiceResponse], error) {
-	return c.getService.CallUnary(ctx, req)
+func (c *serviceAPIServiceClient) GetService(ctx context.Context, req *v1.GetServiceRequest) (*v1.GetServiceResponse, error) {
+	response, err := c.getService.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListServices calls fairlead.v1.ServiceAPIService.ListServices.
-func (c *serviceAPIServiceClient) ListServices(ctx context.Context, req *connect.Request[v1.ListServicesRequest]) (*connect.Response[v1.ListServicesResponse], error) {
-	return c.listServices.CallUnary(ctx, req)
+func (c *serviceAPIServiceClient) ListServices(ctx context.Context, req *v1.ListServicesRequest) (*v1.ListServicesResponse, error) {
+	response, err := c.listServices.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetStatus calls fairlead.v1.ServiceAPIService.GetStatus.
-func (c *serviceAPIServiceClient) GetStatus(ctx context.Context, req *connect.Request[v1.GetStatusRequest]) (*connect.Response[v1.GetStatusResponse], error) {
-	return c.getStatus.CallUnary(ctx, req)
+func (c *serviceAPIServiceClient) GetStatus(ctx context.Context, req *v1.GetStatusRequest) (*v1.GetStatusResponse, error) {
+	response, err := c.getStatus.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListRevisions calls fairlead.v1.ServiceAPIService.ListRevisions.
-func (c *serviceAPIServiceClient) ListRevisions(ctx context.Context, req *connect.Request[v1.ListRevisionsRequest]) (*connect.Response[v1.ListRevisionsResponse], error) {
-	return c.listRevisions.CallUnary(ctx, req)
+func (c *serviceAPIServiceClient) ListRevisions(ctx context.Context, req *v1.ListRevisionsRequest) (*v1.ListRevisionsResponse, error) {
+	response, err := c.listRevisions.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ScaleService calls fairlead.v1.ServiceAPIService.ScaleService.
-func (c *serviceAPIServiceClient) ScaleService(ctx context.Context, req *connect.Request[v1.ScaleServiceRequest]) (*connect.Response[v1.ScaleServiceResponse], error) {
-	return c.scaleService.CallUnary(ctx, req)
+func (c *serviceAPIServiceClient) ScaleService(ctx context.Context, req *v1.ScaleServiceRequest) (*v1.ScaleServiceResponse, error) {
+	response, err := c.scaleService.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RestartService calls fairlead.v1.ServiceAPIService.RestartService.
-func (c *serviceAPIServiceClient) RestartService(ctx context.Context, req *connect.Request[v1.RestartServiceRequest]) (*connect.Response[v1.RestartServiceResponse], error) {
-	return c.restartService.CallUnary(ctx, req)
+func (c *serviceAPIServiceClient) RestartService(ctx context.Context, req *v1.RestartServiceRequest) (*v1.RestartServiceResponse, error) {
+	response, err := c.restartService.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DeleteService calls fairlead.v1.ServiceAPIService.DeleteService.
-func (c *serviceAPIServiceClient) DeleteService(ctx context.Context, req *connect.Request[v1.DeleteServiceRequest]) (*connect.Response[v1.DeleteServiceResponse], error) {
-	return c.deleteService.CallUnary(ctx, req)
+func (c *serviceAPIServiceClient) DeleteService(ctx context.Context, req *v1.DeleteServiceRequest) (*v1.DeleteServiceResponse, error) {
+	response, err := c.deleteService.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetTraffic calls fairlead.v1.ServiceAPIService.SetTraffic.
-func (c *serviceAPIServiceClient) SetTraffic(ctx context.Context, req *connect.Request[v1.SetTrafficRequest]) (*connect.Response[v1.SetTrafficResponse], error) {
-	return c.setTraffic.CallUnary(ctx, req)
+func (c *serviceAPIServiceClient) SetTraffic(ctx context.Context, req *v1.SetTrafficRequest) (*v1.SetTrafficResponse, error) {
+	response, err := c.setTraffic.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RollbackService calls fairlead.v1.ServiceAPIService.RollbackService.
-func (c *serviceAPIServiceClient) RollbackService(ctx context.Context, req *connect.Request[v1.RollbackServiceRequest]) (*connect.Response[v1.RollbackServiceResponse], error) {
-	return c.rollbackService.CallUnary(ctx, req)
+func (c *serviceAPIServiceClient) RollbackService(ctx context.Context, req *v1.RollbackServiceRequest) (*v1.RollbackServiceResponse, error) {
+	response, err := c.rollbackService.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // AbortService calls fairlead.v1.ServiceAPIService.AbortService.
-func (c *serviceAPIServiceClient) AbortService(ctx context.Context, req *connect.Request[v1.AbortServiceRequest]) (*connect.Response[v1.AbortServiceResponse], error) {
-	return c.abortService.CallUnary(ctx, req)
+func (c *serviceAPIServiceClient) AbortService(ctx context.Context, req *v1.AbortServiceRequest) (*v1.AbortServiceResponse, error) {
+	response, err := c.abortService.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // PromoteService calls fairlead.v1.ServiceAPIService.PromoteService.
-func (c *serviceAPIServiceClient) PromoteService(ctx context.Context, req *connect.Request[v1.PromoteServiceRequest]) (*connect.Response[v1.PromoteServiceResponse], error) {
-	return c.promoteService.CallUnary(ctx, req)
+func (c *serviceAPIServiceClient) PromoteService(ctx context.Context, req *v1.PromoteServiceRequest) (*v1.PromoteServiceResponse, error) {
+	response, err := c.promoteService.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetRollout calls fairlead.v1.ServiceAPIService.GetRollout.
-func (c *serviceAPIServiceClient) GetRollout(ctx context.Context, req *connect.Request[v1.GetRolloutRequest]) (*connect.Response[v1.GetRolloutResponse], error) {
-	return c.getRollout.CallUnary(ctx, req)
+func (c *serviceAPIServiceClient) GetRollout(ctx context.Context, req *v1.GetRolloutRequest) (*v1.GetRolloutResponse, error) {
+	response, err := c.getRollout.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RetryService calls fairlead.v1.ServiceAPIService.RetryService.
-func (c *serviceAPIServiceClient) RetryService(ctx context.Context, req *connect.Request[v1.RetryServiceRequest]) (*connect.Response[v1.RetryServiceResponse], error) {
-	return c.retryService.CallUnary(ctx, req)
+func (c *serviceAPIServiceClient) RetryService(ctx context.Context, req *v1.RetryServiceRequest) (*v1.RetryServiceResponse, error) {
+	response, err := c.retryService.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // PauseService calls fairlead.v1.ServiceAPIService.PauseService.
-func (c *serviceAPIServiceClient) PauseService(ctx context.Context, req *connect.Request[v1.PauseServiceRequest]) (*connect.Response[v1.PauseServiceResponse], error) {
-	return c.pauseService.CallUnary(ctx, req)
+func (c *serviceAPIServiceClient) PauseService(ctx context.Context, req *v1.PauseServiceRequest) (*v1.PauseServiceResponse, error) {
+	response, err := c.pauseService.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ResumeService calls fairlead.v1.ServiceAPIService.ResumeService.
-func (c *serviceAPIServiceClient) ResumeService(ctx context.Context, req *connect.Request[v1.ResumeServiceRequest]) (*connect.Response[v1.ResumeServiceResponse], error) {
-	return c.resumeService.CallUnary(ctx, req)
+func (c *serviceAPIServiceClient) ResumeService(ctx context.Context, req *v1.ResumeServiceRequest) (*v1.ResumeServiceResponse, error) {
+	response, err := c.resumeService.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DeleteRevision calls fairlead.v1.ServiceAPIService.DeleteRevision.
-func (c *serviceAPIServiceClient) DeleteRevision(ctx context.Context, req *connect.Request[v1.DeleteRevisionRequest]) (*connect.Response[v1.DeleteRevisionResponse], error) {
-	return c.deleteRevision.CallUnary(ctx, req)
+func (c *serviceAPIServiceClient) DeleteRevision(ctx context.Context, req *v1.DeleteRevisionRequest) (*v1.DeleteRevisionResponse, error) {
+	response, err := c.deleteRevision.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ExplainService calls fairlead.v1.ServiceAPIService.ExplainService.
-func (c *serviceAPIServiceClient) ExplainService(ctx context.Context, req *connect.Request[v1.ExplainServiceRequest]) (*connect.Response[v1.ExplainServiceResponse], error) {
-	return c.explainService.CallUnary(ctx, req)
+func (c *serviceAPIServiceClient) ExplainService(ctx context.Context, req *v1.ExplainServiceRequest) (*v1.ExplainServiceResponse, error) {
+	response, err := c.explainService.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListEvents calls fairlead.v1.ServiceAPIService.ListEvents.
-func (c *serviceAPIServiceClient) ListEvents(ctx context.Context, req *connect.Request[v1.ListEventsRequest]) (*connect.Response[v1.ListEventsResponse], error) {
-	return c.listEvents.CallUnary(ctx, req)
+func (c *serviceAPIServiceClient) ListEvents(ctx context.Context, req *v1.ListEventsRequest) (*v1.ListEventsResponse, error) {
+	response, err := c.listEvents.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // StreamLogs calls fairlead.v1.ServiceAPIService.StreamLogs.
-func (c *serviceAPIServiceClient) StreamLogs(ctx context.Context, req *connect.Request[v1.StreamLogsRequest]) (*connect.ServerStreamForClient[v1.StreamLogsResponse], error) {
-	return c.streamLogs.CallServerStream(ctx, req)
+func (c *serviceAPIServiceClient) StreamLogs(ctx context.Context, req *v1.StreamLogsRequest) (*connect.ServerStreamForClient[v1.StreamLogsResponse], error) {
+	return c.streamLogs.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // UploadArtifact calls fairlead.v1.ServiceAPIService.UploadArtifact.
-func (c *serviceAPIServiceClient) UploadArtifact(ctx context.Context) *connect.ClientStreamForClient[v1.UploadArtifactRequest, v1.UploadArtifactResponse] {
-	return c.uploadArtifact.CallClientStream(ctx)
+func (c *serviceAPIServiceClient) UploadArtifact(ctx context.Context) (*connect.ClientStreamForClientSimple[v1.UploadArtifactRequest, v1.UploadArtifactResponse], error) {
+	return c.uploadArtifact.CallClientStreamSimple(ctx)
 }
 
 // HasArtifact calls fairlead.v1.ServiceAPIService.HasArtifact.
-func (c *serviceAPIServiceClient) HasArtifact(ctx context.Context, req *connect.Request[v1.HasArtifactRequest]) (*connect.Response[v1.HasArtifactResponse], error) {
-	return c.hasArtifact.CallUnary(ctx, req)
+func (c *serviceAPIServiceClient) HasArtifact(ctx context.Context, req *v1.HasArtifactRequest) (*v1.HasArtifactResponse, error) {
+	response, err := c.hasArtifact.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ServiceAPIServiceHandler is an implementation of the fairlead.v1.ServiceAPIService service.
 type ServiceAPIServiceHandler interface {
 	// Deploy updates a service's desired state if its generation is the expected one.
-	Deploy(context.Context, *connect.Request[v1.DeployRequest]) (*connect.Response[v1.DeployResponse], error)
+	Deploy(context.Context, *v1.DeployRequest) (*v1.DeployResponse, error)
 	// WatchDeployment streams the progress of one generation until it finishes.
-	WatchDeployment(context.Context, *connect.Request[v1.WatchDeploymentRequest], *connect.ServerStream[v1.WatchDeploymentResponse]) error
+	WatchDeployment(context.Context, *v1.WatchDeploymentRequest, *connect.ServerStream[v1.WatchDeploymentResponse]) error
 	// GetService returns a service's desired state.
-	GetService(context.Context, *connect.Request[v1.GetServiceRequest]) (*connect.Response[v1.GetServiceResponse], error)
-	ListServices(context.Context, *connect.Request[v1.ListServicesRequest]) (*connect.Response[v1.ListServicesResponse], error)
+	GetService(context.Context, *v1.GetServiceRequest) (*v1.GetServiceResponse, error)
+	ListServices(context.Context, *v1.ListServicesRequest) (*v1.ListServicesResponse, error)
 	// GetStatus returns a service's rollout, traffic, routes and instances.
-	GetStatus(context.Context, *connect.Request[v1.GetStatusRequest]) (*connect.Response[v1.GetStatusResponse], error)
-	ListRevisions(context.Context, *connect.Request[v1.ListRevisionsRequest]) (*connect.Response[v1.ListRevisionsResponse], error)
-	ScaleService(context.Context, *connect.Request[v1.ScaleServiceRequest]) (*connect.Response[v1.ScaleServiceResponse], error)
-	RestartService(context.Context, *connect.Request[v1.RestartServiceRequest]) (*connect.Response[v1.RestartServiceResponse], error)
-	DeleteService(context.Context, *connect.Request[v1.DeleteServiceRequest]) (*connect.Response[v1.DeleteServiceResponse], error)
+	GetStatus(context.Context, *v1.GetStatusRequest) (*v1.GetStatusResponse, error)
+	ListRevisions(context.Context, *v1.ListRevisionsRequest) (*v1.ListRevisionsResponse, error)
+	ScaleService(context.Context, *v1.ScaleServiceRequest) (*v1.ScaleServiceResponse, error)
+	RestartService(context.Context, *v1.RestartServiceRequest) (*v1.RestartServiceResponse, error)
+	DeleteService(context.Context, *v1.DeleteServiceRequest) (*v1.DeleteServiceResponse, error)
 	// SetTraffic divides the traffic among revisions, or moves tags.
-	SetTraffic(context.Context, *connect.Request[v1.SetTrafficRequest]) (*connect.Response[v1.SetTrafficResponse], error)
+	SetTraffic(context.Context, *v1.SetTrafficRequest) (*v1.SetTrafficResponse, error)
 	// RollbackService restores an earlier revision and its configuration, and sends it all traffic.
-	RollbackService(context.Context, *connect.Request[v1.RollbackServiceRequest]) (*connect.Response[v1.RollbackServiceResponse], error)
+	RollbackService(context.Context, *v1.RollbackServiceRequest) (*v1.RollbackServiceResponse, error)
 	// AbortService cancels and undoes the rollout in progress. It is not retried.
-	AbortService(context.Context, *connect.Request[v1.AbortServiceRequest]) (*connect.Response[v1.AbortServiceResponse], error)
+	AbortService(context.Context, *v1.AbortServiceRequest) (*v1.AbortServiceResponse, error)
 	// PromoteService ends the current step of a canary or slow start without waiting for its result.
-	PromoteService(context.Context, *connect.Request[v1.PromoteServiceRequest]) (*connect.Response[v1.PromoteServiceResponse], error)
+	PromoteService(context.Context, *v1.PromoteServiceRequest) (*v1.PromoteServiceResponse, error)
 	// GetRollout returns the progress of the latest revision and its comparison with the previous one.
-	GetRollout(context.Context, *connect.Request[v1.GetRolloutRequest]) (*connect.Response[v1.GetRolloutResponse], error)
+	GetRollout(context.Context, *v1.GetRolloutRequest) (*v1.GetRolloutResponse, error)
 	// RetryService runs a failed deploy, rollback or traffic change again.
-	RetryService(context.Context, *connect.Request[v1.RetryServiceRequest]) (*connect.Response[v1.RetryServiceResponse], error)
+	RetryService(context.Context, *v1.RetryServiceRequest) (*v1.RetryServiceResponse, error)
 	// PauseService pauses the rollout in progress before its next step.
-	PauseService(context.Context, *connect.Request[v1.PauseServiceRequest]) (*connect.Response[v1.PauseServiceResponse], error)
-	ResumeService(context.Context, *connect.Request[v1.ResumeServiceRequest]) (*connect.Response[v1.ResumeServiceResponse], error)
+	PauseService(context.Context, *v1.PauseServiceRequest) (*v1.PauseServiceResponse, error)
+	ResumeService(context.Context, *v1.ResumeServiceRequest) (*v1.ResumeServiceResponse, error)
 	// DeleteRevision deletes a revision that has no instances and is not referenced.
-	DeleteRevision(context.Context, *connect.Request[v1.DeleteRevisionRequest]) (*connect.Response[v1.DeleteRevisionResponse], error)
+	DeleteRevision(context.Context, *v1.DeleteRevisionRequest) (*v1.DeleteRevisionResponse, error)
 	// ExplainService compares a service's stored and observed state and explains any differences.
-	ExplainService(context.Context, *connect.Request[v1.ExplainServiceRequest]) (*connect.Response[v1.ExplainServiceResponse], error)
-	ListEvents(context.Context, *connect.Request[v1.ListEventsRequest]) (*connect.Response[v1.ListEventsResponse], error)
-	StreamLogs(context.Context, *connect.Request[v1.StreamLogsRequest], *connect.ServerStream[v1.StreamLogsResponse]) error
+	ExplainService(context.Context, *v1.ExplainServiceRequest) (*v1.ExplainServiceResponse, error)
+	ListEvents(context.Context, *v1.ListEventsRequest) (*v1.ListEventsResponse, error)
+	StreamLogs(context.Context, *v1.StreamLogsRequest, *connect.ServerStream[v1.StreamLogsResponse]) error
 	// UploadArtifact stores a file. The first message carries its digest and size.
-	UploadArtifact(context.Context, *connect.ClientStream[v1.UploadArtifactRequest]) (*connect.Response[v1.UploadArtifactResponse], error)
+	UploadArtifact(context.Context, *connect.ClientStream[v1.UploadArtifactRequest]) (*v1.UploadArtifactResponse, error)
 	// HasArtifact reports whether an artifact is already stored.
-	HasArtifact(context.Context, *connect.Request[v1.HasArtifactRequest]) (*connect.Response[v1.HasArtifactResponse], error)
+	HasArtifact(context.Context, *v1.HasArtifactRequest) (*v1.HasArtifactResponse, error)
 }
 
 // NewServiceAPIServiceHandler builds an HTTP handler from the service implementation. It returns
@@ -514,139 +594,139 @@ type ServiceAPIServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewServiceAPIServiceHandler(svc ServiceAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	serviceAPIServiceMethods := v1.File_fairlead_v1_operator_proto.Services().ByName("ServiceAPIService").Methods()
-	serviceAPIServiceDeployHandler := connect.NewUnaryHandler(
+	serviceAPIServiceDeployHandler := connect.NewUnaryHandlerSimple(
 		ServiceAPIServiceDeployProcedure,
 		svc.Deploy,
 		connect.WithSchema(serviceAPIServiceMethods.ByName("Deploy")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serviceAPIServiceWatchDeploymentHandler := connect.NewServerStreamHandler(
+	serviceAPIServiceWatchDeploymentHandler := connect.NewServerStreamHandlerSimple(
 		ServiceAPIServiceWatchDeploymentProcedure,
 		svc.WatchDeployment,
 		connect.WithSchema(serviceAPIServiceMethods.ByName("WatchDeployment")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serviceAPIServiceGetServiceHandler := connect.NewUnaryHandler(
+	serviceAPIServiceGetServiceHandler := connect.NewUnaryHandlerSimple(
 		ServiceAPIServiceGetServiceProcedure,
 		svc.GetService,
 		connect.WithSchema(serviceAPIServiceMethods.ByName("GetService")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serviceAPIServiceListServicesHandler := connect.NewUnaryHandler(
+	serviceAPIServiceListServicesHandler := connect.NewUnaryHandlerSimple(
 		ServiceAPIServiceListServicesProcedure,
 		svc.ListServices,
 		connect.WithSchema(serviceAPIServiceMethods.ByName("ListServices")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serviceAPIServiceGetStatusHandler := connect.NewUnaryHandler(
+	serviceAPIServiceGetStatusHandler := connect.NewUnaryHandlerSimple(
 		ServiceAPIServiceGetStatusProcedure,
 		svc.GetStatus,
 		connect.WithSchema(serviceAPIServiceMethods.ByName("GetStatus")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serviceAPIServiceListRevisionsHandler := connect.NewUnaryHandler(
+	serviceAPIServiceListRevisionsHandler := connect.NewUnaryHandlerSimple(
 		ServiceAPIServiceListRevisionsProcedure,
 		svc.ListRevisions,
 		connect.WithSchema(serviceAPIServiceMethods.ByName("ListRevisions")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serviceAPIServiceScaleServiceHandler := connect.NewUnaryHandler(
+	serviceAPIServiceScaleServiceHandler := connect.NewUnaryHandlerSimple(
 		ServiceAPIServiceScaleServiceProcedure,
 		svc.ScaleService,
 		connect.WithSchema(serviceAPIServiceMethods.ByName("ScaleService")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serviceAPIServiceRestartServiceHandler := connect.NewUnaryHandler(
+	serviceAPIServiceRestartServiceHandler := connect.NewUnaryHandlerSimple(
 		ServiceAPIServiceRestartServiceProcedure,
 		svc.RestartService,
 		connect.WithSchema(serviceAPIServiceMethods.ByName("RestartService")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serviceAPIServiceDeleteServiceHandler := connect.NewUnaryHandler(
+	serviceAPIServiceDeleteServiceHandler := connect.NewUnaryHandlerSimple(
 		ServiceAPIServiceDeleteServiceProcedure,
 		svc.DeleteService,
 		connect.WithSchema(serviceAPIServiceMethods.ByName("DeleteService")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serviceAPIServiceSetTrafficHandler := connect.NewUnaryHandler(
+	serviceAPIServiceSetTrafficHandler := connect.NewUnaryHandlerSimple(
 		ServiceAPIServiceSetTrafficProcedure,
 		svc.SetTraffic,
 		connect.WithSchema(serviceAPIServiceMethods.ByName("SetTraffic")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serviceAPIServiceRollbackServiceHandler := connect.NewUnaryHandler(
+	serviceAPIServiceRollbackServiceHandler := connect.NewUnaryHandlerSimple(
 		ServiceAPIServiceRollbackServiceProcedure,
 		svc.RollbackService,
 		connect.WithSchema(serviceAPIServiceMethods.ByName("RollbackService")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serviceAPIServiceAbortServiceHandler := connect.NewUnaryHandler(
+	serviceAPIServiceAbortServiceHandler := connect.NewUnaryHandlerSimple(
 		ServiceAPIServiceAbortServiceProcedure,
 		svc.AbortService,
 		connect.WithSchema(serviceAPIServiceMethods.ByName("AbortService")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serviceAPIServicePromoteServiceHandler := connect.NewUnaryHandler(
+	serviceAPIServicePromoteServiceHandler := connect.NewUnaryHandlerSimple(
 		ServiceAPIServicePromoteServiceProcedure,
 		svc.PromoteService,
 		connect.WithSchema(serviceAPIServiceMethods.ByName("PromoteService")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serviceAPIServiceGetRolloutHandler := connect.NewUnaryHandler(
+	serviceAPIServiceGetRolloutHandler := connect.NewUnaryHandlerSimple(
 		ServiceAPIServiceGetRolloutProcedure,
 		svc.GetRollout,
 		connect.WithSchema(serviceAPIServiceMethods.ByName("GetRollout")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serviceAPIServiceRetryServiceHandler := connect.NewUnaryHandler(
+	serviceAPIServiceRetryServiceHandler := connect.NewUnaryHandlerSimple(
 		ServiceAPIServiceRetryServiceProcedure,
 		svc.RetryService,
 		connect.WithSchema(serviceAPIServiceMethods.ByName("RetryService")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serviceAPIServicePauseServiceHandler := connect.NewUnaryHandler(
+	serviceAPIServicePauseServiceHandler := connect.NewUnaryHandlerSimple(
 		ServiceAPIServicePauseServiceProcedure,
 		svc.PauseService,
 		connect.WithSchema(serviceAPIServiceMethods.ByName("PauseService")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serviceAPIServiceResumeServiceHandler := connect.NewUnaryHandler(
+	serviceAPIServiceResumeServiceHandler := connect.NewUnaryHandlerSimple(
 		ServiceAPIServiceResumeServiceProcedure,
 		svc.ResumeService,
 		connect.WithSchema(serviceAPIServiceMethods.ByName("ResumeService")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serviceAPIServiceDeleteRevisionHandler := connect.NewUnaryHandler(
+	serviceAPIServiceDeleteRevisionHandler := connect.NewUnaryHandlerSimple(
 		ServiceAPIServiceDeleteRevisionProcedure,
 		svc.DeleteRevision,
 		connect.WithSchema(serviceAPIServiceMethods.ByName("DeleteRevision")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serviceAPIServiceExplainServiceHandler := connect.NewUnaryHandler(
+	serviceAPIServiceExplainServiceHandler := connect.NewUnaryHandlerSimple(
 		ServiceAPIServiceExplainServiceProcedure,
 		svc.ExplainService,
 		connect.WithSchema(serviceAPIServiceMethods.ByName("ExplainService")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serviceAPIServiceListEventsHandler := connect.NewUnaryHandler(
+	serviceAPIServiceListEventsHandler := connect.NewUnaryHandlerSimple(
 		ServiceAPIServiceListEventsProcedure,
 		svc.ListEvents,
 		connect.WithSchema(serviceAPIServiceMethods.ByName("ListEvents")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serviceAPIServiceStreamLogsHandler := connect.NewServerStreamHandler(
+	serviceAPIServiceStreamLogsHandler := connect.NewServerStreamHandlerSimple(
 		ServiceAPIServiceStreamLogsProcedure,
 		svc.StreamLogs,
 		connect.WithSchema(serviceAPIServiceMethods.ByName("StreamLogs")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serviceAPIServiceUploadArtifactHandler := connect.NewClientStreamHandler(
+	serviceAPIServiceUploadArtifactHandler := connect.NewClientStreamHandlerSimple(
 		ServiceAPIServiceUploadArtifactProcedure,
 		svc.UploadArtifact,
 		connect.WithSchema(serviceAPIServiceMethods.ByName("UploadArtifact")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serviceAPIServiceHasArtifactHandler := connect.NewUnaryHandler(
+	serviceAPIServiceHasArtifactHandler := connect.NewUnaryHandlerSimple(
 		ServiceAPIServiceHasArtifactProcedure,
 		svc.HasArtifact,
 		connect.WithSchema(serviceAPIServiceMethods.ByName("HasArtifact")),
@@ -709,111 +789,111 @@ func NewServiceAPIServiceHandler(svc ServiceAPIServiceHandler, opts ...connect.H
 // UnimplementedServiceAPIServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedServiceAPIServiceHandler struct{}
 
-func (UnimplementedServiceAPIServiceHandler) Deploy(context.Context, *connect.Request[v1.DeployRequest]) (*connect.Response[v1.DeployResponse], error) {
+func (UnimplementedServiceAPIServiceHandler) Deploy(context.Context, *v1.DeployRequest) (*v1.DeployResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.Deploy is not implemented"))
 }
 
-func (UnimplementedServiceAPIServiceHandler) WatchDeployment(context.Context, *connect.Request[v1.WatchDeploymentRequest], *connect.ServerStream[v1.WatchDeploymentResponse]) error {
+func (UnimplementedServiceAPIServiceHandler) WatchDeployment(context.Context, *v1.WatchDeploymentRequest, *connect.ServerStream[v1.WatchDeploymentResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.WatchDeployment is not implemented"))
 }
 
-func (UnimplementedServiceAPIServiceHandler) GetService(context.Context, *connect.Request[v1.GetServiceRequest]) (*connect.Response[v1.GetServiceResponse], error) {
+func (UnimplementedServiceAPIServiceHandler) GetService(context.Context, *v1.GetServiceRequest) (*v1.GetServiceResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.GetService is not implemented"))
 }
 
-func (UnimplementedServiceAPIServiceHandler) ListServices(context.Context, *connect.Request[v1.ListServicesRequest]) (*connect.Response[v1.ListServicesResponse], error) {
+func (UnimplementedServiceAPIServiceHandler) ListServices(context.Context, *v1.ListServicesRequest) (*v1.ListServicesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.ListServices is not implemented"))
 }
 
-func (UnimplementedServiceAPIServiceHandler) GetStatus(context.Context, *connect.Request[v1.GetStatusRequest]) (*connect.Response[v1.GetStatusResponse], error) {
+func (UnimplementedServiceAPIServiceHandler) GetStatus(context.Context, *v1.GetStatusRequest) (*v1.GetStatusResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.GetStatus is not implemented"))
 }
 
-func (UnimplementedServiceAPIServiceHandler) ListRevisions(context.Context, *connect.Request[v1.ListRevisionsRequest]) (*connect.Response[v1.ListRevisionsResponse], error) {
+func (UnimplementedServiceAPIServiceHandler) ListRevisions(context.Context, *v1.ListRevisionsRequest) (*v1.ListRevisionsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.ListRevisions is not implemented"))
 }
 
-func (UnimplementedServiceAPIServiceHandler) ScaleService(context.Context, *connect.Request[v1.ScaleServiceRequest]) (*connect.Response[v1.ScaleServiceResponse], error) {
+func (UnimplementedServiceAPIServiceHandler) ScaleService(context.Context, *v1.ScaleServiceRequest) (*v1.ScaleServiceResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.ScaleService is not implemented"))
 }
 
-func (UnimplementedServiceAPIServiceHandler) RestartService(context.Context, *connect.Request[v1.RestartServiceRequest]) (*connect.Response[v1.RestartServiceResponse], error) {
+func (UnimplementedServiceAPIServiceHandler) RestartService(context.Context, *v1.RestartServiceRequest) (*v1.RestartServiceResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.RestartService is not implemented"))
 }
 
-func (UnimplementedServiceAPIServiceHandler) DeleteService(context.Context, *connect.Request[v1.DeleteServiceRequest]) (*connect.Response[v1.DeleteServiceResponse], error) {
+func (UnimplementedServiceAPIServiceHandler) DeleteService(context.Context, *v1.DeleteServiceRequest) (*v1.DeleteServiceResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.DeleteService is not implemented"))
 }
 
-func (UnimplementedServiceAPIServiceHandler) SetTraffic(context.Context, *connect.Request[v1.SetTrafficRequest]) (*connect.Response[v1.SetTrafficResponse], error) {
+func (UnimplementedServiceAPIServiceHandler) SetTraffic(context.Context, *v1.SetTrafficRequest) (*v1.SetTrafficResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.SetTraffic is not implemented"))
 }
 
-func (UnimplementedServiceAPIServiceHandler) RollbackService(context.Context, *connect.Request[v1.RollbackServiceRequest]) (*connect.Response[v1.RollbackServiceResponse], error) {
+func (UnimplementedServiceAPIServiceHandler) RollbackService(context.Context, *v1.RollbackServiceRequest) (*v1.RollbackServiceResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.RollbackService is not implemented"))
 }
 
-func (UnimplementedServiceAPIServiceHandler) AbortService(context.Context, *connect.Request[v1.AbortServiceRequest]) (*connect.Response[v1.AbortServiceResponse], error) {
+func (UnimplementedServiceAPIServiceHandler) AbortService(context.Context, *v1.AbortServiceRequest) (*v1.AbortServiceResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.AbortService is not implemented"))
 }
 
-func (UnimplementedServiceAPIServiceHandler) PromoteService(context.Context, *connect.Request[v1.PromoteServiceRequest]) (*connect.Response[v1.PromoteServiceResponse], error) {
+func (UnimplementedServiceAPIServiceHandler) PromoteService(context.Context, *v1.PromoteServiceRequest) (*v1.PromoteServiceResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.PromoteService is not implemented"))
 }
 
-func (UnimplementedServiceAPIServiceHandler) GetRollout(context.Context, *connect.Request[v1.GetRolloutRequest]) (*connect.Response[v1.GetRolloutResponse], error) {
+func (UnimplementedServiceAPIServiceHandler) GetRollout(context.Context, *v1.GetRolloutRequest) (*v1.GetRolloutResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.GetRollout is not implemented"))
 }
 
-func (UnimplementedServiceAPIServiceHandler) RetryService(context.Context, *connect.Request[v1.RetryServiceRequest]) (*connect.Response[v1.RetryServiceResponse], error) {
+func (UnimplementedServiceAPIServiceHandler) RetryService(context.Context, *v1.RetryServiceRequest) (*v1.RetryServiceResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.RetryService is not implemented"))
 }
 
-func (UnimplementedServiceAPIServiceHandler) PauseService(context.Context, *connect.Request[v1.PauseServiceRequest]) (*connect.Response[v1.PauseServiceResponse], error) {
+func (UnimplementedServiceAPIServiceHandler) PauseService(context.Context, *v1.PauseServiceRequest) (*v1.PauseServiceResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.PauseService is not implemented"))
 }
 
-func (UnimplementedServiceAPIServiceHandler) ResumeService(context.Context, *connect.Request[v1.ResumeServiceRequest]) (*connect.Response[v1.ResumeServiceResponse], error) {
+func (UnimplementedServiceAPIServiceHandler) ResumeService(context.Context, *v1.ResumeServiceRequest) (*v1.ResumeServiceResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.ResumeService is not implemented"))
 }
 
-func (UnimplementedServiceAPIServiceHandler) DeleteRevision(context.Context, *connect.Request[v1.DeleteRevisionRequest]) (*connect.Response[v1.DeleteRevisionResponse], error) {
+func (UnimplementedServiceAPIServiceHandler) DeleteRevision(context.Context, *v1.DeleteRevisionRequest) (*v1.DeleteRevisionResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.DeleteRevision is not implemented"))
 }
 
-func (UnimplementedServiceAPIServiceHandler) ExplainService(context.Context, *connect.Request[v1.ExplainServiceRequest]) (*connect.Response[v1.ExplainServiceResponse], error) {
+func (UnimplementedServiceAPIServiceHandler) ExplainService(context.Context, *v1.ExplainServiceRequest) (*v1.ExplainServiceResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.ExplainService is not implemented"))
 }
 
-func (UnimplementedServiceAPIServiceHandler) ListEvents(context.Context, *connect.Request[v1.ListEventsRequest]) (*connect.Response[v1.ListEventsResponse], error) {
+func (UnimplementedServiceAPIServiceHandler) ListEvents(context.Context, *v1.ListEventsRequest) (*v1.ListEventsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.ListEvents is not implemented"))
 }
 
-func (UnimplementedServiceAPIServiceHandler) StreamLogs(context.Context, *connect.Request[v1.StreamLogsRequest], *connect.ServerStream[v1.StreamLogsResponse]) error {
+func (UnimplementedServiceAPIServiceHandler) StreamLogs(context.Context, *v1.StreamLogsRequest, *connect.ServerStream[v1.StreamLogsResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.StreamLogs is not implemented"))
 }
 
-func (UnimplementedServiceAPIServiceHandler) UploadArtifact(context.Context, *connect.ClientStream[v1.UploadArtifactRequest]) (*connect.Response[v1.UploadArtifactResponse], error) {
+func (UnimplementedServiceAPIServiceHandler) UploadArtifact(context.Context, *connect.ClientStream[v1.UploadArtifactRequest]) (*v1.UploadArtifactResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.UploadArtifact is not implemented"))
 }
 
-func (UnimplementedServiceAPIServiceHandler) HasArtifact(context.Context, *connect.Request[v1.HasArtifactRequest]) (*connect.Response[v1.HasArtifactResponse], error) {
+func (UnimplementedServiceAPIServiceHandler) HasArtifact(context.Context, *v1.HasArtifactRequest) (*v1.HasArtifactResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.HasArtifact is not implemented"))
 }
 
 // AdminAPIServiceClient is a client for the fairlead.v1.AdminAPIService service.
 type AdminAPIServiceClient interface {
-	CreateToken(context.Context, *connect.Request[v1.CreateTokenRequest]) (*connect.Response[v1.CreateTokenResponse], error)
-	ListGateways(context.Context, *connect.Request[v1.ListGatewaysRequest]) (*connect.Response[v1.ListGatewaysResponse], error)
-	RetireGateway(context.Context, *connect.Request[v1.RetireGatewayRequest]) (*connect.Response[v1.RetireGatewayResponse], error)
-	ListHosts(context.Context, *connect.Request[v1.ListHostsRequest]) (*connect.Response[v1.ListHostsResponse], error)
+	CreateToken(context.Context, *v1.CreateTokenRequest) (*v1.CreateTokenResponse, error)
+	ListGateways(context.Context, *v1.ListGatewaysRequest) (*v1.ListGatewaysResponse, error)
+	RetireGateway(context.Context, *v1.RetireGatewayRequest) (*v1.RetireGatewayResponse, error)
+	ListHosts(context.Context, *v1.ListHostsRequest) (*v1.ListHostsResponse, error)
 	// RetireHost permanently removes a host. Its instances are rescheduled.
-	RetireHost(context.Context, *connect.Request[v1.RetireHostRequest]) (*connect.Response[v1.RetireHostResponse], error)
+	RetireHost(context.Context, *v1.RetireHostRequest) (*v1.RetireHostResponse, error)
 	// DrainHost moves a host's instances elsewhere and excludes it from placement until UndrainHost.
-	DrainHost(context.Context, *connect.Request[v1.DrainHostRequest]) (*connect.Response[v1.DrainHostResponse], error)
-	UndrainHost(context.Context, *connect.Request[v1.UndrainHostRequest]) (*connect.Response[v1.UndrainHostResponse], error)
+	DrainHost(context.Context, *v1.DrainHostRequest) (*v1.DrainHostResponse, error)
+	UndrainHost(context.Context, *v1.UndrainHostRequest) (*v1.UndrainHostResponse, error)
 	// GetInfo returns the server's leadership status, store durability and cluster alerts.
-	GetInfo(context.Context, *connect.Request[v1.GetInfoRequest]) (*connect.Response[v1.GetInfoResponse], error)
+	GetInfo(context.Context, *v1.GetInfoRequest) (*v1.GetInfoResponse, error)
 }
 
 // NewAdminAPIServiceClient constructs a client for the fairlead.v1.AdminAPIService service. By
@@ -891,58 +971,90 @@ type adminAPIServiceClient struct {
 }
 
 // CreateToken calls fairlead.v1.AdminAPIService.CreateToken.
-func (c *adminAPIServiceClient) CreateToken(ctx context.Context, req *connect.Request[v1.CreateTokenRequest]) (*connect.Response[v1.CreateTokenResponse], error) {
-	return c.createToken.CallUnary(ctx, req)
+func (c *adminAPIServiceClient) CreateToken(ctx context.Context, req *v1.CreateTokenRequest) (*v1.CreateTokenResponse, error) {
+	response, err := c.createToken.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListGateways calls fairlead.v1.AdminAPIService.ListGateways.
-func (c *adminAPIServiceClient) ListGateways(ctx context.Context, req *connect.Request[v1.ListGatewaysRequest]) (*connect.Response[v1.ListGatewaysResponse], error) {
-	return c.listGateways.CallUnary(ctx, req)
+func (c *adminAPIServiceClient) ListGateways(ctx context.Context, req *v1.ListGatewaysRequest) (*v1.ListGatewaysResponse, error) {
+	response, err := c.listGateways.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RetireGateway calls fairlead.v1.AdminAPIService.RetireGateway.
-func (c *adminAPIServiceClient) RetireGateway(ctx context.Context, req *connect.Request[v1.RetireGatewayRequest]) (*connect.Response[v1.RetireGatewayResponse], error) {
-	return c.retireGateway.CallUnary(ctx, req)
+func (c *adminAPIServiceClient) RetireGateway(ctx context.Context, req *v1.RetireGatewayRequest) (*v1.RetireGatewayResponse, error) {
+	response, err := c.retireGateway.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListHosts calls fairlead.v1.AdminAPIService.ListHosts.
-func (c *adminAPIServiceClient) ListHosts(ctx context.Context, req *connect.Request[v1.ListHostsRequest]) (*connect.Response[v1.ListHostsResponse], error) {
-	return c.listHosts.CallUnary(ctx, req)
+func (c *adminAPIServiceClient) ListHosts(ctx context.Context, req *v1.ListHostsRequest) (*v1.ListHostsResponse, error) {
+	response, err := c.listHosts.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RetireHost calls fairlead.v1.AdminAPIService.RetireHost.
-func (c *adminAPIServiceClient) RetireHost(ctx context.Context, req *connect.Request[v1.RetireHostRequest]) (*connect.Response[v1.RetireHostResponse], error) {
-	return c.retireHost.CallUnary(ctx, req)
+func (c *adminAPIServiceClient) RetireHost(ctx context.Context, req *v1.RetireHostRequest) (*v1.RetireHostResponse, error) {
+	response, err := c.retireHost.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DrainHost calls fairlead.v1.AdminAPIService.DrainHost.
-func (c *adminAPIServiceClient) DrainHost(ctx context.Context, req *connect.Request[v1.DrainHostRequest]) (*connect.Response[v1.DrainHostResponse], error) {
-	return c.drainHost.CallUnary(ctx, req)
+func (c *adminAPIServiceClient) DrainHost(ctx context.Context, req *v1.DrainHostRequest) (*v1.DrainHostResponse, error) {
+	response, err := c.drainHost.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // UndrainHost calls fairlead.v1.AdminAPIService.UndrainHost.
-func (c *adminAPIServiceClient) UndrainHost(ctx context.Context, req *connect.Request[v1.UndrainHostRequest]) (*connect.Response[v1.UndrainHostResponse], error) {
-	return c.undrainHost.CallUnary(ctx, req)
+func (c *adminAPIServiceClient) UndrainHost(ctx context.Context, req *v1.UndrainHostRequest) (*v1.UndrainHostResponse, error) {
+	response, err := c.undrainHost.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetInfo calls fairlead.v1.AdminAPIService.GetInfo.
-func (c *adminAPIServiceClient) GetInfo(ctx context.Context, req *connect.Request[v1.GetInfoRequest]) (*connect.Response[v1.GetInfoResponse], error) {
-	return c.getInfo.CallUnary(ctx, req)
+func (c *adminAPIServiceClient) GetInfo(ctx context.Context, req *v1.GetInfoRequest) (*v1.GetInfoResponse, error) {
+	response, err := c.getInfo.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // AdminAPIServiceHandler is an implementation of the fairlead.v1.AdminAPIService service.
 type AdminAPIServiceHandler interface {
-	CreateToken(context.Context, *connect.Request[v1.CreateTokenRequest]) (*connect.Response[v1.CreateTokenResponse], error)
-	ListGateways(context.Context, *connect.Request[v1.ListGatewaysRequest]) (*connect.Response[v1.ListGatewaysResponse], error)
-	RetireGateway(context.Context, *connect.Request[v1.RetireGatewayRequest]) (*connect.Response[v1.RetireGatewayResponse], error)
-	ListHosts(context.Context, *connect.Request[v1.ListHostsRequest]) (*connect.Response[v1.ListHostsResponse], error)
+	CreateToken(context.Context, *v1.CreateTokenRequest) (*v1.CreateTokenResponse, error)
+	ListGateways(context.Context, *v1.ListGatewaysRequest) (*v1.ListGatewaysResponse, error)
+	RetireGateway(context.Context, *v1.RetireGatewayRequest) (*v1.RetireGatewayResponse, error)
+	ListHosts(context.Context, *v1.ListHostsRequest) (*v1.ListHostsResponse, error)
 	// RetireHost permanently removes a host. Its instances are rescheduled.
-	RetireHost(context.Context, *connect.Request[v1.RetireHostRequest]) (*connect.Response[v1.RetireHostResponse], error)
+	RetireHost(context.Context, *v1.RetireHostRequest) (*v1.RetireHostResponse, error)
 	// DrainHost moves a host's instances elsewhere and excludes it from placement until UndrainHost.
-	DrainHost(context.Context, *connect.Request[v1.DrainHostRequest]) (*connect.Response[v1.DrainHostResponse], error)
-	UndrainHost(context.Context, *connect.Request[v1.UndrainHostRequest]) (*connect.Response[v1.UndrainHostResponse], error)
+	DrainHost(context.Context, *v1.DrainHostRequest) (*v1.DrainHostResponse, error)
+	UndrainHost(context.Context, *v1.UndrainHostRequest) (*v1.UndrainHostResponse, error)
 	// GetInfo returns the server's leadership status, store durability and cluster alerts.
-	GetInfo(context.Context, *connect.Request[v1.GetInfoRequest]) (*connect.Response[v1.GetInfoResponse], error)
+	GetInfo(context.Context, *v1.GetInfoRequest) (*v1.GetInfoResponse, error)
 }
 
 // NewAdminAPIServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -952,49 +1064,49 @@ type AdminAPIServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewAdminAPIServiceHandler(svc AdminAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	adminAPIServiceMethods := v1.File_fairlead_v1_operator_proto.Services().ByName("AdminAPIService").Methods()
-	adminAPIServiceCreateTokenHandler := connect.NewUnaryHandler(
+	adminAPIServiceCreateTokenHandler := connect.NewUnaryHandlerSimple(
 		AdminAPIServiceCreateTokenProcedure,
 		svc.CreateToken,
 		connect.WithSchema(adminAPIServiceMethods.ByName("CreateToken")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminAPIServiceListGatewaysHandler := connect.NewUnaryHandler(
+	adminAPIServiceListGatewaysHandler := connect.NewUnaryHandlerSimple(
 		AdminAPIServiceListGatewaysProcedure,
 		svc.ListGateways,
 		connect.WithSchema(adminAPIServiceMethods.ByName("ListGateways")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminAPIServiceRetireGatewayHandler := connect.NewUnaryHandler(
+	adminAPIServiceRetireGatewayHandler := connect.NewUnaryHandlerSimple(
 		AdminAPIServiceRetireGatewayProcedure,
 		svc.RetireGateway,
 		connect.WithSchema(adminAPIServiceMethods.ByName("RetireGateway")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminAPIServiceListHostsHandler := connect.NewUnaryHandler(
+	adminAPIServiceListHostsHandler := connect.NewUnaryHandlerSimple(
 		AdminAPIServiceListHostsProcedure,
 		svc.ListHosts,
 		connect.WithSchema(adminAPIServiceMethods.ByName("ListHosts")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminAPIServiceRetireHostHandler := connect.NewUnaryHandler(
+	adminAPIServiceRetireHostHandler := connect.NewUnaryHandlerSimple(
 		AdminAPIServiceRetireHostProcedure,
 		svc.RetireHost,
 		connect.WithSchema(adminAPIServiceMethods.ByName("RetireHost")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminAPIServiceDrainHostHandler := connect.NewUnaryHandler(
+	adminAPIServiceDrainHostHandler := connect.NewUnaryHandlerSimple(
 		AdminAPIServiceDrainHostProcedure,
 		svc.DrainHost,
 		connect.WithSchema(adminAPIServiceMethods.ByName("DrainHost")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminAPIServiceUndrainHostHandler := connect.NewUnaryHandler(
+	adminAPIServiceUndrainHostHandler := connect.NewUnaryHandlerSimple(
 		AdminAPIServiceUndrainHostProcedure,
 		svc.UndrainHost,
 		connect.WithSchema(adminAPIServiceMethods.ByName("UndrainHost")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminAPIServiceGetInfoHandler := connect.NewUnaryHandler(
+	adminAPIServiceGetInfoHandler := connect.NewUnaryHandlerSimple(
 		AdminAPIServiceGetInfoProcedure,
 		svc.GetInfo,
 		connect.WithSchema(adminAPIServiceMethods.ByName("GetInfo")),
@@ -1027,34 +1139,34 @@ func NewAdminAPIServiceHandler(svc AdminAPIServiceHandler, opts ...connect.Handl
 // UnimplementedAdminAPIServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedAdminAPIServiceHandler struct{}
 
-func (UnimplementedAdminAPIServiceHandler) CreateToken(context.Context, *connect.Request[v1.CreateTokenRequest]) (*connect.Response[v1.CreateTokenResponse], error) {
+func (UnimplementedAdminAPIServiceHandler) CreateToken(context.Context, *v1.CreateTokenRequest) (*v1.CreateTokenResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.AdminAPIService.CreateToken is not implemented"))
 }
 
-func (UnimplementedAdminAPIServiceHandler) ListGateways(context.Context, *connect.Request[v1.ListGatewaysRequest]) (*connect.Response[v1.ListGatewaysResponse], error) {
+func (UnimplementedAdminAPIServiceHandler) ListGateways(context.Context, *v1.ListGatewaysRequest) (*v1.ListGatewaysResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.AdminAPIService.ListGateways is not implemented"))
 }
 
-func (UnimplementedAdminAPIServiceHandler) RetireGateway(context.Context, *connect.Request[v1.RetireGatewayRequest]) (*connect.Response[v1.RetireGatewayResponse], error) {
+func (UnimplementedAdminAPIServiceHandler) RetireGateway(context.Context, *v1.RetireGatewayRequest) (*v1.RetireGatewayResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.AdminAPIService.RetireGateway is not implemented"))
 }
 
-func (UnimplementedAdminAPIServiceHandler) ListHosts(context.Context, *connect.Request[v1.ListHostsRequest]) (*connect.Response[v1.ListHostsResponse], error) {
+func (UnimplementedAdminAPIServiceHandler) ListHosts(context.Context, *v1.ListHostsRequest) (*v1.ListHostsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.AdminAPIService.ListHosts is not implemented"))
 }
 
-func (UnimplementedAdminAPIServiceHandler) RetireHost(context.Context, *connect.Request[v1.RetireHostRequest]) (*connect.Response[v1.RetireHostResponse], error) {
+func (UnimplementedAdminAPIServiceHandler) RetireHost(context.Context, *v1.RetireHostRequest) (*v1.RetireHostResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.AdminAPIService.RetireHost is not implemented"))
 }
 
-func (UnimplementedAdminAPIServiceHandler) DrainHost(context.Context, *connect.Request[v1.DrainHostRequest]) (*connect.Response[v1.DrainHostResponse], error) {
+func (UnimplementedAdminAPIServiceHandler) DrainHost(context.Context, *v1.DrainHostRequest) (*v1.DrainHostResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.AdminAPIService.DrainHost is not implemented"))
 }
 
-func (UnimplementedAdminAPIServiceHandler) UndrainHost(context.Context, *connect.Request[v1.UndrainHostRequest]) (*connect.Response[v1.UndrainHostResponse], error) {
+func (UnimplementedAdminAPIServiceHandler) UndrainHost(context.Context, *v1.UndrainHostRequest) (*v1.UndrainHostResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.AdminAPIService.UndrainHost is not implemented"))
 }
 
-func (UnimplementedAdminAPIServiceHandler) GetInfo(context.Context, *connect.Request[v1.GetInfoRequest]) (*connect.Response[v1.GetInfoResponse], error) {
+func (UnimplementedAdminAPIServiceHandler) GetInfo(context.Context, *v1.GetInfoRequest) (*v1.GetInfoResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.AdminAPIService.GetInfo is not implemented"))
 }

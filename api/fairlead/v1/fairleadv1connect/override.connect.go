@@ -52,13 +52,13 @@ type OverrideAPIServiceClient interface {
 	// AddOverride takes an instance out of rotation, and replaces any earlier override of it. A refusal
 	// has the reason DisruptionBudgetExceeded, LastInstance or OverrideRateLimited, and its numbers are
 	// in the metadata of the error's google.rpc.ErrorInfo.
-	AddOverride(context.Context, *connect.Request[v1.AddOverrideRequest]) (*connect.Response[v1.AddOverrideResponse], error)
+	AddOverride(context.Context, *v1.AddOverrideRequest) (*v1.AddOverrideResponse, error)
 	// ApproveOverride starts an override that exceeds the disruption budget. The caller must not be the
 	// user who requested it.
-	ApproveOverride(context.Context, *connect.Request[v1.ApproveOverrideRequest]) (*connect.Response[v1.ApproveOverrideResponse], error)
+	ApproveOverride(context.Context, *v1.ApproveOverrideRequest) (*v1.ApproveOverrideResponse, error)
 	// RemoveOverride ends an override, or rejects a pending request.
-	RemoveOverride(context.Context, *connect.Request[v1.RemoveOverrideRequest]) (*connect.Response[v1.RemoveOverrideResponse], error)
-	ListOverrides(context.Context, *connect.Request[v1.ListOverridesRequest]) (*connect.Response[v1.ListOverridesResponse], error)
+	RemoveOverride(context.Context, *v1.RemoveOverrideRequest) (*v1.RemoveOverrideResponse, error)
+	ListOverrides(context.Context, *v1.ListOverridesRequest) (*v1.ListOverridesResponse, error)
 }
 
 // NewOverrideAPIServiceClient constructs a client for the fairlead.v1.OverrideAPIService service.
@@ -108,23 +108,39 @@ type overrideAPIServiceClient struct {
 }
 
 // AddOverride calls fairlead.v1.OverrideAPIService.AddOverride.
-func (c *overrideAPIServiceClient) AddOverride(ctx context.Context, req *connect.Request[v1.AddOverrideRequest]) (*connect.Response[v1.AddOverrideResponse], error) {
-	return c.addOverride.CallUnary(ctx, req)
+func (c *overrideAPIServiceClient) AddOverride(ctx context.Context, req *v1.AddOverrideRequest) (*v1.AddOverrideResponse, error) {
+	response, err := c.addOverride.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ApproveOverride calls fairlead.v1.OverrideAPIService.ApproveOverride.
-func (c *overrideAPIServiceClient) ApproveOverride(ctx context.Context, req *connect.Request[v1.ApproveOverrideRequest]) (*connect.Response[v1.ApproveOverrideResponse], error) {
-	return c.approveOverride.CallUnary(ctx, req)
+func (c *overrideAPIServiceClient) ApproveOverride(ctx context.Context, req *v1.ApproveOverrideRequest) (*v1.ApproveOverrideResponse, error) {
+	response, err := c.approveOverride.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveOverride calls fairlead.v1.OverrideAPIService.RemoveOverride.
-func (c *overrideAPIServiceClient) RemoveOverride(ctx context.Context, req *connect.Request[v1.RemoveOverrideRequest]) (*connect.Response[v1.RemoveOverrideResponse], error) {
-	return c.removeOverride.CallUnary(ctx, req)
+func (c *overrideAPIServiceClient) RemoveOverride(ctx context.Context, req *v1.RemoveOverrideRequest) (*v1.RemoveOverrideResponse, error) {
+	response, err := c.removeOverride.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListOverrides calls fairlead.v1.OverrideAPIService.ListOverrides.
-func (c *overrideAPIServiceClient) ListOverrides(ctx context.Context, req *connect.Request[v1.ListOverridesRequest]) (*connect.Response[v1.ListOverridesResponse], error) {
-	return c.listOverrides.CallUnary(ctx, req)
+func (c *overrideAPIServiceClient) ListOverrides(ctx context.Context, req *v1.ListOverridesRequest) (*v1.ListOverridesResponse, error) {
+	response, err := c.listOverrides.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // OverrideAPIServiceHandler is an implementation of the fairlead.v1.OverrideAPIService service.
@@ -132,13 +148,13 @@ type OverrideAPIServiceHandler interface {
 	// AddOverride takes an instance out of rotation, and replaces any earlier override of it. A refusal
 	// has the reason DisruptionBudgetExceeded, LastInstance or OverrideRateLimited, and its numbers are
 	// in the metadata of the error's google.rpc.ErrorInfo.
-	AddOverride(context.Context, *connect.Request[v1.AddOverrideRequest]) (*connect.Response[v1.AddOverrideResponse], error)
+	AddOverride(context.Context, *v1.AddOverrideRequest) (*v1.AddOverrideResponse, error)
 	// ApproveOverride starts an override that exceeds the disruption budget. The caller must not be the
 	// user who requested it.
-	ApproveOverride(context.Context, *connect.Request[v1.ApproveOverrideRequest]) (*connect.Response[v1.ApproveOverrideResponse], error)
+	ApproveOverride(context.Context, *v1.ApproveOverrideRequest) (*v1.ApproveOverrideResponse, error)
 	// RemoveOverride ends an override, or rejects a pending request.
-	RemoveOverride(context.Context, *connect.Request[v1.RemoveOverrideRequest]) (*connect.Response[v1.RemoveOverrideResponse], error)
-	ListOverrides(context.Context, *connect.Request[v1.ListOverridesRequest]) (*connect.Response[v1.ListOverridesResponse], error)
+	RemoveOverride(context.Context, *v1.RemoveOverrideRequest) (*v1.RemoveOverrideResponse, error)
+	ListOverrides(context.Context, *v1.ListOverridesRequest) (*v1.ListOverridesResponse, error)
 }
 
 // NewOverrideAPIServiceHandler builds an HTTP handler from the service implementation. It returns
@@ -148,25 +164,25 @@ type OverrideAPIServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewOverrideAPIServiceHandler(svc OverrideAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	overrideAPIServiceMethods := v1.File_fairlead_v1_override_proto.Services().ByName("OverrideAPIService").Methods()
-	overrideAPIServiceAddOverrideHandler := connect.NewUnaryHandler(
+	overrideAPIServiceAddOverrideHandler := connect.NewUnaryHandlerSimple(
 		OverrideAPIServiceAddOverrideProcedure,
 		svc.AddOverride,
 		connect.WithSchema(overrideAPIServiceMethods.ByName("AddOverride")),
 		connect.WithHandlerOptions(opts...),
 	)
-	overrideAPIServiceApproveOverrideHandler := connect.NewUnaryHandler(
+	overrideAPIServiceApproveOverrideHandler := connect.NewUnaryHandlerSimple(
 		OverrideAPIServiceApproveOverrideProcedure,
 		svc.ApproveOverride,
 		connect.WithSchema(overrideAPIServiceMethods.ByName("ApproveOverride")),
 		connect.WithHandlerOptions(opts...),
 	)
-	overrideAPIServiceRemoveOverrideHandler := connect.NewUnaryHandler(
+	overrideAPIServiceRemoveOverrideHandler := connect.NewUnaryHandlerSimple(
 		OverrideAPIServiceRemoveOverrideProcedure,
 		svc.RemoveOverride,
 		connect.WithSchema(overrideAPIServiceMethods.ByName("RemoveOverride")),
 		connect.WithHandlerOptions(opts...),
 	)
-	overrideAPIServiceListOverridesHandler := connect.NewUnaryHandler(
+	overrideAPIServiceListOverridesHandler := connect.NewUnaryHandlerSimple(
 		OverrideAPIServiceListOverridesProcedure,
 		svc.ListOverrides,
 		connect.WithSchema(overrideAPIServiceMethods.ByName("ListOverrides")),
@@ -191,18 +207,18 @@ func NewOverrideAPIServiceHandler(svc OverrideAPIServiceHandler, opts ...connect
 // UnimplementedOverrideAPIServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedOverrideAPIServiceHandler struct{}
 
-func (UnimplementedOverrideAPIServiceHandler) AddOverride(context.Context, *connect.Request[v1.AddOverrideRequest]) (*connect.Response[v1.AddOverrideResponse], error) {
+func (UnimplementedOverrideAPIServiceHandler) AddOverride(context.Context, *v1.AddOverrideRequest) (*v1.AddOverrideResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.OverrideAPIService.AddOverride is not implemented"))
 }
 
-func (UnimplementedOverrideAPIServiceHandler) ApproveOverride(context.Context, *connect.Request[v1.ApproveOverrideRequest]) (*connect.Response[v1.ApproveOverrideResponse], error) {
+func (UnimplementedOverrideAPIServiceHandler) ApproveOverride(context.Context, *v1.ApproveOverrideRequest) (*v1.ApproveOverrideResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.OverrideAPIService.ApproveOverride is not implemented"))
 }
 
-func (UnimplementedOverrideAPIServiceHandler) RemoveOverride(context.Context, *connect.Request[v1.RemoveOverrideRequest]) (*connect.Response[v1.RemoveOverrideResponse], error) {
+func (UnimplementedOverrideAPIServiceHandler) RemoveOverride(context.Context, *v1.RemoveOverrideRequest) (*v1.RemoveOverrideResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.OverrideAPIService.RemoveOverride is not implemented"))
 }
 
-func (UnimplementedOverrideAPIServiceHandler) ListOverrides(context.Context, *connect.Request[v1.ListOverridesRequest]) (*connect.Response[v1.ListOverridesResponse], error) {
+func (UnimplementedOverrideAPIServiceHandler) ListOverrides(context.Context, *v1.ListOverridesRequest) (*v1.ListOverridesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.OverrideAPIService.ListOverrides is not implemented"))
 }

@@ -44,9 +44,9 @@ const (
 // PeerDiffAPIServiceClient is a client for the fairlead.v1.PeerDiffAPIService service.
 type PeerDiffAPIServiceClient interface {
 	// DiffPeer lists the differences from the declarations that were last received from the peer.
-	DiffPeer(context.Context, *connect.Request[v1.DiffPeerRequest]) (*connect.Response[v1.DiffPeerResponse], error)
+	DiffPeer(context.Context, *v1.DiffPeerRequest) (*v1.DiffPeerResponse, error)
 	// ReconcilePeer resolves one difference. It changes only this region, and needs a connected peer.
-	ReconcilePeer(context.Context, *connect.Request[v1.ReconcilePeerRequest]) (*connect.Response[v1.ReconcilePeerResponse], error)
+	ReconcilePeer(context.Context, *v1.ReconcilePeerRequest) (*v1.ReconcilePeerResponse, error)
 }
 
 // NewPeerDiffAPIServiceClient constructs a client for the fairlead.v1.PeerDiffAPIService service.
@@ -82,21 +82,29 @@ type peerDiffAPIServiceClient struct {
 }
 
 // DiffPeer calls fairlead.v1.PeerDiffAPIService.DiffPeer.
-func (c *peerDiffAPIServiceClient) DiffPeer(ctx context.Context, req *connect.Request[v1.DiffPeerRequest]) (*connect.Response[v1.DiffPeerResponse], error) {
-	return c.diffPeer.CallUnary(ctx, req)
+func (c *peerDiffAPIServiceClient) DiffPeer(ctx context.Context, req *v1.DiffPeerRequest) (*v1.DiffPeerResponse, error) {
+	response, err := c.diffPeer.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ReconcilePeer calls fairlead.v1.PeerDiffAPIService.ReconcilePeer.
-func (c *peerDiffAPIServiceClient) ReconcilePeer(ctx context.Context, req *connect.Request[v1.ReconcilePeerRequest]) (*connect.Response[v1.ReconcilePeerResponse], error) {
-	return c.reconcilePeer.CallUnary(ctx, req)
+func (c *peerDiffAPIServiceClient) ReconcilePeer(ctx context.Context, req *v1.ReconcilePeerRequest) (*v1.ReconcilePeerResponse, error) {
+	response, err := c.reconcilePeer.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // PeerDiffAPIServiceHandler is an implementation of the fairlead.v1.PeerDiffAPIService service.
 type PeerDiffAPIServiceHandler interface {
 	// DiffPeer lists the differences from the declarations that were last received from the peer.
-	DiffPeer(context.Context, *connect.Request[v1.DiffPeerRequest]) (*connect.Response[v1.DiffPeerResponse], error)
+	DiffPeer(context.Context, *v1.DiffPeerRequest) (*v1.DiffPeerResponse, error)
 	// ReconcilePeer resolves one difference. It changes only this region, and needs a connected peer.
-	ReconcilePeer(context.Context, *connect.Request[v1.ReconcilePeerRequest]) (*connect.Response[v1.ReconcilePeerResponse], error)
+	ReconcilePeer(context.Context, *v1.ReconcilePeerRequest) (*v1.ReconcilePeerResponse, error)
 }
 
 // NewPeerDiffAPIServiceHandler builds an HTTP handler from the service implementation. It returns
@@ -106,13 +114,13 @@ type PeerDiffAPIServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewPeerDiffAPIServiceHandler(svc PeerDiffAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	peerDiffAPIServiceMethods := v1.File_fairlead_v1_peer_diff_proto.Services().ByName("PeerDiffAPIService").Methods()
-	peerDiffAPIServiceDiffPeerHandler := connect.NewUnaryHandler(
+	peerDiffAPIServiceDiffPeerHandler := connect.NewUnaryHandlerSimple(
 		PeerDiffAPIServiceDiffPeerProcedure,
 		svc.DiffPeer,
 		connect.WithSchema(peerDiffAPIServiceMethods.ByName("DiffPeer")),
 		connect.WithHandlerOptions(opts...),
 	)
-	peerDiffAPIServiceReconcilePeerHandler := connect.NewUnaryHandler(
+	peerDiffAPIServiceReconcilePeerHandler := connect.NewUnaryHandlerSimple(
 		PeerDiffAPIServiceReconcilePeerProcedure,
 		svc.ReconcilePeer,
 		connect.WithSchema(peerDiffAPIServiceMethods.ByName("ReconcilePeer")),
@@ -133,10 +141,10 @@ func NewPeerDiffAPIServiceHandler(svc PeerDiffAPIServiceHandler, opts ...connect
 // UnimplementedPeerDiffAPIServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedPeerDiffAPIServiceHandler struct{}
 
-func (UnimplementedPeerDiffAPIServiceHandler) DiffPeer(context.Context, *connect.Request[v1.DiffPeerRequest]) (*connect.Response[v1.DiffPeerResponse], error) {
+func (UnimplementedPeerDiffAPIServiceHandler) DiffPeer(context.Context, *v1.DiffPeerRequest) (*v1.DiffPeerResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.PeerDiffAPIService.DiffPeer is not implemented"))
 }
 
-func (UnimplementedPeerDiffAPIServiceHandler) ReconcilePeer(context.Context, *connect.Request[v1.ReconcilePeerRequest]) (*connect.Response[v1.ReconcilePeerResponse], error) {
+func (UnimplementedPeerDiffAPIServiceHandler) ReconcilePeer(context.Context, *v1.ReconcilePeerRequest) (*v1.ReconcilePeerResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.PeerDiffAPIService.ReconcilePeer is not implemented"))
 }

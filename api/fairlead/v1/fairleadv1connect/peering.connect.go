@@ -70,19 +70,19 @@ const (
 // PeeringAPIServiceClient is a client for the fairlead.v1.PeeringAPIService service.
 type PeeringAPIServiceClient interface {
 	// CreatePeerToken returns a single-use token with which the named region can peer with this one.
-	CreatePeerToken(context.Context, *connect.Request[v1.CreatePeerTokenRequest]) (*connect.Response[v1.CreatePeerTokenResponse], error)
+	CreatePeerToken(context.Context, *v1.CreatePeerTokenRequest) (*v1.CreatePeerTokenResponse, error)
 	// AddPeer redeems another region's token, which makes each region a peer of the other. It can be
 	// repeated with the same token.
-	AddPeer(context.Context, *connect.Request[v1.AddPeerRequest]) (*connect.Response[v1.AddPeerResponse], error)
-	ListPeers(context.Context, *connect.Request[v1.ListPeersRequest]) (*connect.Response[v1.ListPeersResponse], error)
+	AddPeer(context.Context, *v1.AddPeerRequest) (*v1.AddPeerResponse, error)
+	ListPeers(context.Context, *v1.ListPeersRequest) (*v1.ListPeersResponse, error)
 	// RemovePeer ends the trust in a region, and deletes its views and the exports to it.
-	RemovePeer(context.Context, *connect.Request[v1.RemovePeerRequest]) (*connect.Response[v1.RemovePeerResponse], error)
+	RemovePeer(context.Context, *v1.RemovePeerRequest) (*v1.RemovePeerResponse, error)
 	// SetExport creates or replaces a service's export.
-	SetExport(context.Context, *connect.Request[v1.SetExportRequest]) (*connect.Response[v1.SetExportResponse], error)
-	DeleteExport(context.Context, *connect.Request[v1.DeleteExportRequest]) (*connect.Response[v1.DeleteExportResponse], error)
-	ListExports(context.Context, *connect.Request[v1.ListExportsRequest]) (*connect.Response[v1.ListExportsResponse], error)
+	SetExport(context.Context, *v1.SetExportRequest) (*v1.SetExportResponse, error)
+	DeleteExport(context.Context, *v1.DeleteExportRequest) (*v1.DeleteExportResponse, error)
+	ListExports(context.Context, *v1.ListExportsRequest) (*v1.ListExportsResponse, error)
 	// ResolvePeerService returns the last view that was received from a peer. It does not contact the peer.
-	ResolvePeerService(context.Context, *connect.Request[v1.ResolvePeerServiceRequest]) (*connect.Response[v1.ResolvePeerServiceResponse], error)
+	ResolvePeerService(context.Context, *v1.ResolvePeerServiceRequest) (*v1.ResolvePeerServiceResponse, error)
 }
 
 // NewPeeringAPIServiceClient constructs a client for the fairlead.v1.PeeringAPIService service. By
@@ -160,61 +160,93 @@ type peeringAPIServiceClient struct {
 }
 
 // CreatePeerToken calls fairlead.v1.PeeringAPIService.CreatePeerToken.
-func (c *peeringAPIServiceClient) CreatePeerToken(ctx context.Context, req *connect.Request[v1.CreatePeerTokenRequest]) (*connect.Response[v1.CreatePeerTokenResponse], error) {
-	return c.createPeerToken.CallUnary(ctx, req)
+func (c *peeringAPIServiceClient) CreatePeerToken(ctx context.Context, req *v1.CreatePeerTokenRequest) (*v1.CreatePeerTokenResponse, error) {
+	response, err := c.createPeerToken.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // AddPeer calls fairlead.v1.PeeringAPIService.AddPeer.
-func (c *peeringAPIServiceClient) AddPeer(ctx context.Context, req *connect.Request[v1.AddPeerRequest]) (*connect.Response[v1.AddPeerResponse], error) {
-	return c.addPeer.CallUnary(ctx, req)
+func (c *peeringAPIServiceClient) AddPeer(ctx context.Context, req *v1.AddPeerRequest) (*v1.AddPeerResponse, error) {
+	response, err := c.addPeer.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListPeers calls fairlead.v1.PeeringAPIService.ListPeers.
-func (c *peeringAPIServiceClient) ListPeers(ctx context.Context, req *connect.Request[v1.ListPeersRequest]) (*connect.Response[v1.ListPeersResponse], error) {
-	return c.listPeers.CallUnary(ctx, req)
+func (c *peeringAPIServiceClient) ListPeers(ctx context.Context, req *v1.ListPeersRequest) (*v1.ListPeersResponse, error) {
+	response, err := c.listPeers.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemovePeer calls fairlead.v1.PeeringAPIService.RemovePeer.
-func (c *peeringAPIServiceClient) RemovePeer(ctx context.Context, req *connect.Request[v1.RemovePeerRequest]) (*connect.Response[v1.RemovePeerResponse], error) {
-	return c.removePeer.CallUnary(ctx, req)
+func (c *peeringAPIServiceClient) RemovePeer(ctx context.Context, req *v1.RemovePeerRequest) (*v1.RemovePeerResponse, error) {
+	response, err := c.removePeer.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetExport calls fairlead.v1.PeeringAPIService.SetExport.
-func (c *peeringAPIServiceClient) SetExport(ctx context.Context, req *connect.Request[v1.SetExportRequest]) (*connect.Response[v1.SetExportResponse], error) {
-	return c.setExport.CallUnary(ctx, req)
+func (c *peeringAPIServiceClient) SetExport(ctx context.Context, req *v1.SetExportRequest) (*v1.SetExportResponse, error) {
+	response, err := c.setExport.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DeleteExport calls fairlead.v1.PeeringAPIService.DeleteExport.
-func (c *peeringAPIServiceClient) DeleteExport(ctx context.Context, req *connect.Request[v1.DeleteExportRequest]) (*connect.Response[v1.DeleteExportResponse], error) {
-	return c.deleteExport.CallUnary(ctx, req)
+func (c *peeringAPIServiceClient) DeleteExport(ctx context.Context, req *v1.DeleteExportRequest) (*v1.DeleteExportResponse, error) {
+	response, err := c.deleteExport.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListExports calls fairlead.v1.PeeringAPIService.ListExports.
-func (c *peeringAPIServiceClient) ListExports(ctx context.Context, req *connect.Request[v1.ListExportsRequest]) (*connect.Response[v1.ListExportsResponse], error) {
-	return c.listExports.CallUnary(ctx, req)
+func (c *peeringAPIServiceClient) ListExports(ctx context.Context, req *v1.ListExportsRequest) (*v1.ListExportsResponse, error) {
+	response, err := c.listExports.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ResolvePeerService calls fairlead.v1.PeeringAPIService.ResolvePeerService.
-func (c *peeringAPIServiceClient) ResolvePeerService(ctx context.Context, req *connect.Request[v1.ResolvePeerServiceRequest]) (*connect.Response[v1.ResolvePeerServiceResponse], error) {
-	return c.resolvePeerService.CallUnary(ctx, req)
+func (c *peeringAPIServiceClient) ResolvePeerService(ctx context.Context, req *v1.ResolvePeerServiceRequest) (*v1.ResolvePeerServiceResponse, error) {
+	response, err := c.resolvePeerService.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // PeeringAPIServiceHandler is an implementation of the fairlead.v1.PeeringAPIService service.
 type PeeringAPIServiceHandler interface {
 	// CreatePeerToken returns a single-use token with which the named region can peer with this one.
-	CreatePeerToken(context.Context, *connect.Request[v1.CreatePeerTokenRequest]) (*connect.Response[v1.CreatePeerTokenResponse], error)
+	CreatePeerToken(context.Context, *v1.CreatePeerTokenRequest) (*v1.CreatePeerTokenResponse, error)
 	// AddPeer redeems another region's token, which makes each region a peer of the other. It can be
 	// repeated with the same token.
-	AddPeer(context.Context, *connect.Request[v1.AddPeerRequest]) (*connect.Response[v1.AddPeerResponse], error)
-	ListPeers(context.Context, *connect.Request[v1.ListPeersRequest]) (*connect.Response[v1.ListPeersResponse], error)
+	AddPeer(context.Context, *v1.AddPeerRequest) (*v1.AddPeerResponse, error)
+	ListPeers(context.Context, *v1.ListPeersRequest) (*v1.ListPeersResponse, error)
 	// RemovePeer ends the trust in a region, and deletes its views and the exports to it.
-	RemovePeer(context.Context, *connect.Request[v1.RemovePeerRequest]) (*connect.Response[v1.RemovePeerResponse], error)
+	RemovePeer(context.Context, *v1.RemovePeerRequest) (*v1.RemovePeerResponse, error)
 	// SetExport creates or replaces a service's export.
-	SetExport(context.Context, *connect.Request[v1.SetExportRequest]) (*connect.Response[v1.SetExportResponse], error)
-	DeleteExport(context.Context, *connect.Request[v1.DeleteExportRequest]) (*connect.Response[v1.DeleteExportResponse], error)
-	ListExports(context.Context, *connect.Request[v1.ListExportsRequest]) (*connect.Response[v1.ListExportsResponse], error)
+	SetExport(context.Context, *v1.SetExportRequest) (*v1.SetExportResponse, error)
+	DeleteExport(context.Context, *v1.DeleteExportRequest) (*v1.DeleteExportResponse, error)
+	ListExports(context.Context, *v1.ListExportsRequest) (*v1.ListExportsResponse, error)
 	// ResolvePeerService returns the last view that was received from a peer. It does not contact the peer.
-	ResolvePeerService(context.Context, *connect.Request[v1.ResolvePeerServiceRequest]) (*connect.Response[v1.ResolvePeerServiceResponse], error)
+	ResolvePeerService(context.Context, *v1.ResolvePeerServiceRequest) (*v1.ResolvePeerServiceResponse, error)
 }
 
 // NewPeeringAPIServiceHandler builds an HTTP handler from the service implementation. It returns
@@ -224,49 +256,49 @@ type PeeringAPIServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewPeeringAPIServiceHandler(svc PeeringAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	peeringAPIServiceMethods := v1.File_fairlead_v1_peering_proto.Services().ByName("PeeringAPIService").Methods()
-	peeringAPIServiceCreatePeerTokenHandler := connect.NewUnaryHandler(
+	peeringAPIServiceCreatePeerTokenHandler := connect.NewUnaryHandlerSimple(
 		PeeringAPIServiceCreatePeerTokenProcedure,
 		svc.CreatePeerToken,
 		connect.WithSchema(peeringAPIServiceMethods.ByName("CreatePeerToken")),
 		connect.WithHandlerOptions(opts...),
 	)
-	peeringAPIServiceAddPeerHandler := connect.NewUnaryHandler(
+	peeringAPIServiceAddPeerHandler := connect.NewUnaryHandlerSimple(
 		PeeringAPIServiceAddPeerProcedure,
 		svc.AddPeer,
 		connect.WithSchema(peeringAPIServiceMethods.ByName("AddPeer")),
 		connect.WithHandlerOptions(opts...),
 	)
-	peeringAPIServiceListPeersHandler := connect.NewUnaryHandler(
+	peeringAPIServiceListPeersHandler := connect.NewUnaryHandlerSimple(
 		PeeringAPIServiceListPeersProcedure,
 		svc.ListPeers,
 		connect.WithSchema(peeringAPIServiceMethods.ByName("ListPeers")),
 		connect.WithHandlerOptions(opts...),
 	)
-	peeringAPIServiceRemovePeerHandler := connect.NewUnaryHandler(
+	peeringAPIServiceRemovePeerHandler := connect.NewUnaryHandlerSimple(
 		PeeringAPIServiceRemovePeerProcedure,
 		svc.RemovePeer,
 		connect.WithSchema(peeringAPIServiceMethods.ByName("RemovePeer")),
 		connect.WithHandlerOptions(opts...),
 	)
-	peeringAPIServiceSetExportHandler := connect.NewUnaryHandler(
+	peeringAPIServiceSetExportHandler := connect.NewUnaryHandlerSimple(
 		PeeringAPIServiceSetExportProcedure,
 		svc.SetExport,
 		connect.WithSchema(peeringAPIServiceMethods.ByName("SetExport")),
 		connect.WithHandlerOptions(opts...),
 	)
-	peeringAPIServiceDeleteExportHandler := connect.NewUnaryHandler(
+	peeringAPIServiceDeleteExportHandler := connect.NewUnaryHandlerSimple(
 		PeeringAPIServiceDeleteExportProcedure,
 		svc.DeleteExport,
 		connect.WithSchema(peeringAPIServiceMethods.ByName("DeleteExport")),
 		connect.WithHandlerOptions(opts...),
 	)
-	peeringAPIServiceListExportsHandler := connect.NewUnaryHandler(
+	peeringAPIServiceListExportsHandler := connect.NewUnaryHandlerSimple(
 		PeeringAPIServiceListExportsProcedure,
 		svc.ListExports,
 		connect.WithSchema(peeringAPIServiceMethods.ByName("ListExports")),
 		connect.WithHandlerOptions(opts...),
 	)
-	peeringAPIServiceResolvePeerServiceHandler := connect.NewUnaryHandler(
+	peeringAPIServiceResolvePeerServiceHandler := connect.NewUnaryHandlerSimple(
 		PeeringAPIServiceResolvePeerServiceProcedure,
 		svc.ResolvePeerService,
 		connect.WithSchema(peeringAPIServiceMethods.ByName("ResolvePeerService")),
@@ -299,44 +331,44 @@ func NewPeeringAPIServiceHandler(svc PeeringAPIServiceHandler, opts ...connect.H
 // UnimplementedPeeringAPIServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedPeeringAPIServiceHandler struct{}
 
-func (UnimplementedPeeringAPIServiceHandler) CreatePeerToken(context.Context, *connect.Request[v1.CreatePeerTokenRequest]) (*connect.Response[v1.CreatePeerTokenResponse], error) {
+func (UnimplementedPeeringAPIServiceHandler) CreatePeerToken(context.Context, *v1.CreatePeerTokenRequest) (*v1.CreatePeerTokenResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.PeeringAPIService.CreatePeerToken is not implemented"))
 }
 
-func (UnimplementedPeeringAPIServiceHandler) AddPeer(context.Context, *connect.Request[v1.AddPeerRequest]) (*connect.Response[v1.AddPeerResponse], error) {
+func (UnimplementedPeeringAPIServiceHandler) AddPeer(context.Context, *v1.AddPeerRequest) (*v1.AddPeerResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.PeeringAPIService.AddPeer is not implemented"))
 }
 
-func (UnimplementedPeeringAPIServiceHandler) ListPeers(context.Context, *connect.Request[v1.ListPeersRequest]) (*connect.Response[v1.ListPeersResponse], error) {
+func (UnimplementedPeeringAPIServiceHandler) ListPeers(context.Context, *v1.ListPeersRequest) (*v1.ListPeersResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.PeeringAPIService.ListPeers is not implemented"))
 }
 
-func (UnimplementedPeeringAPIServiceHandler) RemovePeer(context.Context, *connect.Request[v1.RemovePeerRequest]) (*connect.Response[v1.RemovePeerResponse], error) {
+func (UnimplementedPeeringAPIServiceHandler) RemovePeer(context.Context, *v1.RemovePeerRequest) (*v1.RemovePeerResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.PeeringAPIService.RemovePeer is not implemented"))
 }
 
-func (UnimplementedPeeringAPIServiceHandler) SetExport(context.Context, *connect.Request[v1.SetExportRequest]) (*connect.Response[v1.SetExportResponse], error) {
+func (UnimplementedPeeringAPIServiceHandler) SetExport(context.Context, *v1.SetExportRequest) (*v1.SetExportResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.PeeringAPIService.SetExport is not implemented"))
 }
 
-func (UnimplementedPeeringAPIServiceHandler) DeleteExport(context.Context, *connect.Request[v1.DeleteExportRequest]) (*connect.Response[v1.DeleteExportResponse], error) {
+func (UnimplementedPeeringAPIServiceHandler) DeleteExport(context.Context, *v1.DeleteExportRequest) (*v1.DeleteExportResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.PeeringAPIService.DeleteExport is not implemented"))
 }
 
-func (UnimplementedPeeringAPIServiceHandler) ListExports(context.Context, *connect.Request[v1.ListExportsRequest]) (*connect.Response[v1.ListExportsResponse], error) {
+func (UnimplementedPeeringAPIServiceHandler) ListExports(context.Context, *v1.ListExportsRequest) (*v1.ListExportsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.PeeringAPIService.ListExports is not implemented"))
 }
 
-func (UnimplementedPeeringAPIServiceHandler) ResolvePeerService(context.Context, *connect.Request[v1.ResolvePeerServiceRequest]) (*connect.Response[v1.ResolvePeerServiceResponse], error) {
+func (UnimplementedPeeringAPIServiceHandler) ResolvePeerService(context.Context, *v1.ResolvePeerServiceRequest) (*v1.ResolvePeerServiceResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.PeeringAPIService.ResolvePeerService is not implemented"))
 }
 
 // PeerReplicationServiceClient is a client for the fairlead.v1.PeerReplicationService service.
 type PeerReplicationServiceClient interface {
 	// RedeemPeerToken makes the caller's region a peer.
-	RedeemPeerToken(context.Context, *connect.Request[v1.RedeemPeerTokenRequest]) (*connect.Response[v1.RedeemPeerTokenResponse], error)
+	RedeemPeerToken(context.Context, *v1.RedeemPeerTokenRequest) (*v1.RedeemPeerTokenResponse, error)
 	// WatchPeer streams the state that this region shares with the caller's region.
-	WatchPeer(context.Context, *connect.Request[v1.WatchPeerRequest]) (*connect.ServerStreamForClient[v1.WatchPeerResponse], error)
+	WatchPeer(context.Context, *v1.WatchPeerRequest) (*connect.ServerStreamForClient[v1.WatchPeerResponse], error)
 }
 
 // NewPeerReplicationServiceClient constructs a client for the fairlead.v1.PeerReplicationService
@@ -372,22 +404,26 @@ type peerReplicationServiceClient struct {
 }
 
 // RedeemPeerToken calls fairlead.v1.PeerReplicationService.RedeemPeerToken.
-func (c *peerReplicationServiceClient) RedeemPeerToken(ctx context.Context, req *connect.Request[v1.RedeemPeerTokenRequest]) (*connect.Response[v1.RedeemPeerTokenResponse], error) {
-	return c.redeemPeerToken.CallUnary(ctx, req)
+func (c *peerReplicationServiceClient) RedeemPeerToken(ctx context.Context, req *v1.RedeemPeerTokenRequest) (*v1.RedeemPeerTokenResponse, error) {
+	response, err := c.redeemPeerToken.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // WatchPeer calls fairlead.v1.PeerReplicationService.WatchPeer.
-func (c *peerReplicationServiceClient) WatchPeer(ctx context.Context, req *connect.Request[v1.WatchPeerRequest]) (*connect.ServerStreamForClient[v1.WatchPeerResponse], error) {
-	return c.watchPeer.CallServerStream(ctx, req)
+func (c *peerReplicationServiceClient) WatchPeer(ctx context.Context, req *v1.WatchPeerRequest) (*connect.ServerStreamForClient[v1.WatchPeerResponse], error) {
+	return c.watchPeer.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // PeerReplicationServiceHandler is an implementation of the fairlead.v1.PeerReplicationService
 // service.
 type PeerReplicationServiceHandler interface {
 	// RedeemPeerToken makes the caller's region a peer.
-	RedeemPeerToken(context.Context, *connect.Request[v1.RedeemPeerTokenRequest]) (*connect.Response[v1.RedeemPeerTokenResponse], error)
+	RedeemPeerToken(context.Context, *v1.RedeemPeerTokenRequest) (*v1.RedeemPeerTokenResponse, error)
 	// WatchPeer streams the state that this region shares with the caller's region.
-	WatchPeer(context.Context, *connect.Request[v1.WatchPeerRequest], *connect.ServerStream[v1.WatchPeerResponse]) error
+	WatchPeer(context.Context, *v1.WatchPeerRequest, *connect.ServerStream[v1.WatchPeerResponse]) error
 }
 
 // NewPeerReplicationServiceHandler builds an HTTP handler from the service implementation. It
@@ -397,13 +433,13 @@ type PeerReplicationServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewPeerReplicationServiceHandler(svc PeerReplicationServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	peerReplicationServiceMethods := v1.File_fairlead_v1_peering_proto.Services().ByName("PeerReplicationService").Methods()
-	peerReplicationServiceRedeemPeerTokenHandler := connect.NewUnaryHandler(
+	peerReplicationServiceRedeemPeerTokenHandler := connect.NewUnaryHandlerSimple(
 		PeerReplicationServiceRedeemPeerTokenProcedure,
 		svc.RedeemPeerToken,
 		connect.WithSchema(peerReplicationServiceMethods.ByName("RedeemPeerToken")),
 		connect.WithHandlerOptions(opts...),
 	)
-	peerReplicationServiceWatchPeerHandler := connect.NewServerStreamHandler(
+	peerReplicationServiceWatchPeerHandler := connect.NewServerStreamHandlerSimple(
 		PeerReplicationServiceWatchPeerProcedure,
 		svc.WatchPeer,
 		connect.WithSchema(peerReplicationServiceMethods.ByName("WatchPeer")),
@@ -424,10 +460,10 @@ func NewPeerReplicationServiceHandler(svc PeerReplicationServiceHandler, opts ..
 // UnimplementedPeerReplicationServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedPeerReplicationServiceHandler struct{}
 
-func (UnimplementedPeerReplicationServiceHandler) RedeemPeerToken(context.Context, *connect.Request[v1.RedeemPeerTokenRequest]) (*connect.Response[v1.RedeemPeerTokenResponse], error) {
+func (UnimplementedPeerReplicationServiceHandler) RedeemPeerToken(context.Context, *v1.RedeemPeerTokenRequest) (*v1.RedeemPeerTokenResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.PeerReplicationService.RedeemPeerToken is not implemented"))
 }
 
-func (UnimplementedPeerReplicationServiceHandler) WatchPeer(context.Context, *connect.Request[v1.WatchPeerRequest], *connect.ServerStream[v1.WatchPeerResponse]) error {
+func (UnimplementedPeerReplicationServiceHandler) WatchPeer(context.Context, *v1.WatchPeerRequest, *connect.ServerStream[v1.WatchPeerResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.PeerReplicationService.WatchPeer is not implemented"))
 }

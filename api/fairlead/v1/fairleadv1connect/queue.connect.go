@@ -64,18 +64,18 @@ const (
 
 // QueueAPIServiceClient is a client for the fairlead.v1.QueueAPIService service.
 type QueueAPIServiceClient interface {
-	CreateQueue(context.Context, *connect.Request[v1.CreateQueueRequest]) (*connect.Response[v1.CreateQueueResponse], error)
-	UpdateQueue(context.Context, *connect.Request[v1.UpdateQueueRequest]) (*connect.Response[v1.UpdateQueueResponse], error)
-	GetQueue(context.Context, *connect.Request[v1.GetQueueRequest]) (*connect.Response[v1.GetQueueResponse], error)
-	ListQueues(context.Context, *connect.Request[v1.ListQueuesRequest]) (*connect.Response[v1.ListQueuesResponse], error)
-	DeleteQueue(context.Context, *connect.Request[v1.DeleteQueueRequest]) (*connect.Response[v1.DeleteQueueResponse], error)
+	CreateQueue(context.Context, *v1.CreateQueueRequest) (*v1.CreateQueueResponse, error)
+	UpdateQueue(context.Context, *v1.UpdateQueueRequest) (*v1.UpdateQueueResponse, error)
+	GetQueue(context.Context, *v1.GetQueueRequest) (*v1.GetQueueResponse, error)
+	ListQueues(context.Context, *v1.ListQueuesRequest) (*v1.ListQueuesResponse, error)
+	DeleteQueue(context.Context, *v1.DeleteQueueRequest) (*v1.DeleteQueueResponse, error)
 	// PublishTasks stores all of the tasks or none.
-	PublishTasks(context.Context, *connect.Request[v1.PublishTasksRequest]) (*connect.Response[v1.PublishTasksResponse], error)
+	PublishTasks(context.Context, *v1.PublishTasksRequest) (*v1.PublishTasksResponse, error)
 	// ListQueueTasks lists the tasks that have not completed, in order.
-	ListQueueTasks(context.Context, *connect.Request[v1.ListQueueTasksRequest]) (*connect.Response[v1.ListQueueTasksResponse], error)
+	ListQueueTasks(context.Context, *v1.ListQueueTasksRequest) (*v1.ListQueueTasksResponse, error)
 	// RequeueTasks gives failed tasks a new set of attempts.
-	RequeueTasks(context.Context, *connect.Request[v1.RequeueTasksRequest]) (*connect.Response[v1.RequeueTasksResponse], error)
-	PurgeQueue(context.Context, *connect.Request[v1.PurgeQueueRequest]) (*connect.Response[v1.PurgeQueueResponse], error)
+	RequeueTasks(context.Context, *v1.RequeueTasksRequest) (*v1.RequeueTasksResponse, error)
+	PurgeQueue(context.Context, *v1.PurgeQueueRequest) (*v1.PurgeQueueResponse, error)
 }
 
 // NewQueueAPIServiceClient constructs a client for the fairlead.v1.QueueAPIService service. By
@@ -160,64 +160,100 @@ type queueAPIServiceClient struct {
 }
 
 // CreateQueue calls fairlead.v1.QueueAPIService.CreateQueue.
-func (c *queueAPIServiceClient) CreateQueue(ctx context.Context, req *connect.Request[v1.CreateQueueRequest]) (*connect.Response[v1.CreateQueueResponse], error) {
-	return c.createQueue.CallUnary(ctx, req)
+func (c *queueAPIServiceClient) CreateQueue(ctx context.Context, req *v1.CreateQueueRequest) (*v1.CreateQueueResponse, error) {
+	response, err := c.createQueue.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // UpdateQueue calls fairlead.v1.QueueAPIService.UpdateQueue.
-func (c *queueAPIServiceClient) UpdateQueue(ctx context.Context, req *connect.Request[v1.UpdateQueueRequest]) (*connect.Response[v1.UpdateQueueResponse], error) {
-	return c.updateQueue.CallUnary(ctx, req)
+func (c *queueAPIServiceClient) UpdateQueue(ctx context.Context, req *v1.UpdateQueueRequest) (*v1.UpdateQueueResponse, error) {
+	response, err := c.updateQueue.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetQueue calls fairlead.v1.QueueAPIService.GetQueue.
-func (c *queueAPIServiceClient) GetQueue(ctx context.Context, req *connect.Request[v1.GetQueueRequest]) (*connect.Response[v1.GetQueueResponse], error) {
-	return c.getQueue.CallUnary(ctx, req)
+func (c *queueAPIServiceClient) GetQueue(ctx context.Context, req *v1.GetQueueRequest) (*v1.GetQueueResponse, error) {
+	response, err := c.getQueue.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListQueues calls fairlead.v1.QueueAPIService.ListQueues.
-func (c *queueAPIServiceClient) ListQueues(ctx context.Context, req *connect.Request[v1.ListQueuesRequest]) (*connect.Response[v1.ListQueuesResponse], error) {
-	return c.listQueues.CallUnary(ctx, req)
+func (c *queueAPIServiceClient) ListQueues(ctx context.Context, req *v1.ListQueuesRequest) (*v1.ListQueuesResponse, error) {
+	response, err := c.listQueues.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DeleteQueue calls fairlead.v1.QueueAPIService.DeleteQueue.
-func (c *queueAPIServiceClient) DeleteQueue(ctx context.Context, req *connect.Request[v1.DeleteQueueRequest]) (*connect.Response[v1.DeleteQueueResponse], error) {
-	return c.deleteQueue.CallUnary(ctx, req)
+func (c *queueAPIServiceClient) DeleteQueue(ctx context.Context, req *v1.DeleteQueueRequest) (*v1.DeleteQueueResponse, error) {
+	response, err := c.deleteQueue.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // PublishTasks calls fairlead.v1.QueueAPIService.PublishTasks.
-func (c *queueAPIServiceClient) PublishTasks(ctx context.Context, req *connect.Request[v1.PublishTasksRequest]) (*connect.Response[v1.PublishTasksResponse], error) {
-	return c.publishTasks.CallUnary(ctx, req)
+func (c *queueAPIServiceClient) PublishTasks(ctx context.Context, req *v1.PublishTasksRequest) (*v1.PublishTasksResponse, error) {
+	response, err := c.publishTasks.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListQueueTasks calls fairlead.v1.QueueAPIService.ListQueueTasks.
-func (c *queueAPIServiceClient) ListQueueTasks(ctx context.Context, req *connect.Request[v1.ListQueueTasksRequest]) (*connect.Response[v1.ListQueueTasksResponse], error) {
-	return c.listQueueTasks.CallUnary(ctx, req)
+func (c *queueAPIServiceClient) ListQueueTasks(ctx context.Context, req *v1.ListQueueTasksRequest) (*v1.ListQueueTasksResponse, error) {
+	response, err := c.listQueueTasks.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RequeueTasks calls fairlead.v1.QueueAPIService.RequeueTasks.
-func (c *queueAPIServiceClient) RequeueTasks(ctx context.Context, req *connect.Request[v1.RequeueTasksRequest]) (*connect.Response[v1.RequeueTasksResponse], error) {
-	return c.requeueTasks.CallUnary(ctx, req)
+func (c *queueAPIServiceClient) RequeueTasks(ctx context.Context, req *v1.RequeueTasksRequest) (*v1.RequeueTasksResponse, error) {
+	response, err := c.requeueTasks.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // PurgeQueue calls fairlead.v1.QueueAPIService.PurgeQueue.
-func (c *queueAPIServiceClient) PurgeQueue(ctx context.Context, req *connect.Request[v1.PurgeQueueRequest]) (*connect.Response[v1.PurgeQueueResponse], error) {
-	return c.purgeQueue.CallUnary(ctx, req)
+func (c *queueAPIServiceClient) PurgeQueue(ctx context.Context, req *v1.PurgeQueueRequest) (*v1.PurgeQueueResponse, error) {
+	response, err := c.purgeQueue.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // QueueAPIServiceHandler is an implementation of the fairlead.v1.QueueAPIService service.
 type QueueAPIServiceHandler interface {
-	CreateQueue(context.Context, *connect.Request[v1.CreateQueueRequest]) (*connect.Response[v1.CreateQueueResponse], error)
-	UpdateQueue(context.Context, *connect.Request[v1.UpdateQueueRequest]) (*connect.Response[v1.UpdateQueueResponse], error)
-	GetQueue(context.Context, *connect.Request[v1.GetQueueRequest]) (*connect.Response[v1.GetQueueResponse], error)
-	ListQueues(context.Context, *connect.Request[v1.ListQueuesRequest]) (*connect.Response[v1.ListQueuesResponse], error)
-	DeleteQueue(context.Context, *connect.Request[v1.DeleteQueueRequest]) (*connect.Response[v1.DeleteQueueResponse], error)
+	CreateQueue(context.Context, *v1.CreateQueueRequest) (*v1.CreateQueueResponse, error)
+	UpdateQueue(context.Context, *v1.UpdateQueueRequest) (*v1.UpdateQueueResponse, error)
+	GetQueue(context.Context, *v1.GetQueueRequest) (*v1.GetQueueResponse, error)
+	ListQueues(context.Context, *v1.ListQueuesRequest) (*v1.ListQueuesResponse, error)
+	DeleteQueue(context.Context, *v1.DeleteQueueRequest) (*v1.DeleteQueueResponse, error)
 	// PublishTasks stores all of the tasks or none.
-	PublishTasks(context.Context, *connect.Request[v1.PublishTasksRequest]) (*connect.Response[v1.PublishTasksResponse], error)
+	PublishTasks(context.Context, *v1.PublishTasksRequest) (*v1.PublishTasksResponse, error)
 	// ListQueueTasks lists the tasks that have not completed, in order.
-	ListQueueTasks(context.Context, *connect.Request[v1.ListQueueTasksRequest]) (*connect.Response[v1.ListQueueTasksResponse], error)
+	ListQueueTasks(context.Context, *v1.ListQueueTasksRequest) (*v1.ListQueueTasksResponse, error)
 	// RequeueTasks gives failed tasks a new set of attempts.
-	RequeueTasks(context.Context, *connect.Request[v1.RequeueTasksRequest]) (*connect.Response[v1.RequeueTasksResponse], error)
-	PurgeQueue(context.Context, *connect.Request[v1.PurgeQueueRequest]) (*connect.Response[v1.PurgeQueueResponse], error)
+	RequeueTasks(context.Context, *v1.RequeueTasksRequest) (*v1.RequeueTasksResponse, error)
+	PurgeQueue(context.Context, *v1.PurgeQueueRequest) (*v1.PurgeQueueResponse, error)
 }
 
 // NewQueueAPIServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -227,55 +263,55 @@ type QueueAPIServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewQueueAPIServiceHandler(svc QueueAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	queueAPIServiceMethods := v1.File_fairlead_v1_queue_proto.Services().ByName("QueueAPIService").Methods()
-	queueAPIServiceCreateQueueHandler := connect.NewUnaryHandler(
+	queueAPIServiceCreateQueueHandler := connect.NewUnaryHandlerSimple(
 		QueueAPIServiceCreateQueueProcedure,
 		svc.CreateQueue,
 		connect.WithSchema(queueAPIServiceMethods.ByName("CreateQueue")),
 		connect.WithHandlerOptions(opts...),
 	)
-	queueAPIServiceUpdateQueueHandler := connect.NewUnaryHandler(
+	queueAPIServiceUpdateQueueHandler := connect.NewUnaryHandlerSimple(
 		QueueAPIServiceUpdateQueueProcedure,
 		svc.UpdateQueue,
 		connect.WithSchema(queueAPIServiceMethods.ByName("UpdateQueue")),
 		connect.WithHandlerOptions(opts...),
 	)
-	queueAPIServiceGetQueueHandler := connect.NewUnaryHandler(
+	queueAPIServiceGetQueueHandler := connect.NewUnaryHandlerSimple(
 		QueueAPIServiceGetQueueProcedure,
 		svc.GetQueue,
 		connect.WithSchema(queueAPIServiceMethods.ByName("GetQueue")),
 		connect.WithHandlerOptions(opts...),
 	)
-	queueAPIServiceListQueuesHandler := connect.NewUnaryHandler(
+	queueAPIServiceListQueuesHandler := connect.NewUnaryHandlerSimple(
 		QueueAPIServiceListQueuesProcedure,
 		svc.ListQueues,
 		connect.WithSchema(queueAPIServiceMethods.ByName("ListQueues")),
 		connect.WithHandlerOptions(opts...),
 	)
-	queueAPIServiceDeleteQueueHandler := connect.NewUnaryHandler(
+	queueAPIServiceDeleteQueueHandler := connect.NewUnaryHandlerSimple(
 		QueueAPIServiceDeleteQueueProcedure,
 		svc.DeleteQueue,
 		connect.WithSchema(queueAPIServiceMethods.ByName("DeleteQueue")),
 		connect.WithHandlerOptions(opts...),
 	)
-	queueAPIServicePublishTasksHandler := connect.NewUnaryHandler(
+	queueAPIServicePublishTasksHandler := connect.NewUnaryHandlerSimple(
 		QueueAPIServicePublishTasksProcedure,
 		svc.PublishTasks,
 		connect.WithSchema(queueAPIServiceMethods.ByName("PublishTasks")),
 		connect.WithHandlerOptions(opts...),
 	)
-	queueAPIServiceListQueueTasksHandler := connect.NewUnaryHandler(
+	queueAPIServiceListQueueTasksHandler := connect.NewUnaryHandlerSimple(
 		QueueAPIServiceListQueueTasksProcedure,
 		svc.ListQueueTasks,
 		connect.WithSchema(queueAPIServiceMethods.ByName("ListQueueTasks")),
 		connect.WithHandlerOptions(opts...),
 	)
-	queueAPIServiceRequeueTasksHandler := connect.NewUnaryHandler(
+	queueAPIServiceRequeueTasksHandler := connect.NewUnaryHandlerSimple(
 		QueueAPIServiceRequeueTasksProcedure,
 		svc.RequeueTasks,
 		connect.WithSchema(queueAPIServiceMethods.ByName("RequeueTasks")),
 		connect.WithHandlerOptions(opts...),
 	)
-	queueAPIServicePurgeQueueHandler := connect.NewUnaryHandler(
+	queueAPIServicePurgeQueueHandler := connect.NewUnaryHandlerSimple(
 		QueueAPIServicePurgeQueueProcedure,
 		svc.PurgeQueue,
 		connect.WithSchema(queueAPIServiceMethods.ByName("PurgeQueue")),
@@ -310,38 +346,38 @@ func NewQueueAPIServiceHandler(svc QueueAPIServiceHandler, opts ...connect.Handl
 // UnimplementedQueueAPIServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedQueueAPIServiceHandler struct{}
 
-func (UnimplementedQueueAPIServiceHandler) CreateQueue(context.Context, *connect.Request[v1.CreateQueueRequest]) (*connect.Response[v1.CreateQueueResponse], error) {
+func (UnimplementedQueueAPIServiceHandler) CreateQueue(context.Context, *v1.CreateQueueRequest) (*v1.CreateQueueResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.QueueAPIService.CreateQueue is not implemented"))
 }
 
-func (UnimplementedQueueAPIServiceHandler) UpdateQueue(context.Context, *connect.Request[v1.UpdateQueueRequest]) (*connect.Response[v1.UpdateQueueResponse], error) {
+func (UnimplementedQueueAPIServiceHandler) UpdateQueue(context.Context, *v1.UpdateQueueRequest) (*v1.UpdateQueueResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.QueueAPIService.UpdateQueue is not implemented"))
 }
 
-func (UnimplementedQueueAPIServiceHandler) GetQueue(context.Context, *connect.Request[v1.GetQueueRequest]) (*connect.Response[v1.GetQueueResponse], error) {
+func (UnimplementedQueueAPIServiceHandler) GetQueue(context.Context, *v1.GetQueueRequest) (*v1.GetQueueResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.QueueAPIService.GetQueue is not implemented"))
 }
 
-func (UnimplementedQueueAPIServiceHandler) ListQueues(context.Context, *connect.Request[v1.ListQueuesRequest]) (*connect.Response[v1.ListQueuesResponse], error) {
+func (UnimplementedQueueAPIServiceHandler) ListQueues(context.Context, *v1.ListQueuesRequest) (*v1.ListQueuesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.QueueAPIService.ListQueues is not implemented"))
 }
 
-func (UnimplementedQueueAPIServiceHandler) DeleteQueue(context.Context, *connect.Request[v1.DeleteQueueRequest]) (*connect.Response[v1.DeleteQueueResponse], error) {
+func (UnimplementedQueueAPIServiceHandler) DeleteQueue(context.Context, *v1.DeleteQueueRequest) (*v1.DeleteQueueResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.QueueAPIService.DeleteQueue is not implemented"))
 }
 
-func (UnimplementedQueueAPIServiceHandler) PublishTasks(context.Context, *connect.Request[v1.PublishTasksRequest]) (*connect.Response[v1.PublishTasksResponse], error) {
+func (UnimplementedQueueAPIServiceHandler) PublishTasks(context.Context, *v1.PublishTasksRequest) (*v1.PublishTasksResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.QueueAPIService.PublishTasks is not implemented"))
 }
 
-func (UnimplementedQueueAPIServiceHandler) ListQueueTasks(context.Context, *connect.Request[v1.ListQueueTasksRequest]) (*connect.Response[v1.ListQueueTasksResponse], error) {
+func (UnimplementedQueueAPIServiceHandler) ListQueueTasks(context.Context, *v1.ListQueueTasksRequest) (*v1.ListQueueTasksResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.QueueAPIService.ListQueueTasks is not implemented"))
 }
 
-func (UnimplementedQueueAPIServiceHandler) RequeueTasks(context.Context, *connect.Request[v1.RequeueTasksRequest]) (*connect.Response[v1.RequeueTasksResponse], error) {
+func (UnimplementedQueueAPIServiceHandler) RequeueTasks(context.Context, *v1.RequeueTasksRequest) (*v1.RequeueTasksResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.QueueAPIService.RequeueTasks is not implemented"))
 }
 
-func (UnimplementedQueueAPIServiceHandler) PurgeQueue(context.Context, *connect.Request[v1.PurgeQueueRequest]) (*connect.Response[v1.PurgeQueueResponse], error) {
+func (UnimplementedQueueAPIServiceHandler) PurgeQueue(context.Context, *v1.PurgeQueueRequest) (*v1.PurgeQueueResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.QueueAPIService.PurgeQueue is not implemented"))
 }

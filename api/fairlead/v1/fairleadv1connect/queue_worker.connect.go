@@ -47,11 +47,11 @@ const (
 // QueueWorkerServiceClient is a client for the fairlead.v1.QueueWorkerService service.
 type QueueWorkerServiceClient interface {
 	// SettleAndLease does both in one commit, unless it has to wait for tasks.
-	SettleAndLease(context.Context, *connect.Request[v1.SettleAndLeaseRequest]) (*connect.Response[v1.SettleAndLeaseResponse], error)
+	SettleAndLease(context.Context, *v1.SettleAndLeaseRequest) (*v1.SettleAndLeaseResponse, error)
 	// Enqueue publishes all of the tasks or none.
-	Enqueue(context.Context, *connect.Request[v1.EnqueueRequest]) (*connect.Response[v1.EnqueueResponse], error)
+	Enqueue(context.Context, *v1.EnqueueRequest) (*v1.EnqueueResponse, error)
 	// ReleaseLeases ends the leases of an instance that has exited.
-	ReleaseLeases(context.Context, *connect.Request[v1.ReleaseLeasesRequest]) (*connect.Response[v1.ReleaseLeasesResponse], error)
+	ReleaseLeases(context.Context, *v1.ReleaseLeasesRequest) (*v1.ReleaseLeasesResponse, error)
 }
 
 // NewQueueWorkerServiceClient constructs a client for the fairlead.v1.QueueWorkerService service.
@@ -94,28 +94,40 @@ type queueWorkerServiceClient struct {
 }
 
 // SettleAndLease calls fairlead.v1.QueueWorkerService.SettleAndLease.
-func (c *queueWorkerServiceClient) SettleAndLease(ctx context.Context, req *connect.Request[v1.SettleAndLeaseRequest]) (*connect.Response[v1.SettleAndLeaseResponse], error) {
-	return c.settleAndLease.CallUnary(ctx, req)
+func (c *queueWorkerServiceClient) SettleAndLease(ctx context.Context, req *v1.SettleAndLeaseRequest) (*v1.SettleAndLeaseResponse, error) {
+	response, err := c.settleAndLease.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Enqueue calls fairlead.v1.QueueWorkerService.Enqueue.
-func (c *queueWorkerServiceClient) Enqueue(ctx context.Context, req *connect.Request[v1.EnqueueRequest]) (*connect.Response[v1.EnqueueResponse], error) {
-	return c.enqueue.CallUnary(ctx, req)
+func (c *queueWorkerServiceClient) Enqueue(ctx context.Context, req *v1.EnqueueRequest) (*v1.EnqueueResponse, error) {
+	response, err := c.enqueue.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ReleaseLeases calls fairlead.v1.QueueWorkerService.ReleaseLeases.
-func (c *queueWorkerServiceClient) ReleaseLeases(ctx context.Context, req *connect.Request[v1.ReleaseLeasesRequest]) (*connect.Response[v1.ReleaseLeasesResponse], error) {
-	return c.releaseLeases.CallUnary(ctx, req)
+func (c *queueWorkerServiceClient) ReleaseLeases(ctx context.Context, req *v1.ReleaseLeasesRequest) (*v1.ReleaseLeasesResponse, error) {
+	response, err := c.releaseLeases.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // QueueWorkerServiceHandler is an implementation of the fairlead.v1.QueueWorkerService service.
 type QueueWorkerServiceHandler interface {
 	// SettleAndLease does both in one commit, unless it has to wait for tasks.
-	SettleAndLease(context.Context, *connect.Request[v1.SettleAndLeaseRequest]) (*connect.Response[v1.SettleAndLeaseResponse], error)
+	SettleAndLease(context.Context, *v1.SettleAndLeaseRequest) (*v1.SettleAndLeaseResponse, error)
 	// Enqueue publishes all of the tasks or none.
-	Enqueue(context.Context, *connect.Request[v1.EnqueueRequest]) (*connect.Response[v1.EnqueueResponse], error)
+	Enqueue(context.Context, *v1.EnqueueRequest) (*v1.EnqueueResponse, error)
 	// ReleaseLeases ends the leases of an instance that has exited.
-	ReleaseLeases(context.Context, *connect.Request[v1.ReleaseLeasesRequest]) (*connect.Response[v1.ReleaseLeasesResponse], error)
+	ReleaseLeases(context.Context, *v1.ReleaseLeasesRequest) (*v1.ReleaseLeasesResponse, error)
 }
 
 // NewQueueWorkerServiceHandler builds an HTTP handler from the service implementation. It returns
@@ -125,19 +137,19 @@ type QueueWorkerServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewQueueWorkerServiceHandler(svc QueueWorkerServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	queueWorkerServiceMethods := v1.File_fairlead_v1_queue_worker_proto.Services().ByName("QueueWorkerService").Methods()
-	queueWorkerServiceSettleAndLeaseHandler := connect.NewUnaryHandler(
+	queueWorkerServiceSettleAndLeaseHandler := connect.NewUnaryHandlerSimple(
 		QueueWorkerServiceSettleAndLeaseProcedure,
 		svc.SettleAndLease,
 		connect.WithSchema(queueWorkerServiceMethods.ByName("SettleAndLease")),
 		connect.WithHandlerOptions(opts...),
 	)
-	queueWorkerServiceEnqueueHandler := connect.NewUnaryHandler(
+	queueWorkerServiceEnqueueHandler := connect.NewUnaryHandlerSimple(
 		QueueWorkerServiceEnqueueProcedure,
 		svc.Enqueue,
 		connect.WithSchema(queueWorkerServiceMethods.ByName("Enqueue")),
 		connect.WithHandlerOptions(opts...),
 	)
-	queueWorkerServiceReleaseLeasesHandler := connect.NewUnaryHandler(
+	queueWorkerServiceReleaseLeasesHandler := connect.NewUnaryHandlerSimple(
 		QueueWorkerServiceReleaseLeasesProcedure,
 		svc.ReleaseLeases,
 		connect.WithSchema(queueWorkerServiceMethods.ByName("ReleaseLeases")),
@@ -160,14 +172,14 @@ func NewQueueWorkerServiceHandler(svc QueueWorkerServiceHandler, opts ...connect
 // UnimplementedQueueWorkerServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedQueueWorkerServiceHandler struct{}
 
-func (UnimplementedQueueWorkerServiceHandler) SettleAndLease(context.Context, *connect.Request[v1.SettleAndLeaseRequest]) (*connect.Response[v1.SettleAndLeaseResponse], error) {
+func (UnimplementedQueueWorkerServiceHandler) SettleAndLease(context.Context, *v1.SettleAndLeaseRequest) (*v1.SettleAndLeaseResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.QueueWorkerService.SettleAndLease is not implemented"))
 }
 
-func (UnimplementedQueueWorkerServiceHandler) Enqueue(context.Context, *connect.Request[v1.EnqueueRequest]) (*connect.Response[v1.EnqueueResponse], error) {
+func (UnimplementedQueueWorkerServiceHandler) Enqueue(context.Context, *v1.EnqueueRequest) (*v1.EnqueueResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.QueueWorkerService.Enqueue is not implemented"))
 }
 
-func (UnimplementedQueueWorkerServiceHandler) ReleaseLeases(context.Context, *connect.Request[v1.ReleaseLeasesRequest]) (*connect.Response[v1.ReleaseLeasesResponse], error) {
+func (UnimplementedQueueWorkerServiceHandler) ReleaseLeases(context.Context, *v1.ReleaseLeasesRequest) (*v1.ReleaseLeasesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.QueueWorkerService.ReleaseLeases is not implemented"))
 }

@@ -53,15 +53,15 @@ const (
 // RebuildAPIServiceClient is a client for the fairlead.v1.RebuildAPIService service.
 type RebuildAPIServiceClient interface {
 	// PrepareRecompute reports the verdicts that Recompute would change. It changes nothing.
-	PrepareRecompute(context.Context, *connect.Request[v1.PrepareRecomputeRequest]) (*connect.Response[v1.PrepareRecomputeResponse], error)
+	PrepareRecompute(context.Context, *v1.PrepareRecomputeRequest) (*v1.PrepareRecomputeResponse, error)
 	// Recompute replaces the verdicts that differ from what the current health contracts derive from
 	// the evidence.
-	Recompute(context.Context, *connect.Request[v1.RecomputeRequest]) (*connect.Response[v1.RecomputeResponse], error)
+	Recompute(context.Context, *v1.RecomputeRequest) (*v1.RecomputeResponse, error)
 	// RunRebuildDrill runs a drill and returns its report. The drill continues if the call ends.
-	RunRebuildDrill(context.Context, *connect.Request[v1.RunRebuildDrillRequest]) (*connect.Response[v1.RunRebuildDrillResponse], error)
+	RunRebuildDrill(context.Context, *v1.RunRebuildDrillRequest) (*v1.RunRebuildDrillResponse, error)
 	// ListRebuildDrills returns the schedule and the latest reports.
-	ListRebuildDrills(context.Context, *connect.Request[v1.ListRebuildDrillsRequest]) (*connect.Response[v1.ListRebuildDrillsResponse], error)
-	SetRebuildDrillSchedule(context.Context, *connect.Request[v1.SetRebuildDrillScheduleRequest]) (*connect.Response[v1.SetRebuildDrillScheduleResponse], error)
+	ListRebuildDrills(context.Context, *v1.ListRebuildDrillsRequest) (*v1.ListRebuildDrillsResponse, error)
+	SetRebuildDrillSchedule(context.Context, *v1.SetRebuildDrillScheduleRequest) (*v1.SetRebuildDrillScheduleResponse, error)
 }
 
 // NewRebuildAPIServiceClient constructs a client for the fairlead.v1.RebuildAPIService service. By
@@ -118,42 +118,62 @@ type rebuildAPIServiceClient struct {
 }
 
 // PrepareRecompute calls fairlead.v1.RebuildAPIService.PrepareRecompute.
-func (c *rebuildAPIServiceClient) PrepareRecompute(ctx context.Context, req *connect.Request[v1.PrepareRecomputeRequest]) (*connect.Response[v1.PrepareRecomputeResponse], error) {
-	return c.prepareRecompute.CallUnary(ctx, req)
+func (c *rebuildAPIServiceClient) PrepareRecompute(ctx context.Context, req *v1.PrepareRecomputeRequest) (*v1.PrepareRecomputeResponse, error) {
+	response, err := c.prepareRecompute.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Recompute calls fairlead.v1.RebuildAPIService.Recompute.
-func (c *rebuildAPIServiceClient) Recompute(ctx context.Context, req *connect.Request[v1.RecomputeRequest]) (*connect.Response[v1.RecomputeResponse], error) {
-	return c.recompute.CallUnary(ctx, req)
+func (c *rebuildAPIServiceClient) Recompute(ctx context.Context, req *v1.RecomputeRequest) (*v1.RecomputeResponse, error) {
+	response, err := c.recompute.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RunRebuildDrill calls fairlead.v1.RebuildAPIService.RunRebuildDrill.
-func (c *rebuildAPIServiceClient) RunRebuildDrill(ctx context.Context, req *connect.Request[v1.RunRebuildDrillRequest]) (*connect.Response[v1.RunRebuildDrillResponse], error) {
-	return c.runRebuildDrill.CallUnary(ctx, req)
+func (c *rebuildAPIServiceClient) RunRebuildDrill(ctx context.Context, req *v1.RunRebuildDrillRequest) (*v1.RunRebuildDrillResponse, error) {
+	response, err := c.runRebuildDrill.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListRebuildDrills calls fairlead.v1.RebuildAPIService.ListRebuildDrills.
-func (c *rebuildAPIServiceClient) ListRebuildDrills(ctx context.Context, req *connect.Request[v1.ListRebuildDrillsRequest]) (*connect.Response[v1.ListRebuildDrillsResponse], error) {
-	return c.listRebuildDrills.CallUnary(ctx, req)
+func (c *rebuildAPIServiceClient) ListRebuildDrills(ctx context.Context, req *v1.ListRebuildDrillsRequest) (*v1.ListRebuildDrillsResponse, error) {
+	response, err := c.listRebuildDrills.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetRebuildDrillSchedule calls fairlead.v1.RebuildAPIService.SetRebuildDrillSchedule.
-func (c *rebuildAPIServiceClient) SetRebuildDrillSchedule(ctx context.Context, req *connect.Request[v1.SetRebuildDrillScheduleRequest]) (*connect.Response[v1.SetRebuildDrillScheduleResponse], error) {
-	return c.setRebuildDrillSchedule.CallUnary(ctx, req)
+func (c *rebuildAPIServiceClient) SetRebuildDrillSchedule(ctx context.Context, req *v1.SetRebuildDrillScheduleRequest) (*v1.SetRebuildDrillScheduleResponse, error) {
+	response, err := c.setRebuildDrillSchedule.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RebuildAPIServiceHandler is an implementation of the fairlead.v1.RebuildAPIService service.
 type RebuildAPIServiceHandler interface {
 	// PrepareRecompute reports the verdicts that Recompute would change. It changes nothing.
-	PrepareRecompute(context.Context, *connect.Request[v1.PrepareRecomputeRequest]) (*connect.Response[v1.PrepareRecomputeResponse], error)
+	PrepareRecompute(context.Context, *v1.PrepareRecomputeRequest) (*v1.PrepareRecomputeResponse, error)
 	// Recompute replaces the verdicts that differ from what the current health contracts derive from
 	// the evidence.
-	Recompute(context.Context, *connect.Request[v1.RecomputeRequest]) (*connect.Response[v1.RecomputeResponse], error)
+	Recompute(context.Context, *v1.RecomputeRequest) (*v1.RecomputeResponse, error)
 	// RunRebuildDrill runs a drill and returns its report. The drill continues if the call ends.
-	RunRebuildDrill(context.Context, *connect.Request[v1.RunRebuildDrillRequest]) (*connect.Response[v1.RunRebuildDrillResponse], error)
+	RunRebuildDrill(context.Context, *v1.RunRebuildDrillRequest) (*v1.RunRebuildDrillResponse, error)
 	// ListRebuildDrills returns the schedule and the latest reports.
-	ListRebuildDrills(context.Context, *connect.Request[v1.ListRebuildDrillsRequest]) (*connect.Response[v1.ListRebuildDrillsResponse], error)
-	SetRebuildDrillSchedule(context.Context, *connect.Request[v1.SetRebuildDrillScheduleRequest]) (*connect.Response[v1.SetRebuildDrillScheduleResponse], error)
+	ListRebuildDrills(context.Context, *v1.ListRebuildDrillsRequest) (*v1.ListRebuildDrillsResponse, error)
+	SetRebuildDrillSchedule(context.Context, *v1.SetRebuildDrillScheduleRequest) (*v1.SetRebuildDrillScheduleResponse, error)
 }
 
 // NewRebuildAPIServiceHandler builds an HTTP handler from the service implementation. It returns
@@ -163,31 +183,31 @@ type RebuildAPIServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewRebuildAPIServiceHandler(svc RebuildAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	rebuildAPIServiceMethods := v1.File_fairlead_v1_rebuild_proto.Services().ByName("RebuildAPIService").Methods()
-	rebuildAPIServicePrepareRecomputeHandler := connect.NewUnaryHandler(
+	rebuildAPIServicePrepareRecomputeHandler := connect.NewUnaryHandlerSimple(
 		RebuildAPIServicePrepareRecomputeProcedure,
 		svc.PrepareRecompute,
 		connect.WithSchema(rebuildAPIServiceMethods.ByName("PrepareRecompute")),
 		connect.WithHandlerOptions(opts...),
 	)
-	rebuildAPIServiceRecomputeHandler := connect.NewUnaryHandler(
+	rebuildAPIServiceRecomputeHandler := connect.NewUnaryHandlerSimple(
 		RebuildAPIServiceRecomputeProcedure,
 		svc.Recompute,
 		connect.WithSchema(rebuildAPIServiceMethods.ByName("Recompute")),
 		connect.WithHandlerOptions(opts...),
 	)
-	rebuildAPIServiceRunRebuildDrillHandler := connect.NewUnaryHandler(
+	rebuildAPIServiceRunRebuildDrillHandler := connect.NewUnaryHandlerSimple(
 		RebuildAPIServiceRunRebuildDrillProcedure,
 		svc.RunRebuildDrill,
 		connect.WithSchema(rebuildAPIServiceMethods.ByName("RunRebuildDrill")),
 		connect.WithHandlerOptions(opts...),
 	)
-	rebuildAPIServiceListRebuildDrillsHandler := connect.NewUnaryHandler(
+	rebuildAPIServiceListRebuildDrillsHandler := connect.NewUnaryHandlerSimple(
 		RebuildAPIServiceListRebuildDrillsProcedure,
 		svc.ListRebuildDrills,
 		connect.WithSchema(rebuildAPIServiceMethods.ByName("ListRebuildDrills")),
 		connect.WithHandlerOptions(opts...),
 	)
-	rebuildAPIServiceSetRebuildDrillScheduleHandler := connect.NewUnaryHandler(
+	rebuildAPIServiceSetRebuildDrillScheduleHandler := connect.NewUnaryHandlerSimple(
 		RebuildAPIServiceSetRebuildDrillScheduleProcedure,
 		svc.SetRebuildDrillSchedule,
 		connect.WithSchema(rebuildAPIServiceMethods.ByName("SetRebuildDrillSchedule")),
@@ -214,22 +234,22 @@ func NewRebuildAPIServiceHandler(svc RebuildAPIServiceHandler, opts ...connect.H
 // UnimplementedRebuildAPIServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedRebuildAPIServiceHandler struct{}
 
-func (UnimplementedRebuildAPIServiceHandler) PrepareRecompute(context.Context, *connect.Request[v1.PrepareRecomputeRequest]) (*connect.Response[v1.PrepareRecomputeResponse], error) {
+func (UnimplementedRebuildAPIServiceHandler) PrepareRecompute(context.Context, *v1.PrepareRecomputeRequest) (*v1.PrepareRecomputeResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.RebuildAPIService.PrepareRecompute is not implemented"))
 }
 
-func (UnimplementedRebuildAPIServiceHandler) Recompute(context.Context, *connect.Request[v1.RecomputeRequest]) (*connect.Response[v1.RecomputeResponse], error) {
+func (UnimplementedRebuildAPIServiceHandler) Recompute(context.Context, *v1.RecomputeRequest) (*v1.RecomputeResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.RebuildAPIService.Recompute is not implemented"))
 }
 
-func (UnimplementedRebuildAPIServiceHandler) RunRebuildDrill(context.Context, *connect.Request[v1.RunRebuildDrillRequest]) (*connect.Response[v1.RunRebuildDrillResponse], error) {
+func (UnimplementedRebuildAPIServiceHandler) RunRebuildDrill(context.Context, *v1.RunRebuildDrillRequest) (*v1.RunRebuildDrillResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.RebuildAPIService.RunRebuildDrill is not implemented"))
 }
 
-func (UnimplementedRebuildAPIServiceHandler) ListRebuildDrills(context.Context, *connect.Request[v1.ListRebuildDrillsRequest]) (*connect.Response[v1.ListRebuildDrillsResponse], error) {
+func (UnimplementedRebuildAPIServiceHandler) ListRebuildDrills(context.Context, *v1.ListRebuildDrillsRequest) (*v1.ListRebuildDrillsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.RebuildAPIService.ListRebuildDrills is not implemented"))
 }
 
-func (UnimplementedRebuildAPIServiceHandler) SetRebuildDrillSchedule(context.Context, *connect.Request[v1.SetRebuildDrillScheduleRequest]) (*connect.Response[v1.SetRebuildDrillScheduleResponse], error) {
+func (UnimplementedRebuildAPIServiceHandler) SetRebuildDrillSchedule(context.Context, *v1.SetRebuildDrillScheduleRequest) (*v1.SetRebuildDrillScheduleResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.RebuildAPIService.SetRebuildDrillSchedule is not implemented"))
 }

@@ -48,12 +48,12 @@ const (
 type RegistryServiceClient interface {
 	// Register adds an instance in two calls. The first returns a challenge to serve at the
 	// instance's address. The second, with the challenge set, verifies it and registers the instance.
-	Register(context.Context, *connect.Request[v1.RegisterRequest]) (*connect.Response[v1.RegisterResponse], error)
+	Register(context.Context, *v1.RegisterRequest) (*v1.RegisterResponse, error)
 	// RenewLease extends a lease by its full duration and updates the instance's self-report.
-	RenewLease(context.Context, *connect.Request[v1.RenewLeaseRequest]) (*connect.Response[v1.RenewLeaseResponse], error)
+	RenewLease(context.Context, *v1.RenewLeaseRequest) (*v1.RenewLeaseResponse, error)
 	// Deregister removes an instance gracefully. Call it before the process stops accepting
 	// connections.
-	Deregister(context.Context, *connect.Request[v1.DeregisterRequest]) (*connect.Response[v1.DeregisterResponse], error)
+	Deregister(context.Context, *v1.DeregisterRequest) (*v1.DeregisterResponse, error)
 }
 
 // NewRegistryServiceClient constructs a client for the fairlead.v1.RegistryService service. By
@@ -96,30 +96,42 @@ type registryServiceClient struct {
 }
 
 // Register calls fairlead.v1.RegistryService.Register.
-func (c *registryServiceClient) Register(ctx context.Context, req *connect.Request[v1.RegisterRequest]) (*connect.Response[v1.RegisterResponse], error) {
-	return c.register.CallUnary(ctx, req)
+func (c *registryServiceClient) Register(ctx context.Context, req *v1.RegisterRequest) (*v1.RegisterResponse, error) {
+	response, err := c.register.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RenewLease calls fairlead.v1.RegistryService.RenewLease.
-func (c *registryServiceClient) RenewLease(ctx context.Context, req *connect.Request[v1.RenewLeaseRequest]) (*connect.Response[v1.RenewLeaseResponse], error) {
-	return c.renewLease.CallUnary(ctx, req)
+func (c *registryServiceClient) RenewLease(ctx context.Context, req *v1.RenewLeaseRequest) (*v1.RenewLeaseResponse, error) {
+	response, err := c.renewLease.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Deregister calls fairlead.v1.RegistryService.Deregister.
-func (c *registryServiceClient) Deregister(ctx context.Context, req *connect.Request[v1.DeregisterRequest]) (*connect.Response[v1.DeregisterResponse], error) {
-	return c.deregister.CallUnary(ctx, req)
+func (c *registryServiceClient) Deregister(ctx context.Context, req *v1.DeregisterRequest) (*v1.DeregisterResponse, error) {
+	response, err := c.deregister.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RegistryServiceHandler is an implementation of the fairlead.v1.RegistryService service.
 type RegistryServiceHandler interface {
 	// Register adds an instance in two calls. The first returns a challenge to serve at the
 	// instance's address. The second, with the challenge set, verifies it and registers the instance.
-	Register(context.Context, *connect.Request[v1.RegisterRequest]) (*connect.Response[v1.RegisterResponse], error)
+	Register(context.Context, *v1.RegisterRequest) (*v1.RegisterResponse, error)
 	// RenewLease extends a lease by its full duration and updates the instance's self-report.
-	RenewLease(context.Context, *connect.Request[v1.RenewLeaseRequest]) (*connect.Response[v1.RenewLeaseResponse], error)
+	RenewLease(context.Context, *v1.RenewLeaseRequest) (*v1.RenewLeaseResponse, error)
 	// Deregister removes an instance gracefully. Call it before the process stops accepting
 	// connections.
-	Deregister(context.Context, *connect.Request[v1.DeregisterRequest]) (*connect.Response[v1.DeregisterResponse], error)
+	Deregister(context.Context, *v1.DeregisterRequest) (*v1.DeregisterResponse, error)
 }
 
 // NewRegistryServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -129,19 +141,19 @@ type RegistryServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewRegistryServiceHandler(svc RegistryServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	registryServiceMethods := v1.File_fairlead_v1_registry_proto.Services().ByName("RegistryService").Methods()
-	registryServiceRegisterHandler := connect.NewUnaryHandler(
+	registryServiceRegisterHandler := connect.NewUnaryHandlerSimple(
 		RegistryServiceRegisterProcedure,
 		svc.Register,
 		connect.WithSchema(registryServiceMethods.ByName("Register")),
 		connect.WithHandlerOptions(opts...),
 	)
-	registryServiceRenewLeaseHandler := connect.NewUnaryHandler(
+	registryServiceRenewLeaseHandler := connect.NewUnaryHandlerSimple(
 		RegistryServiceRenewLeaseProcedure,
 		svc.RenewLease,
 		connect.WithSchema(registryServiceMethods.ByName("RenewLease")),
 		connect.WithHandlerOptions(opts...),
 	)
-	registryServiceDeregisterHandler := connect.NewUnaryHandler(
+	registryServiceDeregisterHandler := connect.NewUnaryHandlerSimple(
 		RegistryServiceDeregisterProcedure,
 		svc.Deregister,
 		connect.WithSchema(registryServiceMethods.ByName("Deregister")),
@@ -164,14 +176,14 @@ func NewRegistryServiceHandler(svc RegistryServiceHandler, opts ...connect.Handl
 // UnimplementedRegistryServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedRegistryServiceHandler struct{}
 
-func (UnimplementedRegistryServiceHandler) Register(context.Context, *connect.Request[v1.RegisterRequest]) (*connect.Response[v1.RegisterResponse], error) {
+func (UnimplementedRegistryServiceHandler) Register(context.Context, *v1.RegisterRequest) (*v1.RegisterResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.RegistryService.Register is not implemented"))
 }
 
-func (UnimplementedRegistryServiceHandler) RenewLease(context.Context, *connect.Request[v1.RenewLeaseRequest]) (*connect.Response[v1.RenewLeaseResponse], error) {
+func (UnimplementedRegistryServiceHandler) RenewLease(context.Context, *v1.RenewLeaseRequest) (*v1.RenewLeaseResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.RegistryService.RenewLease is not implemented"))
 }
 
-func (UnimplementedRegistryServiceHandler) Deregister(context.Context, *connect.Request[v1.DeregisterRequest]) (*connect.Response[v1.DeregisterResponse], error) {
+func (UnimplementedRegistryServiceHandler) Deregister(context.Context, *v1.DeregisterRequest) (*v1.DeregisterResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.RegistryService.Deregister is not implemented"))
 }

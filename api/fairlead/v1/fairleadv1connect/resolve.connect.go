@@ -39,7 +39,7 @@ const (
 
 // ResolveServiceClient is a client for the fairlead.v1.ResolveService service.
 type ResolveServiceClient interface {
-	Resolve(context.Context, *connect.Request[v1.ResolveRequest]) (*connect.Response[v1.ResolveResponse], error)
+	Resolve(context.Context, *v1.ResolveRequest) (*v1.ResolveResponse, error)
 }
 
 // NewResolveServiceClient constructs a client for the fairlead.v1.ResolveService service. By
@@ -68,13 +68,17 @@ type resolveServiceClient struct {
 }
 
 // Resolve calls fairlead.v1.ResolveService.Resolve.
-func (c *resolveServiceClient) Resolve(ctx context.Context, req *connect.Request[v1.ResolveRequest]) (*connect.Response[v1.ResolveResponse], error) {
-	return c.resolve.CallUnary(ctx, req)
+func (c *resolveServiceClient) Resolve(ctx context.Context, req *v1.ResolveRequest) (*v1.ResolveResponse, error) {
+	response, err := c.resolve.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ResolveServiceHandler is an implementation of the fairlead.v1.ResolveService service.
 type ResolveServiceHandler interface {
-	Resolve(context.Context, *connect.Request[v1.ResolveRequest]) (*connect.Response[v1.ResolveResponse], error)
+	Resolve(context.Context, *v1.ResolveRequest) (*v1.ResolveResponse, error)
 }
 
 // NewResolveServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -84,7 +88,7 @@ type ResolveServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewResolveServiceHandler(svc ResolveServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	resolveServiceMethods := v1.File_fairlead_v1_resolve_proto.Services().ByName("ResolveService").Methods()
-	resolveServiceResolveHandler := connect.NewUnaryHandler(
+	resolveServiceResolveHandler := connect.NewUnaryHandlerSimple(
 		ResolveServiceResolveProcedure,
 		svc.Resolve,
 		connect.WithSchema(resolveServiceMethods.ByName("Resolve")),
@@ -103,6 +107,6 @@ func NewResolveServiceHandler(svc ResolveServiceHandler, opts ...connect.Handler
 // UnimplementedResolveServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedResolveServiceHandler struct{}
 
-func (UnimplementedResolveServiceHandler) Resolve(context.Context, *connect.Request[v1.ResolveRequest]) (*connect.Response[v1.ResolveResponse], error) {
+func (UnimplementedResolveServiceHandler) Resolve(context.Context, *v1.ResolveRequest) (*v1.ResolveResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ResolveService.Resolve is not implemented"))
 }

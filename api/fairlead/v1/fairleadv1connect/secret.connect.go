@@ -50,11 +50,11 @@ const (
 // SecretAPIServiceClient is a client for the fairlead.v1.SecretAPIService service.
 type SecretAPIServiceClient interface {
 	// SetSecret adds a version to a secret, and creates the secret if necessary.
-	SetSecret(context.Context, *connect.Request[v1.SetSecretRequest]) (*connect.Response[v1.SetSecretResponse], error)
-	GetSecret(context.Context, *connect.Request[v1.GetSecretRequest]) (*connect.Response[v1.GetSecretResponse], error)
-	ListSecrets(context.Context, *connect.Request[v1.ListSecretsRequest]) (*connect.Response[v1.ListSecretsResponse], error)
+	SetSecret(context.Context, *v1.SetSecretRequest) (*v1.SetSecretResponse, error)
+	GetSecret(context.Context, *v1.GetSecretRequest) (*v1.GetSecretResponse, error)
+	ListSecrets(context.Context, *v1.ListSecretsRequest) (*v1.ListSecretsResponse, error)
 	// DeleteSecret deletes all versions of a secret. It fails while the secret has an active user.
-	DeleteSecret(context.Context, *connect.Request[v1.DeleteSecretRequest]) (*connect.Response[v1.DeleteSecretResponse], error)
+	DeleteSecret(context.Context, *v1.DeleteSecretRequest) (*v1.DeleteSecretResponse, error)
 }
 
 // NewSecretAPIServiceClient constructs a client for the fairlead.v1.SecretAPIService service. By
@@ -104,33 +104,49 @@ type secretAPIServiceClient struct {
 }
 
 // SetSecret calls fairlead.v1.SecretAPIService.SetSecret.
-func (c *secretAPIServiceClient) SetSecret(ctx context.Context, req *connect.Request[v1.SetSecretRequest]) (*connect.Response[v1.SetSecretResponse], error) {
-	return c.setSecret.CallUnary(ctx, req)
+func (c *secretAPIServiceClient) SetSecret(ctx context.Context, req *v1.SetSecretRequest) (*v1.SetSecretResponse, error) {
+	response, err := c.setSecret.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetSecret calls fairlead.v1.SecretAPIService.GetSecret.
-func (c *secretAPIServiceClient) GetSecret(ctx context.Context, req *connect.Request[v1.GetSecretRequest]) (*connect.Response[v1.GetSecretResponse], error) {
-	return c.getSecret.CallUnary(ctx, req)
+func (c *secretAPIServiceClient) GetSecret(ctx context.Context, req *v1.GetSecretRequest) (*v1.GetSecretResponse, error) {
+	response, err := c.getSecret.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListSecrets calls fairlead.v1.SecretAPIService.ListSecrets.
-func (c *secretAPIServiceClient) ListSecrets(ctx context.Context, req *connect.Request[v1.ListSecretsRequest]) (*connect.Response[v1.ListSecretsResponse], error) {
-	return c.listSecrets.CallUnary(ctx, req)
+func (c *secretAPIServiceClient) ListSecrets(ctx context.Context, req *v1.ListSecretsRequest) (*v1.ListSecretsResponse, error) {
+	response, err := c.listSecrets.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DeleteSecret calls fairlead.v1.SecretAPIService.DeleteSecret.
-func (c *secretAPIServiceClient) DeleteSecret(ctx context.Context, req *connect.Request[v1.DeleteSecretRequest]) (*connect.Response[v1.DeleteSecretResponse], error) {
-	return c.deleteSecret.CallUnary(ctx, req)
+func (c *secretAPIServiceClient) DeleteSecret(ctx context.Context, req *v1.DeleteSecretRequest) (*v1.DeleteSecretResponse, error) {
+	response, err := c.deleteSecret.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SecretAPIServiceHandler is an implementation of the fairlead.v1.SecretAPIService service.
 type SecretAPIServiceHandler interface {
 	// SetSecret adds a version to a secret, and creates the secret if necessary.
-	SetSecret(context.Context, *connect.Request[v1.SetSecretRequest]) (*connect.Response[v1.SetSecretResponse], error)
-	GetSecret(context.Context, *connect.Request[v1.GetSecretRequest]) (*connect.Response[v1.GetSecretResponse], error)
-	ListSecrets(context.Context, *connect.Request[v1.ListSecretsRequest]) (*connect.Response[v1.ListSecretsResponse], error)
+	SetSecret(context.Context, *v1.SetSecretRequest) (*v1.SetSecretResponse, error)
+	GetSecret(context.Context, *v1.GetSecretRequest) (*v1.GetSecretResponse, error)
+	ListSecrets(context.Context, *v1.ListSecretsRequest) (*v1.ListSecretsResponse, error)
 	// DeleteSecret deletes all versions of a secret. It fails while the secret has an active user.
-	DeleteSecret(context.Context, *connect.Request[v1.DeleteSecretRequest]) (*connect.Response[v1.DeleteSecretResponse], error)
+	DeleteSecret(context.Context, *v1.DeleteSecretRequest) (*v1.DeleteSecretResponse, error)
 }
 
 // NewSecretAPIServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -140,25 +156,25 @@ type SecretAPIServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewSecretAPIServiceHandler(svc SecretAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	secretAPIServiceMethods := v1.File_fairlead_v1_secret_proto.Services().ByName("SecretAPIService").Methods()
-	secretAPIServiceSetSecretHandler := connect.NewUnaryHandler(
+	secretAPIServiceSetSecretHandler := connect.NewUnaryHandlerSimple(
 		SecretAPIServiceSetSecretProcedure,
 		svc.SetSecret,
 		connect.WithSchema(secretAPIServiceMethods.ByName("SetSecret")),
 		connect.WithHandlerOptions(opts...),
 	)
-	secretAPIServiceGetSecretHandler := connect.NewUnaryHandler(
+	secretAPIServiceGetSecretHandler := connect.NewUnaryHandlerSimple(
 		SecretAPIServiceGetSecretProcedure,
 		svc.GetSecret,
 		connect.WithSchema(secretAPIServiceMethods.ByName("GetSecret")),
 		connect.WithHandlerOptions(opts...),
 	)
-	secretAPIServiceListSecretsHandler := connect.NewUnaryHandler(
+	secretAPIServiceListSecretsHandler := connect.NewUnaryHandlerSimple(
 		SecretAPIServiceListSecretsProcedure,
 		svc.ListSecrets,
 		connect.WithSchema(secretAPIServiceMethods.ByName("ListSecrets")),
 		connect.WithHandlerOptions(opts...),
 	)
-	secretAPIServiceDeleteSecretHandler := connect.NewUnaryHandler(
+	secretAPIServiceDeleteSecretHandler := connect.NewUnaryHandlerSimple(
 		SecretAPIServiceDeleteSecretProcedure,
 		svc.DeleteSecret,
 		connect.WithSchema(secretAPIServiceMethods.ByName("DeleteSecret")),
@@ -183,18 +199,18 @@ func NewSecretAPIServiceHandler(svc SecretAPIServiceHandler, opts ...connect.Han
 // UnimplementedSecretAPIServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedSecretAPIServiceHandler struct{}
 
-func (UnimplementedSecretAPIServiceHandler) SetSecret(context.Context, *connect.Request[v1.SetSecretRequest]) (*connect.Response[v1.SetSecretResponse], error) {
+func (UnimplementedSecretAPIServiceHandler) SetSecret(context.Context, *v1.SetSecretRequest) (*v1.SetSecretResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.SecretAPIService.SetSecret is not implemented"))
 }
 
-func (UnimplementedSecretAPIServiceHandler) GetSecret(context.Context, *connect.Request[v1.GetSecretRequest]) (*connect.Response[v1.GetSecretResponse], error) {
+func (UnimplementedSecretAPIServiceHandler) GetSecret(context.Context, *v1.GetSecretRequest) (*v1.GetSecretResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.SecretAPIService.GetSecret is not implemented"))
 }
 
-func (UnimplementedSecretAPIServiceHandler) ListSecrets(context.Context, *connect.Request[v1.ListSecretsRequest]) (*connect.Response[v1.ListSecretsResponse], error) {
+func (UnimplementedSecretAPIServiceHandler) ListSecrets(context.Context, *v1.ListSecretsRequest) (*v1.ListSecretsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.SecretAPIService.ListSecrets is not implemented"))
 }
 
-func (UnimplementedSecretAPIServiceHandler) DeleteSecret(context.Context, *connect.Request[v1.DeleteSecretRequest]) (*connect.Response[v1.DeleteSecretResponse], error) {
+func (UnimplementedSecretAPIServiceHandler) DeleteSecret(context.Context, *v1.DeleteSecretRequest) (*v1.DeleteSecretResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.SecretAPIService.DeleteSecret is not implemented"))
 }

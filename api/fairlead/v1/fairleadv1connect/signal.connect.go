@@ -44,9 +44,9 @@ const (
 // SignalAPIServiceClient is a client for the fairlead.v1.SignalAPIService service.
 type SignalAPIServiceClient interface {
 	// SetSignalSources checks and stores the sources, or removes them.
-	SetSignalSources(context.Context, *connect.Request[v1.SetSignalSourcesRequest]) (*connect.Response[v1.SetSignalSourcesResponse], error)
+	SetSignalSources(context.Context, *v1.SetSignalSourcesRequest) (*v1.SetSignalSourcesResponse, error)
 	// GetRegionSignal returns the sources, the leader's latest reads and the signal that it has accepted.
-	GetRegionSignal(context.Context, *connect.Request[v1.GetRegionSignalRequest]) (*connect.Response[v1.GetRegionSignalResponse], error)
+	GetRegionSignal(context.Context, *v1.GetRegionSignalRequest) (*v1.GetRegionSignalResponse, error)
 }
 
 // NewSignalAPIServiceClient constructs a client for the fairlead.v1.SignalAPIService service. By
@@ -82,21 +82,29 @@ type signalAPIServiceClient struct {
 }
 
 // SetSignalSources calls fairlead.v1.SignalAPIService.SetSignalSources.
-func (c *signalAPIServiceClient) SetSignalSources(ctx context.Context, req *connect.Request[v1.SetSignalSourcesRequest]) (*connect.Response[v1.SetSignalSourcesResponse], error) {
-	return c.setSignalSources.CallUnary(ctx, req)
+func (c *signalAPIServiceClient) SetSignalSources(ctx context.Context, req *v1.SetSignalSourcesRequest) (*v1.SetSignalSourcesResponse, error) {
+	response, err := c.setSignalSources.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetRegionSignal calls fairlead.v1.SignalAPIService.GetRegionSignal.
-func (c *signalAPIServiceClient) GetRegionSignal(ctx context.Context, req *connect.Request[v1.GetRegionSignalRequest]) (*connect.Response[v1.GetRegionSignalResponse], error) {
-	return c.getRegionSignal.CallUnary(ctx, req)
+func (c *signalAPIServiceClient) GetRegionSignal(ctx context.Context, req *v1.GetRegionSignalRequest) (*v1.GetRegionSignalResponse, error) {
+	response, err := c.getRegionSignal.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SignalAPIServiceHandler is an implementation of the fairlead.v1.SignalAPIService service.
 type SignalAPIServiceHandler interface {
 	// SetSignalSources checks and stores the sources, or removes them.
-	SetSignalSources(context.Context, *connect.Request[v1.SetSignalSourcesRequest]) (*connect.Response[v1.SetSignalSourcesResponse], error)
+	SetSignalSources(context.Context, *v1.SetSignalSourcesRequest) (*v1.SetSignalSourcesResponse, error)
 	// GetRegionSignal returns the sources, the leader's latest reads and the signal that it has accepted.
-	GetRegionSignal(context.Context, *connect.Request[v1.GetRegionSignalRequest]) (*connect.Response[v1.GetRegionSignalResponse], error)
+	GetRegionSignal(context.Context, *v1.GetRegionSignalRequest) (*v1.GetRegionSignalResponse, error)
 }
 
 // NewSignalAPIServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -106,13 +114,13 @@ type SignalAPIServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewSignalAPIServiceHandler(svc SignalAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	signalAPIServiceMethods := v1.File_fairlead_v1_signal_proto.Services().ByName("SignalAPIService").Methods()
-	signalAPIServiceSetSignalSourcesHandler := connect.NewUnaryHandler(
+	signalAPIServiceSetSignalSourcesHandler := connect.NewUnaryHandlerSimple(
 		SignalAPIServiceSetSignalSourcesProcedure,
 		svc.SetSignalSources,
 		connect.WithSchema(signalAPIServiceMethods.ByName("SetSignalSources")),
 		connect.WithHandlerOptions(opts...),
 	)
-	signalAPIServiceGetRegionSignalHandler := connect.NewUnaryHandler(
+	signalAPIServiceGetRegionSignalHandler := connect.NewUnaryHandlerSimple(
 		SignalAPIServiceGetRegionSignalProcedure,
 		svc.GetRegionSignal,
 		connect.WithSchema(signalAPIServiceMethods.ByName("GetRegionSignal")),
@@ -133,10 +141,10 @@ func NewSignalAPIServiceHandler(svc SignalAPIServiceHandler, opts ...connect.Han
 // UnimplementedSignalAPIServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedSignalAPIServiceHandler struct{}
 
-func (UnimplementedSignalAPIServiceHandler) SetSignalSources(context.Context, *connect.Request[v1.SetSignalSourcesRequest]) (*connect.Response[v1.SetSignalSourcesResponse], error) {
+func (UnimplementedSignalAPIServiceHandler) SetSignalSources(context.Context, *v1.SetSignalSourcesRequest) (*v1.SetSignalSourcesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.SignalAPIService.SetSignalSources is not implemented"))
 }
 
-func (UnimplementedSignalAPIServiceHandler) GetRegionSignal(context.Context, *connect.Request[v1.GetRegionSignalRequest]) (*connect.Response[v1.GetRegionSignalResponse], error) {
+func (UnimplementedSignalAPIServiceHandler) GetRegionSignal(context.Context, *v1.GetRegionSignalRequest) (*v1.GetRegionSignalResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.SignalAPIService.GetRegionSignal is not implemented"))
 }

@@ -46,11 +46,11 @@ const (
 // SinkAPIServiceClient is a client for the fairlead.v1.SinkAPIService service.
 type SinkAPIServiceClient interface {
 	// SetSink creates or updates a sink.
-	SetSink(context.Context, *connect.Request[v1.SetSinkRequest]) (*connect.Response[v1.SetSinkResponse], error)
+	SetSink(context.Context, *v1.SetSinkRequest) (*v1.SetSinkResponse, error)
 	// DeleteSink removes a sink's entries from its destination, and then deletes the sink.
-	DeleteSink(context.Context, *connect.Request[v1.DeleteSinkRequest]) (*connect.Response[v1.DeleteSinkResponse], error)
+	DeleteSink(context.Context, *v1.DeleteSinkRequest) (*v1.DeleteSinkResponse, error)
 	// ListSinks returns all sinks and their state, sorted by name.
-	ListSinks(context.Context, *connect.Request[v1.ListSinksRequest]) (*connect.Response[v1.ListSinksResponse], error)
+	ListSinks(context.Context, *v1.ListSinksRequest) (*v1.ListSinksResponse, error)
 }
 
 // NewSinkAPIServiceClient constructs a client for the fairlead.v1.SinkAPIService service. By
@@ -93,28 +93,40 @@ type sinkAPIServiceClient struct {
 }
 
 // SetSink calls fairlead.v1.SinkAPIService.SetSink.
-func (c *sinkAPIServiceClient) SetSink(ctx context.Context, req *connect.Request[v1.SetSinkRequest]) (*connect.Response[v1.SetSinkResponse], error) {
-	return c.setSink.CallUnary(ctx, req)
+func (c *sinkAPIServiceClient) SetSink(ctx context.Context, req *v1.SetSinkRequest) (*v1.SetSinkResponse, error) {
+	response, err := c.setSink.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DeleteSink calls fairlead.v1.SinkAPIService.DeleteSink.
-func (c *sinkAPIServiceClient) DeleteSink(ctx context.Context, req *connect.Request[v1.DeleteSinkRequest]) (*connect.Response[v1.DeleteSinkResponse], error) {
-	return c.deleteSink.CallUnary(ctx, req)
+func (c *sinkAPIServiceClient) DeleteSink(ctx context.Context, req *v1.DeleteSinkRequest) (*v1.DeleteSinkResponse, error) {
+	response, err := c.deleteSink.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListSinks calls fairlead.v1.SinkAPIService.ListSinks.
-func (c *sinkAPIServiceClient) ListSinks(ctx context.Context, req *connect.Request[v1.ListSinksRequest]) (*connect.Response[v1.ListSinksResponse], error) {
-	return c.listSinks.CallUnary(ctx, req)
+func (c *sinkAPIServiceClient) ListSinks(ctx context.Context, req *v1.ListSinksRequest) (*v1.ListSinksResponse, error) {
+	response, err := c.listSinks.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SinkAPIServiceHandler is an implementation of the fairlead.v1.SinkAPIService service.
 type SinkAPIServiceHandler interface {
 	// SetSink creates or updates a sink.
-	SetSink(context.Context, *connect.Request[v1.SetSinkRequest]) (*connect.Response[v1.SetSinkResponse], error)
+	SetSink(context.Context, *v1.SetSinkRequest) (*v1.SetSinkResponse, error)
 	// DeleteSink removes a sink's entries from its destination, and then deletes the sink.
-	DeleteSink(context.Context, *connect.Request[v1.DeleteSinkRequest]) (*connect.Response[v1.DeleteSinkResponse], error)
+	DeleteSink(context.Context, *v1.DeleteSinkRequest) (*v1.DeleteSinkResponse, error)
 	// ListSinks returns all sinks and their state, sorted by name.
-	ListSinks(context.Context, *connect.Request[v1.ListSinksRequest]) (*connect.Response[v1.ListSinksResponse], error)
+	ListSinks(context.Context, *v1.ListSinksRequest) (*v1.ListSinksResponse, error)
 }
 
 // NewSinkAPIServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -124,19 +136,19 @@ type SinkAPIServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewSinkAPIServiceHandler(svc SinkAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	sinkAPIServiceMethods := v1.File_fairlead_v1_sink_proto.Services().ByName("SinkAPIService").Methods()
-	sinkAPIServiceSetSinkHandler := connect.NewUnaryHandler(
+	sinkAPIServiceSetSinkHandler := connect.NewUnaryHandlerSimple(
 		SinkAPIServiceSetSinkProcedure,
 		svc.SetSink,
 		connect.WithSchema(sinkAPIServiceMethods.ByName("SetSink")),
 		connect.WithHandlerOptions(opts...),
 	)
-	sinkAPIServiceDeleteSinkHandler := connect.NewUnaryHandler(
+	sinkAPIServiceDeleteSinkHandler := connect.NewUnaryHandlerSimple(
 		SinkAPIServiceDeleteSinkProcedure,
 		svc.DeleteSink,
 		connect.WithSchema(sinkAPIServiceMethods.ByName("DeleteSink")),
 		connect.WithHandlerOptions(opts...),
 	)
-	sinkAPIServiceListSinksHandler := connect.NewUnaryHandler(
+	sinkAPIServiceListSinksHandler := connect.NewUnaryHandlerSimple(
 		SinkAPIServiceListSinksProcedure,
 		svc.ListSinks,
 		connect.WithSchema(sinkAPIServiceMethods.ByName("ListSinks")),
@@ -159,14 +171,14 @@ func NewSinkAPIServiceHandler(svc SinkAPIServiceHandler, opts ...connect.Handler
 // UnimplementedSinkAPIServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedSinkAPIServiceHandler struct{}
 
-func (UnimplementedSinkAPIServiceHandler) SetSink(context.Context, *connect.Request[v1.SetSinkRequest]) (*connect.Response[v1.SetSinkResponse], error) {
+func (UnimplementedSinkAPIServiceHandler) SetSink(context.Context, *v1.SetSinkRequest) (*v1.SetSinkResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.SinkAPIService.SetSink is not implemented"))
 }
 
-func (UnimplementedSinkAPIServiceHandler) DeleteSink(context.Context, *connect.Request[v1.DeleteSinkRequest]) (*connect.Response[v1.DeleteSinkResponse], error) {
+func (UnimplementedSinkAPIServiceHandler) DeleteSink(context.Context, *v1.DeleteSinkRequest) (*v1.DeleteSinkResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.SinkAPIService.DeleteSink is not implemented"))
 }
 
-func (UnimplementedSinkAPIServiceHandler) ListSinks(context.Context, *connect.Request[v1.ListSinksRequest]) (*connect.Response[v1.ListSinksResponse], error) {
+func (UnimplementedSinkAPIServiceHandler) ListSinks(context.Context, *v1.ListSinksRequest) (*v1.ListSinksResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.SinkAPIService.ListSinks is not implemented"))
 }

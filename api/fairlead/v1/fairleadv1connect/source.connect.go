@@ -50,14 +50,14 @@ const (
 // SourceAPIServiceClient is a client for the fairlead.v1.SourceAPIService service.
 type SourceAPIServiceClient interface {
 	// SetSource creates or updates a source.
-	SetSource(context.Context, *connect.Request[v1.SetSourceRequest]) (*connect.Response[v1.SetSourceResponse], error)
+	SetSource(context.Context, *v1.SetSourceRequest) (*v1.SetSourceResponse, error)
 	// DeleteSource deletes a source and deregisters its instances.
-	DeleteSource(context.Context, *connect.Request[v1.DeleteSourceRequest]) (*connect.Response[v1.DeleteSourceResponse], error)
+	DeleteSource(context.Context, *v1.DeleteSourceRequest) (*v1.DeleteSourceResponse, error)
 	// ListSources returns all sources and their state.
-	ListSources(context.Context, *connect.Request[v1.ListSourcesRequest]) (*connect.Response[v1.ListSourcesResponse], error)
+	ListSources(context.Context, *v1.ListSourcesRequest) (*v1.ListSourcesResponse, error)
 	// SetServiceSources declares which sources may provide a service's instances. Without a
 	// declaration, a name is bound to the first source and namespace that report it.
-	SetServiceSources(context.Context, *connect.Request[v1.SetServiceSourcesRequest]) (*connect.Response[v1.SetServiceSourcesResponse], error)
+	SetServiceSources(context.Context, *v1.SetServiceSourcesRequest) (*v1.SetServiceSourcesResponse, error)
 }
 
 // NewSourceAPIServiceClient constructs a client for the fairlead.v1.SourceAPIService service. By
@@ -107,36 +107,52 @@ type sourceAPIServiceClient struct {
 }
 
 // SetSource calls fairlead.v1.SourceAPIService.SetSource.
-func (c *sourceAPIServiceClient) SetSource(ctx context.Context, req *connect.Request[v1.SetSourceRequest]) (*connect.Response[v1.SetSourceResponse], error) {
-	return c.setSource.CallUnary(ctx, req)
+func (c *sourceAPIServiceClient) SetSource(ctx context.Context, req *v1.SetSourceRequest) (*v1.SetSourceResponse, error) {
+	response, err := c.setSource.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DeleteSource calls fairlead.v1.SourceAPIService.DeleteSource.
-func (c *sourceAPIServiceClient) DeleteSource(ctx context.Context, req *connect.Request[v1.DeleteSourceRequest]) (*connect.Response[v1.DeleteSourceResponse], error) {
-	return c.deleteSource.CallUnary(ctx, req)
+func (c *sourceAPIServiceClient) DeleteSource(ctx context.Context, req *v1.DeleteSourceRequest) (*v1.DeleteSourceResponse, error) {
+	response, err := c.deleteSource.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListSources calls fairlead.v1.SourceAPIService.ListSources.
-func (c *sourceAPIServiceClient) ListSources(ctx context.Context, req *connect.Request[v1.ListSourcesRequest]) (*connect.Response[v1.ListSourcesResponse], error) {
-	return c.listSources.CallUnary(ctx, req)
+func (c *sourceAPIServiceClient) ListSources(ctx context.Context, req *v1.ListSourcesRequest) (*v1.ListSourcesResponse, error) {
+	response, err := c.listSources.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetServiceSources calls fairlead.v1.SourceAPIService.SetServiceSources.
-func (c *sourceAPIServiceClient) SetServiceSources(ctx context.Context, req *connect.Request[v1.SetServiceSourcesRequest]) (*connect.Response[v1.SetServiceSourcesResponse], error) {
-	return c.setServiceSources.CallUnary(ctx, req)
+func (c *sourceAPIServiceClient) SetServiceSources(ctx context.Context, req *v1.SetServiceSourcesRequest) (*v1.SetServiceSourcesResponse, error) {
+	response, err := c.setServiceSources.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SourceAPIServiceHandler is an implementation of the fairlead.v1.SourceAPIService service.
 type SourceAPIServiceHandler interface {
 	// SetSource creates or updates a source.
-	SetSource(context.Context, *connect.Request[v1.SetSourceRequest]) (*connect.Response[v1.SetSourceResponse], error)
+	SetSource(context.Context, *v1.SetSourceRequest) (*v1.SetSourceResponse, error)
 	// DeleteSource deletes a source and deregisters its instances.
-	DeleteSource(context.Context, *connect.Request[v1.DeleteSourceRequest]) (*connect.Response[v1.DeleteSourceResponse], error)
+	DeleteSource(context.Context, *v1.DeleteSourceRequest) (*v1.DeleteSourceResponse, error)
 	// ListSources returns all sources and their state.
-	ListSources(context.Context, *connect.Request[v1.ListSourcesRequest]) (*connect.Response[v1.ListSourcesResponse], error)
+	ListSources(context.Context, *v1.ListSourcesRequest) (*v1.ListSourcesResponse, error)
 	// SetServiceSources declares which sources may provide a service's instances. Without a
 	// declaration, a name is bound to the first source and namespace that report it.
-	SetServiceSources(context.Context, *connect.Request[v1.SetServiceSourcesRequest]) (*connect.Response[v1.SetServiceSourcesResponse], error)
+	SetServiceSources(context.Context, *v1.SetServiceSourcesRequest) (*v1.SetServiceSourcesResponse, error)
 }
 
 // NewSourceAPIServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -146,25 +162,25 @@ type SourceAPIServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewSourceAPIServiceHandler(svc SourceAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	sourceAPIServiceMethods := v1.File_fairlead_v1_source_proto.Services().ByName("SourceAPIService").Methods()
-	sourceAPIServiceSetSourceHandler := connect.NewUnaryHandler(
+	sourceAPIServiceSetSourceHandler := connect.NewUnaryHandlerSimple(
 		SourceAPIServiceSetSourceProcedure,
 		svc.SetSource,
 		connect.WithSchema(sourceAPIServiceMethods.ByName("SetSource")),
 		connect.WithHandlerOptions(opts...),
 	)
-	sourceAPIServiceDeleteSourceHandler := connect.NewUnaryHandler(
+	sourceAPIServiceDeleteSourceHandler := connect.NewUnaryHandlerSimple(
 		SourceAPIServiceDeleteSourceProcedure,
 		svc.DeleteSource,
 		connect.WithSchema(sourceAPIServiceMethods.ByName("DeleteSource")),
 		connect.WithHandlerOptions(opts...),
 	)
-	sourceAPIServiceListSourcesHandler := connect.NewUnaryHandler(
+	sourceAPIServiceListSourcesHandler := connect.NewUnaryHandlerSimple(
 		SourceAPIServiceListSourcesProcedure,
 		svc.ListSources,
 		connect.WithSchema(sourceAPIServiceMethods.ByName("ListSources")),
 		connect.WithHandlerOptions(opts...),
 	)
-	sourceAPIServiceSetServiceSourcesHandler := connect.NewUnaryHandler(
+	sourceAPIServiceSetServiceSourcesHandler := connect.NewUnaryHandlerSimple(
 		SourceAPIServiceSetServiceSourcesProcedure,
 		svc.SetServiceSources,
 		connect.WithSchema(sourceAPIServiceMethods.ByName("SetServiceSources")),
@@ -189,18 +205,18 @@ func NewSourceAPIServiceHandler(svc SourceAPIServiceHandler, opts ...connect.Han
 // UnimplementedSourceAPIServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedSourceAPIServiceHandler struct{}
 
-func (UnimplementedSourceAPIServiceHandler) SetSource(context.Context, *connect.Request[v1.SetSourceRequest]) (*connect.Response[v1.SetSourceResponse], error) {
+func (UnimplementedSourceAPIServiceHandler) SetSource(context.Context, *v1.SetSourceRequest) (*v1.SetSourceResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.SourceAPIService.SetSource is not implemented"))
 }
 
-func (UnimplementedSourceAPIServiceHandler) DeleteSource(context.Context, *connect.Request[v1.DeleteSourceRequest]) (*connect.Response[v1.DeleteSourceResponse], error) {
+func (UnimplementedSourceAPIServiceHandler) DeleteSource(context.Context, *v1.DeleteSourceRequest) (*v1.DeleteSourceResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.SourceAPIService.DeleteSource is not implemented"))
 }
 
-func (UnimplementedSourceAPIServiceHandler) ListSources(context.Context, *connect.Request[v1.ListSourcesRequest]) (*connect.Response[v1.ListSourcesResponse], error) {
+func (UnimplementedSourceAPIServiceHandler) ListSources(context.Context, *v1.ListSourcesRequest) (*v1.ListSourcesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.SourceAPIService.ListSources is not implemented"))
 }
 
-func (UnimplementedSourceAPIServiceHandler) SetServiceSources(context.Context, *connect.Request[v1.SetServiceSourcesRequest]) (*connect.Response[v1.SetServiceSourcesResponse], error) {
+func (UnimplementedSourceAPIServiceHandler) SetServiceSources(context.Context, *v1.SetServiceSourcesRequest) (*v1.SetServiceSourcesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.SourceAPIService.SetServiceSources is not implemented"))
 }

@@ -82,33 +82,33 @@ const (
 // UserAPIServiceClient is a client for the fairlead.v1.UserAPIService service.
 type UserAPIServiceClient interface {
 	// CreateUser creates a user and its first token.
-	CreateUser(context.Context, *connect.Request[v1.CreateUserRequest]) (*connect.Response[v1.CreateUserResponse], error)
+	CreateUser(context.Context, *v1.CreateUserRequest) (*v1.CreateUserResponse, error)
 	// UpdateUser changes a user's grants and closes the user's open streams.
-	UpdateUser(context.Context, *connect.Request[v1.UpdateUserRequest]) (*connect.Response[v1.UpdateUserResponse], error)
+	UpdateUser(context.Context, *v1.UpdateUserRequest) (*v1.UpdateUserResponse, error)
 	// DeleteUser deletes a user and its tokens. For an OIDC user, it revokes all sessions.
-	DeleteUser(context.Context, *connect.Request[v1.DeleteUserRequest]) (*connect.Response[v1.DeleteUserResponse], error)
+	DeleteUser(context.Context, *v1.DeleteUserRequest) (*v1.DeleteUserResponse, error)
 	// ListUsers returns local users and recently logged-in OIDC users, sorted by name.
-	ListUsers(context.Context, *connect.Request[v1.ListUsersRequest]) (*connect.Response[v1.ListUsersResponse], error)
+	ListUsers(context.Context, *v1.ListUsersRequest) (*v1.ListUsersResponse, error)
 	// CreateUserToken creates another token for a local user.
-	CreateUserToken(context.Context, *connect.Request[v1.CreateUserTokenRequest]) (*connect.Response[v1.CreateUserTokenResponse], error)
+	CreateUserToken(context.Context, *v1.CreateUserTokenRequest) (*v1.CreateUserTokenResponse, error)
 	// RevokeUserToken revokes a token or an OIDC session.
-	RevokeUserToken(context.Context, *connect.Request[v1.RevokeUserTokenRequest]) (*connect.Response[v1.RevokeUserTokenResponse], error)
+	RevokeUserToken(context.Context, *v1.RevokeUserTokenRequest) (*v1.RevokeUserTokenResponse, error)
 	// SetOIDCProvider sets the provider and keeps the group mappings. Changing the issuer, the client
 	// ID or a claim ends all sessions.
-	SetOIDCProvider(context.Context, *connect.Request[v1.SetOIDCProviderRequest]) (*connect.Response[v1.SetOIDCProviderResponse], error)
+	SetOIDCProvider(context.Context, *v1.SetOIDCProviderRequest) (*v1.SetOIDCProviderResponse, error)
 	// GetOIDCProvider returns the provider and the group mappings.
-	GetOIDCProvider(context.Context, *connect.Request[v1.GetOIDCProviderRequest]) (*connect.Response[v1.GetOIDCProviderResponse], error)
+	GetOIDCProvider(context.Context, *v1.GetOIDCProviderRequest) (*v1.GetOIDCProviderResponse, error)
 	// DeleteOIDCProvider deletes the provider and the group mappings, and ends all sessions.
-	DeleteOIDCProvider(context.Context, *connect.Request[v1.DeleteOIDCProviderRequest]) (*connect.Response[v1.DeleteOIDCProviderResponse], error)
+	DeleteOIDCProvider(context.Context, *v1.DeleteOIDCProviderRequest) (*v1.DeleteOIDCProviderResponse, error)
 	// SetOIDCGroup sets the grants of a group's members, including those who are logged in.
-	SetOIDCGroup(context.Context, *connect.Request[v1.SetOIDCGroupRequest]) (*connect.Response[v1.SetOIDCGroupResponse], error)
+	SetOIDCGroup(context.Context, *v1.SetOIDCGroupRequest) (*v1.SetOIDCGroupResponse, error)
 	// WhoAmI describes the caller.
-	WhoAmI(context.Context, *connect.Request[v1.WhoAmIRequest]) (*connect.Response[v1.WhoAmIResponse], error)
+	WhoAmI(context.Context, *v1.WhoAmIRequest) (*v1.WhoAmIResponse, error)
 	// Logout revokes the token with which it is called.
-	Logout(context.Context, *connect.Request[v1.LogoutRequest]) (*connect.Response[v1.LogoutResponse], error)
+	Logout(context.Context, *v1.LogoutRequest) (*v1.LogoutResponse, error)
 	// CreateConsoleLink returns a single-use link that signs a browser in to this replica's web console
 	// as the caller.
-	CreateConsoleLink(context.Context, *connect.Request[v1.CreateConsoleLinkRequest]) (*connect.Response[v1.CreateConsoleLinkResponse], error)
+	CreateConsoleLink(context.Context, *v1.CreateConsoleLinkRequest) (*v1.CreateConsoleLinkResponse, error)
 }
 
 // NewUserAPIServiceClient constructs a client for the fairlead.v1.UserAPIService service. By
@@ -221,100 +221,152 @@ type userAPIServiceClient struct {
 }
 
 // CreateUser calls fairlead.v1.UserAPIService.CreateUser.
-func (c *userAPIServiceClient) CreateUser(ctx context.Context, req *connect.Request[v1.CreateUserRequest]) (*connect.Response[v1.CreateUserResponse], error) {
-	return c.createUser.CallUnary(ctx, req)
+func (c *userAPIServiceClient) CreateUser(ctx context.Context, req *v1.CreateUserRequest) (*v1.CreateUserResponse, error) {
+	response, err := c.createUser.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // UpdateUser calls fairlead.v1.UserAPIService.UpdateUser.
-func (c *userAPIServiceClient) UpdateUser(ctx context.Context, req *connect.Request[v1.UpdateUserRequest]) (*connect.Response[v1.UpdateUserResponse], error) {
-	return c.updateUser.CallUnary(ctx, req)
+func (c *userAPIServiceClient) UpdateUser(ctx context.Context, req *v1.UpdateUserRequest) (*v1.UpdateUserResponse, error) {
+	response, err := c.updateUser.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DeleteUser calls fairlead.v1.UserAPIService.DeleteUser.
-func (c *userAPIServiceClient) DeleteUser(ctx context.Context, req *connect.Request[v1.DeleteUserRequest]) (*connect.Response[v1.DeleteUserResponse], error) {
-	return c.deleteUser.CallUnary(ctx, req)
+func (c *userAPIServiceClient) DeleteUser(ctx context.Context, req *v1.DeleteUserRequest) (*v1.DeleteUserResponse, error) {
+	response, err := c.deleteUser.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListUsers calls fairlead.v1.UserAPIService.ListUsers.
-func (c *userAPIServiceClient) ListUsers(ctx context.Context, req *connect.Request[v1.ListUsersRequest]) (*connect.Response[v1.ListUsersResponse], error) {
-	return c.listUsers.CallUnary(ctx, req)
+func (c *userAPIServiceClient) ListUsers(ctx context.Context, req *v1.ListUsersRequest) (*v1.ListUsersResponse, error) {
+	response, err := c.listUsers.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CreateUserToken calls fairlead.v1.UserAPIService.CreateUserToken.
-func (c *userAPIServiceClient) CreateUserToken(ctx context.Context, req *connect.Request[v1.CreateUserTokenRequest]) (*connect.Response[v1.CreateUserTokenResponse], error) {
-	return c.createUserToken.CallUnary(ctx, req)
+func (c *userAPIServiceClient) CreateUserToken(ctx context.Context, req *v1.CreateUserTokenRequest) (*v1.CreateUserTokenResponse, error) {
+	response, err := c.createUserToken.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RevokeUserToken calls fairlead.v1.UserAPIService.RevokeUserToken.
-func (c *userAPIServiceClient) RevokeUserToken(ctx context.Context, req *connect.Request[v1.RevokeUserTokenRequest]) (*connect.Response[v1.RevokeUserTokenResponse], error) {
-	return c.revokeUserToken.CallUnary(ctx, req)
+func (c *userAPIServiceClient) RevokeUserToken(ctx context.Context, req *v1.RevokeUserTokenRequest) (*v1.RevokeUserTokenResponse, error) {
+	response, err := c.revokeUserToken.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetOIDCProvider calls fairlead.v1.UserAPIService.SetOIDCProvider.
-func (c *userAPIServiceClient) SetOIDCProvider(ctx context.Context, req *connect.Request[v1.SetOIDCProviderRequest]) (*connect.Response[v1.SetOIDCProviderResponse], error) {
-	return c.setOIDCProvider.CallUnary(ctx, req)
+func (c *userAPIServiceClient) SetOIDCProvider(ctx context.Context, req *v1.SetOIDCProviderRequest) (*v1.SetOIDCProviderResponse, error) {
+	response, err := c.setOIDCProvider.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetOIDCProvider calls fairlead.v1.UserAPIService.GetOIDCProvider.
-func (c *userAPIServiceClient) GetOIDCProvider(ctx context.Context, req *connect.Request[v1.GetOIDCProviderRequest]) (*connect.Response[v1.GetOIDCProviderResponse], error) {
-	return c.getOIDCProvider.CallUnary(ctx, req)
+func (c *userAPIServiceClient) GetOIDCProvider(ctx context.Context, req *v1.GetOIDCProviderRequest) (*v1.GetOIDCProviderResponse, error) {
+	response, err := c.getOIDCProvider.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DeleteOIDCProvider calls fairlead.v1.UserAPIService.DeleteOIDCProvider.
-func (c *userAPIServiceClient) DeleteOIDCProvider(ctx context.Context, req *connect.Request[v1.DeleteOIDCProviderRequest]) (*connect.Response[v1.DeleteOIDCProviderResponse], error) {
-	return c.deleteOIDCProvider.CallUnary(ctx, req)
+func (c *userAPIServiceClient) DeleteOIDCProvider(ctx context.Context, req *v1.DeleteOIDCProviderRequest) (*v1.DeleteOIDCProviderResponse, error) {
+	response, err := c.deleteOIDCProvider.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetOIDCGroup calls fairlead.v1.UserAPIService.SetOIDCGroup.
-func (c *userAPIServiceClient) SetOIDCGroup(ctx context.Context, req *connect.Request[v1.SetOIDCGroupRequest]) (*connect.Response[v1.SetOIDCGroupResponse], error) {
-	return c.setOIDCGroup.CallUnary(ctx, req)
+func (c *userAPIServiceClient) SetOIDCGroup(ctx context.Context, req *v1.SetOIDCGroupRequest) (*v1.SetOIDCGroupResponse, error) {
+	response, err := c.setOIDCGroup.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // WhoAmI calls fairlead.v1.UserAPIService.WhoAmI.
-func (c *userAPIServiceClient) WhoAmI(ctx context.Context, req *connect.Request[v1.WhoAmIRequest]) (*connect.Response[v1.WhoAmIResponse], error) {
-	return c.whoAmI.CallUnary(ctx, req)
+func (c *userAPIServiceClient) WhoAmI(ctx context.Context, req *v1.WhoAmIRequest) (*v1.WhoAmIResponse, error) {
+	response, err := c.whoAmI.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Logout calls fairlead.v1.UserAPIService.Logout.
-func (c *userAPIServiceClient) Logout(ctx context.Context, req *connect.Request[v1.LogoutRequest]) (*connect.Response[v1.LogoutResponse], error) {
-	return c.logout.CallUnary(ctx, req)
+func (c *userAPIServiceClient) Logout(ctx context.Context, req *v1.LogoutRequest) (*v1.LogoutResponse, error) {
+	response, err := c.logout.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CreateConsoleLink calls fairlead.v1.UserAPIService.CreateConsoleLink.
-func (c *userAPIServiceClient) CreateConsoleLink(ctx context.Context, req *connect.Request[v1.CreateConsoleLinkRequest]) (*connect.Response[v1.CreateConsoleLinkResponse], error) {
-	return c.createConsoleLink.CallUnary(ctx, req)
+func (c *userAPIServiceClient) CreateConsoleLink(ctx context.Context, req *v1.CreateConsoleLinkRequest) (*v1.CreateConsoleLinkResponse, error) {
+	response, err := c.createConsoleLink.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // UserAPIServiceHandler is an implementation of the fairlead.v1.UserAPIService service.
 type UserAPIServiceHandler interface {
 	// CreateUser creates a user and its first token.
-	CreateUser(context.Context, *connect.Request[v1.CreateUserRequest]) (*connect.Response[v1.CreateUserResponse], error)
+	CreateUser(context.Context, *v1.CreateUserRequest) (*v1.CreateUserResponse, error)
 	// UpdateUser changes a user's grants and closes the user's open streams.
-	UpdateUser(context.Context, *connect.Request[v1.UpdateUserRequest]) (*connect.Response[v1.UpdateUserResponse], error)
+	UpdateUser(context.Context, *v1.UpdateUserRequest) (*v1.UpdateUserResponse, error)
 	// DeleteUser deletes a user and its tokens. For an OIDC user, it revokes all sessions.
-	DeleteUser(context.Context, *connect.Request[v1.DeleteUserRequest]) (*connect.Response[v1.DeleteUserResponse], error)
+	DeleteUser(context.Context, *v1.DeleteUserRequest) (*v1.DeleteUserResponse, error)
 	// ListUsers returns local users and recently logged-in OIDC users, sorted by name.
-	ListUsers(context.Context, *connect.Request[v1.ListUsersRequest]) (*connect.Response[v1.ListUsersResponse], error)
+	ListUsers(context.Context, *v1.ListUsersRequest) (*v1.ListUsersResponse, error)
 	// CreateUserToken creates another token for a local user.
-	CreateUserToken(context.Context, *connect.Request[v1.CreateUserTokenRequest]) (*connect.Response[v1.CreateUserTokenResponse], error)
+	CreateUserToken(context.Context, *v1.CreateUserTokenRequest) (*v1.CreateUserTokenResponse, error)
 	// RevokeUserToken revokes a token or an OIDC session.
-	RevokeUserToken(context.Context, *connect.Request[v1.RevokeUserTokenRequest]) (*connect.Response[v1.RevokeUserTokenResponse], error)
+	RevokeUserToken(context.Context, *v1.RevokeUserTokenRequest) (*v1.RevokeUserTokenResponse, error)
 	// SetOIDCProvider sets the provider and keeps the group mappings. Changing the issuer, the client
 	// ID or a claim ends all sessions.
-	SetOIDCProvider(context.Context, *connect.Request[v1.SetOIDCProviderRequest]) (*connect.Response[v1.SetOIDCProviderResponse], error)
+	SetOIDCProvider(context.Context, *v1.SetOIDCProviderRequest) (*v1.SetOIDCProviderResponse, error)
 	// GetOIDCProvider returns the provider and the group mappings.
-	GetOIDCProvider(context.Context, *connect.Request[v1.GetOIDCProviderRequest]) (*connect.Response[v1.GetOIDCProviderResponse], error)
+	GetOIDCProvider(context.Context, *v1.GetOIDCProviderRequest) (*v1.GetOIDCProviderResponse, error)
 	// DeleteOIDCProvider deletes the provider and the group mappings, and ends all sessions.
-	DeleteOIDCProvider(context.Context, *connect.Request[v1.DeleteOIDCProviderRequest]) (*connect.Response[v1.DeleteOIDCProviderResponse], error)
+	DeleteOIDCProvider(context.Context, *v1.DeleteOIDCProviderRequest) (*v1.DeleteOIDCProviderResponse, error)
 	// SetOIDCGroup sets the grants of a group's members, including those who are logged in.
-	SetOIDCGroup(context.Context, *connect.Request[v1.SetOIDCGroupRequest]) (*connect.Response[v1.SetOIDCGroupResponse], error)
+	SetOIDCGroup(context.Context, *v1.SetOIDCGroupRequest) (*v1.SetOIDCGroupResponse, error)
 	// WhoAmI describes the caller.
-	WhoAmI(context.Context, *connect.Request[v1.WhoAmIRequest]) (*connect.Response[v1.WhoAmIResponse], error)
+	WhoAmI(context.Context, *v1.WhoAmIRequest) (*v1.WhoAmIResponse, error)
 	// Logout revokes the token with which it is called.
-	Logout(context.Context, *connect.Request[v1.LogoutRequest]) (*connect.Response[v1.LogoutResponse], error)
+	Logout(context.Context, *v1.LogoutRequest) (*v1.LogoutResponse, error)
 	// CreateConsoleLink returns a single-use link that signs a browser in to this replica's web console
 	// as the caller.
-	CreateConsoleLink(context.Context, *connect.Request[v1.CreateConsoleLinkRequest]) (*connect.Response[v1.CreateConsoleLinkResponse], error)
+	CreateConsoleLink(context.Context, *v1.CreateConsoleLinkRequest) (*v1.CreateConsoleLinkResponse, error)
 }
 
 // NewUserAPIServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -324,79 +376,79 @@ type UserAPIServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewUserAPIServiceHandler(svc UserAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	userAPIServiceMethods := v1.File_fairlead_v1_user_proto.Services().ByName("UserAPIService").Methods()
-	userAPIServiceCreateUserHandler := connect.NewUnaryHandler(
+	userAPIServiceCreateUserHandler := connect.NewUnaryHandlerSimple(
 		UserAPIServiceCreateUserProcedure,
 		svc.CreateUser,
 		connect.WithSchema(userAPIServiceMethods.ByName("CreateUser")),
 		connect.WithHandlerOptions(opts...),
 	)
-	userAPIServiceUpdateUserHandler := connect.NewUnaryHandler(
+	userAPIServiceUpdateUserHandler := connect.NewUnaryHandlerSimple(
 		UserAPIServiceUpdateUserProcedure,
 		svc.UpdateUser,
 		connect.WithSchema(userAPIServiceMethods.ByName("UpdateUser")),
 		connect.WithHandlerOptions(opts...),
 	)
-	userAPIServiceDeleteUserHandler := connect.NewUnaryHandler(
+	userAPIServiceDeleteUserHandler := connect.NewUnaryHandlerSimple(
 		UserAPIServiceDeleteUserProcedure,
 		svc.DeleteUser,
 		connect.WithSchema(userAPIServiceMethods.ByName("DeleteUser")),
 		connect.WithHandlerOptions(opts...),
 	)
-	userAPIServiceListUsersHandler := connect.NewUnaryHandler(
+	userAPIServiceListUsersHandler := connect.NewUnaryHandlerSimple(
 		UserAPIServiceListUsersProcedure,
 		svc.ListUsers,
 		connect.WithSchema(userAPIServiceMethods.ByName("ListUsers")),
 		connect.WithHandlerOptions(opts...),
 	)
-	userAPIServiceCreateUserTokenHandler := connect.NewUnaryHandler(
+	userAPIServiceCreateUserTokenHandler := connect.NewUnaryHandlerSimple(
 		UserAPIServiceCreateUserTokenProcedure,
 		svc.CreateUserToken,
 		connect.WithSchema(userAPIServiceMethods.ByName("CreateUserToken")),
 		connect.WithHandlerOptions(opts...),
 	)
-	userAPIServiceRevokeUserTokenHandler := connect.NewUnaryHandler(
+	userAPIServiceRevokeUserTokenHandler := connect.NewUnaryHandlerSimple(
 		UserAPIServiceRevokeUserTokenProcedure,
 		svc.RevokeUserToken,
 		connect.WithSchema(userAPIServiceMethods.ByName("RevokeUserToken")),
 		connect.WithHandlerOptions(opts...),
 	)
-	userAPIServiceSetOIDCProviderHandler := connect.NewUnaryHandler(
+	userAPIServiceSetOIDCProviderHandler := connect.NewUnaryHandlerSimple(
 		UserAPIServiceSetOIDCProviderProcedure,
 		svc.SetOIDCProvider,
 		connect.WithSchema(userAPIServiceMethods.ByName("SetOIDCProvider")),
 		connect.WithHandlerOptions(opts...),
 	)
-	userAPIServiceGetOIDCProviderHandler := connect.NewUnaryHandler(
+	userAPIServiceGetOIDCProviderHandler := connect.NewUnaryHandlerSimple(
 		UserAPIServiceGetOIDCProviderProcedure,
 		svc.GetOIDCProvider,
 		connect.WithSchema(userAPIServiceMethods.ByName("GetOIDCProvider")),
 		connect.WithHandlerOptions(opts...),
 	)
-	userAPIServiceDeleteOIDCProviderHandler := connect.NewUnaryHandler(
+	userAPIServiceDeleteOIDCProviderHandler := connect.NewUnaryHandlerSimple(
 		UserAPIServiceDeleteOIDCProviderProcedure,
 		svc.DeleteOIDCProvider,
 		connect.WithSchema(userAPIServiceMethods.ByName("DeleteOIDCProvider")),
 		connect.WithHandlerOptions(opts...),
 	)
-	userAPIServiceSetOIDCGroupHandler := connect.NewUnaryHandler(
+	userAPIServiceSetOIDCGroupHandler := connect.NewUnaryHandlerSimple(
 		UserAPIServiceSetOIDCGroupProcedure,
 		svc.SetOIDCGroup,
 		connect.WithSchema(userAPIServiceMethods.ByName("SetOIDCGroup")),
 		connect.WithHandlerOptions(opts...),
 	)
-	userAPIServiceWhoAmIHandler := connect.NewUnaryHandler(
+	userAPIServiceWhoAmIHandler := connect.NewUnaryHandlerSimple(
 		UserAPIServiceWhoAmIProcedure,
 		svc.WhoAmI,
 		connect.WithSchema(userAPIServiceMethods.ByName("WhoAmI")),
 		connect.WithHandlerOptions(opts...),
 	)
-	userAPIServiceLogoutHandler := connect.NewUnaryHandler(
+	userAPIServiceLogoutHandler := connect.NewUnaryHandlerSimple(
 		UserAPIServiceLogoutProcedure,
 		svc.Logout,
 		connect.WithSchema(userAPIServiceMethods.ByName("Logout")),
 		connect.WithHandlerOptions(opts...),
 	)
-	userAPIServiceCreateConsoleLinkHandler := connect.NewUnaryHandler(
+	userAPIServiceCreateConsoleLinkHandler := connect.NewUnaryHandlerSimple(
 		UserAPIServiceCreateConsoleLinkProcedure,
 		svc.CreateConsoleLink,
 		connect.WithSchema(userAPIServiceMethods.ByName("CreateConsoleLink")),
@@ -439,65 +491,65 @@ func NewUserAPIServiceHandler(svc UserAPIServiceHandler, opts ...connect.Handler
 // UnimplementedUserAPIServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedUserAPIServiceHandler struct{}
 
-func (UnimplementedUserAPIServiceHandler) CreateUser(context.Context, *connect.Request[v1.CreateUserRequest]) (*connect.Response[v1.CreateUserResponse], error) {
+func (UnimplementedUserAPIServiceHandler) CreateUser(context.Context, *v1.CreateUserRequest) (*v1.CreateUserResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.UserAPIService.CreateUser is not implemented"))
 }
 
-func (UnimplementedUserAPIServiceHandler) UpdateUser(context.Context, *connect.Request[v1.UpdateUserRequest]) (*connect.Response[v1.UpdateUserResponse], error) {
+func (UnimplementedUserAPIServiceHandler) UpdateUser(context.Context, *v1.UpdateUserRequest) (*v1.UpdateUserResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.UserAPIService.UpdateUser is not implemented"))
 }
 
-func (UnimplementedUserAPIServiceHandler) DeleteUser(context.Context, *connect.Request[v1.DeleteUserRequest]) (*connect.Response[v1.DeleteUserResponse], error) {
+func (UnimplementedUserAPIServiceHandler) DeleteUser(context.Context, *v1.DeleteUserRequest) (*v1.DeleteUserResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.UserAPIService.DeleteUser is not implemented"))
 }
 
-func (UnimplementedUserAPIServiceHandler) ListUsers(context.Context, *connect.Request[v1.ListUsersRequest]) (*connect.Response[v1.ListUsersResponse], error) {
+func (UnimplementedUserAPIServiceHandler) ListUsers(context.Context, *v1.ListUsersRequest) (*v1.ListUsersResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.UserAPIService.ListUsers is not implemented"))
 }
 
-func (UnimplementedUserAPIServiceHandler) CreateUserToken(context.Context, *connect.Request[v1.CreateUserTokenRequest]) (*connect.Response[v1.CreateUserTokenResponse], error) {
+func (UnimplementedUserAPIServiceHandler) CreateUserToken(context.Context, *v1.CreateUserTokenRequest) (*v1.CreateUserTokenResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.UserAPIService.CreateUserToken is not implemented"))
 }
 
-func (UnimplementedUserAPIServiceHandler) RevokeUserToken(context.Context, *connect.Request[v1.RevokeUserTokenRequest]) (*connect.Response[v1.RevokeUserTokenResponse], error) {
+func (UnimplementedUserAPIServiceHandler) RevokeUserToken(context.Context, *v1.RevokeUserTokenRequest) (*v1.RevokeUserTokenResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.UserAPIService.RevokeUserToken is not implemented"))
 }
 
-func (UnimplementedUserAPIServiceHandler) SetOIDCProvider(context.Context, *connect.Request[v1.SetOIDCProviderRequest]) (*connect.Response[v1.SetOIDCProviderResponse], error) {
+func (UnimplementedUserAPIServiceHandler) SetOIDCProvider(context.Context, *v1.SetOIDCProviderRequest) (*v1.SetOIDCProviderResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.UserAPIService.SetOIDCProvider is not implemented"))
 }
 
-func (UnimplementedUserAPIServiceHandler) GetOIDCProvider(context.Context, *connect.Request[v1.GetOIDCProviderRequest]) (*connect.Response[v1.GetOIDCProviderResponse], error) {
+func (UnimplementedUserAPIServiceHandler) GetOIDCProvider(context.Context, *v1.GetOIDCProviderRequest) (*v1.GetOIDCProviderResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.UserAPIService.GetOIDCProvider is not implemented"))
 }
 
-func (UnimplementedUserAPIServiceHandler) DeleteOIDCProvider(context.Context, *connect.Request[v1.DeleteOIDCProviderRequest]) (*connect.Response[v1.DeleteOIDCProviderResponse], error) {
+func (UnimplementedUserAPIServiceHandler) DeleteOIDCProvider(context.Context, *v1.DeleteOIDCProviderRequest) (*v1.DeleteOIDCProviderResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.UserAPIService.DeleteOIDCProvider is not implemented"))
 }
 
-func (UnimplementedUserAPIServiceHandler) SetOIDCGroup(context.Context, *connect.Request[v1.SetOIDCGroupRequest]) (*connect.Response[v1.SetOIDCGroupResponse], error) {
+func (UnimplementedUserAPIServiceHandler) SetOIDCGroup(context.Context, *v1.SetOIDCGroupRequest) (*v1.SetOIDCGroupResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.UserAPIService.SetOIDCGroup is not implemented"))
 }
 
-func (UnimplementedUserAPIServiceHandler) WhoAmI(context.Context, *connect.Request[v1.WhoAmIRequest]) (*connect.Response[v1.WhoAmIResponse], error) {
+func (UnimplementedUserAPIServiceHandler) WhoAmI(context.Context, *v1.WhoAmIRequest) (*v1.WhoAmIResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.UserAPIService.WhoAmI is not implemented"))
 }
 
-func (UnimplementedUserAPIServiceHandler) Logout(context.Context, *connect.Request[v1.LogoutRequest]) (*connect.Response[v1.LogoutResponse], error) {
+func (UnimplementedUserAPIServiceHandler) Logout(context.Context, *v1.LogoutRequest) (*v1.LogoutResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.UserAPIService.Logout is not implemented"))
 }
 
-func (UnimplementedUserAPIServiceHandler) CreateConsoleLink(context.Context, *connect.Request[v1.CreateConsoleLinkRequest]) (*connect.Response[v1.CreateConsoleLinkResponse], error) {
+func (UnimplementedUserAPIServiceHandler) CreateConsoleLink(context.Context, *v1.CreateConsoleLinkRequest) (*v1.CreateConsoleLinkResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.UserAPIService.CreateConsoleLink is not implemented"))
 }
 
 // LoginServiceClient is a client for the fairlead.v1.LoginService service.
 type LoginServiceClient interface {
 	// GetLoginParameters returns what a client needs to obtain an ID token.
-	GetLoginParameters(context.Context, *connect.Request[v1.GetLoginParametersRequest]) (*connect.Response[v1.GetLoginParametersResponse], error)
+	GetLoginParameters(context.Context, *v1.GetLoginParametersRequest) (*v1.GetLoginParametersResponse, error)
 	// Login exchanges an ID token for a session token. An ID token is accepted once, within five
 	// minutes of being issued.
-	Login(context.Context, *connect.Request[v1.LoginRequest]) (*connect.Response[v1.LoginResponse], error)
+	Login(context.Context, *v1.LoginRequest) (*v1.LoginResponse, error)
 }
 
 // NewLoginServiceClient constructs a client for the fairlead.v1.LoginService service. By default,
@@ -533,22 +585,30 @@ type loginServiceClient struct {
 }
 
 // GetLoginParameters calls fairlead.v1.LoginService.GetLoginParameters.
-func (c *loginServiceClient) GetLoginParameters(ctx context.Context, req *connect.Request[v1.GetLoginParametersRequest]) (*connect.Response[v1.GetLoginParametersResponse], error) {
-	return c.getLoginParameters.CallUnary(ctx, req)
+func (c *loginServiceClient) GetLoginParameters(ctx context.Context, req *v1.GetLoginParametersRequest) (*v1.GetLoginParametersResponse, error) {
+	response, err := c.getLoginParameters.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Login calls fairlead.v1.LoginService.Login.
-func (c *loginServiceClient) Login(ctx context.Context, req *connect.Request[v1.LoginRequest]) (*connect.Response[v1.LoginResponse], error) {
-	return c.login.CallUnary(ctx, req)
+func (c *loginServiceClient) Login(ctx context.Context, req *v1.LoginRequest) (*v1.LoginResponse, error) {
+	response, err := c.login.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // LoginServiceHandler is an implementation of the fairlead.v1.LoginService service.
 type LoginServiceHandler interface {
 	// GetLoginParameters returns what a client needs to obtain an ID token.
-	GetLoginParameters(context.Context, *connect.Request[v1.GetLoginParametersRequest]) (*connect.Response[v1.GetLoginParametersResponse], error)
+	GetLoginParameters(context.Context, *v1.GetLoginParametersRequest) (*v1.GetLoginParametersResponse, error)
 	// Login exchanges an ID token for a session token. An ID token is accepted once, within five
 	// minutes of being issued.
-	Login(context.Context, *connect.Request[v1.LoginRequest]) (*connect.Response[v1.LoginResponse], error)
+	Login(context.Context, *v1.LoginRequest) (*v1.LoginResponse, error)
 }
 
 // NewLoginServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -558,13 +618,13 @@ type LoginServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewLoginServiceHandler(svc LoginServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	loginServiceMethods := v1.File_fairlead_v1_user_proto.Services().ByName("LoginService").Methods()
-	loginServiceGetLoginParametersHandler := connect.NewUnaryHandler(
+	loginServiceGetLoginParametersHandler := connect.NewUnaryHandlerSimple(
 		LoginServiceGetLoginParametersProcedure,
 		svc.GetLoginParameters,
 		connect.WithSchema(loginServiceMethods.ByName("GetLoginParameters")),
 		connect.WithHandlerOptions(opts...),
 	)
-	loginServiceLoginHandler := connect.NewUnaryHandler(
+	loginServiceLoginHandler := connect.NewUnaryHandlerSimple(
 		LoginServiceLoginProcedure,
 		svc.Login,
 		connect.WithSchema(loginServiceMethods.ByName("Login")),
@@ -585,10 +645,10 @@ func NewLoginServiceHandler(svc LoginServiceHandler, opts ...connect.HandlerOpti
 // UnimplementedLoginServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedLoginServiceHandler struct{}
 
-func (UnimplementedLoginServiceHandler) GetLoginParameters(context.Context, *connect.Request[v1.GetLoginParametersRequest]) (*connect.Response[v1.GetLoginParametersResponse], error) {
+func (UnimplementedLoginServiceHandler) GetLoginParameters(context.Context, *v1.GetLoginParametersRequest) (*v1.GetLoginParametersResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.LoginService.GetLoginParameters is not implemented"))
 }
 
-func (UnimplementedLoginServiceHandler) Login(context.Context, *connect.Request[v1.LoginRequest]) (*connect.Response[v1.LoginResponse], error) {
+func (UnimplementedLoginServiceHandler) Login(context.Context, *v1.LoginRequest) (*v1.LoginResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.LoginService.Login is not implemented"))
 }

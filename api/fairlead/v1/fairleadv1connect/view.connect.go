@@ -47,7 +47,7 @@ const (
 type RouteServiceClient interface {
 	// WatchRoutes is a long-lived stream of route updates and acknowledgements. The gateway starts
 	// with a hello.
-	WatchRoutes(context.Context) *connect.BidiStreamForClient[v1.WatchRoutesRequest, v1.WatchRoutesResponse]
+	WatchRoutes(context.Context) (*connect.BidiStreamForClientSimple[v1.WatchRoutesRequest, v1.WatchRoutesResponse], error)
 }
 
 // NewRouteServiceClient constructs a client for the fairlead.v1.RouteService service. By default,
@@ -76,8 +76,8 @@ type routeServiceClient struct {
 }
 
 // WatchRoutes calls fairlead.v1.RouteService.WatchRoutes.
-func (c *routeServiceClient) WatchRoutes(ctx context.Context) *connect.BidiStreamForClient[v1.WatchRoutesRequest, v1.WatchRoutesResponse] {
-	return c.watchRoutes.CallBidiStream(ctx)
+func (c *routeServiceClient) WatchRoutes(ctx context.Context) (*connect.BidiStreamForClientSimple[v1.WatchRoutesRequest, v1.WatchRoutesResponse], error) {
+	return c.watchRoutes.CallBidiStreamSimple(ctx)
 }
 
 // RouteServiceHandler is an implementation of the fairlead.v1.RouteService service.
@@ -122,7 +122,7 @@ type SubscriptionServiceClient interface {
 	// Subscribe is a long-lived stream that the subscriber starts with a hello. A subscriber that
 	// shuts down half-closes the stream. If the stream closes in any other way, the subscriber is
 	// expected to reconnect.
-	Subscribe(context.Context) *connect.BidiStreamForClient[v1.SubscribeRequest, v1.SubscribeResponse]
+	Subscribe(context.Context) (*connect.BidiStreamForClientSimple[v1.SubscribeRequest, v1.SubscribeResponse], error)
 }
 
 // NewSubscriptionServiceClient constructs a client for the fairlead.v1.SubscriptionService service.
@@ -151,8 +151,8 @@ type subscriptionServiceClient struct {
 }
 
 // Subscribe calls fairlead.v1.SubscriptionService.Subscribe.
-func (c *subscriptionServiceClient) Subscribe(ctx context.Context) *connect.BidiStreamForClient[v1.SubscribeRequest, v1.SubscribeResponse] {
-	return c.subscribe.CallBidiStream(ctx)
+func (c *subscriptionServiceClient) Subscribe(ctx context.Context) (*connect.BidiStreamForClientSimple[v1.SubscribeRequest, v1.SubscribeResponse], error) {
+	return c.subscribe.CallBidiStreamSimple(ctx)
 }
 
 // SubscriptionServiceHandler is an implementation of the fairlead.v1.SubscriptionService service.

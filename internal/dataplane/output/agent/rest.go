@@ -8,7 +8,6 @@ import (
 	"strconv"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/types/known/durationpb"
 
@@ -27,8 +26,8 @@ func (a *Agent) getResolve(w http.ResponseWriter, r *http.Request) {
 		a.reply(w, "Resolve", nil, err)
 		return
 	}
-	resp, err := a.Resolve(r.Context(), connect.NewRequest(m))
-	a.reply(w, "Resolve", messageOrNil(resp), err)
+	resp, err := a.Resolve(r.Context(), m)
+	a.reply(w, "Resolve", resp, err)
 }
 
 // getPick handles GET /v1/pick/SERVICE.
@@ -48,8 +47,8 @@ func (a *Agent) getPick(w http.ResponseWriter, r *http.Request) {
 		a.reply(w, "Pick", nil, err)
 		return
 	}
-	resp, err := a.Pick(r.Context(), connect.NewRequest(m))
-	a.reply(w, "Pick", messageOrNil(resp), err)
+	resp, err := a.Pick(r.Context(), m)
+	a.reply(w, "Pick", resp, err)
 }
 
 // parseBool returns the value of a query parameter, which is false if it is omitted.
@@ -74,21 +73,14 @@ func (a *Agent) postOutcomes(w http.ResponseWriter, r *http.Request) {
 		a.reply(w, "Report", nil, err)
 		return
 	}
-	resp, err := a.Report(r.Context(), connect.NewRequest(m))
-	a.reply(w, "Report", messageOrNil(resp), err)
+	resp, err := a.Report(r.Context(), m)
+	a.reply(w, "Report", resp, err)
 }
 
 // getStatus handles GET /v1/status.
 func (a *Agent) getStatus(w http.ResponseWriter, r *http.Request) {
-	resp, err := a.GetAgent(r.Context(), connect.NewRequest(&fairleadv1.GetAgentRequest{}))
-	a.reply(w, "GetAgent", messageOrNil(resp), err)
-}
-
-func messageOrNil[T any](resp *connect.Response[T]) *T {
-	if resp == nil {
-		return nil
-	}
-	return resp.Msg
+	resp, err := a.GetAgent(r.Context(), &fairleadv1.GetAgentRequest{})
+	a.reply(w, "GetAgent", resp, err)
 }
 
 // parseQuery parses the query string and rejects unknown parameters.

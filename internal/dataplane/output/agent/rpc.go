@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"connectrpc.com/connect"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/types/known/durationpb"
 
@@ -19,9 +18,9 @@ import (
 )
 
 // Resolve returns the agent's cached view of a service.
-func (a *Agent) Resolve(ctx context.Context, req *connect.Request[fairleadv1.ResolveRequest]) (*connect.Response[fairleadv1.ResolveResponse], error) {
-	name := req.Msg.GetService()
-	r, err := a.resolve(ctx, workloadFromContext(ctx), name, req.Msg.GetWait().AsDuration())
+func (a *Agent) Resolve(ctx context.Context, req *fairleadv1.ResolveRequest) (*fairleadv1.ResolveResponse, error) {
+	name := req.GetService()
+	r, err := a.resolve(ctx, workloadFromContext(ctx), name, req.GetWait().AsDuration())
 	if err != nil {
 		return nil, err
 	}
@@ -39,35 +38,35 @@ func (a *Agent) Resolve(ctx context.Context, req *connect.Request[fairleadv1.Res
 			e.Ejected = e.GetEjected() || x.ID == e.GetInstance()
 		}
 	}
-	return connect.NewResponse(m), nil
+	return m, nil
 }
 
 // Pick chooses an endpoint for one request and returns an ID for reporting its outcome.
-func (a *Agent) Pick(ctx context.Context, req *connect.Request[fairleadv1.PickRequest]) (*connect.Response[fairleadv1.PickResponse], error) {
-	m, workload := req.Msg, workloadFromContext(ctx)
-	options, err := pickOptions(m)
+func (a *Agent) Pick(ctx context.Context, req *fairleadv1.PickRequest) (*fairleadv1.PickResponse, error) {
+	workload := workloadFromContext(ctx)
+	options, err := pickOptions(req)
 	if err != nil {
 		return nil, err
 	}
-	r, err := a.resolve(ctx, workload, m.GetService(), m.GetWait().AsDuration())
+	r, err := a.resolve(ctx, workload, req.GetService(), req.GetWait().AsDuration())
 	if err != nil {
 		return nil, err
 	}
-	p, err := a.cfg.Resolver.Pick(m.GetService(), options...)
+	p, err := a.cfg.Resolver.Pick(req.GetService(), options...)
 	if err != nil {
 		return nil, pickError(err)
 	}
-	if p.MTLS() && !m.GetMtls() {
+	if p.MTLS() && !req.GetMtls() {
 		p.Done(resolver.Unknown)
 		return nil, errcode.New(errcode.Invalid, "pick with mtls=true, and use mutual TLS for each endpoint that has mtls set",
-			"service %s requires mTLS", m.GetService())
+			"service %s requires mTLS", req.GetService())
 	}
 	e := p.Endpoint()
-	out := &fairleadv1.PickResponse{Endpoint: wire.ResolvedEndpointProto(&e), Host: p.Host(), Pick: a.picks.add(workload, m.GetService(), p)}
+	out := &fairleadv1.PickResponse{Endpoint: wire.ResolvedEndpointProto(&e), Host: p.Host(), Pick: a.picks.add(workload, req.GetService(), p)}
 	if r.View != nil {
 		out.Version, out.Protocol = wire.VersionText(r.View.Version), string(r.View.Protocol)
 	}
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 func pickOptions(m *fairleadv1.PickRequest) (options []resolver.Option, err error) {
@@ -108,8 +107,8 @@ const maxOutcomes = 10_000
 
 // Report records the outcomes of requests to endpoints returned by [Agent.Pick]. It discards and
 // counts those whose pick ID is unknown or was issued to another program.
-func (a *Agent) Report(ctx context.Context, req *connect.Request[fairleadv1.ReportRequest]) (*connect.Response[fairleadv1.ReportResponse], error) {
-	all, workload := req.Msg.GetOutcomes(), workloadFromContext(ctx)
+func (a *Agent) Report(ctx context.Context, req *fairleadv1.ReportRequest) (*fairleadv1.ReportResponse, error) {
+	all, workload := req.GetOutcomes(), workloadFromContext(ctx)
 	if len(all) > maxOutcomes {
 		return nil, errcode.New(errcode.Invalid, "split the report into smaller batches", "the report has %d outcomes; the limit is %d", len(all), maxOutcomes)
 	}
@@ -142,7 +141,7 @@ func (a *Agent) Report(ctx context.Context, req *connect.Request[fairleadv1.Repo
 	}
 	a.metrics.outcomes.WithLabelValues("accepted").Add(float64(resp.GetAccepted()))
 	a.metrics.outcomes.WithLabelValues("discarded").Add(float64(resp.GetDiscarded()))
-	return connect.NewResponse(resp), nil
+	return resp, nil
 }
 
 // checkOutcome validates the nth outcome of a report.
@@ -189,7 +188,7 @@ func parseOutcome(s string) (resolver.Outcome, bool) {
 
 // GetAgent returns the agent's status. It omits the services that default deny conceals from the workload
 // and, so that those cannot be told from unknown names, all subscriptions that have had no response.
-func (a *Agent) GetAgent(ctx context.Context, _ *connect.Request[fairleadv1.GetAgentRequest]) (*connect.Response[fairleadv1.GetAgentResponse], error) {
+func (a *Agent) GetAgent(ctx context.Context, _ *fairleadv1.GetAgentRequest) (*fairleadv1.GetAgentResponse, error) {
 	s := a.cfg.Resolver.Status()
 	m := &fairleadv1.GetAgentResponse{
 		Identity: a.cfg.Identity(), Connected: s.Connected, Server: s.Server, Age: durationpb.New(s.Age), Workload: workloadFromContext(ctx),
@@ -206,5 +205,5 @@ func (a *Agent) GetAgent(ctx context.Context, _ *connect.Request[fairleadv1.GetA
 			OverCapacity: v.LimitExceeded,
 		})
 	}
-	return connect.NewResponse(m), nil
+	return m, nil
 }

@@ -1,5 +1,5 @@
 // Package rbac decides what users may do. A [Grant] gives a user a [Role] for some or all services,
-// a role is a set of permissions, and [RuleFor] returns the permission that an RPC requires.
+// and a role is a set of permissions. Each RPC declares the permission that it requires.
 // Anything that is not granted is denied.
 package rbac
 

@@ -1,13 +1,7 @@
 package rbac
 
 import (
-	"regexp"
-	"slices"
-	"strings"
 	"testing"
-
-	"google.golang.org/protobuf/reflect/protoreflect"
-	"google.golang.org/protobuf/reflect/protoregistry"
 
 	_ "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
@@ -63,29 +57,3 @@ func TestGrant_ValidateRejects(t *testing.T) {
 	}
 }
 
-// TestRules_MatchDescriptors checks each rule against the definition of its RPC.
-func TestRules_MatchDescriptors(t *testing.T) {
-	readOnly := regexp.MustCompile(`^(Get|List|Watch|Stream|Explain|Has|Diff|Prepare|Verify|Resolve$|ResolvePeerService$|TestContract$|WhoAmI$|RenewLease$)`)
-	for name, rule := range rules {
-		d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName("fairlead.v1." + strings.Replace(name, "/", ".", 1)))
-		if err != nil {
-			t.Errorf("%s: %v", name, err)
-			continue
-		}
-		method := d.(protoreflect.MethodDescriptor)
-		fields := method.Input().Fields()
-		field := fields.ByName(protoreflect.Name(rule.Field))
-		for problem, found := range map[string]bool{
-			"no role has its permission":        !slices.Contains(Roles(), rule.Permission.LowestRole()),
-			"its field is not a string":         rule.Field != "" && (field == nil || field.Kind() != protoreflect.StringKind || field.IsList()),
-			"it has ObjectScope but no field":   rule.Scope == ObjectScope && rule.Field == "",
-			"it ignores the request's service":  rule.Scope != ClusterScope && fields.ByName("service") != nil && rule.Field != "service",
-			"a stream cannot be filtered":       rule.Scope == FilteredScope && method.IsStreamingServer(),
-			"it changes state but has no audit": rule.Audit == AuditNone && !readOnly.MatchString(string(method.Name())),
-		} {
-			if found {
-				t.Errorf("%s: %s", name, problem)
-			}
-		}
-	}
-}

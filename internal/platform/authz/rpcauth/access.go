@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
@@ -43,7 +42,7 @@ type Rule struct {
 	Procedures []string
 }
 
-// UserAPI stands for all procedures that have a rule in package rbac. The API's handlers enforce those
+// UserAPI stands for all procedures whose [MethodRule] has a permission. The API's handlers enforce those
 // rules, because they depend on the request.
 const UserAPI = "fairlead.v1.SERVICE/*"
 
@@ -175,9 +174,9 @@ func allowedPathsHint(socket Socket, subject Subject, unknown string) string {
 				paths = append(paths, "/"+strings.Replace(p, "/*", "/METHOD", 1))
 				continue
 			}
-			for _, name := range rbac.Procedures() {
-				if service := "/fairlead.v1." + path.Dir(name); service == path.Dir(unknown) {
-					paths = append(paths, "/fairlead.v1."+name)
+			for _, name := range UserProcedures() {
+				if service := "/" + path.Dir(name); service == path.Dir(unknown) {
+					paths = append(paths, "/"+name)
 				} else {
 					paths = append(paths, service+"/METHOD")
 				}
@@ -195,7 +194,7 @@ func (r Rule) matchesProcedure(procedure string) bool {
 	if !ok || method == "" || strings.Contains(method, "/") {
 		return false
 	}
-	if _, ok := rbac.RuleFor(procedure); ok && slices.Contains(r.Procedures, UserAPI) {
+	if _, ok := RuleFor(procedure); ok && slices.Contains(r.Procedures, UserAPI) {
 		return true
 	}
 	return slices.Contains(r.Procedures, procedure) || slices.Contains(r.Procedures, service+"/*") && service+"/*" != UserAPI

@@ -53,7 +53,7 @@ var smallProcedures = Rule{Procedures: []string{procJoin, procRenew, procAttest,
 // full gRPC method name, with or without the leading slash.
 func MaxRequestBytes(procedure string) int {
 	procedure = strings.TrimPrefix(procedure, "/")
-	rule, userAPI := rbac.RuleFor(procedure)
+	rule, userAPI := RuleFor(procedure)
 	switch {
 	case smallProcedures.matchesProcedure(procedure), userAPI && rbac.Viewer.Has(rule.Permission):
 		return smallBytes

@@ -130,11 +130,11 @@ func (c Config) attest(ctx context.Context, server string, roots []*x509.Certifi
 	if err := c.addProof(ctx, client, isServerCA, req); err != nil {
 		return nil, err
 	}
-	resp, err := client.Attest(ctx, connect.NewRequest(req))
+	resp, err := client.Attest(ctx, req)
 	if err != nil {
 		return nil, err
 	}
-	return resp.Msg, nil
+	return resp, nil
 }
 
 // NewTransport returns a transport that gives up quickly on an unreachable replica.
@@ -151,15 +151,15 @@ func (c Config) addProof(ctx context.Context, client fairleadv1connect.Attestati
 		req.Proof = &pb.AttestRequest_Kubernetes{Kubernetes: &pb.KubernetesProof{Source: source, Jwt: token}}
 		return err
 	}
-	params, err := client.GetSTSParameters(ctx, connect.NewRequest(&pb.GetSTSParametersRequest{}))
+	params, err := client.GetSTSParameters(ctx, &pb.GetSTSParametersRequest{})
 	if err != nil {
 		return err
 	}
 	// Otherwise this server could obtain a proof that is valid in another cluster.
-	if !isServerCA(params.Msg.GetCaFingerprint()) {
+	if !isServerCA(params.GetCaFingerprint()) {
 		return errors.New("the server requested a proof for a CA other than its own")
 	}
-	proof, err := SignSTSRequest(ctx, params.Msg, req.GetCsrPem())
+	proof, err := SignSTSRequest(ctx, params, req.GetCsrPem())
 	req.Proof = &pb.AttestRequest_Aws{Aws: proof}
 	return err
 }
