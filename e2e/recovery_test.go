@@ -186,7 +186,7 @@ func padHistory(p *cluster, name string, n int) {
 	var a store.Transaction
 	a.ID = ulid.Make().String()
 	for i := range n {
-		key := store.Key{Kind: event.KindEvent, Name: name + "." + ulid.Make().String()}
+		key := store.Key{Kind: event.KindEvent.Name, Name: name + "." + ulid.Make().String()}
 		a.Writes = append(a.Writes, store.Write{Key: key, Body: fmt.Appendf(nil, `{"service":%q,"kind":"step","text":"event %d"}`, name, i)})
 	}
 	p.editStore(func(s store.Store) error {

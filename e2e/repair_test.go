@@ -40,7 +40,7 @@ func (p *cluster) editStore(f func(s store.Store) error) {
 func markServing(name string) func(s store.Store) error {
 	return func(s store.Store) error {
 		ctx := context.Background()
-		d, err := s.Get(ctx, store.Key{Kind: service.KindRevision, Name: name})
+		d, err := s.Get(ctx, store.Key{Kind: service.KindRevision.Name, Name: name})
 		if err != nil {
 			return err
 		}

@@ -190,7 +190,7 @@ func TestWorkloadIdentity_Kubernetes(t *testing.T) {
 			client := &http.Client{Transport: &http.Transport{TLSClientConfig: creds.TLS("control"), ForceAttemptHTTP2: h2}}
 			req := &pb.ReportSelfRequest{Report: &pb.SelfReport{Unready: true}}
 			ctx, call := connect.NewClientContext(t.Context())
-call.RequestHeader().Set("Fairlead-Principal", creds.ID())
+			call.RequestHeader().Set("Fairlead-Principal", creds.ID())
 			call.RequestHeader()["Fairlead-Attestation"] = identity.Attestation{Binding: "x", Source: "prod", Workload: pods[1].UID}.Fields()
 			if _, err := fairleadv1connect.NewWorkloadServiceClient(client, "https://"+server, connect.WithGRPC()).ReportSelf(ctx, req); err != nil {
 				t.Errorf("report to %s, HTTP/2 %v: %v", server, h2, err)

@@ -161,9 +161,9 @@ func (inv *invocation) uploadIfAbsent(cl *client, header *fairleadv1.ArtifactHea
 		return apiError(err)
 	}
 	s, err := cl.UploadArtifact(inv.ctx)
-if err != nil {
-return apiError(err)
-}
+	if err != nil {
+		return apiError(err)
+	}
 	err = s.Send(&fairleadv1.UploadArtifactRequest{Part: &fairleadv1.UploadArtifactRequest_Header{Header: header}})
 	if err == nil {
 		err = produce(func(b []byte) error {

@@ -59,4 +59,3 @@ func TestAPIError_ExplainsRejectedCertificate(t *testing.T) {
 		t.Errorf("apiError = %v, want a final error with a hint", err)
 	}
 }
-

@@ -7,11 +7,11 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 )
 
 func (p *fakeServer) Resume(lease.Registration) string { return "" }
@@ -22,8 +22,8 @@ func (p *fakeServer) CheckRegistration(lease.Registration) error { return nil }
 func (p *fakeServer) Register(_ context.Context, r lease.Registration) (string, error) {
 	id := "lease-of-" + r.Service
 	return id, errors.Join(
-		p.put(ownership.Kind, r.Service, ownership.Record{Service: r.Service, Source: ownership.Lease}),
-		p.put(history.KindInstance, id, registry.Instance{ID: id, NumericID: 1, Service: r.Service, Source: registry.Lease, Scope: r.Registrant, Address: r.Address}))
+		p.put(ownership.Kind.Name, r.Service, ownership.Record{Service: r.Service, Source: ownership.Lease}),
+		p.put(history.KindInstance.Name, id, registry.Instance{ID: id, NumericID: 1, Service: r.Service, Source: registry.Lease, Scope: r.Registrant, Address: r.Address}))
 }
 
 func (p *fakeServer) ServiceOf(id string) string { return strings.TrimPrefix(id, "lease-of-") }
@@ -31,14 +31,14 @@ func (p *fakeServer) ServiceOf(id string) string { return strings.TrimPrefix(id,
 func (p *fakeServer) Renew(string, string, fleet.SelfReport) error { return nil }
 
 func (p *fakeServer) Deregister(_, id string) error {
-	return errors.Join(p.remove(ownership.Kind, strings.TrimPrefix(id, "lease-of-")), p.remove(history.KindInstance, id))
+	return errors.Join(p.remove(ownership.Kind.Name, strings.TrimPrefix(id, "lease-of-")), p.remove(history.KindInstance.Name, id))
 }
 
 // awaitLease waits until the service has a lease or, if want is false, has none.
 func (p *fakeServer) awaitLease(name string, want bool) error {
 	for end := time.Now().Add(20 * time.Second); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
 		var row registry.Instance
-		if err := p.read(history.KindInstance, "lease-of-"+name, &row); err != nil {
+		if err := p.read(history.KindInstance.Name, "lease-of-"+name, &row); err != nil {
 			return err
 		}
 		if (row.ID != "") == want {

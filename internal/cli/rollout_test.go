@@ -147,7 +147,7 @@ func TestDeploy_RefusesInvalidStrategy(t *testing.T) {
 func TestDeploy_StrategyFlagsKeepTheStoredStrategy(t *testing.T) {
 	p := startFakeServer(t)
 	stored := service.Strategy{Canary: []int{10}, MaxSurge: "2"}
-	err := p.put(service.KindDesired, "web", service.Desired{
+	err := p.put(service.KindDesired.Name, "web", service.Desired{
 		Service: "web", Generation: 1, Instances: 1, Template: service.Template{Command: []string{"one"}}, Strategy: stored,
 	})
 	if err != nil {
@@ -164,7 +164,7 @@ func TestDeploy_StrategyFlagsKeepTheStoredStrategy(t *testing.T) {
 	} {
 		code, _, stderr := p.run(strings.Fields(fmt.Sprintf("deploy web --no-wait --env V=%d %s", i, tc.flags))...)
 		var d service.Desired
-		if err := p.read(service.KindDesired, "web", &d); err != nil || code != ExitOK {
+		if err := p.read(service.KindDesired.Name, "web", &d); err != nil || code != ExitOK {
 			t.Fatalf("%s: exit code %d, error %v\n%s", tc.flags, code, err, stderr)
 		}
 		if !d.Strategy.Equal(stored) || !d.StrategyOverride.Equal(tc.want) {

@@ -23,6 +23,8 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
@@ -42,6 +44,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/override"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
@@ -50,8 +53,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/keyring"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -199,7 +200,7 @@ func newFakeServer(work string) (*fakeServer, error) {
 	p.config.Alerts = alerting.New(alerting.Config{Store: p.store, Observe: p.observeAlerts})
 	p.api.Store(api.New(p.config).Handler())
 	ctx, cancel := context.WithCancel(context.Background())
-	go elector.Run(ctx, p.config.Jobs.Task(), leader.Task{Run: func(ctx context.Context, t *leader.Term) { p.config.Alerts.Run(ctx, t) }})
+	go elector.Run(ctx, p.config.Jobs, leader.Func(func(ctx context.Context, t *leader.Term) { p.config.Alerts.Run(ctx, t) }))
 	p.cancel = cancel
 	go func() { p.watchErr <- p.watchDesired(ctx) }()
 	return p, p.start()
@@ -317,7 +318,7 @@ func (p *fakeServer) SourceSettings(string) engine.SourceSettings { return engin
 
 // observeAlerts returns the alerts about a service's overrides.
 func (p *fakeServer) observeAlerts(name string) (out []alerting.Alert, ok bool) {
-	r, _, _, _ := records.Get[override.Record](context.Background(), p.store, override.Kind, name)
+	r, _, _, _ := records.Get(context.Background(), p.store, override.Kind, name)
 	for _, o := range r.Current(time.Now()) {
 		out = append(out, alerting.Alert{Alert: o.Describe(name), Service: name})
 	}
@@ -422,7 +423,7 @@ func (p *fakeServer) watchDesired(ctx context.Context) error {
 			return err
 		}
 		for _, ch := range c.Changes {
-			if ch.Kind != service.KindDesired || ch.Deleted {
+			if ch.Kind != service.KindDesired.Name || ch.Deleted {
 				continue
 			}
 			var d service.Desired
@@ -444,7 +445,7 @@ func (p *fakeServer) reconcile(d service.Desired) error {
 		return nil
 	}
 	if d.Deleted {
-		return errors.Join(p.remove(ownership.Kind, d.Service), p.remove(service.KindDesired, d.Service))
+		return errors.Join(p.remove(ownership.Kind.Name, d.Service), p.remove(service.KindDesired.Name, d.Service))
 	}
 	return p.finishDeploy(d)
 }
@@ -453,30 +454,30 @@ func (p *fakeServer) reconcile(d service.Desired) error {
 // and otherwise records each step of a deploy.
 func (p *fakeServer) finishDeploy(d service.Desired) error {
 	var before service.Catalog
-	if err := p.read(service.KindCatalog, d.Service, &before); err != nil {
+	if err := p.read(service.KindCatalog.Name, d.Service, &before); err != nil {
 		return err
 	}
 	if existing, err := p.findRevision(d); err != nil {
 		return err
 	} else if existing != "" {
-		return p.put(service.KindCatalog, d.Service, updatedCatalog(d, before, existing))
+		return p.put(service.KindCatalog.Name, d.Service, updatedCatalog(d, before, existing))
 	}
 	name := fmt.Sprintf("%s-%05d", d.Service, d.Generation)
 	r := saga.Record{ID: d.Service + ".deploy." + name, Kind: "deploy", Owner: d.Service, Subject: name, Generation: d.Generation, Attempt: 1, State: saga.Running, Started: time.Now()}
 	for _, s := range []string{"queue", "install", "instances", "ready", "routes", "finalize"} {
 		r.Steps = append(r.Steps, saga.Step{Name: s, State: "done", Text: s + " is done", Took: 12 * time.Millisecond})
-		if err := p.put(service.KindSaga, r.ID, r); err != nil {
+		if err := p.put(service.KindSaga.Name, r.ID, r); err != nil {
 			return err
 		}
 	}
 	r.State = saga.Done
 	return errors.Join(
-		p.put(service.KindRevision, name, service.Revision{
+		p.put(service.KindRevision.Name, name, service.Revision{
 			Name: name, Service: d.Service, Number: d.Generation, State: service.RevisionServing, Template: d.Template, Force: d.Force,
 			Slots: []service.Slot{{ID: name + ".0", Host: "h1"}}, CreatedAt: time.Now(),
 		}),
-		p.put(service.KindCatalog, d.Service, updatedCatalog(d, before, name)),
-		p.put(service.KindSaga, r.ID, r),
+		p.put(service.KindCatalog.Name, d.Service, updatedCatalog(d, before, name)),
+		p.put(service.KindSaga.Name, r.ID, r),
 	)
 }
 
@@ -500,7 +501,7 @@ func updatedCatalog(d service.Desired, c service.Catalog, latest string) service
 
 // findRevision returns the name of the revision that matches d, or "" if there is none.
 func (p *fakeServer) findRevision(d service.Desired) (string, error) {
-	docs, _, err := p.store.List(context.Background(), store.Query{Kind: service.KindRevision})
+	docs, _, err := p.store.List(context.Background(), store.Query{Kind: service.KindRevision.Name})
 	if err != nil {
 		return "", err
 	}
@@ -551,13 +552,13 @@ func (p *fakeServer) do(args []string) error {
 		p.autoDeploy = args[1] == "on"
 		return nil
 	case "fail-deploy": // SERVICE: generation 2 fails at the ready step and will be retried
-		return p.put(service.KindSaga, args[1]+".failed", saga.Record{
+		return p.put(service.KindSaga.Name, args[1]+".failed", saga.Record{
 			ID: args[1] + ".failed", Kind: "deploy", Owner: args[1], Subject: args[1] + "-00002", Generation: 2, Attempt: 1, State: saga.Waiting,
 			Steps:      []saga.Step{{Name: "queue", State: "done"}, {Name: "ready", State: "failed", Text: "exit status 3"}},
 			FailedStep: "ready", Error: "exit status 3", LastLines: []string{"no database", "\x1b]0;pwned\x07\u202etxt"}, RetryAt: time.Now().Add(time.Minute), Started: time.Now(),
 		})
 	case "crash-deploy": // SERVICE: generation 2 fails permanently
-		return p.put(service.KindSaga, args[1]+".crashed", saga.Record{
+		return p.put(service.KindSaga.Name, args[1]+".crashed", saga.Record{
 			ID: args[1] + ".crashed", Kind: "deploy", Owner: args[1], Subject: args[1] + "-00002",
 			Generation: 2, Attempt: 1, State: saga.Failed, FailedStep: "ready",
 			Code: service.FailureCrashLoop, Error: "exit status 3", Started: time.Now(),
@@ -570,9 +571,9 @@ func (p *fakeServer) do(args []string) error {
 		if len(args) > 3 {
 			r.PauseReason = args[3]
 		}
-		return p.put(service.KindSaga, r.ID, r)
+		return p.put(service.KindSaga.Name, r.ID, r)
 	case "finish-abort": // SERVICE
-		return p.put(service.KindSaga, args[1]+".deploy", saga.Record{
+		return p.put(service.KindSaga.Name, args[1]+".deploy", saga.Record{
 			ID: args[1] + ".deploy", Kind: "deploy", Owner: args[1], Generation: 2, Attempt: 1, State: saga.Failed, Error: "aborted", Started: time.Now(),
 		})
 	case "add-instance":
@@ -585,12 +586,12 @@ func (p *fakeServer) do(args []string) error {
 			Service: args[1], Instance: args[2], At: time.Now(), Tick: 7, To: eligibility.Ineligible, Rule: eligibility.FailingRequests,
 			From: eligibility.Eligible, Reason: "a third of requests fail", Registration: registry.Instance{NumericID: 1},
 		}
-		return p.put(history.KindTransition, args[1]+".000000000007.1", x)
+		return p.put(history.KindTransition.Name, args[1]+".000000000007.1", x)
 	case "trip-guard": // GROUP MODE
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		p.guards = append(p.guards, engine.FractionGuardStatus{
-			ActiveGuard: assemble.ActiveGuard{ZoneStatus: view.ZoneStatus{Group: args[1], Zone: "a", Counted: 10, InRotation: 3}, NumServing: 8}, Mode: assemble.GuardMode(args[2]), Since: time.Unix(1_700_000_000, 0),
+			ActiveGuard: assemble.ActiveGuard{ZoneStatus: view.ZoneStatus{Group: args[1], Zone: "a", Counted: 10, InRotation: 3}, NumServing: 8}, Mode: policy.GuardMode(args[2]), Since: time.Unix(1_700_000_000, 0),
 		})
 		return nil
 	case "add-difference": // SERVICE INSTANCE
@@ -618,9 +619,9 @@ func (p *fakeServer) do(args []string) error {
 		p.written = make(chan struct{})
 		return nil
 	case "add-host":
-		return p.put(service.KindHost, args[1], fleet.Host{Name: args[1], Zone: "a"})
+		return p.put(service.KindHost.Name, args[1], fleet.Host{Name: args[1], Zone: "a"})
 	case "add-gateway":
-		return p.put(service.KindGateway, args[1], service.Gateway{Name: args[1]})
+		return p.put(service.KindGateway.Name, args[1], service.Gateway{Name: args[1]})
 	case "stop":
 		return p.stopServing()
 	case "await-stream":
@@ -633,7 +634,7 @@ func (p *fakeServer) do(args []string) error {
 		<-p.emitted
 		return nil
 	case "finish-deploy":
-		doc, err := p.store.Get(context.Background(), store.Key{Kind: service.KindDesired, Name: args[1]})
+		doc, err := p.store.Get(context.Background(), store.Key{Kind: service.KindDesired.Name, Name: args[1]})
 		if err != nil {
 			return err
 		}

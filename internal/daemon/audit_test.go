@@ -93,7 +93,7 @@ func (w auditWatcher) next(action string) (r audit.Record, kinds []string) {
 		}
 		kinds = nil
 		for _, change := range commit.Changes {
-			if change.Kind != audit.Kind {
+			if change.Kind != audit.Kind.Name {
 				kinds = append(kinds, change.Kind)
 			} else if !change.Deleted && r.Action != action {
 				r = audit.Record{}

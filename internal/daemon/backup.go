@@ -6,7 +6,6 @@ import (
 	"path/filepath"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
-	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/backupfile"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -21,7 +20,7 @@ func restoreMarker(dataDir string) string { return filepath.Join(dataDir, dirCon
 // newBackupSource creates the component that makes backups, and registers its metric.
 func (c *controlRole) newBackupSource() *backup.Source {
 	source := &backup.Source{
-		Store: c.store, Scanner: c.store.(audit.Store).Store.(store.Scanner), Bucket: c.bucket,
+		Store: c.store, Scanner: c.rawStore.(store.Scanner), Bucket: c.bucket,
 		CA: c.ca, Keyring: c.keyring, Region: c.opts.Region, Version: c.p.Version,
 	}
 	c.p.ops.Registry().MustRegister(source.Collector())

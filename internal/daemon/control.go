@@ -16,11 +16,13 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/fairlead-platform/fairlead/internal/console"
+	"github.com/fairlead-platform/fairlead/internal/control/component"
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/routestream"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
-	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
@@ -35,7 +37,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/identity/enroll"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity/sharedca"
 	"github.com/fairlead-platform/fairlead/internal/platform/keyring"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
 	"github.com/fairlead-platform/fairlead/internal/server/alerting"
@@ -72,6 +73,9 @@ type controlRole struct {
 	keys        *identity.Keystore
 	keyring     *keyring.Keyring
 	store       store.Store
+	db          *table.DB   // the same value as store, except during a restore
+	rawStore    store.Store // for the state of its disk or server, and for backups
+	components  component.Set
 	bucket      bucket.Bucket
 	audit       *audit.Recorder
 	auditLog    *auditlog.Log
@@ -94,7 +98,7 @@ type controlRole struct {
 	drills      *drill.Runner
 	evacuations *evacuation.Manager
 	rebuilds    *rebuilddrill.Manager
-	artifactGC  artifact.GarbageCollector
+
 	leaderProxy *standby.Proxy
 	revoked     *identity.RevocationList
 	federation  federation.Holder
@@ -151,7 +155,8 @@ func (c *controlRole) open(ctx context.Context, apiAddr string) error {
 		return err
 	}
 	c.closers = append(c.closers, c.store.Close)
-	c.store = audit.Store{Store: c.store}
+	c.rawStore, c.db = c.store, table.New(audit.Store{Store: c.store}, c.p.log)
+	c.store = c.db
 	// The CA has its own directory so that it survives the loss of the store.
 	if err := c.openCA(ctx); err != nil {
 		return err
@@ -327,7 +332,7 @@ func (c *controlRole) startRotation(ctx context.Context) {
 		own, _ := c.keys.Current() // issued at startup
 		return credential.CAVersion(own.Leaf)
 	}
-	c.p.ops.Registry().MustRegister(c.rotation, enroll.ExpiryCollector(string(identity.Control), "control", c.keys))
+	c.p.ops.Registry().MustRegister(enroll.ExpiryCollector(string(identity.Control), "control", c.keys))
 	c.rotationTask = startTask(ctx, c.rotation.Run)
 }
 

@@ -29,7 +29,6 @@ func (c *controlRole) wirePeering(views *viewwatch.Watch) {
 			return d
 		},
 	})
-	c.p.ops.Registry().MustRegister(c.peering.Collector(), c.peerDiff)
 }
 
 // splitAPIPort divides the API's connections between the cluster's internal gRPC streams and the operator

@@ -22,7 +22,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
@@ -50,6 +49,7 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	}
 	// The components need the bound address, which they advertise.
 	c.wireComponents()
+	c.closers = append(c.closers, startTask(ctx, c.db.Run).stop)
 	// Load revocations before serving. Failed writes are retried by syncRevocations.
 	err = c.api.Enrollment.SyncRevocations(ctx)
 	if err != nil && !errors.Is(err, enrollment.ErrRevocationsNotSaved) {
@@ -91,7 +91,7 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	c.serveTask = startTask(ctx, func(context.Context) error { return serveAll(c, roles, others) })
 	// Start the election last, so that everything is ready when hosts and gateways connect.
 	c.electionTask = startTask(ctx, func(ctx context.Context) error {
-		c.elector.Run(ctx, c.deploy.Task(), c.queues.Task(), c.jobs.Task(), c.auditLog.Task(), c.signals.Task(), leader.Task{Run: c.runDiscovery}, leader.Task{Run: c.runAlerts}, leader.Task{Run: c.runRebuildDrills})
+		c.elector.Run(ctx, c.components.Leaders()...)
 		return nil
 	})
 	c.maintenanceTask = startTask(ctx, func(ctx context.Context) error { return c.runMaintenance(ctx, apiAddr) })
@@ -144,8 +144,7 @@ func (c *controlRole) syncRevocations(ctx context.Context) error {
 	return nil
 }
 
-// runMaintenance periodically renews credentials and checks the secret key. On the leader, it also
-// garbage-collects artifacts, ACME records and join tokens.
+// runMaintenance periodically renews credentials and checks the secret key.
 func (c *controlRole) runMaintenance(ctx context.Context, apiAddr string) error {
 	tick := time.NewTicker(5 * time.Minute)
 	defer tick.Stop()
@@ -178,25 +177,6 @@ func (c *controlRole) runMaintenance(ctx context.Context, apiAddr string) error 
 		case <-tick.C:
 		}
 		c.logKeyError(ctx) // another replica may have created the key since startup
-		if !c.elector.Leading() {
-			continue
-		}
-		c.artifactGC.Collect(ctx)
-		if err := acmestore.New(c.store, c.keyring).DeleteExpired(ctx); err != nil {
-			c.p.log.Warn("cannot delete expired ACME records", "error", err)
-		}
-		if err := c.api.Enrollment.DeleteExpiredTokens(ctx); err != nil {
-			c.p.log.Warn("cannot delete expired join tokens", "error", err)
-		}
-		if err := c.api.Users.DeleteExpiredSessions(ctx); err != nil {
-			c.p.log.Warn("cannot delete expired OIDC sessions", "error", err)
-		}
-		if err := c.api.Enrollment.ForgetDeletedWorkloads(ctx); err != nil {
-			c.p.log.Warn("cannot remove the revocations of deleted workloads", "error", err)
-		}
-		if err := c.api.Enrollment.ReleaseExpiredNames(ctx); err != nil {
-			c.p.log.Warn("cannot release the names of stopped workloads", "error", err)
-		}
 	}
 }
 

@@ -11,13 +11,14 @@ import (
 	"os"
 	"runtime/pprof"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/client_golang/prometheus"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/component"
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
@@ -47,8 +48,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/egress"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/server/acmestore"
 	"github.com/fairlead-platform/fairlead/internal/server/alerting"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
 	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
@@ -126,7 +127,6 @@ func (c *controlRole) wireComponents() {
 		Store: c.store, SharedStore: c.hasSharedStore(), Region: c.opts.Region, Feed: sink.NewFeed(watch), Acks: tracker,
 		NewDestination: newSinkDestination, Log: c.p.log.With("component", "sinks"),
 	})
-	c.p.ops.Registry().MustRegister(c.views.Collector(), tracker.Collector(), c.sinks.Collector())
 	leases := lease.New(lease.Config{
 		CheckPort: checkTCPConnect, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
 	})
@@ -134,7 +134,6 @@ func (c *controlRole) wireComponents() {
 		Records: orchestrator.Records{Store: c.store, Keyring: c.keyring}, NewProvider: newProvider,
 		StaleCallers: tracker.StaleCallers, Log: c.p.log.With("component", "sources"),
 	})
-	c.p.ops.Registry().MustRegister(c.sources)
 	c.discovery = engine.New(engine.Config{
 		Region: c.opts.Region, Retention: history.Retention(c.opts.Retention), OnUnlisted: c.unlisted.Record,
 		Store: c.store, Bucket: c.bucket, Publisher: watch, Acks: tracker, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
@@ -143,7 +142,7 @@ func (c *controlRole) wireComponents() {
 			return []source.Source{
 				host.Source{Hosts: c.hosts.CachedLister()},
 				leases,
-				static.Source{Store: c.store, Sequence: l.LastChange},
+				static.Source{Tables: l},
 				c.sources.Source(l),
 			}
 		},
@@ -152,7 +151,6 @@ func (c *controlRole) wireComponents() {
 		Store: c.store, Region: c.opts.Region, Federation: &c.federation, Discovery: c.discovery, Acks: tracker,
 		Defaults: c.opts.ShiftBack, Audit: c.audit, Log: c.p.log.With("component", "evacuation"),
 	})
-	c.p.ops.Registry().MustRegister(c.evacuations.Collector())
 	c.ingest = ingest.New(ingest.Config{PeerName: peerName, NewClientHandler: c.newClientOutcomeHandler, NewRelaySink: c.newRelaySink, Probing: c.proberHooks()})
 	deploy := withCrashPoints(controller.Config{
 		Store: c.store, Hosts: c.hosts, Gateways: c.gateways, Verdicts: verdictAdapter{c.discovery}, Callers: c.discovery,
@@ -164,13 +162,12 @@ func (c *controlRole) wireComponents() {
 		MinReady:    c.opts.MinReady, RollbackWindow: c.opts.RollbackWindow, Logger: c.p.log.With("component", "control"), Metrics: c.p.ops.Registry(),
 	})
 	c.elector = leader.New(leader.Config{
-		Store: deploy.Store, Name: processName(), Address: advertiseAddr(c.opts.Advertise, c.listenAddr),
+		Store: deploy.Store, Tables: c.db, Name: processName(), Address: advertiseAddr(c.opts.Advertise, c.listenAddr),
 		ExclusiveStore: !c.hasSharedStore(), OnChange: c.onLeadershipChange, Logger: deploy.Logger,
 	})
 	c.signals = signals.New(signals.Config{
 		Store: c.store, Elector: c.elector, Holder: &c.federation, Region: c.opts.Region, Log: c.p.log.With("component", "signal"),
 	})
-	c.p.ops.Registry().MustRegister(c.signals.Follower)
 	c.queues = taskqueue.New(c.elector, taskqueue.Config{Store: deploy.Store, Logger: c.p.log.With("component", "queues"), Metrics: c.p.ops.Registry()})
 	deploy.Backlog, deploy.BusyWorkers, deploy.BusyInstances = c.queues.Backlog, c.queues.Holders, c.discovery.BusyInstances
 	c.deploy = controller.New(c.elector, deploy)
@@ -184,24 +181,19 @@ func (c *controlRole) wireComponents() {
 	})
 	c.wireRebuildDrills()
 	gateways := standby.GatewayLister{Leading: c.elector.Leading, LiveStates: c.gateways.States, Store: c.store, Log: c.p.log}
-	leaderStatus := status.Reader{Audit: c.auditLog.Sealer, GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Jobs: c.jobs, Queues: c.queues, Store: c.store, Discovery: c.discovery, Sources: c.sources, Sinks: c.sinks, Rotation: c.rotation}
-	leaderStatus.Evacuations = c.evacuations
-	leaderStatus.RebuildDrills = c.rebuilds
-	leaderStatus.ClockRefusals = &c.clockRefusals
-	leaderStatus.Signals = c.signals
-	leaderStatus.Peering = c.peering
+	leaderStatus := status.Reader{
+		Elector: c.elector, Controller: c.deploy, Store: c.rawStore, Discovery: c.discovery, Sources: c.sources, Sinks: c.sinks,
+		Components: &c.components, ClockRefusals: &c.clockRefusals, GatewayStates: c.gateways.States,
+	}
 	c.alerts = alerting.New(alerting.Config{
 		Store: c.store, Keyring: c.keyring, Region: c.opts.Region, Log: c.p.log.With("component", "alerts"),
-		Observe: func(service string) ([]alerting.Alert, bool) {
-			return leaderStatus.Observe(service, c.api.Enrollment.Alerts()...)
-		},
+		Observe: leaderStatus.Observe,
 	})
-	c.p.ops.Registry().MustRegister(c.alerts.Collector())
 	c.api = api.New(api.Config{
 		Audit: c.audit, AuditLog: c.auditLog, Backups: c.newBackupSource(),
 		Evacuations: c.evacuations,
 		Drills:      c.drills, MinReady: c.opts.MinReady, Secrets: secrets, Queues: c.queues,
-		Store: c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts, Jobs: c.jobs,
+		Store: c.db, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts, Jobs: c.jobs,
 		Leader:    leaderStatus,
 		Recompute: c.recompute, RebuildDrills: c.rebuilds,
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
@@ -220,15 +212,22 @@ func (c *controlRole) wireComponents() {
 		AllowLoopback: netip.MustParseAddrPort(c.listenAddr).Addr().IsLoopback(), IsOwnAddress: c.p.listensOn,
 		IsControlPlaneHost: c.certificateCovers, SourceSpec: orchestrator.Records{Store: c.store, Keyring: c.keyring}.Get,
 	})
-	c.p.ops.Registry().MustRegister(c.api.Attestation.Collector(), c.api.Users.Authenticator.Collector(), c.api.DefaultAccess, c.api.Overrides.Collector())
-	c.artifactGC = artifact.NewGarbageCollector(c.api.Artifacts, c.p.ops.Registry(), c.p.log)
+
+	// The leader starts these in order. Evacuations, peers and sinks must precede discovery's first views.
+	c.components = component.Set{Metrics: c.p.ops.Registry(), Log: c.p.log}
+	c.components.Add(
+		c.deploy, c.queues, c.jobs, c.auditLog.Sealer, c.signals, c.evacuations, c.peering, c.sinks,
+		c.discovery, leader.Func(c.runDiscovery), c.sources, c.views, tracker, c.alerts, c.rebuilds, c.peerDiff, c.rotation,
+		c.api.Enrollment, c.api.Attestation, c.api.Users, c.api.Users.Authenticator, c.api.DefaultAccess, c.api.Overrides,
+		artifact.NewGarbageCollector(c.api.Artifacts, c.p.ops.Registry(), c.p.log), acmestore.New(c.store, c.keyring),
+	)
 	c.leaderProxy = standby.NewProxy(standby.Config{
-		Name: processName(), Leader: c.elector.Leader,
+		Name: processName(), Leader: c.elector.Leader, Written: c.db.Written,
 		IsStandby: func() bool { return c.hasSharedStore() && !c.elector.Leading() },
 		TLS:       func() *tls.Config { return c.keys.ClientTLS(identity.Control) },
 	})
 	c.p.ops.AddCheck("control", func() error { return standby.Ready(c.elector) })
-	if st, ok := c.store.(interface{ Health() error }); ok {
+	if st, ok := c.rawStore.(interface{ Health() error }); ok {
 		c.p.ops.AddCheck("store", func() error { return cmp.Or(st.Health(), c.storeOutage()) })
 	}
 }
@@ -241,7 +240,7 @@ func (c *controlRole) storeOutage() error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
-	_, _, err := c.store.List(ctx, store.Query{Kind: leader.Kind, Limit: 1})
+	_, _, err := c.store.List(ctx, store.Query{Kind: leader.Kind.Name, Limit: 1})
 	return err
 }
 
@@ -314,25 +313,17 @@ type subscriberStatus struct {
 	*acks.Tracker
 }
 
-// runDiscovery runs the discovery engine and the sinks for one leadership term. It also saves subscriber
+// runDiscovery runs the discovery engine for one leadership term. It also saves subscriber
 // counts, so that the next leader knows how many clients to expect.
 func (c *controlRole) runDiscovery(ctx context.Context, term *leader.Term) {
 	c.unlisted.Restart()
-	known := population.Load(ctx, c.store, c.p.log)
+	known := population.Load(ctx, term.Snapshot(), c.p.log)
 	c.views.Admission.Restore(known.Subscribers, known.ByService)
 	recorder := population.Recorder{
 		Commit: term.Commit, Floor: admission.MinLimit(c.opts.ReconnectFloor), Log: c.p.log,
 		Subscribers: c.views.Admission.EstimateSubscribers, SubscribersByService: c.views.Acks.SessionCounts,
 	}
-	var recording sync.WaitGroup
-	defer recording.Wait()
-	recording.Go(func() { recorder.Run(ctx, known) })
-	waitForEvacuations := c.evacuations.Lead(ctx, term)
-	defer waitForEvacuations()
-	waitForPeering := c.peering.Start(ctx, term)
-	defer waitForPeering()
-	waitForSinks := c.sinks.Start(ctx, term)
-	defer waitForSinks()
+	term.Go(func(ctx context.Context) { recorder.Run(ctx, known) })
 	c.discovery.Run(ctx, term, c.deploy.State())
 }
 
@@ -346,8 +337,6 @@ func (c *controlRole) handleDeadlock() {
 		os.Exit(1) // a graceful shutdown would wait for the deadlocked goroutines
 	}
 }
-
-func (c *controlRole) runAlerts(ctx context.Context, term *leader.Term) { c.alerts.Run(ctx, term) }
 
 // proberHooks returns the callbacks that admit a prober and connect it to the discovery engine.
 func (c *controlRole) proberHooks() ingest.ProbeConfig {

@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/rebuild"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/server/rebuilddrill"
 )
 
@@ -20,11 +19,6 @@ func (c *controlRole) wireRebuildDrills() {
 			return l.Drill(ctx)
 		},
 	})
-	c.p.ops.Registry().MustRegister(c.rebuilds)
-}
-
-func (c *controlRole) runRebuildDrills(ctx context.Context, term *leader.Term) {
-	c.rebuilds.Run(ctx, term)
 }
 
 func (c *controlRole) recompute(ctx context.Context, req rebuild.Request) (rebuild.Recomputation, error) {

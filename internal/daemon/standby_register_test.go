@@ -102,7 +102,7 @@ func TestStandby_ForwardsRegistration(t *testing.T) {
 	connectClient := fairleadv1connect.NewRegistryServiceClient(&http.Client{Transport: transport}, "https://"+standby)
 	req := &fairleadv1.RegisterRequest{Service: "payments", Address: "127.0.0.1:9"}
 	forged, call := connect.NewClientContext(t.Context())
-call.RequestHeader().Set("Fairlead-Principal", "spiffe://fairlead/caller/payments")
+	call.RequestHeader().Set("Fairlead-Principal", "spiffe://fairlead/caller/payments")
 	if _, err := connectClient.Register(forged, req); !errors.Is(errcode.FromConnect(err), errcode.Forbidden) {
 		t.Errorf("Register with a forged principal = %v, want Forbidden", err)
 	}

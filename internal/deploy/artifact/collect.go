@@ -121,14 +121,13 @@ func NewGarbageCollector(s *Store, r *prometheus.Registry, log *slog.Logger) Gar
 	return m
 }
 
-// Collect deletes unreferenced artifacts, and warns if the rest exceed the size limit.
-func (c GarbageCollector) Collect(ctx context.Context) {
+// Maintain deletes unreferenced artifacts, and warns if the rest exceed the size limit.
+func (c GarbageCollector) Maintain(ctx context.Context) error {
 	result, err := c.store.Collect(ctx, GracePeriod)
 	c.deleted.WithLabelValues("age").Add(float64(result.Deleted - result.DeletedEarly))
 	c.deleted.WithLabelValues("size").Add(float64(result.DeletedEarly))
 	if err != nil {
-		c.log.Warn("cannot delete unreferenced artifacts", "error", err)
-		return
+		return fmt.Errorf("cannot delete unreferenced artifacts: %w", err)
 	}
 	c.storedBytes.Set(float64(result.RemainingBytes))
 	if result.Deleted > 0 {
@@ -137,4 +136,5 @@ func (c GarbageCollector) Collect(ctx context.Context) {
 	if limit := c.store.MaxTotalSize; limit > 0 && result.RemainingBytes > limit {
 		c.log.Warn("artifact storage exceeds its limit; the remaining artifacts are in use or recently uploaded", "bytes", result.RemainingBytes, "limit", limit)
 	}
+	return nil
 }

@@ -52,7 +52,7 @@ func TestStore_SourceArchives(t *testing.T) {
 	expect("escaping archive", s.CheckUploaded(ctx, upload("../app.py")), errcode.Invalid)
 
 	var tx records.Tx
-	tx.Put(service.KindRevision, "web-00001", 0, service.Revision{Template: valid, Slots: []service.Slot{{Host: "h1"}}})
+	records.Put(&tx, service.KindRevision, "web-00001", 0, service.Revision{Template: valid, Slots: []service.Slot{{Host: "h1"}}})
 	expect("commit", tx.Commit(ctx, s.Records), nil)
 	expect("assigned host", s.Authorize(ctx, "h1", valid.Source), nil)
 	expect("other host", s.Authorize(ctx, "h2", valid.Source), errcode.Forbidden)

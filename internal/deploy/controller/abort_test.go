@@ -24,7 +24,7 @@ func TestAbort_ScaleKeepsExistingInstances(t *testing.T) {
 			t.Fatal(err)
 		}
 		r.within(time.Second, "the scale is aborted", func() bool {
-			for _, s := range list[saga.Record](r, service.KindSaga, "hello") {
+			for _, s := range list[saga.Record](r, service.KindSaga.Name, "hello") {
 				if s.Kind == service.WorkScale && s.Generation == 2 {
 					return s.State == saga.Failed && strings.Contains(s.Error, "aborted")
 				}
@@ -59,7 +59,7 @@ func TestAbort_RestartIsNotRetried(t *testing.T) {
 		r.within(time.Second, "the restart is aborted", func() bool { return r.saga("hello", service.WorkRestart).State == saga.Failed })
 		time.Sleep(2 * time.Minute)
 		n := 0
-		for _, s := range list[saga.Record](r, service.KindSaga, "hello") {
+		for _, s := range list[saga.Record](r, service.KindSaga.Name, "hello") {
 			if s.Kind == service.WorkRestart {
 				n++
 			}

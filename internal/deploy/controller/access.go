@@ -3,8 +3,8 @@ package controller
 import (
 	"maps"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/view"
@@ -25,7 +25,7 @@ func (sc *storeCache) visibility(s *service.Snapshot) routetable.Visibility {
 	return sc.access.Access(s).Visibility
 }
 
-func (sc *storeCache) exposureRecord(name string) service.Doc[exposure.Exposure] {
+func (sc *storeCache) exposureRecord(name string) service.Doc[policy.Exposure] {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
 	return sc.access.Exposure(name)

@@ -4,8 +4,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
@@ -16,7 +16,7 @@ func (r *fixture) deployWithVisibility(release string, clusterLocal bool) {
 	r.t.Helper()
 	r.update("hello", func(d service.Desired) (service.Desired, error) {
 		edit := service.DeployEdit{Template: service.Template{Command: []string{release}}, ClusterLocal: clusterLocal}
-		return service.Deploy(&d, "hello", edit, r.catalog("hello"), list[service.Revision](r, service.KindRevision, "hello"))
+		return service.Deploy(&d, "hello", edit, r.catalog("hello"), list[service.Revision](r, service.KindRevision.Name, "hello"))
 	})
 }
 
@@ -76,16 +76,16 @@ func TestVisibility_OnlySuccessfulDeployMakesServicePublic(t *testing.T) {
 func TestVisibility_RestrictedServiceNeedsExposure(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
 		r.start(options{})
-		r.putRaw(store.Key{Kind: exposure.KindPolicy, Name: "hello"}, 0, []byte(`{"allowedCallers": ["caller/a"]}`))
+		r.putRaw(store.Key{Kind: policy.Kind.Name, Name: "hello"}, 0, []byte(`{"allowedCallers": ["caller/a"]}`))
 		r.deploy("hello", "one")
 		r.staysPrivate("the first deploy")
 		r.awaitVisibility(routetable.Hidden)
-		r.put(store.Key{Kind: exposure.Kind, Name: "hello"}, 0, exposure.Exposure{Service: "hello", ClusterLocal: true})
+		r.put(store.Key{Kind: policy.KindExposure.Name, Name: "hello"}, 0, policy.Exposure{Service: "hello", ClusterLocal: true})
 		r.awaitVisibility(routetable.Internal)
 
 		r.write("hello", func(d *service.Desired) { d.Deleted = true })
 		r.staysPrivate("the deletion")
-		if _, found := get[exposure.Exposure](r, exposure.Kind, "hello"); found {
+		if _, found := get[policy.Exposure](r, policy.KindExposure.Name, "hello"); found {
 			t.Error("the exposure outlived its service")
 		}
 	})

@@ -35,9 +35,9 @@ const (
 )
 
 // Alerts returns the active cluster-wide alerts, sorted by message.
-func (c *Controller) Alerts() []alert.Alert {
+func (c *Controller) Alerts() alert.List {
 	out := c.restoreAlert.list()
-	if t := c.currentTerm(); t != nil {
+	if t := c.term.Load(); t != nil {
 		out = slices.Concat(out, t.members.alerts.list(), t.recovery.alerts.list(), t.hostMonitor.alerts.list())
 		out = append(out, unschedulableAlerts(t.cluster.clusterState())...)
 		out = t.recovery.addOrphanAlerts(out)
@@ -53,7 +53,7 @@ func (c *Controller) Alerts() []alert.Alert {
 
 // QueueOf returns the name of the queue from which a pool leases tasks, or "".
 func (c *Controller) QueueOf(name string) string {
-	if t := c.currentTerm(); t != nil {
+	if t := c.term.Load(); t != nil {
 		return t.cache.snapshot(name).Desired.Value.Template.Queue
 	}
 	return ""
@@ -63,7 +63,7 @@ func (c *Controller) QueueOf(name string) string {
 // has the alerts that follow from the service's records and the state of the hosts. It also returns the
 // known gateways.
 func (c *Controller) AllServiceAlerts(only string) (map[string][]alert.Alert, []service.KnownGateway) {
-	t := c.currentTerm()
+	t := c.term.Load()
 	if t == nil {
 		return nil, nil
 	}
@@ -242,7 +242,7 @@ func corruptRecordAlerts(cache *storeCache) (out []alert.Alert) {
 	}
 	for _, s := range cache.serviceSnapshots() {
 		if message := s.CorruptRoutesMessage(); message != "" {
-			d := details{"record": key(service.KindRoutes, s.Service).String(), "service": s.Service}
+			d := details{"record": key(service.KindRoutes.Name, s.Service).String(), "service": s.Service}
 			out = append(out, alert.Alert{Reason: ReasonUnreadableRecord, Message: message, Details: d})
 		}
 	}

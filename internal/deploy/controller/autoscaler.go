@@ -9,10 +9,10 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/autoscale"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
@@ -212,8 +212,8 @@ func (r *resizer) resize(ctx context.Context, s *service.Snapshot, doc service.D
 		doc.Value, _, _ = doc.Value.ResizeToFit(st.Count, cs)
 	}
 	staged := []any{
-		putRevision(doc), requireUnchanged(service.KindDesired, s.Service, s.Desired),
-		requireUnchanged(service.KindCatalog, s.Service, s.Catalog),
+		putRevision(doc), requireUnchanged(service.KindDesired.Name, s.Service, s.Desired),
+		requireUnchanged(service.KindCatalog.Name, s.Service, s.Catalog),
 	}
 	release, err := r.op.cluster.reserveMemory(ctx, s, staged)
 	if err != nil {

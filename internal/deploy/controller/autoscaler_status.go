@@ -97,7 +97,7 @@ func (st *scalingStatus) describe() alert.Alert {
 
 // scalingStatuses returns the latest decisions about the named service, or about all if name is empty.
 func (c *Controller) scalingStatuses(name string) (out []scalingStatus) {
-	t := c.currentTerm()
+	t := c.term.Load()
 	if t == nil {
 		return nil
 	}

@@ -122,7 +122,7 @@ func (r *scalingFixture) limitedBy() string {
 func (r *scalingFixture) liveAtFirstTraffic(revision string, percent int) int {
 	r.t.Helper()
 	r.within(time.Minute, revision+" gets traffic", func() bool {
-		routes, _ := get[service.Routes](r.fixture, service.KindRoutes, "hello")
+		routes, _ := get[service.Routes](r.fixture, service.KindRoutes.Name, "hello")
 		for _, s := range routes.Current.Splits {
 			if s.Revision == revision && s.Percent == percent {
 				return true
@@ -140,7 +140,7 @@ func TestAutoscale_FollowsDemandWithoutWritingHistory(t *testing.T) {
 			return hosttest.Behaviour{CommandDelay: 200 * time.Millisecond}
 		})
 		history := func() int {
-			return len(list[event.Event](r.fixture, event.KindEvent, "hello")) + len(list[saga.Record](r.fixture, service.KindSaga, "hello"))
+			return len(list[event.Event](r.fixture, event.KindEvent.Name, "hello")) + len(list[saga.Record](r.fixture, service.KindSaga.Name, "hello"))
 		}
 		before := history()
 		r.set(50, false)
@@ -206,7 +206,7 @@ func TestAutoscale_SuccessorStartsAtCurrentDemand(t *testing.T) {
 		split := func(percent int) {
 			r.update("hello", func(d service.Desired) (service.Desired, error) {
 				targets := []service.Target{{Revision: "hello-00001", Percent: 100 - percent}, {Revision: "hello-00002", Percent: percent}}
-				return service.SetTraffic(d, targets, nil, list[service.Revision](r.fixture, service.KindRevision, "hello"))
+				return service.SetTraffic(d, targets, nil, list[service.Revision](r.fixture, service.KindRevision.Name, "hello"))
 			})
 		}
 		r.set(50, false)
@@ -237,7 +237,7 @@ func TestAutoscale_ContinuesDuringADeploy(t *testing.T) {
 		})
 		r.update("hello", func(d service.Desired) (service.Desired, error) {
 			e := service.DeployEdit{Template: service.Template{Command: []string{"two"}, ReadyTimeout: time.Hour}, Instances: 1}
-			return service.Deploy(&d, "hello", e, r.catalog("hello"), list[service.Revision](r.fixture, service.KindRevision, "hello"))
+			return service.Deploy(&d, "hello", e, r.catalog("hello"), list[service.Revision](r.fixture, service.KindRevision.Name, "hello"))
 		})
 		time.Sleep(5 * time.Second)
 		r.set(80, false)
@@ -333,7 +333,7 @@ func TestAutoscale_HandoverToAnExclusiveRevisionKeepsTheOldOneStopped(t *testing
 					r.update("hello", func(d service.Desired) (service.Desired, error) {
 						e := service.DeployEdit{Template: d.Template, Autoscaling: d.Autoscaling}
 						e.Template.Command, e.Template.Handover = []string{"next" + handover}, handover
-						return service.Deploy(&d, "hello", e, r.catalog("hello"), list[service.Revision](r.fixture, service.KindRevision, "hello"))
+						return service.Deploy(&d, "hello", e, r.catalog("hello"), list[service.Revision](r.fixture, service.KindRevision.Name, "hello"))
 					})
 				}
 				deploy(service.HandoverExclusive)

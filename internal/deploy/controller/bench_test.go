@@ -8,13 +8,13 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/view"
@@ -82,23 +82,23 @@ func steadyTerm(tb testing.TB, n int) *leaderTerm {
 			Traffic: []service.TrafficShare{{Revision: rev.Name, Percent: 100, Group: rev.Name}},
 		}
 		s := &service.Snapshot{Service: name, Revisions: []service.Doc[service.Revision]{{Value: rev, Version: 1}}}
-		add(service.KindDesired, name, d)
-		add(service.KindRevision, rev.Name, rev)
-		add(service.KindCatalog, name, cat)
-		add(service.KindRoutes, name, service.Routes{Service: name, Current: s.BuildRoute(cat.Traffic, cat.HostNames)})
+		add(service.KindDesired.Name, name, d)
+		add(service.KindRevision.Name, rev.Name, rev)
+		add(service.KindCatalog.Name, name, cat)
+		add(service.KindRoutes.Name, name, service.Routes{Service: name, Current: s.BuildRoute(cat.Traffic, cat.HostNames)})
 		for k := range 20 {
 			id := saga.Identity{Owner: name, Kind: service.WorkCollect, Subject: rev.Name, UID: fmt.Sprint(k)}
-			add(service.KindSaga, id.String(), saga.Record{ID: id.String(), Kind: id.Kind, Owner: name, State: saga.Done})
+			add(service.KindSaga.Name, id.String(), saga.Record{ID: id.String(), Kind: id.Kind, Owner: name, State: saga.Done})
 		}
 		for k := range 100 {
-			add(event.KindEvent, fmt.Sprintf("%s.%05d", name, k), event.Event{Service: name})
+			add(event.KindEvent.Name, fmt.Sprintf("%s.%05d", name, k), event.Event{Service: name})
 		}
 		w.hosts[0].Instances = append(w.hosts[0].Instances, fleet.Instance{ID: name, Slot: rev.Slots[0].ID, Service: name, Revision: rev.Name, Host: "a", State: fleet.InstanceLive})
 	}
 	for i := range 3 {
 		g := fmt.Sprintf("g%d", i)
 		v := view.Version{Incarnation: c.cfg.Store.Incarnation(), Epoch: 1, Counter: uint64(len(docs))}
-		add(service.KindGateway, g, service.Gateway{Name: g, Serving: v, Persisted: v})
+		add(service.KindGateway.Name, g, service.Gateway{Name: g, Serving: v, Persisted: v})
 		w.gateways = append(w.gateways, routing.GatewayState{Name: g, Connected: true, Serving: v, Persisted: v})
 	}
 	t.cache.load(docs, uint64(len(docs)))
@@ -152,11 +152,11 @@ func TestReconcile_IdlePassScalesLinearly(t *testing.T) {
 
 // idleTerm returns a term whose cache follows the store, but whose controller does not run.
 func idleTerm(tb testing.TB, c *Controller) *leaderTerm {
-	started, task := make(chan struct{}), c.Task()
+	started, task := make(chan struct{}), c
 	task.Run = func(context.Context, *leader.Term) { close(started) }
 	var running sync.WaitGroup
 	running.Go(func() { leader.New(leader.Config{Store: c.cfg.Store, ExclusiveStore: true}).Run(tb.Context(), task) })
 	tb.Cleanup(running.Wait)
 	<-started
-	return c.latestTerm.Load()
+	return c.term.Latest()
 }

@@ -122,7 +122,7 @@ func TestDelete_WaitsForCallers(t *testing.T) {
 		}
 		p.setAcknowledged(true)
 		r.within(20*time.Second, "the service is deleted", func() bool {
-			_, ok := get[service.Desired](r, service.KindDesired, "hello")
+			_, ok := get[service.Desired](r, service.KindDesired.Name, "hello")
 			return !ok && len(r.hosts.Running()) == 0
 		})
 	})

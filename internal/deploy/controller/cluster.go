@@ -10,10 +10,10 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 )
 
 // cluster combines the stored lists of hosts and gateways with their live state and instance health.

@@ -77,7 +77,7 @@ func (c *revisionCleanupSaga) retire(_ context.Context, r *saga.Run) error {
 	}
 	rev.Value.Reason = cmp.Or(rev.Value.Reason, "no longer in use")
 	rev.Value.State = service.RevisionRetired
-	r.Stage(putRevision(rev), requireUnchanged(service.KindCatalog, c.op.service, s.Catalog))
+	r.Stage(putRevision(rev), requireUnchanged(service.KindCatalog.Name, c.op.service, s.Catalog))
 	r.SetText("%s is retired", rev.Value.Name)
 	r.SetDetails(details{"collected": rev.Value.Name})
 	return nil

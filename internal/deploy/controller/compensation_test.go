@@ -21,7 +21,7 @@ func makeReleaseTwoUnready(r *fixture) {
 
 func TestDeploy_FailedFinalizeIsUndoneAndRetried(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
-		p := &faultStore{from: writes(service.KindRevision, "hello-00002"), at: 7, mode: errorBeforeCommit}
+		p := &faultStore{from: writes(service.KindRevision.Name, "hello-00002"), at: 7, mode: errorBeforeCommit}
 		r.startKillable(p)
 		r.deploy("hello", "one")
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
@@ -45,7 +45,7 @@ func TestDeploy_FailedFinalizeIsUndoneAndRetried(t *testing.T) {
 		if s := r.deploySaga("hello"); s.Attempt != 2 || s.State != saga.Done {
 			t.Errorf("saga = %+v, want done in attempt 2", s)
 		}
-		if n := len(list[service.Revision](r, service.KindRevision, "hello")); n != 2 {
+		if n := len(list[service.Revision](r, service.KindRevision.Name, "hello")); n != 2 {
 			t.Errorf("revisions = %d, want 2", n)
 		}
 		stop()
@@ -54,7 +54,7 @@ func TestDeploy_FailedFinalizeIsUndoneAndRetried(t *testing.T) {
 
 func TestDeploy_UndoKeepsInstancesOfStaleGateway(t *testing.T) {
 	withCluster(t, 2, func(r *fixture) {
-		p := &faultStore{from: writes(service.KindRevision, "hello-00002"), at: 7, mode: errorBeforeCommit}
+		p := &faultStore{from: writes(service.KindRevision.Name, "hello-00002"), at: 7, mode: errorBeforeCommit}
 		cut := false
 		p.hook = func(n int, _ store.Transaction) {
 			if n == 6 && !cut { // the routes are acknowledged, and the catalog is written next
@@ -109,8 +109,8 @@ type routeRejectingStore struct {
 }
 
 func (n *routeRejectingStore) Apply(ctx context.Context, a store.Transaction) (store.Result, error) {
-	catalog := writes(service.KindCatalog, "hello")(a) && !writes(service.KindDesired, "")(a) && len(a.Checks) > 1
-	if n.reject.Load() && (writes(service.KindRoutes, "")(a) || catalog && writes(service.KindRevision, "hello-00002")(a)) {
+	catalog := writes(service.KindCatalog.Name, "hello")(a) && !writes(service.KindDesired.Name, "")(a) && len(a.Checks) > 1
+	if n.reject.Load() && (writes(service.KindRoutes.Name, "")(a) || catalog && writes(service.KindRevision.Name, "hello-00002")(a)) {
 		return store.Result{}, errInjected
 	}
 	return n.Store.Apply(ctx, a)
@@ -181,8 +181,8 @@ func TestDeploy_ConcurrentDeploysResumeAfterCrash(t *testing.T) {
 		<-r.replicas[0].done
 		r.replicas[0].port.Close()
 		again := &faultStore{hook: func(_ int, a store.Transaction) {
-			routes, _ := get[service.Routes](r, service.KindRoutes, "s1")
-			if writes(service.KindRoutes, "s1")(a) && len(routes.Current.Splits) > 0 && len(r.live("s1-00001")) == 0 {
+			routes, _ := get[service.Routes](r, service.KindRoutes.Name, "s1")
+			if writes(service.KindRoutes.Name, "s1")(a) && len(routes.Current.Splits) > 0 && len(r.live("s1-00001")) == 0 {
 				t.Error("s1 was published before it was ready")
 			}
 		}}

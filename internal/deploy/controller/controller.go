@@ -8,19 +8,18 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga/sagatrace"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/platform/watchcache"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -91,19 +90,19 @@ const (
 	maxHostRetryDelay     = time.Second
 )
 
-// Controller reconciles deployments while its replica is the leader; see [Controller.Task].
+// Controller reconciles deployments while its replica is the leader.
 type Controller struct {
-	cfg        Config
-	elector    *leader.Elector
-	metrics    *metrics
-	ids        *idGenerator
-	latestTerm atomic.Pointer[leaderTerm] // most recent leadership term; not necessarily running
+	cfg     Config
+	elector *leader.Elector
+	metrics *metrics
+	ids     *idGenerator
+	term    leader.Local[leaderTerm]
 	// restoreAlert reports that the store was restored from a backup. It outlives the leadership term,
 	// because a restore can be detected only once.
 	restoreAlert *alertSet
 }
 
-// New returns a controller whose Task must be run by elector.
+// New returns a controller that elector must run.
 func New(elector *leader.Elector, cfg Config) *Controller {
 	cfg.MinReady = cmp.Or(cfg.MinReady, defaultMinReady)
 	cfg.RollbackWindow = cmp.Or(cfg.RollbackWindow, defaultRollbackWindow)
@@ -131,39 +130,18 @@ func New(elector *leader.Elector, cfg Config) *Controller {
 	return c
 }
 
-// Task returns the leader task that runs the controller.
-func (c *Controller) Task() leader.Task {
-	return leader.Task{
-		Index: func(leadership *leader.Term) watchcache.Index {
-			t := c.newTerm(leadership)
-			c.latestTerm.Store(t)
-			return t
-		},
-		Run: func(ctx context.Context, _ *leader.Term) { c.latestTerm.Load().run(ctx) },
-	}
+// Index implements [leader.Indexer].
+func (c *Controller) Index(leadership *leader.Term) table.Index {
+	c.term.Set(leadership, c.newTerm(leadership))
+	return c.term.Latest()
 }
 
-// currentTerm returns this replica's leadership term, or nil if it is not the leader.
-func (c *Controller) currentTerm() *leaderTerm {
-	if t := c.latestTerm.Load(); t != nil && t.leadership == c.elector.Term() {
-		return t
-	}
-	return nil
-}
-
-// awaitTerm returns this replica's leadership term, waiting briefly for an election if necessary. It
-// fails if the replica is not the leader.
-func (c *Controller) awaitTerm(ctx context.Context) (*leaderTerm, error) {
-	c.elector.AwaitTerm(ctx)
-	if t := c.currentTerm(); t != nil {
-		return t, nil
-	}
-	return nil, cmp.Or(ctx.Err(), c.elector.NotLeaderError())
-}
+// Lead implements [leader.Component].
+func (c *Controller) Lead(leadership *leader.Term) { leadership.Go(c.term.Latest().run) }
 
 // NeedsOperator describes a problem with the service that requires manual action, or returns "".
 func (c *Controller) NeedsOperator(name string) string {
-	if t := c.currentTerm(); t != nil {
+	if t := c.term.Load(); t != nil {
 		return t.reconciler.needsOperator(name)
 	}
 	return ""
@@ -171,7 +149,7 @@ func (c *Controller) NeedsOperator(name string) string {
 
 // RetryAt returns when this leader will retry the saga, or zero if no retry is scheduled.
 func (c *Controller) RetryAt(sagaID string) time.Time {
-	if t := c.currentTerm(); t != nil {
+	if t := c.term.Load(); t != nil {
 		return t.timers.retryTime(sagaID)
 	}
 	return time.Time{}
@@ -180,7 +158,7 @@ func (c *Controller) RetryAt(sagaID string) time.Time {
 // AssessHosts fills in the fields of w that describe hosts, their instances, health and load, and the
 // demand for services. It does nothing and returns false unless this replica is the leader.
 func (c *Controller) AssessHosts(w *service.ClusterState) bool {
-	t := c.currentTerm()
+	t := c.term.Load()
 	if t == nil {
 		return false
 	}
@@ -197,7 +175,7 @@ func (c *Controller) AssessHosts(w *service.ClusterState) bool {
 // Place calls place with the current state of the cluster, so that another controller can choose hosts
 // and store its choice. No service can reserve memory until place returns.
 func (c *Controller) Place(ctx context.Context, place func(*service.ClusterState) error) error {
-	t, err := c.awaitTerm(ctx)
+	t, err := c.term.Await(ctx, c.elector)
 	if err != nil {
 		return err
 	}
@@ -211,7 +189,7 @@ func (c *Controller) Place(ctx context.Context, place func(*service.ClusterState
 // PendingStops lists the service's instances that will stop once clients no longer use them. It
 // returns nil if this replica is not the leader.
 func (c *Controller) PendingStops(name string) []service.PendingStop {
-	if t := c.currentTerm(); t != nil {
+	if t := c.term.Load(); t != nil {
 		return t.stops.list(name)
 	}
 	return nil
@@ -221,7 +199,7 @@ func (c *Controller) PendingStops(name string) []service.PendingStop {
 // name. The subscribers callback lists the clients that watch a service's view. The result is nil if
 // this replica is not the leader.
 func (c *Controller) RoutingStatuses(extraServices []string, subscribers func(service string) routing.Subscriptions) []routing.Status {
-	t := c.currentTerm()
+	t := c.term.Load()
 	if t == nil {
 		return nil
 	}

@@ -45,7 +45,7 @@ func TestDeadRevision_DoesNotBlockOthers(t *testing.T) {
 	}
 	tagged := func(r scenario) {
 		r.update("hello", func(d service.Desired) (service.Desired, error) {
-			return service.SetTraffic(d, nil, map[string]string{"old": rev1}, list[service.Revision](r.fixture, service.KindRevision, "hello"))
+			return service.SetTraffic(d, nil, map[string]string{"old": rev1}, list[service.Revision](r.fixture, service.KindRevision.Name, "hello"))
 		})
 		r.releaseAndServe("two")
 		r.awaitStatus(watchPeriod+10*time.Second, service.PhaseComplete, service.ReasonVerified)

@@ -70,7 +70,7 @@ func (ds *deploySaga) createRevision(_ context.Context, r *saga.Run) error {
 	c.Value.Service, c.Value.LastRevision = s.Service, rev.Number
 	r.Stage(
 		putRevision(service.Doc[service.Revision]{Value: rev}), putCatalog(c),
-		requireUnchanged(service.KindDesired, s.Service, s.Desired),
+		requireUnchanged(service.KindDesired.Name, s.Service, s.Desired),
 	)
 	return nil
 }
@@ -334,10 +334,10 @@ func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 	}
 	c.Value.RestartGeneration = max(c.Value.RestartGeneration, rev.Value.RestartGeneration)
 	reportServing(r, c.Value, s.Desired.Value.Template.Kind)
-	r.Stage(putRevision(rev), putCatalog(c), requireUnchanged(service.KindRoutes, ds.op.service, s.Routes))
+	r.Stage(putRevision(rev), putCatalog(c), requireUnchanged(service.KindRoutes.Name, ds.op.service, s.Routes))
 	if failed, ok := s.FailedTrafficChange(); ok { // the desired split has now been applied
 		failed.Value.State = saga.Superseded
-		r.Stage(put(key(service.KindSaga, failed.Value.ID), failed.Version, failed.Value))
+		r.Stage(put(key(service.KindSaga.Name, failed.Value.ID), failed.Version, failed.Value))
 	}
 	return nil
 }

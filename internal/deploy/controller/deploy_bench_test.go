@@ -8,11 +8,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/sqlite"
 	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
@@ -47,7 +47,7 @@ func BenchmarkDeployOverSQLite(b *testing.B) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		elector.Run(ctx, c.Task())
+		elector.Run(ctx, c)
 	}()
 	defer func() { cancel(); <-done }()
 	w, err := s.Watch(ctx, 0)
@@ -60,7 +60,7 @@ func BenchmarkDeployOverSQLite(b *testing.B) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		if len(commit.Changes) > 0 && commit.Changes[0].Kind == service.KindGateway {
+		if len(commit.Changes) > 0 && commit.Changes[0].Kind == service.KindGateway.Name {
 			break // the gateway has registered
 		}
 	}
@@ -71,7 +71,7 @@ func BenchmarkDeployOverSQLite(b *testing.B) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		res, err := s.Apply(ctx, store.Transaction{ID: fmt.Sprint("d", generation), Writes: []store.Write{{Key: store.Key{Kind: service.KindDesired, Name: "hello"}, Expect: version, Body: body}}})
+		res, err := s.Apply(ctx, store.Transaction{ID: fmt.Sprint("d", generation), Writes: []store.Write{{Key: store.Key{Kind: service.KindDesired.Name, Name: "hello"}, Expect: version, Body: body}}})
 		if err != nil {
 			b.Fatal(err)
 		}
@@ -92,7 +92,7 @@ func awaitGeneration(b *testing.B, w store.Watcher, generation int32) (commits i
 		commits++
 		for _, ch := range c.Changes {
 			var cat service.Catalog
-			if ch.Kind == service.KindCatalog && json.Unmarshal(ch.Body, &cat) == nil && cat.ObservedGeneration >= generation {
+			if ch.Kind == service.KindCatalog.Name && json.Unmarshal(ch.Body, &cat) == nil && cat.ObservedGeneration >= generation {
 				return commits
 			}
 		}

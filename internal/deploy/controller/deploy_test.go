@@ -26,7 +26,7 @@ func TestDeploy_ServesAfterMinReady(t *testing.T) {
 		if c := r.catalog("hello"); c.ObservedGeneration != 1 || c.LastRevision != 1 || c.HostNames[0] != "hello.localhost" {
 			t.Errorf("unexpected catalog: %+v", c)
 		}
-		rev, _ := get[service.Revision](r, service.KindRevision, "hello-00001")
+		rev, _ := get[service.Revision](r, service.KindRevision.Name, "hello-00001")
 		if rev.State != service.RevisionServing {
 			t.Errorf("revision = %+v, want serving", rev)
 		}
@@ -42,7 +42,7 @@ func TestDeploy_HandoverHasNoDowntime(t *testing.T) {
 		r.deploy("hello", "two")
 		r.awaitServing(10*time.Second, "hello", "hello-00002")
 		r.within(60*time.Second, "the first revision is retired", func() bool {
-			rev, _ := get[service.Revision](r, service.KindRevision, "hello-00001")
+			rev, _ := get[service.Revision](r, service.KindRevision.Name, "hello-00001")
 			return rev.State == service.RevisionRetired && len(r.live("hello-00001")) == 0
 		})
 		stop()
@@ -81,14 +81,14 @@ func TestDeploy_CrashingRevisionIsNotPromoted(t *testing.T) {
 			t.Errorf("live instances of the failed release = %d, want 0", n)
 		}
 		time.Sleep(2 * time.Minute)
-		if revs := list[service.Revision](r, service.KindRevision, "hello"); len(revs) != 2 {
+		if revs := list[service.Revision](r, service.KindRevision.Name, "hello"); len(revs) != 2 {
 			t.Errorf("revisions = %+v, want 2", revs)
 		}
 		// A healthy release can still be deployed.
 		r.deploy("hello", "three")
 		r.awaitServing(10*time.Second, "hello", "hello-00003")
 		stop()
-		for _, s := range list[saga.Record](r, service.KindSaga, "hello") {
+		for _, s := range list[saga.Record](r, service.KindSaga.Name, "hello") {
 			if s.Subject == "hello-00002" && s.Kind == service.WorkDeploy && s.State != saga.Failed {
 				t.Errorf("saga state = %s, want failed", s.State)
 			}
@@ -185,7 +185,7 @@ func TestDeploy_IsSupersededPromptly(t *testing.T) {
 		r.within(5*time.Second, "the deploy reaches the ready step", func() bool { return r.deploySaga("hello").CurrentStep() == "ready" })
 		r.deploy("hello", "two")
 		r.within(time.Second, "the first deploy is superseded", func() bool {
-			for _, s := range list[saga.Record](r, service.KindSaga, "hello") {
+			for _, s := range list[saga.Record](r, service.KindSaga.Name, "hello") {
 				if s.Subject == "hello-00001" && s.State == saga.Superseded {
 					return true
 				}
@@ -194,7 +194,7 @@ func TestDeploy_IsSupersededPromptly(t *testing.T) {
 		})
 		r.awaitServing(10*time.Second, "hello", "hello-00002")
 		r.within(time.Minute, "the first revision is retired", func() bool {
-			rev, _ := get[service.Revision](r, service.KindRevision, "hello-00001")
+			rev, _ := get[service.Revision](r, service.KindRevision.Name, "hello-00001")
 			return rev.State == service.RevisionRetired && len(rev.Slots)+len(rev.Leaving) == 0
 		})
 	})

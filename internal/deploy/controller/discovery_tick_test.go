@@ -20,19 +20,19 @@ import (
 	"google.golang.org/grpc"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
-	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	hostsource "github.com/fairlead-platform/fairlead/internal/discovery/source/host"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/sqlite"
@@ -193,7 +193,7 @@ func (f *tickFleet) populate(instances int) (writes []store.Write) {
 		h := fleet.Host{Name: fmt.Sprint("h", i), Zone: fmt.Sprint("z", i%3)}
 		ctx := context.WithValue(f.tb.Context(), tickHostKey{}, h.Name)
 		f.hosts = append(f.hosts, &tickHost{Host: h, ctx: ctx, in: make(chan *pb.AttachRequest)})
-		add(service.KindHost, h.Name, h)
+		add(service.KindHost.Name, h.Name, h)
 	}
 	f.instances = make([]*pb.InstanceReport, instances)
 	for s := range f.clients {
@@ -214,11 +214,11 @@ func (f *tickFleet) populate(instances int) (writes []store.Write) {
 		}
 		split := routetable.Split{Revision: rev.Name, Percent: 100, Group: rev.Name, Allowed: []string{rev.Name}}
 		route := routetable.Route{Service: name, Splits: []routetable.Split{split}}
-		add(service.KindDesired, name, service.Desired{Service: name, Generation: 1})
-		add(service.KindRevision, rev.Name, rev)
-		add(service.KindRoutes, name, service.Routes{Service: name, Current: route})
-		add(engine.KindContract, name, eligibility.DefaultContract())
-		add(engine.KindPolicy, name, policy.DefaultPolicy())
+		add(service.KindDesired.Name, name, service.Desired{Service: name, Generation: 1})
+		add(service.KindRevision.Name, rev.Name, rev)
+		add(service.KindRoutes.Name, name, service.Routes{Service: name, Current: route})
+		add(engine.KindContract.Name, name, eligibility.DefaultContract())
+		add(policy.Kind.Name, name, policy.DefaultPolicy())
 	}
 	return writes
 }
@@ -242,7 +242,7 @@ func (f *tickFleet) runSecond() {
 	for _, c := range f.clients {
 		c.reporter.Submit(f.seconds, c.outcomes)
 	}
-	f.must(f.leadership.Commit(f.tb.Context(), []store.Write{{Key: key(leader.Kind, "heartbeat"), Unconditional: true, Body: []byte("{}")}}))
+	f.must(f.leadership.Commit(f.tb.Context(), []store.Write{{Key: key(leader.Kind.Name, "heartbeat"), Unconditional: true, Body: []byte("{}")}}))
 	if f.seconds%15 == 0 {
 		_, err := f.metrics.Gather()
 		f.must(err)

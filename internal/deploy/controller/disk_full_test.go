@@ -37,7 +37,7 @@ func TestDelete_SucceedsOnFullDisk(t *testing.T) {
 		r.deploy("hello", "two")
 		r.write("other", func(d *service.Desired) { d.Deleted = true })
 		r.within(60*time.Second, "the deletion is done", func() bool {
-			_, err := r.disk.Open().Get(t.Context(), store.Key{Kind: service.KindDesired, Name: "other"})
+			_, err := r.disk.Open().Get(t.Context(), store.Key{Kind: service.KindDesired.Name, Name: "other"})
 			return errors.Is(err, store.ErrNotFound)
 		})
 		if n := len(r.live("other-00001")); n != 0 {

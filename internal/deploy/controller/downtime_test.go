@@ -46,13 +46,13 @@ func populateAllStates(r *fixture) {
 // storedNames lists the gateways, hosts and revisions in the store.
 func (r *fixture) storedNames() []string {
 	var out []string
-	for _, g := range list[service.Gateway](r, service.KindGateway, "") {
+	for _, g := range list[service.Gateway](r, service.KindGateway.Name, "") {
 		out = append(out, "gateway "+g.Name)
 	}
-	for _, h := range list[fleet.Host](r, service.KindHost, "") {
+	for _, h := range list[fleet.Host](r, service.KindHost.Name, "") {
 		out = append(out, "host "+h.Name)
 	}
-	for _, v := range list[service.Revision](r, service.KindRevision, "") {
+	for _, v := range list[service.Revision](r, service.KindRevision.Name, "") {
 		if v.Service != "deleted" {
 			out = append(out, "revision "+v.Name)
 		}

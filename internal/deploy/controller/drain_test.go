@@ -142,7 +142,7 @@ func TestHostShutdown_ExclusiveInstanceStopsFirst(t *testing.T) {
 		peak, queued := 0, false
 		stop := r.poll(func() {
 			peak = max(peak, len(r.processesOf("solo")))
-			routes, _ := get[service.Routes](r, service.KindRoutes, "solo")
+			routes, _ := get[service.Routes](r, service.KindRoutes.Name, "solo")
 			queued = queued || len(routes.Current.Splits) == 1 && routes.Current.Splits[0].Hold
 			if len(r.live("solo-00001")) == 0 && r.deadTarget("solo") != "" {
 				t.Error("no instance is live, but requests are not queued")
@@ -159,7 +159,7 @@ func TestHostShutdown_ExclusiveInstanceStopsFirst(t *testing.T) {
 		if peak != 1 || !queued {
 			t.Errorf("peak processes = %d, queued = %v; want 1, true", peak, queued)
 		}
-		routes, _ := get[service.Routes](r, service.KindRoutes, "solo")
+		routes, _ := get[service.Routes](r, service.KindRoutes.Name, "solo")
 		if routes.Current.Splits[0].Hold || r.live("solo-00001")[0].Host == at {
 			t.Errorf("routes = %+v, instances = %+v; want no queueing and another host", routes.Current, r.live("solo-00001"))
 		}

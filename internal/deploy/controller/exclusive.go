@@ -222,7 +222,7 @@ func (h *handover) restartPrimary(ctx context.Context, r *saga.Run, primaryRevis
 	var none service.Revision
 	s := h.op.snapshot()
 	if queued := s.HandoverRoute(s.AppliedRoute()); !s.Publishes(queued) {
-		if _, err := h.op.commit(ctx, h.publisher.routesWrite(s, queued, "", reason), requireUnchanged(service.KindCatalog, h.op.service, s.Catalog)); err != nil {
+		if _, err := h.op.commit(ctx, h.publisher.routesWrite(s, queued, "", reason), requireUnchanged(service.KindCatalog.Name, h.op.service, s.Catalog)); err != nil {
 			return none, fmt.Errorf("cannot make gateways queue requests: %w", err)
 		}
 	}
@@ -280,7 +280,7 @@ func (h *handover) beginReplacement(ctx context.Context, r *saga.Run, rev servic
 // this is still so. Replacing exclusive instances interrupts the whole service, and so needs its whole
 // disruption budget. Other drains and restarts need none, because they start the replacement first.
 func (h *handover) requireNoOverrides(ctx context.Context, r *saga.Run, slots []service.Slot) (store.Check, error) {
-	record, version, _, err := records.Get[override.Record](ctx, h.store, override.Kind, h.op.service)
+	record, version, _, err := records.Get(ctx, h.store, override.Kind, h.op.service)
 	if err != nil {
 		return store.Check{}, err
 	}
@@ -292,5 +292,5 @@ func (h *handover) requireNoOverrides(ctx context.Context, r *saga.Run, slots []
 			return store.Check{}, cmp.Or[error](r.Checkpoint(ctx), failure) // only a saved saga shows in status
 		}
 	}
-	return store.Check{Key: key(override.Kind, h.op.service), Version: version}, nil
+	return store.Check{Key: key(override.Kind.Name, h.op.service), Version: version}, nil
 }

@@ -15,7 +15,7 @@ import (
 // exitEvents returns the service's events about unexpected process exits.
 func (r *fixture) exitEvents(name string) []string {
 	var out []string
-	for _, e := range list[event.Event](r, event.KindEvent, name) {
+	for _, e := range list[event.Event](r, event.KindEvent.Name, name) {
 		if e.Kind == "instance" {
 			out = append(out, e.Text)
 		}
@@ -90,7 +90,7 @@ func TestExitEvents_RecordForcedKillOncePerRevision(t *testing.T) {
 			c.RecordForcedKill(r.live("hello-00001")[0])
 		}
 		time.Sleep(time.Second)
-		events := slices.DeleteFunc(list[event.Event](r, event.KindEvent, "hello"), func(e event.Event) bool {
+		events := slices.DeleteFunc(list[event.Event](r, event.KindEvent.Name, "hello"), func(e event.Event) bool {
 			return e.Reason != controller.ReasonGracePeriodExpired
 		})
 		if len(events) != 1 || events[0].Details["grace_period"] != "10s" {

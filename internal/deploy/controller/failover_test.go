@@ -6,10 +6,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
-	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -34,9 +34,9 @@ func TestFailoverGateways(t *testing.T) {
 		want("hello", public, "[public]")
 		want("hello", both, "[internal]")
 		want("unexposed", both, "[]")
-		r.putRaw(store.Key{Kind: exposure.KindPolicy, Name: "hello"}, 0, []byte(`{"allowedCallers": ["caller/a"]}`))
+		r.putRaw(store.Key{Kind: policy.Kind.Name, Name: "hello"}, 0, []byte(`{"allowedCallers": ["caller/a"]}`))
 		want("hello", both, "[]")
-		r.put(store.Key{Kind: exposure.Kind, Name: "hello"}, 0, exposure.Exposure{Service: "hello", ClusterLocal: true})
+		r.put(store.Key{Kind: policy.KindExposure.Name, Name: "hello"}, 0, policy.Exposure{Service: "hello", ClusterLocal: true})
 		want("hello", public, "[]")
 		want("hello", both, "[internal]")
 	})

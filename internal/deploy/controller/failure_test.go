@@ -28,7 +28,7 @@ func (r *fixture) breakRelease(release string, b hosttest.Behaviour) {
 func (r *fixture) retry(name string) {
 	r.t.Helper()
 	r.update(name, func(d service.Desired) (service.Desired, error) {
-		return service.Retry(d, list[saga.Record](r, service.KindSaga, name))
+		return service.Retry(d, list[saga.Record](r, service.KindSaga.Name, name))
 	})
 }
 

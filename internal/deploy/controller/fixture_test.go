@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -21,7 +22,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
@@ -123,9 +123,9 @@ func (r *fixture) start(o options) *replica {
 	}
 	c.Elector = leader.New(election)
 	c.Controller = controller.New(c.Elector, cfg)
-	tasks := []leader.Task{c.Task()}
+	tasks := []leader.Component{c}
 	if o.peer != nil {
-		tasks = append(tasks, leader.Task{Run: func(ctx context.Context, t *leader.Term) { o.peer(ctx, t, c.State()) }})
+		tasks = append(tasks, leader.Func(func(ctx context.Context, t *leader.Term) { o.peer(ctx, t, c.State()) }))
 	}
 	go func() {
 		defer close(c.done)
@@ -194,7 +194,7 @@ func testLog(t *testing.T) *slog.Logger {
 // write edits the service's desired state as the API would.
 func (r *fixture) write(name string, edit func(d *service.Desired)) service.Desired {
 	r.t.Helper()
-	doc, _ := r.store.Get(r.t.Context(), store.Key{Kind: service.KindDesired, Name: name})
+	doc, _ := r.store.Get(r.t.Context(), store.Key{Kind: service.KindDesired.Name, Name: name})
 	d := service.Desired{Service: name, Instances: 1, Template: service.Template{Command: []string{"run"}}}
 	if doc.Version != 0 {
 		decode(r.t, doc, &d)
@@ -205,7 +205,7 @@ func (r *fixture) write(name string, edit func(d *service.Desired)) service.Desi
 	d.Generation++
 	d.RequestedGeneration = 0
 	edit(&d)
-	r.put(store.Key{Kind: service.KindDesired, Name: name}, doc.Version, d)
+	r.put(store.Key{Kind: service.KindDesired.Name, Name: name}, doc.Version, d)
 	return d
 }
 
@@ -291,14 +291,14 @@ func list[T any](r *fixture, kind, service string) []T {
 }
 
 func (r *fixture) catalog(name string) service.Catalog {
-	c, _ := get[service.Catalog](r, service.KindCatalog, name)
+	c, _ := get[service.Catalog](r, service.KindCatalog.Name, name)
 	return c
 }
 
 // deploySaga returns the service's latest deploy.
 func (r *fixture) deploySaga(name string) saga.Record {
 	var newest saga.Record
-	for _, s := range list[saga.Record](r, service.KindSaga, name) {
+	for _, s := range list[saga.Record](r, service.KindSaga.Name, name) {
 		if s.Kind == service.WorkDeploy && !s.Started.Before(newest.Started) {
 			newest = s
 		}
@@ -334,7 +334,7 @@ func (r *fixture) awaitServing(d time.Duration, name, revision string) {
 // returns "" if there is none.
 func (r *fixture) inconsistency(name string) string {
 	c := r.catalog(name)
-	routes, _ := get[service.Routes](r, service.KindRoutes, name)
+	routes, _ := get[service.Routes](r, service.KindRoutes.Name, name)
 	if len(c.Traffic) == 0 {
 		return "the catalog has no traffic"
 	}
@@ -417,7 +417,7 @@ func (r *fixture) dump() string {
 	docs, _, _ := r.store.List(r.t.Context(), store.Query{})
 	var b strings.Builder
 	for _, d := range docs {
-		if d.Kind != event.KindEvent && d.Kind != leader.Kind {
+		if d.Kind != event.KindEvent.Name && d.Kind != leader.Kind.Name {
 			fmt.Fprintf(&b, "%s@%d %s\n", d.Key, d.Version, d.Body)
 		}
 	}

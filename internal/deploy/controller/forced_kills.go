@@ -22,7 +22,7 @@ const maxQueuedKills = 256
 // RecordForcedKill adds an event about an instance that outlasted its grace period. It does not block.
 // At most one event is added for each revision and [service.ExitEventInterval].
 func (c *Controller) RecordForcedKill(i fleet.Instance) {
-	if t := c.currentTerm(); t != nil {
+	if t := c.term.Load(); t != nil {
 		t.cluster.kills.add(i.Service)
 		select {
 		case t.kills.queue <- i:
@@ -88,7 +88,7 @@ func (k *killRecorder) record(ctx context.Context, i fleet.Instance) {
 		return
 	}
 	write := k.writer.eventWrite(i.Service, saga.Record{Generation: s.Desired.Value.Generation, Subject: i.Revision}, "instance", message)
-	if _, err := k.writer.commit(ctx, write, requireUnchanged(service.KindDesired, i.Service, s.Desired)); err != nil {
+	if _, err := k.writer.commit(ctx, write, requireUnchanged(service.KindDesired.Name, i.Service, s.Desired)); err != nil {
 		k.log.Warn("cannot record a forced kill", "service", i.Service, "slot", i.Slot, "error", err)
 	}
 }

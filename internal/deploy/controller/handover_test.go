@@ -64,8 +64,8 @@ func TestSharedGroup_HandoverIsAtomic(t *testing.T) {
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		one, two := r.forbidOutage("hello", "g1"), r.forbidOutage("hello", "g2")
 		p.hook = func(_ int, a store.Transaction) {
-			if writes(service.KindRoutes, "hello")(a) {
-				routes, _ := get[service.Routes](r, service.KindRoutes, "hello")
+			if writes(service.KindRoutes.Name, "hello")(a) {
+				routes, _ := get[service.Routes](r, service.KindRoutes.Name, "hello")
 				plans = append(plans, routes)
 			}
 		}
@@ -185,7 +185,7 @@ func TestExclusive_BlockedByUnreachableGateway(t *testing.T) {
 		first := r.live("hello-00001")[0].ID
 		r.deployExclusive("hello", "two")
 		r.within(time.Minute, "the attempt fails", func() bool { return r.deploySaga("hello").State == saga.Waiting })
-		for _, e := range list[event.Event](r, event.KindEvent, "hello") {
+		for _, e := range list[event.Event](r, event.KindEvent.Name, "hello") {
 			if strings.Contains(e.Text, "requests queued") {
 				t.Errorf("the handover started: %s", e.Text)
 			}
@@ -216,7 +216,7 @@ func TestExclusive_BlockedByUnreachableHost(t *testing.T) {
 		stopOverlapCheck, one := r.forbidMixedRevisions("hello"), r.forbidOutage("hello", "g1")
 		r.deployExclusive("hello", "two")
 		time.Sleep(time.Minute)
-		for _, e := range list[event.Event](r, event.KindEvent, "hello") {
+		for _, e := range list[event.Event](r, event.KindEvent.Name, "hello") {
 			if strings.Contains(e.Text, "requests queued") {
 				t.Errorf("the handover started: %s", e.Text)
 			}

@@ -70,7 +70,7 @@ func TestBadHost_InstancesMoveAndTheHostIsFlagged(t *testing.T) {
 					if len(running) != tc.instances || slices.ContainsFunc(running, func(i fleet.Instance) bool { return i.State != fleet.InstanceLive }) {
 						t.Fatalf("want %d live instances\n%s", tc.instances, r.dump())
 					}
-					for _, s := range list[saga.Record](r, service.KindSaga, "hello") {
+					for _, s := range list[saga.Record](r, service.KindSaga.Name, "hello") {
 						if s.State != saga.Done || s.Attempt > 1 {
 							t.Errorf("operation = %+v, want success at the first attempt", s)
 						}

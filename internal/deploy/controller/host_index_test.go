@@ -64,8 +64,8 @@ func TestHostUsage_MatchesFullScan(t *testing.T) {
 				r.Slots = append(r.Slots, service.Slot{Host: host})
 			}
 			w := rapid.SampledFrom([]store.Write{
-				putRevision(service.Doc[service.Revision]{Value: r}), deleteDoc(key(service.KindRevision, r.Name), 0),
-				put(key(service.KindCatalog, name), 0, service.Catalog{Latest: r.Name}), put(key(service.KindCatalog, name), 0, service.Catalog{Warm: r.Name}),
+				putRevision(service.Doc[service.Revision]{Value: r}), deleteDoc(key(service.KindRevision.Name, r.Name), 0),
+				put(key(service.KindCatalog.Name, name), 0, service.Catalog{Latest: r.Name}), put(key(service.KindCatalog.Name, name), 0, service.Catalog{Warm: r.Name}),
 			}).Draw(t, "write")
 			change := store.Change{Document: store.Document{Key: w.Key, Version: version, Body: w.Body}, Deleted: w.Delete}
 			if stored[w.Key] = change.Document; w.Delete {
@@ -167,8 +167,8 @@ func TestRestingServices_EndRestWhenPlanMayChange(t *testing.T) {
 		"crash loop":    {change: editFirst(func(i *fleet.Instance) { i.EarlyExits = 5 })},
 		"other slot":    {change: editFirst(func(i *fleet.Instance) { i.Slot = "s0-00001.999" })},
 		"other service": {change: editFirst(func(i *fleet.Instance) { i.Service = "other" })},
-		"new records":   {change: commit(put(key(service.KindDesired, "s0"), 0, service.Desired{Service: "s0"}))},
-		"drain":         {change: commit(put(key(service.KindHost, "host-0000"), 0, fleet.Host{Draining: true}))},
+		"new records":   {change: commit(put(key(service.KindDesired.Name, "s0"), 0, service.Desired{Service: "s0"}))},
+		"drain":         {change: commit(put(key(service.KindHost.Name, "host-0000"), 0, fleet.Host{Draining: true}))},
 		"time limit":    {change: func(*leaderTerm, *changingHosts) { time.Sleep(maxRest) }},
 		"silent host": {change: func(_ *leaderTerm, h *changingHosts) {
 			h.states[0].SinceLastSeen = fleet.UnreachableAfter

@@ -23,7 +23,7 @@ func (h *housekeeper) markGenerationApplied(ctx context.Context) error {
 	c := s.Catalog
 	c.Value.ObservedGeneration = s.Desired.Value.Generation
 	c.Value.Instances, c.Value.Autoscaling = s.EffectiveDesired().Instances, s.EffectiveDesired().Autoscaling
-	_, err := h.op.commit(ctx, putCatalog(c), requireUnchanged(service.KindDesired, h.op.service, s.Desired))
+	_, err := h.op.commit(ctx, putCatalog(c), requireUnchanged(service.KindDesired.Name, h.op.service, s.Desired))
 	return err
 }
 
@@ -46,7 +46,7 @@ func (h *housekeeper) recordNeedsOperator(ctx context.Context, work service.Work
 func (h *housekeeper) advanceSagaGeneration(ctx context.Context, work service.Work) error {
 	r := work.Saga
 	r.Generation = h.op.snapshot().Desired.Value.Generation
-	_, err := h.op.commit(ctx, put(key(service.KindSaga, r.ID), work.SagaVersion, r))
+	_, err := h.op.commit(ctx, put(key(service.KindSaga.Name, r.ID), work.SagaVersion, r))
 	return err
 }
 
@@ -63,13 +63,13 @@ func (h *housekeeper) trimHistory(ctx context.Context) error {
 	e := h.op.snapshot().ExcessHistory()
 	var deletes []any
 	for _, d := range e.Revisions {
-		deletes = append(deletes, deleteDoc(key(service.KindRevision, d.Value.Name), d.Version))
+		deletes = append(deletes, deleteDoc(key(service.KindRevision.Name, d.Value.Name), d.Version))
 	}
 	for _, d := range e.Sagas {
-		deletes = append(deletes, deleteDoc(key(service.KindSaga, d.Value.ID), d.Version))
+		deletes = append(deletes, deleteDoc(key(service.KindSaga.Name, d.Value.ID), d.Version))
 	}
 	for _, d := range e.Events {
-		deletes = append(deletes, deleteDoc(key(event.KindEvent, d.Value), d.Version))
+		deletes = append(deletes, deleteDoc(key(event.KindEvent.Name, d.Value), d.Version))
 	}
 	_, err := h.op.commit(ctx, deletes[:min(len(deletes), maxBatchSize)]...)
 	return err
@@ -78,9 +78,9 @@ func (h *housekeeper) trimHistory(ctx context.Context) error {
 // releaseHostNames frees the HTTP host names that the service reserved but no longer uses.
 func (h *housekeeper) releaseHostNames(ctx context.Context) error {
 	s := h.op.snapshot()
-	staged := []any{requireUnchanged(service.KindDesired, h.op.service, s.Desired), requireUnchanged(service.KindRoutes, h.op.service, s.Routes)}
+	staged := []any{requireUnchanged(service.KindDesired.Name, h.op.service, s.Desired), requireUnchanged(service.KindRoutes.Name, h.op.service, s.Routes)}
 	for _, c := range s.UnusedClaims() {
-		staged = append(staged, deleteDoc(key(service.KindHostName, c.Value), c.Version))
+		staged = append(staged, deleteDoc(key(service.KindHostName.Name, c.Value), c.Version))
 	}
 	_, err := h.op.commit(ctx, staged...)
 	return err
@@ -89,7 +89,7 @@ func (h *housekeeper) releaseHostNames(ctx context.Context) error {
 // deleteRoutes removes a deleted service's routes record, which was kept to notify gateways.
 func (h *housekeeper) deleteRoutes(ctx context.Context) error {
 	s := h.op.snapshot()
-	_, err := h.op.commit(ctx, deleteDoc(key(service.KindRoutes, h.op.service), s.Routes.Version), requireUnchanged(service.KindDesired, h.op.service, s.Desired))
+	_, err := h.op.commit(ctx, deleteDoc(key(service.KindRoutes.Name, h.op.service), s.Routes.Version), requireUnchanged(service.KindDesired.Name, h.op.service, s.Desired))
 	return err
 }
 

@@ -14,7 +14,7 @@ import (
 
 // overwriteRoutes routes all traffic to the revision, bypassing the controller.
 func (r *fixture) overwriteRoutes(name, revision string) {
-	doc, err := r.store.Get(r.t.Context(), store.Key{Kind: service.KindRoutes, Name: name})
+	doc, err := r.store.Get(r.t.Context(), store.Key{Kind: service.KindRoutes.Name, Name: name})
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -22,14 +22,14 @@ func (r *fixture) overwriteRoutes(name, revision string) {
 	decode(r.t, doc, &routes)
 	uid := r.revision(revision).UID
 	routes.Current.Splits = []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}, RevisionUIDs: []string{uid}}}
-	r.put(store.Key{Kind: service.KindRoutes, Name: name}, doc.Version, routes)
+	r.put(store.Key{Kind: service.KindRoutes.Name, Name: name}, doc.Version, routes)
 }
 
 // checkCatalogMatchesRoutes fails the test if the catalog and the routes have different primary
 // revisions.
 func (r *fixture) checkCatalogMatchesRoutes(name string) {
 	c, p := r.catalog(name), service.Routes{}
-	p, _ = get[service.Routes](r, service.KindRoutes, name)
+	p, _ = get[service.Routes](r, service.KindRoutes.Name, name)
 	if len(p.Current.Splits) == 0 || p.Current.Splits[0].Revision != service.Primary(c.Traffic) {
 		r.t.Errorf("catalog traffic = %s, but published routes = %s", c.TrafficSummary(), service.RouteText(p.Current))
 	}
@@ -37,13 +37,13 @@ func (r *fixture) checkCatalogMatchesRoutes(name string) {
 
 func TestDeploy_FinalizeRepublishesChangedRoutes(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
-		p := &faultStore{from: writes(service.KindRevision, "hello-00002")}
+		p := &faultStore{from: writes(service.KindRevision.Name, "hello-00002")}
 		edited := false
 		p.hook = func(n int, a store.Transaction) {
 			if n == 6 { // the routes are acknowledged, and the catalog is written next
 				edited = true
 				r.overwriteRoutes("hello", "hello-00001")
-			} else if edited && writes(service.KindCatalog, "hello")(a) {
+			} else if edited && writes(service.KindCatalog.Name, "hello")(a) {
 				r.checkCatalogMatchesRoutes("hello")
 			}
 		}
@@ -61,12 +61,12 @@ func TestDeploy_FinalizeRepublishesChangedRoutes(t *testing.T) {
 func TestRollback_RecordsOnlyPublishedRoutes(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
 		var requested, edited bool
-		p := &faultStore{from: func(a store.Transaction) bool { return requested && writes(service.KindRoutes, "hello")(a) }}
+		p := &faultStore{from: func(a store.Transaction) bool { return requested && writes(service.KindRoutes.Name, "hello")(a) }}
 		p.hook = func(n int, a store.Transaction) {
 			if n == 2 { // the routes are acknowledged, and the catalog is written next
 				edited = true
 				r.overwriteRoutes("hello", "hello-00002")
-			} else if edited && writes(service.KindCatalog, "hello")(a) {
+			} else if edited && writes(service.KindCatalog.Name, "hello")(a) {
 				r.checkCatalogMatchesRoutes("hello")
 			}
 		}
@@ -89,7 +89,7 @@ func TestRollback_RecordsOnlyPublishedRoutes(t *testing.T) {
 
 func TestDeploy_UndoWaitsForGateways(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
-		p := &faultStore{from: writes(service.KindRevision, "hello-00002"), at: 7, mode: errorBeforeCommit}
+		p := &faultStore{from: writes(service.KindRevision.Name, "hello-00002"), at: 7, mode: errorBeforeCommit}
 		p.hook = func(n int, _ store.Transaction) {
 			if n == 6 { // the routes are acknowledged, and the catalog is written next
 				r.gateways.Gateway("g1").SetLag(2 * time.Second)
@@ -166,7 +166,7 @@ func TestDeploy_FinalizeRetriesOnConcurrentWrite(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
 		records := 0
 		recorded := func(a store.Transaction) bool {
-			return writes(service.KindRevision, "hello-00002")(a) && writes(service.KindCatalog, "hello")(a)
+			return writes(service.KindRevision.Name, "hello-00002")(a) && writes(service.KindCatalog.Name, "hello")(a)
 		}
 		b := &hookStore{
 			before: func(a store.Transaction) {

@@ -5,11 +5,11 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
@@ -28,7 +28,7 @@ func (j *journal) Save(ctx context.Context, r saga.Record, expectedVersion uint6
 	for _, a := range progressEvents(before.Value, r) {
 		staged = append(staged, j.op.eventWrite(r, "step", a))
 	}
-	k := key(service.KindSaga, r.ID)
+	k := key(service.KindSaga.Name, r.ID)
 	if r.Kind == service.WorkDelete && r.State == saga.Done {
 		staged = append(staged, deleteDoc(k, expectedVersion)) // a finished deletion removes its own record
 	} else {
@@ -38,7 +38,7 @@ func (j *journal) Save(ctx context.Context, r saga.Record, expectedVersion uint6
 		// A teardown erases the history, so it must not add to it.
 		staged = slices.DeleteFunc(slices.Clone(staged), func(x any) bool {
 			w, ok := x.(store.Write)
-			return ok && w.Kind == event.KindEvent && !w.Delete
+			return ok && w.Kind == event.KindEvent.Name && !w.Delete
 		})
 	}
 	release, err := j.op.cluster.reserveMemory(ctx, j.op.snapshot(), staged)
@@ -51,7 +51,7 @@ func (j *journal) Save(ctx context.Context, r saga.Record, expectedVersion uint6
 
 // Load reads a saga's record and its store version. The version is zero if there is no record.
 func (j *journal) Load(ctx context.Context, id string) (saga.Record, uint64, error) {
-	r, version, found, err := records.Get[saga.Record](ctx, j.store, service.KindSaga, id)
+	r, version, found, err := records.Get(ctx, j.store, service.KindSaga, id)
 	if !found {
 		return r, 0, err
 	}

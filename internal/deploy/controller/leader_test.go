@@ -7,12 +7,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -31,7 +31,7 @@ func (a *stalledStore) Apply(ctx context.Context, ap store.Transaction) (store.R
 	a.mu.Lock()
 	stalled := a.stalled
 	a.mu.Unlock()
-	if stalled && writes(leader.Kind, "heartbeat")(ap) {
+	if stalled && writes(leader.Kind.Name, "heartbeat")(ap) {
 		return store.Result{}, nil
 	}
 	res, err := a.Store.Apply(ctx, ap)

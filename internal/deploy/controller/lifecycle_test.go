@@ -7,15 +7,15 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 func (r *fixture) revision(name string) service.Revision {
-	v, _ := get[service.Revision](r, service.KindRevision, name)
+	v, _ := get[service.Revision](r, service.KindRevision.Name, name)
 	return v
 }
 
@@ -76,7 +76,7 @@ func TestRestart_ReplacesOneSlotAtATime(t *testing.T) {
 			return old() == 0 && len(r.live("hello-00001")) == 3 && r.catalog("hello").ObservedGeneration == 2 && r.revision("hello-00001").RestartGeneration == 1
 		})
 		stop()
-		if n := len(list[service.Revision](r, service.KindRevision, "hello")); n != 1 {
+		if n := len(list[service.Revision](r, service.KindRevision.Name, "hello")); n != 1 {
 			t.Errorf("revisions = %d, want 1", n)
 		}
 	})
@@ -87,7 +87,7 @@ func TestHostNames_ArePublishedAndReleased(t *testing.T) {
 		r.start(options{})
 		r.deploy("hello", "one")
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
-		r.put(store.Key{Kind: service.KindHostName, Name: "shop.example.com"}, 0, service.HostNameClaim{Service: "hello"})
+		r.put(store.Key{Kind: service.KindHostName.Name, Name: "shop.example.com"}, 0, service.HostNameClaim{Service: "hello"})
 		r.write("hello", func(d *service.Desired) { d.HostNames = []string{"shop.example.com"} })
 		r.within(5*time.Second, "the host name is routed", func() bool {
 			route, _ := r.gateways.Gateway("g1").Table().Route("hello")
@@ -95,7 +95,7 @@ func TestHostNames_ArePublishedAndReleased(t *testing.T) {
 		})
 		r.write("hello", func(d *service.Desired) { d.HostNames = nil })
 		r.within(10*time.Second, "the host name is released", func() bool {
-			_, claimed := get[service.HostNameClaim](r, service.KindHostName, "shop.example.com")
+			_, claimed := get[service.HostNameClaim](r, service.KindHostName.Name, "shop.example.com")
 			return !claimed
 		})
 	})
@@ -111,7 +111,7 @@ func (r *fixture) delete(name string) {
 func (r *fixture) recordCount(name string) (n int) {
 	docs, _, _ := r.store.List(r.t.Context(), store.Query{})
 	for _, d := range docs {
-		if d.Kind == service.KindRoutes || d.Kind == leader.Kind || d.Kind == service.KindGateway || d.Kind == service.KindHost {
+		if d.Kind == service.KindRoutes.Name || d.Kind == leader.Kind.Name || d.Kind == service.KindGateway.Name || d.Kind == service.KindHost.Name {
 			continue
 		}
 		if d.Name == name || len(d.Name) > len(name) && d.Name[:len(name)] == name && (d.Name[len(name)] == '.' || d.Name[len(name)] == '-') {
@@ -176,7 +176,7 @@ func TestDelete_WaitsForGatewayToPersist(t *testing.T) {
 			t.Error("the service was deleted while g2 has its routes on disk")
 		}
 		waiting := false
-		for _, s := range list[saga.Record](r, service.KindSaga, "hello") {
+		for _, s := range list[saga.Record](r, service.KindSaga.Name, "hello") {
 			waiting = waiting || s.Kind == service.WorkDelete && strings.Contains(s.Error, "gateway g2 may still route to it")
 		}
 		if !waiting {
@@ -185,7 +185,7 @@ func TestDelete_WaitsForGatewayToPersist(t *testing.T) {
 		r.gateways.Gateway("g2").FailPersist(nil)
 		r.deploy("other", "one") // makes the gateway persist a new table
 		r.within(10*time.Minute, "the service and its routes are deleted", func() bool {
-			_, ok := get[service.Routes](r, service.KindRoutes, "hello")
+			_, ok := get[service.Routes](r, service.KindRoutes.Name, "hello")
 			return !ok && r.recordCount("hello") == 0
 		})
 	})
@@ -206,14 +206,14 @@ func TestDelete_KeepsConcurrentDeploy(t *testing.T) {
 		r.deploy("hello", "one")
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		for i := range 500 {
-			r.put(store.Key{Kind: event.KindEvent, Name: fmt.Sprintf("hello.0%025d", i)}, 0, event.Event{Service: "hello", Text: "padding"})
+			r.put(store.Key{Kind: event.KindEvent.Name, Name: fmt.Sprintf("hello.0%025d", i)}, 0, event.Event{Service: "hello", Text: "padding"})
 		}
 		r.delete("hello")
 		r.within(60*time.Second, "the newer generation is applied", func() bool {
 			s := r.deploySaga("hello")
 			return s.State == saga.Done && s.Generation == 3 && r.inconsistency("hello") == ""
 		})
-		d, ok := get[service.Desired](r, service.KindDesired, "hello")
+		d, ok := get[service.Desired](r, service.KindDesired.Name, "hello")
 		if !ok || d.Deleted || d.Generation != 3 {
 			t.Errorf("desired state = %+v, want generation 3", d)
 		}
@@ -236,8 +236,8 @@ func TestDeploy_RecordCountIsBounded(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		stop()
-		revs, sagas := list[service.Revision](r, service.KindRevision, "hello"), list[saga.Record](r, service.KindSaga, "hello")
-		events := list[event.Event](r, event.KindEvent, "hello")
+		revs, sagas := list[service.Revision](r, service.KindRevision.Name, "hello"), list[saga.Record](r, service.KindSaga.Name, "hello")
+		events := list[event.Event](r, event.KindEvent.Name, "hello")
 		if len(revs) > 26 || len(sagas) > 26 || len(events) > 550 {
 			t.Errorf("too many records: %d revisions, %d sagas, %d events", len(revs), len(sagas), len(events))
 		}
@@ -248,7 +248,7 @@ func TestDeploy_RecordCountIsBounded(t *testing.T) {
 		if n != 1 {
 			t.Errorf("instances = %d, want 1", n)
 		}
-		routes, _ := get[service.Routes](r, service.KindRoutes, "hello")
+		routes, _ := get[service.Routes](r, service.KindRoutes.Name, "hello")
 		if len(routes.Earlier) > 2 {
 			t.Errorf("earlier plans = %d, want at most 2", len(routes.Earlier))
 		}

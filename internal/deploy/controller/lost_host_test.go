@@ -35,7 +35,7 @@ func TestExclusive_HandoverWaitsUntilTheLostHostIsRetired(t *testing.T) {
 		r.deployExclusive("hello", "two")
 		r.within(time.Second, "requests are queued", func() bool { return r.queueing("hello", "g1") })
 		queued := time.Now()
-		routes, _ := get[service.Routes](r, service.KindRoutes, "hello")
+		routes, _ := get[service.Routes](r, service.KindRoutes.Name, "hello")
 		if until, err := time.Parse(time.RFC3339, r.deploySaga("hello").Effects[service.EffectQueueUntil]); err != nil || until.Before(queued.Add(30*time.Second)) || time.Since(routes.At) > time.Second {
 			t.Errorf("queueing from %s until %s (%v), want at least 30s from now", routes.At, until, err)
 		}
@@ -131,7 +131,7 @@ func TestRestore_AlertResolvesWhenGatewaysSync(t *testing.T) {
 		r.gateways.Gateway("g2").Heal()
 		r.within(10*time.Second, "the alert resolves", func() bool { return !older() })
 		events := 0
-		for _, e := range list[event.Event](r, event.KindEvent, "hello") {
+		for _, e := range list[event.Event](r, event.KindEvent.Name, "hello") {
 			if e.Kind == "store" && strings.Contains(e.Text, "host c has seen epoch 7") {
 				events++
 			}

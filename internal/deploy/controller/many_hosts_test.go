@@ -80,7 +80,7 @@ func TestZoneLoss_ReplacesInstancesInOneAttempt(t *testing.T) {
 			time.Sleep(600 * time.Millisecond)
 		}
 		time.Sleep(40 * time.Second)
-		scales := slices.DeleteFunc(list[saga.Record](r, service.KindSaga, "hello"), func(s saga.Record) bool { return s.Kind != service.WorkScale })
+		scales := slices.DeleteFunc(list[saga.Record](r, service.KindSaga.Name, "hello"), func(s saga.Record) bool { return s.Kind != service.WorkScale })
 		if len(scales) != 1 || scales[0].State != saga.Done || scales[0].Attempt != 1 || len(r.processesOf("hello")) != 24 {
 			r.t.Errorf("%d instances run after %+v; want 24 after one attempt", len(r.processesOf("hello")), scales)
 		}

@@ -9,12 +9,13 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
@@ -44,7 +45,7 @@ type membership struct {
 // to the gateway before it returns. It fails with errcode.Unavailable if this replica is not the
 // leader.
 func (c *Controller) AdmitGateway(ctx context.Context, g routing.GatewayState) (view.Epoch, error) {
-	t, err := c.awaitTerm(ctx)
+	t, err := c.term.Await(ctx, c.elector)
 	if err != nil {
 		return view.Epoch{}, err
 	}
@@ -74,7 +75,7 @@ func (m *membership) admitGateway(ctx context.Context, g routing.GatewayState) (
 		if old.Version != 0 && next == old.Value {
 			return m.leadership.Epoch(), nil
 		}
-		_, err := m.writer.commit(ctx, put(key(service.KindGateway, g.Name), old.Version, next))
+		_, err := m.writer.commit(ctx, put(key(service.KindGateway.Name, g.Name), old.Version, next))
 		if err == nil {
 			return m.leadership.Epoch(), nil
 		}
@@ -87,7 +88,7 @@ func (m *membership) admitGateway(ctx context.Context, g routing.GatewayState) (
 // AdmitHost registers a connecting host and returns the leader's epoch. peerEpoch is the highest
 // epoch that the host has seen; it can reveal that the store was restored from a backup.
 func (c *Controller) AdmitHost(ctx context.Context, h fleet.Host, peerEpoch view.Epoch) (view.Epoch, error) {
-	t, err := c.awaitTerm(ctx)
+	t, err := c.term.Await(ctx, c.elector)
 	if err != nil {
 		return view.Epoch{}, err
 	}
@@ -107,7 +108,7 @@ func (c *Controller) AdmitHost(ctx context.Context, h fleet.Host, peerEpoch view
 		if old.Version != 0 && h == old.Value {
 			return t.leadership.Epoch(), nil
 		}
-		_, err := t.writer.commit(ctx, put(key(service.KindHost, h.Name), old.Version, h))
+		_, err := t.writer.commit(ctx, put(key(service.KindHost.Name, h.Name), old.Version, h))
 		if err == nil {
 			return t.leadership.Epoch(), nil
 		}
@@ -120,7 +121,7 @@ func (c *Controller) AdmitHost(ctx context.Context, h fleet.Host, peerEpoch view
 // AdmitProber returns an error if this replica cannot accept a connecting prober. peerEpoch is the
 // highest epoch that the prober has seen; it can reveal that the store was restored from a backup.
 func (c *Controller) AdmitProber(ctx context.Context, name string, peerEpoch view.Epoch) error {
-	t, err := c.awaitTerm(ctx)
+	t, err := c.term.Await(ctx, c.elector)
 	if err != nil {
 		return err
 	}
@@ -146,7 +147,7 @@ func (m *membership) trackLostHosts(w *service.ClusterState) {
 
 // DeregisterGateway removes a gateway that has shut down cleanly.
 func (c *Controller) DeregisterGateway(ctx context.Context, name string) error {
-	if t := c.currentTerm(); t != nil {
+	if t := c.term.Load(); t != nil {
 		return t.members.removeGateway(ctx, name, "shut down")
 	}
 	return c.elector.NotLeaderError()
@@ -156,7 +157,7 @@ func (c *Controller) DeregisterGateway(ctx context.Context, name string) error {
 // extraWrites in the same transaction. It fails with errcode.NotFound for an unknown gateway, and
 // with errcode.Conflict for one that is still reachable.
 func (c *Controller) RetireGateway(ctx context.Context, name string, extraWrites ...store.Write) error {
-	t := c.currentTerm()
+	t := c.term.Load()
 	if t == nil {
 		return c.elector.NotLeaderError()
 	}
@@ -199,7 +200,7 @@ func (m *membership) removeGateway(ctx context.Context, name, reason string, ext
 		if old.Version == 0 {
 			return nil
 		}
-		_, err := m.writer.commit(ctx, deleteDoc(key(service.KindGateway, name), old.Version), extraWrites)
+		_, err := m.writer.commit(ctx, deleteDoc(key(service.KindGateway.Name, name), old.Version), extraWrites)
 		if err == nil {
 			m.log.Info("gateway removed", "gateway", name, "reason", reason)
 			m.alerts.resolveGateway(name)
@@ -278,7 +279,7 @@ func (m *membership) persistAcks(ctx context.Context) {
 		if next == old.Value {
 			continue
 		}
-		if _, err := m.writer.commit(ctx, put(key(service.KindGateway, g.Name), old.Version, next)); err != nil && ctx.Err() == nil {
+		if _, err := m.writer.commit(ctx, put(key(service.KindGateway.Name, g.Name), old.Version, next)); err != nil && ctx.Err() == nil {
 			m.log.Warn("cannot store the gateway's acknowledged route table version", "gateway", g.Name, "error", err)
 		}
 	}
@@ -313,12 +314,12 @@ func (m *membership) updateClusterAlerts(w *service.ClusterState) {
 // errcode.Unavailable while its instances may still be serving. A revoked host gets no traffic, so it
 // can be retired immediately.
 func (c *Controller) RetireHost(ctx context.Context, name string, extraWrites ...store.Write) error {
-	t, err := c.awaitTerm(ctx)
+	t, err := c.term.Await(ctx, c.elector)
 	if err != nil {
 		return err
 	}
 	// Read the store, because the cache may not have a revocation that was just acknowledged.
-	_, err = c.cfg.Store.Get(ctx, key(service.KindRevoked, revokedHostPrefix+name))
+	_, err = c.cfg.Store.Get(ctx, key(identity.KindRevocation.Name, revokedHostPrefix+name))
 	if err != nil && !errors.Is(err, store.ErrNotFound) {
 		return fmt.Errorf("cannot retire host %s: %w", name, err)
 	}
@@ -336,7 +337,7 @@ func (c *Controller) RetireHost(ctx context.Context, name string, extraWrites ..
 		if w := t.cluster.clusterState(); w.Hosts[name].Reported || !t.cluster.mayHaveLostVolumesOf(name, w) {
 			next.DeclaredVolumes = ""
 		}
-		_, err := t.writer.commit(ctx, put(key(service.KindHost, name), old.Version, next), extraWrites)
+		_, err := t.writer.commit(ctx, put(key(service.KindHost.Name, name), old.Version, next), extraWrites)
 		if err == nil {
 			c.cfg.Logger.Info("host retired", "host", name)
 			return nil
@@ -350,7 +351,7 @@ func (c *Controller) RetireHost(ctx context.Context, name string, extraWrites ..
 // DrainHost starts or cancels a drain. A draining host gets no new instances, and its existing ones
 // move to other hosts. DrainHost is idempotent and fails with errcode.NotFound for an unknown host.
 func (c *Controller) DrainHost(ctx context.Context, name string, drain bool) error {
-	t, err := c.awaitTerm(ctx)
+	t, err := c.term.Await(ctx, c.elector)
 	if err != nil {
 		return err
 	}
@@ -366,7 +367,7 @@ func (c *Controller) DrainHost(ctx context.Context, name string, drain bool) err
 		} else if old.Value.Draining {
 			return nil
 		}
-		_, err := t.writer.commit(ctx, put(key(service.KindHost, name), old.Version, next))
+		_, err := t.writer.commit(ctx, put(key(service.KindHost.Name, name), old.Version, next))
 		if err == nil {
 			c.cfg.Logger.Info("host drain state changed", "host", name, "drain", drain)
 			return nil

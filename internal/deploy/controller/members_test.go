@@ -55,7 +55,7 @@ func TestGateway_ExpiresOnlyWhileOthersAreReachable(t *testing.T) {
 	withCluster(t, 3, func(r *fixture) {
 		c := r.start(options{})
 		known := func(name string) bool {
-			_, ok := get[service.Gateway](r, service.KindGateway, name)
+			_, ok := get[service.Gateway](r, service.KindGateway.Name, name)
 			return ok
 		}
 		r.within(5*time.Second, "all gateways register", func() bool { return known("g1") && known("g2") && known("g3") })
@@ -112,7 +112,7 @@ func TestRetireGateway_UnblocksCollection(t *testing.T) {
 		if err := r.gateways.Gateway("g1").Deregister(r.t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if _, ok := get[service.Gateway](r, service.KindGateway, "g1"); ok {
+		if _, ok := get[service.Gateway](r, service.KindGateway.Name, "g1"); ok {
 			t.Error("g1 is registered after deregistering")
 		}
 	})
@@ -126,7 +126,7 @@ func TestRetireGateway_RejectsConnectedGateway(t *testing.T) {
 		if err := c.RetireGateway(r.t.Context(), "g2"); !errors.Is(err, errcode.Conflict) || !strings.Contains(err.Error(), "g2: it is connected") {
 			t.Errorf("RetireGateway = %v, want Conflict", err)
 		}
-		if _, ok := get[service.Gateway](r, service.KindGateway, "g2"); !ok {
+		if _, ok := get[service.Gateway](r, service.KindGateway.Name, "g2"); !ok {
 			t.Error("a connected gateway was removed")
 		}
 		r.gateways.Gateway("g2").Stop()
@@ -148,19 +148,19 @@ func TestRetireGateway_ResumedGatewayIsReadmitted(t *testing.T) {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Minute)
-		if _, ok := get[service.Gateway](r, service.KindGateway, "g2"); ok {
+		if _, ok := get[service.Gateway](r, service.KindGateway.Name, "g2"); ok {
 			t.Error("g2 was re-registered while unreachable")
 		}
 		r.gateways.Gateway("g2").HealWithoutReconnect()
 		r.within(10*time.Second, "g2 is re-registered", func() bool {
-			_, ok := get[service.Gateway](r, service.KindGateway, "g2")
+			_, ok := get[service.Gateway](r, service.KindGateway.Name, "g2")
 			return ok
 		})
 		if err := r.gateways.Gateway("g1").Deregister(r.t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Minute)
-		if _, ok := get[service.Gateway](r, service.KindGateway, "g1"); ok {
+		if _, ok := get[service.Gateway](r, service.KindGateway.Name, "g1"); ok {
 			t.Error("g1 is registered after deregistering")
 		}
 	})
@@ -213,7 +213,7 @@ func TestDeploy_WaitsForJoiningGateway(t *testing.T) {
 
 func TestReconcile_CorruptRecordDoesNotBlockOthers(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
-		bad := store.Key{Kind: service.KindDesired, Name: "s3"}
+		bad := store.Key{Kind: service.KindDesired.Name, Name: "s3"}
 		c := r.start(options{})
 		for i := range 10 {
 			name := fmt.Sprintf("s%d", i)
@@ -253,7 +253,7 @@ func TestReconcile_ParksSagaOfNewerVersion(t *testing.T) {
 		r.awaitServing(10*time.Second, "other", "other-00001")
 		a.stop()
 		s := r.deploySaga("hello")
-		doc, _ := r.store.Get(r.t.Context(), store.Key{Kind: service.KindSaga, Name: s.ID})
+		doc, _ := r.store.Get(r.t.Context(), store.Key{Kind: service.KindSaga.Name, Name: s.ID})
 		s.State, s.DefinitionVersion = saga.Running, 99
 		r.put(doc.Key, doc.Version, s)
 		b := r.start(options{})
@@ -277,7 +277,7 @@ func TestRepair_RepublishesModifiedRoutes(t *testing.T) {
 				c := r.start(options{})
 				r.deploy("hello", "one")
 				r.awaitServing(10*time.Second, "hello", "hello-00001")
-				k := store.Key{Kind: service.KindRoutes, Name: "hello"}
+				k := store.Key{Kind: service.KindRoutes.Name, Name: "hello"}
 				doc, _ := r.store.Get(r.t.Context(), k)
 				r.putRaw(k, doc.Version, []byte(body))
 				r.within(3*time.Second, "the routes are repaired", func() bool {
@@ -307,7 +307,7 @@ func TestRepair_ReassignsLostSlots(t *testing.T) {
 		}
 		r.start(options{})
 		r.within(10*time.Second, "the slot is reassigned", func() bool { return len(r.live("hello-00001")) == 1 })
-		if n := len(list[service.Revision](r, service.KindRevision, "hello")); n != 1 {
+		if n := len(list[service.Revision](r, service.KindRevision.Name, "hello")); n != 1 {
 			t.Errorf("revisions = %d, want 1", n)
 		}
 	})
@@ -406,15 +406,15 @@ func TestCollect_FinishesWhenHostReconnects(t *testing.T) {
 		r.awaitServing(10*time.Second, "hello", "hello-00002")
 		r.hosts.Disconnect("b")
 		r.within(60*time.Second, "the first revision is retired", func() bool {
-			rev, _ := get[service.Revision](r, service.KindRevision, "hello-00001")
+			rev, _ := get[service.Revision](r, service.KindRevision.Name, "hello-00001")
 			return rev.State == service.RevisionRetired
 		})
-		if rev, _ := get[service.Revision](r, service.KindRevision, "hello-00001"); len(rev.Leaving) == 0 {
+		if rev, _ := get[service.Revision](r, service.KindRevision.Name, "hello-00001"); len(rev.Leaving) == 0 {
 			t.Fatal("no slot is waiting for the disconnected host")
 		}
 		r.hosts.Connect("b")
 		r.within(60*time.Second, "the leftover instances on host b stop", func() bool {
-			rev, _ := get[service.Revision](r, service.KindRevision, "hello-00001")
+			rev, _ := get[service.Revision](r, service.KindRevision.Name, "hello-00001")
 			return len(r.live("hello-00001")) == 0 && len(rev.Leaving) == 0
 		})
 	})
@@ -500,7 +500,7 @@ func TestRetireGateway_CanceledReadmissionIsNotLogged(t *testing.T) {
 	withCluster(t, 2, func(r *fixture) {
 		var resumed atomic.Bool
 		p := &faultStore{at: 1, mode: crashBefore, from: func(a store.Transaction) bool {
-			return resumed.Load() && writes(service.KindGateway, "g2")(a)
+			return resumed.Load() && writes(service.KindGateway.Name, "g2")(a)
 		}}
 		log := &logBuffer{}
 		c := r.start(options{

@@ -19,7 +19,7 @@ func (c *cluster) reserveMemory(ctx context.Context, s *service.Snapshot, staged
 	var placed []service.Revision
 	for _, item := range staged {
 		w, ok := item.(store.Write)
-		if !ok || w.Kind != service.KindRevision || w.Delete {
+		if !ok || w.Kind != service.KindRevision.Name || w.Delete {
 			continue
 		}
 		before := s.Revision(w.Name).Value

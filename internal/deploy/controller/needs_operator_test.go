@@ -31,7 +31,7 @@ func gauge(t *testing.T, reg *prometheus.Registry, name string) float64 {
 // countEvents counts the service's events with the given kind and text prefix.
 func (r *fixture) countEvents(name, kind, prefix string) int {
 	n := 0
-	for _, e := range list[event.Event](r, event.KindEvent, name) {
+	for _, e := range list[event.Event](r, event.KindEvent.Name, name) {
 		if e.Kind == kind && strings.HasPrefix(e.Text, prefix) {
 			n++
 		}

@@ -56,7 +56,7 @@ func TestOrphan_CanBeDeleted(t *testing.T) {
 			return true
 		})
 		r.within(5*time.Minute, "the service and its routes are deleted", func() bool {
-			_, routes := get[service.Routes](r, service.KindRoutes, "hello")
+			_, routes := get[service.Routes](r, service.KindRoutes.Name, "hello")
 			return r.recordCount("hello") == 0 && !routes && len(r.hosts.Running()) == 0 && len(b.Alerts()) == 0
 		})
 	})

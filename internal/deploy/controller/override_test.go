@@ -13,7 +13,7 @@ import (
 )
 
 func (r *fixture) storeOverride(name, slot string, d time.Duration) {
-	r.put(store.Key{Kind: override.Kind, Name: name}, 0, override.Record{Overrides: []override.Override{{Target: slot, ExpiresAt: time.Now().Add(d)}}})
+	r.put(store.Key{Kind: override.Kind.Name, Name: name}, 0, override.Record{Overrides: []override.Override{{Target: slot, ExpiresAt: time.Now().Add(d)}}})
 }
 
 func TestOverride_IsNotAFailure(t *testing.T) {
@@ -43,7 +43,7 @@ func TestOverride_IsNotAFailure(t *testing.T) {
 		r.storeOverride("hello", oldest.ID, time.Hour)
 		r.delete("hello")
 		r.within(time.Minute, "the overrides are deleted with the service", func() bool {
-			_, found := get[override.Record](r, override.Kind, "hello")
+			_, found := get[override.Record](r, override.Kind.Name, "hello")
 			return !found
 		})
 	})

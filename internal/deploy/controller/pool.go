@@ -13,7 +13,7 @@ import (
 // may lease new tasks. One that may not can still extend, complete and fail the tasks that it holds.
 // The error is Forbidden if the worker has no queue. It reads only the leader's cache.
 func (c *Controller) PoolWorker(p fleet.Placement) (queue string, mayLease bool, err error) {
-	t := c.currentTerm()
+	t := c.term.Load()
 	if t == nil {
 		return "", false, errcode.New(errcode.Unavailable, "retry in a few seconds", "this replica is not the leader")
 	}
@@ -29,13 +29,13 @@ func (c *Controller) PoolWorker(p fleet.Placement) (queue string, mayLease bool,
 
 // PoolSpansHosts reports whether the revision of worker p has workers on hosts other than p's.
 func (c *Controller) PoolSpansHosts(p fleet.Placement) bool {
-	t := c.currentTerm()
+	t := c.term.Load()
 	return t != nil && slices.ContainsFunc(t.cache.snapshot(p.Service).Revision(p.Revision).Value.Slots, func(s service.Slot) bool { return s.Host != p.Host })
 }
 
 // RecordPoolTask notes that worker p has completed or failed a task, to find hosts on which tasks fail.
 func (c *Controller) RecordPoolTask(p fleet.Placement, failed bool) {
-	if t := c.currentTerm(); t != nil {
+	if t := c.term.Load(); t != nil {
 		// Without a digest, these results are kept apart from those of starting the workers.
 		t.cluster.failures.RecordTask(service.Revision{Service: p.Service}, p.Host, failed, time.Now())
 	}

@@ -24,10 +24,10 @@ func (r *fixture) deployPool(release string, instances int, handover string) {
 		Instances: instances, ZeroInstances: instances == 0,
 	}
 	var current *service.Desired
-	if d, found := get[service.Desired](r, service.KindDesired, pool); found {
+	if d, found := get[service.Desired](r, service.KindDesired.Name, pool); found {
 		current = &d
 	}
-	next, err := service.Deploy(current, pool, edit, r.catalog(pool), list[service.Revision](r, service.KindRevision, pool))
+	next, err := service.Deploy(current, pool, edit, r.catalog(pool), list[service.Revision](r, service.KindRevision.Name, pool))
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -66,7 +66,7 @@ func (r *fixture) awaitPool(c *replica, d time.Duration, revision string, n int)
 		return catalog.Serves(revision) && catalog.ObservedGeneration == r.desired(pool).Generation &&
 			len(leasers) == n && len(r.live(revision)) == n && len(r.hosts.Running()) == n
 	})
-	if _, found := get[service.Routes](r, service.KindRoutes, pool); found {
+	if _, found := get[service.Routes](r, service.KindRoutes.Name, pool); found {
 		r.t.Fatal("the pool has a routes record")
 	}
 }
@@ -134,7 +134,7 @@ func TestPool_Lifecycle(t *testing.T) {
 				last := r.live("mailer-00004")[0]
 				r.update(pool, func(d service.Desired) (service.Desired, error) { return d.Delete(service.Author{}), nil })
 				r.within(limit, "the pool is deleted", func() bool {
-					_, found := get[service.Desired](r, service.KindDesired, pool)
+					_, found := get[service.Desired](r, service.KindDesired.Name, pool)
 					return !found && len(r.hosts.Running()) == 0
 				})
 				if _, _, err := c.PoolWorker(placementOf(last)); !errors.Is(err, errcode.Forbidden) {

@@ -8,11 +8,11 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -36,7 +36,7 @@ func (p *publisher) routesWrite(s *service.Snapshot, route routetable.Route, sag
 	if next.At = time.Now(); next.Queueing() && next.QueuedAt.IsZero() {
 		next.QueuedAt = next.At
 	}
-	return put(key(service.KindRoutes, s.Service), version, next)
+	return put(key(service.KindRoutes.Name, s.Service), version, next)
 }
 
 // publish commits route together with the saga's record, unless it is already published. It fails if
@@ -132,7 +132,7 @@ func (p *publisher) revert(ctx context.Context, reason string) error {
 	}
 	staged := []any{p.routesWrite(s, want, "", reason)}
 	if s.Catalog.Exists() {
-		staged = append(staged, requireUnchanged(service.KindCatalog, p.op.service, s.Catalog))
+		staged = append(staged, requireUnchanged(service.KindCatalog.Name, p.op.service, s.Catalog))
 	}
 	if _, err := p.op.commit(ctx, staged...); err != nil {
 		return fmt.Errorf("cannot restore the previous routes: %w", err)

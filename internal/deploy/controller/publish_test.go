@@ -17,7 +17,7 @@ func TestDeploy_WaitsForViewPublication(t *testing.T) {
 		p.setUnavailable(true)
 		r.deploy("hello", "one")
 		routed := func() bool {
-			routes, ok := get[service.Routes](r, service.KindRoutes, "hello")
+			routes, ok := get[service.Routes](r, service.KindRoutes.Name, "hello")
 			return ok && len(routes.Current.Splits) == 1
 		}
 		r.within(30*time.Second, "the routes are published", routed)

@@ -9,10 +9,10 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
@@ -251,7 +251,7 @@ func (r *reconciler) prune() {
 	r.resting.prune()
 	r.timers.prune(
 		func(revision string) bool {
-			return r.cache.snapshot(state.OwnerOf(key(service.KindRevision, revision))).Revision(revision).Exists()
+			return r.cache.snapshot(state.OwnerOf(key(service.KindRevision.Name, revision))).Revision(revision).Exists()
 		},
 		func(id string) bool { return r.cache.snapshot(saga.OwnerOf(id)).Saga(id).Exists() },
 	)

@@ -54,7 +54,7 @@ func (s *logBuffer) has(text string) bool {
 
 func TestReconcile_ReportsFailingService(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
-		key := store.Key{Kind: service.KindRoutes, Name: "bad"}
+		key := store.Key{Kind: service.KindRoutes.Name, Name: "bad"}
 		s, log, metrics := &rejectingStore{key: key}, &logBuffer{}, prometheus.NewRegistry()
 		r.start(options{
 			wrap: func(under store.Store) store.Store { s.Store = under; return s },

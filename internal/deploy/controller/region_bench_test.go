@@ -70,7 +70,7 @@ func regionTerm(tb testing.TB, sizes ...int) (*leaderTerm, *changingHosts) {
 	for i := range hosts.states {
 		h := fleet.Host{Name: fmt.Sprintf("host-%04d", i), Zone: fmt.Sprint("z", i%3)}
 		hosts.states[i] = fleet.HostState{Host: h, Connected: true, Reported: true}
-		add(service.KindHost, h.Name, h)
+		add(service.KindHost.Name, h.Name, h)
 	}
 	template, placed := service.Template{Command: []string{"serve"}, Resources: service.Resources{MemoryBytes: 64 << 20}}, 0
 	for i, n := range sizes {
@@ -94,10 +94,10 @@ func regionTerm(tb testing.TB, sizes ...int) (*leaderTerm, *changingHosts) {
 			Traffic: []service.TrafficShare{{Revision: rev.Name, Percent: 100, Group: rev.Name}},
 		}
 		s := &service.Snapshot{Service: name, Revisions: []service.Doc[service.Revision]{{Value: rev, Version: 1}}}
-		add(service.KindDesired, name, d)
-		add(service.KindRevision, rev.Name, rev)
-		add(service.KindCatalog, name, catalog)
-		add(service.KindRoutes, name, service.Routes{Service: name, Current: s.BuildRoute(catalog.Traffic, catalog.HostNames)})
+		add(service.KindDesired.Name, name, d)
+		add(service.KindRevision.Name, rev.Name, rev)
+		add(service.KindCatalog.Name, name, catalog)
+		add(service.KindRoutes.Name, name, service.Routes{Service: name, Current: s.BuildRoute(catalog.Traffic, catalog.HostNames)})
 	}
 	t.cache.load(docs, uint64(len(docs)))
 	t.cluster.hosts.index.polledAt = time.Time{} // the term began before the hosts had instances

@@ -37,14 +37,14 @@ func TestDeploy_RepeatedFailuresDoNotLeak(t *testing.T) {
 		}
 		r.within(2*time.Minute, "the earlier failed revisions are retired", func() bool {
 			left := 0
-			for _, rev := range list[service.Revision](r, service.KindRevision, "hello") {
+			for _, rev := range list[service.Revision](r, service.KindRevision.Name, "hello") {
 				if rev.State != service.RevisionRetired {
 					left++
 				}
 			}
 			return left <= 2 && len(r.hosts.Running()) <= 2
 		})
-		if n := len(list[service.Revision](r, service.KindRevision, "hello")); n > service.MaxRetiredRevisions+7 {
+		if n := len(list[service.Revision](r, service.KindRevision.Name, "hello")); n > service.MaxRetiredRevisions+7 {
 			t.Errorf("too many revisions: %d", n)
 		}
 		stop()
@@ -144,12 +144,12 @@ func divergeCatalog(r *fixture) {
 		return hosttest.Behaviour{NeverListens: runs(a, "one")}
 	})
 	r.hosts.Kill(r.live("hello-00001")[0].ID)
-	k := store.Key{Kind: service.KindCatalog, Name: "hello"}
+	k := store.Key{Kind: service.KindCatalog.Name, Name: "hello"}
 	doc, _ := r.store.Get(r.t.Context(), k)
 	cat := r.catalog("hello")
 	cat.Traffic[0].Revision, cat.Traffic[0].Group, cat.Latest = "hello-00001", "hello-00001", "hello-00002"
 	// Use one commit so that no traffic saga starts between the writes.
-	desiredKey := store.Key{Kind: service.KindDesired, Name: "hello"}
+	desiredKey := store.Key{Kind: service.KindDesired.Name, Name: "hello"}
 	stored, _ := r.store.Get(r.t.Context(), desiredKey)
 	var d service.Desired
 	decode(r.t, stored, &d)

@@ -27,7 +27,7 @@ func (rp *repairer) repairRoutes(ctx context.Context, work service.Work) error {
 	s := rp.op.snapshot()
 	_, err := rp.op.commit(ctx,
 		rp.publisher.routesWrite(s, s.RepairedRoutes(rp.op.clusterState()), "", work.Reason),
-		requireUnchanged(service.KindCatalog, rp.op.service, s.Catalog),
+		requireUnchanged(service.KindCatalog.Name, rp.op.service, s.Catalog),
 		rp.op.serviceEventWrite("repair", alert.New("RoutesRepaired", "republished the routes because {cause}", work.Reason)),
 	)
 	if err == nil {
@@ -104,7 +104,7 @@ func (rp *repairer) moveRollbackRevision(ctx context.Context, work service.Work)
 		return err
 	}
 	rev.Value = placed
-	if _, err := rp.op.commit(ctx, putRevision(rev), requireUnchanged(service.KindCatalog, rp.op.service, s.Catalog), rp.op.serviceEventWrite("repair", alert.New("SlotsMoved", "{cause}; moved to another host", work.Reason))); err != nil {
+	if _, err := rp.op.commit(ctx, putRevision(rev), requireUnchanged(service.KindCatalog.Name, rp.op.service, s.Catalog), rp.op.serviceEventWrite("repair", alert.New("SlotsMoved", "{cause}; moved to another host", work.Reason))); err != nil {
 		return err
 	}
 	rp.metrics.repairs.WithLabelValues("warm").Inc()

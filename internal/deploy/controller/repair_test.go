@@ -13,7 +13,7 @@ import (
 
 // deadTarget returns a revision that is sent requests but has no live instances, or "".
 func (r *fixture) deadTarget(name string) string {
-	routes, _ := get[service.Routes](r, service.KindRoutes, name)
+	routes, _ := get[service.Routes](r, service.KindRoutes.Name, name)
 	for _, s := range routes.Current.Splits {
 		if !s.Hold && len(r.live(s.Revision)) == 0 {
 			return s.Revision
@@ -38,14 +38,14 @@ func TestRepair_QueuesRequestsWithoutLiveInstances(t *testing.T) {
 		for _, i := range r.live("hello-00001") {
 			r.hosts.Kill(i.ID)
 		}
-		doc, err := r.store.Get(r.t.Context(), store.Key{Kind: service.KindRoutes, Name: "hello"})
+		doc, err := r.store.Get(r.t.Context(), store.Key{Kind: service.KindRoutes.Name, Name: "hello"})
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.put(store.Key{Kind: service.KindRoutes, Name: "hello"}, doc.Version, service.Routes{Service: "hello", Current: routetable.Route{Service: "hello"}})
+		r.put(store.Key{Kind: service.KindRoutes.Name, Name: "hello"}, doc.Version, service.Routes{Service: "hello", Current: routetable.Route{Service: "hello"}})
 		queued := false
 		r.within(15*time.Second, "the routes are republished", func() bool {
-			routes, _ := get[service.Routes](r, service.KindRoutes, "hello")
+			routes, _ := get[service.Routes](r, service.KindRoutes.Name, "hello")
 			queued = len(routes.Current.Splits) == 1 && routes.Current.Splits[0].Hold
 			return len(routes.Current.Splits) > 0
 		})
@@ -54,7 +54,7 @@ func TestRepair_QueuesRequestsWithoutLiveInstances(t *testing.T) {
 		}
 		r.awaitServing(time.Minute, "hello", "hello-00001")
 		r.within(10*time.Second, "queueing stops", func() bool {
-			routes, _ := get[service.Routes](r, service.KindRoutes, "hello")
+			routes, _ := get[service.Routes](r, service.KindRoutes.Name, "hello")
 			return len(routes.Current.Splits) == 1 && !routes.Current.Splits[0].Hold
 		})
 	})
@@ -65,7 +65,7 @@ func TestDeploy_DoesNotPublishExitedInstances(t *testing.T) {
 		p := &faultStore{}
 		p.hook = func(_ int, a store.Transaction) {
 			for _, w := range a.Writes {
-				if w.Kind != service.KindSaga || w.Delete {
+				if w.Kind != service.KindSaga.Name || w.Delete {
 					continue
 				}
 				var rec saga.Record

@@ -305,7 +305,7 @@ func (rs *restartSaga) markRestartComplete(_ context.Context, r *saga.Run) error
 		}
 	}
 	c.Value.RestartGeneration, c.Value.FinishedRestart = s.Desired.Value.RestartGeneration, s.Desired.Value.RestartGeneration
-	r.Stage(putCatalog(c), requireUnchanged(service.KindDesired, rs.op.service, s.Desired))
+	r.Stage(putCatalog(c), requireUnchanged(service.KindDesired.Name, rs.op.service, s.Desired))
 	r.SetText("restart complete")
 	return nil
 }

@@ -8,13 +8,13 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -63,7 +63,7 @@ func (r *recovery) withholdBatch(ctx context.Context, batch []*service.Snapshot,
 			continue
 		}
 		routes.Withheld = true
-		writes = append(writes, put(key(service.KindRoutes, s.Service), s.Routes.Version, routes))
+		writes = append(writes, put(key(service.KindRoutes.Name, s.Service), s.Routes.Version, routes))
 	}
 	if len(writes) == 0 {
 		return nil
@@ -98,7 +98,7 @@ func (r *recovery) releaseRestoredRoutes(ctx context.Context) {
 		routes := s.NextRoutesRecord(s.Routes.Value.Current, s.Routes.Value.Saga, "restored from a backup", w)
 		routes.Withheld, routes.At = false, time.Now()
 		_, err := r.writer.commit(ctx,
-			put(key(service.KindRoutes, s.Service), s.Routes.Version, routes),
+			put(key(service.KindRoutes.Name, s.Service), s.Routes.Version, routes),
 			r.writer.serviceEventWrite(s.Service, "repair", alert.New("RoutesRestored", "published the restored routes: {routes}", service.RouteText(routes.Current))),
 		)
 		if err != nil && ctx.Err() == nil {
@@ -136,7 +136,7 @@ func (r *recovery) addOrphanAlerts(alerts alert.List) alert.List {
 // ObsoleteSlots returns the IDs of the slots that a host must give up, of those that it found on its
 // disk; see [service.Snapshot.ObsoleteSlot]. hostEpoch is the highest epoch that the host has seen.
 func (c *Controller) ObsoleteSlots(hostEpoch view.Epoch, stored []fleet.Instance) (ids []string) {
-	t := c.currentTerm()
+	t := c.term.Load()
 	if t == nil || len(stored) == 0 {
 		return nil
 	}
@@ -170,7 +170,7 @@ func (r *recovery) recordHosts(ctx context.Context, names []string) {
 			continue
 		}
 		host := fleet.Host{Name: name, Joined: time.Now()}
-		_, err := r.writer.commit(ctx, put(key(service.KindHost, name), 0, host))
+		_, err := r.writer.commit(ctx, put(key(service.KindHost.Name, name), 0, host))
 		if err != nil && !errors.Is(err, saga.ErrStale) && ctx.Err() == nil {
 			r.log.Warn("cannot record a host that joined after the backup", "host", name, "error", err)
 		}

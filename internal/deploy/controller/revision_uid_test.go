@@ -63,7 +63,7 @@ func (r *fixture) recreateService(offline ...string) (old string) {
 	r.start(options{})
 	r.write("hello", func(d *service.Desired) { d.Template.Command, d.Instances = []string{"two"}, 2 })
 	r.within(20*time.Second, "the revision name is reused", func() bool {
-		rev, found := get[service.Revision](r, service.KindRevision, "hello-00001")
+		rev, found := get[service.Revision](r, service.KindRevision.Name, "hello-00001")
 		return found && rev.UID != old
 	})
 	if len(r.withUID(old)) == 0 {

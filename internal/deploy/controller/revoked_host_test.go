@@ -6,15 +6,16 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 func (r *fixture) revokeHost(name string) {
-	r.put(store.Key{Kind: service.KindRevoked, Name: "host." + name}, 0, struct{}{})
+	r.put(store.Key{Kind: identity.KindRevocation.Name, Name: "host." + name}, 0, struct{}{})
 	r.hosts.Disconnect(name)
 }
 

@@ -9,12 +9,12 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/canary"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 )
 
 // Analyzer compares the requests that revisions serve. Its methods must not block.
@@ -79,7 +79,7 @@ func (o *rolloutObserver) prune() {
 // Rollout returns the progress of the service's rollout. ok is false if its latest revision replaced no other,
 // or this replica is not the leader.
 func (c *Controller) Rollout(name string) (_ service.RolloutStatus, ok bool) {
-	t := c.currentTerm()
+	t := c.term.Load()
 	if t == nil {
 		return service.RolloutStatus{}, false
 	}
@@ -196,25 +196,25 @@ func (w *rolloutWriter) advance(ctx context.Context, s *service.Snapshot) error 
 		addEvent(d.Verified, alert.New("FallbackChanged", "{revision} is now the revision that automatic rollbacks return to", d.Verified))
 	}
 	c.Value.Verified, c.Value.Working = d.Verified, d.Working
-	desired := any(requireUnchanged(service.KindDesired, s.Service, s.Desired))
+	desired := any(requireUnchanged(service.KindDesired.Name, s.Service, s.Desired))
 	_, byOperator := s.FailedTrafficCommand()
 	if failed, obsolete := s.ObsoleteTrafficFailure(); !byOperator && (obsolete || failed.Exists() && (d.Retry || moved && old.SetsTraffic())) {
 		failed.Value.State = saga.Superseded // or it would block the next change
-		staged = append(staged, put(key(service.KindSaga, failed.Value.ID), failed.Version, failed.Value))
+		staged = append(staged, put(key(service.KindSaga.Name, failed.Value.ID), failed.Version, failed.Value))
 	}
 	if moved && r.Phase == service.PhaseRolledBack {
 		records := s.FinishRollback(r, r.Since)
 		c.Value = records.Catalog
 		staged = append(staged, putRevision(records.Revision))
 		if d := records.Deploy; d.Exists() {
-			staged = append(staged, put(key(service.KindSaga, d.Value.ID), d.Version, d.Value))
+			staged = append(staged, put(key(service.KindSaga.Name, d.Value.ID), d.Version, d.Value))
 		}
 		if d := records.Desired; d.Exists() {
-			desired = put(key(service.KindDesired, s.Service), d.Version, d.Value)
+			desired = put(key(service.KindDesired.Name, s.Service), d.Version, d.Value)
 		}
 	}
 	// A saga that has published since the snapshot freezes the rollout.
-	staged = append(staged, requireUnchanged(service.KindRoutes, s.Service, s.Routes))
+	staged = append(staged, requireUnchanged(service.KindRoutes.Name, s.Service, s.Routes))
 	if _, err := w.writer.commit(ctx, append(staged, desired, putCatalog(c))...); err != nil || !moved {
 		return err
 	}
@@ -231,8 +231,8 @@ func (w *rolloutWriter) withdrawFailedCommand(ctx context.Context, s *service.Sn
 	d.By, d.At = "automatic rollback", time.Now()
 	event := w.writer.eventWrite(s.Service, saga.Record{Generation: d.Generation}, "rollout",
 		alert.New("TrafficChangeWithdrawn", "the failed traffic change is withdrawn, because the serving revision must be checked or rolled back"))
-	_, err := w.writer.commit(ctx, event, put(key(service.KindDesired, s.Service), s.Desired.Version, d),
-		requireUnchanged(service.KindCatalog, s.Service, s.Catalog))
+	_, err := w.writer.commit(ctx, event, put(key(service.KindDesired.Name, s.Service), s.Desired.Version, d),
+		requireUnchanged(service.KindCatalog.Name, s.Service, s.Catalog))
 	return err
 }
 

@@ -149,7 +149,7 @@ func TestAutoRollback_AfterAFailedCommand(t *testing.T) {
 		"errors":  {func(r *rolloutFixture) { r.set(rolloutHealth{bad: rev2}) }, rev1},
 		"retry": {func(r *rolloutFixture) {
 			r.update("hello", func(d service.Desired) (service.Desired, error) {
-				return service.Retry(d, list[saga.Record](r.fixture, service.KindSaga, "hello"))
+				return service.Retry(d, list[saga.Record](r.fixture, service.KindSaga.Name, "hello"))
 			})
 		}, rev1},
 	}
@@ -502,7 +502,7 @@ func TestAutoRollback_DuringAnotherOperation(t *testing.T) {
 				r.awaitShare(10*time.Second, rev1, 100)
 				time.Sleep(2 * time.Minute)
 				r.awaitSettled(time.Minute, tc.final, tc.n)
-				if slices.ContainsFunc(list[saga.Record](r.fixture, service.KindSaga, "hello"), func(s saga.Record) bool { return s.Open() || s.Attempt > 1 }) {
+				if slices.ContainsFunc(list[saga.Record](r.fixture, service.KindSaga.Name, "hello"), func(s saga.Record) bool { return s.Open() || s.Attempt > 1 }) {
 					t.Errorf("an operation is unfinished or was repeated\n%s", r.dump())
 				}
 			})

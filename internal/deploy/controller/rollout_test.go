@@ -149,8 +149,8 @@ func (r *rolloutFixture) share(revision string) (percent int) {
 }
 
 func (r *rolloutFixture) tryRelease(release string, edit func(*service.DeployEdit)) error {
-	d, c, revs := r.desired("hello"), r.catalog("hello"), list[service.Revision](r.fixture, service.KindRevision, "hello")
-	d = d.WithoutFailedSplit(c, revs, list[saga.Record](r.fixture, service.KindSaga, "hello"))
+	d, c, revs := r.desired("hello"), r.catalog("hello"), list[service.Revision](r.fixture, service.KindRevision.Name, "hello")
+	d = d.WithoutFailedSplit(c, revs, list[saga.Record](r.fixture, service.KindSaga.Name, "hello"))
 	e := service.DeployEdit{Template: d.LastSuccessful(c, revs).Template}
 	e.Template.Command = []string{release}
 	edit(&e)
@@ -170,7 +170,7 @@ func (r *rolloutFixture) release(release string, s service.Strategy) {
 
 func (r *rolloutFixture) promote(full bool) {
 	r.update("hello", func(d service.Desired) (service.Desired, error) {
-		next, _, err := service.Promote(d, r.catalog("hello"), nil, list[saga.Record](r.fixture, service.KindSaga, "hello"), full)
+		next, _, err := service.Promote(d, r.catalog("hello"), nil, list[saga.Record](r.fixture, service.KindSaga.Name, "hello"), full)
 		return next, err
 	})
 }

@@ -4,7 +4,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -46,9 +46,9 @@ func (r *staleRoutes) addAll() { *r = staleRoutes{} }
 // addRecord marks the services that depend on a record outside their own snapshots.
 func (r *staleRoutes) addRecord(k store.Key) {
 	switch k.Kind {
-	case exposure.Kind, exposure.KindPolicy:
+	case policy.KindExposure.Name, policy.Kind.Name:
 		r.add(k.Name)
-	case authz.KindMode:
+	case authz.KindMode.Name:
 		r.addAll()
 	}
 }

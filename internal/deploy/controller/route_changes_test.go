@@ -10,8 +10,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -24,15 +24,15 @@ func randomRouteRecord(t *testing.T, random *rand.Rand, version uint64) store.Ch
 	k, value := store.Key{Name: name}, any(nil)
 	switch random.IntN(5) {
 	case 0:
-		k.Kind, value = service.KindRoutes, service.Routes{Current: routetable.Route{Service: name, Deleted: either()}, Withheld: either()}
+		k.Kind, value = service.KindRoutes.Name, service.Routes{Current: routetable.Route{Service: name, Deleted: either()}, Withheld: either()}
 	case 1:
-		k.Kind, value = exposure.Kind, exposure.Exposure{Service: name, External: either(), ClusterLocal: either(), Concurrency: 1}
+		k.Kind, value = policy.KindExposure.Name, policy.Exposure{Service: name, External: either(), ClusterLocal: either(), Concurrency: 1}
 	case 2:
-		k.Kind, value = exposure.KindPolicy, map[string][]string{"allowedCallers": {"service/web"}}
+		k.Kind, value = policy.Kind.Name, map[string][]string{"allowedCallers": {"service/web"}}
 	case 3:
-		k.Kind, value = service.KindDesired, service.Desired{Service: name}
+		k.Kind, value = service.KindDesired.Name, service.Desired{Service: name}
 	case 4:
-		k, value = store.Key{Kind: authz.KindMode, Name: "region"}, "corrupt, which denies"
+		k, value = store.Key{Kind: authz.KindMode.Name, Name: "region"}, "corrupt, which denies"
 	}
 	body, err := json.Marshal(value)
 	if err != nil {
@@ -71,7 +71,7 @@ func TestRouteChanges_ListOnlyChangedServices(t *testing.T) {
 		return [2]routetable.Changes{cache.takeGatewayRoutes(), State{cache: cache}.TakeRouteChanges(false)}
 	}
 	take()
-	key := store.Key{Kind: exposure.Kind, Name: cache.serviceSnapshots()[0].Service}
+	key := store.Key{Kind: policy.KindExposure.Name, Name: cache.serviceSnapshots()[0].Service}
 	cache.apply(store.Commit{Sequence: 1 << 20, Changes: []store.Change{{Document: store.Document{Key: key, Version: 1 << 20, Body: []byte("{}")}}}})
 	for _, c := range take() {
 		if c.Full || len(c.Routes) != 1 || len(c.Unrouted) != 0 {

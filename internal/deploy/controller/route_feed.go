@@ -8,11 +8,11 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -75,7 +75,7 @@ func (f *routeFeed) recordDrift(ctx context.Context, gateway string) {
 		if !s.Routes.Exists() || !s.Desired.Exists() {
 			continue
 		}
-		_, err := f.writer.commit(ctx, f.writer.serviceEventWrite(s.Service, "repair", a), requireUnchanged(service.KindDesired, s.Service, s.Desired))
+		_, err := f.writer.commit(ctx, f.writer.serviceEventWrite(s.Service, "repair", a), requireUnchanged(service.KindDesired.Name, s.Service, s.Desired))
 		if err != nil && !errors.Is(err, saga.ErrStale) && ctx.Err() == nil {
 			f.log.Warn("cannot record route drift event", "service", s.Service, "error", err)
 		}

@@ -17,7 +17,7 @@ const unknownRevisionRoutes = `{"service":"hello","plan":{"service":"hello","hos
 // corruptRoutes overwrites the routes of hello, or deletes them if body is empty.
 func (r *fixture) corruptRoutes(body string) {
 	r.t.Helper()
-	k := store.Key{Kind: service.KindRoutes, Name: "hello"}
+	k := store.Key{Kind: service.KindRoutes.Name, Name: "hello"}
 	doc, err := r.store.Get(r.t.Context(), k)
 	if err != nil {
 		r.t.Fatal(err)
@@ -38,7 +38,7 @@ func (r *fixture) deployTwiceAndStop() (previous string) {
 	c := r.start(options{warm: time.Hour})
 	r.deploy("hello", "one")
 	r.awaitServing(10*time.Second, "hello", "hello-00001")
-	routes, _ := get[service.Routes](r, service.KindRoutes, "hello")
+	routes, _ := get[service.Routes](r, service.KindRoutes.Name, "hello")
 	b, err := json.Marshal(routes)
 	if err != nil {
 		r.t.Fatal(err)

@@ -72,7 +72,7 @@ func (sc *scaleSaga) place(ctx context.Context, r *saga.Run) error {
 			r.Stage(putRevision(next))
 		}
 	}
-	r.Stage(requireUnchanged(service.KindCatalog, sc.op.service, s.Catalog), requireUnchanged(service.KindDesired, sc.op.service, s.Desired))
+	r.Stage(requireUnchanged(service.KindCatalog.Name, sc.op.service, s.Catalog), requireUnchanged(service.KindDesired.Name, sc.op.service, s.Desired))
 	text := fmt.Sprintf("scaling to %s: %d added, %d to stop", plural(n, "instance"), added, left)
 	if len(gone) > 0 {
 		text += "; lost hosts: " + strings.Join(slices.Sorted(maps.Keys(gone)), ", ")
@@ -175,7 +175,7 @@ func (sc *scaleSaga) recordCount(ctx context.Context, r *saga.Run) error {
 	c := s.Catalog
 	c.Value.Instances, c.Value.Autoscaling = n, s.EffectiveDesired().Autoscaling
 	r.SetText("saved the instance count")
-	r.Stage(putCatalog(c), requireUnchanged(service.KindDesired, sc.op.service, s.Desired))
+	r.Stage(putCatalog(c), requireUnchanged(service.KindDesired.Name, sc.op.service, s.Desired))
 	return nil
 }
 

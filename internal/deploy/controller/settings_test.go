@@ -17,7 +17,7 @@ func (r *fixture) edit(name, release string, more func(d *service.Desired)) {
 	r.update(name, func(d service.Desired) (service.Desired, error) {
 		e := service.DeployEdit{Template: d.Template, HostNames: d.HostNames}
 		e.Template.Command, e.Template.ReadyTimeout = []string{release}, 5*time.Second
-		next, err := service.Deploy(&d, name, e, r.catalog(name), list[service.Revision](r, service.KindRevision, name))
+		next, err := service.Deploy(&d, name, e, r.catalog(name), list[service.Revision](r, service.KindRevision.Name, name))
 		more(&next)
 		return next, err
 	})
@@ -186,7 +186,7 @@ func TestEvents_BoundedUnderSupersededDeploys(t *testing.T) {
 		for i := range 400 {
 			r.deploy("hello", "release-"+string(rune('a'+i%26))+string(rune('a'+i/26)))
 			time.Sleep(700 * time.Millisecond)
-			peak = max(peak, len(list[event.Event](r, event.KindEvent, "hello")))
+			peak = max(peak, len(list[event.Event](r, event.KindEvent.Name, "hello")))
 		}
 		if peak > service.MaxEvents+200 {
 			t.Errorf("the history grew to %d events", peak)

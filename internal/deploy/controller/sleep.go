@@ -42,7 +42,7 @@ func (sl *sleeper) sleep(ctx context.Context) error {
 		c.Value.Warm, c.Value.WarmUntil = "", time.Time{} // it would keep running
 		idle := s.EffectiveDesired().Autoscaling.EffectiveIdleTimeout()
 		event := sl.op.serviceEventWrite("scale", alert.New(service.ReasonAsleep, "scaling to zero after {idle_timeout} without requests", idle))
-		if _, err := sl.op.commit(ctx, putCatalog(c), requireUnchanged(service.KindDesired, sl.op.service, s.Desired), event); err != nil {
+		if _, err := sl.op.commit(ctx, putCatalog(c), requireUnchanged(service.KindDesired.Name, sl.op.service, s.Desired), event); err != nil {
 			return err
 		}
 		sl.metrics.sleeps.WithLabelValues().Inc()

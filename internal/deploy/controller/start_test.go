@@ -101,7 +101,7 @@ func TestDeploy_SupersededDuringHostCommand(t *testing.T) {
 		time.Sleep(time.Second)
 		r.deploy("hello", "three")
 		r.within(time.Second, "the older deploy is superseded", func() bool {
-			for _, s := range list[saga.Record](r, service.KindSaga, "hello") {
+			for _, s := range list[saga.Record](r, service.KindSaga.Name, "hello") {
 				if s.Subject == "hello-00002" {
 					return s.State == saga.Superseded
 				}
@@ -185,7 +185,7 @@ func TestScale_DownloadDelaysOnlyItsHostAndOutlastsReadyTimeout(t *testing.T) {
 			t.Errorf("%d instances are live during the download, want the 2 on host %s", n, cached)
 		}
 		r.within(10*time.Second, "the service is scaled", func() bool { return r.catalog("hello").Instances == 4 })
-		for _, s := range list[saga.Record](r, service.KindSaga, "hello") {
+		for _, s := range list[saga.Record](r, service.KindSaga.Name, "hello") {
 			if s.Attempt > 1 || s.Error != "" {
 				t.Errorf("%s needed %d attempts: %s", s.Kind, s.Attempt, s.Error)
 			}

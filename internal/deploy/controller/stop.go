@@ -10,12 +10,12 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 )
 
 // stopper stops instances once gateways and clients no longer route to them.
@@ -169,7 +169,7 @@ func (st *stopper) stopIfUnused(ctx context.Context, r *saga.Run, revision, reas
 		return nil
 	}
 	rev.Value = rev.Value.Shrink(0)
-	bound := []any{putRevision(rev), requireUnchanged(service.KindCatalog, st.op.service, s.Catalog), requireUnchanged(service.KindRoutes, st.op.service, s.Routes)}
+	bound := []any{putRevision(rev), requireUnchanged(service.KindCatalog.Name, st.op.service, s.Catalog), requireUnchanged(service.KindRoutes.Name, st.op.service, s.Routes)}
 	if _, err := st.op.commit(ctx, bound...); err != nil {
 		return err
 	}
@@ -213,7 +213,7 @@ func (st *stopper) evictWhenUnrouted(ctx context.Context, r *saga.Run, revision 
 		return nil
 	}
 	rev.Value = rev.Value.Shrink(0).ServeUntilStopped(rev.Value.Slots)
-	_, err = st.op.commit(ctx, putRevision(rev), requireUnchanged(service.KindRoutes, st.op.service, s.Routes))
+	_, err = st.op.commit(ctx, putRevision(rev), requireUnchanged(service.KindRoutes.Name, st.op.service, s.Routes))
 	return err
 }
 

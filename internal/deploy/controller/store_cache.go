@@ -10,8 +10,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -93,7 +95,7 @@ func (sc *storeCache) load(documents []store.Document, sequence uint64) {
 	u := &cacheUpdate{cache: sc, original: before, edited: map[string]*service.Snapshot{}}
 	for _, d := range documents {
 		u.addDocument(d)
-		if d.Kind == job.KindRun {
+		if d.Kind == job.KindRun.Name {
 			delete(staleRuns, d.Name)
 		}
 	}
@@ -126,12 +128,12 @@ func (sc *storeCache) apply(commit store.Commit) (routes, gateways, hosts bool) 
 	defer sc.mu.Unlock()
 	u := &cacheUpdate{cache: sc, original: sc.services, edited: map[string]*service.Snapshot{}}
 	for _, change := range commit.Changes {
-		routes = routes || change.Kind == service.KindRoutes || change.Kind == exposure.Kind || change.Kind == exposure.KindPolicy || change.Kind == authz.KindMode
-		gateways = gateways || change.Kind == service.KindGateway
+		routes = routes || change.Kind == service.KindRoutes.Name || change.Kind == policy.KindExposure.Name || change.Kind == policy.Kind.Name || change.Kind == authz.KindMode.Name
+		gateways = gateways || change.Kind == service.KindGateway.Name
 		_, revoked := revokedHost(change.Key)
 		before := sc.hosts[change.Name].Value
 		sc.staleRoutes.addRecord(change.Key)
-		if change.Deleted || change.Kind != job.KindRun { // a run's memory must not appear free meanwhile
+		if change.Deleted || change.Kind != job.KindRun.Name { // a run's memory must not appear free meanwhile
 			u.removeDocument(change.Key)
 		}
 		if !change.Deleted {
@@ -290,7 +292,7 @@ func publishedRoute(s *service.Snapshot) (routetable.Route, bool) {
 // zero if that record is intact or absent.
 func corruptRoutesVersion(s *service.Snapshot) uint64 {
 	for _, b := range s.Corrupt {
-		if b.Kind == service.KindRoutes {
+		if b.Kind == service.KindRoutes.Name {
 			return b.Version
 		}
 	}
@@ -365,7 +367,7 @@ const revokedHostPrefix = "host."
 // revokedHost returns the host's name if k is the key of a host's revocation record.
 func revokedHost(k store.Key) (string, bool) {
 	name, ok := strings.CutPrefix(k.Name, revokedHostPrefix)
-	return name, ok && k.Kind == service.KindRevoked
+	return name, ok && k.Kind == identity.KindRevocation.Name
 }
 
 // State gives other leader tasks read access to deployments. It is safe for concurrent use.
@@ -377,7 +379,7 @@ type State struct {
 // Services returns the cached records of all deployed services by name, or nil if this replica is not the
 // leader. They may lack the latest writes, and must not be modified.
 func (c *Controller) Services() map[string]*service.Snapshot {
-	t := c.currentTerm()
+	t := c.term.Load()
 	if t == nil {
 		return nil
 	}
@@ -393,7 +395,7 @@ func (c *Controller) Services() map[string]*service.Snapshot {
 // State returns read access to the leader's deployment records. Call it only from a leader task that
 // is run by the same elector as the controller.
 func (c *Controller) State() State {
-	t := c.latestTerm.Load()
+	t := c.term.Latest()
 	return State{t.cache, t.cluster}
 }
 

@@ -53,14 +53,14 @@ func TestMirror_CorruptRoutesAreNotEmpty(t *testing.T) {
 	}
 	const corrupt = `{"service":`
 	u := &testCache{t: t, storeCache: newStoreCache("")}
-	u.commit(service.KindDesired, service.Desired{Service: "hello", Generation: 1})
-	u.commit(service.KindCatalog, service.Catalog{Service: "hello"})
-	u.commit(service.KindRoutes, service.Routes{Service: "hello", Current: plan("hello-00001")})
-	u.commit(service.KindRoutes, corrupt)
+	u.commit(service.KindDesired.Name, service.Desired{Service: "hello", Generation: 1})
+	u.commit(service.KindCatalog.Name, service.Catalog{Service: "hello"})
+	u.commit(service.KindRoutes.Name, service.Routes{Service: "hello", Current: plan("hello-00001")})
+	u.commit(service.KindRoutes.Name, corrupt)
 	if got := u.routesText(); got != "100% to hello-00001" {
 		t.Errorf("routes after corruption = %s, want the last readable ones", got)
 	}
-	u.commit(service.KindRoutes, corrupt+"{")
+	u.commit(service.KindRoutes.Name, corrupt+"{")
 	if got := u.routesText(); got != "100% to hello-00001" {
 		t.Errorf("routes after a second corruption = %s, want the last readable ones", got)
 	}
@@ -74,7 +74,7 @@ func TestMirror_CorruptRoutesAreNotEmpty(t *testing.T) {
 
 	// The fallback survives a reload within the term. A new leader has none, and treats the routes as
 	// unverified.
-	all := []store.Document{u.document(service.KindDesired, service.Desired{Service: "hello", Generation: 1}), u.document(service.KindCatalog, service.Catalog{Service: "hello"}), u.document(service.KindRoutes, corrupt)}
+	all := []store.Document{u.document(service.KindDesired.Name, service.Desired{Service: "hello", Generation: 1}), u.document(service.KindCatalog.Name, service.Catalog{Service: "hello"}), u.document(service.KindRoutes.Name, corrupt)}
 	u.load(all, u.at)
 	if got := u.routesText(); got != "100% to hello-00001" {
 		t.Errorf("routes after a reload = %s, want the last readable ones", got)
@@ -88,13 +88,13 @@ func TestMirror_CorruptRoutesAreNotEmpty(t *testing.T) {
 		t.Errorf("unexpected CorruptRoutesMessage: %s", got)
 	}
 	// The catalog's traffic also serves as a fallback.
-	next.commit(service.KindCatalog, service.Catalog{Service: "hello", Latest: "hello-00001", Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100}}})
+	next.commit(service.KindCatalog.Name, service.Catalog{Service: "hello", Latest: "hello-00001", Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100}}})
 	if got := next.routesText(); got != "100% to hello-00001" {
 		t.Errorf("routes = %s, want the catalog's", got)
 	}
 	// A deleted record has no fallback.
 	u.at++
-	u.apply(store.Commit{Sequence: u.at, Changes: []store.Change{{Document: store.Document{Key: store.Key{Kind: service.KindRoutes, Name: "hello"}}, Deleted: true}}})
+	u.apply(store.Commit{Sequence: u.at, Changes: []store.Change{{Document: store.Document{Key: store.Key{Kind: service.KindRoutes.Name, Name: "hello"}}, Deleted: true}}})
 	if got := u.routesText(); got != "unknown" || u.snapshot("hello").CorruptRoutesMessage() != "" {
 		t.Errorf("routes after deletion = %s, want unknown", got)
 	}

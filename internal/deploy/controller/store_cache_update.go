@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -87,43 +88,43 @@ func (u *cacheUpdate) addDocument(d store.Document) {
 	if owner := state.OwnerOf(d.Key); owner != "" {
 		s := u.mutableSnapshot(owner)
 		state.Decode(s, d, u.cache.digestKey)
-		if d.Kind == service.KindRoutes && !s.Routes.Exists() {
+		if d.Kind == service.KindRoutes.Name && !s.Routes.Exists() {
 			s.LastRoutes = u.previousRoute(owner)
 		}
 		return
 	}
 	switch d.Kind {
-	case service.KindHostName:
+	case service.KindHostName.Name:
 		if v, ok := decodeRecord[service.HostNameClaim](u, d); ok && !v.Value.Exposed {
 			state.Decode(u.mutableSnapshot(v.Value.Service), d, u.cache.digestKey)
 			u.cache.claims[d.Name] = v.Value.Service
 		}
-	case service.KindGateway:
+	case service.KindGateway.Name:
 		v, ok := decodeRecord[service.Gateway](u, d)
 		if !ok {
 			v.Version = d.Version // keep the gateway, and assume that it may use any route table
 		}
 		v.Value.Name = d.Name
 		u.cache.gateways[d.Name] = v
-	case job.KindRun:
+	case job.KindRun.Name:
 		var r job.Run // the job controller reports one that is corrupt
 		if json.Unmarshal(d.Body, &r) == nil && len(r.Workers.Slots)+len(r.Workers.Leaving) > 0 {
 			u.setRun(d.Name, r.Revision())
 		} else {
 			u.setRun(d.Name, service.Revision{})
 		}
-	case service.KindVolume:
+	case service.KindVolume.Name:
 		if v, ok := decodeRecord[service.Volume](u, d); ok {
 			u.cache.volumes[d.Name] = v
 		}
-	case service.KindRestore:
+	case service.KindRestore.Name:
 		v, _ := decodeRecord[service.LostPeriod](u, d)
 		u.cache.lostPeriod = v.Value
-	case service.KindRevoked:
+	case identity.KindRevocation.Name:
 		if host, ok := revokedHost(d.Key); ok {
 			u.cache.revokedHosts[host] = true
 		}
-	case service.KindHost:
+	case service.KindHost.Name:
 		if v, ok := decodeRecord[fleet.Host](u, d); ok {
 			u.cache.hosts[d.Name] = v
 		}
@@ -134,23 +135,23 @@ func (u *cacheUpdate) removeDocument(k store.Key) {
 	delete(u.cache.corrupt, k)
 	u.cache.access.Delete(k.Kind, k.Name)
 	switch k.Kind {
-	case service.KindHostName:
+	case service.KindHostName.Name:
 		if owner, ok := u.cache.claims[k.Name]; ok {
 			s := u.mutableSnapshot(owner)
 			s.Claims = slices.DeleteFunc(s.Claims, func(d service.Doc[string]) bool { return d.Value == k.Name })
 			delete(u.cache.claims, k.Name)
 		}
 		return
-	case service.KindGateway:
+	case service.KindGateway.Name:
 		delete(u.cache.gateways, k.Name)
 		return
-	case job.KindRun:
+	case job.KindRun.Name:
 		u.setRun(k.Name, service.Revision{})
 		return
-	case service.KindVolume:
+	case service.KindVolume.Name:
 		delete(u.cache.volumes, k.Name)
 		return
-	case service.KindHost:
+	case service.KindHost.Name:
 		delete(u.cache.hosts, k.Name)
 		return
 	}
@@ -162,17 +163,17 @@ func (u *cacheUpdate) removeDocument(k store.Key) {
 func removeFromSnapshot(s *service.Snapshot, k store.Key) {
 	s.Corrupt = slices.DeleteFunc(s.Corrupt, func(b service.CorruptRecord) bool { return b.Kind == k.Kind && b.Name == k.Name })
 	switch k.Kind {
-	case service.KindDesired:
+	case service.KindDesired.Name:
 		s.Desired, s.DesiredDigest = service.Doc[service.Desired]{}, ""
-	case service.KindCatalog:
+	case service.KindCatalog.Name:
 		s.Catalog = service.Doc[service.Catalog]{}
-	case service.KindRoutes:
+	case service.KindRoutes.Name:
 		s.Routes, s.LastRoutes = service.Doc[service.Routes]{}, nil
-	case service.KindRevision:
+	case service.KindRevision.Name:
 		s.Revisions = slices.DeleteFunc(s.Revisions, func(d service.Doc[service.Revision]) bool { return d.Value.Name == k.Name })
-	case service.KindSaga:
+	case service.KindSaga.Name:
 		s.Sagas = slices.DeleteFunc(s.Sagas, func(d service.Doc[saga.Record]) bool { return d.Value.ID == k.Name })
-	case event.KindEvent:
+	case event.KindEvent.Name:
 		s.Events = slices.DeleteFunc(s.Events, func(d service.Doc[string]) bool { return d.Value == k.Name })
 	}
 }

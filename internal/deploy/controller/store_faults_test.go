@@ -134,7 +134,7 @@ func (r *fixture) startKillable(p *faultStore) *replica {
 // writes.
 func secondDeploy(t *testing.T, at int, m faultMode) (points int) {
 	withCluster(t, 1, func(r *fixture) {
-		p := &faultStore{from: writes(service.KindRevision, "hello-00002"), at: at, mode: m}
+		p := &faultStore{from: writes(service.KindRevision.Name, "hello-00002"), at: at, mode: m}
 		c := r.startKillable(p)
 		r.deploy("hello", "one")
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
@@ -160,11 +160,11 @@ func secondDeploy(t *testing.T, at int, m faultMode) (points int) {
 			return r.revision("hello-00001").State == service.RevisionRetired && len(r.live("hello-00001")) == 0
 		})
 		stop()
-		if n := len(list[service.Revision](r, service.KindRevision, "hello")); n != 2 {
+		if n := len(list[service.Revision](r, service.KindRevision.Name, "hello")); n != 2 {
 			t.Errorf("revisions = %d, want 2", n)
 		}
 		deploys := 0
-		for _, s := range list[saga.Record](r, service.KindSaga, "hello") {
+		for _, s := range list[saga.Record](r, service.KindSaga.Name, "hello") {
 			if s.Kind == service.WorkDeploy && s.Subject == "hello-00002" {
 				deploys++
 			}
@@ -173,7 +173,7 @@ func secondDeploy(t *testing.T, at int, m faultMode) (points int) {
 			}
 		}
 		recorded := map[string]bool{}
-		for _, e := range list[event.Event](r, event.KindEvent, "hello") {
+		for _, e := range list[event.Event](r, event.KindEvent.Name, "hello") {
 			if step, _, _ := strings.Cut(e.Text, ":"); e.Revision == "hello-00002" {
 				recorded[step] = true
 			}
@@ -222,7 +222,7 @@ func TestDeploy_TakesAtMostEightCommits(t *testing.T) {
 		p := &faultStore{}
 		r.startKillable(p)
 		r.within(time.Second, "the gateway registers", func() bool {
-			_, ok := get[service.Gateway](r, service.KindGateway, "g1")
+			_, ok := get[service.Gateway](r, service.KindGateway.Name, "g1")
 			return ok
 		})
 		before := p.count()

@@ -6,12 +6,12 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -152,21 +152,21 @@ func (t *teardownSaga) pendingDeletes(keepSagaID string) []any {
 	s := t.op.snapshot()
 	var out []any
 	for _, e := range s.Events {
-		out = append(out, deleteDoc(key(event.KindEvent, e.Value), e.Version))
+		out = append(out, deleteDoc(key(event.KindEvent.Name, e.Value), e.Version))
 	}
 	for _, d := range s.Sagas {
 		if d.Value.ID != keepSagaID {
-			out = append(out, deleteDoc(key(service.KindSaga, d.Value.ID), d.Version))
+			out = append(out, deleteDoc(key(service.KindSaga.Name, d.Value.ID), d.Version))
 		}
 	}
 	for _, d := range s.Revisions {
-		out = append(out, deleteDoc(key(service.KindRevision, d.Value.Name), d.Version))
+		out = append(out, deleteDoc(key(service.KindRevision.Name, d.Value.Name), d.Version))
 	}
 	if e := t.op.cluster.cache.exposureRecord(t.op.service); e.Exists() {
-		out = append(out, deleteDoc(key(exposure.Kind, t.op.service), e.Version))
+		out = append(out, deleteDoc(key(policy.KindExposure.Name, t.op.service), e.Version))
 	}
 	if s.Catalog.Exists() {
-		out = append(out, deleteDoc(key(service.KindCatalog, t.op.service), s.Catalog.Version))
+		out = append(out, deleteDoc(key(service.KindCatalog.Name, t.op.service), s.Catalog.Version))
 	}
 	return out
 }
@@ -193,11 +193,11 @@ func (t *teardownSaga) removeTombstone(ctx context.Context, r *saga.Run) error {
 		if err != nil {
 			return err
 		}
-		r.Stage(deleteDoc(key(service.KindDesired, t.op.service), s.Desired.Version), ownership.Release(t.op.service), disown)
+		r.Stage(deleteDoc(key(service.KindDesired.Name, t.op.service), s.Desired.Version), ownership.Release(t.op.service), disown)
 		r.Stage(store.Write{Key: ownership.RegisteredSettingsKey(t.op.service), Delete: true, Unconditional: true})
 	}
 	for _, c := range s.Claims {
-		r.Stage(deleteDoc(key(service.KindHostName, c.Value), c.Version))
+		r.Stage(deleteDoc(key(service.KindHostName.Name, c.Value), c.Version))
 	}
 	return nil
 }

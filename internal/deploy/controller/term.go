@@ -7,14 +7,14 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 // leaderTerm holds the components that the controller creates each time this replica becomes the
-// leader. It implements watchcache.Index to pass store changes on to them.
+// leader. It implements table.Index to pass store changes on to them.
 type leaderTerm struct {
 	leadership  *leader.Term
 	cache       *storeCache

@@ -15,7 +15,7 @@ import (
 )
 
 func (r *fixture) desired(name string) service.Desired {
-	d, _ := get[service.Desired](r, service.KindDesired, name)
+	d, _ := get[service.Desired](r, service.KindDesired.Name, name)
 	return d
 }
 
@@ -26,13 +26,13 @@ func (r *fixture) update(name string, f func(d service.Desired) (service.Desired
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	doc, _ := r.store.Get(r.t.Context(), store.Key{Kind: service.KindDesired, Name: name})
+	doc, _ := r.store.Get(r.t.Context(), store.Key{Kind: service.KindDesired.Name, Name: name})
 	r.put(doc.Key, doc.Version, next)
 	return next
 }
 
 func (r *fixture) rollback(name, to string) (service.RollbackChoice, error) {
-	revs := list[service.Revision](r, service.KindRevision, name)
+	revs := list[service.Revision](r, service.KindRevision.Name, name)
 	choice, err := service.ChooseRollback(r.desired(name), r.catalog(name), revs, to)
 	if err == nil {
 		r.update(name, func(d service.Desired) (service.Desired, error) {
@@ -43,7 +43,7 @@ func (r *fixture) rollback(name, to string) (service.RollbackChoice, error) {
 }
 
 func (r *fixture) abort(name string) error {
-	next, err := service.Abort(r.desired(name), r.catalog(name), list[service.Revision](r, service.KindRevision, name), list[saga.Record](r, service.KindSaga, name))
+	next, err := service.Abort(r.desired(name), r.catalog(name), list[service.Revision](r, service.KindRevision.Name, name), list[saga.Record](r, service.KindSaga.Name, name))
 	if err == nil {
 		r.update(name, func(service.Desired) (service.Desired, error) { return next, nil })
 	}
@@ -53,14 +53,14 @@ func (r *fixture) abort(name string) error {
 func (r *fixture) traffic(name string, parts ...service.Target) {
 	r.t.Helper()
 	r.update(name, func(d service.Desired) (service.Desired, error) {
-		return service.SetTraffic(d, parts, nil, list[service.Revision](r, service.KindRevision, name))
+		return service.SetTraffic(d, parts, nil, list[service.Revision](r, service.KindRevision.Name, name))
 	})
 }
 
 // saga returns the service's latest saga of the kind.
 func (r *fixture) saga(name, kind string) saga.Record {
 	var newest saga.Record
-	for _, s := range list[saga.Record](r, service.KindSaga, name) {
+	for _, s := range list[saga.Record](r, service.KindSaga.Name, name) {
 		if s.Kind == kind && !s.Started.Before(newest.Started) {
 			newest = s
 		}
@@ -101,7 +101,7 @@ func TestRollback_WarmRevisionTakesOneWrite(t *testing.T) {
 		before := p.count()
 		published := 0
 		p.hook = func(n int, a store.Transaction) {
-			if published == 0 && writes(service.KindRoutes, "hello")(a) {
+			if published == 0 && writes(service.KindRoutes.Name, "hello")(a) {
 				published = n - before
 			}
 		}
@@ -118,7 +118,7 @@ func TestRollback_WarmRevisionTakesOneWrite(t *testing.T) {
 			t.Errorf("the configuration was not rolled back: %+v", cat)
 		}
 		time.Sleep(time.Minute)
-		if n := len(list[service.Revision](r, service.KindRevision, "hello")); n != 2 {
+		if n := len(list[service.Revision](r, service.KindRevision.Name, "hello")); n != 2 {
 			t.Errorf("revisions = %d, want 2", n)
 		}
 		one()
@@ -211,7 +211,7 @@ func TestRollback_UnreadyRevisionGetsNoTraffic(t *testing.T) {
 func TestRollback_FailedRecordStepIsUndone(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
 		var requested bool
-		p := &faultStore{mode: errorBeforeCommit, from: func(a store.Transaction) bool { return requested && writes(service.KindCatalog, "hello")(a) }, at: 1}
+		p := &faultStore{mode: errorBeforeCommit, from: func(a store.Transaction) bool { return requested && writes(service.KindCatalog.Name, "hello")(a) }, at: 1}
 		c := r.start(options{warm: time.Hour, wrap: func(s store.Store) store.Store { p.Store = s; return p }})
 		p.kill = c.cancel
 		r.deploy("hello", "one")
@@ -283,7 +283,7 @@ func TestAbort_CancelsDeployInBackoff(t *testing.T) {
 		}
 		r.within(time.Second, "the deploy is aborted", func() bool { return r.deploySaga("hello").State == saga.Failed })
 		time.Sleep(10 * time.Minute)
-		if s := r.deploySaga("hello"); s.Attempt != 1 || len(list[service.Revision](r, service.KindRevision, "hello")) != 1 {
+		if s := r.deploySaga("hello"); s.Attempt != 1 || len(list[service.Revision](r, service.KindRevision.Name, "hello")) != 1 {
 			t.Errorf("the aborted deploy was retried: %+v", s)
 		}
 	})
@@ -377,8 +377,8 @@ func (r *fixture) recordPlans(p *faultStore, name string) (all func() []string) 
 	var mu sync.Mutex
 	var plans []string
 	p.hook = func(_ int, a store.Transaction) {
-		if writes(service.KindRoutes, name)(a) {
-			routes, _ := get[service.Routes](r, service.KindRoutes, name)
+		if writes(service.KindRoutes.Name, name)(a) {
+			routes, _ := get[service.Routes](r, service.KindRoutes.Name, name)
 			mu.Lock()
 			defer mu.Unlock()
 			plans = append(plans, service.RouteText(routes.Current))

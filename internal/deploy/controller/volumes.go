@@ -30,7 +30,7 @@ func (w *writer) bindVolumes(ctx context.Context, t service.Template, host strin
 			return fmt.Errorf("cannot use volume %s on host %s: its data is on host %s", name, host, home)
 		}
 		if v.Value.Host == "" {
-			writes = append(writes, put(key(service.KindVolume, name), v.Version, service.Volume{Host: host}))
+			writes = append(writes, put(key(service.KindVolume.Name, name), v.Version, service.Volume{Host: host}))
 		}
 	}
 	if len(writes) == 0 {
@@ -44,7 +44,7 @@ func (w *writer) bindVolumes(ctx context.Context, t service.Template, host strin
 // controller is about to assign to it. It fails if the data is on another host, or as
 // [service.ClusterState.CheckVolumes] does.
 func (c *Controller) BindVolumes(ctx context.Context, run service.Revision, host string) error {
-	term, err := c.awaitTerm(ctx)
+	term, err := c.term.Await(ctx, c.elector)
 	if err != nil {
 		return err
 	}
@@ -133,7 +133,7 @@ func (r *recovery) recordVolumes(ctx context.Context) {
 	var writes []any
 	for name, host := range table.writtenOn {
 		if v := r.cache.volume(name); v.Value.Host == "" {
-			writes = append(writes, put(key(service.KindVolume, name), v.Version, service.Volume{Host: host}))
+			writes = append(writes, put(key(service.KindVolume.Name, name), v.Version, service.Volume{Host: host}))
 		}
 	}
 	for name, h := range w.Hosts {
@@ -150,7 +150,7 @@ func (r *recovery) recordVolumes(ctx context.Context) {
 			next.Reconciled = w.LostPeriod.To
 		}
 		if next.DeclaredVolumes = localVolumeList(h.Volumes); next != record.Value {
-			writes = append(writes, put(key(service.KindHost, name), record.Version, next))
+			writes = append(writes, put(key(service.KindHost.Name, name), record.Version, next))
 		}
 	}
 	if len(writes) == 0 {

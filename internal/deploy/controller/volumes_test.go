@@ -144,7 +144,7 @@ func (r *volumeFixture) restore(absent ...string) {
 	r.leader.stop()
 	r.disk, r.store = r.backup, r.backup.Open()
 	lost := service.LostPeriod{From: r.backupTime, To: ulid.Make().String()}
-	r.put(store.Key{Kind: service.KindRestore, Name: service.RestoreName}, 0, lost)
+	r.put(store.Key{Kind: service.KindRestore.Name, Name: service.RestoreName}, 0, lost)
 	r.elect(absent...)
 }
 
@@ -212,7 +212,7 @@ func TestVolume_SurvivesTheLossOfItsRecords(t *testing.T) {
 		r.restore()
 		time.Sleep(5 * time.Minute)
 		r.expectRevision("db-00002")
-		if routes, _ := get[service.Routes](r.fixture, service.KindRoutes, "db"); !routes.Withheld {
+		if routes, _ := get[service.Routes](r.fixture, service.KindRoutes.Name, "db"); !routes.Withheld {
 			r.t.Error("clients get routes to the restored revision, which does not run")
 		}
 	}
@@ -229,7 +229,7 @@ func TestVolume_SurvivesTheLossOfItsRecords(t *testing.T) {
 			if r.deploySaga("db").State != saga.Done {
 				r.t.Errorf("the deploy has not finished:\n%s", r.dump())
 			}
-			if routes, _ := get[service.Routes](r.fixture, service.KindRoutes, "db"); routes.Withheld || r.leader.NeedsOperator("db") != "" {
+			if routes, _ := get[service.Routes](r.fixture, service.KindRoutes.Name, "db"); routes.Withheld || r.leader.NeedsOperator("db") != "" {
 				r.t.Errorf("the restore has not ended:\n%s", r.dump())
 			}
 		}

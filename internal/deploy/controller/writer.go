@@ -12,11 +12,11 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -58,7 +58,7 @@ func (w *writer) commit(ctx context.Context, items ...any) (uint64, error) {
 
 // eventWrite builds a store write that adds an event about saga r to the service's history.
 func (w *writer) eventWrite(serviceName string, r saga.Record, kind string, message alert.Alert) store.Write {
-	return put(key(event.KindEvent, serviceName+"."+w.ids.next()), 0, event.Event{
+	return put(key(event.KindEvent.Name, serviceName+"."+w.ids.next()), 0, event.Event{
 		Service: serviceName, At: time.Now(), Generation: r.Generation,
 		Revision: r.Subject, Attempt: r.Attempt, Kind: kind,
 	}.WithAlert(message))
@@ -88,12 +88,12 @@ func key(kind, name string) store.Key { return store.Key{Kind: kind, Name: name}
 
 // putRevision returns a write that stores the revision if its record is still at d.Version.
 func putRevision(d service.Doc[service.Revision]) store.Write {
-	return put(key(service.KindRevision, d.Value.Name), d.Version, d.Value)
+	return put(key(service.KindRevision.Name, d.Value.Name), d.Version, d.Value)
 }
 
 // putCatalog returns a write that stores the catalog if its record is still at d.Version.
 func putCatalog(d service.Doc[service.Catalog]) store.Write {
-	return put(key(service.KindCatalog, d.Value.Service), d.Version, d.Value)
+	return put(key(service.KindCatalog.Name, d.Value.Service), d.Version, d.Value)
 }
 
 // requireUnchanged returns a precondition that d is unchanged in the store.

@@ -6,13 +6,13 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
@@ -48,7 +48,7 @@ func (w *Writer) deleteOrphan(ctx context.Context, c *change) error {
 		return err
 	}
 	if e := ix.Exposure(name); e.Exists() {
-		c.Delete(exposure.Kind, name, e.Version)
+		c.Delete(policy.KindExposure, name, e.Version)
 		if err := w.setExposedHostNames(ctx, &c.Tx, name, e, nil); err != nil {
 			return err
 		}

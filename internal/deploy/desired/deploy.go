@@ -53,7 +53,7 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 	if err != nil {
 		return Result{}, err
 	}
-	catalog, _, _, err := records.Get[service.Catalog](ctx, w.Store, service.KindCatalog, r.Service)
+	catalog, _, _, err := records.Get(ctx, w.Store, service.KindCatalog, r.Service)
 	if err != nil {
 		return Result{}, err
 	}
@@ -118,7 +118,7 @@ func (w *Writer) checkIdentity(ctx context.Context, d service.Desired) error {
 	if !d.Template.MTLS {
 		return nil
 	}
-	_, _, revoked, err := records.Get[struct{}](ctx, w.Store, service.KindRevoked, string(identity.Service)+"."+d.Service)
+	_, _, revoked, err := records.Get(ctx, w.Store, identity.KindRevocation, string(identity.Service)+"."+d.Service)
 	if err != nil || !revoked {
 		return err
 	}
@@ -129,7 +129,7 @@ func (w *Writer) checkIdentity(ctx context.Context, d service.Desired) error {
 // startChange begins an update by reading the service's desired state. It returns a conflict unless
 // the service is at expectedGeneration. Pass zero for a new or deleted service.
 func (w *Writer) startChange(ctx context.Context, name string, expectedGeneration int32) (change, error) {
-	old, version, found, err := records.Get[service.Desired](ctx, w.Store, service.KindDesired, name)
+	old, version, found, err := records.Get(ctx, w.Store, service.KindDesired, name)
 	if err != nil {
 		return change{}, err
 	}

@@ -23,7 +23,7 @@ import (
 func (w *Writer) Scale(ctx context.Context, r Request, instances int, a service.Autoscaling) (int32, error) {
 	return w.update(ctx, r, "scale", func(c *change) (service.Desired, error) {
 		// The count also applies to revisions with other templates, if they serve or are about to.
-		catalog, _, _, err := records.Get[service.Catalog](ctx, w.Store, service.KindCatalog, r.Service)
+		catalog, _, _, err := records.Get(ctx, w.Store, service.KindCatalog, r.Service)
 		if err != nil {
 			return service.Desired{}, err
 		}
@@ -48,7 +48,7 @@ func (w *Writer) Scale(ctx context.Context, r Request, instances int, a service.
 // Restart requests the replacement of a service's instances and returns the new generation.
 func (w *Writer) Restart(ctx context.Context, r Request) (int32, error) {
 	return w.update(ctx, r, "restart", func(c *change) (service.Desired, error) {
-		lost, _, _, err := records.Get[service.LostPeriod](ctx, w.Store, service.KindRestore, service.RestoreName)
+		lost, _, _, err := records.Get(ctx, w.Store, service.KindRestore, service.RestoreName)
 		next := c.oldState.Restart(r.Author)
 		next.RestartGeneration = max(next.RestartGeneration, restartOffset(lost)+next.Generation)
 		return next, err
@@ -232,7 +232,7 @@ func (s rolloutState) rolledBackAutomatically(d service.Desired) bool {
 // names the change in the event log.
 func (w *Writer) updateRollout(ctx context.Context, r Request, action string, modify func(*change, rolloutState) (service.Desired, error)) (int32, error) {
 	return w.update(ctx, r, action, func(c *change) (next service.Desired, err error) {
-		catalog, version, _, err := records.Get[service.Catalog](ctx, w.Store, service.KindCatalog, r.Service)
+		catalog, version, _, err := records.Get(ctx, w.Store, service.KindCatalog, r.Service)
 		if err != nil {
 			return next, err
 		}

@@ -6,29 +6,30 @@ import (
 	"encoding/json"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 // Expose creates or updates a service's exposure. It returns the exposure and the sequence of the
 // store commit that wrote it.
-func (w *Writer) Expose(ctx context.Context, r Request, edit exposure.Edit) (e exposure.Exposure, sequence uint64, err error) {
+func (w *Writer) Expose(ctx context.Context, r Request, edit exposure.Edit) (e policy.Exposure, sequence uint64, err error) {
 	sequence, err = w.changeExposure(ctx, r, "expose", func(tx *records.Tx, s *service.Snapshot, ix *exposure.Index) (err error) {
 		old := ix.Exposure(r.Service)
 		e = old.Value
 		e.Service, e.By, e.External = r.Service, r.Author.By, !s.Deployed()
-		if e, err = e.With(edit); err != nil {
+		if e, err = edit.Apply(e); err != nil {
 			return err
 		}
-		owner, version, _, err := records.Get[ownership.Record](ctx, w.Store, ownership.Kind, r.Service)
+		owner, version, _, err := records.Get(ctx, w.Store, ownership.Kind, r.Service)
 		if err != nil {
 			return err
 		}
@@ -43,7 +44,7 @@ func (w *Writer) Expose(ctx context.Context, r Request, edit exposure.Edit) (e e
 			}
 			e.Source = cmp.Or(owner.Source, former)
 		}
-		tx.Put(exposure.Kind, r.Service, old.Version, e)
+		records.Put(tx, policy.KindExposure, r.Service, old.Version, e)
 		return w.setExposedHostNames(ctx, tx, r.Service, old, e.HostNames)
 	})
 	return e, sequence, err
@@ -60,12 +61,12 @@ func (w *Writer) Unexpose(ctx context.Context, r Request) (uint64, error) {
 			}
 			return errcode.New(errcode.NotFound, hint, "service %s has no exposure to remove", r.Service)
 		}
-		ix.Delete(exposure.Kind, r.Service)
+		ix.Delete(policy.KindExposure.Name, r.Service)
 		if ix.Access(s).Visibility < before.Visibility {
 			return errcode.New(errcode.Invalid, "if that is intended, first run: fairlead expose "+r.Service+" --visibility public",
 				"removing the exposure would make service %s reachable on more listeners", r.Service)
 		}
-		tx.Delete(exposure.Kind, r.Service, old.Version)
+		tx.Delete(policy.KindExposure, r.Service, old.Version)
 		return w.setExposedHostNames(ctx, tx, r.Service, old, nil)
 	})
 }
@@ -106,7 +107,7 @@ func (w *Writer) changeExposure(
 }
 
 // checkExposable returns an error if the service does not exist, or e cannot have its effect.
-func checkExposable(e exposure.Exposure, owner string, s *service.Snapshot, ix *exposure.Index) error {
+func checkExposable(e policy.Exposure, owner string, s *service.Snapshot, ix *exposure.Index) error {
 	switch {
 	case owner == ownership.Job:
 		return errcode.New(errcode.Invalid, "", "cannot expose %s: a job has no port", e.Service)
@@ -125,17 +126,17 @@ func checkExposable(e exposure.Exposure, owner string, s *service.Snapshot, ix *
 }
 
 // setExposedHostNames claims hosts for a service's exposure, and releases the other claims of old.
-func (w *Writer) setExposedHostNames(ctx context.Context, tx *records.Tx, name string, old service.Doc[exposure.Exposure], hosts []string) error {
+func (w *Writer) setExposedHostNames(ctx context.Context, tx *records.Tx, name string, old service.Doc[policy.Exposure], hosts []string) error {
 	own := service.HostNameClaim{Service: name, Exposed: true}
 	for _, host := range hosts {
-		claim, version, found, err := records.Get[service.HostNameClaim](ctx, w.Store, service.KindHostName, host)
+		claim, version, found, err := records.Get(ctx, w.Store, service.KindHostName, host)
 		if found && claim != own {
 			err = w.checkOwnerDeleted(ctx, claim, host, tx)
 		}
 		if err != nil {
 			return err
 		}
-		tx.Put(service.KindHostName, host, version, own)
+		records.Put(tx, service.KindHostName, host, version, own)
 	}
 	prefixes := old.Value.HostNames
 	if old.Exists() && old.Value.Service == "" { // corrupt, so any claim may be its own
@@ -143,7 +144,7 @@ func (w *Writer) setExposedHostNames(ctx context.Context, tx *records.Tx, name s
 	}
 	released := map[string]bool{}
 	for _, prefix := range prefixes {
-		docs, _, err := w.Store.List(ctx, store.Query{Kind: service.KindHostName, Prefix: prefix})
+		docs, _, err := w.Store.List(ctx, store.Query{Kind: service.KindHostName.Name, Prefix: prefix})
 		if err != nil {
 			return err
 		}
@@ -151,7 +152,7 @@ func (w *Writer) setExposedHostNames(ctx context.Context, tx *records.Tx, name s
 			var claim service.HostNameClaim
 			if json.Unmarshal(d.Body, &claim) == nil && claim == own && !slices.Contains(hosts, d.Name) && !released[d.Name] {
 				released[d.Name] = true
-				tx.Delete(d.Kind, d.Name, d.Version)
+				tx.DeleteDocument(d)
 			}
 		}
 	}

@@ -52,8 +52,8 @@ func (w *Writer) hasImage(ctx context.Context, name string, c service.Container)
 	same := func(t service.Template) bool {
 		return t.Container.Image == c.Image && t.Container.Digest == c.Digest && t.Container.PullSecret == c.PullSecret
 	}
-	j, _, _, jobErr := records.Get[job.Job](ctx, w.Store, job.KindJob, name)
-	d, _, _, desiredErr := records.Get[service.Desired](ctx, w.Store, service.KindDesired, name)
+	j, _, _, jobErr := records.Get(ctx, w.Store, job.KindJob, name)
+	d, _, _, desiredErr := records.Get(ctx, w.Store, service.KindDesired, name)
 	revisions, err := w.State.Revisions(ctx, name)
 	inService := same(d.Template) || slices.ContainsFunc(revisions, func(r service.Revision) bool { return same(r.Template) })
 	return same(j.Spec.Template) || inService && !d.Deleted, cmp.Or(jobErr, desiredErr, err)

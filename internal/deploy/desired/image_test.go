@@ -19,9 +19,9 @@ func TestPinImage_DigestDoesNotProveAccessToAPrivateImage(t *testing.T) {
 	w := &Writer{Store: st, State: &state.Reader{Store: st}, Secrets: &secret.Store{Records: st}}
 	private := service.Template{Container: service.Container{Image: "r.example/app:1", Digest: "sha256:" + strings.Repeat("a", 64), PullSecret: "login"}}
 	var tx records.Tx
-	tx.Put(service.KindDesired, "web", 0, service.Desired{Template: private})
-	tx.Put(service.KindDesired, "deleted", 0, service.Desired{Template: private, Deleted: true})
-	tx.Put(job.KindJob, "report", 0, job.Job{Spec: job.Spec{Template: private}})
+	records.Put(&tx, service.KindDesired, "web", 0, service.Desired{Template: private})
+	records.Put(&tx, service.KindDesired, "deleted", 0, service.Desired{Template: private, Deleted: true})
+	records.Put(&tx, job.KindJob, "report", 0, job.Job{Spec: job.Spec{Template: private}})
 	if err := tx.Commit(t.Context(), st); err != nil {
 		t.Fatal(err)
 	}

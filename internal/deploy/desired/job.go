@@ -4,11 +4,11 @@ import (
 	"cmp"
 	"context"
 
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
@@ -35,7 +35,7 @@ func (w *Writer) DeployJob(ctx context.Context, r Request, spec job.Spec) (versi
 }
 
 func (w *Writer) tryDeployJob(ctx context.Context, r Request, spec job.Spec) (version uint64, changed bool, err error) {
-	old, version, found, err := records.Get[job.Job](ctx, w.Store, job.KindJob, r.Service)
+	old, version, found, err := records.Get(ctx, w.Store, job.KindJob, r.Service)
 	if err := cmp.Or(err, old.CheckNotDeleted()); err != nil {
 		return 0, false, err
 	}
@@ -65,7 +65,7 @@ func (w *Writer) tryDeployJob(ctx context.Context, r Request, spec job.Spec) (ve
 		}
 	}
 	old.Name = r.Service
-	tx.Put(job.KindJob, r.Service, version, old.WithSpec(spec, r.Author))
+	records.Put(&tx, job.KindJob, r.Service, version, old.WithSpec(spec, r.Author))
 	err = tx.Commit(ctx, w.Store)
 	return tx.Sequence, true, err
 }

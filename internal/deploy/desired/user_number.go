@@ -10,32 +10,26 @@ import (
 	"errors"
 	"strconv"
 
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 // preferredNumbers are used first, because a host in a user namespace may lack the IDs for the others.
 const preferredNumbers = 4096
 
-type numberHolder struct {
-	Workload string `json:"workload"`
-	Creator  string `json:"creator"`
-	ID       string `json:"id"` // see [service.UserNumber.Holder]; it stays when the number is reused
-}
-
 // allocateUserNumber reserves a number for a new workload in tx. A creator who has used the name before
 // gets the same number again, and so the same files.
 func (w *Writer) allocateUserNumber(ctx context.Context, tx *records.Tx, name, creator string) (service.UserNumber, error) {
-	cluster, _, found, err := records.Get[struct{ ID string }](ctx, w.Store, service.KindUserNumber, service.UserNumberCluster)
+	cluster, _, found, err := records.Get(ctx, w.Store, service.KindUserNumber, service.UserNumberCluster)
 	if err != nil {
 		return service.UserNumber{}, err
 	} else if !found {
 		cluster.ID = rand.Text()
-		tx.Put(service.KindUserNumber, service.UserNumberCluster, 0, cluster)
+		records.Put(tx, service.KindUserNumber, service.UserNumberCluster, 0, cluster)
 	}
 	// Unlike a counter, a hash gives a workload that a restore has lost its number again, and does not
 	// hand that number to the next one.
@@ -43,25 +37,25 @@ func (w *Writer) allocateUserNumber(ctx context.Context, tx *records.Tx, name, c
 	start := binary.BigEndian.Uint32(hash[:]) % preferredNumbers
 	isAdmin := identity.PeerFromContext(ctx).Grants().Allow(rbac.ManageUsers, rbac.Object{})
 	// Only if no number is unused does one pass from a deleted workload to another.
-	for _, mayReuse := range []func(numberHolder) bool{
-		func(numberHolder) bool { return false },
-		func(h numberHolder) bool { return h.Creator == creator },
-		func(numberHolder) bool { return isAdmin },
+	for _, mayReuse := range []func(service.UserNumberHolder) bool{
+		func(service.UserNumberHolder) bool { return false },
+		func(h service.UserNumberHolder) bool { return h.Creator == creator },
+		func(service.UserNumberHolder) bool { return isAdmin },
 	} {
 		for i := range uint32(service.UserNumbers) {
 			n := (start + i) % service.UserNumbers
-			holder, version, taken, err := records.Get[numberHolder](ctx, w.Store, service.KindUserNumber, strconv.Itoa(int(n)))
+			holder, version, taken, err := records.Get(ctx, w.Store, service.KindUserNumber, strconv.Itoa(int(n)))
 			if errors.Is(err, errcode.NeedsOperator) { // unreadable, so it may be anyone's
 				continue
 			}
-			want := numberHolder{name, creator, cmp.Or(holder.ID, hex.EncodeToString(hash[16:]))}
+			want := service.UserNumberHolder{Workload: name, Creator: creator, ID: cmp.Or(holder.ID, hex.EncodeToString(hash[16:]))}
 			if err == nil && taken && holder != want && mayReuse(holder) {
 				var source string
 				source, err = ownership.Owner(ctx, w.Store, holder.Workload)
 				taken = source != ""
 			}
 			if err != nil || !taken || holder == want {
-				tx.Put(service.KindUserNumber, strconv.Itoa(int(n)), version, want)
+				records.Put(tx, service.KindUserNumber, strconv.Itoa(int(n)), version, want)
 				return service.UserNumber{Holder: want.ID, Index: n}, err
 			}
 		}

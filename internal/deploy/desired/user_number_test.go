@@ -6,10 +6,10 @@ import (
 	"strconv"
 	"testing"
 
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
@@ -43,11 +43,13 @@ func TestUserNumber_NeverPassesToAnotherOwner(t *testing.T) {
 
 	gone, _ := allocate(ctx, "gone", "cat")
 	used[gone] = true
-	commit(func(tx *records.Tx) { tx.Put(ownership.Kind, "live", 0, ownership.Record{Source: ownership.Host}) })
+	commit(func(tx *records.Tx) {
+		records.Put(tx, ownership.Kind, "live", 0, ownership.Record{Source: ownership.Host})
+	})
 	for n := range uint32(service.UserNumbers) {
 		if !used[n] {
 			commit(func(tx *records.Tx) {
-				tx.Put(service.KindUserNumber, strconv.Itoa(int(n)), 0, numberHolder{"live", "eve", "x"})
+				records.Put(&tx, service.KindUserNumber, strconv.Itoa(int(n)), 0, numberHolder{"live", "eve", "x"})
 			})
 		}
 	}

@@ -6,7 +6,6 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
@@ -29,12 +28,12 @@ func (w *Writer) claimVolumes(ctx context.Context, tx *records.Tx, name string, 
 		if slices.ContainsFunc(added[:i], sameName) {
 			continue
 		}
-		volume, version, _, err := records.Get[service.Volume](ctx, w.Store, service.KindVolume, v.Name)
+		volume, version, _, err := records.Get(ctx, w.Store, service.KindVolume, v.Name)
 		if err != nil {
 			return err
 		}
 		if volume.Host != "" && !slices.ContainsFunc(before.Container.Volumes, sameName) {
-			host, _, _, err := records.Get[fleet.Host](ctx, w.Store, service.KindHost, volume.Host)
+			host, _, _, err := records.Get(ctx, w.Store, service.KindHost, volume.Host)
 			if err != nil {
 				return err
 			}
@@ -43,7 +42,7 @@ func (w *Writer) claimVolumes(ctx context.Context, tx *records.Tx, name string, 
 					"cannot write to volume %s: its data was on the retired host %s; nothing was changed", v.Name, volume.Host)
 			}
 		}
-		tx.Put(service.KindVolume, v.Name, version, volume)
+		records.Put(tx, service.KindVolume, v.Name, version, volume)
 	}
 	return w.checkOtherWriters(ctx, name, added)
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
@@ -21,7 +22,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
@@ -67,7 +67,7 @@ func (w *Writer) checkVolumeMove(ctx context.Context, c *change) error {
 	if d.Deleted || c.action == "abort" || len(d.Template.Container.Volumes) == 0 {
 		return nil
 	}
-	catalog, _, _, err := records.Get[service.Catalog](ctx, w.Store, service.KindCatalog, d.Service)
+	catalog, _, _, err := records.Get(ctx, w.Store, service.KindCatalog, d.Service)
 	if err != nil || catalog.VolumeMove.From == "" {
 		return err
 	}
@@ -99,7 +99,7 @@ func (w *Writer) commit(ctx context.Context, c *change) error {
 	} else if c.oldState != nil {
 		c.newState.UserNumber = c.oldState.UserNumber
 	}
-	c.Put(service.KindDesired, name, c.version, c.newState) // first, so that its conflict is the one reported
+	records.Put(&c.Tx, service.KindDesired, name, c.version, c.newState) // first, so that its conflict is the one reported
 	c.Add(allocation.Writes...)
 	var err error
 	if created && c.oldState == nil {
@@ -126,7 +126,7 @@ func (w *Writer) commit(ctx context.Context, c *change) error {
 		Service: name, At: c.newState.At, Generation: c.newState.Generation,
 	}.WithAlert(alert.New(reason, "{change} requested by {by}", c.action, cmp.Or(c.newState.By, "unknown"))))
 	err = c.Commit(ctx, w.Store)
-	if conflict := store.AsConflict(err); conflict != nil && conflict.Key == (store.Key{Kind: service.KindDesired, Name: name}) {
+	if conflict := store.AsConflict(err); conflict != nil && conflict.Key == (store.Key{Kind: service.KindDesired.Name, Name: name}) {
 		if conflict.Current.Version == 0 && c.oldState.Deleted {
 			return err // the deletion has just finished, so the caller can try again
 		}
@@ -137,13 +137,13 @@ func (w *Writer) commit(ctx context.Context, c *change) error {
 
 func addEvent(tx *records.Tx, e event.Event) {
 	e.Kind = "desired"
-	tx.Put(event.KindEvent, e.Service+"."+ulid.Make().String(), 0, e)
+	records.Put(tx, event.KindEvent, e.Service+"."+ulid.Make().String(), 0, e)
 }
 
 // claimHostName reserves a host name for c's service, unless another existing service owns it. The
 // controller releases the name once no route uses it.
 func (w *Writer) claimHostName(ctx context.Context, c *change, host string) error {
-	claim, version, found, err := records.Get[service.HostNameClaim](ctx, w.Store, service.KindHostName, host)
+	claim, version, found, err := records.Get(ctx, w.Store, service.KindHostName, host)
 	switch {
 	case err != nil:
 		return err
@@ -156,7 +156,7 @@ func (w *Writer) claimHostName(ctx context.Context, c *change, host string) erro
 		c.RequireVersion(service.KindHostName, host, version)
 		return nil
 	}
-	c.Put(service.KindHostName, host, version, service.HostNameClaim{Service: c.newState.Service})
+	records.Put(&c.Tx, service.KindHostName, host, version, service.HostNameClaim{Service: c.newState.Service})
 	return nil
 }
 
@@ -181,7 +181,7 @@ func generationConflictError(d service.Desired, hint string) error {
 // it makes tx conditional on that service's absence.
 func (w *Writer) checkOwnerDeleted(ctx context.Context, claim service.HostNameClaim, host string, tx *records.Tx) error {
 	owner := claim.Service
-	d, _, exists, err := records.Get[service.Desired](ctx, w.Store, service.KindDesired, owner)
+	d, _, exists, err := records.Get(ctx, w.Store, service.KindDesired, owner)
 	switch {
 	case err != nil:
 		return err

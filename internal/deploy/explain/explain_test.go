@@ -111,7 +111,7 @@ func TestExplain_PausedPinnedRejectedAndWarm(t *testing.T) {
 func TestExplain_CorruptRecord(t *testing.T) {
 	f := deployingFacts()
 	f.Snapshot.Catalog = service.Doc[service.Catalog]{}
-	f.Snapshot.Corrupt = []service.CorruptRecord{{Kind: service.KindCatalog, Name: "shop", Version: 12, Problem: "unexpected end"}}
+	f.Snapshot.Corrupt = []service.CorruptRecord{{Kind: service.KindCatalog.Name, Name: "shop", Version: 12, Problem: "unexpected end"}}
 	r := Explain(f)
 	wantLines(t, r, "applied", "UnreadableRecord version=12")
 	wantLines(t, r, "actions", "NeedsOperator")

@@ -14,7 +14,7 @@ import (
 // describeDesiredState returns report lines on the requested settings and who requested them.
 func (e *explainer) describeDesiredState() (out alert.List) {
 	if !e.stored.Desired.Exists() {
-		return e.corruptRecordAlerts(service.KindDesired)
+		return e.corruptRecordAlerts(service.KindDesired.Name)
 	}
 	d := e.stored.Desired.Value
 	by := cmp.Or(d.By, "unknown")
@@ -99,7 +99,7 @@ func (e *explainer) describeSagas() (out alert.List) {
 	for _, r := range e.openSagas {
 		out = append(out, e.sagaStepLines(r)...)
 	}
-	out = append(out, e.corruptRecordAlerts(service.KindSaga)...)
+	out = append(out, e.corruptRecordAlerts(service.KindSaga.Name)...)
 	var last saga.Record
 	for _, r := range e.stored.Sagas {
 		if r.Value.Kind != service.WorkCollect && !r.Value.Ended.IsZero() && r.Value.Compare(last) > 0 {
@@ -171,7 +171,7 @@ func describeSagaState(r saga.Record) alert.Alert {
 // describeCatalog returns the report lines for the catalog: the generation and traffic in effect.
 func (e *explainer) describeCatalog() (out alert.List) {
 	if !e.stored.Catalog.Exists() {
-		return e.corruptRecordAlerts(service.KindCatalog)
+		return e.corruptRecordAlerts(service.KindCatalog.Name)
 	}
 	c := e.stored.Catalog.Value
 	out.Add("Applied", "Generation {generation} is in effect. Traffic: {traffic}. Last successful revision: {latest}.",
@@ -189,7 +189,7 @@ func (e *explainer) describeCatalog() (out alert.List) {
 func (e *explainer) describePublishedRoutes() (out alert.List) {
 	r := e.stored.Routes
 	if !r.Exists() {
-		return e.corruptRecordAlerts(service.KindRoutes)
+		return e.corruptRecordAlerts(service.KindRoutes.Name)
 	}
 	out = append(out, alert.New("RoutesPublished", "Current routes (version {table}): {routes}", r.Version, service.RouteText(r.Value.Current)).
 		AppendIf(r.Value.Reason != "", " ({cause})", r.Value.Reason))

@@ -70,7 +70,7 @@ func TestAccess_DefaultDenyClosesOnlyTheInternalListener(t *testing.T) {
 		{true, KindPolicy, `{"allowedCallers": ["*"]}`, routetable.Internal},
 	} {
 		ix := NewIndex()
-		ix.Put(authz.KindMode, authz.ModeRecordName, 1, []byte(`{"mode": "deny"}`))
+		ix.Put(authz.KindMode.Name, authz.ModeRecordName, 1, []byte(`{"mode": "deny"}`))
 		ix.Put(c.kind, "web", 1, []byte(c.body))
 		s := service.Snapshot{Service: "web", Desired: service.Doc[service.Desired]{Version: 1}}
 		s.Desired.Value.ClusterLocal = c.clusterLocal

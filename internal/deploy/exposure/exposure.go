@@ -10,27 +10,9 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
-
-// Kind is the store kind of an Exposure, keyed by service name.
-const Kind = "exposure"
-
-// Exposure records an operator's decision to route gateway traffic to a service.
-type Exposure struct {
-	Service string `json:"service"`
-	// ClusterLocal limits the exposure to the internal listener.
-	ClusterLocal bool   `json:"clusterLocal,omitempty"`
-	By           string `json:"by,omitempty"` // for display only
-
-	// External is set if Fairlead does not deploy the service. The fields below apply only then.
-	External       bool          `json:"external,omitempty"`
-	Source         string        `json:"source,omitempty"`         // owns or last owned the name; see ownership.Claim
-	HostNames      []string      `json:"hostNames,omitempty"`      // in addition to NAME.localhost
-	Concurrency    int           `json:"concurrency,omitempty"`    // per gateway and instance
-	RequestTimeout time.Duration `json:"requestTimeout,omitempty"` // zero means 60 s
-	Idempotent     bool          `json:"idempotent,omitempty"`     // every HTTP method is safe to retry
-}
 
 // Edit changes an Exposure. A nil field keeps the current value.
 type Edit struct {
@@ -41,8 +23,8 @@ type Edit struct {
 	Idempotent     *bool
 }
 
-// With returns e with the edit applied, or a [*naming.InputError].
-func (e Exposure) With(edit Edit) (_ Exposure, err error) {
+// Apply returns e with the edit applied, or a [*naming.InputError].
+func (edit Edit) Apply(e policy.Exposure) (_ policy.Exposure, err error) {
 	e.ClusterLocal = *cmp.Or(edit.ClusterLocal, &e.ClusterLocal)
 	if !e.External {
 		if edit.HostNames != nil || edit.Concurrency != nil || edit.RequestTimeout != nil || edit.Idempotent != nil {
@@ -63,9 +45,9 @@ func (e Exposure) With(edit Edit) (_ Exposure, err error) {
 	return e, service.CheckRouteSettings(e.Service, e.HostNames, e.Concurrency, e.RequestTimeout)
 }
 
-// route returns the route of an external service. As in its view, the only request group is named
+// externalRoute returns the route of an external service. As in its view, the only request group is named
 // after the service.
-func (e Exposure) route() routetable.Route {
+func externalRoute(e policy.Exposure) routetable.Route {
 	return routetable.Route{
 		Service:         e.Service,
 		Hosts:           append([]string{naming.LocalHost(e.Service)}, e.HostNames...),

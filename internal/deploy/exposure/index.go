@@ -1,26 +1,15 @@
 package exposure
 
 import (
-	"encoding/json"
 	"maps"
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 )
-
-// KindPolicy is the store kind of a service's policy, which discovery owns.
-const KindPolicy = "policy"
-
-// policy holds the fields of a stored policy that this package reads.
-type policy struct {
-	Protocol       view.Protocol     `json:"protocol"`
-	Labels         map[string]string `json:"labels"`
-	AllowedCallers []string          `json:"allowedCallers"`
-	Failover       *struct{}         `json:"failover"`
-}
 
 // record is a decoded store record. If it is corrupt, only its version is known.
 type record[T any] struct {
@@ -28,34 +17,31 @@ type record[T any] struct {
 	corrupt bool
 }
 
-func decode[T any](version uint64, body []byte) (r record[T]) {
-	if json.Unmarshal(body, &r.Value) != nil {
-		r = record[T]{corrupt: true}
-	}
-	r.Version = version
-	return r
+func decode[T any](k kind.Of[T], version uint64, body []byte) record[T] {
+	value, err := k.Decode(body)
+	return record[T]{service.Doc[T]{Value: value, Version: version}, err != nil}
 }
 
 // Index holds stored exposures and policies by service name. It is not safe for concurrent use.
 type Index struct {
-	exposures map[string]record[Exposure]
-	policies  map[string]record[policy]
+	exposures map[string]record[policy.Exposure]
+	policies  map[string]record[policy.Policy]
 	mode      authz.Mode
 }
 
 // NewIndex returns an empty index.
 func NewIndex() *Index {
-	return &Index{exposures: map[string]record[Exposure]{}, policies: map[string]record[policy]{}}
+	return &Index{exposures: map[string]record[policy.Exposure]{}, policies: map[string]record[policy.Policy]{}}
 }
 
-// Put adds a store record. It ignores kinds other than [Kind], [KindPolicy] and [authz.KindMode].
+// Put adds a store record. It ignores kinds other than exposures, policies and the default access.
 func (ix *Index) Put(kind, name string, version uint64, body []byte) {
 	switch kind {
-	case Kind:
-		ix.exposures[name] = decode[Exposure](version, body)
-	case KindPolicy:
-		ix.policies[name] = decode[policy](version, body)
-	case authz.KindMode:
+	case policy.KindExposure.Name:
+		ix.exposures[name] = decode(policy.KindExposure, version, body)
+	case policy.Kind.Name:
+		ix.policies[name] = decode(policy.Kind, version, body)
+	case authz.KindMode.Name:
 		ix.mode = authz.DecodeMode(body)
 	}
 }
@@ -63,17 +49,17 @@ func (ix *Index) Put(kind, name string, version uint64, body []byte) {
 // Delete removes a store record, if the index has it.
 func (ix *Index) Delete(kind, name string) {
 	switch kind {
-	case Kind:
+	case policy.KindExposure.Name:
 		delete(ix.exposures, name)
-	case KindPolicy:
+	case policy.Kind.Name:
 		delete(ix.policies, name)
-	case authz.KindMode:
+	case authz.KindMode.Name:
 		ix.mode = authz.Allow
 	}
 }
 
 // Exposure returns a service's exposure. The value of a corrupt record is zero.
-func (ix *Index) Exposure(name string) service.Doc[Exposure] { return ix.exposures[name].Doc }
+func (ix *Index) Exposure(name string) service.Doc[policy.Exposure] { return ix.exposures[name].Doc }
 
 // FailsOver reports whether a service's policy lists other regions. It then needs no local instances.
 func (ix *Index) FailsOver(name string) bool { return ix.policies[name].Value.Failover != nil }
@@ -95,7 +81,7 @@ func (ix *Index) ExternalRoute(name string) (routetable.Route, bool) {
 	if !e.Value.External {
 		return routetable.Route{}, false
 	}
-	r := e.Value.route()
+	r := externalRoute(e.Value)
 	r.Service, r.Sequence, r.Visibility = name, e.Version, ix.Access(&service.Snapshot{Service: name}).Visibility
 	return r, true
 }

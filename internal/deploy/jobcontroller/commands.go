@@ -18,7 +18,7 @@ import (
 
 // Sync waits until the controller has seen a store commit, such as one that deployed a job.
 func (c *Controller) Sync(ctx context.Context, sequence uint64) error {
-	t, err := c.awaitTerm(ctx)
+	t, err := c.term.Await(ctx, c.elector)
 	if err != nil {
 		return err
 	}
@@ -28,7 +28,7 @@ func (c *Controller) Sync(ctx context.Context, sequence uint64) error {
 // update commits the writes that edit adds, if any. If the job's records changed meanwhile, it calls
 // edit again.
 func (c *Controller) update(ctx context.Context, name string, edit func(*records.Tx, *snapshot) error) error {
-	t, err := c.awaitTerm(ctx)
+	t, err := c.term.Await(ctx, c.elector)
 	if err != nil {
 		return err
 	}
@@ -87,11 +87,11 @@ func (c *Controller) Run(ctx context.Context, name string, req RunRequest) (crea
 		r.RequestID, r.By = req.ID, req.Author.By
 		created.Run = r
 		tx.RequireVersion(job.KindJob, name, s.job.Version)
-		tx.Put(job.KindStatus, name, s.status.Version, status)
-		tx.Put(job.KindRun, r.Key(), 0, r)
+		records.Put(tx, job.KindStatus, name, s.status.Version, status)
+		records.Put(tx, job.KindRun, r.Key(), 0, r)
 		return nil
 	})
-	if t := c.currentTerm(); err == nil && t != nil {
+	if t := c.term.Load(); err == nil && t != nil {
 		created = t.runStatus(ctx, t.index.get(name), created.Run, 0)
 	}
 	return created, err
@@ -99,7 +99,7 @@ func (c *Controller) Run(ctx context.Context, name string, req RunRequest) (crea
 
 // Cancel cancels a run or, given a job's name, all of its unfinished runs. It returns their names.
 func (c *Controller) Cancel(ctx context.Context, name string, author service.Author) (runs []string, err error) {
-	t, err := c.awaitTerm(ctx)
+	t, err := c.term.Await(ctx, c.elector)
 	if err != nil {
 		return nil, err
 	}
@@ -133,7 +133,7 @@ func (c *Controller) Suspend(ctx context.Context, name string, suspend bool, aut
 		for _, r := range s.runs {
 			if r.Value.Suspended && !suspend {
 				r.Value.Suspended = false
-				tx.Put(job.KindRun, r.Value.Key(), r.Version, r.Value)
+				records.Put(tx, job.KindRun, r.Value.Key(), r.Version, r.Value)
 			}
 		}
 		j, spec := s.job.Value, s.job.Value.Spec
@@ -145,7 +145,7 @@ func (c *Controller) Suspend(ctx context.Context, name string, suspend bool, aut
 		}
 		if spec.Schedule.Suspended != suspend || j.SuspendedByRestore {
 			spec.Schedule.Suspended, j.SuspendedByRestore = suspend, false
-			tx.Put(job.KindJob, name, s.job.Version, j.WithSpec(spec, author))
+			records.Put(tx, job.KindJob, name, s.job.Version, j.WithSpec(spec, author))
 		}
 		return s.job.Value.CheckNotDeleted()
 	})
@@ -156,7 +156,7 @@ func (c *Controller) Delete(ctx context.Context, name string, author service.Aut
 	return c.update(ctx, name, func(tx *records.Tx, s *snapshot) error {
 		if j := s.job.Value.WithSpec(s.job.Value.Spec, author); !j.Deleted {
 			j.Deleted, tx.Essential = true, true
-			tx.Put(job.KindJob, name, s.job.Version, j)
+			records.Put(tx, job.KindJob, name, s.job.Version, j)
 			tx.RequireVersion(job.KindStatus, name, s.status.Version) // no run was added meanwhile
 			cancelRuns(tx, s.runs, alert.New("JobDeleted", "The job was deleted by {by}.", author.By))
 		}

@@ -9,16 +9,15 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
-	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
-	"github.com/fairlead-platform/fairlead/internal/platform/watchcache"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -84,13 +83,13 @@ type Config struct {
 	Metrics    *prometheus.Registry
 }
 
-// Controller runs jobs while its replica is the leader; see [Controller.Task]. It is safe for
+// Controller runs jobs while its replica is the leader. It is safe for
 // concurrent use. On a standby, its methods return errcode.Unavailable.
 type Controller struct {
-	cfg        Config
-	elector    *leader.Elector
-	metrics    *metrics
-	latestTerm atomic.Pointer[term] // not necessarily running
+	cfg     Config
+	elector *leader.Elector
+	metrics *metrics
+	term    leader.Local[term]
 }
 
 // New returns a controller whose Task must be run by elector.
@@ -101,38 +100,18 @@ func New(elector *leader.Elector, cfg Config) *Controller {
 	return c
 }
 
-// Task returns the leader task that runs the controller.
-func (c *Controller) Task() leader.Task {
-	return leader.Task{
-		Index: func(leadership *leader.Term) watchcache.Index {
-			t := &term{Config: c.cfg, leadership: leadership, metrics: c.metrics, index: newIndex(), started: time.Now()}
-			c.latestTerm.Store(t)
-			return t.index
-		},
-		Run: func(ctx context.Context, _ *leader.Term) { c.latestTerm.Load().run(ctx) },
-	}
+// Index implements [leader.Indexer].
+func (c *Controller) Index(leadership *leader.Term) table.Index {
+	c.term.Set(leadership, &term{Config: c.cfg, leadership: leadership, metrics: c.metrics, index: newIndex(), started: time.Now()})
+	return c.term.Latest().index
 }
 
-// currentTerm returns this replica's leadership term, or nil if it is not the leader.
-func (c *Controller) currentTerm() *term {
-	if t := c.latestTerm.Load(); t != nil && t.leadership == c.elector.Term() {
-		return t
-	}
-	return nil
-}
-
-// awaitTerm is like currentTerm, but waits briefly for an election and returns an error on a standby.
-func (c *Controller) awaitTerm(ctx context.Context) (*term, error) {
-	c.elector.AwaitTerm(ctx)
-	if t := c.currentTerm(); t != nil {
-		return t, nil
-	}
-	return nil, cmp.Or(ctx.Err(), c.elector.NotLeaderError())
-}
+// Lead implements [leader.Component].
+func (c *Controller) Lead(leadership *leader.Term) { leadership.Go(c.term.Latest().run) }
 
 // snapshots returns all jobs, or nil on a standby.
 func (c *Controller) snapshots() []*snapshot {
-	if t := c.currentTerm(); t != nil {
+	if t := c.term.Load(); t != nil {
 		return t.index.all()
 	}
 	return nil

@@ -73,11 +73,11 @@ func (s *snapshot) latestWith(results ...job.Result) job.Run {
 func (s *snapshot) apply(c store.Change) {
 	delete(s.corrupt, c.Key)
 	switch c.Kind {
-	case job.KindJob:
+	case job.KindJob.Name:
 		s.job = decode[job.Job](s, c)
-	case job.KindStatus:
+	case job.KindStatus.Name:
 		s.status = decode[job.Status](s, c)
-	case job.KindRun:
+	case job.KindRun.Name:
 		s.runs = slices.DeleteFunc(s.runs, func(r runDoc) bool { return r.Value.Name == c.Name[min(len(s.name)+1, len(c.Name)):] })
 		if r := decode[job.Run](s, c); r.Exists() {
 			i, _ := slices.BinarySearchFunc(s.runs, r, func(a, b runDoc) int { return cmp.Compare(a.Value.Number, b.Value.Number) })
@@ -99,7 +99,7 @@ func decode[T any](s *snapshot, c store.Change) service.Doc[T] {
 	return d
 }
 
-// index is the leader's copy of the records of all jobs. It implements watchcache.Index, and is safe
+// index is the leader's copy of the records of all jobs. It implements table.Index, and is safe
 // for concurrent use.
 type index struct {
 	added chan struct{} // signaled when a job may need a goroutine
@@ -117,7 +117,7 @@ func (x *index) Load(documents []store.Document, _ uint64) {
 	for _, d := range documents {
 		if jobOf(d.Key) != "" {
 			changes = append(changes, store.Change{Document: d})
-		} else if d.Kind == service.KindRestore {
+		} else if d.Kind == service.KindRestore.Name {
 			_ = json.Unmarshal(d.Body, &lost) // the deploy controller reports a corrupt record
 		}
 	}
@@ -175,9 +175,9 @@ func (x *index) applyLocked(changes []store.Change) {
 // jobOf returns the job to which a record belongs, or "".
 func jobOf(k store.Key) string {
 	switch k.Kind {
-	case job.KindJob, job.KindStatus:
+	case job.KindJob.Name, job.KindStatus.Name:
 		return k.Name
-	case job.KindRun:
+	case job.KindRun.Name:
 		return job.OwnerOf(k.Name)
 	}
 	return ""

@@ -7,10 +7,10 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
@@ -68,7 +68,7 @@ func (t *term) followSchedule(ctx context.Context, s *snapshot, j job.Job) (time
 		status.LastNumber++
 		r := job.NewRun(j.Name, j.Spec, status.LastNumber, ulid.Make().String(), at, now)
 		r.UserNumber = j.UserNumber
-		tx.Put(job.KindRun, r.Key(), 0, r)
+		records.Put(&tx, job.KindRun, r.Key(), 0, r)
 		if decision.Replace {
 			cancelRuns(&tx, s.runs, alert.New("Replaced", "The run was cancelled to make way for {run}.", r.Name))
 		}
@@ -76,7 +76,7 @@ func (t *term) followSchedule(ctx context.Context, s *snapshot, j job.Job) (time
 	status = j.WithHandled(status, due[len(due)-max(len(decision.Start), 1)], due[len(due)-1])
 	status.Skipped = decision.Skipped
 	tx.RequireVersion(job.KindJob, j.Name, s.job.Version)
-	tx.Put(job.KindStatus, j.Name, s.status.Version, status)
+	records.Put(&tx, job.KindStatus, j.Name, s.status.Version, status)
 	if err := t.commit(ctx, &tx); err != nil {
 		return 0, err
 	}
@@ -91,7 +91,7 @@ func (t *term) followSchedule(ctx context.Context, s *snapshot, j job.Job) (time
 func cancelRuns(tx *records.Tx, runs []runDoc, cause alert.Alert) (names []string) {
 	for _, r := range runs {
 		if r.Value.Open() {
-			tx.Put(job.KindRun, r.Value.Key(), r.Version, r.Value.Close(job.Cancelled, cause))
+			records.Put(tx, job.KindRun, r.Value.Key(), r.Version, r.Value.Close(job.Cancelled, cause))
 			names = append(names, r.Value.Name)
 		}
 	}

@@ -60,7 +60,7 @@ func (t *term) findRuns(name string) (*snapshot, []runDoc, error) {
 
 // GetJob returns a job, or an errcode.NotFound error.
 func (c *Controller) GetJob(ctx context.Context, name string) (JobStatus, error) {
-	t, err := c.awaitTerm(ctx)
+	t, err := c.term.Await(ctx, c.elector)
 	if err != nil {
 		return JobStatus{}, err
 	}
@@ -78,7 +78,7 @@ func (c *Controller) GetJob(ctx context.Context, name string) (JobStatus, error)
 
 // ListJobs returns all jobs, sorted by name.
 func (c *Controller) ListJobs(ctx context.Context) (jobs []JobStatus, err error) {
-	t, err := c.awaitTerm(ctx)
+	t, err := c.term.Await(ctx, c.elector)
 	if err != nil {
 		return nil, err
 	}
@@ -90,7 +90,7 @@ func (c *Controller) ListJobs(ctx context.Context) (jobs []JobStatus, err error)
 
 // GetRun returns the run with the given name or, if a job has that name, its newest run.
 func (c *Controller) GetRun(ctx context.Context, name string) (RunStatus, error) {
-	t, err := c.awaitTerm(ctx)
+	t, err := c.term.Await(ctx, c.elector)
 	if err != nil {
 		return RunStatus{}, err
 	}
@@ -106,7 +106,7 @@ func (c *Controller) GetRun(ctx context.Context, name string) (RunStatus, error)
 
 // ListRuns returns a job's runs without their tasks, newest first.
 func (c *Controller) ListRuns(ctx context.Context, name string) (runs []RunStatus, err error) {
-	t, err := c.awaitTerm(ctx)
+	t, err := c.term.Await(ctx, c.elector)
 	if err != nil {
 		return nil, err
 	}
@@ -215,7 +215,7 @@ func (t *term) orphanAlerts() (alerts alert.List) {
 // Alerts reports the jobs that cannot be reconciled, the scheduled jobs whose latest run failed, and
 // the work that a restore or a wrong clock holds back.
 func (c *Controller) Alerts() (alerts alert.List) {
-	if t := c.currentTerm(); t != nil {
+	if t := c.term.Load(); t != nil {
 		alerts = t.orphanAlerts()
 	}
 	for _, s := range c.snapshots() {

@@ -15,7 +15,7 @@ import (
 // grant is the worker's verified assignment. Until the worker reports a result, every call returns the
 // same attempt. The error is errcode.Forbidden if the worker must stop.
 func (c *Controller) LeaseTask(ctx context.Context, grant fleet.Placement) (*service.TaskAttempt, error) {
-	t, err := c.awaitTerm(ctx)
+	t, err := c.term.Await(ctx, c.elector)
 	if err != nil {
 		return nil, err
 	}
@@ -63,7 +63,7 @@ func (c *Controller) FinishTask(ctx context.Context, grant fleet.Placement, leas
 	}
 	if err == nil {
 		c.metrics.attempts.WithLabelValues(grant.Service, result).Inc()
-		if t := c.currentTerm(); t != nil {
+		if t := c.term.Load(); t != nil {
 			choice := t.hostChoiceOf(grant.RevisionUID)
 			choice.failures.RecordTask(choice.revision, grant.Host, failure != "", time.Now())
 		}

@@ -5,11 +5,11 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -130,7 +130,7 @@ func (t *term) waitIndexed(ctx context.Context, sequence uint64) error {
 func (t *term) saveRun(ctx context.Context, r runDoc) error {
 	var tx records.Tx
 	tx.Essential = !r.Value.Open() // finishing a run frees space
-	tx.Put(job.KindRun, r.Value.Key(), r.Version, r.Value)
+	records.Put(&tx, job.KindRun, r.Value.Key(), r.Version, r.Value)
 	return t.commit(ctx, &tx)
 }
 

@@ -35,7 +35,7 @@ func Watch(ctx context.Context, st store.Store, retries RetrySchedule, t Target,
 	if t.Generation < 1 {
 		return errcode.New(errcode.Invalid, "use the generation returned by the request that made the change", "invalid generation %d: must be at least 1", t.Generation)
 	}
-	d, _, found, err := records.Get[service.Desired](ctx, st, service.KindDesired, t.Service)
+	d, _, found, err := records.Get(ctx, st, service.KindDesired, t.Service)
 	switch {
 	case err != nil:
 		return err
@@ -133,7 +133,7 @@ func (wt *watcher) loadSnapshot(ctx context.Context) (uint64, error) {
 // loadRecords loads the service's sagas, desired state and applied state into wt. It returns the store
 // sequence number at which the sagas were read; the other two records may be newer.
 func (wt *watcher) loadRecords(ctx context.Context) (uint64, error) {
-	docs, seq, err := wt.store.List(ctx, store.Query{Kind: service.KindSaga, Prefix: wt.service + "."})
+	docs, seq, err := wt.store.List(ctx, store.Query{Kind: service.KindSaga.Name, Prefix: wt.service + "."})
 	if err != nil {
 		return 0, err
 	}
@@ -141,10 +141,10 @@ func (wt *watcher) loadRecords(ctx context.Context) (uint64, error) {
 	for _, d := range docs {
 		wt.applySaga(d)
 	}
-	if wt.desired.value, wt.desired.version, wt.desired.exists, err = records.Get[service.Desired](ctx, wt.store, service.KindDesired, wt.service); err != nil {
+	if wt.desired.value, wt.desired.version, wt.desired.exists, err = records.Get(ctx, wt.store, service.KindDesired, wt.service); err != nil {
 		return 0, err
 	}
-	wt.catalog.value, wt.catalog.version, wt.catalog.exists, err = records.Get[service.Catalog](ctx, wt.store, service.KindCatalog, wt.service)
+	wt.catalog.value, wt.catalog.version, wt.catalog.exists, err = records.Get(ctx, wt.store, service.KindCatalog, wt.service)
 	return seq, err
 }
 
@@ -153,18 +153,18 @@ func (wt *watcher) applyCommit(c store.Commit) bool {
 	changed := false
 	for _, ch := range c.Changes {
 		switch {
-		case ch.Kind == service.KindDesired && ch.Name == wt.service:
+		case ch.Kind == service.KindDesired.Name && ch.Name == wt.service:
 			changed = applyChange(&wt.desired, ch, c.Sequence) || changed
-		case ch.Kind == service.KindCatalog && ch.Name == wt.service:
+		case ch.Kind == service.KindCatalog.Name && ch.Name == wt.service:
 			changed = applyChange(&wt.catalog, ch, c.Sequence) || changed
-		case ch.Kind == service.KindSaga && ch.Deleted:
+		case ch.Kind == service.KindSaga.Name && ch.Deleted:
 			// A saga's result is reported before its record is removed. The exception is a delete saga,
 			// which completes by being removed.
 			if wt.sagas[ch.Name].value.Kind == service.WorkDelete {
 				delete(wt.sagas, ch.Name)
 				changed = true
 			}
-		case ch.Kind == service.KindSaga:
+		case ch.Kind == service.KindSaga.Name:
 			changed = wt.applySaga(ch.Document) || changed
 		}
 	}

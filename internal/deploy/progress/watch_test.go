@@ -17,7 +17,7 @@ func TestWatch_RelistsAfterFallingBehind(t *testing.T) {
 	defer st.Close()
 	put := func(kind, name string, value any) {
 		var tx records.Tx
-		tx.Put(kind, name, 0, value)
+		records.Put(&tx, kind, name, 0, value)
 		tx.Writes[0].Unconditional = true
 		if err := tx.Commit(t.Context(), st); err != nil {
 			t.Fatal(err)
@@ -29,21 +29,21 @@ func TestWatch_RelistsAfterFallingBehind(t *testing.T) {
 			Steps: []saga.Step{{Name: "queue", State: step}},
 		}
 	}
-	put(service.KindDesired, "hello", service.Desired{Service: "hello", Generation: 1})
+	put(service.KindDesired.Name, "hello", service.Desired{Service: "hello", Generation: 1})
 	f := &watcher{store: st, service: "hello", generation: 1, sentSteps: map[string]saga.Step{}}
 	from, err := f.loadSnapshot(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	for range 3 {
-		put(service.KindSaga, "hello.s1", record(saga.Running, "running"))
+		put(service.KindSaga.Name, "hello.s1", record(saga.Running, "running"))
 	}
 	var got []Progress
 	send := func(m Progress) error {
 		got = append(got, m)
 		if m.Result == nil {
-			put(service.KindCatalog, "hello", service.Catalog{Service: "hello", ObservedGeneration: 1})
-			put(service.KindSaga, "hello.s1", record(saga.Done, "done"))
+			put(service.KindCatalog.Name, "hello", service.Catalog{Service: "hello", ObservedGeneration: 1})
+			put(service.KindSaga.Name, "hello.s1", record(saga.Done, "done"))
 		}
 		return nil
 	}

@@ -5,13 +5,16 @@ import (
 	"encoding/json"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 // floorKey names the record above which all new versions are numbered. It exists only after a restore,
 // and applies to every secret, because a backup does not list those that were created after it.
-var floorKey = store.Key{Kind: "secretfloor", Name: "all"}
+var kindFloor = kind.New[floorRecord]("secretfloor")
+
+var floorKey = records.Key(kindFloor, "all")
 
 type floorRecord struct {
 	Latest int `json:"latest"`
@@ -27,7 +30,7 @@ const (
 // HighestVersion returns the highest version number that d has used or skipped, or zero.
 func HighestVersion(d store.Document) int {
 	var r floorRecord // a Secret has the same field
-	if d.Kind != kindSecret && d.Key != floorKey || json.Unmarshal(d.Body, &r) != nil {
+	if d.Kind != kindSecret.Name && d.Key != floorKey || json.Unmarshal(d.Body, &r) != nil {
 		return 0
 	}
 	return r.Latest
@@ -39,7 +42,7 @@ func HighestVersion(d store.Document) int {
 // skips the numbers that followed the first.
 func PrepareRestore(ctx context.Context, s store.Store, highest int, age time.Duration) error {
 	var tx records.Tx
-	tx.Put(floorKey.Kind, floorKey.Name, 0, floorRecord{Latest: highest + restoreGap + int(min(max(age, 0), maxBackupAge).Seconds())})
+	records.Put(&tx, kindFloor, floorKey.Name, 0, floorRecord{Latest: highest + restoreGap + int(min(max(age, 0), maxBackupAge).Seconds())})
 	tx.Writes[0].Unconditional = true
 	return tx.Commit(ctx, s)
 }

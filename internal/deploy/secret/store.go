@@ -16,19 +16,22 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/keyring"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// Kinds of store records.
-const (
-	kindSecret = "secret"      // a Secret, by name
-	kindValues = "secretvalue" // sealed values, by NAME@VERSION
-	// kindUse is an empty record, by name, that is rewritten whenever a service starts to use the
-	// secret. Deletions are conditional on it. It is separate from the secret's own record so that
-	// concurrent deploys do not conflict with each other.
-	kindUse = "secretuse"
+// Kinds of stored records.
+var (
+	kindSecret = kind.New[Secret]("secret")                                              // by name
+	kindValues = kind.Define(kind.Of[valuesRecord]{Name: "secretvalue", Uncached: true}) // by NAME@VERSION
 )
+
+// Kinds of store records.
+// kindUse is an empty record, by name, that is rewritten whenever a service starts to use the
+// secret. Deletions are conditional on it. It is separate from the secret's own record so that
+// concurrent deploys do not conflict with each other.
+var kindUse = kind.New[struct{}]("secretuse")
 
 const (
 	// RetainedVersions is how many recent versions are kept, in addition to those that revisions use.
@@ -85,7 +88,7 @@ type valuesRecord struct {
 
 // valuesKey names a version's record. It is also the associated data with which the values are sealed.
 func valuesKey(name string, version int) store.Key {
-	return store.Key{Kind: kindValues, Name: fmt.Sprintf("%s@%d", name, version)}
+	return store.Key{Kind: kindValues.Name, Name: fmt.Sprintf("%s@%d", name, version)}
 }
 
 // Store holds secrets. It is safe for concurrent use, including by several replicas.
@@ -99,7 +102,7 @@ func (s *Store) load(ctx context.Context, name string) (Secret, uint64, error) {
 	if err := service.CheckSecretName(name); err != nil {
 		return Secret{}, 0, err
 	}
-	secret, recordVersion, _, err := records.Get[Secret](ctx, s.Records, kindSecret, name)
+	secret, recordVersion, _, err := records.Get(ctx, s.Records, kindSecret, name)
 	secret.Name = name
 	return secret, recordVersion, err
 }
@@ -115,7 +118,7 @@ func (s *Store) Get(ctx context.Context, name string) (Secret, error) {
 
 // List returns all secrets, ordered by name.
 func (s *Store) List(ctx context.Context) ([]Secret, error) {
-	all, err := records.List[Secret](ctx, s.Records, kindSecret, "")
+	all, err := records.List(ctx, s.Records, kindSecret, "")
 	return slices.DeleteFunc(all, func(s Secret) bool { return len(s.Versions) == 0 }), err
 }
 
@@ -136,7 +139,7 @@ func (s *Store) Read(ctx context.Context, sel service.SecretSelector) (service.S
 
 func (s *Store) decrypt(ctx context.Context, name string, version int) (values service.SecretValues, err error) {
 	key := valuesKey(name, version)
-	r, _, found, err := records.Get[valuesRecord](ctx, s.Records, key.Kind, key.Name)
+	r, _, found, err := records.Get(ctx, s.Records, kindValues, key.Name)
 	if !found {
 		return nil, cmp.Or(err, notFoundError(name))
 	}
@@ -179,7 +182,7 @@ func (s *Store) Set(ctx context.Context, namespace, name string, values service.
 		if added = err != nil || !maps.EqualFunc(latest, values, bytes.Equal); !added {
 			return nil
 		}
-		floor, _, _, err := records.Get[floorRecord](ctx, s.Records, floorKey.Kind, floorKey.Name)
+		floor, _, _, err := records.Get(ctx, s.Records, kindFloor, floorKey.Name)
 		if err != nil {
 			return err
 		}
@@ -189,7 +192,7 @@ func (s *Store) Set(ctx context.Context, namespace, name string, values service.
 		if err != nil {
 			return err
 		}
-		tx.Put(key.Kind, key.Name, 0, valuesRecord{Sealed: sealed})
+		records.Put(tx, kindValues, key.Name, 0, valuesRecord{Sealed: sealed})
 		secret.Versions = append(secret.Versions,
 			Version{Number: secret.Latest, Keys: values.Keys(), By: author.By, At: author.At})
 		return s.prune(ctx, tx, secret)
@@ -262,7 +265,7 @@ func (s *Store) update(ctx context.Context, name string, modify func(*records.Tx
 		if err := modify(&tx, &secret); err != nil || len(tx.Writes) == 0 {
 			return secret, err
 		}
-		tx.Put(kindSecret, name, recordVersion, secret)
+		records.Put(&tx, kindSecret, name, recordVersion, secret)
 		if err := tx.Commit(ctx, s.Records); store.AsConflict(err) == nil || attempt == maxAttempts {
 			return secret, err
 		}

@@ -46,7 +46,7 @@ func using(version int) service.Template {
 func (f fixture) deployTx(name string) *records.Tx {
 	tx := new(records.Tx)
 	must(f.t, f.Claim(f.t.Context(), tx, using(1)))
-	tx.Put(service.KindDesired, name, 0, service.Desired{Service: name, Template: using(1)})
+	records.Put(tx, service.KindDesired, name, 0, service.Desired{Service: name, Template: using(1)})
 	return tx
 }
 
@@ -54,7 +54,7 @@ func (f fixture) deployTx(name string) *records.Tx {
 func (f fixture) addRevision(state service.RevisionState, slots ...service.Slot) {
 	var tx records.Tx
 	r := service.Revision{Name: "web-00001", Service: "web", State: state, Template: using(1), Slots: slots}
-	tx.Put(service.KindRevision, r.Name, 0, r)
+	records.Put(&tx, service.KindRevision, r.Name, 0, r)
 	must(f.t, tx.Commit(f.t.Context(), f.Records))
 }
 

@@ -67,7 +67,7 @@ func activeNames(users []User) (names []string) {
 
 // freezeUsers returns a secret's users, and makes tx fail if [Store.Claim] adds another.
 func (s *Store) freezeUsers(ctx context.Context, tx *records.Tx, name string) ([]User, error) {
-	_, version, _, err := records.Get[struct{}](ctx, s.Records, kindUse, name)
+	_, version, _, err := records.Get(ctx, s.Records, kindUse, name)
 	if err != nil {
 		return nil, err
 	}
@@ -116,7 +116,7 @@ func (s *Store) Claim(ctx context.Context, tx *records.Tx, t service.Template) e
 		if !claimed[sel.Name] {
 			claimed[sel.Name] = true
 			tx.RequireVersion(kindSecret, sel.Name, recordVersion)
-			use := store.Key{Kind: kindUse, Name: sel.Name}
+			use := store.Key{Kind: kindUse.Name, Name: sel.Name}
 			tx.Add(store.Write{Key: use, Unconditional: true, Body: []byte("{}")})
 		}
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -16,7 +17,7 @@ import (
 // AccessIndex reads the exposures and policies of the services whose names have the prefix.
 func (rd *Reader) AccessIndex(ctx context.Context, prefix string) (*exposure.Index, error) {
 	ix := exposure.NewIndex()
-	for _, q := range []store.Query{{Kind: exposure.Kind, Prefix: prefix}, {Kind: exposure.KindPolicy, Prefix: prefix}, {Kind: authz.KindMode}} {
+	for _, q := range []store.Query{{Kind: policy.KindExposure.Name, Prefix: prefix}, {Kind: policy.Kind.Name, Prefix: prefix}, {Kind: authz.KindMode.Name}} {
 		docs, _, err := rd.Store.List(ctx, q)
 		if err != nil {
 			return nil, err
@@ -50,7 +51,7 @@ func (rd *Reader) Access(ctx context.Context, name string) (exposure.Access, err
 // AwaitGateways waits until every connected gateway serves and has saved the route table of the
 // given store commit, or timeout has passed. It returns the registered gateways that have not.
 func (rd *Reader) AwaitGateways(ctx context.Context, sequence uint64, timeout time.Duration) ([]string, error) {
-	members, err := records.List[service.Gateway](ctx, rd.Store, service.KindGateway, "")
+	members, err := records.List(ctx, rd.Store, service.KindGateway, "")
 	if err != nil {
 		return nil, err
 	}

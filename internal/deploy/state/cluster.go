@@ -23,7 +23,7 @@ func (rd *Reader) ClusterState(ctx context.Context) (*service.ClusterState, erro
 
 // readClusterState returns the state of all hosts and gateways. It adds unreadable records to corrupt.
 func (rd *Reader) readClusterState(ctx context.Context, corrupt *[]service.CorruptRecord) (*service.ClusterState, error) {
-	docs, sequence, err := rd.Store.List(ctx, store.Query{Kind: service.KindGateway})
+	docs, sequence, err := rd.Store.List(ctx, store.Query{Kind: service.KindGateway.Name})
 	if err != nil {
 		return nil, err
 	}
@@ -48,7 +48,7 @@ func (rd *Reader) readClusterState(ctx context.Context, corrupt *[]service.Corru
 
 // readHosts fills in the stored hosts and their latest reports. It adds unreadable records to corrupt.
 func (rd *Reader) readHosts(ctx context.Context, cs *service.ClusterState, corrupt *[]service.CorruptRecord) error {
-	docs, _, err := rd.Store.List(ctx, store.Query{Kind: service.KindHost})
+	docs, _, err := rd.Store.List(ctx, store.Query{Kind: service.KindHost.Name})
 	if err != nil {
 		return err
 	}
@@ -86,7 +86,7 @@ func (rd *Reader) readHosts(ctx context.Context, cs *service.ClusterState, corru
 
 // ActiveHosts returns the hosts that no operator has removed, ordered by name.
 func (rd *Reader) ActiveHosts(ctx context.Context) ([]fleet.Host, error) {
-	known, err := records.List[fleet.Host](ctx, rd.Store, service.KindHost, "")
+	known, err := records.List(ctx, rd.Store, service.KindHost, "")
 	return slices.DeleteFunc(known, func(h fleet.Host) bool { return h.Retired }), err
 }
 
@@ -100,7 +100,7 @@ func (rd *Reader) ConnectivityWarnings(ctx context.Context, needsGateway bool) [
 		gateways[g.Name] = connectionStatus{g.Connected, g.SinceLastSeen}
 	}
 	out := rd.hostConnectivityWarnings(ctx)
-	if known, err := records.List[service.Gateway](ctx, rd.Store, service.KindGateway, ""); err == nil && needsGateway {
+	if known, err := records.List(ctx, rd.Store, service.KindGateway, ""); err == nil && needsGateway {
 		names := make([]string, 0, len(known))
 		for _, g := range known {
 			names = append(names, g.Name)

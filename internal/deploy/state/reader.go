@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -17,7 +18,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/spelling"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -51,7 +51,7 @@ type Reader struct {
 
 // Desired returns a service's desired state, even if it is marked deleted, and its store version.
 func (rd *Reader) Desired(ctx context.Context, name string) (service.Desired, uint64, error) {
-	d, version, found, err := records.Get[service.Desired](ctx, rd.Store, service.KindDesired, name)
+	d, version, found, err := records.Get(ctx, rd.Store, service.KindDesired, name)
 	if err == nil && !found {
 		err = rd.NotFound(ctx, name)
 	}
@@ -60,13 +60,13 @@ func (rd *Reader) Desired(ctx context.Context, name string) (service.Desired, ui
 
 // Revisions returns a service's revisions, ordered by name.
 func (rd *Reader) Revisions(ctx context.Context, name string) ([]service.Revision, error) {
-	all, err := records.List[service.Revision](ctx, rd.Store, service.KindRevision, name+"-")
+	all, err := records.List(ctx, rd.Store, service.KindRevision, name+"-")
 	return slices.DeleteFunc(all, func(r service.Revision) bool { return r.Service != name }), err
 }
 
 // Sagas returns a service's sagas, oldest first. It omits those that clean up unused revisions.
 func (rd *Reader) Sagas(ctx context.Context, name string) ([]saga.Record, error) {
-	all, err := records.List[saga.Record](ctx, rd.Store, service.KindSaga, name+".")
+	all, err := records.List(ctx, rd.Store, service.KindSaga, name+".")
 	all = slices.DeleteFunc(all, func(r saga.Record) bool { return r.Owner != name || r.Kind == service.WorkCollect })
 	slices.SortFunc(all, saga.Record.Compare)
 	return all, err
@@ -128,7 +128,7 @@ func (rd *Reader) NotFound(ctx context.Context, name string) error {
 		return errcode.New(errcode.NotFound, fmt.Sprintf("deploy it again or run `fairlead delete %s`; for details, run `fairlead explain %s`", name, name),
 			"service %q is not in the store, but gateway %s still serves it from a cached route", name, gateway)
 	}
-	docs, _, err := rd.Store.List(ctx, store.Query{Kind: service.KindDesired})
+	docs, _, err := rd.Store.List(ctx, store.Query{Kind: service.KindDesired.Name})
 	if err != nil {
 		return err
 	}
@@ -180,13 +180,13 @@ func (rd *Reader) PrepareLogQuery(ctx context.Context, d service.Desired, q *ser
 // Services returns the records of all deployed services by name, without events and host names.
 func (rd *Reader) Services(ctx context.Context) (map[string]*service.Snapshot, error) {
 	all := map[string]*service.Snapshot{}
-	for _, kind := range []string{service.KindDesired, service.KindCatalog, service.KindRoutes, service.KindRevision, service.KindSaga} {
+	for _, kind := range []string{service.KindDesired.Name, service.KindCatalog.Name, service.KindRoutes.Name, service.KindRevision.Name, service.KindSaga.Name} {
 		docs, _, err := rd.Store.List(ctx, store.Query{Kind: kind})
 		if err != nil {
 			return nil, err
 		}
 		for _, d := range docs {
-			if kind == service.KindDesired {
+			if kind == service.KindDesired.Name {
 				all[d.Name] = &service.Snapshot{Service: d.Name}
 			}
 			if s := all[OwnerOf(d.Key)]; s != nil {

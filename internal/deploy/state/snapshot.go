@@ -33,12 +33,12 @@ func (rd *Reader) readRecords(ctx context.Context, name string) (*service.Snapsh
 	s := &service.Snapshot{Service: name}
 	var first uint64
 	for _, q := range []store.Query{
-		{Kind: service.KindSaga, Prefix: name + "."},
-		{Kind: service.KindRevision, Prefix: name + "-"},
+		{Kind: service.KindSaga.Name, Prefix: name + "."},
+		{Kind: service.KindRevision.Name, Prefix: name + "-"},
 		// An exact match sorts first.
-		{Kind: service.KindDesired, Prefix: name, Limit: 1},
-		{Kind: service.KindCatalog, Prefix: name, Limit: 1},
-		{Kind: service.KindRoutes, Prefix: name, Limit: 1},
+		{Kind: service.KindDesired.Name, Prefix: name, Limit: 1},
+		{Kind: service.KindCatalog.Name, Prefix: name, Limit: 1},
+		{Kind: service.KindRoutes.Name, Prefix: name, Limit: 1},
 	} {
 		docs, sequence, err := rd.Store.List(ctx, q)
 		if err != nil {
@@ -57,11 +57,11 @@ func (rd *Reader) readRecords(ctx context.Context, name string) (*service.Snapsh
 // OwnerOf returns the service that a record belongs to, or "" if its key does not name one.
 func OwnerOf(k store.Key) string {
 	switch k.Kind {
-	case service.KindDesired, service.KindCatalog, service.KindRoutes:
+	case service.KindDesired.Name, service.KindCatalog.Name, service.KindRoutes.Name:
 		return k.Name
-	case service.KindSaga, event.KindEvent:
+	case service.KindSaga.Name, event.KindEvent.Name:
 		return saga.OwnerOf(k.Name)
-	case service.KindRevision:
+	case service.KindRevision.Name:
 		if i := strings.LastIndexByte(k.Name, '-'); i > 0 {
 			return k.Name[:i]
 		}
@@ -74,25 +74,25 @@ func OwnerOf(k store.Key) string {
 // s.Corrupt instead. digestKey is the key with which the desired revision's settings are hashed.
 func Decode(s *service.Snapshot, d store.Document, digestKey string) {
 	switch d.Kind {
-	case service.KindDesired:
+	case service.KindDesired.Name:
 		if v, ok := decode[service.Desired](d, &s.Corrupt); ok {
 			s.Desired, s.DesiredDigest = v, v.Value.Template.Digest(digestKey)
 		}
-	case service.KindCatalog:
+	case service.KindCatalog.Name:
 		s.Catalog, _ = decode[service.Catalog](d, &s.Corrupt)
-	case service.KindRoutes:
+	case service.KindRoutes.Name:
 		s.Routes, _ = decode[service.Routes](d, &s.Corrupt)
-	case service.KindRevision:
+	case service.KindRevision.Name:
 		if v, ok := decode[service.Revision](d, &s.Corrupt); ok {
 			s.Revisions = insertSorted(s.Revisions, v, func(r service.Revision) int32 { return r.Number })
 		}
-	case service.KindSaga:
+	case service.KindSaga.Name:
 		if v, ok := decode[saga.Record](d, &s.Corrupt); ok {
 			s.Sagas = insertSorted(s.Sagas, v, func(r saga.Record) string { return r.ID })
 		}
-	case event.KindEvent:
+	case event.KindEvent.Name:
 		s.Events = insertName(s.Events, d)
-	case service.KindHostName:
+	case service.KindHostName.Name:
 		s.Claims = insertName(s.Claims, d)
 	}
 }

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 )
@@ -73,7 +73,7 @@ func (f *fixture) elect() {
 		}
 	}})
 	m := New(elector, Config{Store: f.store})
-	go elector.Run(ctx, m.Task())
+	go elector.Run(ctx, m)
 	f.current.Store(m)
 	f.stop = cancel
 }

@@ -17,10 +17,10 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/tasklimit"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -48,7 +48,7 @@ type Manager struct {
 	started notify.Broadcast // a session has started, or failed to
 }
 
-// New returns a Manager, which does nothing until elector runs its Task.
+// New returns a Manager, which does nothing until elector runs it.
 func New(elector *leader.Elector, cfg Config) *Manager {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	m := &Manager{elector: elector, cfg: cfg}
@@ -59,8 +59,8 @@ func New(elector *leader.Elector, cfg Config) *Manager {
 	return m
 }
 
-// Task returns the leader task that serves the queues.
-func (m *Manager) Task() leader.Task { return leader.Task{Run: m.run} }
+// Lead implements [leader.Component].
+func (m *Manager) Lead(t *leader.Term) { leader.Func(m.run).Lead(t) }
 
 func (m *Manager) run(ctx context.Context, term *leader.Term) {
 	heads, _, err := m.cfg.Store.List(ctx, store.Query{Kind: Kind})

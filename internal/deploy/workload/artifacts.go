@@ -12,13 +12,13 @@ import (
 // unreadable record.
 func Artifacts(d store.Document) []string {
 	switch d.Kind {
-	case service.KindDesired:
+	case service.KindDesired.Name:
 		return decode[service.Desired](d).Template.Artifacts()
-	case service.KindRevision:
+	case service.KindRevision.Name:
 		return decode[service.Revision](d).Template.Artifacts()
-	case job.KindJob:
+	case job.KindJob.Name:
 		return decode[job.Job](d).Spec.Template.Artifacts()
-	case job.KindRun:
+	case job.KindRun.Name:
 		if run := decode[job.Run](d); run.Phase != job.Finished {
 			return run.Revision().Template.Artifacts()
 		}

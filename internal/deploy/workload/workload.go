@@ -22,11 +22,11 @@ type Definition struct {
 // as revisions. It fails if any record is unreadable.
 func References(ctx context.Context, st store.Store) ([]Definition, []service.Revision, error) {
 	// References move from definitions to revisions and runs, so reading in this order misses none.
-	desired, err := records.ListStrict[service.Desired](ctx, st, service.KindDesired)
+	desired, err := records.ListStrict(ctx, st, service.KindDesired)
 	if err != nil {
 		return nil, nil, err
 	}
-	jobs, err := records.ListStrict[job.Job](ctx, st, job.KindJob)
+	jobs, err := records.ListStrict(ctx, st, job.KindJob)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -37,11 +37,11 @@ func References(ctx context.Context, st store.Store) ([]Definition, []service.Re
 	for _, j := range jobs {
 		definitions = append(definitions, Definition{j.Name, j.Spec.Template, j.Deleted})
 	}
-	revisions, err := records.ListStrict[service.Revision](ctx, st, service.KindRevision)
+	revisions, err := records.ListStrict(ctx, st, service.KindRevision)
 	if err != nil {
 		return nil, nil, err
 	}
-	runs, err := records.ListStrict[job.Run](ctx, st, job.KindRun)
+	runs, err := records.ListStrict(ctx, st, job.KindRun)
 	return definitions, appendRuns(revisions, runs), err
 }
 
@@ -52,7 +52,7 @@ func Revisions(ctx context.Context, st store.Store, name string) ([]service.Revi
 	if name != "" {
 		revisionPrefix, runPrefix = name+"-", name+"/"
 	}
-	listed, err := records.List[service.Revision](ctx, st, service.KindRevision, revisionPrefix)
+	listed, err := records.List(ctx, st, service.KindRevision, revisionPrefix)
 	if err != nil {
 		return nil, err
 	}
@@ -62,7 +62,7 @@ func Revisions(ctx context.Context, st store.Store, name string) ([]service.Revi
 			revisions = append(revisions, r)
 		}
 	}
-	runs, err := records.List[job.Run](ctx, st, job.KindRun, runPrefix)
+	runs, err := records.List(ctx, st, job.KindRun, runPrefix)
 	return appendRuns(revisions, runs), err
 }
 

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
@@ -276,7 +277,7 @@ func splitByZone(requestGroup string, instances []Instance, indexes []int32) (se
 // GuardFloor returns the minimum healthy fraction to publish with the latest view. It returns NoFloor
 // if the policy or an operator allows all unhealthy instances to be ejected.
 func (a *Assembler) GuardFloor() view.GuardFloor {
-	if a.Policy.Mode == HonorVerdicts {
+	if a.Policy.Mode == policy.HonorVerdicts {
 		return view.NoFloor
 	}
 	for _, state := range a.guards {

@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -34,7 +35,7 @@ type instanceLimits []int
 // An evacuation is a preference, so an instance that is known to be healthy is exempt if no less limited
 // zone has such an instance. One that merely has no verdict against it is exempt only if nothing would
 // serve there. The fraction guard cannot exempt an unhealthy one, unless the group runs nowhere else.
-func (z ZoneLimits) forInstances(groups []requestGroup, instances []Instance, mode GuardMode) instanceLimits {
+func (z ZoneLimits) forInstances(groups []requestGroup, instances []Instance, mode policy.GuardMode) instanceLimits {
 	if len(z) == 0 || !slices.ContainsFunc(instances, func(inst Instance) bool { return z.percent(inst.Zone) < 100 }) {
 		return nil
 	}
@@ -48,7 +49,7 @@ func (z ZoneLimits) forInstances(groups []requestGroup, instances []Instance, mo
 			if inst.countsForGuard() && inRotation && (p == 100 || !inst.Unconfirmed) {
 				healthy = max(healthy, p)
 			}
-			if inst.countsForGuard() && (inRotation || mode != HonorVerdicts) || inst.AwaitsProbe && inst.available() {
+			if inst.countsForGuard() && (inRotation || mode != policy.HonorVerdicts) || inst.AwaitsProbe && inst.available() {
 				serving = max(serving, p)
 			}
 			if !inst.Removed && !inst.Standby {

@@ -3,30 +3,24 @@ package assemble
 import (
 	"cmp"
 	"maps"
+	"math"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// GuardMode selects what the fraction guard does when too few instances are healthy.
-type GuardMode string
-
-const (
-	// ServeAll, the default, keeps all instances in rotation while too few are healthy. The fewer
-	// signals there are against an instance, the higher its weight.
-	ServeAll GuardMode = "serve-all"
-	// HoldForOperator suspends ejections until an operator accepts them with [Assembler.Decide].
-	HoldForOperator GuardMode = "hold"
-	// HonorVerdicts ejects unhealthy instances even if none remain.
-	HonorVerdicts GuardMode = "honor"
-)
+// NewGuardPolicy converts a service's setting, whose minimum healthy fraction is not in thousandths.
+func NewGuardPolicy(g policy.FractionGuard) GuardPolicy {
+	return GuardPolicy{Fraction: int(math.Round(g.Fraction * 1000)), Mode: g.Mode}
+}
 
 // GuardPolicy configures when a service's fraction guard activates and what it then does.
 type GuardPolicy struct {
 	// Fraction is the minimum share of healthy instances per request group and zone, in thousandths.
 	// Zero means 500.
-	Fraction int       `json:"fraction,omitempty"`
-	Mode     GuardMode `json:"mode,omitempty"` // empty means ServeAll
+	Fraction int              `json:"fraction,omitempty"`
+	Mode     policy.GuardMode `json:"mode,omitempty"` // empty means policy.ServeAll
 }
 
 const (
@@ -76,8 +70,8 @@ func (a *Assembler) applyGuard(set *zoneInstances, instances []Instance, result 
 		newStates[set.guardKey] = a.inactiveGuardState(set, instances, healthy)
 		return status
 	}
-	holdMode := a.Policy.Mode == HoldForOperator
-	honored := a.Policy.Mode == HonorVerdicts || holdMode && prev.decision == Accepted
+	holdMode := a.Policy.Mode == policy.HoldForOperator
+	honored := a.Policy.Mode == policy.HonorVerdicts || holdMode && prev.decision == Accepted
 	status.DegradedConfidence = !honored
 	if !prev.active {
 		result.ActivatedGuards = append(result.ActivatedGuards, status)
@@ -122,7 +116,7 @@ func instanceIDs(instances []Instance, indexes []int32) map[string]bool {
 
 // inactiveGuardState returns the fraction guard state for a zone that has enough healthy instances.
 func (a *Assembler) inactiveGuardState(set *zoneInstances, instances []Instance, healthyIndexes []int32) guardState {
-	if a.Policy.Mode != HoldForOperator {
+	if a.Policy.Mode != policy.HoldForOperator {
 		return guardState{}
 	}
 	return guardState{keptIDs: instanceIDs(instances, healthyIndexes), combinedZones: a.combinedZones(set, instances)}
@@ -156,7 +150,7 @@ type ActiveGuard struct {
 	// NumServing is the number of instances that still receive traffic.
 	NumServing int
 	Decision   Decision // whether an operator approved ejecting the unhealthy instances
-	// KeptIDs lists the instances kept in rotation in HoldForOperator mode, sorted.
+	// KeptIDs lists the instances kept in rotation in policy.HoldForOperator mode, sorted.
 	KeptIDs []string
 	// EjectableIDs, if not empty, limits the operator's approval to these instances. It is sorted.
 	EjectableIDs []string
@@ -169,7 +163,7 @@ func (a *Assembler) ActiveGuards() (guards []ActiveGuard) {
 			continue
 		}
 		g := ActiveGuard{ZoneStatus: state.status, NumServing: state.numServing}
-		if a.Policy.Mode == HoldForOperator {
+		if a.Policy.Mode == policy.HoldForOperator {
 			g.Decision, g.KeptIDs = state.decision, slices.Sorted(maps.Keys(state.keptIDs))
 			g.EjectableIDs = slices.Sorted(maps.Keys(state.ejectableIDs))
 		}
@@ -191,11 +185,11 @@ func (a *Assembler) updateGuardCounts(status view.ZoneStatus) {
 
 // Decide records an operator's decision on the ejections that a fraction guard has suspended. The
 // decision lasts until the guard resets. Decide returns false unless the guard for the request group
-// and zone is active in HoldForOperator mode.
+// and zone is active in policy.HoldForOperator mode.
 func (a *Assembler) Decide(group, zone string, d Decision) bool {
 	key := guardKey{group, zone}
 	state := a.guards[key]
-	if !state.active || a.Policy.Mode != HoldForOperator {
+	if !state.active || a.Policy.Mode != policy.HoldForOperator {
 		return false
 	}
 	state.decision, state.ejectableIDs = d, nil

@@ -1,9 +1,11 @@
 package assemble
 
+import "github.com/fairlead-platform/fairlead/internal/model/policy"
+
 // previousGuardState returns the fraction guard state that a zone inherits from the previous view.
 func (a *Assembler) previousGuardState(set *zoneInstances, instances []Instance) guardState {
 	prev := a.guards[set.guardKey]
-	if a.Policy.Mode != HoldForOperator {
+	if a.Policy.Mode != policy.HoldForOperator {
 		return prev
 	}
 	if a.zonesRegrouped(set, instances) {
@@ -24,9 +26,9 @@ func (a *Assembler) lookupGuard(requestGroup, zone string) (state guardState, ke
 }
 
 // combinedZones returns the names of the small zones whose instances were merged into set. It returns
-// nil if no zones were merged, or if the fraction guard is not in HoldForOperator mode.
+// nil if no zones were merged, or if the fraction guard is not in policy.HoldForOperator mode.
 func (a *Assembler) combinedZones(set *zoneInstances, instances []Instance) map[string]bool {
-	if a.Policy.Mode != HoldForOperator || set.zone != "" {
+	if a.Policy.Mode != policy.HoldForOperator || set.zone != "" {
 		return nil
 	}
 	zones := map[string]bool{}

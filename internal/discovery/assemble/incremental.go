@@ -3,6 +3,7 @@ package assemble
 import (
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -74,7 +75,7 @@ func (c *viewCache) addZone(set *zoneInstances, status view.ZoneStatus, instance
 func (a *Assembler) AssembleIncremental(instances []Instance, changedIndexes []int32) (Result, bool) {
 	c := a.cache
 	a.cache = nil // a failed updateCounts leaves the cache inconsistent
-	if c == nil || c.groupsOverlap || len(c.zoneIndex) != len(instances) || a.Policy.Mode == HoldForOperator || !a.updateCounts(c, instances, changedIndexes) {
+	if c == nil || c.groupsOverlap || len(c.zoneIndex) != len(instances) || a.Policy.Mode == policy.HoldForOperator || !a.updateCounts(c, instances, changedIndexes) {
 		return Result{}, false
 	}
 	out, counted, healthy := Result{oldEndpoints: c.view.Endpoints}, 0, 0

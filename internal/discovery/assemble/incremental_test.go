@@ -10,6 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 	"pgregory.net/rapid"
 
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
@@ -18,7 +19,7 @@ import (
 func TestAmend_EqualsAssemble(t *testing.T) {
 	amended := 0
 	rapid.Check(t, func(t *rapid.T) {
-		policy := GuardPolicy{Mode: rapid.SampledFrom([]GuardMode{ServeAll, HoldForOperator, HonorVerdicts}).Draw(t, "mode")}
+		policy := GuardPolicy{Mode: rapid.SampledFrom([]policy.GuardMode{policy.ServeAll, policy.HoldForOperator, policy.HonorVerdicts}).Draw(t, "mode")}
 		r := route("r")
 		if rapid.Bool().Draw(t, "two sets") {
 			r.Splits = append(r.Splits, routetable.Split{Group: "s", Revision: "s", Allowed: []string{"s"}, Tag: "s"})

@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
@@ -111,14 +112,14 @@ func fractionGuardAlert(service string, guards []FractionGuardStatus) alert.Aler
 		if g.Decision != assemble.Undecided {
 			text += fmt.Sprintf(" (removal %s by %s)", g.Decision, cmp.Or(g.DecidedBy, "an operator"))
 		}
-		if g.Mode == assemble.ServeAll || g.Decision == assemble.Declined {
+		if g.Mode == policy.ServeAll || g.Decision == assemble.Declined {
 			effect = "Unhealthy instances still receive traffic, in case the health check is wrong; less if several signals agree."
 		}
 		groups = append(groups, text)
 	}
 	effect += " Run `fairlead instances {service}`."
 	undecided := func(g FractionGuardStatus) bool { return g.Decision == assemble.Undecided }
-	if guards[0].Mode == assemble.HoldForOperator && slices.ContainsFunc(guards, undecided) {
+	if guards[0].Mode == policy.HoldForOperator && slices.ContainsFunc(guards, undecided) {
 		effect = "Run `fairlead health guard accept {service}` to remove the unhealthy ones from " +
 			"rotation, or `fairlead health guard decline {service}` to keep them."
 	}
@@ -175,13 +176,13 @@ func (ls *leaderState) checkPropagation() {
 func (ls *leaderState) recordEvent(name string, a alert.Alert) {
 	if ls.leader.IsActive(name) {
 		e := event.Event{Service: name, At: ls.engine.cfg.Now().UTC(), Kind: "alert"}.WithAlert(a)
-		key := store.Key{Kind: event.KindEvent, Name: name + "." + ulid.Make().String()}
+		key := store.Key{Kind: event.KindEvent.Name, Name: name + "." + ulid.Make().String()}
 		ls.records.StageWrite(store.Write{Key: key, Unconditional: true, Body: mustMarshalJSON(e)})
 	}
 }
 
 // Alerts returns the active alerts about discovery as a whole.
-func (e *Engine) Alerts() (out []alert.Alert) {
+func (e *Engine) Alerts() (out alert.List) {
 	e.withLeaderState(func(t *leaderState) {
 		out = t.proberAlerts()
 		if d, err := t.archiver.BucketOutage(); d >= time.Minute {

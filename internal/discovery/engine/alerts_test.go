@@ -35,7 +35,7 @@ func (l *runningEngine) alertReasons(t *testing.T) string {
 // events summarizes the stored events, oldest first.
 func (r *fixture) events() (out []string) {
 	r.t.Helper()
-	docs, _, err := r.store.List(context.Background(), store.Query{Kind: event.KindEvent})
+	docs, _, err := r.store.List(context.Background(), store.Query{Kind: event.KindEvent.Name})
 	if err != nil {
 		r.t.Fatal(err)
 	}

@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -17,8 +17,8 @@ type callerRules struct {
 
 // LoadDefaultAccess reads the region's mode for services that list no callers. version is 0 if none is
 // stored.
-func LoadDefaultAccess(ctx context.Context, st store.Store) (mode authz.Mode, version uint64, err error) {
-	d, err := st.Get(ctx, store.Key{Kind: authz.KindMode, Name: authz.ModeRecordName})
+func LoadDefaultAccess(ctx context.Context, st store.Getter) (mode authz.Mode, version uint64, err error) {
+	d, err := st.Get(ctx, store.Key{Kind: authz.KindMode.Name, Name: authz.ModeRecordName})
 	if errors.Is(err, store.ErrNotFound) {
 		return authz.Allow, 0, nil
 	}

@@ -18,6 +18,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
@@ -31,6 +33,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
@@ -41,8 +44,7 @@ type Term interface {
 	Epoch() view.Epoch
 	// Commit writes atomically, unless leadership was lost. With no writes it only checks that.
 	Commit(ctx context.Context, writes []store.Write) error
-	// LastChange returns a number that grows whenever a stored document of the given kinds changes.
-	LastChange(kinds ...string) uint64
+	table.Tables
 }
 
 // Deployments is the deployment state that the engine reads. It is safe for concurrent use.
@@ -420,12 +422,13 @@ func (e *Engine) withLeaderState(f func(*leaderState)) bool {
 	return true
 }
 
-// Kinds of the documents that discovery keeps in the store.
-const (
-	KindContract      = "contract" // health contract, keyed by service
-	KindPolicy        = "policy"   // policy, keyed by service
-	KindGuard         = "guard"    // ejections that need an operator's approval, keyed by service
-	KindIDReservation = "handles"  // the range of numeric instance IDs reserved so far
+// Kinds of stored records.
+var (
+	KindContract = kind.Define(kind.Of[eligibility.Contract]{ // by service
+		Name: ownership.ContractKind, Default: eligibility.DefaultContract, Check: eligibility.Contract.Validate,
+	})
+	KindGuard         = kind.Define(kind.Of[guardedZonesDocument]{Name: "guard", Uncached: true}) // ejections that need approval, by service
+	KindIDReservation = kind.Define(kind.Of[idReservation]{Name: "handles", Uncached: true})      // the numeric instance IDs reserved so far
 )
 
 // Readiness describes whether an instance may receive traffic under its health contract.

@@ -185,7 +185,7 @@ func (r *fixture) setContract(c eligibility.Contract) {
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	w := store.Write{Key: store.Key{Kind: KindContract, Name: "s"}, Unconditional: true, Body: body}
+	w := store.Write{Key: store.Key{Kind: KindContract.Name, Name: "s"}, Unconditional: true, Body: body}
 	if _, err := r.store.Apply(context.Background(), store.Transaction{ID: fmt.Sprint("contract ", time.Now().Unix()), Writes: []store.Write{w}}); err != nil {
 		r.t.Fatal(err)
 	}

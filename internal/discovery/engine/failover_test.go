@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -17,7 +18,7 @@ import (
 func (r *fixture) startFailover() *runningEngine {
 	r.region = "eu"
 	for _, name := range []string{"s", "remote"} {
-		w := store.Write{Key: store.Key{Kind: KindPolicy, Name: name}, Body: []byte(`{"failover": {"regions": ["us"]}}`)}
+		w := store.Write{Key: store.Key{Kind: policy.Kind.Name, Name: name}, Body: []byte(`{"failover": {"regions": ["us"]}}`)}
 		if _, err := r.store.Apply(r.t.Context(), store.Transaction{ID: name, Writes: []store.Write{w}}); err != nil {
 			r.t.Fatal(err)
 		}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/host"
@@ -30,7 +31,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/view"
@@ -141,7 +141,7 @@ func (l *runningEngine) stop() {
 	<-l.done
 }
 
-var epochKey = store.Key{Kind: leader.Kind, Name: "epoch"}
+var epochKey = store.Key{Kind: leader.Kind.Name, Name: "epoch"}
 
 // fakeLeader is a Leader whose commits are fenced by the stored epoch.
 type fakeLeader struct {
@@ -221,7 +221,7 @@ func (l *fakeLeader) changesAt(sequence uint64, all bool, routes ...routetable.R
 func (l *fakeLeader) RoutesChanged() <-chan struct{} { return nil }
 
 func (l *fakeLeader) LastChange(...string) uint64 {
-	_, at, err := l.store.List(context.Background(), store.Query{Kind: KindContract})
+	_, at, err := l.store.List(context.Background(), store.Query{Kind: KindContract.Name})
 	if err != nil {
 		return 0
 	}
@@ -371,7 +371,7 @@ func (r *fixture) wantVerdicts(l *runningEngine, want string) {
 // history returns the stored transitions, oldest first.
 func (r *fixture) history() (all []history.Record) {
 	r.t.Helper()
-	docs, _, err := r.store.List(context.Background(), store.Query{Kind: history.KindTransition})
+	docs, _, err := r.store.List(context.Background(), store.Query{Kind: history.KindTransition.Name})
 	if err != nil {
 		r.t.Fatal(err)
 	}

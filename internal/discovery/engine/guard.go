@@ -13,7 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
-	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
@@ -23,9 +23,9 @@ import (
 // instances are healthy.
 type FractionGuardStatus struct {
 	assemble.ActiveGuard
-	Mode      assemble.GuardMode // what the service's policy does with the unhealthy instances
-	Since     time.Time          // when the guard activated; for display only
-	DecidedBy string             // the operator who accepted or declined the ejections, if any
+	Mode      policy.GuardMode // what the service's policy does with the unhealthy instances
+	Since     time.Time        // when the guard activated; for display only
+	DecidedBy string           // the operator who accepted or declined the ejections, if any
 }
 
 // EjectionDecision is an operator's answer to ejections that the fraction guard holds for approval.
@@ -73,7 +73,7 @@ type serviceGuards struct {
 
 // statuses describes each zone in which the service's fraction guard is active.
 func (gt *fractionGuardTracker) statuses(service string) (out []FractionGuardStatus) {
-	mode := cmp.Or(gt.policy(service).Guard.Mode, assemble.ServeAll)
+	mode := cmp.Or(gt.policy(service).Guard.Mode, policy.ServeAll)
 	for _, g := range gt.eval.ActiveGuards(service) {
 		s := FractionGuardStatus{ActiveGuard: g, Mode: mode}
 		for _, x := range gt.services[service].zones {
@@ -116,9 +116,9 @@ func (gt *fractionGuardTracker) refresh(service string) []FractionGuardStatus {
 // setZones replaces the in-memory list of zones in which the service's fraction guard is active. If
 // ejections need an operator's approval, it also persists the list.
 func (gt *fractionGuardTracker) setZones(service string, zones []guardedZone) {
-	key := store.Key{Kind: KindGuard, Name: service}
+	key := store.Key{Kind: KindGuard.Name, Name: service}
 	stored := ""
-	if len(zones) > 0 && gt.policy(service).Guard.Mode == assemble.HoldForOperator {
+	if len(zones) > 0 && gt.policy(service).Guard.Mode == policy.HoldForOperator {
 		stored = string(mustMarshalJSON(guardedZonesDocument{zones}))
 	}
 	switch stored {
@@ -151,8 +151,8 @@ func (gt *fractionGuardTracker) restore(docs []store.Document) {
 // recordDecision queues store writes for an operator's approval or refusal of pending ejections,
 // including an audit record. It returns the affected zones.
 func (gt *fractionGuardTracker) recordDecision(service string, d EjectionDecision) (decided []FractionGuardStatus, err error) {
-	if mode := gt.policy(service).Guard.Mode; mode != assemble.HoldForOperator {
-		return nil, errcode.New(errcode.Invalid, "to require approval, set guard.mode to hold: fairlead policy set "+service+" -f FILE", "nothing to approve: service %s has guard.mode %s, which never waits for approval to eject instances", service, cmp.Or(mode, assemble.ServeAll))
+	if mode := gt.policy(service).Guard.Mode; mode != policy.HoldForOperator {
+		return nil, errcode.New(errcode.Invalid, "to require approval, set guard.mode to hold: fairlead policy set "+service+" -f FILE", "nothing to approve: service %s has guard.mode %s, which never waits for approval to eject instances", service, cmp.Or(mode, policy.ServeAll))
 	}
 	var zones []guardedZone
 	var changes []history.FieldChange
@@ -170,7 +170,7 @@ func (gt *fractionGuardTracker) recordDecision(service string, d EjectionDecisio
 	}
 	gt.setZones(service, zones)
 	change := history.PolicyChange{Service: service, At: gt.now().UTC(), By: d.By, Kind: "guard", Changes: changes}
-	gt.records.StageWrite(store.Write{Key: store.Key{Kind: history.KindPolicyChange, Name: service + "." + ulid.Make().String()}, Unconditional: true, Body: mustMarshalJSON(change)})
+	gt.records.StageWrite(store.Write{Key: store.Key{Kind: history.KindPolicyChange.Name, Name: service + "." + ulid.Make().String()}, Unconditional: true, Body: mustMarshalJSON(change)})
 	return decided, nil
 }
 

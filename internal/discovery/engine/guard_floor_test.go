@@ -8,8 +8,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
-	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 )
@@ -31,16 +31,16 @@ func syncClient(t *testing.T, l *runningEngine, name string, client *viewcache.E
 
 func TestGuard_ClientsFollowPolicy(t *testing.T) {
 	for name, tc := range map[string]struct {
-		mode         assemble.GuardMode
+		mode         policy.GuardMode
 		fraction     float64
 		decision     assemble.Decision
 		failed, want int
 	}{
-		"honor":         {assemble.HonorVerdicts, 0.5, assemble.Undecided, 6, 0},
-		"serve all":     {assemble.ServeAll, 0.5, assemble.Undecided, 6, 6},
-		"low fraction":  {assemble.ServeAll, 0.2, assemble.Undecided, 4, 2},
-		"hold declined": {assemble.HoldForOperator, 0.5, assemble.Declined, 5, 6},
-		"hold accepted": {assemble.HoldForOperator, 0.5, assemble.Accepted, 5, 1},
+		"honor":         {policy.HonorVerdicts, 0.5, assemble.Undecided, 6, 0},
+		"serve all":     {policy.ServeAll, 0.5, assemble.Undecided, 6, 6},
+		"low fraction":  {policy.ServeAll, 0.2, assemble.Undecided, 4, 2},
+		"hold declined": {policy.HoldForOperator, 0.5, assemble.Declined, 5, 6},
+		"hold accepted": {policy.HoldForOperator, 0.5, assemble.Accepted, 5, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withFixture(t, func(r *fixture) {

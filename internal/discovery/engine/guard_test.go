@@ -11,8 +11,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
-	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -20,7 +20,7 @@ import (
 func TestDecideGuard_SurvivesFailover(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		p := policy.DefaultPolicy()
-		p.Guard.Mode = assemble.HoldForOperator
+		p.Guard.Mode = policy.HoldForOperator
 		r.setPolicy(p)
 		r.hosts.run(4)
 		first := r.startLeader()
@@ -71,7 +71,7 @@ func TestDecideGuard_SurvivesFailover(t *testing.T) {
 		}
 		time.Sleep(40 * time.Second)
 		synctest.Wait()
-		docs, _, err := r.store.List(context.Background(), store.Query{Kind: KindGuard})
+		docs, _, err := r.store.List(context.Background(), store.Query{Kind: KindGuard.Name})
 		if err != nil || len(docs) != 0 || len(third.ServiceAlerts("s")) != 0 || in(third) != 4 {
 			t.Errorf("guard did not reset: records = %v, %v; alerts = %v; %d in rotation", docs, err, third.ServiceAlerts("s"), in(third))
 		}
@@ -81,7 +81,7 @@ func TestDecideGuard_SurvivesFailover(t *testing.T) {
 func TestDecideGuard_IsRecordedInHistory(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		p := policy.DefaultPolicy()
-		p.Guard.Mode = assemble.HoldForOperator
+		p.Guard.Mode = policy.HoldForOperator
 		r.setPolicy(p)
 		r.hosts.run(3)
 		l := r.startLeader()
@@ -93,7 +93,7 @@ func TestDecideGuard_IsRecordedInHistory(t *testing.T) {
 		if _, err := l.DecideEjections(context.Background(), "s", EjectionDecision{Decision: assemble.Declined, By: "ann"}); err != nil {
 			t.Fatal(err)
 		}
-		docs, _, err := r.store.List(context.Background(), store.Query{Kind: history.KindPolicyChange})
+		docs, _, err := r.store.List(context.Background(), store.Query{Kind: history.KindPolicyChange.Name})
 		if err != nil || len(docs) != 1 {
 			t.Fatalf("got %d policy changes, %v, want 1", len(docs), err)
 		}

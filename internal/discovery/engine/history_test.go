@@ -89,7 +89,7 @@ func TestHistory_DeduplicatesStoreAndArchive(t *testing.T) {
 		all := r.history()
 		var docs []history.ArchivedDocument
 		for _, x := range all {
-			docs = append(docs, history.ArchivedDocument{Kind: history.KindTransition, Name: x.Key().Name, At: x.At, Body: mustMarshalJSON(x)})
+			docs = append(docs, history.ArchivedDocument{Kind: history.KindTransition.Name, Name: x.Key().Name, At: x.At, Body: mustMarshalJSON(x)})
 		}
 		for range 2 { // archiving must be idempotent
 			if err := history.NewArchive(r.bucket).Write(context.Background(), "s", docs, time.Now().Add(history.DefaultHistoryRetention)); err != nil {
@@ -131,7 +131,7 @@ func TestHistory_OutlivesService(t *testing.T) {
 		policies := 0
 		err := history.NewArchive(r.bucket).Read(context.Background(), "s", func(docs []history.ArchivedDocument) bool {
 			for _, d := range docs {
-				if d.Kind == history.KindPolicyChange {
+				if d.Kind == history.KindPolicyChange.Name {
 					policies++
 				}
 			}
@@ -149,7 +149,7 @@ func (r *fixture) putPolicyChange(p history.PolicyChange) {
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	w := store.Write{Key: store.Key{Kind: history.KindPolicyChange, Name: "s.1"}, Unconditional: true, Body: body}
+	w := store.Write{Key: store.Key{Kind: history.KindPolicyChange.Name, Name: "s.1"}, Unconditional: true, Body: body}
 	if _, err := r.store.Apply(context.Background(), store.Transaction{ID: "policy", Writes: []store.Write{w}}); err != nil {
 		r.t.Fatal(err)
 	}
@@ -157,7 +157,7 @@ func (r *fixture) putPolicyChange(p history.PolicyChange) {
 
 func (r *fixture) storedInstances() (rows []registry.Instance, versions map[string]uint64) {
 	r.t.Helper()
-	docs, _, err := r.store.List(context.Background(), store.Query{Kind: history.KindInstance})
+	docs, _, err := r.store.List(context.Background(), store.Query{Kind: history.KindInstance.Name})
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -183,7 +183,7 @@ func TestInstances_StoredOnChangeWithTransitions(t *testing.T) {
 		if len(rows) != 2 || !rows[0].EverReady || rows[0].NumericID == rows[1].NumericID {
 			t.Fatalf("instances = %+v, want two with distinct handles and EverReady set", rows)
 		}
-		docs, _, err := r.store.List(context.Background(), store.Query{Kind: history.KindTransition})
+		docs, _, err := r.store.List(context.Background(), store.Query{Kind: history.KindTransition.Name})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -261,7 +261,7 @@ func TestHandles_NotReusedAfterDataLoss(t *testing.T) {
 		var top uint32
 		first.inspect(func(x *leaderState) { top = x.reg.NextNumericID() })
 		first.stop()
-		r.deleteAll(history.KindTransition, history.KindInstance)
+		r.deleteAll(history.KindTransition.Name, history.KindInstance.Name)
 		r.bucket.mu.Lock()
 		clear(r.bucket.objects)
 		r.bucket.mu.Unlock()

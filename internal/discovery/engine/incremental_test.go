@@ -203,7 +203,7 @@ func (c *churn) checkAssignment() {
 		}
 		for s, received := range c.probers {
 			var stored scheduler.ProberRecord
-			d, err := c.leader.cfg.Store.Get(c.t.Context(), store.Key{Kind: scheduler.KindProber, Name: c.names[s]})
+			d, err := c.leader.cfg.Store.Get(c.t.Context(), store.Key{Kind: scheduler.KindProber.Name, Name: c.names[s]})
 			if err != nil || json.Unmarshal(d.Body, &stored) != nil {
 				c.t.Fatalf("cannot read the prober's record: %v", err)
 			}

@@ -9,16 +9,16 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
-	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/view"
@@ -202,7 +202,7 @@ func TestLease_RejectsConflictWithOtherSource(t *testing.T) {
 		r.hosts.run(1)
 		var tx records.Tx
 		for name, owner := range map[string]string{"s": ownership.Host, "pay": ownership.Static} {
-			tx.Put(ownership.Kind, name, 0, ownership.Record{Service: name, Source: owner})
+			records.Put(&tx, ownership.Kind, name, 0, ownership.Record{Service: name, Source: owner})
 		}
 		if err := tx.Commit(context.Background(), r.store); err != nil {
 			t.Fatal(err)
@@ -280,7 +280,7 @@ func (r *fixture) declareStatic(name string, endpoints ...static.Endpoint) {
 		r.t.Fatal(err)
 	}
 	r.applied++
-	w := store.Write{Key: store.Key{Kind: static.Kind, Name: name}, Unconditional: true, Body: body}
+	w := store.Write{Key: store.Key{Kind: static.Kind.Name, Name: name}, Unconditional: true, Body: body}
 	if _, err := r.store.Apply(context.Background(), store.Transaction{ID: fmt.Sprint("static", r.applied), Writes: []store.Write{w}}); err != nil {
 		r.t.Fatal(err)
 	}
@@ -390,9 +390,9 @@ func TestLease_NameIsReleasedIfLastInstanceIsCorrupt(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		ctx := context.Background()
 		var tx records.Tx
-		tx.Put(history.KindInstance, "corrupt", 0, "not an instance")
-		tx.Put(ownership.Kind, "m", 0, ownership.Record{Service: "m", Source: ownership.Lease})
-		tx.Put(ownership.Kind, "web", 0, ownership.Record{Service: "web", Source: ownership.Host})
+		records.Put(&tx, history.KindInstance, "corrupt", 0, "not an instance")
+		records.Put(&tx, ownership.Kind, "m", 0, ownership.Record{Service: "m", Source: ownership.Lease})
+		records.Put(&tx, ownership.Kind, "web", 0, ownership.Record{Service: "web", Source: ownership.Host})
 		if err := tx.Commit(ctx, r.store); err != nil {
 			t.Fatal(err)
 		}
@@ -461,14 +461,14 @@ func TestLease_PolicyOutlastsInstances(t *testing.T) {
 		time.Sleep(time.Second)
 		l.register(t, 1)
 		var tx records.Tx
-		tx.Put(KindPolicy, "m", 0, policy.DefaultPolicy())
-		tx.Put(KindPolicy, "deleted", 0, policy.DefaultPolicy())
+		records.Put(&tx, policy.Kind, "m", 0, policy.DefaultPolicy())
+		records.Put(&tx, policy.Kind, "deleted", 0, policy.DefaultPolicy())
 		tx.Add(store.Write{Key: ownership.RegisteredSettingsKey("m"), Body: []byte("{}")})
 		if err := tx.Commit(t.Context(), r.store); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(2 * time.Hour)
-		kept, _, err := r.store.List(t.Context(), store.Query{Kind: KindPolicy})
+		kept, _, err := r.store.List(t.Context(), store.Query{Kind: policy.Kind.Name})
 		if l.verdictsOf("m") != "" || err != nil || len(kept) != 1 || kept[0].Name != "m" {
 			t.Errorf("instances %q, policies %v, error %v; want no instances and the policy of m", l.verdictsOf("m"), kept, err)
 		}

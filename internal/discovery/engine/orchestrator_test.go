@@ -15,20 +15,20 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
-	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/remote"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -349,7 +349,7 @@ func TestOrchestrator(t *testing.T) {
 				p := policy.DefaultPolicy()
 				p.Protocol = protocol
 				var tx records.Tx
-				if tx.Add(store.Write{Key: store.Key{Kind: KindPolicy, Name: "web"}, Unconditional: true, Body: mustMarshalJSON(p)}); tx.Commit(t.Context(), f.store) != nil {
+				if tx.Add(store.Write{Key: store.Key{Kind: policy.Kind.Name, Name: "web"}, Unconditional: true, Body: mustMarshalJSON(p)}); tx.Commit(t.Context(), f.store) != nil {
 					t.Fatal("cannot store the policy")
 				}
 				expect(map[view.Protocol]view.Protocol{view.TCP: view.TCP, view.HTTP: view.GRPC}[protocol])
@@ -482,7 +482,7 @@ func TestOrchestrator(t *testing.T) {
 			f.expect(time.Minute, "")
 			f.mustShare()
 			var tx records.Tx
-			tx.Put(ownership.KindExposure, "web", 0, map[string]any{"external": true, "source": ownership.Static})
+			records.Put(&tx, policy.KindExposure, "web", 0, map[string]any{"external": true, "source": ownership.Static})
 			if err := tx.Commit(t.Context(), f.store); err != nil {
 				t.Fatal(err)
 			}
@@ -631,7 +631,7 @@ func TestOrchestrator(t *testing.T) {
 			p := policy.DefaultPolicy()
 			p.Readiness = policy.FollowReadiness
 			var tx records.Tx
-			tx.Put(KindPolicy, "web", 0, p)
+			records.Put(&tx, policy.Kind, "web", 0, p)
 			if err := tx.Commit(t.Context(), f.store); err != nil {
 				t.Fatal(err)
 			}
@@ -682,13 +682,13 @@ func TestOrchestrator(t *testing.T) {
 		},
 		"PolicySurvivesScaleToZero": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
 			var tx records.Tx
-			tx.Put(KindPolicy, "web", 0, policy.DefaultPolicy())
+			records.Put(&tx, policy.Kind, "web", 0, policy.DefaultPolicy())
 			if err := tx.Commit(t.Context(), f.store); err != nil {
 				t.Fatal(err)
 			}
 			a.event(nil, strings.Fields(all)...)
 			f.expect(3*history.IntervalsPerCleanup*history.ArchiveInterval, "")
-			if _, _, found, err := records.Get[policy.Policy](t.Context(), f.store, KindPolicy, "web"); !found {
+			if _, _, found, err := records.Get(t.Context(), f.store, policy.Kind, "web"); !found {
 				t.Errorf("the policy was deleted (error: %v)", err)
 			}
 		},

@@ -2,7 +2,6 @@ package engine
 
 import (
 	"context"
-	"encoding/json"
 	"maps"
 	"slices"
 	"sync/atomic"
@@ -10,6 +9,7 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
@@ -24,9 +24,8 @@ import (
 // the leader's lock held.
 type overrideSet struct {
 	services map[string]serviceOverrides
-	sequence uint64      // store sequence at which the records were read
-	stale    atomic.Bool // a record has changed, although the leader's cache may not show it yet
-	sweeping atomic.Bool // expired overrides are being deleted
+	snapshot *table.Snapshot // from which the records were read
+	sweeping atomic.Bool     // expired overrides are being deleted
 }
 
 type serviceOverrides struct {
@@ -83,40 +82,31 @@ func (e *Engine) OverrideAlerts() map[string][]alert.Alert {
 // waiting for the next tick.
 func (e *Engine) OverridesChanged() {
 	if t := e.currentLeaderState(); t != nil {
-		t.overrides.stale.Store(true)
+		_, _ = t.leader.Sync(context.Background()) // if the tables lag, a later tick applies the change
 		t.requestFlush()
 	}
 }
 
-// reloadOverrides reads the overrides if they have changed. It returns false if the store fails. Only
-// the tick loop may call it.
-func (ls *leaderState) reloadOverrides(ctx context.Context) bool {
-	set, at := &ls.overrides, ls.leader.LastChange(override.Kind)
-	if !set.stale.Swap(false) && at == set.sequence && at != 0 {
-		return true
-	}
-	docs, _, err := ls.engine.cfg.Store.List(ctx, store.Query{Kind: override.Kind})
-	if err != nil {
-		ls.log.Warn("cannot read overrides; keeping the current ones", "error", err)
-		set.stale.Store(true)
-		return false
+// reloadOverrides reads the overrides if they have changed. Only the tick loop may call it.
+func (ls *leaderState) reloadOverrides() {
+	set, s := &ls.overrides, ls.leader.Snapshot()
+	changed := s.ChangedSince(set.snapshot, override.Kind)
+	if set.snapshot = s; !changed {
+		return
 	}
 	services := map[string]serviceOverrides{}
 	for name, old := range set.services {
 		services[name] = serviceOverrides{active: old.active} // applyOverrides ends those of deleted records
 	}
-	for _, d := range docs {
-		s := serviceOverrides{version: d.Version, active: set.services[d.Name].active}
-		if err := json.Unmarshal(d.Body, &s.record); err != nil {
-			ls.log.Warn("cannot read a service's overrides; keeping the current ones", "service", d.Name, "error", err)
-			s = set.services[d.Name]
+	for r := range table.All(s, override.Kind, "") {
+		if r.Err != nil {
+			ls.log.Warn("cannot read a service's overrides; keeping the current ones", "service", r.Name, "error", r.Err)
 		}
-		services[d.Name] = s
+		services[r.Name] = serviceOverrides{record: r.Value, version: r.Version, active: set.services[r.Name].active}
 	}
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
-	set.services, set.sequence = services, at
-	return true
+	set.services = services
 }
 
 // applyOverrides passes the overrides that have started or ended to the evaluator.
@@ -151,7 +141,7 @@ func (ls *leaderState) sweepOverrides(ctx context.Context) {
 		if !changed {
 			continue
 		}
-		writes := []store.Write{{Key: store.Key{Kind: override.Kind, Name: name}, Expect: s.version, Delete: rest.Empty(), Body: mustMarshalJSON(rest)}}
+		writes := []store.Write{{Key: store.Key{Kind: override.Kind.Name, Name: name}, Expect: s.version, Delete: rest.Empty(), Body: mustMarshalJSON(rest)}}
 		if ls.leader.IsActive(name) {
 			for _, o := range ended {
 				writes = append(writes, expiryEventWrite(name, o, now))
@@ -178,5 +168,5 @@ func expiryEventWrite(service string, o override.Override, now time.Time) store.
 		text = "The request to override {target} expired at {expires_at} without approval."
 	}
 	e := event.Event{Service: service, At: now, Kind: override.EventKind}.WithAlert(alert.New(override.ReasonExpired, text, o.Target, o.ExpiresAt))
-	return store.Write{Key: store.Key{Kind: event.KindEvent, Name: service + "." + ulid.Make().String()}, Body: mustMarshalJSON(e)}
+	return store.Write{Key: store.Key{Kind: event.KindEvent.Name, Name: service + "." + ulid.Make().String()}, Body: mustMarshalJSON(e)}
 }

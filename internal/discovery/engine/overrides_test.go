@@ -25,7 +25,7 @@ func (r *fixture) override(d time.Duration, slots ...int) {
 		record.Put(override.Override{Target: fmt.Sprint("s-00001.", slot), Reason: "bad disk", Duration: d, ExpiresAt: time.Now().Add(d)})
 	}
 	var tx records.Tx
-	tx.Put(override.Kind, "s", 0, record)
+	records.Put(&tx, override.Kind, "s", 0, record)
 	tx.Writes[0].Unconditional = true
 	if err := tx.Commit(r.t.Context(), r.store); err != nil {
 		r.t.Fatal(err)
@@ -84,8 +84,8 @@ func TestOverride(t *testing.T) {
 				r.t.Errorf("last transition = %+v, want the override and its reason", last)
 			}
 			want(2*time.Minute, ramp)
-			events, _ := records.List[event.Event](r.t.Context(), r.store, event.KindEvent, "")
-			left, _ := records.List[override.Record](r.t.Context(), r.store, override.Kind, "")
+			events, _ := records.List(r.t.Context(), r.store, event.KindEvent, "")
+			left, _ := records.List(r.t.Context(), r.store, override.Kind, "")
 			if len(events) != 1 || events[0].Reason != override.ReasonExpired || len(left) > 0 {
 				r.t.Errorf("events = %+v, records = %+v; want one expiry and no record", events, left)
 			}

@@ -8,9 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
-	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -22,7 +21,7 @@ func (r *fixture) setPolicy(p policy.Policy) {
 		r.t.Fatal(err)
 	}
 	r.applied++
-	w := store.Write{Key: store.Key{Kind: KindPolicy, Name: "s"}, Unconditional: true, Body: body}
+	w := store.Write{Key: store.Key{Kind: policy.Kind.Name, Name: "s"}, Unconditional: true, Body: body}
 	if _, err := r.store.Apply(context.Background(), store.Transaction{ID: fmt.Sprint("policy ", r.applied), Writes: []store.Write{w}}); err != nil {
 		r.t.Fatal(err)
 	}
@@ -50,7 +49,7 @@ func TestPolicy_AppliesOnNextTick(t *testing.T) {
 		if v := l.View("s"); v.InRotation() != 1 || v.HealthIgnored("s-00001", "z") {
 			t.Errorf("fraction 0.1: view = %+v, want 1 in rotation and no trip", v)
 		}
-		p.Guard = policy.FractionGuard{Fraction: 0.5, Mode: assemble.HonorVerdicts}
+		p.Guard = policy.FractionGuard{Fraction: 0.5, Mode: policy.HonorVerdicts}
 		r.setPolicy(p)
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
@@ -108,7 +107,7 @@ func TestPolicy_InvalidRecordKeepsCurrentPolicy(t *testing.T) {
 		r.setPolicy(p)
 		time.Sleep(3 * time.Second)
 		r.applied++
-		w := store.Write{Key: store.Key{Kind: KindPolicy, Name: "s"}, Unconditional: true, Body: []byte(`{"zonePolicy": "near"}`)}
+		w := store.Write{Key: store.Key{Kind: policy.Kind.Name, Name: "s"}, Unconditional: true, Body: []byte(`{"zonePolicy": "near"}`)}
 		if _, err := r.store.Apply(context.Background(), store.Transaction{ID: fmt.Sprint("policy ", r.applied), Writes: []store.Write{w}}); err != nil {
 			t.Fatal(err)
 		}

@@ -498,7 +498,7 @@ func TestProbers_SelfReportSufficesWithoutAny(t *testing.T) {
 // assignment version.
 func (f *simFleet) storedAssignment() (targets map[string]string, version uint64) {
 	f.t.Helper()
-	docs, _, err := f.store.List(f.t.Context(), store.Query{Kind: scheduler.KindProber})
+	docs, _, err := f.store.List(f.t.Context(), store.Query{Kind: scheduler.KindProber.Name})
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -896,7 +896,7 @@ func TestProbers_HandlesAreNotReused(t *testing.T) {
 		f.failOver() // the new leader has only the stored records
 		f.startProber("p-new", "a")
 		f.advance(5 * time.Second)
-		docs, _, err := f.store.List(t.Context(), store.Query{Kind: scheduler.KindProber})
+		docs, _, err := f.store.List(t.Context(), store.Query{Kind: scheduler.KindProber.Name})
 		if err != nil {
 			t.Fatal(err)
 		}

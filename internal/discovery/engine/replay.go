@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
@@ -137,7 +138,7 @@ func (ls *leaderState) loadReplayInput(ctx context.Context, service, instance st
 		return evaluate.History{}, nil, ctx.Err()
 	}
 	ls.mu.Lock()
-	input := evaluate.History{Service: service, Contract: ls.settings.effectiveContract(service), FractionGuard: ls.settings.policy(service).Guard.Policy(), LastTick: ls.eval.Now()}
+	input := evaluate.History{Service: service, Contract: ls.settings.effectiveContract(service), FractionGuard: assemble.NewGuardPolicy(ls.settings.policy(service).Guard), LastTick: ls.eval.Now()}
 	registered := ls.eval.Registrations(service)
 	ls.mu.Unlock()
 	input.FirstTick = max(input.LastTick-periodSeconds+1, 1)
@@ -163,7 +164,7 @@ func (ls *leaderState) loadReplayInput(ctx context.Context, service, instance st
 
 // loadTransitions returns a service's verdict changes, oldest first, going back at least to cutoff.
 func (ls *leaderState) loadTransitions(ctx context.Context, service string, cutoff time.Time) (all []history.Record, err error) {
-	all, err = records.List[history.Record](ctx, ls.engine.cfg.Store, history.KindTransition, service+".")
+	all, err = records.List(ctx, ls.engine.cfg.Store, history.KindTransition, service+".")
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the history of instance health changes: %w", err)
 	}
@@ -179,7 +180,7 @@ func (ls *leaderState) loadTransitions(ctx context.Context, service string, cuto
 // earlierContracts returns the service's previous health contracts, oldest first. It goes back to
 // replayWarmupTicks before input.FirstTick.
 func (ls *leaderState) earlierContracts(ctx context.Context, service string, input evaluate.History) (out []evaluate.PastContract, err error) {
-	changes, err := records.List[history.PolicyChange](ctx, ls.engine.cfg.Store, history.KindPolicyChange, service+".")
+	changes, err := records.List(ctx, ls.engine.cfg.Store, history.KindPolicyChange, service+".")
 	if err != nil {
 		return nil, fmt.Errorf("cannot read policy changes: %w", err)
 	}

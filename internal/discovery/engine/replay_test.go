@@ -202,8 +202,8 @@ func (r *fixture) replaceContract(old, next eligibility.Contract) {
 	r.applied++
 	change := history.PolicyChange{Service: "s", At: time.Now(), Kind: "contract", OldContract: mustMarshalJSON(old)}
 	_, err := r.store.Apply(context.Background(), store.Transaction{ID: fmt.Sprint("contract ", r.applied), Writes: []store.Write{
-		{Key: store.Key{Kind: KindContract, Name: "s"}, Unconditional: true, Body: mustMarshalJSON(next)},
-		{Key: store.Key{Kind: history.KindPolicyChange, Name: fmt.Sprint("s.", r.applied)}, Unconditional: true, Body: mustMarshalJSON(change)},
+		{Key: store.Key{Kind: KindContract.Name, Name: "s"}, Unconditional: true, Body: mustMarshalJSON(next)},
+		{Key: store.Key{Kind: history.KindPolicyChange.Name, Name: fmt.Sprint("s.", r.applied)}, Unconditional: true, Body: mustMarshalJSON(change)},
 	}})
 	if err != nil {
 		r.t.Fatal(err)

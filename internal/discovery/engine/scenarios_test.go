@@ -10,9 +10,9 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -132,7 +132,7 @@ func TestLease_SurvivesControlPlaneOutage(t *testing.T) {
 func TestDecideGuard_SelectsByGroupAndZone(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		p := policy.DefaultPolicy()
-		p.Guard.Mode = assemble.HoldForOperator
+		p.Guard.Mode = policy.HoldForOperator
 		r.setPolicy(p)
 		r.hosts.run(4)
 		l := r.startLeader()

@@ -3,12 +3,14 @@ package engine
 import (
 	"context"
 	"encoding/json"
+	"log/slog"
 	"reflect"
 
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 )
 
 // settings holds the declared health contracts and policies, including those of services that have
@@ -16,8 +18,8 @@ import (
 type settings struct {
 	contracts map[string]eligibility.Contract
 	policies  map[string]policy.Policy
-	mode      authz.Mode // for policies that list no callers
-	sequence  uint64     // store sequence at which the settings were read
+	mode      authz.Mode      // for policies that list no callers
+	snapshot  *table.Snapshot // from which the settings were read; only the tick loop uses it
 
 	outcomesOnly func(service string) bool // whether request results are the only health signal
 	orchestrated func(service string) bool // whether another system starts and stops the instances
@@ -25,32 +27,21 @@ type settings struct {
 	canProbe     func() bool // whether any prober is registered
 }
 
-// reloadSettings reads the health contracts and policies if they have changed. It returns false if
-// the store fails. Only the tick loop may call it, because it reads ls.settings without the lock.
-func (ls *leaderState) reloadSettings(ctx context.Context) bool {
-	old, at := ls.settings, ls.leader.LastChange(KindContract, KindPolicy, authz.KindMode)
-	if at == old.sequence && at != 0 {
-		return true
+// reloadSettings reads the health contracts and policies if they have changed. Only the tick loop may
+// call it, because it reads ls.settings without the lock.
+func (ls *leaderState) reloadSettings() {
+	old, s := ls.settings, ls.leader.Snapshot()
+	if !s.ChangedSince(old.snapshot, KindContract, policy.Kind, authz.KindMode) {
+		ls.settings.snapshot = s
+		return
 	}
-	contracts, ok := loadSettingsOfKind(ctx, ls.engine.cfg, KindContract, eligibility.DefaultContract, nil)
-	if !ok {
-		return false
-	}
-	// An invalid policy must not fall back to the default, which allows every caller.
-	policies, ok := loadSettingsOfKind(ctx, ls.engine.cfg, KindPolicy, policy.DefaultPolicy, old.policies)
-	if !ok {
-		return false
-	}
-	mode, _, err := LoadDefaultAccess(ctx, ls.engine.cfg.Store)
-	if err != nil {
-		ls.log.Warn("cannot read settings; keeping the current ones", "kind", authz.KindMode, "error", err)
-		return false
-	}
+	contracts, policies := settingsOfKind(s, KindContract, ls.log), settingsOfKind(s, policy.Kind, ls.log)
+	mode, _, _ := LoadDefaultAccess(context.Background(), s) // a snapshot cannot fail
 	ls.engine.callerRules.Store(&callerRules{mode, policies})
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
 	ls.settings.mode = mode
-	ls.settings.contracts, ls.settings.policies, ls.settings.sequence = contracts, policies, at
+	ls.settings.contracts, ls.settings.policies, ls.settings.snapshot = contracts, policies, s
 	ls.failover.setPolicies(policies)
 	for service := range ls.services {
 		if !reflect.DeepEqual(old.contracts[service], contracts[service]) ||
@@ -60,36 +51,17 @@ func (ls *leaderState) reloadSettings(ctx context.Context) bool {
 			ls.applyAttributes(service)
 		}
 	}
-	return true
 }
 
-// loadSettingsOfKind reads every service's health contract or policy, keyed by service. An invalid
-// document is replaced by its entry in fallback, if any. It returns false if the store fails.
-func loadSettingsOfKind[T interface{ Validate() error }](
-	ctx context.Context, cfg Config, kind string, defaults func() T, fallback map[string]T,
-) (map[string]T, bool) {
-	docs, _, err := cfg.Store.List(ctx, store.Query{Kind: kind})
-	if err != nil {
-		cfg.Logger.Warn("cannot read settings; keeping the current ones", "kind", kind, "error", err)
-		return nil, false
-	}
+// settingsOfKind returns every service's health contract or policy, by service.
+func settingsOfKind[T any](s *table.Snapshot, k kind.Of[T], log *slog.Logger) map[string]T {
 	out := map[string]T{}
-	for _, d := range docs {
-		x := defaults()
-		err := json.Unmarshal(d.Body, &x)
-		if err == nil {
-			err = x.Validate()
-		}
-		if err == nil {
-			out[d.Name] = x
-			continue
-		}
-		cfg.Logger.Warn("ignoring a service's invalid health contract or policy", "kind", kind, "service", d.Name, "error", err)
-		if old, ok := fallback[d.Name]; ok {
-			out[d.Name] = old
+	for r := range table.All(s, k, "") {
+		if out[r.Name] = r.Value; r.Err != nil {
+			log.Warn("ignoring a service's invalid health contract or policy", "kind", k.Name, "service", r.Name, "error", r.Err)
 		}
 	}
-	return out, true
+	return out
 }
 
 func (s *settings) policy(service string) policy.Policy {

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
@@ -21,8 +22,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
@@ -153,7 +154,7 @@ func (ls *leaderState) orphanedSettingsDeletes(names []string) map[string][]stor
 	out := map[string][]store.Write{}
 	for _, name := range names {
 		if !ls.leader.HasService(name) && !ls.leader.IsExposed(name) && !ls.failover.services[name] && ls.reg.CountInService(name) == 0 {
-			for _, kind := range []string{KindContract, KindPolicy} {
+			for _, kind := range []string{KindContract.Name, policy.Kind.Name} {
 				out[name] = append(out[name], newStoreDelete(store.Key{Kind: kind, Name: name}))
 			}
 		}
@@ -179,18 +180,20 @@ type storedState struct {
 // contracts, policies and overrides. ok is false if the store fails.
 func (ls *leaderState) load(ctx context.Context) (stored storedState, ok bool) {
 	docs := map[string][]store.Document{}
-	for _, kind := range []string{history.KindTransition, KindGuard, history.KindInstance, scheduler.KindProber, ownership.Kind} {
+	for _, kind := range []string{history.KindTransition.Name, KindGuard.Name, history.KindInstance.Name, scheduler.KindProber.Name, ownership.Kind.Name} {
 		var err error
 		if docs[kind], _, err = ls.engine.cfg.Store.List(ctx, store.Query{Kind: kind}); err != nil {
 			ls.log.Warn("cannot load discovery state", "kind", kind, "error", err)
 			return stored, false
 		}
 	}
-	stored = storedState{guardedZones: docs[KindGuard], probers: docs[scheduler.KindProber], owners: docs[ownership.Kind], numericIDs: map[string]uint32{}}
+	stored = storedState{guardedZones: docs[KindGuard.Name], probers: docs[scheduler.KindProber.Name], owners: docs[ownership.Kind.Name], numericIDs: map[string]uint32{}}
 	ls.historyAlerts = newHistoryAlerts()
-	stored.lastTransitions, stored.instances = ls.records.Load(docs[history.KindTransition], docs[history.KindInstance],
+	stored.lastTransitions, stored.instances = ls.records.Load(docs[history.KindTransition.Name], docs[history.KindInstance.Name],
 		func(r history.Record) { ls.historyAlerts.add(r) })
-	return stored, ls.reloadSettings(ctx) && ls.reloadOverrides(ctx)
+	ls.reloadSettings()
+	ls.reloadOverrides()
+	return stored, true
 }
 
 // rebuild restores the evaluator and the registry. It returns false if the store fails.
@@ -316,7 +319,7 @@ func (ls *leaderState) loadEvidence(ctx context.Context, oldestStateTick, lastVe
 // idBlockSize is how many numeric instance IDs a leader reserves with one store write.
 const idBlockSize = 1 << 12
 
-var idReservationKey = store.Key{Kind: KindIDReservation, Name: "instances"}
+var idReservationKey = store.Key{Kind: KindIDReservation.Name, Name: "instances"}
 
 // idReservation records which numeric instance IDs are reserved, so that no later leader reuses one.
 // Only the tick loop uses it.

@@ -18,8 +18,8 @@ func (ls *leaderState) tick(ctx context.Context) {
 	ls.failover.observeGateways()
 	start := time.Now()
 	// 1. Load settings, overrides and routes.
-	ls.reloadSettings(ctx)
-	ls.reloadOverrides(ctx)
+	ls.reloadSettings()
+	ls.reloadOverrides()
 	ls.sweepOverrides(ctx)
 	ls.inventory.Refresh(true)
 	ls.mu.Lock()
@@ -118,9 +118,7 @@ func (ls *leaderState) applyTransition(x evaluate.Transition, at time.Time) []hi
 // flushUrgent publishes the changes that cannot wait for the next tick: exits that other sources than
 // hosts report, refused connections, overrides and new routes. It returns the time that publishing took.
 func (ls *leaderState) flushUrgent(ctx context.Context) time.Duration {
-	if ls.overrides.stale.Load() {
-		ls.reloadOverrides(ctx)
-	}
+	ls.reloadOverrides()
 	ls.inventory.RefreshExits(false)
 	ls.mu.Lock()
 	ls.syncRoutes()

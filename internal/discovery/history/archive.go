@@ -134,7 +134,7 @@ func (a Archive) AppendTransitions(ctx context.Context, service string, dst []Re
 		err = a.Read(ctx, service, func(docs []ArchivedDocument) bool {
 			for _, d := range docs {
 				var r Record
-				if d.Kind == KindTransition && json.Unmarshal(d.Body, &r) == nil && !seen[d.Name] {
+				if d.Kind == KindTransition.Name && json.Unmarshal(d.Body, &r) == nil && !seen[d.Name] {
 					seen[d.Name], dst = true, append(dst, r)
 				}
 			}

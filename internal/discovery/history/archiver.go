@@ -12,8 +12,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -194,7 +194,7 @@ func (a *Archiver) archiveExcess(ctx context.Context) error {
 
 // policyChanges returns the stored policy changes by service, oldest first.
 func (a *Archiver) policyChanges(ctx context.Context) (map[string][]recordRef, error) {
-	docs, _, err := a.Store.List(ctx, store.Query{Kind: KindPolicyChange})
+	docs, _, err := a.Store.List(ctx, store.Query{Kind: KindPolicyChange.Name})
 	if err != nil {
 		return nil, fmt.Errorf("cannot read policy changes: %w", err)
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -68,7 +69,7 @@ func (r Record) Cause() string {
 // Key returns the record's store key. Keys sort chronologically within a service, and are unique
 // because an instance's verdict changes at most once per second.
 func (r Record) Key() store.Key {
-	return store.Key{Kind: KindTransition, Name: fmt.Sprintf("%s.%012d.%d", r.Service, r.Tick, r.Registration.NumericID)}
+	return store.Key{Kind: KindTransition.Name, Name: fmt.Sprintf("%s.%012d.%d", r.Service, r.Tick, r.Registration.NumericID)}
 }
 
 func (r Record) toStoreWrite() store.Write {
@@ -91,11 +92,11 @@ type PolicyChange struct {
 	OldContract json.RawMessage `json:"before,omitempty"`
 }
 
-// The kinds of document that this package keeps in the store.
-const (
-	KindTransition   = "transition"   // a verdict change (Record), named by Record.Key
-	KindPolicyChange = "policychange" // a PolicyChange, keyed by SERVICE.ULID
-	KindInstance     = "instance"     // a registry.Instance, keyed by ID
+// Kinds of stored records.
+var (
+	KindTransition   = kind.Define(kind.Of[Record]{Name: "transition", Uncached: true})          // verdict changes, by Record.Key
+	KindPolicyChange = kind.New[PolicyChange]("policychange")                                    // by SERVICE.ULID
+	KindInstance     = kind.Define(kind.Of[registry.Instance]{Name: "instance", Uncached: true}) // by ID
 )
 
 // FieldChange is a changed setting. An empty value means unset.

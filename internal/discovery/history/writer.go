@@ -15,9 +15,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -326,7 +326,7 @@ type instanceWrite struct {
 }
 
 func (w instanceWrite) toStoreWrite(instanceID string) store.Write {
-	key := store.Key{Kind: KindInstance, Name: instanceID}
+	key := store.Key{Kind: KindInstance.Name, Name: instanceID}
 	if w.deleted {
 		return store.Write{Key: key, Unconditional: true, Delete: true}
 	}
@@ -451,7 +451,7 @@ func (wr *Writer) RestoreReservations(source registry.Source, instances map[stri
 	for id, x := range instances {
 		if x.Source == source {
 			used[x.Service] = true
-			wr.names.Track(newOwnershipRecord(x), store.Key{Kind: KindInstance, Name: id})
+			wr.names.Track(newOwnershipRecord(x), store.Key{Kind: KindInstance.Name, Name: id})
 		}
 	}
 	for _, d := range reservations {
@@ -459,7 +459,7 @@ func (wr *Writer) RestoreReservations(source registry.Source, instances map[stri
 		if !used[d.Name] && json.Unmarshal(d.Body, &owner) == nil && owner.Source == string(source) {
 			// Deleting a placeholder releases the name unless an instance is created first.
 			id := "placeholder." + d.Name
-			wr.names.Track(owner, store.Key{Kind: KindInstance, Name: id})
+			wr.names.Track(owner, store.Key{Kind: KindInstance.Name, Name: id})
 			wr.StageDelete(id)
 		}
 	}

@@ -125,13 +125,13 @@ func (d *drill) rebuild(ctx context.Context, l *Leader) error {
 	}
 	var instances []registry.Instance
 	d.latest = make(map[string]history.Record, len(d.live.instances))
-	err := scanStore(ctx, l.Store, store.Query{Kind: history.KindInstance}, func(x *registry.Instance) {
+	err := scanStore(ctx, l.Store, store.Query{Kind: history.KindInstance.Name}, func(x *registry.Instance) {
 		if d.pacer.pause(ctx); !x.Gone {
 			instances = append(instances, *x)
 		}
 	})
 	if err == nil {
-		err = scanStore(ctx, l.Store, store.Query{Kind: history.KindTransition}, func(r *history.Record) {
+		err = scanStore(ctx, l.Store, store.Query{Kind: history.KindTransition.Name}, func(r *history.Record) {
 			if d.pacer.pause(ctx); d.latest[r.Instance].Tick <= r.Tick {
 				r.Reason, r.EvidenceSummary, r.Next = "", nil, "" // to save memory
 				d.latest[r.Instance] = *r

@@ -57,7 +57,7 @@ func newLeader(tb testing.TB, instances int, after, last int64, evidenceAt func(
 		r := history.Record{Service: x.Service, Instance: x.ID, Tick: 1, To: s.Verdict, Rule: s.Rule, Registration: x, State: s}
 		refs[i] = evidence.InstanceRef{NumericID: x.NumericID, ID: x.ID, Service: x.Service}
 		l.Eval.SetInstance(x, &s)
-		put(store.Key{Kind: history.KindInstance, Name: x.ID}, x)
+		put(store.Key{Kind: history.KindInstance.Name, Name: x.ID}, x)
 		if put(r.Key(), r); len(writes) >= pageSize || i == instances {
 			_, err := st.Apply(tb.Context(), store.Transaction{ID: x.ID, Writes: writes})
 			check(err)

@@ -35,9 +35,6 @@ const (
 	maxIdleRounds = 3
 )
 
-// Kind is the kind of the store documents about recomputations and drills.
-const Kind = "rebuild"
-
 // Request selects the verdicts to recompute.
 type Request struct {
 	Service string        `json:"service,omitempty"` // empty means all
@@ -120,7 +117,7 @@ func (r *recomputer) run(ctx context.Context) error {
 		// This commit verifies leadership and stores the call's audit record before anything changes.
 		body, err := json.Marshal(r.req)
 		if err == nil {
-			err = r.leader.Commit(ctx, []store.Write{{Key: store.Key{Kind: Kind, Name: "recompute"}, Unconditional: true, Body: body}})
+			err = r.leader.Commit(ctx, []store.Write{{Key: store.Key{Kind: "recompute", Name: "latest"}, Unconditional: true, Body: body}})
 		}
 		if err != nil {
 			return fmt.Errorf("cannot record the recomputation: %w", err)
@@ -184,7 +181,7 @@ func (r *recomputer) replayWindow(ctx context.Context) error {
 
 // replay rebuilds the verdicts from the evidence that follows the given tick.
 func (r *recomputer) replay(ctx context.Context, after int64) (gaps gapFinder, err error) {
-	states, q := map[uint32]*eligibility.State{}, store.Query{Kind: history.KindTransition}
+	states, q := map[uint32]*eligibility.State{}, store.Query{Kind: history.KindTransition.Name}
 	if r.req.Service != "" {
 		q.Prefix = r.req.Service + "."
 	}

@@ -15,14 +15,15 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
-	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/override"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
@@ -50,7 +51,7 @@ type ChangeRequest struct {
 
 // Contract returns a service's health contract, or the default if none is declared.
 func (s *Store) Contract(ctx context.Context, name string) (c eligibility.Contract, declared bool, err error) {
-	if c, _, declared, err = records.Get[eligibility.Contract](ctx, s.Records, engine.KindContract, name); declared || err != nil {
+	if c, _, declared, err = records.Get(ctx, s.Records, engine.KindContract, name); declared || err != nil {
 		return c, declared, err
 	}
 	c = eligibility.DefaultContract()
@@ -63,9 +64,8 @@ func (s *Store) Contract(ctx context.Context, name string) (c eligibility.Contra
 
 // Policy returns a service's policy, or the default if none is declared.
 func (s *Store) Policy(ctx context.Context, name string) (p policy.Policy, declared bool, err error) {
-	if p, _, declared, err = records.Get[policy.Policy](ctx, s.Records, engine.KindPolicy, name); !declared {
-		p = policy.DefaultPolicy()
-	}
+	p, _, declared, err = records.Get(ctx, s.Records, policy.Kind, name)
+	p.Leftover = false
 	return p, declared, err
 }
 
@@ -86,7 +86,7 @@ func (s *Store) SetContract(ctx context.Context, r ChangeRequest, c eligibility.
 	if err := cmp.Or(err, c.Validate()); err != nil {
 		return c, errcode.New(errcode.Invalid, ContractHint, "invalid health contract: %w", err)
 	}
-	return c, putWithAudit(ctx, s.Records, r, engine.KindContract, "contract", eligibility.DefaultContract(), func(old *eligibility.Contract) { *old = c })
+	return c, putWithAudit(ctx, s.Records, r, engine.KindContract, func(old *eligibility.Contract) { *old = c })
 }
 
 // SetPolicy validates and stores a policy. A dangerous policy requires force.
@@ -106,21 +106,18 @@ func (s *Store) SetPolicy(ctx context.Context, r ChangeRequest, p policy.Policy,
 		return errcode.New(errcode.Invalid, "use --force to apply it anyway; "+PolicyHint,
 			"unsafe policy: %s", strings.Join(d, "\n"))
 	}
-	return putWithAudit(ctx, s.Records, r, engine.KindPolicy, "policy", policy.DefaultPolicy(), func(old *policy.Policy) { *old = p })
+	return putWithAudit(ctx, s.Records, r, policy.Kind, func(old *policy.Policy) { *old = p })
 }
 
 // EditPolicy changes a service's policy with edit, and validates the result like [Store.SetPolicy]. It
 // fails if the policy changes meanwhile.
 func (s *Store) EditPolicy(ctx context.Context, r ChangeRequest, edit func(*policy.Policy) error) error {
-	p, version, declared, err := records.Get[policy.Policy](ctx, s.Records, engine.KindPolicy, r.Service)
-	if !declared {
-		p = policy.DefaultPolicy()
-	}
+	p, version, _, err := records.Get(ctx, s.Records, policy.Kind, r.Service)
 	risks := len(p.Risks())
 	if err = cmp.Or(err, edit(&p)); err != nil {
 		return err
 	}
-	r.unchanged = []store.Check{{Key: store.Key{Kind: engine.KindPolicy, Name: r.Service}, Version: version}}
+	r.unchanged = []store.Check{{Key: store.Key{Kind: policy.Kind.Name, Name: r.Service}, Version: version}}
 	return s.SetPolicy(ctx, r, p, len(p.Risks()) <= risks)
 }
 
@@ -142,7 +139,7 @@ func (s *Store) AllowCallers(ctx context.Context, r ChangeRequest, callers []str
 	if err := p.Validate(); err != nil {
 		return nil, errcode.New(errcode.Invalid, PolicyHint, "invalid policy: %w", err)
 	}
-	err = putWithAudit(ctx, s.Records, r, engine.KindPolicy, "policy", policy.DefaultPolicy(), add)
+	err = putWithAudit(ctx, s.Records, r, policy.Kind, add)
 	return all, err
 }
 
@@ -166,7 +163,7 @@ func (s *Store) SetDisruptionBudget(ctx context.Context, r ChangeRequest, b over
 	if dryRun {
 		return result, nil
 	}
-	return result, putWithAudit(ctx, s.Records, r, engine.KindPolicy, "policy", policy.DefaultPolicy(), func(p *policy.Policy) { p.DisruptionBudget = b })
+	return result, putWithAudit(ctx, s.Records, r, policy.Kind, func(p *policy.Policy) { p.DisruptionBudget = b })
 }
 
 // SetFailover changes only the failover field of a service's policy; nil removes it. The caller must
@@ -188,46 +185,44 @@ func (s *Store) SetFailover(ctx context.Context, r ChangeRequest, f *policy.Fail
 	if dryRun {
 		return result, nil
 	}
-	return result, putWithAudit(ctx, s.Records, r, engine.KindPolicy, "policy", policy.DefaultPolicy(), func(p *policy.Policy) { p.Failover = f })
+	return result, putWithAudit(ctx, s.Records, r, policy.Kind, func(p *policy.Policy) { p.Failover = f })
 }
 
 // putWithAudit edits a service's health contract or policy, and stores it with an audit record of the
 // changed fields. If no valid value was stored before, it edits defaults.
-func putWithAudit[T any](ctx context.Context, st store.Store, r ChangeRequest, storeKind, auditKind string, defaults T, edit func(*T)) error {
-	oldValue, version, declared, err := records.Get[T](ctx, st, storeKind, r.Service)
-	corrupt := errcode.CodeOf(err) == errcode.NeedsOperator
-	if err != nil && !corrupt {
+func putWithAudit[T any](ctx context.Context, st store.Store, r ChangeRequest, k kind.Of[T], edit func(*T)) error {
+	oldValue, version, _, err := records.Get(ctx, st, k, r.Service)
+	if records.IgnoreCorrupt(err) != nil {
 		return err
-	}
-	if !declared {
-		oldValue = defaults
 	}
 	newValue := oldValue
 	edit(&newValue)
-	change := history.PolicyChange{Service: r.Service, At: time.Now().UTC(), By: r.Author, Kind: auditKind}
+	if p, ok := any(&newValue).(*policy.Policy); ok {
+		p.Leftover = false
+	}
+	change := history.PolicyChange{Service: r.Service, At: time.Now().UTC(), By: r.Author, Kind: k.Name}
 	if change.Changes, err = fieldChanges(oldValue, newValue); err != nil {
 		return err
 	}
-	if storeKind == engine.KindContract {
+	if k.Name == engine.KindContract.Name {
 		if change.OldContract, err = json.Marshal(oldValue); err != nil {
 			return fmt.Errorf("cannot encode a contract: %w", err)
 		}
 	}
 	tx := records.Tx{Transaction: store.Transaction{Checks: append([]store.Check{r.Precondition}, r.unchanged...)}}
-	tx.Put(storeKind, r.Service, version, newValue)
-	tx.Writes[0].Unconditional = corrupt
+	records.Put(&tx, k, r.Service, version, newValue)
 	if source, err := ownership.Owner(ctx, st, r.Service); err != nil {
 		return err
 	} else if source == ownership.Lease {
 		tx.Add(store.Write{Key: ownership.RegisteredSettingsKey(r.Service), Unconditional: true, Body: []byte("{}")})
 	}
-	tx.Put(history.KindPolicyChange, r.Service+"."+ulid.Make().String(), 0, change)
+	records.Put(&tx, history.KindPolicyChange, r.Service+"."+ulid.Make().String(), 0, change)
 	return tx.Commit(ctx, st)
 }
 
 // Changes returns up to limit recent changes to a service's health contract and policy, oldest first.
 func (s *Store) Changes(ctx context.Context, name string, limit int) ([]history.PolicyChange, error) {
-	all, err := records.List[history.PolicyChange](ctx, s.Records, history.KindPolicyChange, name+".")
+	all, err := records.List(ctx, s.Records, history.KindPolicyChange, name+".")
 	if err != nil {
 		return nil, err
 	}
@@ -236,7 +231,7 @@ func (s *Store) Changes(ctx context.Context, name string, limit int) ([]history.
 		_ = history.NewArchive(s.Bucket).Read(ctx, name, func(docs []history.ArchivedDocument) bool {
 			for _, d := range docs {
 				var p history.PolicyChange
-				if d.Kind == history.KindPolicyChange && json.Unmarshal(d.Body, &p) == nil {
+				if d.Kind == history.KindPolicyChange.Name && json.Unmarshal(d.Body, &p) == nil {
 					all = append(all, p)
 				}
 			}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 )
 
 // Event is an entry in a service's event log.
@@ -20,8 +21,8 @@ type Event struct {
 	Details    map[string]string `json:"details,omitempty"`
 }
 
-// KindEvent is the store kind of events. Names have the form SERVICE.ULID.
-const KindEvent = "event"
+// KindEvent holds the events of services, by SERVICE.ULID.
+var KindEvent = kind.New[Event]("event")
 
 // WithAlert returns a copy of the event with the alert's reason, details and message.
 func (e Event) WithAlert(a alert.Alert) Event {

@@ -7,10 +7,11 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 )
 
-// Kind is the store kind of a [Record], which is named after its service.
-const Kind = "overrides"
+// Kind holds the overrides of each service.
+var Kind = kind.Define(kind.Of[Record]{Name: "overrides", KeepLastValid: true})
 
 // Limits on overrides.
 const (

@@ -12,11 +12,12 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// Kind is the kind of the store documents that hold records. Their names start with the record's ID.
-const Kind = "audit"
+// Kind holds the records that are not sealed yet. Their names start with their IDs.
+var Kind = kind.New[Record]("audit")
 
 // Special values of a record's fields.
 const (
@@ -113,7 +114,7 @@ func (r Record) write() store.Write {
 	if !r.Committed {
 		name += ".result"
 	}
-	return store.Write{Key: store.Key{Kind: Kind, Name: name}, Unconditional: true, Body: body}
+	return store.Write{Key: store.Key{Kind: Kind.Name, Name: name}, Unconditional: true, Body: body}
 }
 
 func truncate(s string, limit int) string {

@@ -61,13 +61,13 @@ func inBubble(t *testing.T, test func(*fixture)) {
 
 func (f *fixture) put(ctx context.Context, name string, version uint64) error {
 	var tx records.Tx
-	tx.Put("thing", name, version, 1)
+	records.Put(&tx, "thing", name, version, 1)
 	return tx.Commit(ctx, f.store)
 }
 
 // stored returns the merged records in the store, and the number of commits.
 func (f *fixture) stored() (out []Record, commits uint64) {
-	all, err := records.ListStrict[Record](f.t.Context(), f.store, Kind)
+	all, err := records.ListStrict(f.t.Context(), f.store, Kind)
 	if err != nil {
 		f.t.Fatal(err)
 	}

@@ -96,23 +96,3 @@ func (s Store) Apply(ctx context.Context, txn store.Transaction) (store.Result, 
 	}
 	return result, err
 }
-
-// DiskFull reports whether the underlying store has found its disk full.
-func (s Store) DiskFull() bool {
-	disk, ok := s.Store.(interface{ DiskFull() bool })
-	return ok && disk.DiskFull()
-}
-
-// ReserveUsedUp reports whether the underlying store has no space even for essential writes.
-func (s Store) ReserveUsedUp() bool {
-	disk, ok := s.Store.(interface{ ReserveUsedUp() bool })
-	return ok && disk.ReserveUsedUp()
-}
-
-// Health returns the underlying store's health, if it reports any.
-func (s Store) Health() error {
-	if st, ok := s.Store.(interface{ Health() error }); ok {
-		return st.Health()
-	}
-	return nil
-}

@@ -183,7 +183,7 @@ func (rec *Recorder) endWindowIfDue(ctx context.Context) (wait time.Duration, op
 	}
 	ctx, cancel := context.WithTimeout(ctx, retryDelay)
 	defer cancel()
-	if backlog, _, _ := rec.store.List(ctx, store.Query{Kind: Kind, Limit: maxBacklog}); len(backlog) == maxBacklog {
+	if backlog, _, _ := rec.store.List(ctx, store.Query{Kind: Kind.Name, Limit: maxBacklog}); len(backlog) == maxBacklog {
 		w.end = w.end.Add(time.Minute) // only this goroutine uses end
 		return time.Until(w.end), true
 	}

@@ -3,6 +3,8 @@ package authz
 import (
 	"encoding/json"
 	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 )
 
 // Mode is the region's rule for services whose policy lists no callers. See docs/adr/0064.
@@ -19,10 +21,7 @@ const (
 func (m Mode) Valid() bool { return m == Allow || m == Report || m == Deny }
 
 // The store key of the [ModeRecord].
-const (
-	KindMode       = "defaultaccess"
-	ModeRecordName = "region"
-)
+var KindMode, ModeRecordName = kind.New[ModeRecord]("defaultaccess"), "region"
 
 // ModeRecord is the stored form of the mode. If there is none, the mode is Allow.
 type ModeRecord struct {

@@ -22,6 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
@@ -34,11 +35,13 @@ const (
 )
 
 const (
-	recordKind, recordName = "keyring", "current"
+	recordName = "current"
 
 	keyBytes = 32
 	idBytes  = 8
 )
+
+var recordKind = kind.New[record]("keyring")
 
 // record identifies the cluster's key in the store.
 type record struct {
@@ -56,10 +59,10 @@ type Keyring struct {
 // Seal encrypts plaintext. associatedData should name the value, so that it cannot be substituted for
 // another. Seal fails if the key file does not hold the cluster's key.
 func (k *Keyring) Seal(ctx context.Context, plaintext, associatedData []byte) ([]byte, error) {
-	r, _, found, err := records.Get[record](ctx, k.Store, recordKind, recordName)
+	r, _, found, err := records.Get(ctx, k.Store, recordKind, recordName)
 	if err == nil && !found {
 		if r, err = k.register(ctx, 0); store.AsConflict(err) != nil {
-			r, _, _, err = records.Get[record](ctx, k.Store, recordKind, recordName)
+			r, _, _, err = records.Get(ctx, k.Store, recordKind, recordName)
 		}
 	}
 	if err != nil {
@@ -90,7 +93,7 @@ func (k *Keyring) Open(sealed, associatedData []byte) ([]byte, error) {
 
 // Check returns an error if the cluster has a key and the key file does not hold it.
 func (k *Keyring) Check(ctx context.Context) error {
-	r, _, found, err := records.Get[record](ctx, k.Store, recordKind, recordName)
+	r, _, found, err := records.Get(ctx, k.Store, recordKind, recordName)
 	if found {
 		_, err = k.cipherFor(r.ID)
 	}
@@ -100,7 +103,7 @@ func (k *Keyring) Check(ctx context.Context) error {
 // Export returns the content of the key file, or nil if the cluster has no key yet. It fails if the
 // file does not hold the cluster's key.
 func (k *Keyring) Export(ctx context.Context) ([]byte, error) {
-	r, _, found, err := records.Get[record](ctx, k.Store, recordKind, recordName)
+	r, _, found, err := records.Get(ctx, k.Store, recordKind, recordName)
 	if !found {
 		return nil, err
 	}
@@ -113,7 +116,7 @@ func (k *Keyring) Export(ctx context.Context) ([]byte, error) {
 // Replace makes the key file, which it creates if necessary, the cluster's key. Values that were
 // sealed with another key remain unreadable.
 func (k *Keyring) Replace(ctx context.Context) error {
-	_, version, _, err := records.Get[record](ctx, k.Store, recordKind, recordName)
+	_, version, _, err := records.Get(ctx, k.Store, recordKind, recordName)
 	if err == nil {
 		_, err = k.register(ctx, version)
 	}
@@ -130,7 +133,7 @@ func (k *Keyring) register(ctx context.Context, version uint64) (record, error) 
 		return record{}, err
 	}
 	var tx records.Tx
-	tx.Put(recordKind, recordName, version, record{ID: id})
+	records.Put(&tx, recordKind, recordName, version, record{ID: id})
 	return record{ID: id}, tx.Commit(audit.Detach(ctx), k.Store)
 }
 

@@ -5,11 +5,6 @@ import (
 	"errors"
 )
 
-// Getter reads one document, as [Store.Get] does.
-type Getter interface {
-	Get(ctx context.Context, key Key) (Document, error)
-}
-
 // Scanner is implemented by the stores that can be backed up.
 type Scanner interface {
 	// Scan passes every document of one snapshot to visit, in bytewise order of kind and name, and

@@ -91,6 +91,17 @@ type Durability struct {
 	Description string // the failures that the data survives, in one sentence
 }
 
+// Getter reads one document, as [Store.Get] does.
+type Getter interface {
+	Get(ctx context.Context, key Key) (Document, error)
+}
+
+// Reader reads documents, as a [Store] does.
+type Reader interface {
+	Getter
+	List(ctx context.Context, q Query) (docs []Document, sequence uint64, err error)
+}
+
 // Store is the control plane's database of versioned JSON documents. It is safe for concurrent use.
 type Store interface {
 	// Get returns one document, or an error wrapping ErrNotFound.

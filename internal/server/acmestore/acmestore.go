@@ -5,7 +5,6 @@ package acmestore
 import (
 	"context"
 	"crypto/tls"
-	"encoding/json"
 	"errors"
 	"strings"
 	"time"
@@ -14,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/keyring"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -66,7 +66,7 @@ func (s *Server) StoreItem(ctx context.Context, req *pb.StoreItemRequest) (*pb.S
 	return &pb.StoreItemResponse{}, errcode.ToGRPC(err)
 }
 
-func associatedData(key string) []byte { return []byte(kindItem + "/" + key) }
+func associatedData(key string) []byte { return []byte(kindItem.Name + "/" + key) }
 
 func always(record) bool { return true }
 
@@ -120,13 +120,15 @@ func holder(ctx context.Context, id string) string {
 	return identity.PeerFromContext(ctx).ID.Name + "/" + id
 }
 
-// DeleteExpired deletes expired certificates, and the challenges and locks of crashed gateways.
-func (s *Server) DeleteExpired(ctx context.Context) error {
-	prune := func(d store.Document) (err error) {
-		if r := (record{}); json.Unmarshal(d.Body, &r) == nil && r.expired() {
-			_, err = s.table.replaceIf(ctx, d.Kind, d.Name, record.expired, nil)
-		}
-		return err
+// Maintain deletes expired certificates, and the challenges and locks of crashed gateways.
+func (s *Server) Maintain(ctx context.Context) error {
+	prune := func(k kind.Of[record]) error {
+		return s.table.scan(ctx, k, "", func(d store.Document) (err error) {
+			if r, corrupt := k.Decode(d.Body); corrupt == nil && r.expired() {
+				_, err = s.table.replaceIf(ctx, k, d.Name, record.expired, nil)
+			}
+			return err
+		})
 	}
-	return errors.Join(s.table.scan(ctx, kindItem, "", prune), s.table.scan(ctx, kindLock, "", prune))
+	return errors.Join(prune(kindItem), prune(kindLock))
 }

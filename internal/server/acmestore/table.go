@@ -5,15 +5,19 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-const (
-	kindItem  = "acmeitem"
-	kindLock  = "acmelock"
-	kindUsage = "acmeusage" // one record for each of the other kinds, named after it
+// Kinds of stored records.
+var (
+	kindItem  = kind.Define(kind.Of[record]{Name: "acmeitem", Uncached: true}) // by key
+	kindLock  = kind.Define(kind.Of[record]{Name: "acmelock", Uncached: true}) // by name
+	kindUsage = kind.Define(kind.Of[usage]{Name: "acmeusage", Uncached: true}) // one for each of the other kinds
+)
 
+const (
 	maxRecords = 10_000 // of each kind
 	pageSize   = 200
 )
@@ -38,54 +42,54 @@ type table struct {
 }
 
 // get returns a record and its version, which are both zero if it does not exist.
-func (t table) get(ctx context.Context, kind, name string) (record, uint64, error) {
+func (t table) get(ctx context.Context, k kind.Of[record], name string) (record, uint64, error) {
 	if name == "" || len(name) > maxKeyBytes {
 		return record{}, 0, errcode.New(errcode.Invalid, "", "a key must have 1 to %d bytes", maxKeyBytes)
 	}
-	r, version, _, err := records.Get[record](ctx, t.store, kind, name)
+	r, version, _, err := records.Get(ctx, t.store, k, name)
 	return r, version, err
 }
 
 // replaceIf atomically replaces a record if it satisfies cond, and reports whether it did. A nil next
 // deletes the record.
-func (t table) replaceIf(ctx context.Context, kind, name string, cond func(record) bool, next *record) (bool, error) {
+func (t table) replaceIf(ctx context.Context, k kind.Of[record], name string, cond func(record) bool, next *record) (bool, error) {
 	for {
-		current, version, err := t.get(ctx, kind, name)
+		current, version, err := t.get(ctx, k, name)
 		if err != nil || !cond(current) {
 			return false, err
 		}
-		if err := t.write(ctx, kind, name, version, next); store.AsConflict(err) == nil {
+		if err := t.write(ctx, k, name, version, next); store.AsConflict(err) == nil {
 			return err == nil, err
 		}
 	}
 }
 
-func (t table) write(ctx context.Context, kind, name string, version uint64, next *record) error {
-	used, usageVersion, _, err := records.Get[usage](ctx, t.store, kindUsage, kind)
+func (t table) write(ctx context.Context, k kind.Of[record], name string, version uint64, next *record) error {
+	used, usageVersion, _, err := records.Get(ctx, t.store, kindUsage, k.Name)
 	if err != nil {
 		return err
 	}
 	var tx records.Tx
 	switch exists := version != 0; {
 	case exists && next == nil:
-		tx.Delete(kind, name, version)
-		tx.Put(kindUsage, kind, usageVersion, usage{used.Records - 1})
+		tx.Delete(k, name, version)
+		records.Put(&tx, kindUsage, k.Name, usageVersion, usage{used.Records - 1})
 	case exists:
-		tx.Put(kind, name, version, next)
+		records.Put(&tx, k, name, version, *next)
 	case next == nil:
 		return nil
 	case used.Records >= t.limit:
 		return errcode.New(errcode.Exhausted, "", "the limit of %d ACME records is reached", t.limit)
 	default:
-		tx.Put(kind, name, 0, next)
-		tx.Put(kindUsage, kind, usageVersion, usage{used.Records + 1})
+		records.Put(&tx, k, name, 0, *next)
+		records.Put(&tx, kindUsage, k.Name, usageVersion, usage{used.Records + 1})
 	}
 	return tx.Commit(ctx, t.store)
 }
 
 // scan visits the documents whose names have a prefix, in order, until visit returns an error.
-func (t table) scan(ctx context.Context, kind, prefix string, visit func(store.Document) error) error {
-	for q := (store.Query{Kind: kind, Prefix: prefix, Limit: pageSize}); ; {
+func (t table) scan(ctx context.Context, k kind.Of[record], prefix string, visit func(store.Document) error) error {
+	for q := (store.Query{Kind: k.Name, Prefix: prefix, Limit: pageSize}); ; {
 		docs, _, err := t.store.List(ctx, q)
 		for _, d := range docs {
 			if err := visit(d); err != nil {

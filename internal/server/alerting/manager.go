@@ -11,9 +11,10 @@ import (
 	"net/http"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/keyring"
@@ -48,48 +49,37 @@ type Config struct {
 	Log       *slog.Logger      // optional
 }
 
-// Leader is one replica's period as leader.
-type Leader interface {
-	// Apply commits a transaction, unless leadership was lost.
-	Apply(context.Context, store.Transaction) (uint64, error)
-	// LastChange returns a number that grows whenever a stored document of the given kinds changes.
-	LastChange(kinds ...string) uint64
-}
-
 // Manager lists alerts, configures receivers and delivers to them. It is safe for concurrent use.
 type Manager struct {
 	cfg  Config
-	term atomic.Pointer[term] // nil unless this replica leads
+	term leader.Local[term]
 }
 
-// New returns a Manager that is idle until Run is called.
+// New returns a Manager that is idle until its replica leads.
 func New(cfg Config) *Manager {
 	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	return &Manager{cfg: cfg}
 }
 
-// Run delivers alerts until ctx is done.
-func (m *Manager) Run(ctx context.Context, l Leader) {
-	t := &term{cfg: m.cfg, ctx: ctx, leader: l, wake: make(chan struct{}, 1), tracker: tracker{}, outboxes: map[string]*outbox{}}
-	defer t.stop()
-	for !t.restore() {
-		if !retry.Sleep(ctx, time.Second) {
-			return
+// Lead implements [leader.Component].
+func (m *Manager) Lead(l *leader.Term) {
+	t := &term{cfg: m.cfg, ctx: l.Context(), leader: l, wake: make(chan struct{}, 1), tracker: tracker{}, outboxes: map[string]*outbox{}}
+	t.restore(l.Snapshot())
+	m.term.Set(l, t)
+	l.Go(func(ctx context.Context) {
+		defer t.stop()
+		ticker := time.NewTicker(evaluationInterval)
+		defer ticker.Stop()
+		for {
+			t.step()
+			select {
+			case <-ctx.Done():
+				return
+			case <-ticker.C:
+			case <-t.wake:
+			}
 		}
-	}
-	m.term.Store(t)
-	defer m.term.Store(nil)
-	ticker := time.NewTicker(evaluationInterval)
-	defer ticker.Stop()
-	for {
-		t.step()
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
-		case <-t.wake:
-		}
-	}
+	})
 }
 
 // await polls until ready returns true. It fails after startWait.
@@ -107,7 +97,7 @@ func await(ctx context.Context, ready func() bool) error {
 func (m *Manager) leading(ctx context.Context) (t *term, err error) {
 	err = await(ctx, func() bool {
 		t = m.term.Load()
-		return t != nil && t.ctx.Err() == nil
+		return t != nil
 	})
 	return t, err
 }
@@ -146,14 +136,14 @@ func (m *Manager) Current(service string) (out []Status, complete bool) {
 type term struct {
 	cfg    Config
 	ctx    context.Context
-	leader Leader
+	leader *leader.Term
 	wake   chan struct{}
 
 	// stepMu serializes evaluations and reloads. It is held during store operations, but never while
 	// waiting for a receiver. Changing tracker or outboxes needs both locks, and reading them either.
 	stepMu   sync.Mutex
-	loadedAt uint64   // Leader.LastChange before the last successful reload
-	obsolete []string // stored episodes to delete
+	loaded   *table.Snapshot // that the outboxes match
+	obsolete []string        // stored episodes to delete
 
 	mu             sync.Mutex
 	tracker        tracker
@@ -163,13 +153,9 @@ type term struct {
 	evaluationTime time.Duration
 }
 
-// restore loads the receivers and the episodes of earlier leaders. It returns false if the store fails.
-func (t *term) restore() bool {
-	docs, _, err := t.cfg.Store.List(t.ctx, store.Query{Kind: KindEpisode})
-	if err != nil {
-		t.warn("cannot load the firing alerts; will retry", err)
-		return false
-	}
+// restore loads the receivers and the episodes of earlier leaders.
+func (t *term) restore(s *table.Snapshot) {
+	docs, _, _ := s.List(t.ctx, store.Query{Kind: KindEpisode.Name})
 	episodes := map[string][]*episode{} // by receiver
 	for _, d := range docs {
 		e := &episode{name: d.Name}
@@ -179,9 +165,7 @@ func (t *term) restore() bool {
 		e.alertID = e.Alert.ID()
 		episodes[e.Receiver] = append(episodes[e.Receiver], e)
 	}
-	if !t.reload(episodes) {
-		return false
-	}
+	t.reload(s, episodes)
 	for name, list := range episodes {
 		if t.outboxes[name] == nil {
 			for _, e := range list {
@@ -189,28 +173,18 @@ func (t *term) restore() bool {
 			}
 		}
 	}
-	return true
 }
 
-func (t *term) warn(message string, err error) {
-	if t.ctx.Err() == nil {
-		t.cfg.Log.Warn(message, "error", err)
+// reload makes the outboxes match the stored receivers. New outboxes resume the given episodes.
+func (t *term) reload(s *table.Snapshot, episodes map[string][]*episode) {
+	if t.ctx.Err() != nil || !s.ChangedSince(t.loaded, KindReceiver) {
+		return
 	}
-}
-
-// reload makes the outboxes match the stored receivers. New outboxes resume the given episodes. It
-// returns false if the store fails.
-func (t *term) reload(episodes map[string][]*episode) bool {
-	at := t.leader.LastChange(KindReceiver)
-	docs, _, err := t.cfg.Store.List(t.ctx, store.Query{Kind: KindReceiver})
-	if err != nil || t.ctx.Err() != nil {
-		t.warn("cannot load the alert receivers; will retry", err)
-		return false
-	}
+	docs, _, _ := s.List(t.ctx, store.Query{Kind: KindReceiver.Name})
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	removed := t.outboxes
-	t.outboxes, t.loadedAt = map[string]*outbox{}, at
+	t.outboxes, t.loaded = map[string]*outbox{}, s
 	for _, d := range docs {
 		o := removed[d.Name]
 		if delete(removed, d.Name); o == nil {
@@ -235,14 +209,14 @@ func (t *term) reload(episodes map[string][]*episode) bool {
 		clear(t.tracker)
 		t.tracking, t.unrouted = false, 0
 	}
-	return true
 }
 
 func (t *term) writeReceiver(ctx context.Context, w store.Write) error {
 	_, err := t.leader.Apply(ctx, store.Transaction{Writes: []store.Write{w}})
+	_, _ = t.leader.Sync(ctx) // if the tables lag, step tries again
 	t.stepMu.Lock()
 	defer t.stepMu.Unlock()
-	t.reload(nil) // if this fails, step tries again
+	t.reload(t.leader.Snapshot(), nil)
 	notify.Signal(t.wake)
 	return err
 }
@@ -259,14 +233,12 @@ func (t *term) stop() {
 func (t *term) step() {
 	t.stepMu.Lock()
 	defer t.stepMu.Unlock()
-	if t.loadedAt != t.leader.LastChange(KindReceiver) {
-		t.reload(nil)
-	}
+	t.reload(t.leader.Snapshot(), nil)
 	if len(t.outboxes) > 0 {
 		t.evaluate()
 	}
-	if err := t.storeEpisodes(); err != nil {
-		t.warn("cannot store the firing alerts; they are delivered nevertheless", err)
+	if err := t.storeEpisodes(); err != nil && t.ctx.Err() == nil {
+		t.cfg.Log.Warn("cannot store the firing alerts; they are delivered nevertheless", "error", err)
 	}
 	for _, o := range t.outboxes {
 		o.release()

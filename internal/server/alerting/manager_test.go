@@ -235,7 +235,7 @@ func TestDelivery(t *testing.T) {
 				f.t.Errorf("alert = %+v", a)
 			}
 			f.hold(minute)
-			if f.expect("a", "-"+quarantine); len(f.stored(KindEpisode)) > 0 {
+			if f.expect("a", "-"+quarantine); len(f.stored(KindEpisode.Name)) > 0 {
 				f.t.Error("a delivered resolution is still stored")
 			}
 		},
@@ -300,8 +300,8 @@ func TestDelivery(t *testing.T) {
 				f.t.Errorf("deletion took %s: %v", time.Since(start), err)
 			}
 			f.hold(minute, quarantine)
-			if f.expect("b", "-AlertReceiverFailing/default"); len(f.stored(KindEpisode)) != 1 {
-				f.t.Errorf("stored episodes = %v, want only the one of b", f.stored(KindEpisode))
+			if f.expect("b", "-AlertReceiverFailing/default"); len(f.stored(KindEpisode.Name)) != 1 {
+				f.t.Errorf("stored episodes = %v, want only the one of b", f.stored(KindEpisode.Name))
 			}
 		},
 		"RejectedNotificationBlocksNoOther": func(f *fixture) {
@@ -340,7 +340,7 @@ func TestDelivery(t *testing.T) {
 			f.hold(evaluationInterval, "StoreFull/")
 			f.expect("a", "+StoreFull/default")
 			f.locked(func() { f.storeDown = false })
-			if f.hold(evaluationInterval, "StoreFull/"); len(f.stored(KindEpisode)) != 1 {
+			if f.hold(evaluationInterval, "StoreFull/"); len(f.stored(KindEpisode.Name)) != 1 {
 				f.t.Error("the episode was not stored later")
 			}
 		},
@@ -354,8 +354,8 @@ func TestDelivery(t *testing.T) {
 			})
 			time.Sleep(evaluationInterval + time.Second)
 			f.hold(30 * time.Second)
-			if r := f.term.Load().receivers()[0]; r.dropped != 7 || len(f.stored(KindEpisode)) != maxUnsentResolved {
-				f.t.Errorf("receiver = %+v with %d episodes, want 7 dropped", r, len(f.stored(KindEpisode)))
+			if r := f.term.Load().receivers()[0]; r.dropped != 7 || len(f.stored(KindEpisode.Name)) != maxUnsentResolved {
+				f.t.Errorf("receiver = %+v with %d episodes, want 7 dropped", r, len(f.stored(KindEpisode.Name)))
 			}
 		},
 	} {
@@ -375,7 +375,7 @@ func TestReceiver_CredentialsAreNotDisclosed(t *testing.T) {
 		receivers, _ := f.Receivers(f.t.Context())
 		alerts, _ := f.List(f.t.Context(), "")
 		visible := fmt.Sprint(receivers, alerts)
-		for _, d := range f.stored(KindReceiver) {
+		for _, d := range f.stored(KindReceiver.Name) {
 			visible += string(d.Body) + string(decodeReceiver(f.cfg, d).Spec)
 		}
 		if strings.Contains(visible, "private-") || strings.Contains(visible, testSecret) {

@@ -64,7 +64,7 @@ func (e *episode) phase() phase {
 }
 
 func episodeDelete(name string) store.Write {
-	return store.Write{Key: store.Key{Kind: KindEpisode, Name: name}, Unconditional: true, Delete: true}
+	return store.Write{Key: store.Key{Kind: KindEpisode.Name, Name: name}, Unconditional: true, Delete: true}
 }
 
 // outbox delivers one receiver's alerts. It holds their latest state instead of a queue of messages,
@@ -174,7 +174,7 @@ func (o *outbox) unstored() (out []pendingWrite) {
 	for _, e := range o.episodes {
 		if changes := e.changes; changes != e.stored {
 			body, _ := json.Marshal(e) // strings and times always encode
-			w := store.Write{Key: store.Key{Kind: KindEpisode, Name: e.name}, Unconditional: true, Body: body}
+			w := store.Write{Key: store.Key{Kind: KindEpisode.Name, Name: e.name}, Unconditional: true, Body: body}
 			out = append(out, pendingWrite{w, func() {
 				o.mu.Lock()
 				defer o.mu.Unlock()

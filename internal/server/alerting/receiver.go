@@ -20,13 +20,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/egress"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// Kinds of stored documents.
-const (
-	KindReceiver = "alert-receiver" // keyed by name
-	KindEpisode  = "alert-episode"  // keyed by ULID
+// Kinds of stored records.
+var (
+	KindReceiver = kind.New[record]("alert-receiver") // by name
+	KindEpisode  = kind.New[episode]("alert-episode") // by ULID
 )
 
 const (
@@ -71,10 +72,10 @@ func decodeReceiver(cfg Config, d store.Document) *receiver {
 	return r
 }
 
-func receiverKey(name string) store.Key { return store.Key{Kind: KindReceiver, Name: name} }
+func receiverKey(name string) store.Key { return store.Key{Kind: KindReceiver.Name, Name: name} }
 
 // associatedData ties a sealed spec to its receiver.
-func associatedData(name string) []byte { return []byte(KindReceiver + "/" + name) }
+func associatedData(name string) []byte { return []byte(KindReceiver.Name + "/" + name) }
 
 // openSpec decrypts and validates the stored spec.
 func (r *receiver) openSpec() (_ *pb.AlertReceiverSpec, err error) {

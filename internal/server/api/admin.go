@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -26,7 +27,7 @@ import (
 
 // adminAPI serves cluster administration RPCs: join tokens, hosts, gateways and cluster information.
 type adminAPI struct {
-	store      store.Store
+	store      *table.DB
 	state      *state.Reader
 	gateways   state.GatewayLister
 	leader     Leader
@@ -45,7 +46,7 @@ func (a *adminAPI) CreateToken(ctx context.Context, req *fairleadv1.CreateTokenR
 
 // ListGateways returns the registered gateways and their live state, sorted by name.
 func (a *adminAPI) ListGateways(ctx context.Context, _ *fairleadv1.ListGatewaysRequest) (*fairleadv1.ListGatewaysResponse, error) {
-	known, err := records.List[service.Gateway](ctx, a.store, service.KindGateway, "")
+	known, err := records.List(ctx, a.store, service.KindGateway, "")
 	if err != nil {
 		return nil, err
 	}
@@ -82,7 +83,7 @@ func gatewayProto(s routing.GatewayState) *fairleadv1.GatewayStatus {
 // RetireGateway removes a gateway from the cluster and, if it joined with a token, revokes its identity.
 func (a *adminAPI) RetireGateway(ctx context.Context, req *fairleadv1.RetireGatewayRequest) (*fairleadv1.RetireGatewayResponse, error) {
 	name := req.GetName()
-	known, err := records.List[service.Gateway](ctx, a.store, service.KindGateway, "")
+	known, err := records.List(ctx, a.store, service.KindGateway, "")
 	if err != nil {
 		return nil, err
 	}
@@ -120,7 +121,7 @@ func (a *adminAPI) GetInfo(ctx context.Context, _ *fairleadv1.GetInfoRequest) (*
 	}
 	return &fairleadv1.GetInfoResponse{
 		Version: a.version, Region: a.region, Incarnation: a.store.Incarnation(), Epoch: epoch, Leading: a.leader.Leading(),
-		Store: g.Engine, Guarantee: g.Description, Alerts: conditionsProto(a.probeStore(ctx), a.leader.Alerts(), a.enrollment.Alerts()), GatewayUrl: cmp.Or(a.loadBalancerURL, a.gatewayURL()),
+		Store: g.Engine, Guarantee: g.Description, Alerts: conditionsProto(a.probeStore(ctx), a.leader.Alerts()), GatewayUrl: cmp.Or(a.loadBalancerURL, a.gatewayURL()),
 	}, nil
 }
 
@@ -128,7 +129,7 @@ func (a *adminAPI) GetInfo(ctx context.Context, _ *fairleadv1.GetInfoRequest) (*
 func (a *adminAPI) probeStore(ctx context.Context) (out alert.List) {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
-	if _, _, err := a.store.List(ctx, store.Query{Kind: service.KindGateway, Limit: 1}); err != nil {
+	if _, _, err := a.store.Store.List(ctx, store.Query{Kind: service.KindGateway.Name, Limit: 1}); err != nil {
 		out.Add("StoreUnreachable", "The store is unreachable, so nothing can be changed: {error}", err)
 	}
 	return out
@@ -224,7 +225,7 @@ func (a *adminAPI) ListHosts(ctx context.Context, _ *fairleadv1.ListHostsRequest
 		return nil, err
 	}
 	out := &fairleadv1.ListHostsResponse{}
-	catalogs, err := records.List[service.Catalog](ctx, a.store, service.KindCatalog, "")
+	catalogs, err := records.List(ctx, a.store, service.KindCatalog, "")
 	if err != nil {
 		return nil, err
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -125,7 +126,7 @@ func TestToken_ValidationAndExpiry(t *testing.T) {
 		if err := w.api.Enrollment.DeleteExpiredTokens(w.ctx); err != nil {
 			t.Fatal(err)
 		}
-		if docs, _, err := w.st.List(w.ctx, store.Query{Kind: service.KindToken}); err != nil || len(docs) != 0 {
+		if docs, _, err := w.st.List(w.ctx, store.Query{Kind: enrollment.KindToken.Name}); err != nil || len(docs) != 0 {
 			t.Errorf("remaining tokens = %v, %v; want none", docs, err)
 		}
 	})
@@ -133,14 +134,14 @@ func TestToken_ValidationAndExpiry(t *testing.T) {
 
 func TestAdmin_ListsAndRetiresHostsAndGateways(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
-		w.put(service.KindGateway, "gw-a", service.Gateway{Name: "gw-a", Public: "10.0.0.1:80"})
-		w.put(service.KindGateway, "gw-b", service.Gateway{Name: "gw-b"})
+		w.put(service.KindGateway.Name, "gw-a", service.Gateway{Name: "gw-a", Public: "10.0.0.1:80"})
+		w.put(service.KindGateway.Name, "gw-b", service.Gateway{Name: "gw-b"})
 		w.gateways = []routing.GatewayState{{Name: "gw-b", Connected: true, PublicAddress: "0.0.0.0:8080", Rejected: map[string]string{"hello": "bad"}}}
 		g, err := w.admin.ListGateways(w.ctx, &fairleadv1.ListGatewaysRequest{})
 		if err != nil || len(g.Gateways) != 2 || g.Gateways[0].Connected || !g.Gateways[1].Connected || g.Gateways[1].RejectedRoutes[0] != "hello: bad" {
 			t.Errorf("got %v, %v", g, err)
 		}
-		w.put(service.KindHost, "h1", fleet.Host{Name: "h1", Zone: "a"})
+		w.put(service.KindHost.Name, "h1", fleet.Host{Name: "h1", Zone: "a"})
 		w.hosts = []fleet.HostState{{Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Instances: []fleet.Instance{{State: fleet.InstanceLive}, {State: fleet.InstanceExited}}}}
 		h, err := w.admin.ListHosts(w.ctx, &fairleadv1.ListHostsRequest{})
 		if err != nil || len(h.Hosts) != 1 || h.Hosts[0].Instances != 1 || h.Hosts[0].Zone != "a" {
@@ -156,7 +157,7 @@ func TestAdmin_ListsAndRetiresHostsAndGateways(t *testing.T) {
 		if _, err := w.admin.RetireHost(w.ctx, &fairleadv1.RetireHostRequest{Name: "h1"}); err != nil || w.retired[1] != "host h1" {
 			t.Errorf("got %v", err)
 		}
-		w.put(service.KindHost, "h1", fleet.Host{Name: "h1", Zone: "a", Retired: true})
+		w.put(service.KindHost.Name, "h1", fleet.Host{Name: "h1", Zone: "a", Retired: true})
 		if h, err = w.admin.ListHosts(w.ctx, &fairleadv1.ListHostsRequest{}); err != nil || len(h.Hosts) != 0 {
 			t.Errorf("retired host is listed: %v, %v", h, err)
 		}
@@ -184,7 +185,7 @@ func (w *fixture) checkDrain(before *fairleadv1.HostStatus) {
 	w.mu.Lock()
 	w.hosts = append(w.hosts, fleet.HostState{Host: fleet.Host{Name: "h2", Zone: "b"}, Connected: true, FreeBytes: 5 << 30})
 	w.mu.Unlock()
-	w.put(service.KindHost, "h2", fleet.Host{Name: "h2", Zone: "b"})
+	w.put(service.KindHost.Name, "h2", fleet.Host{Name: "h2", Zone: "b"})
 	h, err := w.admin.ListHosts(w.ctx, &fairleadv1.ListHostsRequest{})
 	if err != nil || h.Hosts[0].State != "draining" || h.Hosts[0].Detail.GetReason() != "HostDraining" || h.Hosts[1].FreeBytes != 5<<30 {
 		t.Errorf("during drain: %v, %v", h, err)
@@ -203,7 +204,7 @@ func (w *fixture) checkDrain(before *fairleadv1.HostStatus) {
 
 // retire marks a host as retired in the store.
 func (w *fixture) retire(name string) {
-	w.put(service.KindHost, name, fleet.Host{Name: name, Retired: true})
+	w.put(service.KindHost.Name, name, fleet.Host{Name: name, Retired: true})
 }
 
 // standbyLeader is a replica that has no leadership term.

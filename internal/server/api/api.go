@@ -16,6 +16,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
@@ -27,13 +28,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
-	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/rebuild"
 	"github.com/fairlead-platform/fairlead/internal/discovery/settings"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease/challenge"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
@@ -93,7 +94,7 @@ type Leader interface {
 
 // Config holds the dependencies of the API. They are required unless noted otherwise.
 type Config struct {
-	Store     store.Store
+	Store     *table.DB
 	Bucket    bucket.Bucket
 	Secrets   *secret.Store
 	Queues    *taskqueue.Manager
@@ -109,7 +110,7 @@ type Config struct {
 	// Recompute rebuilds verdicts from evidence. See [rebuild.Leader.Recompute].
 	Recompute     func(context.Context, rebuild.Request) (rebuild.Recomputation, error)
 	RebuildDrills *rebuilddrill.Manager
-	// Audit, if set, records calls. Store must then be an [audit.Store].
+	// Audit, if set, records calls. Store must then wrap an [audit.Store].
 	Audit *audit.Recorder
 	// AuditLog is optional. The default reads Store and Bucket.
 	AuditLog *auditlog.Log
@@ -248,26 +249,26 @@ type API struct {
 	DefaultAccess *defaultaccess.Manager
 	Overrides     *overrides.Manager
 
-	services  *serviceAPI
-	jobs      *jobAPI
-	secrets   *secretAPI
-	queues    *queueAPI
-	exposures *exposureAPI
-	failover  failoverAPI
-	sources   *sourceAPI
-	sinks     *sinkAPI
-	peering   *peering.Manager
-	peerDiff  peerDiffAPI
-	signals   *signalAPI
-	alerts    *alertAPI
-	admin     *adminAPI
-	discovery *discoveryAPI
-	rebuild   *rebuildAPI
-	identity  *identityAPI
-	users     *userAPI
-	rotation  *carotation.Manager
-	log       *slog.Logger
-
+	services   *serviceAPI
+	jobs       *jobAPI
+	secrets    *secretAPI
+	queues     *queueAPI
+	exposures  *exposureAPI
+	failover   failoverAPI
+	sources    *sourceAPI
+	sinks      *sinkAPI
+	peering    *peering.Manager
+	peerDiff   peerDiffAPI
+	signals    *signalAPI
+	alerts     *alertAPI
+	admin      *adminAPI
+	discovery  *discoveryAPI
+	rebuild    *rebuildAPI
+	identity   *identityAPI
+	users      *userAPI
+	rotation   *carotation.Manager
+	log        *slog.Logger
+	db         *table.DB
 	authorizer authorizer
 	auditor    Auditor
 	audit      *auditAPI
@@ -280,7 +281,7 @@ func New(c Config) *API {
 	if c.OnDenied == nil {
 		c.OnDenied = func(error) {}
 	}
-	a := &API{authorizer: authorizer{c.Store, c.ImageRegistry}, log: cmp.Or(c.Log, slog.New(slog.DiscardHandler))}
+	a := &API{db: c.Store, authorizer: authorizer{c.Store, c.ImageRegistry}, log: cmp.Or(c.Log, slog.New(slog.DiscardHandler))}
 	reader := &state.Reader{
 		Store: c.Store, Hosts: c.Hosts, Gateways: c.Gateways, Revocations: c.Revocations,
 		StaleCallers: c.Views.StaleCallers, AssessHosts: c.Leader.AssessHosts,
@@ -365,7 +366,7 @@ func New(c Config) *API {
 // Handler serves all services. The caller must wrap it in an rpcauth.Limiter and an rpcauth.Guard.
 func (a *API) Handler() http.Handler {
 	mux := http.NewServeMux()
-	opts := []connect.HandlerOption{newGate(a.auditor).options(), connect.WithInterceptors(a.auditor, interceptor{log: a.log}, a.authorizer)}
+	opts := []connect.HandlerOption{newGate(a.auditor).options(), connect.WithInterceptors(a.auditor, interceptor{log: a.log, db: a.db, leader: a.admin.leader}, a.authorizer)}
 	mux.Handle(fairleadv1connect.NewServiceAPIServiceHandler(a.services, opts...))
 	mux.Handle(fairleadv1connect.NewJobAPIServiceHandler(a.jobs, opts...))
 	mux.Handle(fairleadv1connect.NewSecretAPIServiceHandler(a.secrets, opts...))

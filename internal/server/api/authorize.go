@@ -12,14 +12,14 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
-	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
@@ -170,11 +170,11 @@ func (p *permissions) owner(ctx context.Context, name string) (string, error) {
 }
 
 func policyOwner(ctx context.Context, st store.Store, name string) (string, error) {
-	if (store.Key{Kind: engine.KindPolicy, Name: name}).Validate() != nil {
+	if (store.Key{Kind: policy.Kind.Name, Name: name}).Validate() != nil {
 		return "", nil
 	}
-	policy, _, _, err := records.Get[struct{ Owner string }](ctx, st, engine.KindPolicy, name)
-	return policy.Owner, err
+	p, _, _, err := records.Get(ctx, st, policy.Kind, name)
+	return p.Owner, err
 }
 
 func (p *permissions) check(ctx context.Context, permission rbac.Permission, name string) error {

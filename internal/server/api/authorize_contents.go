@@ -8,13 +8,13 @@ import (
 	"slices"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/internal/server/attestation"
 )
@@ -29,7 +29,7 @@ func (p *permissions) checkContents(ctx context.Context, request any) error {
 			return err
 		}
 		return p.checkTemplate(ctx, m.GetSpec().GetTemplate(), func() (service.Desired, error) {
-			j, _, _, err := records.Get[job.Job](ctx, p.store, job.KindJob, m.GetJob())
+			j, _, _, err := records.Get(ctx, p.store, job.KindJob, m.GetJob())
 			if j.Generation < m.GetExpectedGeneration() {
 				return service.Desired{}, err
 			}
@@ -40,7 +40,7 @@ func (p *permissions) checkContents(ctx context.Context, request any) error {
 			return nil
 		}
 		// Variables such as LD_PRELOAD choose the code that a program runs.
-		j, _, _, err := records.Get[job.Job](ctx, p.store, job.KindJob, m.GetJob())
+		j, _, _, err := records.Get(ctx, p.store, job.KindJob, m.GetJob())
 		return cmp.Or(err, p.checkAccount(j.Spec.Template))
 	case *fairleadv1.SetTrafficRequest:
 		targets := slices.AppendSeq(revisionNames(m.GetTraffic()), maps.Values(m.GetTags()))
@@ -93,7 +93,7 @@ func (p *permissions) checkDeploy(ctx context.Context, m *fairleadv1.DeployReque
 	if err := naming.CheckServiceName(m.GetService()); err != nil {
 		return err
 	}
-	d, _, found, err := records.Get[service.Desired](ctx, p.store, service.KindDesired, m.GetService())
+	d, _, found, err := records.Get(ctx, p.store, service.KindDesired, m.GetService())
 	if err != nil {
 		return err
 	}
@@ -190,9 +190,9 @@ func (p *permissions) checkInterruption(ctx context.Context, name string, abort 
 	if naming.CheckServiceName(name) != nil || p.grants.AllowAny(rbac.RunAsRoot) {
 		return nil
 	}
-	c, _, _, err := records.Get[service.Catalog](ctx, p.store, service.KindCatalog, name)
-	d, _, _, desiredErr := records.Get[service.Desired](ctx, p.store, service.KindDesired, name)
-	sagas, sagasErr := records.List[saga.Record](ctx, p.store, service.KindSaga, name+".")
+	c, _, _, err := records.Get(ctx, p.store, service.KindCatalog, name)
+	d, _, _, desiredErr := records.Get(ctx, p.store, service.KindDesired, name)
+	sagas, sagasErr := records.List(ctx, p.store, service.KindSaga, name+".")
 	var targets []string
 	if abort {
 		targets = append(targets, c.Latest)
@@ -217,7 +217,7 @@ func (p *permissions) checkRevisions(ctx context.Context, name string, targets [
 	if len(targets) == 0 || p.grants.AllowAny(rbac.RunAsRoot) || naming.CheckServiceName(name) != nil {
 		return nil
 	}
-	revisions, err := records.List[service.Revision](ctx, p.store, service.KindRevision, name+"-")
+	revisions, err := records.List(ctx, p.store, service.KindRevision, name+"-")
 	if err != nil {
 		return err
 	}
@@ -227,7 +227,7 @@ func (p *permissions) checkRevisions(ctx context.Context, name string, targets [
 		if p.checkAccount(r.Template) == nil || !slices.ContainsFunc(targets, selects) {
 			continue
 		}
-		d, _, _, err := records.Get[service.Desired](ctx, p.store, service.KindDesired, name)
+		d, _, _, err := records.Get(ctx, p.store, service.KindDesired, name)
 		if err != nil {
 			return err
 		}

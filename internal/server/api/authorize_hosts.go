@@ -24,7 +24,7 @@ func (p *permissions) checkHostNames(ctx context.Context, name string, hosts []s
 		return err
 	}
 	for _, host := range hosts {
-		claim, _, _, err := records.Get[service.HostNameClaim](ctx, p.store, service.KindHostName, host)
+		claim, _, _, err := records.Get(ctx, p.store, service.KindHostName, host)
 		if err == nil && claim.Service != name {
 			if err = p.checkDomain(ctx, name, host); err == nil {
 				err = p.checkOverlaps(ctx, host)
@@ -71,7 +71,7 @@ func (p *permissions) checkOverlaps(ctx context.Context, host string) error {
 		return nil
 	}
 	if domain, wildcard := strings.CutPrefix(host, naming.WildcardPrefix); wildcard {
-		docs, _, err := p.store.List(ctx, store.Query{Kind: service.KindHostName})
+		docs, _, err := p.store.List(ctx, store.Query{Kind: service.KindHostName.Name})
 		for _, d := range docs {
 			var claim service.HostNameClaim
 			if _, parent, _ := strings.Cut(d.Name, "."); err == nil && parent == domain && json.Unmarshal(d.Body, &claim) == nil {
@@ -87,7 +87,7 @@ func (p *permissions) checkOverlaps(ctx context.Context, host string) error {
 		candidates = append(candidates, naming.WildcardPrefix+domain)
 	}
 	for _, candidate := range candidates {
-		claim, _, found, err := records.Get[service.HostNameClaim](ctx, p.store, service.KindHostName, candidate)
+		claim, _, found, err := records.Get(ctx, p.store, service.KindHostName, candidate)
 		if err != nil {
 			return err
 		} else if found {

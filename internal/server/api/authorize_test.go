@@ -18,18 +18,17 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
-	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 )
 
@@ -45,7 +44,7 @@ func asUser(ctx context.Context, grants ...rbac.Grant) context.Context {
 func (w *fixture) setOwner(name, owner string) {
 	p := policy.DefaultPolicy()
 	p.Owner = owner
-	w.put(engine.KindPolicy, name, p)
+	w.put(policy.Kind.Name, name, p)
 }
 
 func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
@@ -54,38 +53,38 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 		Secrets: []service.SecretRef{{Name: "db", Key: "user"}}, Queue: "orders",
 		Container: service.Container{Image: "app", PullSecret: "registry", Volumes: []service.VolumeMount{{Name: "media", ReadOnly: true}, {Name: "uploads"}}},
 	}
-	w.put(service.KindDesired, "pay-api", service.Desired{Generation: 3, Attachments: shared.Attachments()})
-	w.put(service.KindDesired, "pay-old", service.Desired{Generation: 3, Attachments: shared.Attachments(), Deleted: true})
-	w.put(service.KindDesired, "pay-rolled-back", service.Desired{Generation: 3, Template: shared})
-	w.put(service.KindHostName, "*.shop.example.com", service.HostNameClaim{Service: "web"})
-	w.put(service.KindHostName, "pay.shop.example.com", service.HostNameClaim{Service: "pay-api"})
+	w.put(service.KindDesired.Name, "pay-api", service.Desired{Generation: 3, Attachments: shared.Attachments()})
+	w.put(service.KindDesired.Name, "pay-old", service.Desired{Generation: 3, Attachments: shared.Attachments(), Deleted: true})
+	w.put(service.KindDesired.Name, "pay-rolled-back", service.Desired{Generation: 3, Template: shared})
+	w.put(service.KindHostName.Name, "*.shop.example.com", service.HostNameClaim{Service: "web"})
+	w.put(service.KindHostName.Name, "pay.shop.example.com", service.HostNameClaim{Service: "pay-api"})
 	for name, user := range map[string]string{"pay-api-00001": "root", "pay-api-00002": ""} {
-		w.put(service.KindRevision, name, service.Revision{Service: "pay-api", Name: name, Template: service.Template{User: user}})
+		w.put(service.KindRevision.Name, name, service.Revision{Service: "pay-api", Name: name, Template: service.Template{User: user}})
 	}
-	w.put(job.KindJob, "pay-root", job.Job{Spec: job.Spec{Template: service.Template{User: "root"}}})
-	w.put(service.KindHostName, "login.corp.example.com", service.HostNameClaim{Service: "web"})
-	w.put(service.KindHostName, "old.bank.example.com", service.HostNameClaim{Service: "pay-api"})
-	w.put(service.KindDesired, "pay-local", service.Desired{Generation: 1, Template: service.Template{Container: service.Container{Image: "localhost:5000/a"}}})
+	w.put(job.KindJob.Name, "pay-root", job.Job{Spec: job.Spec{Template: service.Template{User: "root"}}})
+	w.put(service.KindHostName.Name, "login.corp.example.com", service.HostNameClaim{Service: "web"})
+	w.put(service.KindHostName.Name, "old.bank.example.com", service.HostNameClaim{Service: "pay-api"})
+	w.put(service.KindDesired.Name, "pay-local", service.Desired{Generation: 1, Template: service.Template{Container: service.Container{Image: "localhost:5000/a"}}})
 	bankDeployer := rbac.Grant{Role: rbac.Deployer, Services: []string{"bank-*"}, Domains: []string{"bank.example.com"}}
 	if _, err := w.api.Users.Create(w.ctx, "bank", rbac.Grants{bankDeployer}, 0); err != nil {
 		t.Fatal(err)
 	}
-	w.put(service.KindRevision, "pay-can-00001", service.Revision{Service: "pay-can", Name: "pay-can-00001", Template: service.Template{User: "root"}})
-	w.put(service.KindCatalog, "pay-can", service.Catalog{Rollout: service.Rollout{Phase: service.PhaseProgressing, Baseline: "pay-can-00001"}})
-	w.put(service.KindCatalog, "pay-api", service.Catalog{Latest: "pay-api-00001"})
+	w.put(service.KindRevision.Name, "pay-can-00001", service.Revision{Service: "pay-can", Name: "pay-can-00001", Template: service.Template{User: "root"}})
+	w.put(service.KindCatalog.Name, "pay-can", service.Catalog{Rollout: service.Rollout{Phase: service.PhaseProgressing, Baseline: "pay-can-00001"}})
+	w.put(service.KindCatalog.Name, "pay-api", service.Catalog{Latest: "pay-api-00001"})
 	// Each of these serves as root. The first three have given that account up.
 	for name, user := range map[string]string{"pay-starting": "", "pay-failed": "", "pay-retried": "", "pay-as-root": "root"} {
-		w.put(service.KindDesired, name, service.Desired{Generation: 3, Template: service.Template{User: user}})
-		w.put(service.KindRevision, name+"-00001", service.Revision{Service: name, Name: name + "-00001", Template: service.Template{User: "root"}})
-		w.put(service.KindCatalog, name, service.Catalog{Traffic: []service.TrafficShare{{Revision: name + "-00001", Percent: 100}}})
+		w.put(service.KindDesired.Name, name, service.Desired{Generation: 3, Template: service.Template{User: user}})
+		w.put(service.KindRevision.Name, name+"-00001", service.Revision{Service: name, Name: name + "-00001", Template: service.Template{User: "root"}})
+		w.put(service.KindCatalog.Name, name, service.Catalog{Traffic: []service.TrafficShare{{Revision: name + "-00001", Percent: 100}}})
 	}
 	for name, generation := range map[string]int32{"pay-failed": 3, "pay-retried": 2} {
-		w.put(service.KindSaga, name+".deploy", saga.Record{Owner: name, Kind: service.WorkDeploy, Generation: generation, State: saga.Failed, Code: service.FailureCrashLoop})
+		w.put(service.KindSaga.Name, name+".deploy", saga.Record{Owner: name, Kind: service.WorkDeploy, Generation: generation, State: saga.Failed, Code: service.FailureCrashLoop})
 	}
 	w.put("binding", "b", map[string]string{"role": "service", "identity": "pay-pods"})
 	w.setSource("web", ownership.Host)
 	w.setSource("pay-here", ownership.Static)
-	w.put(ownership.KindPolicy, "pay-remote", map[string]any{"failover": struct{}{}})
+	w.put(policy.Kind.Name, "pay-remote", map[string]any{"failover": struct{}{}})
 	w.setOwner("index", "search")
 
 	const allowed, denied = true, false

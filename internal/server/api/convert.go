@@ -67,7 +67,6 @@ func structToProto(record any, m proto.Message) error {
 	return protojson.Unmarshal(text, m)
 }
 
-
 // viewSubscribers returns the version of a service's latest view, and the view's subscribers.
 func viewSubscribers(views Views, serviceName string) (version string, out []*fairleadv1.ViewSubscriber) {
 	for _, h := range views.ServiceSubscribers(serviceName) {

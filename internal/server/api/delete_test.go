@@ -41,7 +41,7 @@ func TestDelete_OrphanedServiceGetsTombstone(t *testing.T) {
 		if err != nil || generation != 1 {
 			t.Fatalf("generation %d, %v", generation, err)
 		}
-		d, _, found, err := records.Get[service.Desired](w.ctx, w.st, service.KindDesired, "lost")
+		d, _, found, err := records.Get(w.ctx, w.st, service.KindDesired, "lost")
 		if err != nil || !found || !d.Deleted || d.Generation != 1 || d.By != "ann" {
 			t.Errorf("%+v, %v", d, err)
 		}
@@ -68,14 +68,14 @@ func TestDeleteRevision_RejectedWhileReferenced(t *testing.T) {
 		"its deploy": {reason: "its deploy is in progress", edit: func(w *fixture, _ *service.Catalog, _ *service.Revision) {
 			r := sagaRecord(2, saga.Waiting)
 			r.ID = "hello.deploy.1"
-			w.put(service.KindSaga, r.ID, r)
+			w.put(service.KindSaga.Name, r.ID, r)
 		}},
 		"a gateway": {reason: "gateway gw may still route to it", edit: func(w *fixture, _ *service.Catalog, _ *service.Revision) {
-			w.put(service.KindGateway, "gw", service.Gateway{Name: "gw"})
+			w.put(service.KindGateway.Name, "gw", service.Gateway{Name: "gw"})
 			route := func(revision string) routetable.Route {
 				return routetable.Route{Service: "hello", Splits: []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}}
 			}
-			w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", Current: route("hello-00002"), Earlier: []service.PublishedRoute{{Sequence: 1, Route: route("hello-00001")}}})
+			w.put(service.KindRoutes.Name, "hello", service.Routes{Service: "hello", Current: route("hello-00002"), Earlier: []service.PublishedRoute{{Sequence: 1, Route: route("hello-00001")}}})
 		}},
 		"number would be reused": {reason: "would be reused", edit: func(_ *fixture, c *service.Catalog, _ *service.Revision) { c.LastRevision = 0 }},
 	} {
@@ -85,8 +85,8 @@ func TestDeleteRevision_RejectedWhileReferenced(t *testing.T) {
 				cat := service.Catalog{Service: "hello", LastRevision: 2, Latest: "hello-00002", Traffic: []service.TrafficShare{{Revision: "hello-00002", Percent: 100}}}
 				r := service.Revision{Name: "hello-00001", Service: "hello", Number: 1, State: service.RevisionRetired}
 				c.edit(w, &cat, &r)
-				w.put(service.KindCatalog, "hello", cat)
-				w.put(service.KindRevision, "hello-00001", r)
+				w.put(service.KindCatalog.Name, "hello", cat)
+				w.put(service.KindRevision.Name, "hello-00001", r)
 				before := w.dumpStore()
 				wantError(t, w.deleteRevision("hello-00001"), errcode.Conflict, c.reason)
 				if w.dumpStore() != before {
@@ -101,16 +101,16 @@ func TestDeleteRevision_KeepsFailedDesiredRevision(t *testing.T) {
 	w := newFixture(t, sqliteStore(t))
 	w.seedTwoRevisions()
 	template := servicepb.TemplateFromProto(w.desiredState().GetTemplate())
-	w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", LastRevision: 3, Latest: "hello-00001"})
-	w.put(service.KindRevision, "hello-00002", service.Revision{Name: "hello-00002", Service: "hello", Number: 2, State: service.RevisionFailed, Digest: template.Digest(w.st.Incarnation())})
+	w.put(service.KindCatalog.Name, "hello", service.Catalog{Service: "hello", LastRevision: 3, Latest: "hello-00001"})
+	w.put(service.KindRevision.Name, "hello-00002", service.Revision{Name: "hello-00002", Service: "hello", Number: 2, State: service.RevisionFailed, Digest: template.Digest(w.st.Incarnation())})
 	wantError(t, w.deleteRevision("hello-00002"), errcode.Conflict, "would be deployed again")
 }
 
 func TestDeleteRevision_RemovesUnreferenced(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedTwoRevisions()
-		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", LastRevision: 2, Latest: "hello-00002"})
-		w.put(service.KindRevision, "hello-00001", service.Revision{Name: "hello-00001", Service: "hello", Number: 1, State: service.RevisionRetired})
+		w.put(service.KindCatalog.Name, "hello", service.Catalog{Service: "hello", LastRevision: 2, Latest: "hello-00002"})
+		w.put(service.KindRevision.Name, "hello-00001", service.Revision{Name: "hello-00001", Service: "hello", Number: 1, State: service.RevisionRetired})
 		wantError(t, w.deleteRevision("hello-00007"), errcode.NotFound, "no revision")
 		if err := w.deleteRevision("hello-00001"); err != nil {
 			t.Fatal(err)

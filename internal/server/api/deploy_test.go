@@ -107,16 +107,16 @@ func TestDeploy_HostNameConflictNamesOwner(t *testing.T) {
 		if !errors.Is(errcode.FromConnect(err), errcode.Unavailable) {
 			t.Fatalf("got %v", err)
 		}
-		w.erase(service.KindHostName, "shop.example.com")
+		w.erase(service.KindHostName.Name, "shop.example.com")
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "other", HostNames: []string{"shop.example.com"}})
 	})
 }
 
 func TestDeploy_ReusesHostNameOfDeletedService(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
-		w.put(service.KindHostName, "shop.example.com", service.HostNameClaim{Service: "gone"})
+		w.put(service.KindHostName.Name, "shop.example.com", service.HostNameClaim{Service: "gone"})
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", HostNames: []string{"shop.example.com"}})
-		claim, _, found, err := records.Get[service.HostNameClaim](w.ctx, w.st, service.KindHostName, "shop.example.com")
+		claim, _, found, err := records.Get(w.ctx, w.st, service.KindHostName, "shop.example.com")
 		if err != nil || !found || claim.Service != "hello" {
 			t.Errorf("claim %v, %v, %v", claim, found, err)
 		}
@@ -175,8 +175,8 @@ func TestDeploy_ContinuesGenerationAfterDelete(t *testing.T) {
 func TestDeploy_UnchangedWritesNothing(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
-		w.put(service.KindRevision, "hello-00001", service.Revision{Name: "hello-00001", Service: "hello", Template: service.Template{Command: []string{"python3"}}})
-		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", ObservedGeneration: 1, Latest: "hello-00001", Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100}}})
+		w.put(service.KindRevision.Name, "hello-00001", service.Revision{Name: "hello-00001", Service: "hello", Template: service.Template{Command: []string{"python3"}}})
+		w.put(service.KindCatalog.Name, "hello", service.Catalog{Service: "hello", ObservedGeneration: 1, Latest: "hello-00001", Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100}}})
 		before := w.dumpStore()
 		r := w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", ExpectedGeneration: 1})
 		if !r.Unchanged || r.Generation != 1 || !strings.Contains(r.Message, "hello-00001") {
@@ -262,9 +262,9 @@ func TestDeploy_WarnsWithoutHostsOrGateways(t *testing.T) {
 	if got := deploy("1", 0); !strings.Contains(got, "no host has joined") || !strings.Contains(got, "no gateway has joined") || !strings.Contains(got, "token create --role host") {
 		t.Errorf("empty cluster: message = %q", got)
 	}
-	w.put(service.KindHost, "h1", fleet.Host{Name: "h1"})
-	w.put(service.KindHost, "h2", fleet.Host{Name: "h2"})
-	w.put(service.KindGateway, "gw-a", service.Gateway{Name: "gw-a"})
+	w.put(service.KindHost.Name, "h1", fleet.Host{Name: "h1"})
+	w.put(service.KindHost.Name, "h2", fleet.Host{Name: "h2"})
+	w.put(service.KindGateway.Name, "gw-a", service.Gateway{Name: "gw-a"})
 	w.hosts = []fleet.HostState{{Host: fleet.Host{Name: "h1"}, SinceLastSeen: 40 * time.Second}}
 	w.gateways = []routing.GatewayState{{Name: "gw-a", Connected: true}}
 	want := "no host is connected, so instances cannot start: h1 was last seen 40s ago, h2 has not connected since the control plane started"

@@ -274,7 +274,7 @@ func (a *discoveryAPI) ListFlaps(ctx context.Context, req *fairleadv1.ListFlapsR
 // archived records for as long as needMore returns true. archiveError is set if the archive cannot be
 // read.
 func (a *discoveryAPI) loadTransitions(ctx context.Context, serviceName string, needMore func([]history.Record) bool) (transitions []history.Record, archiveError string, err error) {
-	transitions, err = records.List[history.Record](ctx, a.store, history.KindTransition, serviceName+".")
+	transitions, err = records.List(ctx, a.store, history.KindTransition, serviceName+".")
 	if err != nil {
 		return nil, "", err
 	}

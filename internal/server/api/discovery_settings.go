@@ -9,10 +9,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
-	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/discovery/settings"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/model/override"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -164,14 +164,14 @@ func (a *discoveryAPI) withDeployedFields(ctx context.Context, name string, p po
 // newChangeRequest prepares a change to a service's health contract or policy. The change commits
 // only if the service has not been modified or deleted in the meantime.
 func (a *discoveryAPI) newChangeRequest(ctx context.Context, serviceName string) (settings.ChangeRequest, error) {
-	desired, version, _, err := records.Get[service.Desired](ctx, a.store, service.KindDesired, serviceName)
+	desired, version, _, err := records.Get(ctx, a.store, service.KindDesired, serviceName)
 	if err == nil && (version == 0 || desired.IsPool()) {
 		err = a.health.checkServiceExists(ctx, serviceName)
 	}
 	if err == nil && desired.Deleted {
 		err = errcode.New(errcode.Invalid, "", "service %s is being deleted", serviceName)
 	}
-	check := store.Check{Key: store.Key{Kind: service.KindDesired, Name: serviceName}, Version: version}
+	check := store.Check{Key: store.Key{Kind: service.KindDesired.Name, Name: serviceName}, Version: version}
 	return settings.ChangeRequest{Service: serviceName, Author: authenticatedName(ctx), Precondition: check}, err
 }
 
@@ -240,7 +240,7 @@ func (a *discoveryAPI) SetStaticService(ctx context.Context, req *fairleadv1.Set
 }
 
 func (a *discoveryAPI) ListStaticServices(ctx context.Context, _ *fairleadv1.ListStaticServicesRequest) (*fairleadv1.ListStaticServicesResponse, error) {
-	all, err := records.List[static.Service](ctx, a.store, static.Kind, "")
+	all, err := records.List(ctx, a.store, static.Kind, "")
 	if err != nil {
 		return nil, err
 	}

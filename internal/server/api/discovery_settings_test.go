@@ -8,11 +8,9 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
-	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
-	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
-	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
@@ -44,7 +42,7 @@ func TestSetPolicy_DangerousPolicyRequiresForce(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		p, _, declared, err := records.Get[policy.Policy](w.ctx, w.st, engine.KindPolicy, "hello")
+		p, _, declared, err := records.Get(w.ctx, w.st, policy.Kind, "hello")
 		if err != nil || !declared || p.Owner != "greeters" || p.Guard.Mode != "serve-all" || p.Ramp == nil || len(p.AllowedCallers) != 1 {
 			t.Errorf("the record is %+v, %v", p, err)
 		}
@@ -67,7 +65,7 @@ ann policy allowedCallers none → ["service/web"]; guard {"fraction":0.5,"mode"
 func TestSetPolicy_MarksSettingsOfRegisteredService(t *testing.T) {
 	w := newFixture(t, memory.Open(memory.Options{}))
 	w.setSource("legacy", ownership.Lease)
-	w.put(exposure.Kind, "legacy", exposure.Exposure{Service: "legacy"})
+	w.put(policy.KindExposure.Name, "legacy", policy.Exposure{Service: "legacy"})
 	if _, err := w.discovery.SetPolicy(w.ctx, &fairleadv1.SetPolicyRequest{Service: "legacy", Policy: &fairleadv1.ServicePolicy{Owner: "pay"}}); err != nil {
 		t.Fatal(err)
 	}

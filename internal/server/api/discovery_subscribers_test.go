@@ -33,11 +33,11 @@ func TestStatus_ReportsPendingStops(t *testing.T) {
 func TestListRouters_IncludesOutdatedGateways(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
-		w.put(service.KindGateway, "gw", service.Gateway{Name: "gw"})
+		w.put(service.KindGateway.Name, "gw", service.Gateway{Name: "gw"})
 		plan := func(revision string) routetable.Route {
 			return routetable.Route{Service: "hello", Splits: []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}}
 		}
-		seq := w.put(service.KindRoutes, "hello", service.Routes{
+		seq := w.put(service.KindRoutes.Name, "hello", service.Routes{
 			Service: "hello", Current: plan("hello-00002"), Earlier: []service.PublishedRoute{{Sequence: 1, Route: plan("hello-00001")}},
 		})
 		w.gateways = []routing.GatewayState{w.gatewayAt("gw", 1)}

@@ -27,6 +27,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -109,7 +110,7 @@ func TestListInstances_ReturnsVerdictsAndGuards(t *testing.T) {
 			observing: true,
 			statuses:  []engine.InstanceStatus{newInstanceStatus("i2", view.Ineligible, eligibility.FailingRequests, 0), newInstanceStatus("i1", view.Degraded, eligibility.ElevatedErrors, 400)},
 			guards: []engine.FractionGuardStatus{{
-				ActiveGuard: assemble.ActiveGuard{ZoneStatus: view.ZoneStatus{Group: "hello-00001", Zone: "a", Counted: 4, InRotation: 1}, NumServing: 3}, Mode: assemble.HoldForOperator, Since: time.Unix(9, 0),
+				ActiveGuard: assemble.ActiveGuard{ZoneStatus: view.ZoneStatus{Group: "hello-00001", Zone: "a", Counted: 4, InRotation: 1}, NumServing: 3}, Mode: policy.HoldForOperator, Since: time.Unix(9, 0),
 			}},
 		}
 		w.useDiscovery(b)
@@ -294,8 +295,8 @@ func TestStatus_IncludesAlertsAndVerdicts(t *testing.T) {
 		b := &fakeDiscovery{observing: true, statuses: []engine.InstanceStatus{newInstanceStatus("i1", view.Degraded, eligibility.ElevatedErrors, 400)}}
 		w.useDiscovery(b)
 		w.alerts = []alert.Alert{{Reason: "ClientsFailing"}, {Reason: "NeedsOperator"}}
-		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", NeedsOperator: "operator action required"})
-		w.put(service.KindRevision, "hello-00001", service.Revision{Name: "hello-00001", Service: "hello", State: service.RevisionServing})
+		w.put(service.KindCatalog.Name, "hello", service.Catalog{Service: "hello", NeedsOperator: "operator action required"})
+		w.put(service.KindRevision.Name, "hello-00001", service.Revision{Name: "hello-00001", Service: "hello", State: service.RevisionServing})
 		w.hosts = []fleet.HostState{{Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Reported: true, Instances: []fleet.Instance{
 			{ID: "i1", Slot: "hello-00001.0", Service: "hello", Revision: "hello-00001", State: fleet.InstanceLive},
 			{ID: "i2", Slot: "hello-00001.1", Service: "hello", Revision: "hello-00001", State: fleet.InstanceLive},
@@ -332,7 +333,7 @@ func TestListFlaps_ReportsQuarantines(t *testing.T) {
 				r.Rule, r.Quarantined = eligibility.Quarantined, true
 				r.State.Quarantine.Until = 160
 			}
-			w.put(history.KindTransition, fmt.Sprintf("hello.%012d.1", r.Tick), r)
+			w.put(history.KindTransition.Name, fmt.Sprintf("hello.%012d.1", r.Tick), r)
 		}
 		r, err := client.ListFlaps(w.ctx, &fairleadv1.ListFlapsRequest{Service: "hello"})
 		if err != nil {

@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -80,7 +81,7 @@ func (a *exposureAPI) Unexpose(ctx context.Context, req *fairleadv1.UnexposeRequ
 
 // ListExposures returns all exposures, sorted by service.
 func (a *exposureAPI) ListExposures(ctx context.Context, _ *fairleadv1.ListExposuresRequest) (*fairleadv1.ListExposuresResponse, error) {
-	all, err := records.List[exposure.Exposure](ctx, a.state.Store, exposure.Kind, "")
+	all, err := records.List(ctx, a.state.Store, policy.KindExposure, "")
 	out := &fairleadv1.ListExposuresResponse{}
 	for _, e := range all {
 		out.Exposures = append(out.Exposures, a.exposureProto(ctx, e))
@@ -88,7 +89,7 @@ func (a *exposureAPI) ListExposures(ctx context.Context, _ *fairleadv1.ListExpos
 	return out, err
 }
 
-func (a *exposureAPI) exposureProto(ctx context.Context, e exposure.Exposure) *fairleadv1.Exposure {
+func (a *exposureAPI) exposureProto(ctx context.Context, e policy.Exposure) *fairleadv1.Exposure {
 	out := &fairleadv1.Exposure{
 		Service: e.Service, HostNames: e.HostNames, ClusterLocal: e.ClusterLocal, UpdatedBy: e.By,
 		Concurrency: wire.ClampInt32(e.Concurrency), RequestTimeout: wire.DurationProto(e.RequestTimeout),

@@ -19,6 +19,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -31,7 +32,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/sqlite"
@@ -161,7 +161,7 @@ func (w *fixture) RetireGateway(_ context.Context, name string, _ ...store.Write
 }
 
 func (w *fixture) DrainHost(ctx context.Context, name string, drain bool) error {
-	doc, err := w.st.Get(ctx, store.Key{Kind: service.KindHost, Name: name})
+	doc, err := w.st.Get(ctx, store.Key{Kind: service.KindHost.Name, Name: name})
 	if err != nil {
 		return err
 	}
@@ -324,7 +324,7 @@ func (w *fixture) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
 
 // setSource assigns a service name to a source.
 func (w *fixture) setSource(name, source string) {
-	w.put(ownership.Kind, name, ownership.Record{Service: name, Source: source})
+	w.put(ownership.Kind.Name, name, ownership.Record{Service: name, Source: source})
 }
 
 // notObserving is the discovery engine of a standby.

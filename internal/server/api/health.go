@@ -6,14 +6,13 @@ import (
 	"slices"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
-	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -124,7 +123,7 @@ func (hr *healthReader) checkServiceExists(ctx context.Context, name string) err
 	if all, _ := hr.discovery.InstanceVerdicts(name); len(all) > 0 {
 		return nil
 	}
-	if _, _, exposed, _ := records.Get[exposure.Exposure](ctx, hr.state.Store, exposure.Kind, name); exposed || hr.failsOver(ctx, name) {
+	if _, _, exposed, _ := records.Get(ctx, hr.state.Store, policy.KindExposure, name); exposed || hr.failsOver(ctx, name) {
 		return nil
 	}
 	if _, err := hr.state.Store.Get(ctx, ownership.RegisteredSettingsKey(name)); err == nil {
@@ -140,7 +139,7 @@ func (hr *healthReader) checkServiceExists(ctx context.Context, name string) err
 
 // failsOver reports whether a service's policy lists other regions, so that it needs no instances here.
 func (hr *healthReader) failsOver(ctx context.Context, name string) bool {
-	p, _, _, _ := records.Get[policy.Policy](ctx, hr.state.Store, engine.KindPolicy, name)
+	p, _, _, _ := records.Get(ctx, hr.state.Store, policy.Kind, name)
 	return p.Failover != nil
 }
 

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
@@ -14,7 +15,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -47,8 +47,8 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 	}{
 		"healthy": {func(*fixture) {}, ready, "", 2},
 		"failed rollout": {func(w *fixture) {
-			w.put(service.KindSaga, "hello.s1", sagaRecord(1, saga.Failed))
-			w.put(service.KindRevision, "hello-00002", service.Revision{
+			w.put(service.KindSaga.Name, "hello.s1", sagaRecord(1, saga.Failed))
+			w.put(service.KindRevision.Name, "hello-00002", service.Revision{
 				Name: "hello-00002", Number: 2, Service: "hello", Slots: []service.Slot{{ID: "c", Host: "h1"}},
 			})
 		}, ready, "", 2},
@@ -66,10 +66,10 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 		}, down, service.ReasonHostUnreachable, 0},
 		"host retired": {func(w *fixture) {
 			kill(w)
-			w.put(service.KindHost, "h1", fleet.Host{Name: "h1", Retired: true})
+			w.put(service.KindHost.Name, "h1", fleet.Host{Name: "h1", Retired: true})
 		}, down, service.ReasonInstancesNotRunning, 0},
 		"host revoked": {func(w *fixture) {
-			w.put(service.KindHost, "h1", fleet.Host{Name: "h1"})
+			w.put(service.KindHost.Name, "h1", fleet.Host{Name: "h1"})
 			w.configure(func(c *Config) { c.Revocations = &identity.RevocationList{} })
 			if err := w.config.Revocations.Add([]string{"host/h1"}); err != nil {
 				t.Error(err)
@@ -78,14 +78,14 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 		"identity revoked": {revoke, ready, "", 2},
 		"identity revoked with mTLS": {func(w *fixture) {
 			revoke(w)
-			w.put(service.KindRevision, "hello-00001", service.Revision{
+			w.put(service.KindRevision.Name, "hello-00001", service.Revision{
 				Name: "hello-00001", Service: "hello", State: service.RevisionServing, Template: service.Template{MTLS: true},
 				Slots: []service.Slot{{ID: "a", Host: "h1"}, {ID: "b", Host: "h1"}},
 			})
 		}, down, service.ReasonIdentityRevoked, 0},
 		"restored routes withheld": {func(w *fixture) {
 			w.hosts[0].Instances = nil
-			w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", Withheld: true})
+			w.put(service.KindRoutes.Name, "hello", service.Routes{Service: "hello", Withheld: true})
 		}, unknown, service.ReasonRestoring, 0},
 		"one exited": {func(w *fixture) {
 			w.hosts[0].Instances[0].State = fleet.InstanceExited
@@ -112,7 +112,7 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			eachStore(t, func(t *testing.T, w *fixture) {
 				w.seedServing()
-				w.put(service.KindRevision, "hello-00001", service.Revision{
+				w.put(service.KindRevision.Name, "hello-00001", service.Revision{
 					Name: "hello-00001", Service: "hello", State: service.RevisionServing,
 					Slots: []service.Slot{{ID: "a", Host: "h1"}, {ID: "b", Host: "h1"}},
 				})
@@ -149,7 +149,7 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 
 func TestHealth_ExpiredLeaseKeptByGuardIsUnhealthy(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
-		w.put(history.KindInstance, "i1", leasedInstance("i1", "hello"))
+		w.put(history.KindInstance.Name, "i1", leasedInstance("i1", "hello"))
 		w.setSource("hello", ownership.Lease)
 		w.configure(func(c *Config) {
 			c.Discovery = &fakeDiscovery{observing: true, statuses: []engine.InstanceStatus{

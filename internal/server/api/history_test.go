@@ -51,14 +51,14 @@ func TestHistory_MergesStoreAndArchive(t *testing.T) {
 				Service: "hello", Instance: fmt.Sprint("i", i), At: at.Add(time.Duration(i) * time.Second), Tick: int64(i), To: eligibility.Eligible, Registration: registry.Instance{NumericID: uint32(i + 1)},
 			}
 			name := fmt.Sprintf("hello.%012d.%d", r.Tick, r.Registration.NumericID)
-			w.put(history.KindTransition, name, r)
+			w.put(history.KindTransition.Name, name, r)
 			if i < 7 {
-				d, err := w.st.Get(w.ctx, store.Key{Kind: history.KindTransition, Name: name})
+				d, err := w.st.Get(w.ctx, store.Key{Kind: history.KindTransition.Name, Name: name})
 				if err != nil {
 					t.Fatal(err)
 				}
 				docs = append(docs, history.ArchivedDocument{Kind: d.Kind, Name: d.Name, At: r.At, Body: d.Body})
-				w.erase(history.KindTransition, name)
+				w.erase(history.KindTransition.Name, name)
 			}
 		}
 		if err := history.NewArchive(w.bucket).Write(context.Background(), "hello", docs, time.Now()); err != nil {

@@ -11,18 +11,18 @@ import (
 	"time"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 func TestJoin_UnboundTokenCannotUseExistingName(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
-		known := store.Transaction{ID: "known", Writes: []store.Write{{Key: store.Key{Kind: service.KindHost, Name: "h1"}, Body: []byte(`{"name":"h1"}`)}}}
+		known := store.Transaction{ID: "known", Writes: []store.Write{{Key: store.Key{Kind: service.KindHost.Name, Name: "h1"}, Body: []byte(`{"name":"h1"}`)}}}
 		if _, err := w.st.Apply(w.ctx, known); err != nil {
 			t.Fatal(err)
 		}
@@ -43,7 +43,7 @@ func TestJoin_UnboundTokenCannotUseExistingName(t *testing.T) {
 		if err := w.join(w.keystore(), newToken(""), "h2"); err != nil {
 			t.Errorf("a new name: %v", err)
 		}
-		w.put(service.KindHost, "h3", fleet.Host{Name: "h3", Retired: true})
+		w.put(service.KindHost.Name, "h3", fleet.Host{Name: "h3", Retired: true})
 		if err := w.join(w.keystore(), newToken(""), "h3"); !errors.Is(err, errcode.Exists) {
 			t.Errorf("name of a retired host: %v, want Exists", err)
 		}
@@ -91,9 +91,9 @@ func TestJoin_WrongRoleDoesNotConsumeToken(t *testing.T) {
 
 func TestIssueService_OnlyForAssignedServices(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
-		w.put(service.KindRevision, "web-00001", service.Revision{Name: "web-00001", Service: "web", Slots: []service.Slot{{ID: "web-00001.0", Host: "h1"}}})
-		w.put(service.KindRevision, "web-00002", service.Revision{Name: "web-00002", Service: "web", Leaving: []service.Slot{{ID: "web-00002.0", Host: "h2"}}})
-		w.put(service.KindRevision, "web-api-00001", service.Revision{Name: "web-api-00001", Service: "web-api", Slots: []service.Slot{{ID: "web-api-00001.0", Host: "h2"}}})
+		w.put(service.KindRevision.Name, "web-00001", service.Revision{Name: "web-00001", Service: "web", Slots: []service.Slot{{ID: "web-00001.0", Host: "h1"}}})
+		w.put(service.KindRevision.Name, "web-00002", service.Revision{Name: "web-00002", Service: "web", Leaving: []service.Slot{{ID: "web-00002.0", Host: "h2"}}})
+		w.put(service.KindRevision.Name, "web-api-00001", service.Revision{Name: "web-api-00001", Service: "web-api", Slots: []service.Slot{{ID: "web-api-00001.0", Host: "h2"}}})
 		for _, c := range []struct {
 			role          identity.Role
 			name, service string
@@ -136,7 +136,7 @@ func TestIssueService_OnlyForAssignedServices(t *testing.T) {
 
 func TestIssueService_DeletionRevokesOnlyThatWorkload(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
-		w.put(service.KindRevision, "web-00001", service.Revision{Name: "web-00001", Service: "web", UID: "B", Slots: []service.Slot{{Host: "h1"}}})
+		w.put(service.KindRevision.Name, "web-00001", service.Revision{Name: "web-00001", Service: "web", UID: "B", Slots: []service.Slot{{Host: "h1"}}})
 		host := identity.ContextWithPeer(w.ctx, identity.Peer{ID: identity.ID{Role: identity.Host, Name: "h1"}})
 		check := func(err error) {
 			t.Helper()

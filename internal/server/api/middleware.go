@@ -11,22 +11,25 @@ import (
 	"net/url"
 	"path"
 	"slices"
+	"strconv"
 	"strings"
 
 	"connectrpc.com/connect"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
-	"google.golang.org/grpc/status"
+	"github.com/fairlead-platform/fairlead/internal/server/standby"
 )
 
 // rejectUnknownMethods responds to unknown paths with a NotFound error that lists the valid ones.
@@ -105,15 +108,30 @@ func (s validatingStream) Receive(m any) error {
 	return validate.Request(m)
 }
 
-// interceptor validates requests and converts errors to Connect errors.
-type interceptor struct{ log *slog.Logger }
+// interceptor validates requests, answers read-only calls from memory and converts errors to Connect
+// errors.
+type interceptor struct {
+	log    *slog.Logger
+	db     *table.DB
+	leader Leader
+}
+
+// readContext returns the context for a call's reads. A standby reads the store, because it has no
+// writes of its own by which to notice that its tables are stale.
+func (i interceptor) readContext(ctx context.Context, procedure string, h http.Header) context.Context {
+	if rule, _ := rpcauth.RuleFor(procedure); !rule.ReadOnly || !i.leader.Leading() {
+		return ctx
+	}
+	sequence, _ := strconv.ParseUint(h.Get(standby.SequenceHeader), 10, 64)
+	return i.db.ReadOnly(ctx, sequence)
+}
 
 func (i interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
 		if err := validate.Request(req.Any()); err != nil {
 			return nil, i.toConnectError(req.Spec().Procedure, err)
 		}
-		resp, err := next(ctx, req)
+		resp, err := next(i.readContext(ctx, req.Spec().Procedure, req.Header()), req)
 		if errors.Is(err, context.Canceled) && !errors.Is(err, store.ErrUnknown) {
 			err = cmp.Or(rpcauth.CredentialEnded(ctx), err)
 		}

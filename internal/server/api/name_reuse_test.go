@@ -6,19 +6,19 @@ import (
 	"testing"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
-	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/discovery/settings"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/model/override"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -83,7 +83,7 @@ func (w nameFixture) end(source string) {
 		disown, err := ownership.DropPolicyOwner(w.ctx, w.st, reusedName)
 		w.must(err)
 		tx.Add(disown...)
-		for _, kind := range []string{service.KindDesired, job.KindJob, override.Kind} {
+		for _, kind := range []string{service.KindDesired.Name, job.KindJob.Name, override.Kind.Name} {
 			tx.Add(store.Write{Key: store.Key{Kind: kind, Name: reusedName}, Unconditional: true, Delete: true})
 		}
 	}
@@ -111,12 +111,12 @@ func (w nameFixture) expect(want string) {
 	if owner, _ := policyOwner(w.ctx, w.st, reusedName); owner != "" {
 		got = append(got, "owner")
 	}
-	for _, kind := range []string{engine.KindPolicy, engine.KindContract, override.Kind, exposure.Kind} {
+	for _, kind := range []string{policy.Kind.Name, engine.KindContract.Name, override.Kind.Name, policy.KindExposure.Name} {
 		if _, err := w.st.Get(w.ctx, store.Key{Kind: kind, Name: reusedName}); err == nil {
 			got = append(got, kind)
 		}
 	}
-	if _, err := w.st.Get(w.ctx, store.Key{Kind: service.KindHostName, Name: reusedHost}); err == nil {
+	if _, err := w.st.Get(w.ctx, store.Key{Kind: service.KindHostName.Name, Name: reusedHost}); err == nil {
 		got = append(got, "hostname")
 	}
 	if s := strings.Join(got, " "); s != want {
@@ -139,7 +139,7 @@ func TestName_SettingsDoNotPassToAnotherService(t *testing.T) {
 				w := newNameFixture(t)
 				w.must(w.create(former))
 				w.configure(nil)
-				w.put(override.Kind, reusedName, override.Record{})
+				w.put(override.Kind.Name, reusedName, override.Record{})
 				w.end(former)
 				switch {
 				case resumes:

@@ -8,10 +8,10 @@ import (
 	"time"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -20,16 +20,16 @@ import (
 // seedServing stores a serving revision with one active and one leaving slot on h1.
 func (w *fixture) seedServing() {
 	w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
-	w.put(service.KindCatalog, "hello", service.Catalog{
+	w.put(service.KindCatalog.Name, "hello", service.Catalog{
 		Service: "hello", ObservedGeneration: 1, Latest: "hello-00001", Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100, Group: "hello-00001"}},
 	})
-	w.put(service.KindRevision, "hello-00001", service.Revision{
+	w.put(service.KindRevision.Name, "hello-00001", service.Revision{
 		Name: "hello-00001", Service: "hello", State: service.RevisionServing, Template: service.Template{Concurrency: 10},
 		Slots:   []service.Slot{{ID: "hello-00001.0", Host: "h1"}},
 		Leaving: []service.Slot{{ID: "hello-00001.1", Host: "h1"}},
 	})
-	w.put(service.KindGateway, "gw-a", service.Gateway{Name: "gw-a"})
-	w.put(service.KindGateway, "gw-b", service.Gateway{Name: "gw-b"})
+	w.put(service.KindGateway.Name, "gw-a", service.Gateway{Name: "gw-a"})
+	w.put(service.KindGateway.Name, "gw-b", service.Gateway{Name: "gw-b"})
 }
 
 // hostWithSlots returns host h1 with a live process in each slot.
@@ -90,7 +90,7 @@ func TestStatus_MarksLeavingAndStraySlots(t *testing.T) {
 func TestStatus_ReportsUnreachableGateway(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedServing()
-		seq := w.put(service.KindRoutes, "hello", service.Routes{Service: "hello"})
+		seq := w.put(service.KindRoutes.Name, "hello", service.Routes{Service: "hello"})
 		dead := w.gatewayAt("gw-b", seq)
 		dead.Connected, dead.SinceLastSeen = false, 70*time.Second
 		w.gateways = []routing.GatewayState{w.gatewayAt("gw-a", seq), dead}
@@ -108,7 +108,7 @@ func TestStatus_ReportsUnreachableGateway(t *testing.T) {
 func TestStatus_ReportsQueuedRequests(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedServing()
-		w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", At: time.Unix(7, 0), Current: routetable.Route{Splits: []routetable.Split{{Hold: true}}}})
+		w.put(service.KindRoutes.Name, "hello", service.Routes{Service: "hello", At: time.Unix(7, 0), Current: routetable.Route{Splits: []routetable.Split{{Hold: true}}}})
 		a, b := w.gatewayAt("gw-a", 1), w.gatewayAt("gw-b", 1)
 		a.Waiting, b.Waiting = map[string]int{"hello": 3, "other": 9}, map[string]int{"hello": 4}
 		w.gateways = []routing.GatewayState{a, b}
@@ -120,7 +120,7 @@ func TestStatus_ReportsQueuedRequests(t *testing.T) {
 
 func TestExplain_SummaryOfExposedServiceIsItsOwnAlert(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
-		w.put(exposure.Kind, "legacy", exposure.Exposure{Service: "legacy", External: true})
+		w.put(policy.KindExposure.Name, "legacy", policy.Exposure{Service: "legacy", External: true})
 		w.alerts = []alert.Alert{{Reason: "InstanceOverridden"}, {Reason: "ConcurrencySaturated"}}
 		w.wantExplanation("legacy", "ConcurrencySaturated\nalerts: StoreFull", "alerts: ConcurrencySaturated", "alerts: InstanceOverridden")
 	})
@@ -129,10 +129,10 @@ func TestExplain_SummaryOfExposedServiceIsItsOwnAlert(t *testing.T) {
 func TestExplain_UnenforcedLimitsAreNotTheSummary(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedServing()
-		r, version, _, err := records.Get[service.Revision](w.ctx, w.st, service.KindRevision, "hello-00001")
+		r, version, _, err := records.Get(w.ctx, w.st, service.KindRevision, "hello-00001")
 		r.Template.Resources.MilliCPU = 500
 		var tx records.Tx
-		tx.Put(service.KindRevision, r.Name, version, r)
+		records.Put(&tx, service.KindRevision, r.Name, version, r)
 		if err := errors.Join(err, tx.Commit(w.ctx, w.st)); err != nil {
 			t.Fatal(err)
 		}

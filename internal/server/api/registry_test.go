@@ -12,6 +12,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
@@ -20,7 +21,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 )
 
 // fakeRegistry records registrations.
@@ -175,7 +175,7 @@ func TestStaticService_KeepsEndpointIDs(t *testing.T) {
 
 func TestStaticService_RejectsUnsupportedContract(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
-		w.put(static.Kind, "pay", static.Service{Service: "pay", Endpoints: []static.Endpoint{{ID: "e1", Address: "a.example:443"}}})
+		w.put(static.Kind.Name, "pay", static.Service{Service: "pay", Endpoints: []static.Endpoint{{ID: "e1", Address: "a.example:443"}}})
 		w.setSource("pay", ownership.Static)
 		w.configure(func(c *Config) { c.Discovery = singleInstance{} })
 		set := func(c *fairleadv1.HealthContract) error {
@@ -216,7 +216,7 @@ func TestOwnership_LeaseAndStaticAreExclusive(t *testing.T) {
 		if err := errcode.FromConnect(err); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "static service") {
 			t.Errorf("Register for a static service: %v", err)
 		}
-		w.put(history.KindInstance, "i1", leasedInstance("i1", "legacy"))
+		w.put(history.KindInstance.Name, "i1", leasedInstance("i1", "legacy"))
 		w.setSource("legacy", ownership.Lease)
 		if err := declare("legacy"); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "registered service") {
 			t.Errorf("SetStaticService for a leased service: %v", err)
@@ -256,10 +256,10 @@ func leasedInstance(id, name string) registry.Instance {
 func TestListServices_IncludesAllSources(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
-		w.put(history.KindInstance, "i1", leasedInstance("i1", "batch"))
+		w.put(history.KindInstance.Name, "i1", leasedInstance("i1", "batch"))
 		w.setSource("batch", ownership.Lease)
-		w.put(history.KindInstance, "i2", leasedInstance("i2", "batch"))
-		w.put(static.Kind, "pay", static.Service{Service: "pay", Endpoints: []static.Endpoint{{ID: "e1", Address: "127.0.0.1:9"}}})
+		w.put(history.KindInstance.Name, "i2", leasedInstance("i2", "batch"))
+		w.put(static.Kind.Name, "pay", static.Service{Service: "pay", Endpoints: []static.Endpoint{{ID: "e1", Address: "127.0.0.1:9"}}})
 		w.setSource("pay", ownership.Static)
 		r, err := w.services.ListServices(w.ctx, &fairleadv1.ListServicesRequest{})
 		if err != nil {

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
@@ -28,7 +29,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/internal/server/alerting"
@@ -66,7 +66,7 @@ func (a *serviceAPI) GetService(ctx context.Context, req *fairleadv1.GetServiceR
 	if err != nil {
 		return nil, err
 	}
-	catalog, _, _, err := records.Get[service.Catalog](ctx, a.store, service.KindCatalog, d.Service)
+	catalog, _, _, err := records.Get(ctx, a.store, service.KindCatalog, d.Service)
 	if err != nil {
 		return nil, err
 	}
@@ -101,7 +101,7 @@ func (a *serviceAPI) summarize(ctx context.Context, deployed map[string]*service
 	if err != nil {
 		return nil, err
 	}
-	owners, err := records.List[ownership.Record](ctx, a.store, ownership.Kind, "")
+	owners, err := records.List(ctx, a.store, ownership.Kind, "")
 	if err != nil {
 		return nil, err
 	}
@@ -151,7 +151,7 @@ func (a *serviceAPI) ListRevisions(ctx context.Context, req *fairleadv1.ListRevi
 	if _, _, err := a.state.Desired(ctx, req.GetService()); err != nil {
 		return nil, err
 	}
-	catalog, _, _, err := records.Get[service.Catalog](ctx, a.store, service.KindCatalog, req.GetService())
+	catalog, _, _, err := records.Get(ctx, a.store, service.KindCatalog, req.GetService())
 	if err != nil {
 		return nil, err
 	}
@@ -162,7 +162,7 @@ func (a *serviceAPI) ListRevisions(ctx context.Context, req *fairleadv1.ListRevi
 // ListEvents returns a service's most recent events, oldest first.
 func (a *serviceAPI) ListEvents(ctx context.Context, req *fairleadv1.ListEventsRequest) (*fairleadv1.ListEventsResponse, error) {
 	name := req.GetService()
-	events, err := records.List[event.Event](ctx, a.store, event.KindEvent, name+".")
+	events, err := records.List(ctx, a.store, event.KindEvent, name+".")
 	if err != nil {
 		return nil, err
 	}

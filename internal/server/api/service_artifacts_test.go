@@ -107,7 +107,7 @@ func TestCollectArtifacts_DeletesUnusedAfterGrace(t *testing.T) {
 			}
 		}
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", Template: &fairleadv1.Template{Command: []string{"./x"}, Artifact: digests[0]}})
-		w.put(service.KindRevision, "hello-00009", service.Revision{Name: "hello-00009", Service: "hello", Template: service.Template{Artifact: digests[1]}})
+		w.put(service.KindRevision.Name, "hello-00009", service.Revision{Name: "hello-00009", Service: "hello", Template: service.Template{Artifact: digests[1]}})
 
 		if c, err := w.api.Artifacts.Collect(w.ctx, time.Hour); c.Deleted != 0 || err != nil {
 			t.Errorf("Collect within the grace period = %+v, %v", c, err)
@@ -133,7 +133,7 @@ func TestCollectArtifacts_StopsOnUnreadableRecord(t *testing.T) {
 		if err := w.upload(&fairleadv1.ArtifactHeader{Digest: digestOf([]byte("x")), Size: 1}, []byte("x")); err != nil {
 			t.Fatal(err)
 		}
-		w.put(service.KindDesired, "broken", []string{"no object"})
+		w.put(service.KindDesired.Name, "broken", []string{"no object"})
 		later := time.Now().Add(2 * time.Hour)
 		w.api.Artifacts.Now = func() time.Time { return later }
 		if c, err := w.api.Artifacts.Collect(w.ctx, time.Hour); c.Deleted != 0 || err == nil {
@@ -153,7 +153,7 @@ func TestCollectArtifacts_OldestUnusedFirstOverLimit(t *testing.T) {
 			}
 		}
 		// A revision references the oldest artifact, so the size limit does not apply to it.
-		w.put(service.KindRevision, "hello-00009", service.Revision{Name: "hello-00009", Service: "hello", State: service.RevisionRetired, Template: service.Template{Artifact: digests[0]}})
+		w.put(service.KindRevision.Name, "hello-00009", service.Revision{Name: "hello-00009", Service: "hello", State: service.RevisionRetired, Template: service.Template{Artifact: digests[0]}})
 		w.api.Artifacts.MaxTotalSize = 25
 		collect := func(after time.Duration, want artifact.CollectResult) {
 			t.Helper()

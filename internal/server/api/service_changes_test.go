@@ -25,7 +25,7 @@ func (w *fixture) seedTwoRevisions() {
 	w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", ExpectedGeneration: 1, Template: &fairleadv1.Template{Command: []string{"two"}}})
 	for n, command := range []string{"one", "two"} {
 		name := service.RevisionName("hello", int32(n+1))
-		w.put(service.KindRevision, name, service.Revision{
+		w.put(service.KindRevision.Name, name, service.Revision{
 			Name: name, Service: "hello", Number: int32(n + 1), State: service.RevisionServing,
 			Template: service.Template{Command: []string{command}}, Slots: []service.Slot{{ID: name + ".0", Host: "h1"}},
 		})
@@ -35,7 +35,7 @@ func (w *fixture) seedTwoRevisions() {
 
 func (w *fixture) catalog(latest string, earlier ...service.PastPrimary) {
 	w.t.Helper()
-	w.put(service.KindCatalog, "hello", service.Catalog{
+	w.put(service.KindCatalog.Name, "hello", service.Catalog{
 		Service: "hello", ObservedGeneration: 2, LastRevision: 2, Latest: latest, PastPrimaries: earlier, Warm: "hello-00001", WarmUntil: time.Unix(7000, 0),
 		Traffic: []service.TrafficShare{{Revision: latest, Percent: 100, Group: latest}},
 	})
@@ -122,7 +122,7 @@ func targetsText(all []*fairleadv1.TrafficTarget) string {
 func TestRollback_RevisionOnRetiredHostIsNotWarm(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedTwoRevisions()
-		w.put(service.KindHost, "h1", fleet.Host{Name: "h1", Retired: true})
+		w.put(service.KindHost.Name, "h1", fleet.Host{Name: "h1", Retired: true})
 		r, err := w.services.RollbackService(w.ctx, &fairleadv1.RollbackServiceRequest{Service: "hello", DryRun: true})
 		if err != nil || r.Warm {
 			t.Errorf("RollbackService = %v, %v; want a revision that must be started", r, err)
@@ -164,12 +164,12 @@ func TestRollback_MatchesDryRun(t *testing.T) {
 func TestAbort_RetriesAfterConcurrentChange(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedTwoRevisions()
-		w.put(service.KindSaga, "hello.s2", sagaRecord(2, saga.Running, step("finalize", "running", "")))
+		w.put(service.KindSaga.Name, "hello.s2", sagaRecord(2, saga.Running, step("finalize", "running", "")))
 		times := 0
 		w.configure(func(c *Config) {
 			c.Store = afterSagaList{w.st, func() {
 				if times++; times == 1 {
-					w.put(service.KindSaga, "hello.s2", sagaRecord(2, saga.Done))
+					w.put(service.KindSaga.Name, "hello.s2", sagaRecord(2, saga.Done))
 					w.catalog("hello-00002")
 				}
 			}}
@@ -190,16 +190,16 @@ func TestAbort_FinishesAfterCompensation(t *testing.T) {
 		w.seedTwoRevisions()
 		_, err := w.services.AbortService(w.ctx, &fairleadv1.AbortServiceRequest{Service: "hello"})
 		wantError(t, err, errcode.Invalid, "no operation in progress")
-		w.put(service.KindSaga, "hello.s2", sagaRecord(2, saga.Running, step("ready", "running", "")))
+		w.put(service.KindSaga.Name, "hello.s2", sagaRecord(2, saga.Running, step("ready", "running", "")))
 		r, err := w.services.AbortService(w.ctx, &fairleadv1.AbortServiceRequest{Service: "hello", ExpectedGeneration: 2})
 		if err != nil {
 			t.Fatal(err)
 		}
 		p := w.watchKind(r.Generation, "abort")
 		p.readUntil("ready running")
-		w.put(service.KindSaga, "hello.s2", sagaRecord(2, saga.Compensating, step("ready", "failed", "aborted")))
+		w.put(service.KindSaga.Name, "hello.s2", sagaRecord(2, saga.Compensating, step("ready", "failed", "aborted")))
 		p.readUntil("ready failed")
-		w.put(service.KindSaga, "hello.s2", sagaRecord(2, saga.Failed, step("ready", "failed", "aborted")))
+		w.put(service.KindSaga.Name, "hello.s2", sagaRecord(2, saga.Failed, step("ready", "failed", "aborted")))
 		p.readUntil("")
 		if p.result.Outcome != "done" || p.result.Serving != "hello-00002 has 100% of the traffic but no live instance" {
 			t.Errorf("result = %v", p.result)
@@ -215,7 +215,7 @@ func TestAbort_FinishesAfterCompensation(t *testing.T) {
 func TestPauseAndResume_ReportCompletion(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedTwoRevisions()
-		w.put(service.KindSaga, "hello.s2", sagaRecord(2, saga.Running, step("ready", "running", "")))
+		w.put(service.KindSaga.Name, "hello.s2", sagaRecord(2, saga.Running, step("ready", "running", "")))
 		paused, err := w.services.PauseService(w.ctx, &fairleadv1.PauseServiceRequest{Service: "hello"})
 		if err != nil {
 			t.Fatal(err)
@@ -224,7 +224,7 @@ func TestPauseAndResume_ReportCompletion(t *testing.T) {
 		p.readUntil("ready running")
 		held := sagaRecord(2, saga.Running, step("ready", "done", ""), step("routes", "", ""))
 		held.PauseReason = "paused before routes"
-		w.put(service.KindSaga, "hello.s2", held)
+		w.put(service.KindSaga.Name, "hello.s2", held)
 		p.readUntil("")
 		if p.result.Outcome != "done" || p.result.Reason != held.PauseReason {
 			t.Errorf("result = %v", p.result)
@@ -239,10 +239,10 @@ func TestPauseAndResume_ReportCompletion(t *testing.T) {
 			t.Fatal(err)
 		}
 		q := w.watchKind(resumed.Generation, "resume")
-		w.put(service.KindSaga, "hello.s2", sagaRecord(2, saga.Running, step("ready", "done", ""), step("routes", "running", "")))
+		w.put(service.KindSaga.Name, "hello.s2", sagaRecord(2, saga.Running, step("ready", "done", ""), step("routes", "running", "")))
 		q.readUntil("routes running")
-		w.put(service.KindSaga, "hello.s2", sagaRecord(2, saga.Done, step("ready", "done", ""), step("routes", "done", "")))
-		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", ObservedGeneration: resumed.Generation, Latest: "hello-00002"})
+		w.put(service.KindSaga.Name, "hello.s2", sagaRecord(2, saga.Done, step("ready", "done", ""), step("routes", "done", "")))
+		w.put(service.KindCatalog.Name, "hello", service.Catalog{Service: "hello", ObservedGeneration: resumed.Generation, Latest: "hello-00002"})
 		q.readUntil("")
 		if q.result.Outcome != "done" {
 			t.Errorf("result = %v", q.result)
@@ -261,10 +261,10 @@ func TestDeploy_WarnsWhenTrafficIsPinned(t *testing.T) {
 		if !strings.Contains(r.Message, "the new revision gets 0%") {
 			t.Errorf("message = %q", r.Message)
 		}
-		w.put(service.KindCatalog, "hello", service.Catalog{
+		w.put(service.KindCatalog.Name, "hello", service.Catalog{
 			Service: "hello", ObservedGeneration: 4, Latest: "hello-00003", Traffic: []service.TrafficShare{{Revision: "hello-00002", Percent: 100}},
 		})
-		w.put(service.KindSaga, "hello.s4", sagaRecord(4, saga.Done, step("finalize", "done", "")))
+		w.put(service.KindSaga.Name, "hello.s4", sagaRecord(4, saga.Done, step("finalize", "done", "")))
 		p := w.watch(4)
 		p.readUntil("")
 		want := "hello-00003 receives 0% because traffic is pinned (100% hello-00002); to send all traffic to the latest revision: fairlead traffic hello LATEST=100"
@@ -335,7 +335,7 @@ type afterSagaList struct {
 }
 
 func (s afterSagaList) List(ctx context.Context, q store.Query) ([]store.Document, uint64, error) {
-	if q.Kind == service.KindSaga {
+	if q.Kind == service.KindSaga.Name {
 		defer s.hook()
 	}
 	return s.Store.List(ctx, q)

@@ -50,9 +50,9 @@ func TestExplain_CombinesStoredAndObservedState(t *testing.T) {
 		wantError(t, err, errcode.NotFound, `" not found`)
 		w.seedTwoRevisions()
 		route := routetable.Route{Service: "hello", Hosts: []string{"hello.localhost"}, Splits: []routetable.Split{{Revision: "hello-00002", Percent: 100, Group: "hello-00002", Allowed: []string{"hello-00002"}}}}
-		table := w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", Current: route})
-		w.put(service.KindGateway, "gw-1", service.Gateway{Name: "gw-1"})
-		w.put(service.KindGateway, "gw-2", service.Gateway{Name: "gw-2"})
+		table := w.put(service.KindRoutes.Name, "hello", service.Routes{Service: "hello", Current: route})
+		w.put(service.KindGateway.Name, "gw-1", service.Gateway{Name: "gw-1"})
+		w.put(service.KindGateway.Name, "gw-2", service.Gateway{Name: "gw-2"})
 		g := w.gatewayAt("gw-1", table)
 		g.Persisted = g.Serving
 		w.gateways = []routing.GatewayState{g}
@@ -71,12 +71,12 @@ func TestExplain_CombinesStoredAndObservedState(t *testing.T) {
 func TestExplain_UnreadableOrOrphanedService(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedTwoRevisions()
-		if _, err := w.st.Apply(w.ctx, store.Transaction{ID: "broken", Writes: []store.Write{{Key: store.Key{Kind: service.KindCatalog, Name: "hello"}, Unconditional: true, Body: []byte(`{"traffic":7}`)}}}); err != nil {
+		if _, err := w.st.Apply(w.ctx, store.Transaction{ID: "broken", Writes: []store.Write{{Key: store.Key{Kind: service.KindCatalog.Name, Name: "hello"}, Unconditional: true, Body: []byte(`{"traffic":7}`)}}}); err != nil {
 			t.Fatal(err)
 		}
 		w.wantExplanation("hello", "NeedsOperator", "applied: UnreadableRecord")
 		w.gateways = []routing.GatewayState{{Name: "gw", SinceLastSeen: time.Second, Orphaned: []string{"lost"}, Rejected: map[string]string{"lost": routetable.ReasonOrphaned + "absent"}}}
-		w.put(service.KindGateway, "gw", service.Gateway{Name: "gw"})
+		w.put(service.KindGateway.Name, "gw", service.Gateway{Name: "gw"})
 		w.wantExplanation("lost", "OrphanedService map[gateway:gw service:lost]")
 	})
 }

@@ -28,7 +28,7 @@ func (a *serviceAPI) PromoteService(ctx context.Context, req *fairleadv1.Promote
 }
 
 func (a *serviceAPI) readRollout(ctx context.Context, name string) (*fairleadv1.Rollout, error) {
-	catalog, _, _, err := records.Get[service.Catalog](ctx, a.store, service.KindCatalog, name)
+	catalog, _, _, err := records.Get(ctx, a.store, service.KindCatalog, name)
 	return rolloutProto(a.leader, name, catalog), err
 }
 

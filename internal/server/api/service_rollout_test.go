@@ -12,8 +12,8 @@ import (
 func TestGetRollout_IsNeverOlderThanTheStore(t *testing.T) {
 	w := newFixture(t, memory.Open(memory.Options{}))
 	stored := service.Rollout{Revision: "hello-00003", Generation: 3, Phase: service.PhaseProgressing, Step: 1, Reason: service.ReasonShifting}
-	w.put(service.KindDesired, "hello", service.Desired{Service: "hello", Generation: 3})
-	w.put(service.KindCatalog, "hello", service.Catalog{
+	w.put(service.KindDesired.Name, "hello", service.Desired{Service: "hello", Generation: 3})
+	w.put(service.KindCatalog.Name, "hello", service.Catalog{
 		Service: "hello", Rollout: stored, Traffic: []service.TrafficShare{{Revision: "hello-00002", Percent: 75}, {Revision: "hello-00003", Percent: 25}},
 	})
 	for name, tc := range map[string]struct {

@@ -29,7 +29,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *fairleadv1.GetStatusReq
 	if err != nil {
 		return nil, err
 	}
-	catalog, _, _, err := records.Get[service.Catalog](ctx, a.store, service.KindCatalog, name)
+	catalog, _, _, err := records.Get(ctx, a.store, service.KindCatalog, name)
 	if err != nil {
 		return nil, err
 	}
@@ -59,7 +59,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *fairleadv1.GetStatusReq
 	if err != nil {
 		return nil, err
 	}
-	routes, routesVersion, _, err := records.Get[service.Routes](ctx, a.store, service.KindRoutes, name)
+	routes, routesVersion, _, err := records.Get(ctx, a.store, service.KindRoutes, name)
 	if err != nil {
 		return nil, err
 	}

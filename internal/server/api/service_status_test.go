@@ -33,14 +33,14 @@ func (w *fixture) gatewayAt(name string, sequence uint64) routing.GatewayState {
 func TestStatus_ReportsTrafficRoutesAndInstances(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", HostNames: []string{"shop.example.com"}})
-		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", ObservedGeneration: 1, Latest: "hello-00001", Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100, Tag: "blue", Group: "hello-00001"}}})
-		w.put(service.KindRevision, "hello-00001", service.Revision{Name: "hello-00001", Service: "hello", State: service.RevisionServing, Digest: "sha256:x", CreatedAt: time.Unix(7, 0)})
-		w.put(service.KindRevision, "hello-world-00001", service.Revision{Name: "hello-world-00001", Service: "hello-world"})
-		w.put(service.KindSaga, "hello.s1", sagaRecord(1, saga.Done, step("queue", "done", "")))
+		w.put(service.KindCatalog.Name, "hello", service.Catalog{Service: "hello", ObservedGeneration: 1, Latest: "hello-00001", Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100, Tag: "blue", Group: "hello-00001"}}})
+		w.put(service.KindRevision.Name, "hello-00001", service.Revision{Name: "hello-00001", Service: "hello", State: service.RevisionServing, Digest: "sha256:x", CreatedAt: time.Unix(7, 0)})
+		w.put(service.KindRevision.Name, "hello-world-00001", service.Revision{Name: "hello-world-00001", Service: "hello-world"})
+		w.put(service.KindSaga.Name, "hello.s1", sagaRecord(1, saga.Done, step("queue", "done", "")))
 		for _, g := range []string{"gw-a", "gw-b", "gw-c"} {
-			w.put(service.KindGateway, g, service.Gateway{Name: g})
+			w.put(service.KindGateway.Name, g, service.Gateway{Name: g})
 		}
-		seq := w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", Current: routetable.Route{Splits: []routetable.Split{{Revision: "hello-00001", Percent: 100, Group: "hello-00001"}}}})
+		seq := w.put(service.KindRoutes.Name, "hello", service.Routes{Service: "hello", Current: routetable.Route{Splits: []routetable.Split{{Revision: "hello-00001", Percent: 100, Group: "hello-00001"}}}})
 		w.gateways = []routing.GatewayState{w.gatewayAt("gw-a", seq+5), w.gatewayAt("gw-b", seq-1)}
 		w.hosts = []fleet.HostState{{Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Instances: []fleet.Instance{
 			{ID: "i1", Slot: "hello-00001.0", Service: "hello", Revision: "hello-00001", State: fleet.InstanceLive, Pid: 42, Restarts: 2},
@@ -76,8 +76,8 @@ func TestStatus_ReportsTrafficRoutesAndInstances(t *testing.T) {
 func TestStatus_GatewayOfOtherIncarnationIsBehind(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
-		w.put(service.KindGateway, "gw", service.Gateway{Name: "gw"})
-		seq := w.put(service.KindRoutes, "hello", service.Routes{Service: "hello"})
+		w.put(service.KindGateway.Name, "gw", service.Gateway{Name: "gw"})
+		seq := w.put(service.KindRoutes.Name, "hello", service.Routes{Service: "hello"})
 		g := w.gatewayAt("gw", seq+100)
 		g.Serving.Incarnation = "another"
 		w.gateways = []routing.GatewayState{g}
@@ -92,7 +92,7 @@ func TestStatus_ReportsErrorAndRetryTime(t *testing.T) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		r := sagaRecord(1, saga.Waiting, step("queue", "done", ""), step("install", "", ""))
 		r.Error, r.FailedStep, r.RetryAt, r.Attempt = "no such program", "install", time.Unix(9, 0), 2
-		w.put(service.KindSaga, "hello.s1", r)
+		w.put(service.KindSaga.Name, "hello.s1", r)
 		d := w.status().Deployment
 		if d.State != "waiting" || d.Step != "install" || d.Error != "no such program" || d.RetryAt.AsTime().Unix() != 9 || d.Attempt != 2 {
 			t.Errorf("got %v", d)
@@ -119,11 +119,11 @@ func TestListServices_ReportsRolloutState(t *testing.T) {
 			do   func()
 		}{
 			{"deploying", func() {}},
-			{"failed", func() { w.put(service.KindSaga, "hello.s1", sagaRecord(1, saga.Waiting)) }},
-			{"deploying", func() { w.put(service.KindSaga, "hello.s1", sagaRecord(1, saga.Running)) }},
+			{"failed", func() { w.put(service.KindSaga.Name, "hello.s1", sagaRecord(1, saga.Waiting)) }},
+			{"deploying", func() { w.put(service.KindSaga.Name, "hello.s1", sagaRecord(1, saga.Running)) }},
 			{"complete", func() {
-				w.put(service.KindSaga, "hello.s1", sagaRecord(1, saga.Done))
-				w.put(service.KindCatalog, "hello", service.Catalog{
+				w.put(service.KindSaga.Name, "hello.s1", sagaRecord(1, saga.Done))
+				w.put(service.KindCatalog.Name, "hello", service.Catalog{
 					Service: "hello", ObservedGeneration: 1, Traffic: []service.TrafficShare{{Revision: "hello-00002", Percent: 100}},
 				})
 			}},
@@ -133,12 +133,12 @@ func TestListServices_ReportsRolloutState(t *testing.T) {
 				}
 			}},
 			{"complete", func() {
-				w.put(service.KindCatalog, "hello", service.Catalog{
+				w.put(service.KindCatalog.Name, "hello", service.Catalog{
 					Service: "hello", ObservedGeneration: 2, Traffic: []service.TrafficShare{{Revision: "hello-00002", Percent: 100}},
 				})
 			}},
 			{"needs-operator", func() {
-				w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", ObservedGeneration: 2, NeedsOperator: "x"})
+				w.put(service.KindCatalog.Name, "hello", service.Catalog{Service: "hello", ObservedGeneration: 2, NeedsOperator: "x"})
 			}},
 		} {
 			c.do()
@@ -152,10 +152,10 @@ func TestListServices_ReportsRolloutState(t *testing.T) {
 func TestListServices_IgnoresOtherRevisionUID(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
-		w.put(service.KindRevision, "hello-00001", service.Revision{
+		w.put(service.KindRevision.Name, "hello-00001", service.Revision{
 			Name: "hello-00001", Service: "hello", Number: 1, UID: "now", Slots: []service.Slot{{ID: "s"}},
 		})
-		w.put(service.KindCatalog, "hello", service.Catalog{
+		w.put(service.KindCatalog.Name, "hello", service.Catalog{
 			Service: "hello", ObservedGeneration: 1, Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100}},
 		})
 		process := func(uid string) fleet.Instance {
@@ -180,8 +180,8 @@ func TestListServices_IgnoresOtherRevisionUID(t *testing.T) {
 func TestListEvents_ReturnsNewestInOrder(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", Template: &fairleadv1.Template{Command: []string{"x"}, Env: map[string]string{"A": "secret"}}})
-		w.put(event.KindEvent, "hello.1", event.Event{Service: "hello", At: time.Unix(1, 0), Kind: "step", Text: "first"})
-		w.put(event.KindEvent, "hello-b.1", event.Event{Service: "hello-b", At: time.Unix(1, 0), Kind: "step", Text: "another's"})
+		w.put(event.KindEvent.Name, "hello.1", event.Event{Service: "hello", At: time.Unix(1, 0), Kind: "step", Text: "first"})
+		w.put(event.KindEvent.Name, "hello-b.1", event.Event{Service: "hello-b", At: time.Unix(1, 0), Kind: "step", Text: "another's"})
 		r, err := w.services.ListEvents(w.ctx, &fairleadv1.ListEventsRequest{Service: "hello"})
 		if err != nil || len(r.Events) != 2 || r.Events[0].Text != "first" || r.Events[1].Reason != "ChangeRequested" ||
 			r.Events[1].Details["change"] != "deploy" || r.Events[1].Details["by"] != "ann" {
@@ -231,7 +231,7 @@ func TestStreamLogs_SendsEntries(t *testing.T) {
 func TestSnapshot_ExcludesServicesWithSamePrefix(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "web-2"})
-		w.put(service.KindRevision, "web-2-00001", service.Revision{Name: "web-2-00001", Service: "web-2"})
+		w.put(service.KindRevision.Name, "web-2-00001", service.Revision{Name: "web-2-00001", Service: "web-2"})
 		if s, _, err := w.api.services.state.Snapshot(w.ctx, "web"); err != nil || !s.Empty() {
 			t.Errorf("Snapshot = %+v, %v; want an empty one", s, err)
 		}

@@ -38,8 +38,8 @@ func TestVolumes_RefusesASecondWriter(t *testing.T) {
 	}
 	data, shared := mount{Name: "data", SubPath: "db"}, mount{Name: "data", SubPath: "db", Shared: true}
 	retired := func(w *fixture) error {
-		w.put(service.KindVolume, "lost", service.Volume{Host: "h1"})
-		w.put(service.KindHost, "h1", fleet.Host{Name: "h1", Retired: true})
+		w.put(service.KindVolume.Name, "lost", service.Volume{Host: "h1"})
+		w.put(service.KindHost.Name, "h1", fleet.Host{Name: "h1", Retired: true})
 		return nil
 	}
 	two := func(m *fairleadv1.DeployRequest) { m.Instances = 2 }
@@ -76,10 +76,10 @@ func TestVolumes_RefusesASecondWriter(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			w := newFixture(t, memory.Open(memory.Options{}))
 			w.mustDeploy(&fairleadv1.DeployRequest{Service: "db", Template: servicepb.TemplateProto(template(data))})
-			w.put(service.KindRevision, "db-00001", service.Revision{
+			w.put(service.KindRevision.Name, "db-00001", service.Revision{
 				Name: "db-00001", Service: "db", Number: 1, State: service.RevisionServing, Template: template(data),
 			})
-			w.put(service.KindCatalog, "db", service.Catalog{
+			w.put(service.KindCatalog.Name, "db", service.Catalog{
 				Service: "db", Latest: "db-00001", ObservedGeneration: 1, Traffic: []service.TrafficShare{{Revision: "db-00001", Percent: 100}},
 			})
 			if tc.first != nil {

@@ -59,12 +59,12 @@ func TestWatch_StreamsStepsThenResult(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		p := w.watch(1)
-		w.put(service.KindSaga, "hello.s1", sagaRecord(1, saga.Running, step("queue", "running", ""), step("install", "", "")))
+		w.put(service.KindSaga.Name, "hello.s1", sagaRecord(1, saga.Running, step("queue", "running", ""), step("install", "", "")))
 		p.readUntil("queue running")
-		w.put(service.KindSaga, "hello.s1", sagaRecord(1, saga.Running, step("queue", "done", "group hello-00001"), step("install", "running", "")))
+		w.put(service.KindSaga.Name, "hello.s1", sagaRecord(1, saga.Running, step("queue", "done", "group hello-00001"), step("install", "running", "")))
 		p.readUntil("install running")
-		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", ObservedGeneration: 1, Latest: "hello-00001", Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100}}})
-		w.put(service.KindSaga, "hello.s1", sagaRecord(1, saga.Done, step("queue", "done", "group hello-00001"), step("install", "done", "")))
+		w.put(service.KindCatalog.Name, "hello", service.Catalog{Service: "hello", ObservedGeneration: 1, Latest: "hello-00001", Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100}}})
+		w.put(service.KindSaga.Name, "hello.s1", sagaRecord(1, saga.Done, step("queue", "done", "group hello-00001"), step("install", "done", "")))
 		p.readUntil("")
 		want := "queue running |queue done group hello-00001|install running |install done "
 		if got := strings.Join(p.steps, "|"); got != want {
@@ -81,7 +81,7 @@ func TestWatch_ReportsFailureDetails(t *testing.T) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		r := sagaRecord(1, saga.Waiting, step("queue", "done", ""), step("ready", "failed", "exited"))
 		r.Error, r.FailedStep, r.LastLines, r.RetryAt = "exit status 3", "ready", []string{"no database"}, time.Unix(5000, 0)
-		w.put(service.KindSaga, "hello.s1", r)
+		w.put(service.KindSaga.Name, "hello.s1", r)
 		p := w.watch(1)
 		p.readUntil("")
 		e := p.result
@@ -95,10 +95,10 @@ func TestWatch_SupersededByDeploy(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		p := w.watch(1)
-		w.put(service.KindSaga, "hello.s1", sagaRecord(1, saga.Running, step("queue", "running", "")))
+		w.put(service.KindSaga.Name, "hello.s1", sagaRecord(1, saga.Running, step("queue", "running", "")))
 		p.readUntil("queue running")
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", ExpectedGeneration: 1, Template: &fairleadv1.Template{Command: []string{"other"}}})
-		w.put(service.KindSaga, "hello.s1", sagaRecord(1, saga.Superseded, step("queue", "failed", "superseded")))
+		w.put(service.KindSaga.Name, "hello.s1", sagaRecord(1, saga.Superseded, step("queue", "failed", "superseded")))
 		p.readUntil("")
 		if p.result.Outcome != "superseded" || !strings.Contains(p.result.Reason, "generation 2") || !strings.Contains(p.result.Reason, "ann") {
 			t.Errorf("result = %v", p.result)
@@ -110,12 +110,12 @@ func TestWatch_SupersededByDelete(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		p := w.watch(1)
-		w.put(service.KindSaga, "hello.s1", sagaRecord(1, saga.Running, step("queue", "running", "")))
+		w.put(service.KindSaga.Name, "hello.s1", sagaRecord(1, saga.Running, step("queue", "running", "")))
 		p.readUntil("queue running")
 		if _, err := w.delete("hello"); err != nil {
 			t.Fatal(err)
 		}
-		w.put(service.KindSaga, "hello.s1", sagaRecord(1, saga.Superseded, step("queue", "failed", "superseded")))
+		w.put(service.KindSaga.Name, "hello.s1", sagaRecord(1, saga.Superseded, step("queue", "failed", "superseded")))
 		p.readUntil("")
 		if p.result.Outcome != "superseded" || p.result.Reason != "superseded by the deletion of hello (generation 2), requested by ann" || p.result.Serving != "" {
 			t.Errorf("result = %v", p.result)
@@ -127,17 +127,17 @@ func TestWatch_ContinuesAcrossPause(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		p := w.watch(1)
-		w.put(service.KindSaga, "hello.s1", sagaRecord(1, saga.Running, step("ready", "running", "")))
+		w.put(service.KindSaga.Name, "hello.s1", sagaRecord(1, saga.Running, step("ready", "running", "")))
 		p.readUntil("ready running")
 		if _, err := w.services.PauseService(w.ctx, &fairleadv1.PauseServiceRequest{Service: "hello"}); err != nil {
 			t.Fatal(err)
 		}
 		paused := sagaRecord(1, saga.Running, step("ready", "done", ""), step("routes", "", ""))
 		paused.PauseReason = "paused by ann"
-		w.put(service.KindSaga, "hello.s1", paused)
+		w.put(service.KindSaga.Name, "hello.s1", paused)
 		p.readUntil("routes paused paused by ann")
-		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", ObservedGeneration: 1, Latest: "hello-00001"})
-		w.put(service.KindSaga, "hello.s1", sagaRecord(1, saga.Done, step("ready", "done", ""), step("routes", "done", "")))
+		w.put(service.KindCatalog.Name, "hello", service.Catalog{Service: "hello", ObservedGeneration: 1, Latest: "hello-00001"})
+		w.put(service.KindSaga.Name, "hello.s1", sagaRecord(1, saga.Done, step("ready", "done", ""), step("routes", "done", "")))
 		p.readUntil("")
 		if p.result.Outcome != "done" {
 			t.Errorf("result = %v; steps = %q", p.result, p.steps)
@@ -160,18 +160,18 @@ func TestWatch_UnstartedDeployIsSuperseded(t *testing.T) {
 func TestWatch_FinishedDeployIsNotSuperseded(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
-		w.put(service.KindSaga, "hello.s1", sagaRecord(1, saga.Done, step("queue", "done", "")))
-		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", ObservedGeneration: 1})
+		w.put(service.KindSaga.Name, "hello.s1", sagaRecord(1, saga.Done, step("queue", "done", "")))
+		w.put(service.KindCatalog.Name, "hello", service.Catalog{Service: "hello", ObservedGeneration: 1})
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", ExpectedGeneration: 1, Instances: 2})
 		for _, observed := range []int32{1, 2} {
-			w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", ObservedGeneration: observed})
+			w.put(service.KindCatalog.Name, "hello", service.Catalog{Service: "hello", ObservedGeneration: observed})
 			p := w.watch(1)
 			p.readUntil("")
 			if p.result.Outcome != "done" {
 				t.Errorf("result = %v with %d applied", p.result, observed)
 			}
 		}
-		w.erase(service.KindSaga, "hello.s1")
+		w.erase(service.KindSaga.Name, "hello.s1")
 		p := w.watch(1)
 		p.readUntil("")
 		if p.result.Outcome != "superseded" {
@@ -189,10 +189,10 @@ func TestWatch_DeleteFinishesWhenRecordIsGone(t *testing.T) {
 		p := w.watch(2)
 		r := sagaRecord(2, saga.Running, step("routes", "done", ""))
 		r.Kind = "delete"
-		w.put(service.KindSaga, "hello.s2", r)
+		w.put(service.KindSaga.Name, "hello.s2", r)
 		p.readUntil("routes done")
-		w.erase(service.KindSaga, "hello.s2")
-		w.erase(service.KindDesired, "hello")
+		w.erase(service.KindSaga.Name, "hello.s2")
+		w.erase(service.KindDesired.Name, "hello")
 		p.readUntil("")
 		if p.result.Outcome != "deleted" {
 			t.Errorf("result = %v", p.result)
@@ -214,10 +214,10 @@ func TestWatch_DeleteWaitsForHost(t *testing.T) {
 		p := w.watchKind(2, "delete")
 		r := sagaRecord(2, saga.Waiting, step("stop", "failed", "host h2 is unreachable"))
 		r.Kind = "delete"
-		w.put(service.KindSaga, "hello.s2", r)
+		w.put(service.KindSaga.Name, "hello.s2", r)
 		p.readUntil("stop waiting host h2 is unreachable; retrying automatically")
-		w.erase(service.KindSaga, "hello.s2")
-		w.erase(service.KindDesired, "hello")
+		w.erase(service.KindSaga.Name, "hello.s2")
+		w.erase(service.KindDesired.Name, "hello")
 		p.readUntil("")
 		if p.result.Outcome != "deleted" {
 			t.Errorf("result = %v", p.result)
@@ -234,10 +234,10 @@ func TestWatch_DeleteSupersededByDeploy(t *testing.T) {
 		p := w.watchKind(2, "delete")
 		r := sagaRecord(2, saga.Running, step("erase", "done", ""))
 		r.Kind = "delete"
-		w.put(service.KindSaga, "hello.s2", r)
+		w.put(service.KindSaga.Name, "hello.s2", r)
 		p.readUntil("erase done")
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", ExpectedGeneration: 2})
-		w.erase(service.KindSaga, "hello.s2")
+		w.erase(service.KindSaga.Name, "hello.s2")
 		p.readUntil("")
 		if p.result.Outcome != "superseded" {
 			t.Errorf("result = %v", p.result)
@@ -251,14 +251,14 @@ func TestWatch_IgnoresUnrelatedSagas(t *testing.T) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", ExpectedGeneration: 1, Instances: 2})
 		other := sagaRecord(2, saga.Failed, step("queue", "failed", ""))
 		other.Owner = "other"
-		w.put(service.KindSaga, "other.s0", other)
-		w.put(service.KindSaga, "hello.s1", sagaRecord(1, saga.Superseded, step("queue", "done", "old")))
+		w.put(service.KindSaga.Name, "other.s0", other)
+		w.put(service.KindSaga.Name, "hello.s1", sagaRecord(1, saga.Superseded, step("queue", "done", "old")))
 		collect := sagaRecord(2, saga.Done, step("collect", "done", ""))
 		collect.Kind = "collect"
-		w.put(service.KindSaga, "hello.s2", collect)
+		w.put(service.KindSaga.Name, "hello.s2", collect)
 		p := w.watch(2)
-		w.put(service.KindSaga, "hello.s3", sagaRecord(2, saga.Done, step("queue", "done", "new")))
-		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", ObservedGeneration: 2})
+		w.put(service.KindSaga.Name, "hello.s3", sagaRecord(2, saga.Done, step("queue", "done", "new")))
+		w.put(service.KindCatalog.Name, "hello", service.Catalog{Service: "hello", ObservedGeneration: 2})
 		p.readUntil("")
 		if got := strings.Join(p.steps, "|"); got != "queue done new" || p.result.Outcome != "done" {
 			t.Errorf("steps = %q, result = %v", got, p.result)
@@ -269,15 +269,15 @@ func TestWatch_IgnoresUnrelatedSagas(t *testing.T) {
 func TestWatch_ScaleIgnoresFailedDeploy(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
-		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100}}})
-		w.put(service.KindSaga, "hello.s1", sagaRecord(1, saga.Waiting, step("ready", "failed", "")))
+		w.put(service.KindCatalog.Name, "hello", service.Catalog{Service: "hello", Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100}}})
+		w.put(service.KindSaga.Name, "hello.s1", sagaRecord(1, saga.Waiting, step("ready", "failed", "")))
 		p := w.watchKind(1, "scale")
 		r := sagaRecord(1, saga.Running, step("place", "done", "3 instances"))
 		r.Kind = "scale"
-		w.put(service.KindSaga, "hello.s2", r)
+		w.put(service.KindSaga.Name, "hello.s2", r)
 		p.readUntil("place")
 		r.State = saga.Done
-		w.put(service.KindSaga, "hello.s2", r)
+		w.put(service.KindSaga.Name, "hello.s2", r)
 		p.readUntil("")
 		if got := strings.Join(p.steps, "|"); got != "place done 3 instances" || p.result.Outcome != "done" {
 			t.Errorf("steps = %q, result = %v", got, p.result)
@@ -288,7 +288,7 @@ func TestWatch_ScaleIgnoresFailedDeploy(t *testing.T) {
 func TestWatch_ScaleFailsIfNeverDeployed(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
-		w.put(service.KindSaga, "hello.s1", sagaRecord(1, saga.Waiting, step("ready", "failed", "")))
+		w.put(service.KindSaga.Name, "hello.s1", sagaRecord(1, saga.Waiting, step("ready", "failed", "")))
 		p := w.watchKind(1, "scale")
 		p.readUntil("")
 		if p.result.Outcome != "failed" {

@@ -67,7 +67,7 @@ func (s *Service) STSParameters(ctx context.Context, from netip.Addr) (*pb.GetST
 
 // stsParameters fails unless an IAM role is bound, so that other clusters never contact AWS.
 func (s *Service) stsParameters(ctx context.Context) (*pb.GetSTSParametersResponse, sts.HTTPClient, error) {
-	roles, _, err := s.enrollment.Store.List(ctx, store.Query{Kind: kindAccount, Prefix: awsKeyPrefix, Limit: 1})
+	roles, _, err := s.enrollment.Store.List(ctx, store.Query{Kind: kindAccount.Name, Prefix: awsKeyPrefix, Limit: 1})
 	if err != nil {
 		return nil, nil, err
 	}

@@ -14,15 +14,16 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/remote"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// Kinds of the documents that this package stores. Both are written in one transaction.
-const (
-	kindBinding = "binding"      // a binding, keyed by its name
-	kindAccount = "boundaccount" // a copy of the binding, keyed by account.key
+// Kinds of stored records.
+var (
+	kindBinding = kind.New[binding]("binding")      // by name
+	kindAccount = kind.New[binding]("boundaccount") // a copy of the binding, by account.key
 )
 
 const awsKeyPrefix = "aws."
@@ -132,14 +133,14 @@ func (s *Service) SetBinding(ctx context.Context, name string, spec *pb.BindingS
 		return "", err
 	}
 	st := s.enrollment.Store
-	old, version, exists, err := records.Get[binding](ctx, st, kindBinding, name)
+	old, version, exists, err := records.Get(ctx, st, kindBinding, name)
 	if err != nil {
 		return "", err
 	}
 	if exists && old.mapping == m && !s.isRevoked(old) {
 		return "unchanged", nil
 	}
-	holder, accountVersion, bound, err := records.Get[binding](ctx, st, kindAccount, m.Account.key())
+	holder, accountVersion, bound, err := records.Get(ctx, st, kindAccount, m.Account.key())
 	if err != nil {
 		return "", err
 	}
@@ -153,8 +154,8 @@ func (s *Service) SetBinding(ctx context.Context, name string, spec *pb.BindingS
 		}
 	}
 	b := binding{Name: name, ID: strings.ToLower(ulid.Make().String()), mapping: m, UpdatedBy: identity.PeerFromContext(ctx).ID.Name}
-	tx.Put(kindBinding, name, version, b)
-	tx.Put(kindAccount, m.Account.key(), accountVersion, b)
+	records.Put(&tx, kindBinding, name, version, b)
+	records.Put(&tx, kindAccount, m.Account.key(), accountVersion, b)
 	result := "created"
 	if exists {
 		result = "updated"
@@ -178,12 +179,12 @@ func (s *Service) SetBinding(ctx context.Context, name string, spec *pb.BindingS
 
 // releaseAccount returns the write that frees b's account. The check of b's version protects it.
 func (b binding) releaseAccount() store.Write {
-	return store.Write{Key: store.Key{Kind: kindAccount, Name: b.Account.key()}, Unconditional: true, Delete: true}
+	return store.Write{Key: store.Key{Kind: kindAccount.Name, Name: b.Account.key()}, Unconditional: true, Delete: true}
 }
 
 // DeleteBinding deletes a binding and revokes its certificates.
 func (s *Service) DeleteBinding(ctx context.Context, name string) error {
-	old, version, exists, err := records.Get[binding](ctx, s.enrollment.Store, kindBinding, name)
+	old, version, exists, err := records.Get(ctx, s.enrollment.Store, kindBinding, name)
 	if err != nil {
 		return err
 	}
@@ -209,7 +210,7 @@ func (s *Service) isRevoked(b binding) bool {
 }
 
 func (s *Service) bindingFor(ctx context.Context, a account) (binding, error) {
-	b, _, found, err := records.Get[binding](ctx, s.enrollment.Store, kindAccount, a.key())
+	b, _, found, err := records.Get(ctx, s.enrollment.Store, kindAccount, a.key())
 	if err == nil && (!found || s.isRevoked(b)) {
 		err = refuse(errcode.Forbidden, ReasonNotBound, "create one with `fairlead identity bind`", "%s has no binding", a)
 	}
@@ -218,7 +219,7 @@ func (s *Service) bindingFor(ctx context.Context, a account) (binding, error) {
 
 // ListBindings returns all bindings, with the faults that this replica has seen.
 func (s *Service) ListBindings(ctx context.Context) (out []*pb.Binding, _ error) {
-	all, err := records.List[binding](ctx, s.enrollment.Store, kindBinding, "")
+	all, err := records.List(ctx, s.enrollment.Store, kindBinding, "")
 	for _, b := range all {
 		m := &pb.Binding{Name: b.Name, Spec: b.spec(), UpdatedBy: b.UpdatedBy}
 		if fault := s.faultOf(ctx, b); fault != nil {
@@ -232,7 +233,7 @@ func (s *Service) ListBindings(ctx context.Context) (out []*pb.Binding, _ error)
 
 // BoundIdentities lists the services and callers that have a binding. The IDs have no trust domain.
 func (s *Service) BoundIdentities(ctx context.Context) (ids []identity.ID, _ error) {
-	all, err := records.List[binding](ctx, s.enrollment.Store, kindBinding, "")
+	all, err := records.List(ctx, s.enrollment.Store, kindBinding, "")
 	for _, b := range all {
 		if b.Identity != "" {
 			ids = append(ids, identity.ID{Role: b.Role, Name: b.Identity})
@@ -257,6 +258,6 @@ func (s *Service) faultOf(ctx context.Context, b binding) error {
 
 // IsBound reports whether a binding gives an account the identity of the named service.
 func IsBound(ctx context.Context, st store.Store, service string) (bool, error) {
-	bindings, err := records.List[binding](ctx, st, kindBinding, "")
+	bindings, err := records.List(ctx, st, kindBinding, "")
 	return slices.ContainsFunc(bindings, func(b binding) bool { return b.Role == identity.Service && b.Identity == service }), err
 }

@@ -14,15 +14,19 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
+// headKind holds the head of the chain of segments.
+var headKind = kind.New[head]("audit-chain")
+
 const (
-	headKind, headName = "audit-chain", "head"
-	defaultRetention   = (5*365 + 2) * 24 * time.Hour
-	bucketTimeout      = 20 * time.Second // for one segment or one directory
-	storePage          = 1000
+	headName         = "head"
+	defaultRetention = (5*365 + 2) * 24 * time.Hour
+	bucketTimeout    = 20 * time.Second // for one segment or one directory
+	storePage        = 1000
 )
 
 // Config configures a Log. Store and Bucket are required.
@@ -70,7 +74,7 @@ type resumption struct {
 }
 
 func readHead(ctx context.Context, s store.Store) (head, error) {
-	h, version, _, err := records.Get[head](ctx, s, headKind, headName)
+	h, version, _, err := records.Get(ctx, s, headKind, headName)
 	h.version = version
 	return h, err
 }
@@ -78,7 +82,7 @@ func readHead(ctx context.Context, s store.Store) (head, error) {
 // scanStore passes the unsealed records whose names sort after the given one to visit, in pages.
 func scanStore(ctx context.Context, s store.Store, after string, visit func([]store.Document)) error {
 	for {
-		docs, _, err := s.List(ctx, store.Query{Kind: audit.Kind, After: after, Limit: storePage})
+		docs, _, err := s.List(ctx, store.Query{Kind: audit.Kind.Name, After: after, Limit: storePage})
 		if err != nil {
 			return err
 		}

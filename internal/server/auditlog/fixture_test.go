@@ -14,10 +14,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -51,7 +51,7 @@ func (f *fixture) restart() {
 	f.Log = New(Config{Store: st, Bucket: f.bucket})
 	ctx, cancel := context.WithCancel(f.t.Context())
 	var running sync.WaitGroup
-	running.Go(func() { leader.New(leader.Config{Store: st, ExclusiveStore: true}).Run(ctx, f.Task()) })
+	running.Go(func() { leader.New(leader.Config{Store: st, ExclusiveStore: true}).Run(ctx, f) })
 	f.stop = func() { cancel(); running.Wait() }
 	synctest.Wait()
 }
@@ -76,7 +76,7 @@ func (f *fixture) add(services ...string) {
 		object := fmt.Sprint(service, len(f.added))
 		ctx, end := f.cfg.Recorder.Begin(f.t.Context(), audit.Record{Actor: "user/" + service + "-owner", Service: service, Object: object}, false)
 		var tx records.Tx
-		tx.Put("thing", object, 0, 1)
+		records.Put(&tx, "thing", object, 0, 1)
 		f.check(tx.Commit(ctx, f.cfg.Store))
 		end(nil)
 		f.added = slices.Insert(f.added, 0, object)
@@ -135,7 +135,7 @@ type hookedStore struct {
 }
 
 func (s hookedStore) Apply(ctx context.Context, txn store.Transaction) (result store.Result, err error) {
-	if len(txn.Writes) == 0 || txn.Writes[0].Kind != headKind {
+	if len(txn.Writes) == 0 || txn.Writes[0].Kind != headKind.Name {
 		return s.Store.Apply(ctx, txn)
 	}
 	err = s.f.write(func() (err error) { result, err = s.Store.Apply(ctx, txn); return err })

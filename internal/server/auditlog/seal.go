@@ -13,18 +13,18 @@ import (
 	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
-	"github.com/fairlead-platform/fairlead/internal/platform/watchcache"
 )
 
 const (
@@ -61,10 +61,11 @@ func newSealer(cfg Config) *Sealer {
 	}
 }
 
-// Task returns the leader's task.
-func (s *Sealer) Task() leader.Task {
-	return leader.Task{Index: func(*leader.Term) watchcache.Index { return s.backlog }, Run: s.run}
-}
+// Index implements [leader.Indexer].
+func (s *Sealer) Index(*leader.Term) table.Index { return s.backlog }
+
+// Lead implements [leader.Component].
+func (s *Sealer) Lead(t *leader.Term) { leader.Func(s.run).Lead(t) }
 
 func (s *Sealer) run(ctx context.Context, term *leader.Term) {
 	s.setStatus(true, time.Time{}, nil)
@@ -184,7 +185,7 @@ func (s *Sealer) seal(ctx context.Context, term *leader.Term) error {
 	if err != nil {
 		return err
 	}
-	docs, _, err := s.cfg.Store.List(ctx, store.Query{Kind: audit.Kind, Limit: maxSegmentRecords})
+	docs, _, err := s.cfg.Store.List(ctx, store.Query{Kind: audit.Kind.Name, Limit: maxSegmentRecords})
 	if err != nil || len(docs) == 0 {
 		return err
 	}
@@ -232,9 +233,9 @@ func (s *Sealer) writeUnwritten(ctx context.Context, term *leader.Term) (head, e
 func commitHead(ctx context.Context, term *leader.Term, version uint64, next head, docs []store.Document) error {
 	var tx records.Tx
 	tx.Essential = true // sealing frees space
-	tx.Put(headKind, headName, version, next)
+	records.Put(&tx, headKind, headName, version, next)
 	for _, d := range docs {
-		tx.Delete(d.Kind, d.Name, d.Version)
+		tx.DeleteDocument(d)
 	}
 	sequence, err := term.Apply(ctx, tx.Transaction)
 	if err != nil {
@@ -296,7 +297,7 @@ func (b *backlog) Load(docs []store.Document, _ uint64) {
 	defer b.mu.Unlock()
 	b.names = map[string]struct{}{}
 	for _, d := range docs {
-		if d.Kind == audit.Kind {
+		if d.Kind == audit.Kind.Name {
 			b.names[d.Name] = struct{}{}
 		}
 	}
@@ -308,7 +309,7 @@ func (b *backlog) Apply(c store.Commit) {
 	defer b.mu.Unlock()
 	for _, change := range c.Changes {
 		switch {
-		case change.Kind != audit.Kind:
+		case change.Kind != audit.Kind.Name:
 		case change.Deleted:
 			delete(b.names, change.Name)
 		default:

@@ -25,15 +25,18 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/keyring"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
 	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
 )
 
+// kindBackup holds the times of the latest backups.
+var kindBackup = kind.New[record]("backup")
+
 // The store records the latest backup that was started, confirmed and restored.
 const (
-	kind          = "backup"
 	nameStarted   = "started"
 	nameConfirmed = "confirmed"
 	nameRestored  = "restored"
@@ -164,7 +167,7 @@ func (s *Source) Confirm(ctx context.Context, id string) error {
 // put writes a record even if the disk is full, when a backup is most likely to be needed.
 func put(ctx context.Context, s store.Store, name string, r record) error {
 	tx := records.Tx{Transaction: store.Transaction{Essential: true}}
-	tx.Put(kind, name, 0, r)
+	records.Put(&tx, kindBackup, name, 0, r)
 	tx.Writes[0].Unconditional = true
 	return tx.Commit(ctx, s)
 }
@@ -178,7 +181,7 @@ func (s *Source) Collector() prometheus.Collector {
 	}, func() float64 {
 		ctx, cancel := context.WithTimeout(context.Background(), metricTimeout)
 		defer cancel()
-		r, _, _, _ := records.Get[record](ctx, s.Store, kind, nameConfirmed)
+		r, _, _, _ := records.Get(ctx, s.Store, kindBackup, nameConfirmed)
 		if id, err := ulid.ParseStrict(r.ID); err == nil {
 			s.lastSuccess.Store(id.Timestamp().Unix())
 		}

@@ -16,6 +16,7 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -26,7 +27,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity/sharedca"
 	"github.com/fairlead-platform/fairlead/internal/platform/keyring"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/sqlite"
@@ -89,7 +89,7 @@ func create(t *testing.T, s *Source) *backupfile.File {
 
 func write(t *testing.T, s store.Store, kind, name string, value any) uint64 {
 	var tx records.Tx
-	tx.Put(kind, name, 0, value)
+	records.Put(&tx, kind, name, 0, value)
 	check(tx.Commit(t.Context(), s))
 	return tx.Sequence
 }
@@ -103,9 +103,9 @@ func TestBackup_RebuildsRegion(t *testing.T) {
 	ctx := t.Context()
 	old, _ := dataDir(t.TempDir()).open(t, "eu")
 	version := write(t, old.Store, "future-kind", "x", "value")
-	write(t, old.Store, leader.Kind, "epoch", map[string]int{"number": 7})
+	write(t, old.Store, leader.Kind.Name, "epoch", map[string]int{"number": 7})
 	for _, program := range []string{"used", "lost"} {
-		write(t, old.Store, service.KindRevision, program, service.Revision{Template: service.Template{Source: digestOf(program)}})
+		write(t, old.Store, service.KindRevision.Name, program, service.Revision{Template: service.Template{Source: digestOf(program)}})
 	}
 	blobs := map[string]string{artifact.BlobName(digestOf("used")): "used", "audit/1": "segment", artifact.BlobName(digestOf("unused")): "unused"}
 	for name, content := range blobs {
@@ -131,10 +131,10 @@ func TestBackup_RebuildsRegion(t *testing.T) {
 	if got := must(s.Bucket.List(ctx, "", "")); len(got) != 2 {
 		t.Errorf("bucket = %v, want the used artifact and the segment", got)
 	}
-	if epoch, _, _, _ := records.Get[struct{ Number int }](ctx, s.Store, leader.Kind, "epoch"); epoch.Number != 1007 {
+	if epoch, _, _, _ := records.Get(ctx, s.Store, leader.Kind, "epoch"); epoch.Number != 1007 {
 		t.Errorf("epoch = %d, want 1007", epoch.Number)
 	}
-	if log := must(records.List[audit.Record](ctx, s.Store, audit.Kind, "")); len(log) != 1 || log[0].Action != "RestoreBackup" || log[0].Actor != "operator/ann" {
+	if log := must(records.List(ctx, s.Store, audit.Kind, "")); len(log) != 1 || log[0].Action != "RestoreBackup" || log[0].Actor != "operator/ann" {
 		t.Errorf("audit records = %+v", log)
 	}
 }
@@ -148,7 +148,7 @@ func TestCreate_IsAuditedBeforeAnythingIsSent(t *testing.T) {
 	s, _ := dataDir(t.TempDir()).open(t, "eu")
 	ctx, _ := audit.NewRecorder(s.Store, nil).Begin(t.Context(), audit.Record{Action: "CreateBackup"}, true)
 	check(s.Create(ctx, writerFunc(func(p []byte) (int, error) {
-		if len(must(records.List[audit.Record](ctx, s.Store, audit.Kind, ""))) != 1 {
+		if len(must(records.List(ctx, s.Store, audit.Kind, ""))) != 1 {
 			return 0, errors.New("data was sent before the call was recorded")
 		}
 		return len(p), nil
@@ -244,7 +244,7 @@ func TestCorruptArtifact_FailsBackupAndIsRestored(t *testing.T) {
 	t.Parallel()
 	ctx, d, digest := t.Context(), dataDir(t.TempDir()), digestOf("program")
 	s, stop := d.open(t, "eu")
-	write(t, s.Store, service.KindRevision, "web-00001", service.Revision{Template: service.Template{Source: digest}})
+	write(t, s.Store, service.KindRevision.Name, "web-00001", service.Revision{Template: service.Template{Source: digest}})
 	must(s.Bucket.Put(ctx, artifact.BlobName(digest), strings.NewReader("program"), true))
 	file := create(t, s)
 	must(s.Bucket.Put(ctx, artifact.BlobName(digest), strings.NewReader("damaged"), false))
@@ -286,13 +286,13 @@ func TestRestore_KeepsLaterUserNumbersReserved(t *testing.T) {
 	t.Parallel()
 	d := dataDir(t.TempDir())
 	s, stop := d.open(t, "eu")
-	write(t, s.Store, service.KindUserNumber, service.UserNumberCluster, map[string]string{"ID": "a"})
+	write(t, s.Store, service.KindUserNumber.Name, service.UserNumberCluster, map[string]string{"ID": "a"})
 	file := create(t, s)
-	write(t, s.Store, service.KindUserNumber, "7", map[string]string{"workload": "pay"})
+	write(t, s.Store, service.KindUserNumber.Name, "7", map[string]string{"workload": "pay"})
 	stop()
 	check(d.restore(t, file, replace))
 	s, _ = d.open(t, "eu")
-	if _, err := s.Store.Get(t.Context(), store.Key{Kind: service.KindUserNumber, Name: "7"}); err != nil {
+	if _, err := s.Store.Get(t.Context(), store.Key{Kind: service.KindUserNumber.Name, Name: "7"}); err != nil {
 		t.Errorf("a number that was allocated after the backup: %v", err)
 	}
 }

@@ -18,6 +18,7 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
@@ -29,7 +30,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity/sharedca"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -98,7 +98,7 @@ func Verify(ctx context.Context, file *backupfile.File) (_ *Restore, err error) 
 	r.Summary, err = file.Read(ctx, backupfile.Visitor{
 		Document: func(d backupfile.Document) error {
 			key, body := store.Key{Kind: d.Kind, Name: d.Name}, []byte(d.Body)
-			if d.Kind == service.KindUserNumber && len(r.numbers) <= service.UserNumbers {
+			if d.Kind == service.KindUserNumber.Name && len(r.numbers) <= service.UserNumbers {
 				r.numbers[d.Name] = sha256.Sum256(body)
 			}
 			if key.Validate() != nil || len(body) > store.MaxBodyBytes {
@@ -109,7 +109,7 @@ func Verify(ctx context.Context, file *backupfile.File) (_ *Restore, err error) 
 				return nil
 			}
 			r.highestSecretVersion = max(r.highestSecretVersion, secret.HighestVersion(store.Document{Key: key, Body: body}))
-			if work.add(store.Document{Key: key, Body: body}); d.Kind != leader.Kind {
+			if work.add(store.Document{Key: key, Body: body}); d.Kind != leader.Kind.Name {
 				return nil
 			}
 			if stagedBytes += store.MaxNameBytes + len(body); stagedBytes > maxStagedBytes {
@@ -180,7 +180,7 @@ func (r *Restore) checkSecretKey(path string) error {
 // committed reports whether a restore of this backup was interrupted after it had replaced the store.
 func (r *Restore) committed(ctx context.Context, t Target) bool {
 	marker, _ := os.ReadFile(t.MarkerFile)
-	doc, err := t.Store.Get(ctx, store.Key{Kind: kind, Name: nameRestored})
+	doc, err := t.Store.Get(ctx, store.Key{Kind: kindBackup.Name, Name: nameRestored})
 	var restored record
 	return err == nil && bytes.Equal(doc.Body, marker) && json.Unmarshal(marker, &restored) == nil && restored.ID == r.ID
 }
@@ -279,8 +279,7 @@ func (r *Restore) stage(ctx context.Context, t Target, attempt record) error {
 		return err
 	}
 	var lost records.Tx
-	lost.Put(service.KindRestore, service.RestoreName, 0, service.LostPeriod{From: r.ID, To: ulid.Make().String(), Jobs: r.lostJobs(ctx, t)})
-	lost.Writes[0].Unconditional = true
+	records.Overwrite(&lost, service.KindRestore, service.RestoreName, service.LostPeriod{From: r.ID, To: ulid.Make().String(), Jobs: r.lostJobs(ctx, t)})
 	lost.Add(r.lostUserNumbers(ctx, t)...)
 	if err := lost.Commit(ctx, r.Staged); err != nil {
 		return err
@@ -317,19 +316,19 @@ func replacedNames(ctx context.Context, t Target, kind string) []string {
 
 // lostJobs returns the jobs that only the store that is being replaced has. An idle job leaves no other trace.
 func (r *Restore) lostJobs(ctx context.Context, t Target) []string {
-	return slices.DeleteFunc(replacedNames(ctx, t, job.KindJob), func(name string) bool { return r.jobNames[name] })
+	return slices.DeleteFunc(replacedNames(ctx, t, job.KindJob.Name), func(name string) bool { return r.jobNames[name] })
 }
 
 // lostUserNumbers returns the writes that keep the user IDs allocated since the backup from other workloads.
 func (r *Restore) lostUserNumbers(ctx context.Context, t Target) (writes []store.Write) {
-	for _, name := range replacedNames(ctx, t, service.KindUserNumber) {
-		d, err := t.Store.Get(ctx, store.Key{Kind: service.KindUserNumber, Name: name})
+	for _, name := range replacedNames(ctx, t, service.KindUserNumber.Name) {
+		d, err := t.Store.Get(ctx, store.Key{Kind: service.KindUserNumber.Name, Name: name})
 		inBackup, found := r.numbers[name]
 		if found && name == service.UserNumberCluster && inBackup != sha256.Sum256(d.Body) {
 			return nil // another cluster is being replaced
 		}
 		if err == nil && !found && json.Valid(d.Body) {
-			writes = append(writes, store.Write{Key: store.Key{Kind: service.KindUserNumber, Name: name}, Unconditional: true, Body: d.Body})
+			writes = append(writes, store.Write{Key: store.Key{Kind: service.KindUserNumber.Name, Name: name}, Unconditional: true, Body: d.Body})
 		}
 	}
 	return writes

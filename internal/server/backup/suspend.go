@@ -26,18 +26,18 @@ type suspender struct {
 
 func (s *suspender) add(d store.Document) {
 	switch d.Kind {
-	case job.KindJob:
+	case job.KindJob.Name:
 		s.jobNames[d.Name] = true
 		var j job.Job
 		if json.Unmarshal(d.Body, &j) == nil && !j.Deleted && j.Spec.Schedule.Cron != "" && (!j.Spec.Schedule.Suspended || j.SuspendedByRestore) {
 			s.jobs = append(s.jobs, j)
 		}
-	case job.KindStatus:
+	case job.KindStatus.Name:
 		var status job.Status
 		if json.Unmarshal(d.Body, &status) == nil {
 			s.statuses[d.Name] = status
 		}
-	case job.KindRun:
+	case job.KindRun.Name:
 		var r job.Run
 		if json.Unmarshal(d.Body, &r) == nil && r.Open() {
 			s.runs = append(s.runs, r)
@@ -62,12 +62,12 @@ func (s *suspender) suspend(now time.Time) (changed []store.Document, work []bac
 		work = append(work, backupfile.SuspendedWork{Kind: backupfile.SuspendedSchedule, Name: j.Name, Count: len(due)})
 		spec := j.Spec
 		spec.Schedule.Suspended, j.SuspendedByRestore = true, true
-		replace(job.KindJob, j.Name, j.WithSpec(spec, service.Author{By: "restore", At: now}))
+		replace(job.KindJob.Name, j.Name, j.WithSpec(spec, service.Author{By: "restore", At: now}))
 	}
 	for _, r := range s.runs {
 		work = append(work, backupfile.SuspendedWork{Kind: backupfile.SuspendedRun, Name: r.Name, Count: r.Spec.Tasks})
 		r.Suspended = true
-		replace(job.KindRun, r.Key(), r)
+		replace(job.KindRun.Name, r.Key(), r)
 	}
 	slices.SortFunc(work, func(a, b backupfile.SuspendedWork) int {
 		return cmp.Or(cmp.Compare(b.Kind, a.Kind), cmp.Compare(a.Name, b.Name))

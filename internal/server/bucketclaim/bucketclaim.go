@@ -15,10 +15,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
+
+// kindClaim holds the cluster's claim on its bucket.
+var kindClaim = kind.InCluster[record]()
 
 const (
 	recordName     = "bucket"
@@ -60,7 +63,7 @@ func CheckLocation(ctx context.Context, c Config) error {
 }
 
 func (c Config) readRecord(ctx context.Context) (record, uint64, error) {
-	r, version, _, err := records.Get[record](ctx, c.Store, leader.Kind, recordName)
+	r, version, _, err := records.Get(ctx, c.Store, kindClaim, recordName)
 	if err == nil && r.Location != "" && r.Location != c.Location && !c.Replace {
 		err = errcode.New(errcode.Invalid, "set --bucket to "+r.Location+"; to change the bucket, stop all replicas and start one with --new-bucket",
 			"cannot use %s: this cluster's bucket is %s", cmp.Or(c.Location, "a directory as the bucket"), r.Location)
@@ -70,7 +73,7 @@ func (c Config) readRecord(ctx context.Context) (record, uint64, error) {
 
 func (c Config) writeRecord(ctx context.Context, r record, version uint64) error {
 	var tx records.Tx
-	tx.Put(leader.Kind, recordName, version, r)
+	records.Put(&tx, kindClaim, recordName, version, r)
 	return tx.Commit(audit.Detach(ctx), c.Store)
 }
 

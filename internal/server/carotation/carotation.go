@@ -16,15 +16,21 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/keyring"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
+// Kinds of stored records.
+var (
+	kindReplica = kind.New[replicaRecord]("careplica") // by replica; only during a rotation
+	kindRoots   = kind.New[rootsRecord]("caroots")     // one record
+)
+
 const (
-	kindRoots, nameRoots = "caroots", "current"
-	kindReplica          = "careplica" // by replica name; exists only during a rotation
+	nameRoots = "current"
 
 	pollInterval = time.Second
 	storeTimeout = 10 * time.Second
@@ -48,7 +54,7 @@ type rootsRecord struct {
 	Sealed  []byte `json:"sealed"` // the encrypted result of identity.CA.EncodeRoots
 }
 
-var sealContext = []byte(kindRoots)
+var sealContext = []byte(kindRoots.Name)
 
 // Manager rotates the CA of one replica. It is safe for concurrent use. Only [Manager.Sync] and
 // [Manager.Discard] may be called before all fields are set.
@@ -82,7 +88,7 @@ func (m *Manager) Sync(ctx context.Context) error {
 
 // sync is like Sync, and also returns the record and its version in the store.
 func (m *Manager) sync(ctx context.Context) (rootsRecord, uint64, error) {
-	rec, version, _, err := records.Get[rootsRecord](ctx, m.Store, kindRoots, nameRoots)
+	rec, version, _, err := records.Get(ctx, m.Store, kindRoots, nameRoots)
 	if err != nil || rec.Origin != m.CA.Origin() || rec.Version <= m.CA.Roots().Version {
 		return rec, version, err
 	}
@@ -109,7 +115,7 @@ func (m *Manager) adopt(roots *identity.Roots) error {
 // Discard deletes the stored state, so that this replica's CA directory replaces it.
 func (m *Manager) Discard(ctx context.Context) error {
 	var tx records.Tx
-	tx.Add(store.Write{Key: store.Key{Kind: kindRoots, Name: nameRoots}, Unconditional: true, Delete: true})
+	tx.Add(store.Write{Key: store.Key{Kind: kindRoots.Name, Name: nameRoots}, Unconditional: true, Delete: true})
 	return tx.Commit(ctx, m.Store)
 }
 
@@ -123,7 +129,7 @@ func (m *Manager) save(ctx context.Context, roots *identity.Roots, version uint6
 		return err
 	}
 	tx := records.Tx{Transaction: store.Transaction{Essential: true}}
-	tx.Put(kindRoots, nameRoots, version, rootsRecord{Origin: m.CA.Origin(), Version: roots.Version, Sealed: sealed})
+	records.Put(&tx, kindRoots, nameRoots, version, rootsRecord{Origin: m.CA.Origin(), Version: roots.Version, Sealed: sealed})
 	return tx.Commit(ctx, m.Store)
 }
 

@@ -235,7 +235,7 @@ func TestRotation_SurvivesLossOfStoreOrKey(t *testing.T) {
 		c.rotate(a)
 		c.run(maxDistribution, a)
 		c.check(a.Retire(c.Context(), false))
-		doc, err := c.store.Get(c.Context(), store.Key{Kind: kindRoots, Name: nameRoots})
+		doc, err := c.store.Get(c.Context(), store.Key{Kind: kindRoots.Name, Name: nameRoots})
 		c.check(err)
 		sealed, _ := base64.StdEncoding.DecodeString(strings.Split(string(doc.Body), `"`)[9])
 		if len(sealed) == 0 || bytes.Contains(slices.Concat(sealed, doc.Body), []byte("PRIVATE KEY")) {

@@ -162,7 +162,7 @@ func (p *poller) report(ctx context.Context, cause error) error {
 	rec.At = time.Now()
 	body, _ := json.Marshal(rec) // cannot fail
 	tx := records.Tx{Transaction: store.Transaction{Essential: true}}
-	tx.Add(store.Write{Key: store.Key{Kind: kindReplica, Name: p.Replica}, Unconditional: true, Body: body})
+	tx.Add(store.Write{Key: store.Key{Kind: kindReplica.Name, Name: p.Replica}, Unconditional: true, Body: body})
 	if err := tx.Commit(ctx, p.Store); err != nil {
 		return err
 	}
@@ -172,7 +172,7 @@ func (p *poller) report(ctx context.Context, cause error) error {
 
 // reportedDependents returns the replicas that are behind, and the clients that replicas report.
 func (m *Manager) reportedDependents(ctx context.Context, roots *identity.Roots) (out []Dependent, _ error) {
-	replicas, err := records.List[replicaRecord](ctx, m.Store, kindReplica, "")
+	replicas, err := records.List(ctx, m.Store, kindReplica, "")
 	for _, r := range replicas {
 		// A replica stops reporting when it has applied the retirement, so only an error counts then.
 		if r.Version < roots.Version && time.Since(r.At).Abs() < replicaTimeout && (roots.Phase() != identity.Stable || r.Error != "") {
@@ -189,7 +189,7 @@ func (m *Manager) reportedDependents(ctx context.Context, roots *identity.Roots)
 }
 
 func (m *Manager) deleteStaleReplicas(ctx context.Context) error {
-	docs, _, err := m.Store.List(ctx, store.Query{Kind: kindReplica})
+	docs, _, err := m.Store.List(ctx, store.Query{Kind: kindReplica.Name})
 	if err != nil {
 		return err
 	}
@@ -197,7 +197,7 @@ func (m *Manager) deleteStaleReplicas(ctx context.Context) error {
 	for _, d := range docs {
 		var r replicaRecord
 		if json.Unmarshal(d.Body, &r) != nil || time.Since(r.At).Abs() > replicaTimeout {
-			tx.Delete(d.Kind, d.Name, d.Version)
+			tx.DeleteDocument(d)
 		}
 	}
 	return ignoreConflict(tx.Commit(ctx, m.Store))

@@ -166,7 +166,7 @@ func (m *Manager) Set(ctx context.Context, mode authz.Mode, force bool) error {
 		version = s.version
 	}
 	var tx records.Tx
-	tx.Put(authz.KindMode, authz.ModeRecordName, version, authz.ModeRecord{Mode: mode})
+	records.Put(&tx, authz.KindMode, authz.ModeRecordName, version, authz.ModeRecord{Mode: mode})
 	if current == authz.Allow { // before the commit, so that no use under the new mode is lost
 		m.Observer.Restart()
 	}

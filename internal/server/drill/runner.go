@@ -19,8 +19,12 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
+
+// Kind holds the results of outage drills, by ULID.
+var Kind = kind.Define(kind.Of[json.RawMessage]{Name: "drill", Uncached: true})
 
 // storeTimeout limits the time spent writing a drill's result to the store.
 const storeTimeout = 2 * time.Second
@@ -281,8 +285,8 @@ func (rn *Runner) saveDrill(ctx context.Context, x *Drill, startedAt time.Time) 
 	if err != nil {
 		return fmt.Errorf("cannot encode a drill: %w", err)
 	}
-	writes := []store.Write{{Key: store.Key{Kind: service.KindDrill, Name: x.ID}, Unconditional: true, Body: body}}
-	docs, _, err := rn.cfg.Store.List(ctx, store.Query{Kind: service.KindDrill})
+	writes := []store.Write{{Key: store.Key{Kind: Kind.Name, Name: x.ID}, Unconditional: true, Body: body}}
+	docs, _, err := rn.cfg.Store.List(ctx, store.Query{Kind: Kind.Name})
 	if err != nil {
 		return err
 	}
@@ -300,12 +304,12 @@ func (rn *Runner) recordEvents(ctx context.Context, x *Drill, v Result) {
 	for _, violation := range v.Violations {
 		a.Message += " " + violation.Message
 	}
-	docs, _, err := rn.cfg.Store.List(ctx, store.Query{Kind: service.KindDesired})
+	docs, _, err := rn.cfg.Store.List(ctx, store.Query{Kind: service.KindDesired.Name})
 	var writes []store.Write
 	for _, doc := range docs {
 		body, merr := json.Marshal(event.Event{Service: doc.Key.Name, At: time.Now().UTC(), Kind: "drill"}.WithAlert(a))
 		err = errors.Join(err, merr)
-		writes = append(writes, store.Write{Key: store.Key{Kind: event.KindEvent, Name: doc.Key.Name + "." + ulid.Make().String()}, Unconditional: true, Body: body})
+		writes = append(writes, store.Write{Key: store.Key{Kind: event.KindEvent.Name, Name: doc.Key.Name + "." + ulid.Make().String()}, Unconditional: true, Body: body})
 	}
 	if err == nil && len(writes) > 0 {
 		_, err = rn.cfg.Store.Apply(ctx, store.Transaction{ID: ulid.Make().String(), Writes: writes})

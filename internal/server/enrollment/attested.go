@@ -6,7 +6,6 @@ import (
 	"errors"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -56,7 +55,7 @@ func (s *Service) IssueAttested(ctx context.Context, g Grant) ([]byte, error) {
 // claimForOwner reserves a name for a workload, unless a join token or another workload has used it.
 func (s *Service) claimForOwner(ctx context.Context, g Grant, caVersion uint64) error {
 	key := issuedRecordKey(g.Role, g.Name)
-	rec, version, found, err := records.Get[IssuedIdentity](ctx, s.Store, key.Kind, key.Name)
+	rec, version, found, err := records.Get(ctx, s.Store, KindIdentity, key.Name)
 	if err == nil && !found {
 		err = s.checkNameUnused(ctx, g.Role, g.Name)
 	}
@@ -67,7 +66,7 @@ func (s *Service) claimForOwner(ctx context.Context, g Grant, caVersion uint64) 
 		return err
 	}
 	var tx records.Tx
-	tx.Put(key.Kind, key.Name, version, IssuedIdentity{Role: g.Role, Name: g.Name, At: s.Now(), By: "attestation", Owner: g.Owner, Count: 1, CAVersion: caVersion})
+	records.Put(&tx, KindIdentity, key.Name, version, IssuedIdentity{Role: g.Role, Name: g.Name, At: s.Now(), By: "attestation", Owner: g.Owner, Count: 1, CAVersion: caVersion})
 	return tx.Commit(ctx, s.Store)
 }
 
@@ -80,7 +79,7 @@ func (s *Service) Reserve(ctx context.Context, tx *records.Tx, role identity.Rol
 	key := issuedRecordKey(role, name)
 	_, err := s.Store.Get(ctx, key)
 	if errors.Is(err, store.ErrNotFound) {
-		tx.Put(key.Kind, key.Name, 0, IssuedIdentity{Role: role, Name: name, At: s.Now(), By: peerName(ctx), Count: 1})
+		records.Put(tx, KindIdentity, key.Name, 0, IssuedIdentity{Role: role, Name: name, At: s.Now(), By: peerName(ctx), Count: 1})
 		return nil
 	}
 	return err
@@ -89,7 +88,7 @@ func (s *Service) Reserve(ctx context.Context, tx *records.Tx, role identity.Rol
 // ReleaseExpiredNames frees up to 100 names whose workloads have not attested for a day, so that
 // replaced pods do not accumulate. A gateway or prober keeps its name while it is a member.
 func (s *Service) ReleaseExpiredNames(ctx context.Context) error {
-	docs, _, err := s.Store.List(ctx, store.Query{Kind: service.KindIdentity})
+	docs, _, err := s.Store.List(ctx, store.Query{Kind: KindIdentity.Name})
 	if err != nil {
 		return err
 	}
@@ -104,7 +103,7 @@ func (s *Service) ReleaseExpiredNames(ctx context.Context) error {
 				continue
 			}
 		}
-		tx.Delete(d.Kind, d.Name, d.Version)
+		tx.DeleteDocument(d)
 	}
 	return tx.Commit(ctx, s.Store)
 }

@@ -5,19 +5,26 @@ import (
 	"cmp"
 	"context"
 	"crypto/x509"
+	"errors"
 	"log/slog"
 	"net"
 	"sync"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
+)
+
+// Kinds of stored records.
+var (
+	KindToken    = kind.New[identity.TokenRecord]("token") // join tokens, by ID
+	KindIdentity = kind.New[IssuedIdentity]("identity")    // by ROLE.NAME
 )
 
 // CA signs identity certificates.
@@ -177,7 +184,7 @@ type IssuedIdentity struct {
 }
 
 func issuedRecordKey(role identity.Role, name string) store.Key {
-	return store.Key{Kind: service.KindIdentity, Name: string(role) + "." + name}
+	return store.Key{Kind: KindIdentity.Name, Name: string(role) + "." + name}
 }
 
 // claimName reserves an identity's name in the store. Of several concurrent claims, only one
@@ -188,7 +195,7 @@ func (s *Service) claimName(ctx context.Context, id identity.ID, leaf *x509.Cert
 		return err
 	}
 	key := issuedRecordKey(id.Role, id.Name)
-	rec, version, found, err := records.Get[IssuedIdentity](ctx, s.Store, key.Kind, key.Name)
+	rec, version, found, err := records.Get(ctx, s.Store, KindIdentity, key.Name)
 	switch {
 	case err != nil:
 		return err
@@ -206,8 +213,8 @@ func (s *Service) claimName(ctx context.Context, id identity.ID, leaf *x509.Cert
 			"the identity of caller %s was already issued on %s by %s", id.Name, rec.At.UTC().Format("2006-01-02 15:04 UTC"), cmp.Or(rec.By, "an unknown user"))
 	}
 	var tx records.Tx
-	tx.RequireVersion(service.KindRevoked, key.Name, 0)
-	tx.Put(key.Kind, key.Name, version, IssuedIdentity{
+	tx.RequireVersion(identity.KindRevocation, key.Name, 0)
+	records.Put(&tx, KindIdentity, key.Name, version, IssuedIdentity{
 		Role: id.Role, Name: id.Name, At: s.Now(), By: peerName(ctx), Token: tokenID, Count: rec.Count + 1,
 		Expires: leaf.NotAfter, CAVersion: credential.CAVersion(leaf),
 	})
@@ -222,16 +229,22 @@ func (s *Service) claimName(ctx context.Context, id identity.ID, leaf *x509.Cert
 // IsAttested reports whether a name belongs to a workload that joined by attestation.
 func (s *Service) IsAttested(ctx context.Context, role identity.Role, name string) (bool, error) {
 	key := issuedRecordKey(role, name)
-	rec, _, _, err := records.Get[IssuedIdentity](ctx, s.Store, key.Kind, key.Name)
+	rec, _, _, err := records.Get(ctx, s.Store, KindIdentity, key.Name)
 	return rec.Owner != "", err
 }
 
 // List returns the records of issued and revoked identities.
-func (s *Service) List(ctx context.Context) ([]IssuedIdentity, []Revocation, error) {
-	issued, err := records.List[IssuedIdentity](ctx, s.Store, service.KindIdentity, "")
+func (s *Service) List(ctx context.Context) ([]IssuedIdentity, []identity.Revocation, error) {
+	issued, err := records.List(ctx, s.Store, KindIdentity, "")
 	if err != nil {
 		return nil, nil, err
 	}
-	revoked, err := records.List[Revocation](ctx, s.Store, service.KindRevoked, "")
+	revoked, err := records.List(ctx, s.Store, identity.KindRevocation, "")
 	return issued, revoked, err
+}
+
+// Maintain deletes expired join tokens and the revocations of deleted workloads, and releases the names of
+// stopped workloads.
+func (s *Service) Maintain(ctx context.Context) error {
+	return errors.Join(s.DeleteExpiredTokens(ctx), s.ForgetDeletedWorkloads(ctx), s.ReleaseExpiredNames(ctx))
 }

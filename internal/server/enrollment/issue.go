@@ -70,7 +70,7 @@ func (s *Service) recordRenewal(ctx context.Context, p identity.Peer, leaf *x509
 func (s *Service) updateRecord(ctx context.Context, id identity.ID, change func(*IssuedIdentity)) (err error) {
 	key := issuedRecordKey(id.Role, id.Name)
 	for range 3 {
-		old, version, found, getErr := records.Get[IssuedIdentity](ctx, s.Store, key.Kind, key.Name)
+		old, version, found, getErr := records.Get(ctx, s.Store, KindIdentity, key.Name)
 		if getErr != nil {
 			return getErr
 		}
@@ -82,7 +82,7 @@ func (s *Service) updateRecord(ctx context.Context, id identity.ID, change func(
 			return nil
 		}
 		var tx records.Tx
-		tx.Put(key.Kind, key.Name, version, rec)
+		records.Put(&tx, KindIdentity, key.Name, version, rec)
 		if err = tx.Commit(ctx, s.Store); store.AsConflict(err) == nil {
 			break
 		}

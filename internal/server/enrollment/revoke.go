@@ -9,9 +9,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -19,22 +17,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// Revocation records that an identity is permanently revoked.
-type Revocation struct {
-	Role   identity.Role `json:"role"`
-	Name   string        `json:"name"`
-	At     time.Time     `json:"at"`
-	By     string        `json:"by,omitempty"`
-	Reason string        `json:"reason,omitempty"`
-}
-
 func revocationRecordKey(role identity.Role, name string) store.Key {
-	return store.Key{Kind: service.KindRevoked, Name: string(role) + "." + name}
+	return store.Key{Kind: identity.KindRevocation.Name, Name: string(role) + "." + name}
 }
 
 // checkNotRevoked returns a Forbidden error if the store has a revocation for the identity.
 func (s *Service) checkNotRevoked(ctx context.Context, role identity.Role, name string) error {
-	rec, _, found, err := records.Get[Revocation](ctx, s.Store, service.KindRevoked, revocationRecordKey(role, name).Name)
+	rec, _, found, err := records.Get(ctx, s.Store, identity.KindRevocation, revocationRecordKey(role, name).Name)
 	if err != nil || !found {
 		return err
 	}
@@ -68,7 +57,7 @@ func (s *Service) RevokeInTransaction(
 	} else if !errors.Is(err, store.ErrNotFound) {
 		return err
 	}
-	rec := Revocation{Role: role, Name: name, At: s.Now(), By: peerName(ctx), Reason: reason}
+	rec := identity.Revocation{Role: role, Name: name, At: s.Now(), By: peerName(ctx), Reason: reason}
 	body, err := json.Marshal(rec)
 	if err != nil {
 		return fmt.Errorf("cannot encode a revocation: %w", err)
@@ -91,7 +80,7 @@ var ErrRevocationsNotSaved = errors.New("cannot save revocations")
 // list. The store can lack some if it was restored from a backup taken before they were made.
 func (s *Service) SyncRevocations(ctx context.Context) error {
 	local, _ := s.Revocations.List() // before the store, so a concurrent revocation does not look lost
-	docs, _, err := s.Store.List(ctx, store.Query{Kind: service.KindRevoked})
+	docs, _, err := s.Store.List(ctx, store.Query{Kind: identity.KindRevocation.Name})
 	if err != nil {
 		return err
 	}

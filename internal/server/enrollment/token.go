@@ -38,14 +38,14 @@ func (s *Service) CreateToken(ctx context.Context, role identity.Role, name stri
 		return "", expires, err
 	}
 	var tx records.Tx
-	tx.Put(service.KindToken, rec.ID, 0, rec)
+	records.Put(&tx, KindToken, rec.ID, 0, rec)
 	audit.Annotate(ctx, func(r *audit.Record) { r.Object = "join-token/" + rec.ID })
 	return token, rec.ExpiresAt, tx.Commit(ctx, s.Store)
 }
 
 // DeleteExpiredTokens deletes up to 100 tokens that expired more than a day ago.
 func (s *Service) DeleteExpiredTokens(ctx context.Context) error {
-	docs, _, err := s.Store.List(ctx, store.Query{Kind: service.KindToken})
+	docs, _, err := s.Store.List(ctx, store.Query{Kind: KindToken.Name})
 	if err != nil {
 		return err
 	}
@@ -53,7 +53,7 @@ func (s *Service) DeleteExpiredTokens(ctx context.Context) error {
 	for _, d := range docs {
 		var rec identity.TokenRecord
 		if json.Unmarshal(d.Body, &rec) == nil && s.Now().After(rec.ExpiresAt.Add(24*time.Hour)) && len(tx.Writes) < 100 {
-			tx.Delete(d.Kind, d.Name, d.Version)
+			tx.DeleteDocument(d)
 		}
 	}
 	return tx.Commit(ctx, s.Store)
@@ -125,9 +125,9 @@ func (s *Service) checkNameUnused(ctx context.Context, role identity.Role, name 
 }
 
 var recordKindByRole = map[identity.Role]string{
-	identity.Host:    service.KindHost,
-	identity.Gateway: service.KindGateway,
-	identity.Prober:  scheduler.KindProber,
+	identity.Host:    service.KindHost.Name,
+	identity.Gateway: service.KindGateway.Name,
+	identity.Prober:  scheduler.KindProber.Name,
 }
 
 func nameInUseError(role identity.Role, name string) error {
@@ -164,7 +164,7 @@ var errTokenStore = errors.New("cannot access the token record")
 type tokenStore struct{ store store.Store }
 
 func (t tokenStore) Token(ctx context.Context, id string) (rec identity.TokenRecord, version uint64, err error) {
-	rec, version, found, err := records.Get[identity.TokenRecord](ctx, t.store, service.KindToken, id)
+	rec, version, found, err := records.Get(ctx, t.store, KindToken, id)
 	if err != nil {
 		err = fmt.Errorf("%w: %w", errTokenStore, err)
 	} else if !found {
@@ -175,7 +175,7 @@ func (t tokenStore) Token(ctx context.Context, id string) (rec identity.TokenRec
 
 func (t tokenStore) UseToken(ctx context.Context, rec identity.TokenRecord, version uint64) error {
 	var tx records.Tx
-	tx.Put(service.KindToken, rec.ID, version, rec)
+	records.Put(&tx, KindToken, rec.ID, version, rec)
 	switch err := tx.Commit(ctx, t.store); {
 	case store.AsConflict(err) != nil:
 		return fmt.Errorf("%w: %w", identity.ErrTokenRace, err)

@@ -8,8 +8,8 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
@@ -18,7 +18,7 @@ import (
 // restore has brought back a workload whose ID is revoked.
 func (s *Service) workloadUID(ctx context.Context, name string) (_ string, err error) {
 	for range 3 {
-		doc, getErr := s.Store.Get(ctx, store.Key{Kind: ownership.KindUID, Name: name})
+		doc, getErr := s.Store.Get(ctx, store.Key{Kind: ownership.KindUID.Name, Name: name})
 		if getErr != nil && !errors.Is(getErr, store.ErrNotFound) {
 			return "", getErr
 		}
@@ -28,7 +28,7 @@ func (s *Service) workloadUID(ctx context.Context, name string) (_ string, err e
 		}
 		uid = ownership.UID{Value: strings.ToLower(ulid.Make().String())}
 		tx := records.Tx{Transaction: store.Transaction{Essential: true}}
-		tx.Put(ownership.KindUID, name, doc.Version, uid)
+		records.Put(&tx, ownership.KindUID, name, doc.Version, uid)
 		if err = tx.Commit(ctx, s.Store); store.AsConflict(err) == nil {
 			return uid.Value, err
 		}
@@ -38,7 +38,7 @@ func (s *Service) workloadUID(ctx context.Context, name string) (_ string, err e
 
 // deletedSubjects returns the revocation list's entries for recently deleted workloads.
 func (s *Service) deletedSubjects(ctx context.Context) (subjects []string, _ error) {
-	docs, _, err := s.Store.List(ctx, store.Query{Kind: ownership.KindDeletedUID})
+	docs, _, err := s.Store.List(ctx, store.Query{Kind: ownership.KindDeletedUID.Name})
 	for _, d := range docs {
 		subjects = append(subjects, string(identity.Deleted)+"/"+d.Name)
 	}
@@ -47,7 +47,7 @@ func (s *Service) deletedSubjects(ctx context.Context) (subjects []string, _ err
 
 // ForgetDeletedWorkloads removes up to 100 records of deleted workloads whose certificates have expired.
 func (s *Service) ForgetDeletedWorkloads(ctx context.Context) error {
-	docs, _, err := s.Store.List(ctx, store.Query{Kind: ownership.KindDeletedUID})
+	docs, _, err := s.Store.List(ctx, store.Query{Kind: ownership.KindDeletedUID.Name})
 	if err != nil {
 		return err
 	}
@@ -55,7 +55,7 @@ func (s *Service) ForgetDeletedWorkloads(ctx context.Context) error {
 	for _, d := range docs {
 		var uid ownership.UID
 		if json.Unmarshal(d.Body, &uid) == nil && s.Now().Sub(uid.DeletedAt) > identity.DeletedRetention && len(tx.Writes) < 100 {
-			tx.Delete(d.Kind, d.Name, d.Version)
+			tx.DeleteDocument(d)
 		}
 	}
 	return tx.Commit(ctx, s.Store)

@@ -6,22 +6,20 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
-	"sync"
-	"sync/atomic"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/shiftback"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Kind is the store kind of the one document that holds a shiftback.Ledger.
-const Kind = "evacuation"
+// Kind holds the one ledger of evacuations.
+var Kind = kind.New[shiftback.Ledger]("evacuation")
 
 // Config configures a Manager.
 type Config struct {
@@ -50,16 +48,10 @@ type Acks interface {
 	Unacknowledged(service string, version view.Version, age time.Duration) int
 }
 
-// Leader is one replica's period as leader.
-type Leader interface {
-	// Apply commits a transaction, unless leadership was lost, and returns its sequence.
-	Apply(context.Context, store.Transaction) (uint64, error)
-}
-
 // Manager starts, restores and reports evacuations. It is safe for concurrent use.
 type Manager struct {
 	cfg  Config
-	term atomic.Pointer[term] // nil unless this replica leads
+	term leader.Local[term]
 }
 
 // New returns a Manager that is idle until Lead is called.
@@ -69,26 +61,13 @@ func New(cfg Config) *Manager {
 	return &Manager{cfg: cfg}
 }
 
-// Lead publishes the stored evacuations, and then drives them in the background until ctx is done. Call
-// it before views are published. It returns a function that waits for the background work.
-func (m *Manager) Lead(ctx context.Context, l Leader) (wait func()) {
+// Lead publishes the stored evacuations, and then drives them. It must precede the publication of views.
+func (m *Manager) Lead(l *leader.Term) {
 	t := &term{cfg: m.cfg, leader: l, wake: make(chan struct{}, 1), steps: map[shiftback.Target]*stepAcks{}}
-	for err := t.load(ctx); err != nil; err = t.load(ctx) {
-		m.cfg.Log.Warn("cannot load the evacuations; will retry", "error", err)
-		if !retry.Sleep(ctx, time.Second) {
-			return func() {}
-		}
-	}
-	m.term.Store(t)
-	var running sync.WaitGroup
-	running.Go(func() {
-		defer m.term.Store(nil)
-		t.run(ctx)
-	})
-	return running.Wait
+	_ = t.load(l.Context(), l.Snapshot()) // a snapshot cannot fail
+	m.term.Set(l, t)
+	l.Go(t.run)
 }
-
-var errUnavailable = errcode.New(errcode.Unavailable, "retry in a few seconds", "evacuations are unavailable: this server is not the leader or is still starting")
 
 // Status is an evacuation, and what must happen next.
 type Status struct {
@@ -138,7 +117,7 @@ func (m *Manager) Confirm(ctx context.Context, target shiftback.Target, actor st
 func (m *Manager) update(ctx context.Context, edit func(*shiftback.Ledger, shiftback.Environment) (bool, error)) error {
 	t := m.term.Load()
 	if t == nil {
-		return errUnavailable
+		return leader.ErrNotLeading
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -147,7 +126,7 @@ func (m *Manager) update(ctx context.Context, edit func(*shiftback.Ledger, shift
 	}
 	env, _, ok := t.observe()
 	if !ok {
-		return errUnavailable
+		return leader.ErrNotLeading
 	}
 	next := t.published.Load().ledger.Clone()
 	if commit, err := edit(next, env); err != nil || !commit {
@@ -175,7 +154,7 @@ func (r Report) PeerAdmitPercent(peer string) int {
 func (m *Manager) Report() (Report, error) {
 	t := m.term.Load()
 	if t == nil {
-		return Report{}, errUnavailable
+		return Report{}, leader.ErrNotLeading
 	}
 	p := t.published.Load()
 	out := Report{Region: m.cfg.Region, Events: p.ledger.Events}
@@ -187,11 +166,8 @@ func (m *Manager) Report() (Report, error) {
 	return out, nil
 }
 
-// Alerts returns the conditions of the current evacuations. m may be nil.
+// Alerts returns the conditions of the current evacuations.
 func (m *Manager) Alerts() (out alert.List) {
-	if m == nil {
-		return nil
-	}
 	t := m.term.Load()
 	if t == nil {
 		return nil

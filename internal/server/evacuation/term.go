@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/shiftback"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
@@ -18,7 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-var ledgerKey = store.Key{Kind: Kind, Name: "all"}
+var ledgerKey = store.Key{Kind: Kind.Name, Name: "all"}
 
 // checkInterval is the time between checks of the evacuations that can make progress.
 const checkInterval = 500 * time.Millisecond
@@ -26,7 +27,7 @@ const checkInterval = 500 * time.Millisecond
 // term drives the evacuations during one period of leadership.
 type term struct {
 	cfg       Config
-	leader    Leader
+	leader    *leader.Term
 	wake      chan struct{}
 	published atomic.Pointer[snapshot]
 
@@ -45,8 +46,8 @@ type snapshot struct {
 
 // load reads and publishes the stored ledger. A corrupt one must not keep discovery from starting, so
 // it counts as empty.
-func (t *term) load(ctx context.Context) error {
-	d, err := t.cfg.Store.Get(ctx, ledgerKey)
+func (t *term) load(ctx context.Context, from store.Reader) error {
+	d, err := from.Get(ctx, ledgerKey)
 	if err != nil && !errors.Is(err, store.ErrNotFound) {
 		return err
 	}
@@ -68,7 +69,7 @@ func (t *term) settle(ctx context.Context) error {
 	if !t.inDoubt {
 		return nil
 	}
-	if err := t.load(ctx); err != nil {
+	if err := t.load(ctx, t.cfg.Store); err != nil {
 		return fmt.Errorf("cannot load the evacuations: %w", err)
 	}
 	return t.commit(audit.Detach(ctx), t.published.Load().ledger)

@@ -7,10 +7,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
-	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/override"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
@@ -47,11 +47,11 @@ func FindInstance(serviceName string, instances []engine.InstanceStatus, name st
 // placement that it used, so a drain, restart or scale operation cannot change them unnoticed.
 func (c *change) assess(ctx context.Context, x registry.Instance) (override.Assessment, error) {
 	name, target := c.record.Service, x.StableName()
-	p, version, _, err := records.Get[policy.Policy](ctx, c.store, engine.KindPolicy, name)
+	p, version, _, err := records.Get(ctx, c.store, policy.Kind, name)
 	if err != nil {
 		return override.Assessment{}, err
 	}
-	c.tx.RequireVersion(engine.KindPolicy, name, version)
+	c.tx.RequireVersion(policy.Kind, name, version)
 	states := c.targetStates(target)
 	groups := []override.Group{{Desired: len(states), Targets: states}}
 	if x.Source == registry.Host {

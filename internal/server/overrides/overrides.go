@@ -174,7 +174,7 @@ func (m *Manager) Remove(ctx context.Context, serviceName, name, actor string) (
 
 // List returns the current overrides and requests of one service, or of all if serviceName is empty.
 func (m *Manager) List(ctx context.Context, serviceName string) ([]override.Record, error) {
-	all, err := records.List[override.Record](ctx, m.store, override.Kind, serviceName)
+	all, err := records.List(ctx, m.store, override.Kind, serviceName)
 	all = slices.DeleteFunc(all, func(r override.Record) bool { return serviceName != "" && r.Service != serviceName })
 	for i, r := range all {
 		all[i].Overrides = r.Current(time.Now())
@@ -204,7 +204,7 @@ const maxAttempts = 50
 func (m *Manager) update(ctx context.Context, serviceName, actor string, edit func(*change) error) error {
 	for range maxAttempts {
 		c := &change{store: m.store, actor: actor, now: time.Now().UTC()}
-		record, version, _, err := records.Get[override.Record](ctx, m.store, override.Kind, serviceName)
+		record, version, _, err := records.Get(ctx, m.store, override.Kind, serviceName)
 		if err != nil {
 			return err
 		}
@@ -217,7 +217,7 @@ func (m *Manager) update(ctx context.Context, serviceName, actor string, edit fu
 			return err
 		}
 		c.tx.RequireVersion(service.KindDesired, serviceName, c.deployment.Desired.Version)
-		c.tx.Put(override.Kind, serviceName, version, c.record)
+		records.Put(&c.tx, override.Kind, serviceName, version, c.record)
 		if err := c.tx.Commit(ctx, m.store); store.AsConflict(err) == nil {
 			m.discovery.OverridesChanged()
 			return err
@@ -250,11 +250,11 @@ func (c *change) put(reason alert.Reason, o override.Override) {
 func (c *change) addHistory(a alert.Alert) {
 	name := c.record.Service
 	key := name + "." + ulid.Make().String()
-	c.tx.Put(history.KindPolicyChange, key, 0, history.PolicyChange{
+	records.Put(&c.tx, history.KindPolicyChange, key, 0, history.PolicyChange{
 		Service: name, At: c.now, By: c.actor, Kind: override.EventKind, Changes: []history.FieldChange{{Field: a.Details["target"], New: a.Message}},
 	})
 	if d := c.deployment.Desired; d.Exists() && !d.Value.Deleted {
-		c.tx.Put(event.KindEvent, key, 0, event.Event{Service: name, At: c.now, Generation: d.Value.Generation, Kind: override.EventKind}.WithAlert(a))
+		records.Put(&c.tx, event.KindEvent, key, 0, event.Event{Service: name, At: c.now, Generation: d.Value.Generation, Kind: override.EventKind}.WithAlert(a))
 	}
 }
 

@@ -14,9 +14,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
-	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/model/override"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
@@ -45,21 +45,21 @@ func withService(t *testing.T, instances, maxUnavailable int, test func(*fixture
 			x.Verdict, x.Rule = view.Eligible, eligibility.Serving
 			rev.Slots = append(rev.Slots, service.Slot{ID: x.Slot})
 		}
-		f.put(service.KindRevision, rev.Name, rev)
-		f.put(service.KindDesired, "web", service.Desired{Instances: instances})
-		f.put(service.KindCatalog, "web", service.Catalog{Traffic: []service.TrafficShare{{Revision: rev.Name, Percent: 100}}})
+		f.put(service.KindRevision.Name, rev.Name, rev)
+		f.put(service.KindDesired.Name, "web", service.Desired{Instances: instances})
+		f.put(service.KindCatalog.Name, "web", service.Catalog{Traffic: []service.TrafficShare{{Revision: rev.Name, Percent: 100}}})
 		f.setBudget(maxUnavailable)
 		test(f)
 	})
 }
 
 func (f *fixture) setBudget(maxUnavailable int) {
-	f.put(engine.KindPolicy, "web", policy.Policy{DisruptionBudget: override.Budget{MaxUnavailable: &maxUnavailable}})
+	f.put(policy.Kind.Name, "web", policy.Policy{DisruptionBudget: override.Budget{MaxUnavailable: &maxUnavailable}})
 }
 
 func (f *fixture) put(kind, name string, value any) {
 	var tx records.Tx
-	tx.Put(kind, name, 0, value)
+	records.Put(&tx, kind, name, 0, value)
 	tx.Writes[0].Unconditional = true
 	if err := tx.Commit(f.t.Context(), f.Store); err != nil {
 		f.t.Fatal(err)
@@ -79,13 +79,13 @@ func (f *fixture) OverridesChanged()                                       {}
 
 func (f *fixture) Snapshot(_ context.Context, name string) (*service.Snapshot, *service.ClusterState, error) {
 	return &service.Snapshot{
-		Service: name, Desired: doc[service.Desired](f, service.KindDesired, name), Catalog: doc[service.Catalog](f, service.KindCatalog, name),
-		Revisions: []service.Doc[service.Revision]{doc[service.Revision](f, service.KindRevision, "web-00001")},
+		Service: name, Desired: doc[service.Desired](f, service.KindDesired.Name, name), Catalog: doc[service.Catalog](f, service.KindCatalog.Name, name),
+		Revisions: []service.Doc[service.Revision]{doc[service.Revision](f, service.KindRevision.Name, "web-00001")},
 	}, &service.ClusterState{}, nil
 }
 
 func doc[T any](f *fixture, kind, name string) service.Doc[T] {
-	value, version, _, err := records.Get[T](f.t.Context(), f, kind, name)
+	value, version, _, err := records.Get(f.t.Context(), f, kind, name)
 	if err != nil {
 		f.t.Error(err)
 	}
@@ -141,9 +141,9 @@ func TestAdd_RechecksChangesBeforeItsCommit(t *testing.T) {
 	for name, change := range map[string]func(*fixture){
 		"lower budget": func(f *fixture) { f.setBudget(0) },
 		"exclusive drain": func(f *fixture) {
-			rev := doc[service.Revision](f, service.KindRevision, "web-00001").Value
+			rev := doc[service.Revision](f, service.KindRevision.Name, "web-00001").Value
 			rev.Slots[2].ID = "replacement"
-			f.put(service.KindRevision, rev.Name, rev)
+			f.put(service.KindRevision.Name, rev.Name, rev)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -172,7 +172,7 @@ func TestApprove_NeedsAnotherUser(t *testing.T) {
 		}
 		f.want("ann exceed i1", "pending")
 		time.Sleep(time.Hour - time.Second)
-		r, _, _, _ := records.Get[override.Record](t.Context(), f, override.Kind, "web")
+		r, _, _, _ := records.Get(t.Context(), f, override.Kind, "web")
 		if got := r.Current(time.Now()); len(got) != 1 || got[0].Describe("web").Details["approved_by"] != "bob" {
 			t.Errorf("overrides = %v, want only the approved one, for an hour from its approval", got)
 		}
@@ -238,7 +238,7 @@ func TestAdd_RejectsBadInput(t *testing.T) {
 				t.Errorf("%+v: error = %v", r, err)
 			}
 		}
-		if doc[override.Record](f, override.Kind, "web").Exists() {
+		if doc[override.Record](f, override.Kind.Name, "web").Exists() {
 			t.Error("a rejected request was stored")
 		}
 	})

@@ -11,8 +11,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 )
 
 // Declarations is the part of a region's configuration that it shares with one peer. The keys are:

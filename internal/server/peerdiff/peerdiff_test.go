@@ -6,9 +6,8 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
-	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -81,7 +80,7 @@ func (e *fakeEditor) EditPolicy(_ context.Context, service string, edit func(*po
 func newReconciler(t *testing.T, eu, us side) *Reconciler {
 	r := &Reconciler{Region: "eu", Store: memory.Open(memory.Options{}), State: &federation.Holder{}}
 	var tx records.Tx
-	tx.Put(engine.KindPolicy, "web", 0, eu.policy())
+	records.Put(&tx, policy.Kind, "web", 0, eu.policy())
 	if err := tx.Commit(t.Context(), r.Store); err != nil {
 		t.Fatal(err)
 	}

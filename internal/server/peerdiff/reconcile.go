@@ -11,17 +11,17 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
-	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// Kind is the store kind of the choices to keep a local value. There is one document for each peer.
-const Kind = "peer-choices"
+// Kind holds an operator's choices to keep a difference, by peer.
+var Kind = kind.New[choices]("peer-choices")
 
 // choices maps the ID of a difference to the user who kept the local value.
 type choices map[string]string
@@ -80,7 +80,7 @@ type Status struct {
 
 // Declarations returns what this region shares with a peer.
 func (r *Reconciler) Declarations(ctx context.Context, peer string) (Declarations, error) {
-	docs, _, err := r.Store.List(ctx, store.Query{Kind: engine.KindPolicy})
+	docs, _, err := r.Store.List(ctx, store.Query{Kind: policy.Kind.Name})
 	if err != nil {
 		return nil, err
 	}
@@ -108,7 +108,7 @@ func (r *Reconciler) Diff(ctx context.Context, peer string) (out []Status, conne
 	if err != nil {
 		return nil, false, err
 	}
-	kept, _, _, err := records.Get[choices](ctx, r.Store, Kind, peer)
+	kept, _, _, err := records.Get(ctx, r.Store, Kind, peer)
 	for _, d := range Compare(r.Region, peer, local, p.Declarations) {
 		out = append(out, Status{d, kept[d.ID()]})
 	}
@@ -165,7 +165,7 @@ func describe(record *audit.Record, c Choice, d Difference) {
 
 // storeChoices replaces a peer's choices, which drops those whose difference no longer exists.
 func (r *Reconciler) storeChoices(ctx context.Context, peer string, all []Status) error {
-	_, version, _, err := records.Get[choices](ctx, r.Store, Kind, peer)
+	_, version, _, err := records.Get(ctx, r.Store, Kind, peer)
 	if err != nil {
 		return err
 	}
@@ -176,7 +176,7 @@ func (r *Reconciler) storeChoices(ctx context.Context, peer string, all []Status
 		}
 	}
 	var tx records.Tx
-	tx.Put(Kind, peer, version, kept)
+	records.Put(&tx, Kind, peer, version, kept)
 	return tx.Commit(ctx, r.Store)
 }
 

@@ -6,12 +6,12 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -58,13 +58,13 @@ func (m *Manager) SetExport(ctx context.Context, e Export, dryRun bool) (_ Expor
 			return errcode.New(errcode.Exhausted, "", "a region can export at most %d services", maxServices)
 		case !exists:
 			result = Created
-		case slices.Equal(old.value.To, e.To) && old.value.MaxRequests == e.MaxRequests:
+		case slices.Equal(old.Value.To, e.To) && old.Value.MaxRequests == e.MaxRequests:
 			result = Unchanged
 		default:
 			result = Updated
 		}
 		if !dryRun && result != Unchanged {
-			tx.Put(ownership.KindExport, e.Service, old.version, exportRecord{e.To, e.MaxRequests, e.UpdatedBy})
+			records.Put(tx, kindExport, e.Service, old.Version, exportRecord{e.To, e.MaxRequests, e.UpdatedBy})
 		}
 		return nil
 	})
@@ -74,7 +74,7 @@ func (m *Manager) SetExport(ctx context.Context, e Export, dryRun bool) (_ Expor
 // checkExportable returns an error unless gateways can carry the service's requests. It makes tx fail if
 // the service is deleted meanwhile.
 func (t *term) checkExportable(ctx context.Context, tx *records.Tx, name string, mayBeAbsent bool) error {
-	owner, version, found, err := records.Get[ownership.Record](ctx, t.cfg.Store, ownership.Kind, name)
+	owner, version, found, err := records.Get(ctx, t.cfg.Store, ownership.Kind, name)
 	if err != nil {
 		return err
 	}
@@ -109,7 +109,7 @@ func (m *Manager) DeleteExport(ctx context.Context, name string) error {
 		if !ok {
 			return errcode.New(errcode.NotFound, "to list exports, run: fairlead export", "service %q is not exported", name)
 		}
-		tx.Delete(ownership.KindExport, name, e.version)
+		tx.Delete(kindExport, name, e.Version)
 		return nil
 	})
 }
@@ -125,7 +125,7 @@ func (m *Manager) Exports() (out []Export, _ error) {
 	}
 	exports := t.config.Load().exports
 	for _, name := range slices.Sorted(maps.Keys(exports)) {
-		e := exports[name].value
+		e := exports[name].Value
 		out = append(out, Export{name, e.To, e.MaxRequests, e.By})
 	}
 	return out, nil

@@ -13,14 +13,14 @@ import (
 
 	"google.golang.org/grpc/test/bufconn"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -166,11 +166,11 @@ func (r *node) start(lead bool) {
 	running.Go(func() { m.Announce(ctx) })
 	if lead {
 		running.Go(func() {
-			leader.New(leader.Config{Store: r.store, ExclusiveStore: true}).Run(ctx, leader.Task{Run: func(ctx context.Context, term *leader.Term) {
+			leader.New(leader.Config{Store: r.store, ExclusiveStore: true}).Run(ctx, leader.Func(func(ctx context.Context, term *leader.Term) {
 				defer m.Start(ctx, term)()
 				r.epoch = term.Epoch()
 				r.views.BeginTerm(r.epoch)
-			}})
+			}))
 		})
 	}
 	r.stop = sync.OnceFunc(func() {
@@ -189,7 +189,7 @@ func (r *node) restart() {
 // publish creates a static service if necessary, and publishes a view of it with n endpoints.
 func (r *node) publish(name string, n int) {
 	var tx records.Tx
-	tx.Add(store.Write{Key: store.Key{Kind: ownership.Kind, Name: name}, Unconditional: true, Body: []byte(`{"source":"static"}`)})
+	tx.Add(store.Write{Key: store.Key{Kind: ownership.Kind.Name, Name: name}, Unconditional: true, Body: []byte(`{"source":"static"}`)})
 	check(r.network.t, tx.Commit(context.Background(), r.store))
 	r.counter++
 	v := &view.Service{Name: name, Epoch: r.epoch}

@@ -69,8 +69,8 @@ func (l *link) verify(chain []*x509.Certificate) error {
 }
 
 func (l *link) addresses() []string {
-	if p := l.term.config.Load().peers[l.region]; p != nil && len(p.value.Addresses) > 0 {
-		return p.value.Addresses
+	if p := l.term.config.Load().peers[l.region]; p != nil && len(p.Value.Addresses) > 0 {
+		return p.Value.Addresses
 	}
 	return l.snapshot().summary.GetIdentity().GetAddresses()
 }

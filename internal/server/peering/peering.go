@@ -14,6 +14,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
@@ -21,8 +23,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/egress"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
-	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
@@ -57,24 +58,14 @@ type Config struct {
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
-// Leader is one replica's period as leader.
-type Leader interface {
-	// Apply commits a transaction, unless leadership was lost.
-	Apply(context.Context, store.Transaction) (uint64, error)
-	// LastChange returns the last commit that may have changed a document of the given kinds.
-	LastChange(kinds ...string) uint64
-	// WaitIndexed blocks until LastChange takes the given commit into account.
-	WaitIndexed(ctx context.Context, sequence uint64) error
-}
-
 // Manager configures and runs a region's peerings. It is safe for concurrent use.
 type Manager struct {
 	cfg   Config
 	views localViews
-	term  atomic.Pointer[term] // nil unless this replica leads
+	term  leader.Local[term]
 }
 
-// New returns a Manager that is idle until Start is called.
+// New returns a Manager that is idle until its replica leads.
 func New(cfg Config) *Manager {
 	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	if cfg.Dial == nil {
@@ -90,71 +81,67 @@ func New(cfg Config) *Manager {
 // retryInterval is the delay after a failure of the store.
 const retryInterval = time.Second
 
-// Start loads the stored peers, their views and the exports into the State, and then replicates until
-// ctx is done. It does not wait for any peer. The returned function waits for replication to stop.
-func (m *Manager) Start(ctx context.Context, l Leader) (wait func()) {
+// Lead loads the stored peers, their views and the exports into the State, and then replicates. It does
+// not wait for any peer.
+func (m *Manager) Lead(l *leader.Term) {
 	if m.cfg.Region == "" {
-		return func() {}
+		return
 	}
-	t := &term{cfg: &m.cfg, ctx: ctx, leader: l, views: &m.views, unsaved: make(chan struct{}, 1)}
-	if !t.reloadWithRetry() {
-		return t.tasks.Wait
-	}
-	m.term.Store(t)
-	t.tasks.Go(t.watchStore)
-	t.tasks.Go(t.runSaver)
-	return func() {
-		<-ctx.Done()
-		m.term.CompareAndSwap(t, nil)
+	t := &term{cfg: &m.cfg, ctx: l.Context(), leader: l, views: &m.views, unsaved: make(chan struct{}, 1)}
+	t.reloadLocked()
+	m.term.Set(l, t)
+	l.Go(func(ctx context.Context) {
+		t.tasks.Go(t.runSaver)
+		// Other components also change these, for example when they delete an exported service.
+		for range l.Tables().Changes(ctx, configKinds...) {
+			t.writeMu.Lock()
+			t.reloadLocked()
+			t.writeMu.Unlock()
+		}
 		t.writeMu.Lock() // a reload in progress may start links, and later ones start none
 		t.stopped = true
 		t.writeMu.Unlock()
 		t.tasks.Wait()
-	}
+	})
 }
+
+var configKinds = []kind.Any{kindPeer, kindExport, kindReplica}
 
 func (m *Manager) leading() (*term, error) {
 	if m.cfg.Region == "" {
 		return nil, errcode.New(errcode.Invalid, "create the cluster with --region NAME; the region is fixed at the first start",
 			"this cluster has no region, so it cannot have peers")
 	}
-	if t := m.term.Load(); t != nil && t.ctx.Err() == nil {
-		return t, nil
-	}
-	return nil, errNotLeader()
-}
-
-func errNotLeader() error {
-	return errcode.New(errcode.Unavailable, "retry in a few seconds", "this server is not the leader or is still starting")
+	return m.term.Get()
 }
 
 // term runs the peerings during one period of leadership.
 type term struct {
 	cfg     *Config
 	ctx     context.Context
-	leader  Leader
+	leader  *leader.Term
 	views   *localViews
 	tasks   sync.WaitGroup
 	unsaved chan struct{} // wakes runSaver
 
-	writeMu  sync.Mutex // serializes writes to the store and reloads
-	loadedAt uint64     // the commit that config reflects
-	stopped  bool
-	config   atomic.Pointer[config]
+	writeMu sync.Mutex      // serializes writes to the store and reloads
+	loaded  *table.Snapshot // that config reflects
+	stopped bool
+	config  atomic.Pointer[config]
 }
 
 // config is the stored configuration at one commit. It is immutable, and replaced is closed once there
 // is a newer one.
 type config struct {
 	peers    map[string]*peer // by region
-	exports  map[string]stored[exportRecord]
+	exports  map[string]table.Row[exportRecord]
 	replicas []string // the addresses of this region's other replicas
 	replaced chan struct{}
 }
 
 // peer is one version of a peer's record. Its link outlives changes of the record.
 type peer struct {
-	stored[peerRecord]
+	table.Row[peerRecord]
 	*link
 }
 
@@ -165,7 +152,7 @@ func (c *config) sortedPeers() []*peer {
 // exportedTo returns the sorted names of the services that are exported to a region.
 func (c *config) exportedTo(region string) (services []string) {
 	for name, e := range c.exports {
-		if slices.Contains(e.value.To, region) {
+		if slices.Contains(e.Value.To, region) {
 			services = append(services, name)
 		}
 	}
@@ -173,59 +160,24 @@ func (c *config) exportedTo(region string) (services []string) {
 	return services
 }
 
-// watchStore applies the changes that other components make, such as the deletion of an exported service.
-func (t *term) watchStore() {
-	for next := t.leader.LastChange(kindPeer); t.leader.WaitIndexed(t.ctx, next) == nil && t.ctx.Err() == nil; next++ {
-		changedAt := t.leader.LastChange(kindPeer, ownership.KindExport, kindReplica)
-		next = max(next, changedAt)
-		t.writeMu.Lock()
-		stale := changedAt > t.loadedAt
-		t.writeMu.Unlock()
-		if stale {
-			t.reloadWithRetry()
-		}
-	}
-}
-
-// reloadWithRetry returns false if the term ends first.
-func (t *term) reloadWithRetry() bool {
-	for {
-		t.writeMu.Lock()
-		err := t.reloadLocked()
-		t.writeMu.Unlock()
-		if err == nil || t.ctx.Err() != nil {
-			return err == nil
-		}
-		t.cfg.Log.Warn("cannot load the peers and exports; will retry", "error", err)
-		retry.Sleep(t.ctx, retryInterval)
-	}
-}
-
 // reloadLocked makes the links and the State match the stored records.
-func (t *term) reloadLocked() error {
-	if t.stopped {
-		return errNotLeader()
+func (t *term) reloadLocked() {
+	s := t.leader.Snapshot()
+	if t.stopped || !s.ChangedSince(t.loaded, configKinds...) {
+		return
 	}
-	peers, sequence, err := listStored[peerRecord](t.ctx, t.cfg, kindPeer)
-	if err != nil {
-		return err
-	}
-	old, next := cmp.Or(t.config.Load(), &config{}), &config{peers: map[string]*peer{}, replaced: make(chan struct{})}
-	if next.exports, _, err = listStored[exportRecord](t.ctx, t.cfg, ownership.KindExport); err != nil {
-		return err
-	}
-	if next.replicas, err = replicaAddresses(t.ctx, t.cfg); err != nil {
-		return err
+	old := cmp.Or(t.config.Load(), &config{})
+	next := &config{peers: map[string]*peer{}, exports: table.Map(s, kindExport), replaced: make(chan struct{})}
+	if t.cfg.SharedStore {
+		next.replicas = replicaAddresses(s, t.cfg.Address)
 	}
 	var added []*link
-	for region, rec := range peers {
-		p := &peer{stored: rec}
-		if before := old.peers[region]; before != nil && before.value.TokenID == rec.value.TokenID {
+	for region, rec := range table.Map(s, kindPeer) {
+		p := &peer{Row: rec}
+		if before := old.peers[region]; before != nil && before.Value.TokenID == rec.Value.TokenID {
 			p.link = before.link
 		} else {
-			if p.link, err = t.loadLink(region, rec.value); err != nil {
-				return err
-			}
+			p.link = t.loadLink(s, region, rec.Value)
 			added = append(added, p.link)
 		}
 		next.peers[region] = p
@@ -234,7 +186,7 @@ func (t *term) reloadLocked() error {
 		l.ctx, l.remove = context.WithCancel(t.ctx)
 	}
 	t.config.Store(next)
-	t.loadedAt = sequence
+	t.loaded = s
 	for region, p := range old.peers {
 		if current := next.peers[region]; current == nil || current.link != p.link {
 			p.remove()
@@ -247,7 +199,6 @@ func (t *term) reloadLocked() error {
 	for _, l := range added {
 		t.tasks.Go(l.run)
 	}
-	return nil
 }
 
 // publish writes the peers, and optionally the exports, to the State.
@@ -261,7 +212,7 @@ func (t *term) publish(exports bool) {
 		if exports {
 			s.Exports = make(map[string]federation.Export, len(c.exports))
 			for name, e := range c.exports {
-				s.Exports[name] = federation.Export{To: e.value.To, MaxRequests: e.value.MaxRequests}
+				s.Exports[name] = federation.Export{To: e.Value.To, MaxRequests: e.Value.MaxRequests}
 			}
 		}
 	})
@@ -272,19 +223,21 @@ func (t *term) change(ctx context.Context, stage func(*config, *records.Tx) erro
 	t.writeMu.Lock()
 	defer t.writeMu.Unlock()
 	for attempt := 1; ; attempt++ {
-		if err := t.reloadLocked(); err != nil {
-			return err
+		if _, err := t.leader.Sync(ctx); err != nil {
+			return leader.ErrNotLeading
 		}
+		t.reloadLocked()
 		var tx records.Tx
 		if err := cmp.Or(stage(t.config.Load(), &tx), tx.Err()); err != nil || len(tx.Writes) == 0 {
 			return err
 		}
 		_, err := t.leader.Apply(ctx, tx.Transaction)
-		if store.AsConflict(err) != nil && attempt < 3 {
+		if conflict := store.AsConflict(err); conflict != nil && attempt < 3 && t.leader.WaitIndexed(ctx, conflict.Current.Version) == nil {
 			continue
 		}
 		if err == nil {
-			_ = t.reloadLocked() // watchStore retries
+			_, _ = t.leader.Sync(ctx) // if the tables lag, Lead applies the change later
+			t.reloadLocked()
 		}
 		return err
 	}

@@ -10,13 +10,13 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/fence"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/view"
@@ -190,7 +190,7 @@ func TestRemove_RevokesAtOnce(t *testing.T) {
 		advance(time.Minute)
 		docs, _, _ := eu.store.List(t.Context(), store.Query{})
 		for _, d := range docs {
-			if strings.HasPrefix(d.Kind, kindPeer) || d.Kind == ownership.KindExport {
+			if strings.HasPrefix(d.Kind, kindPeer.Name) || d.Kind == kindExport.Name {
 				t.Errorf("%s is still stored", d.Key)
 			}
 		}

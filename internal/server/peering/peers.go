@@ -10,7 +10,6 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
@@ -57,7 +56,7 @@ func (m *Manager) Add(ctx context.Context, r AddRequest) (Result, error) {
 	case tok.From != r.Region || tok.To != t.cfg.Region:
 		return "", errcode.New(errcode.Invalid, "in region "+r.Region+", run: fairlead peer token "+t.cfg.Region,
 			"the token allows region %s to peer with %s, not %s with %s", tok.To, tok.From, t.cfg.Region, r.Region)
-	case existing != nil && existing.value.TokenID == tok.ID:
+	case existing != nil && existing.Value.TokenID == tok.ID:
 		return t.readdress(ctx, r)
 	}
 	own, err := t.cfg.Credential.Current()
@@ -80,10 +79,10 @@ func (m *Manager) Add(ctx context.Context, r AddRequest) (Result, error) {
 		return "", err
 	}
 	return Created, t.change(ctx, func(c *config, tx *records.Tx) error {
-		if p := c.peers[r.Region]; p != nil && p.value.TokenID == tok.ID { // a concurrent request was first
+		if p := c.peers[r.Region]; p != nil && p.Value.TokenID == tok.ID { // a concurrent request was first
 			return nil
 		}
-		return t.stageNewPeer(ctx, c, tx, rec, id)
+		return t.stageNewPeer(c, tx, rec, id)
 	})
 }
 
@@ -94,10 +93,10 @@ func (t *term) readdress(ctx context.Context, r AddRequest) (result Result, _ er
 		if p == nil {
 			return errNoPeer(r.Region)
 		}
-		if result = Unchanged; len(r.Addresses) > 0 && !slices.Equal(r.Addresses, p.value.Addresses) {
-			rec := p.value
+		if result = Unchanged; len(r.Addresses) > 0 && !slices.Equal(r.Addresses, p.Value.Addresses) {
+			rec := p.Value
 			rec.Addresses, result = r.Addresses, Updated
-			tx.Put(kindPeer, r.Region, p.version, rec)
+			records.Put(tx, kindPeer, r.Region, p.Version, rec)
 		}
 		return nil
 	})
@@ -159,7 +158,7 @@ func (t *term) checkNewPeer(c *config, own *credential.Credential, region, trust
 	}
 	domains := map[string]string{trustDomainOf(own.Leaf): t.cfg.Region}
 	for name, p := range c.peers {
-		domains[p.value.TrustDomain] = name
+		domains[p.Value.TrustDomain] = name
 	}
 	if other, taken := domains[trustDomain]; taken {
 		return errcode.New(errcode.Invalid, "create each region with its own --region and CA directory",
@@ -168,15 +167,16 @@ func (t *term) checkNewPeer(c *config, own *credential.Credential, region, trust
 	return nil
 }
 
-func (t *term) stageNewPeer(ctx context.Context, c *config, tx *records.Tx, rec peerRecord, id *pb.PeerIdentity) error {
+func (t *term) stageNewPeer(c *config, tx *records.Tx, rec peerRecord, id *pb.PeerIdentity) error {
 	own, err := t.cfg.Credential.Current()
 	if err != nil {
 		return err
 	}
-	tx.Put(kindPeer, id.GetRegion(), 0, rec)
+	records.Put(tx, kindPeer, id.GetRegion(), 0, rec)
 	first := replica{summary: &pb.PeerSummary{Identity: id, AdmitPercent: 100}}
-	overwrite(tx, kindState, id.GetRegion(), first.record())
-	return cmp.Or(t.checkNewPeer(c, own, id.GetRegion(), id.GetTrustDomain()), t.deleteTokens(ctx, tx, id.GetRegion()))
+	records.Overwrite(tx, kindState, id.GetRegion(), first.record())
+	t.deleteTokens(tx, id.GetRegion())
+	return t.checkNewPeer(c, own, id.GetRegion(), id.GetTrustDomain())
 }
 
 // Remove ends the trust in a peer, and deletes its views and the exports to it. It does not contact the
@@ -192,22 +192,23 @@ func (m *Manager) Remove(ctx context.Context, region string) (unexported []strin
 			return errNoPeer(region)
 		}
 		tx.Essential = true // a revocation must work on a full disk
-		tx.Delete(kindPeer, region, p.version)
-		deleteIfExists(tx, kindState, region)
+		tx.Delete(kindPeer, region, p.Version)
+		tx.Add(records.Removal(kindState, region))
 		unexported = c.exportedTo(region)
 		for _, name := range unexported {
 			e := c.exports[name]
-			if e.value.To = slices.DeleteFunc(slices.Clone(e.value.To), func(to string) bool { return to == region }); len(e.value.To) > 0 {
-				tx.Put(ownership.KindExport, name, e.version, e.value)
+			if e.Value.To = slices.DeleteFunc(slices.Clone(e.Value.To), func(to string) bool { return to == region }); len(e.Value.To) > 0 {
+				records.Put(tx, kindExport, name, e.Version, e.Value)
 			} else {
-				tx.Delete(ownership.KindExport, name, e.version)
+				tx.Delete(kindExport, name, e.Version)
 			}
 		}
-		views, _, err := t.cfg.Store.List(ctx, store.Query{Kind: kindView, Prefix: region + "/"})
+		views, _, err := t.cfg.Store.List(ctx, store.Query{Kind: kindView.Name, Prefix: region + "/"})
 		for _, d := range views {
-			deleteIfExists(tx, kindView, d.Name)
+			tx.Add(records.Removal(kindView, d.Name))
 		}
-		return cmp.Or(err, t.deleteTokens(ctx, tx, region))
+		t.deleteTokens(tx, region)
+		return err
 	})
 	return unexported, err
 }

@@ -11,11 +11,11 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/fence"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -90,11 +90,9 @@ func decodeView(region string, body []byte) (*view.Service, error) {
 }
 
 // loadLink restores a peer's replica. It skips corrupt records, because they must not prevent start-up.
-func (t *term) loadLink(region string, p peerRecord) (*link, error) {
-	rec, _, _, err := records.Get[stateRecord](t.ctx, t.cfg.Store, kindState, region)
-	if err != nil && !errors.Is(err, errcode.NeedsOperator) {
-		return nil, err
-	}
+func (t *term) loadLink(s *table.Snapshot, region string, p peerRecord) *link {
+	// The link modifies its records, so they are decoded anew. Only a corrupt one is an error.
+	rec, _, _, err := records.Get(t.ctx, s, kindState, region)
 	var summary pb.PeerSummary
 	var declarations pb.PeerDeclarationSet
 	if err := errors.Join(err, proto.Unmarshal(rec.Summary, &summary), proto.Unmarshal(rec.Declarations, &declarations)); err != nil {
@@ -109,7 +107,7 @@ func (t *term) loadLink(region string, p peerRecord) (*link, error) {
 	if rec.Declarations != nil {
 		r.Declarations = nonNil(declarations.Values)
 	}
-	docs, _, err := t.cfg.Store.List(t.ctx, store.Query{Kind: kindView, Prefix: region + "/"})
+	docs, _, _ := s.List(t.ctx, store.Query{Kind: kindView.Name, Prefix: region + "/"})
 	for _, d := range docs {
 		v, err := decodeView(region, d.Body)
 		if err != nil {
@@ -119,7 +117,7 @@ func (t *term) loadLink(region string, p peerRecord) (*link, error) {
 		r.Services[v.Name] = federation.PeerService{View: v, HealthyPercent: rec.Health[v.Name]}
 		r.viewBytes += viewSize(v)
 	}
-	return &link{term: t, region: region, current: r, saved: r, downSince: time.Now()}, err
+	return &link{term: t, region: region, current: r, saved: r, downSince: time.Now()}
 }
 
 // runSaver stores the replicas in the background, so that a slow store never delays an update.
@@ -162,16 +160,16 @@ func (t *term) save(ctx context.Context, final bool) error {
 			continue
 		}
 		var tx records.Tx
-		tx.RequireVersion(kindPeer, region, p.version) // the state must not outlive the peer
-		overwrite(&tx, kindState, region, r.record())
+		tx.RequireVersion(kindPeer, region, p.Version) // the state must not outlive the peer
+		records.Overwrite(&tx, kindState, region, r.record())
 		for name, s := range r.Services {
 			if s.View != p.saved.Services[name].View {
-				overwrite(&tx, kindView, region+"/"+name, encodeView(s.View))
+				records.Overwrite(&tx, kindView, region+"/"+name, encodeView(s.View))
 			}
 		}
 		for name := range p.saved.Services {
 			if _, ok := r.Services[name]; !ok {
-				deleteIfExists(&tx, kindView, region+"/"+name)
+				tx.Add(records.Removal(kindView, region+"/"+name))
 			}
 		}
 		if _, err := t.leader.Apply(ctx, tx.Transaction); err != nil {

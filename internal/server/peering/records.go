@@ -2,22 +2,26 @@ package peering
 
 import (
 	"context"
-	"encoding/json"
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// Kinds of stored documents. Exports have the kind ownership.KindExport.
-const (
-	kindPeer    = "peer"            // a peerRecord, by region
-	kindState   = "peer-state"      // a stateRecord, by region
-	kindView    = "peer-view"       // a viewRecord, by REGION/SERVICE
-	kindToken   = "peer-token"      // a tokenRecord, by ID
-	kindReplica = "replica-address" // a replicaRecord, by address
+// Kinds of stored records. A corrupt peer or export has the zero value, so it grants nothing and can
+// still be deleted.
+var (
+	kindPeer    = kind.New[peerRecord]("peer")                 // by region
+	kindState   = kind.New[stateRecord]("peer-state")          // by region
+	kindView    = kind.New[viewRecord]("peer-view")            // by REGION/SERVICE
+	kindToken   = kind.New[tokenRecord]("peer-token")          // by ID
+	kindReplica = kind.New[replicaRecord]("replica-address")   // by address
+	kindExport  = kind.New[exportRecord](ownership.ExportKind) // by service
 )
 
 // peerRecord is the part of a peer that only operators change.
@@ -35,37 +39,6 @@ type exportRecord struct {
 	To          []string `json:"to"` // sorted
 	MaxRequests int      `json:"maxRequests"`
 	By          string   `json:"by,omitempty"`
-}
-
-// stored is a record and the version of its document.
-type stored[T any] struct {
-	value   T
-	version uint64
-}
-
-// listStored reads the records of a kind by name. A corrupt one has the zero value, so it grants
-// nothing and can still be deleted.
-func listStored[T any](ctx context.Context, cfg *Config, kind string) (map[string]stored[T], uint64, error) {
-	docs, sequence, err := cfg.Store.List(ctx, store.Query{Kind: kind})
-	out := make(map[string]stored[T], len(docs))
-	for _, d := range docs {
-		var value T
-		if err := json.Unmarshal(d.Body, &value); err != nil {
-			cfg.Log.Error("ignoring the content of a corrupt record", "record", d.Key, "error", err)
-			value = *new(T)
-		}
-		out[d.Name] = stored[T]{value, d.Version}
-	}
-	return out, sequence, err
-}
-
-func overwrite(tx *records.Tx, kind, name string, value any) {
-	tx.Put(kind, name, 0, value)
-	tx.Writes[len(tx.Writes)-1].Unconditional = true
-}
-
-func deleteIfExists(tx *records.Tx, kind, name string) {
-	tx.Add(store.Write{Key: store.Key{Kind: kind, Name: name}, Unconditional: true, Delete: true})
 }
 
 // replicaRecord tells peers of a replica before it becomes the leader.
@@ -95,33 +68,30 @@ func (m *Manager) Announce(ctx context.Context) {
 }
 
 func announce(ctx context.Context, cfg *Config) error {
-	all, _, err := listStored[replicaRecord](ctx, cfg, kindReplica)
+	docs, _, err := cfg.Store.List(ctx, store.Query{Kind: kindReplica.Name})
 	if err != nil {
 		return err
 	}
 	var tx records.Tx
-	overwrite(&tx, kindReplica, cfg.Address, replicaRecord{time.Now()})
-	for address, r := range all {
-		if address != cfg.Address && time.Since(r.value.At).Abs() > replicaRetention {
-			tx.Delete(kindReplica, address, r.version)
+	records.Overwrite(&tx, kindReplica, cfg.Address, replicaRecord{time.Now()})
+	for _, d := range docs {
+		if r, _ := kindReplica.Decode(d.Body); d.Name != cfg.Address && time.Since(r.At).Abs() > replicaRetention {
+			tx.DeleteDocument(d)
 		}
 	}
 	return tx.Commit(ctx, cfg.Store)
 }
 
 // replicaAddresses returns the sorted addresses of the other replicas that ran most recently.
-func replicaAddresses(ctx context.Context, cfg *Config) (addresses []string, _ error) {
-	if !cfg.SharedStore {
-		return nil, nil
-	}
-	all, _, err := listStored[replicaRecord](ctx, cfg, kindReplica)
+func replicaAddresses(s *table.Snapshot, own string) (addresses []string) {
+	all := table.Map(s, kindReplica)
 	for address := range all {
-		if address != cfg.Address && checkAddresses([]string{address}, 1) == nil {
+		if address != own && checkAddresses([]string{address}, 1) == nil {
 			addresses = append(addresses, address)
 		}
 	}
-	slices.SortFunc(addresses, func(a, b string) int { return all[b].value.At.Compare(all[a].value.At) })
+	slices.SortFunc(addresses, func(a, b string) int { return all[b].Value.At.Compare(all[a].Value.At) })
 	addresses = addresses[:min(len(addresses), maxAddresses-1)]
 	slices.Sort(addresses)
-	return addresses, err
+	return addresses
 }

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
@@ -101,7 +102,7 @@ type sentService struct {
 func (s *sender) run(ctx context.Context) error {
 	// The evacuations are in the State before the first views are published.
 	if s.epoch, _ = s.term.views.term(); s.epoch.IsZero() {
-		return errNotLeader()
+		return leader.ErrNotLeading
 	}
 	s.config = s.term.config.Load()
 	s.exported, s.services = s.config.exportedTo(s.link.region), map[string]sentService{}
@@ -134,7 +135,7 @@ func (s *sender) run(ctx context.Context) error {
 		poll = false
 		select {
 		case <-ctx.Done():
-			return errNotLeader()
+			return leader.ErrNotLeading
 		case <-tick.C:
 			poll = true
 		case <-viewsChanged:
@@ -157,7 +158,7 @@ func (s *sender) verify() error {
 func (s *sender) send(ctx context.Context, m *pb.WatchPeerResponse) error {
 	// Views and health are reset when the epoch ends, and the peer must not see that.
 	if epoch, _ := s.term.views.term(); epoch != s.epoch || ctx.Err() != nil {
-		return errNotLeader()
+		return leader.ErrNotLeading
 	}
 	s.sentAt = time.Now()
 	s.link.sentBytes.Add(uint64(proto.Size(m)))

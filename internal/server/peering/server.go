@@ -114,13 +114,13 @@ func (h handler) RedeemPeerToken(ctx context.Context, req *pb.RedeemPeerTokenReq
 			return err
 		}
 		rec := peerRecord{id.GetTrustDomain(), req.GetTokenId(), hashSecret(req.GetSecret()), req.GetAddressOverride()}
-		if p := c.peers[id.GetRegion()]; p != nil && p.value.TokenID == rec.TokenID {
+		if p := c.peers[id.GetRegion()]; p != nil && p.Value.TokenID == rec.TokenID {
 			if len(rec.Addresses) > 0 { // a repeated request may correct them
-				tx.Put(kindPeer, id.GetRegion(), p.version, rec)
+				records.Put(tx, kindPeer, id.GetRegion(), p.Version, rec)
 			}
 			return nil
 		}
-		return t.stageNewPeer(ctx, c, tx, rec, id)
+		return t.stageNewPeer(c, tx, rec, id)
 	})
 	end(err)
 	own, ownErr := t.cfg.Credential.Current()
@@ -139,8 +139,8 @@ func (t *term) checkToken(ctx context.Context, req *pb.RedeemPeerTokenRequest, f
 	if err := verifyControl(from.chain, id.GetTrustDomain(), id.GetBundle(), nil); err != nil {
 		return errcode.Wrap(errcode.Forbidden, "", err)
 	}
-	if p := t.config.Load().peers[id.GetRegion()]; p != nil && p.value.TokenID == req.GetTokenId() {
-		if !secretMatches(req.GetSecret(), p.value.SecretHash) || p.verify(from.chain) != nil {
+	if p := t.config.Load().peers[id.GetRegion()]; p != nil && p.Value.TokenID == req.GetTokenId() {
+		if !secretMatches(req.GetSecret(), p.Value.SecretHash) || p.verify(from.chain) != nil {
 			return invalid
 		}
 		return nil
@@ -148,7 +148,7 @@ func (t *term) checkToken(ctx context.Context, req *pb.RedeemPeerTokenRequest, f
 	if identity.CheckName(req.GetTokenId()) != nil {
 		return invalid
 	}
-	rec, _, found, err := records.Get[tokenRecord](ctx, t.cfg.Store, kindToken, req.GetTokenId())
+	rec, _, found, err := records.Get(ctx, t.cfg.Store, kindToken, req.GetTokenId())
 	switch {
 	case err != nil:
 		return errcode.New(errcode.Unavailable, "", "cannot read the token")
@@ -189,7 +189,7 @@ func (h handler) WatchPeer(_ *pb.WatchPeerRequest, stream grpc.ServerStreamingSe
 // authenticate returns the peer whose control plane has the certificate chain.
 func (t *term) authenticate(chain []*x509.Certificate) (*link, error) {
 	for _, p := range t.config.Load().peers {
-		if p.value.TrustDomain == trustDomainOf(chain[0]) {
+		if p.Value.TrustDomain == trustDomainOf(chain[0]) {
 			return p.link, errcode.Wrap(errcode.Forbidden, "", p.verify(chain))
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -92,8 +93,9 @@ func (m *Manager) CreateToken(ctx context.Context, region string, ttl time.Durat
 		if !tok.Override {
 			tok.Addresses = t.ownIdentity(own).GetAddresses()
 		}
-		tx.Put(kindToken, tok.ID, 0, tokenRecord{Region: region, SecretHash: hashSecret(tok.Secret), ExpiresAt: expiresAt})
-		return cmp.Or(t.checkNewRegion(c, region), t.deleteTokens(ctx, tx, ""))
+		records.Put(tx, kindToken, tok.ID, 0, tokenRecord{Region: region, SecretHash: hashSecret(tok.Secret), ExpiresAt: expiresAt})
+		t.deleteTokens(tx, "")
+		return t.checkNewRegion(c, region)
 	})
 	if err != nil {
 		return "", time.Time{}, err
@@ -102,12 +104,10 @@ func (m *Manager) CreateToken(ctx context.Context, region string, ttl time.Durat
 }
 
 // deleteTokens stages the deletion of the expired tokens, and of all tokens for region.
-func (t *term) deleteTokens(ctx context.Context, tx *records.Tx, region string) error {
-	tokens, _, err := listStored[tokenRecord](ctx, t.cfg, kindToken)
-	for id, r := range tokens {
-		if r.value.Region == region || time.Now().After(r.value.ExpiresAt) {
-			tx.Delete(kindToken, id, r.version)
+func (t *term) deleteTokens(tx *records.Tx, region string) {
+	for r := range table.All(t.leader.Snapshot(), kindToken, "") {
+		if r.Value.Region == region || time.Now().After(r.Value.ExpiresAt) {
+			tx.Delete(kindToken, r.Name, r.Version)
 		}
 	}
-	return err
 }

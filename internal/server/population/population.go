@@ -11,17 +11,19 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 const (
-	loadTimeout    = 2 * time.Second // for reading the subscriber counts from the store
 	recordInterval = 2 * time.Second // how often changed subscriber counts are saved
 )
 
-var subscriberCountKey = store.Key{Kind: service.KindSubscriberCount, Name: "subscribers"}
+var kindCounts = kind.New[SubscriberCounts]("population")
+
+var subscriberCountKey = records.Key(kindCounts, "subscribers")
 
 // SubscriberCounts is the number of clients subscribed to views. The leader stores it so that the
 // next leader knows how many clients will reconnect.
@@ -32,9 +34,7 @@ type SubscriberCounts struct {
 }
 
 // Load returns the stored counts, or the zero value if they are missing or unreadable.
-func Load(ctx context.Context, s store.Store, log *slog.Logger) (counts SubscriberCounts) {
-	ctx, cancel := context.WithTimeout(ctx, loadTimeout)
-	defer cancel()
+func Load(ctx context.Context, s store.Getter, log *slog.Logger) (counts SubscriberCounts) {
 	d, err := s.Get(ctx, subscriberCountKey)
 	if err == nil {
 		err = json.Unmarshal(d.Body, &counts)

@@ -12,10 +12,10 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 )
 
@@ -59,7 +59,7 @@ func runFixture(t *testing.T, test func(*fixture)) {
 				return f.pools[p.Revision], f.active[p.Revision], nil
 			},
 		}
-		go elector.Run(t.Context(), f.Queues.Task())
+		go elector.Run(t.Context(), f.Queues)
 		synctest.Wait()
 		for _, spec := range []taskqueue.Spec{{Name: "mail"}, {Name: "orders", Publishers: []string{"shop"}}, {Name: jobQueue, Job: "resize"}} {
 			_, err := f.Queues.Create(t.Context(), spec)

@@ -14,8 +14,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/discovery/rebuild"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -37,7 +39,9 @@ const (
 	maxReports      = 10
 )
 
-var stateKey = store.Key{Kind: rebuild.Kind, Name: "drills"}
+var kindState = kind.New[State]("rebuild-drills")
+
+var stateKey = records.Key(kindState, "all")
 
 // Report is the stored result of one drill.
 type Report struct {
@@ -86,12 +90,6 @@ func (s *State) add(r Report) {
 	}
 }
 
-// Term is one replica's period as leader.
-type Term interface {
-	// Commit writes atomically, unless leadership was lost.
-	Commit(ctx context.Context, writes []store.Write) error
-}
-
 // Config configures a Manager. All fields are required.
 type Config struct {
 	Store store.Store
@@ -103,13 +101,12 @@ type Config struct {
 // Manager runs one drill at a time while this replica leads. It is safe for concurrent use.
 type Manager struct {
 	cfg  Config
-	term atomic.Pointer[term] // nil unless this replica leads
+	term leader.Local[term]
 }
 
 // term holds the Manager's state for one period of leadership.
 type term struct {
-	Term
-	done        <-chan struct{}
+	*leader.Term
 	requests    chan request  // capacity 1, which running reserves
 	rescheduled chan struct{} // capacity 1
 	running     atomic.Bool
@@ -129,19 +126,19 @@ type outcome struct {
 	err    error
 }
 
-var (
-	errNotLeading = errcode.New(errcode.Unavailable, "retry in a few seconds", "rebuild drills require the leader, and this replica is not leading")
-	errRunning    = errcode.New(errcode.Conflict, "run `fairlead cluster drill list` to see its result", "a rebuild drill is already running")
-)
+var errRunning = errcode.New(errcode.Conflict, "run `fairlead cluster drill list` to see its result", "a rebuild drill is already running")
 
-// New returns a Manager that is idle until Run is called.
+// New returns a Manager that is idle until its replica leads.
 func New(cfg Config) *Manager { return &Manager{cfg: cfg} }
 
-// Run runs the drills of one leadership term, until ctx is done.
-func (m *Manager) Run(ctx context.Context, leadership Term) {
-	t := &term{Term: leadership, done: ctx.Done(), requests: make(chan request, 1), rescheduled: make(chan struct{}, 1)}
-	m.term.Store(t)
-	defer m.term.Store(nil)
+// Lead implements [leader.Component].
+func (m *Manager) Lead(l *leader.Term) {
+	t := &term{Term: l, requests: make(chan request, 1), rescheduled: make(chan struct{}, 1)}
+	m.term.Set(l, t)
+	l.Go(func(ctx context.Context) { m.run(ctx, t) })
+}
+
+func (m *Manager) run(ctx context.Context, t *term) {
 	settled := time.Now().Add(settleDelay)
 	wake := time.After(settleDelay)
 	for {
@@ -178,7 +175,7 @@ func (m *Manager) startIfDue(ctx context.Context, t *term) <-chan time.Time {
 	return time.After(storeRetryDelay)
 }
 
-// start stores the start of a drill and passes it to Run.
+// start stores the start of a drill and passes it to run.
 func (m *Manager) start(ctx context.Context, t *term, requestedBy string) (<-chan outcome, error) {
 	if !t.running.CompareAndSwap(false, true) {
 		return nil, errRunning
@@ -200,7 +197,7 @@ func (m *Manager) perform(ctx context.Context, t *term, r Report) (_ Report, err
 		_, err = m.update(ctx, t, func(s *State) { s.add(r) })
 	}
 	if ctx.Err() != nil {
-		return r, errNotLeading
+		return r, leader.ErrNotLeading
 	}
 	if err != nil && r.RequestedBy == "" {
 		m.cfg.Log.Warn("cannot complete the scheduled rebuild drill", "error", err)
@@ -213,7 +210,7 @@ func (m *Manager) perform(ctx context.Context, t *term, r Report) (_ Report, err
 func (m *Manager) update(ctx context.Context, t *term, change func(*State)) (*State, error) {
 	t.updating.Lock()
 	defer t.updating.Unlock()
-	s, _, _, err := records.Get[State](ctx, m.cfg.Store, stateKey.Kind, stateKey.Name)
+	s, _, _, err := records.Get(ctx, m.cfg.Store, kindState, stateKey.Name)
 	if errors.Is(err, errcode.NeedsOperator) {
 		m.cfg.Log.Warn("the record of rebuild drills is corrupt; starting the default schedule", "error", err)
 		s, err = State{}, nil
@@ -246,7 +243,7 @@ func (m *Manager) update(ctx context.Context, t *term, change func(*State)) (*St
 func (m *Manager) RunNow(ctx context.Context, requestedBy string) (Report, error) {
 	t := m.term.Load()
 	if t == nil {
-		return Report{}, errNotLeading
+		return Report{}, leader.ErrNotLeading
 	}
 	finished, err := m.start(ctx, t, requestedBy)
 	if err != nil {
@@ -255,8 +252,8 @@ func (m *Manager) RunNow(ctx context.Context, requestedBy string) (Report, error
 	select {
 	case o := <-finished:
 		return o.report, o.err
-	case <-t.done:
-		return Report{}, errNotLeading
+	case <-t.Done():
+		return Report{}, leader.ErrNotLeading
 	case <-ctx.Done():
 		return Report{}, ctx.Err()
 	}
@@ -266,7 +263,7 @@ func (m *Manager) RunNow(ctx context.Context, requestedBy string) (Report, error
 func (m *Manager) Status(ctx context.Context) (s *State, running bool, err error) {
 	t := m.term.Load()
 	if t == nil {
-		return nil, false, errNotLeading
+		return nil, false, leader.ErrNotLeading
 	}
 	s, err = m.update(ctx, t, nil)
 	return s, t.running.Load(), err
@@ -282,7 +279,7 @@ func (m *Manager) SetSchedule(ctx context.Context, interval time.Duration, off b
 	}
 	t := m.term.Load()
 	if t == nil {
-		return nil, errNotLeading
+		return nil, leader.ErrNotLeading
 	}
 	defer notify.Signal(t.rescheduled)
 	return m.update(ctx, t, func(s *State) {

@@ -11,11 +11,14 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-var regionKey = store.Key{Kind: "leader", Name: "region"}
+var kindRegion = kind.InCluster[regionRecord]()
+
+var regionKey = records.Key(kindRegion, "region")
 
 type regionRecord struct {
 	Name string `json:"name"`
@@ -27,7 +30,7 @@ func newRecord(name string) regionRecord { return regionRecord{name, identity.Re
 
 // TrustDomain returns the trust domain that the cluster has, or will have after [Ensure]. It stores nothing.
 func TrustDomain(ctx context.Context, s store.Store, requestedName string) (string, error) {
-	r, _, found, err := records.Get[regionRecord](ctx, s, regionKey.Kind, regionKey.Name)
+	r, _, found, err := records.Get(ctx, s, kindRegion, regionKey.Name)
 	if err != nil {
 		return "", fmt.Errorf("cannot determine the cluster's region: %w", err)
 	}

@@ -11,17 +11,22 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/regionsignal"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
-	"github.com/fairlead-platform/fairlead/internal/platform/watchcache"
 )
 
-var recordKey = store.Key{Kind: "signal", Name: "region"}
+var kindSignal = kind.New[record]("signal")
+
+var recordKey = records.Key(kindSignal, "region")
 
 // record is never deleted, so that the sequence does not go backwards when the sources change.
 type record struct {
@@ -45,18 +50,21 @@ type Manager struct {
 	cfg      Config
 }
 
-// New returns a Manager that does nothing until its Task runs.
+// New returns a Manager that does nothing until its replica leads.
 func New(cfg Config) *Manager {
 	return &Manager{cfg: cfg, Follower: regionsignal.NewFollower(cfg.Holder, "leader", cfg.Log)}
 }
 
-// Task returns the leader's task. Its index fills the Holder before any task of a term runs.
-func (m *Manager) Task() leader.Task {
-	return leader.Task{
-		Index: func(*leader.Term) watchcache.Index { return &index{cfg: m.cfg} },
-		Run:   func(ctx context.Context, t *leader.Term) { m.Follower.Run(ctx, acceptor{m, t}) },
-	}
+// Index implements [leader.Indexer]. It fills the Holder before any component starts.
+func (m *Manager) Index(*leader.Term) table.Index { return &index{cfg: m.cfg} }
+
+// Lead implements [leader.Component].
+func (m *Manager) Lead(t *leader.Term) {
+	t.Go(func(ctx context.Context) { m.Follower.Run(ctx, acceptor{m, t}) })
 }
+
+// Collector returns the metrics of the signal's locations.
+func (m *Manager) Collector() prometheus.Collector { return m.Follower }
 
 // index copies the record to the Holder.
 type index struct {
@@ -109,7 +117,7 @@ func (m *Manager) replace(ctx context.Context, term *leader.Term, from *federati
 		return errSuperseded
 	}
 	var tx records.Tx
-	if tx.Put(recordKey.Kind, recordKey.Name, d.Version, next); tx.Err() != nil {
+	if records.Put(&tx, kindSignal, recordKey.Name, d.Version, next); tx.Err() != nil {
 		return tx.Err()
 	}
 	sequence, err := term.Apply(ctx, tx.Transaction)
@@ -243,11 +251,8 @@ func (m *Manager) Status() (*federation.State, []regionsignal.Reading, error) {
 	return state, m.Follower.Status().Readings, err
 }
 
-// Alerts reports the locations that the leader ignores. m may be nil.
-func (m *Manager) Alerts() []alert.Alert {
-	if m == nil {
-		return nil
-	}
+// Alerts reports the locations that the leader ignores.
+func (m *Manager) Alerts() alert.List {
 	var out alert.List
 	status := m.Follower.Status()
 	for _, r := range status.Readings {

@@ -11,11 +11,11 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/regionsignal"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 )
@@ -33,11 +33,11 @@ func start(t *testing.T, st store.Store, region string) *replica {
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	running.Go(func() {
-		elector.Run(ctx, r.Task(), leader.Task{Run: func(ctx context.Context, _ *leader.Term) {
+		elector.Run(ctx, r, leader.Func(func(ctx context.Context, _ *leader.Term) {
 			state, _ := holder.Get()
 			r.first = state.Signal
 			<-ctx.Done()
-		}})
+		}))
 	})
 	r.stop = func() {
 		cancel()

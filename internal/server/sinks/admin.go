@@ -45,7 +45,7 @@ func (m *Manager) Set(ctx context.Context, name string, spec *pb.SinkSpec, o Set
 	if err != nil {
 		return out, err
 	}
-	t, err := m.leading()
+	t, err := m.term.Get()
 	if err != nil {
 		return out, err
 	}
@@ -125,7 +125,7 @@ type DeleteOptions struct{ KeepEntries, Force, DryRun bool }
 // Delete removes a sink's entries and then the sink. It returns the entries to be removed, and whether
 // that has finished. If not, the leader continues.
 func (m *Manager) Delete(ctx context.Context, name string, o DeleteOptions) (changes []sink.Change, deleted bool, err error) {
-	t, err := m.leading()
+	t, err := m.term.Get()
 	if err != nil {
 		return nil, false, err
 	}

@@ -8,13 +8,13 @@ import (
 	"maps"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/sink"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/remote"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
@@ -42,60 +42,47 @@ type Destination struct {
 	Open            func(context.Context, sink.Owner, sink.Ledger) (sink.Driver, error)
 }
 
-// Leader is one replica's period as leader.
-type Leader interface {
-	// Apply commits a transaction, unless leadership was lost.
-	Apply(context.Context, store.Transaction) (uint64, error)
-	// LastChange returns a number that grows whenever a stored document of the given kinds changes.
-	LastChange(kinds ...string) uint64
-}
-
 // Manager configures sinks and reports their state. It is safe for concurrent use.
 type Manager struct {
 	cfg  Config
-	term atomic.Pointer[term] // nil unless this replica leads
+	term leader.Local[term]
 }
 
-// New returns a Manager that is idle until Start is called.
+// New returns a Manager that is idle until its replica leads.
 func New(cfg Config) *Manager {
 	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	return &Manager{cfg: cfg}
 }
 
-// reloadInterval is the time between checks for writes whose result was not known to their callers.
-const reloadInterval = time.Second
+const deleteRetryDelay = time.Second
 
-// Start runs the sinks until ctx is done, and returns a function that waits for them to stop. Call it
-// before views are published: planned stops wait for the sinks only once it has returned.
-func (m *Manager) Start(ctx context.Context, l Leader) (wait func()) {
-	t := &term{cfg: m.cfg, ctx: ctx, leader: l, running: map[string]*runner{}}
-	for !t.reload() && retry.Sleep(ctx, reloadInterval) {
-	}
-	m.term.Store(t)
-	var running sync.WaitGroup
-	running.Go(func() {
-		defer m.term.Store(nil)
-		t.run()
+// Lead implements [leader.Component]. It must precede the publication of views, because planned stops
+// wait for the sinks only once it has returned.
+func (m *Manager) Lead(l *leader.Term) {
+	t := &term{cfg: m.cfg, ctx: l.Context(), leader: l, running: map[string]*runner{}}
+	t.apply(l.Snapshot())
+	m.term.Set(l, t)
+	l.Go(func(ctx context.Context) {
+		for s := range l.Tables().Changes(ctx, Kind) {
+			t.apply(s)
+		}
+		t.reloadMu.Lock()
+		defer t.reloadMu.Unlock()
+		for _, r := range t.runners() {
+			r.stop()
+		}
 	})
-	return running.Wait
-}
-
-func (m *Manager) leading() (*term, error) {
-	if t := m.term.Load(); t != nil && t.ctx.Err() == nil {
-		return t, nil
-	}
-	return nil, errcode.New(errcode.Unavailable, "retry in a few seconds", "sinks are unavailable: this server is not the leader or is still starting")
 }
 
 // term runs the sinks during one period of leadership.
 type term struct {
 	cfg      Config
 	ctx      context.Context
-	leader   Leader
+	leader   *leader.Term
 	reloaded notify.Broadcast
 
 	reloadMu sync.Mutex // serializes starting and stopping runners
-	loadedAt uint64     // Leader.LastChange before the last successful reload
+	loadedAt uint64     // the sequence of the snapshot that the runners match
 
 	mu      sync.Mutex
 	running map[string]*runner // by name
@@ -115,22 +102,6 @@ func (r *runner) stop() {
 	<-r.done
 }
 
-func (t *term) run() {
-	for retry.Sleep(t.ctx, reloadInterval) {
-		t.reloadMu.Lock()
-		stale := t.loadedAt != t.leader.LastChange(Kind)
-		t.reloadMu.Unlock()
-		if stale {
-			t.reload()
-		}
-	}
-	t.reloadMu.Lock()
-	defer t.reloadMu.Unlock()
-	for _, r := range t.runners() {
-		r.stop()
-	}
-}
-
 // runners returns the running sinks, sorted by name. t may be nil.
 func (t *term) runners() []*runner {
 	if t == nil {
@@ -141,19 +112,21 @@ func (t *term) runners() []*runner {
 	return slices.SortedFunc(maps.Values(t.running), func(a, b *runner) int { return cmp.Compare(a.name, b.name) })
 }
 
-// reload makes the runners match the stored records. It returns false if they cannot be read.
-func (t *term) reload() bool {
+// reload applies this replica's latest writes, unless the tables lag.
+func (t *term) reload() {
+	if s, err := t.leader.Sync(t.ctx); err == nil {
+		t.apply(s)
+	}
+}
+
+// apply makes the runners match the records in s, unless they match a newer snapshot.
+func (t *term) apply(s *table.Snapshot) {
 	t.reloadMu.Lock()
 	defer t.reloadMu.Unlock()
-	at := t.leader.LastChange(Kind)
-	docs, _, err := t.cfg.Store.List(t.ctx, store.Query{Kind: Kind})
-	if t.ctx.Err() != nil {
-		return false
+	if t.ctx.Err() != nil || s.Sequence() < t.loadedAt {
+		return
 	}
-	if err != nil {
-		t.cfg.Log.Warn("cannot load the sinks; will retry", "error", err)
-		return false
-	}
+	docs, _, _ := s.List(t.ctx, store.Query{Kind: Kind.Name})
 	next := map[string]*runner{}
 	for _, d := range docs {
 		if next[d.Name] = t.running[d.Name]; next[d.Name] == nil || next[d.Name].version != d.Version {
@@ -166,10 +139,9 @@ func (t *term) reload() bool {
 		}
 	}
 	t.mu.Lock()
-	t.running, t.loadedAt = next, at
+	t.running, t.loadedAt = next, s.Sequence()
 	t.mu.Unlock()
 	t.reloaded.Notify()
-	return true
 }
 
 // startRunner starts a sink in place of previous, which may be nil. The new reconciler subscribes
@@ -192,7 +164,7 @@ func (t *term) startRunner(rec record, previous *runner) *runner {
 	go func() {
 		defer close(r.done)
 		if r.reconciler.Run(ctx) {
-			for rec.delete(ctx, t.leader) != nil && retry.Sleep(ctx, reloadInterval) {
+			for rec.delete(ctx, t.leader) != nil && retry.Sleep(ctx, deleteRetryDelay) {
 			}
 		}
 	}()

@@ -9,15 +9,17 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/remote"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// Kinds of stored documents, keyed by the sink's name.
-const (
-	Kind       = "sink"
-	KindClaims = "sink-claims" // the addresses in a sink.Ledger
+// Kinds of stored records.
+var (
+	Kind       = kind.New[record]("sink")                  // by name
+	KindClaims = kind.New[[]netip.AddrPort]("sink-claims") // the addresses in a sink.Ledger, by sink
 )
 
 // record is a stored sink.
@@ -39,7 +41,7 @@ func decode(d store.Document) record {
 	return r
 }
 
-func (r record) key() store.Key { return store.Key{Kind: Kind, Name: r.name} }
+func (r record) key() store.Key { return store.Key{Kind: Kind.Name, Name: r.name} }
 
 func getRecord(ctx context.Context, st store.Store, name string) (record, error) {
 	r := record{name: name}
@@ -51,7 +53,7 @@ func getRecord(ctx context.Context, st store.Store, name string) (record, error)
 }
 
 // put stores r unless the sink has changed since r was read.
-func (r record) put(ctx context.Context, l Leader) (err error) {
+func (r record) put(ctx context.Context, l *leader.Term) (err error) {
 	if r.Spec, err = protojson.Marshal(r.spec); err != nil {
 		return err
 	}
@@ -63,10 +65,10 @@ func (r record) put(ctx context.Context, l Leader) (err error) {
 }
 
 // delete deletes the sink and its claims, unless it has changed since r was read.
-func (r record) delete(ctx context.Context, l Leader) error {
+func (r record) delete(ctx context.Context, l *leader.Term) error {
 	_, err := l.Apply(ctx, store.Transaction{Writes: []store.Write{
 		{Key: r.key(), Expect: r.version, Delete: true},
-		{Key: store.Key{Kind: KindClaims, Name: r.name}, Unconditional: true, Delete: true},
+		{Key: store.Key{Kind: KindClaims.Name, Name: r.name}, Unconditional: true, Delete: true},
 	}})
 	return err
 }
@@ -74,12 +76,12 @@ func (r record) delete(ctx context.Context, l Leader) error {
 // ledger implements sink.Ledger.
 type ledger struct {
 	store  store.Store
-	leader Leader // nil discards writes, for previews
+	leader *leader.Term // nil discards writes, for previews
 	sink   record
 }
 
 func (l ledger) Load(ctx context.Context) ([]netip.AddrPort, error) {
-	claims, _, _, err := records.Get[[]netip.AddrPort](ctx, l.store, KindClaims, l.sink.name)
+	claims, _, _, err := records.Get(ctx, l.store, KindClaims, l.sink.name)
 	return claims, ledgerError(err)
 }
 
@@ -88,7 +90,7 @@ func (l ledger) Save(ctx context.Context, claims []netip.AddrPort) error {
 	if err == nil && l.leader != nil {
 		_, err = l.leader.Apply(ctx, store.Transaction{
 			Checks: []store.Check{{Key: l.sink.key(), Version: l.sink.version}}, // claims must not outlive the sink
-			Writes: []store.Write{{Key: store.Key{Kind: KindClaims, Name: l.sink.name}, Unconditional: true, Body: body}},
+			Writes: []store.Write{{Key: store.Key{Kind: KindClaims.Name, Name: l.sink.name}, Unconditional: true, Body: body}},
 		})
 	}
 	return ledgerError(err)

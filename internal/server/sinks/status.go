@@ -21,7 +21,7 @@ type Status struct {
 
 // List returns all sinks, sorted by name.
 func (m *Manager) List() ([]Status, error) {
-	_, err := m.leading()
+	_, err := m.term.Get()
 	return m.statuses(""), err
 }
 
@@ -48,16 +48,6 @@ func (m *Manager) ServiceAlerts(service string) (out alert.List) {
 			if time.Since(p.Since) >= alertAfter {
 				out = append(out, problemAlert(s, p))
 			}
-		}
-	}
-	return out
-}
-
-// Alerts returns the lasting problems of sinks whose services have no view, and so may have no status.
-func (m *Manager) Alerts() (out alert.List) {
-	for _, a := range m.ServiceAlerts("") {
-		if m.cfg.Feed.Latest(a.Details["service"]) == nil {
-			out = append(out, a)
 		}
 	}
 	return out

@@ -13,7 +13,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 )
 
 func TestProxy_ForwardsGRPCCallsToTheSameProcedure(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"net/http/httputil"
 	"net/url"
+	"strconv"
 	"time"
 
 	"connectrpc.com/connect"
@@ -17,11 +18,11 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/emptypb"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 )
 
 // Config configures a Proxy.
@@ -29,6 +30,7 @@ type Config struct {
 	Name      string // of this replica
 	IsStandby func() bool
 	Leader    func() leader.Info
+	Written   func() uint64      // returns the newest commit that this replica has made
 	TLS       func() *tls.Config // returns a new client configuration with this replica's identity
 }
 
@@ -39,6 +41,10 @@ type Proxy struct {
 	transport   *http.Transport
 	errorWriter *connect.ErrorWriter
 }
+
+// SequenceHeader carries the newest commit of the replica that forwards a request. The leader's answer
+// includes it, so that a client reads what it has written.
+const SequenceHeader = "Fairlead-Sequence"
 
 // forwardedHeader marks requests forwarded by another replica, to prevent loops.
 const forwardedHeader = "Fairlead-Forwarded-By"
@@ -98,6 +104,7 @@ func (px *Proxy) reverseProxyTo(address string) *httputil.ReverseProxy {
 		Rewrite: func(p *httputil.ProxyRequest) {
 			p.SetURL(&url.URL{Scheme: "https", Host: address})
 			p.Out.Header.Set(forwardedHeader, px.cfg.Name)
+			p.Out.Header.Set(SequenceHeader, strconv.FormatUint(px.cfg.Written(), 10))
 			rpcauth.SetPrincipal(p.Out.Header, p.In.Header, identity.PeerFromContext(p.In.Context()))
 		},
 		Transport: px.transport, FlushInterval: -1,

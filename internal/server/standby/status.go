@@ -7,9 +7,9 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
@@ -57,7 +57,7 @@ func (g GatewayLister) States() []routing.GatewayState {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
-	stored, err := records.List[service.Gateway](ctx, g.Store, service.KindGateway, "")
+	stored, err := records.List(ctx, g.Store, service.KindGateway, "")
 	if err != nil {
 		g.Log.Warn("cannot list the gateways", "error", err)
 	}

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 )
 
 func TestDescribe_ReportsLeaderAndLeaseAge(t *testing.T) {

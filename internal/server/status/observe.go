@@ -10,10 +10,10 @@ import (
 )
 
 // Observe is the only source of alerts. It returns those of all services, with their owners, and those of
-// the cluster, to which it adds extra. If only is not empty, it returns just the alerts of that service and
+// the cluster. If only is not empty, it returns just the alerts of that service and
 // those of the cluster that can affect it. It reads only memory. Unless this replica leads and has loaded
 // its state, ok is false and the result has only the replica's own alerts.
-func (r Reader) Observe(only string, extra ...alert.Alert) (out []alerting.Alert, ok bool) {
+func (r Reader) Observe(only string) (out []alerting.Alert, ok bool) {
 	byService, ok := r.Discovery.AllServiceAlerts(only)
 	ok = ok && r.Leading()
 	add := func(service string, alerts ...alert.Alert) {
@@ -62,7 +62,7 @@ func (r Reader) Observe(only string, extra ...alert.Alert) (out []alerting.Alert
 		add(a.Details["service"], a)
 	}
 	queue := r.Controller.QueueOf(only)
-	add("", slices.DeleteFunc(append(r.replicaAlerts(), extra...), func(a alert.Alert) bool {
+	add("", slices.DeleteFunc(r.replicaAlerts(), func(a alert.Alert) bool {
 		otherWorkload := a.Details["job"] != "" || a.Details["queue"] != "" && a.Details["queue"] != queue
 		return only != "" && otherWorkload
 	})...)

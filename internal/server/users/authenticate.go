@@ -11,13 +11,10 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
-	"github.com/fairlead-platform/fairlead/internal/platform/retry"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/platform/watchcache"
 )
 
 // Reasons for which a credential is denied or a call is ended.
@@ -66,9 +63,9 @@ type call struct {
 	cancel  context.CancelCauseFunc
 }
 
-func newAuthenticator(st store.Store, ca CA, log *slog.Logger) *Authenticator {
+func newAuthenticator(db *table.DB, ca CA, log *slog.Logger) *Authenticator {
 	a := &Authenticator{ca: ca, calls: map[string]map[*call]bool{}}
-	a.cache = &cache{store: st, log: log, onChange: a.endInvalidCalls}
+	a.cache = &cache{db: db, log: log}
 	a.attempts = prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "fairlead_authentications_total",
 		Help: "Requests with a bearer token (method token) and OIDC logins (method oidc), by result: ok, or the reason for the failure.",
@@ -90,18 +87,11 @@ func (a *Authenticator) count(method string, err error) {
 	a.attempts.WithLabelValues(method, result).Inc()
 }
 
-// Run keeps the cache current until ctx is done. Known tokens stay valid while the store is unavailable.
+// Run ends calls as their tokens become invalid, until ctx is done. Known tokens stay valid while the
+// store is unavailable.
 func (a *Authenticator) Run(ctx context.Context) error {
-	var throttle logthrottle.Throttle
-	for ; ctx.Err() == nil; retry.Sleep(ctx, minReadInterval) {
-		watch, err := watchcache.OpenKind(ctx, a.cache.store, a.cache.log, kind, a.cache)
-		if err == nil {
-			watch.NotifyIndexes()
-			err = watch.Run(ctx)
-		}
-		if ctx.Err() == nil && throttle.RecordFailure(time.Now()) {
-			a.cache.log.Warn("cannot watch users; changes to tokens and roles are delayed on this replica", "error", err)
-		}
+	for range a.cache.db.Changes(ctx, kindUser, kindOIDC) {
+		a.endInvalidCalls()
 	}
 	return nil
 }
@@ -190,15 +180,11 @@ func (a *Authenticator) trackLocked(ctx context.Context, user string, t Token, g
 	return ctx
 }
 
-// endInvalidCalls checks the calls of one user again, or those of all users if user is empty.
-func (a *Authenticator) endInvalidCalls(user string) {
+// endInvalidCalls checks all calls again.
+func (a *Authenticator) endInvalidCalls() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	affected := a.calls
-	if user != "" {
-		affected = map[string]map[*call]bool{user: a.calls[user]}
-	}
-	for name, calls := range affected {
+	for name, calls := range a.calls {
 		for c := range calls {
 			if err := a.recheck(name, c); err != nil {
 				c.cancel(err)

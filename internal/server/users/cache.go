@@ -2,14 +2,12 @@ package users
 
 import (
 	"context"
-	"encoding/json"
 	"log/slog"
-	"strings"
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -19,21 +17,15 @@ const (
 	catchUpTimeout  = 3 * time.Second
 )
 
-// cache is a watchcache.Index of users and the OIDC configuration. Cached values are immutable.
+// cache finds users by their tokens, in the newest tables. The values that it returns are immutable.
 type cache struct {
-	store store.Store
-	log   *slog.Logger
-	// onChange is called without mu after a user has changed, or with "" if any user may have.
-	onChange func(user string)
-	advanced notify.Broadcast
+	db  *table.DB
+	log *slog.Logger
 
 	mu       sync.Mutex
-	loaded   bool
-	sequence uint64
-	users    map[string]*User // by name
+	indexed  *table.Snapshot
 	byToken  map[string]*User // by token ID
-	oidc     *OIDC
-	nextRead *sequenceRead // scheduled but not started
+	nextRead *sequenceRead    // scheduled but not started
 	lastRead time.Time
 }
 
@@ -44,75 +36,25 @@ type sequenceRead struct {
 	err      error
 }
 
-func (c *cache) Load(documents []store.Document, sequence uint64) {
-	c.mu.Lock()
-	c.users, c.byToken, c.oidc = map[string]*User{}, map[string]*User{}, nil
-	for _, d := range documents {
-		c.setLocked(d)
-	}
-	c.loaded, c.sequence = true, sequence
-	c.mu.Unlock()
-	c.onChange("")
-}
-
-func (c *cache) Apply(commit store.Commit) {
-	var changed []string
-	c.mu.Lock()
-	for _, change := range commit.Changes {
-		if change.Kind == kind {
-			changed = append(changed, c.setLocked(change.Document))
-		}
-	}
-	c.sequence = commit.Sequence
-	c.mu.Unlock()
-	for _, user := range changed {
-		c.onChange(user)
-	}
-}
-
-func (c *cache) Updated() { c.advanced.Notify() }
-
-// setLocked stores or removes a document. It returns the user's name if the document is a user.
-func (c *cache) setLocked(d store.Document) string {
-	name, isUser := strings.CutPrefix(d.Name, userPrefix)
-	if !isUser {
-		if d.Name == oidcRecord {
-			c.oidc = decode[OIDC](d, c.log)
-		}
-		return ""
-	}
-	if old := c.users[name]; old != nil {
-		for _, t := range old.Tokens {
-			delete(c.byToken, t.ID)
-		}
-		delete(c.users, name)
-	}
-	if u := decode[User](d, c.log); u != nil {
-		c.users[name] = u
-		for _, t := range u.Tokens {
-			c.byToken[t.ID] = u
-		}
-	}
-	return name
-}
-
-// decode returns nil for a deleted or corrupt document.
-func decode[T any](d store.Document, log *slog.Logger) *T {
-	var value *T
-	if err := json.Unmarshal(d.Body, &value); err != nil {
-		if d.Body != nil {
-			log.Error("cannot read a record; the tokens that depend on it are denied", "record", d.Key.String(), "error", err)
-		}
-		return nil
-	}
-	return value
-}
-
 // lookup returns the user that has a token, and the OIDC configuration. Either may be nil.
 func (c *cache) lookup(tokenID string) (*User, *OIDC) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.byToken[tokenID], c.oidc
+	s := c.db.Snapshot()
+	if s.ChangedSince(c.indexed, kindUser) {
+		c.byToken = map[string]*User{}
+		for r := range table.All(s, kindUser, "") {
+			if r.Value == nil {
+				c.log.Error("cannot read a user's record; its tokens are denied", "user", r.Name, "error", r.Err)
+				continue
+			}
+			for _, t := range r.Value.Tokens {
+				c.byToken[t.ID] = r.Value
+			}
+		}
+	}
+	c.indexed = s
+	return c.byToken[tokenID], table.Get(s, kindOIDC, oidcRecord).Value
 }
 
 // catchUp waits until the cache has every commit that preceded the call.
@@ -126,7 +68,7 @@ func (c *cache) catchUp(ctx context.Context) error {
 		err = ctx.Err()
 	case <-read.done:
 		if err = read.err; err == nil {
-			err = c.await(ctx, read.sequence)
+			_, err = c.db.Wait(ctx, read.sequence)
 		}
 	}
 	if err != nil {
@@ -153,43 +95,10 @@ func (c *cache) scheduleRead() *sequenceRead {
 		c.mu.Unlock()
 		ctx, cancel := context.WithTimeout(context.Background(), catchUpTimeout)
 		defer cancel()
-		_, read.sequence, read.err = c.store.List(ctx, store.Query{Kind: kind, Limit: 1})
+		_, read.sequence, read.err = c.db.List(ctx, store.Query{Kind: kindOIDC.Name, Limit: 1})
 	})
 	return read
 }
 
-func (c *cache) await(ctx context.Context, sequence uint64) error {
-	for {
-		advanced := c.advanced.Wait()
-		c.mu.Lock()
-		reached := c.loaded && c.sequence >= sequence
-		c.mu.Unlock()
-		if reached {
-			return nil
-		}
-		select {
-		case <-advanced:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-}
-
-// awaitOwnWrite waits briefly for a commit. The commit has succeeded even if the watch is stalled.
-func (c *cache) awaitOwnWrite(ctx context.Context, sequence uint64) {
-	c.mu.Lock()
-	loaded := c.loaded
-	c.mu.Unlock()
-	if loaded {
-		ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
-		defer cancel()
-		_ = c.await(ctx, sequence)
-	}
-}
-
 // user returns nil if there is no such user.
-func (c *cache) user(name string) *User {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.users[name]
-}
+func (c *cache) user(name string) *User { return table.Get(c.db.Snapshot(), kindUser, name).Value }

@@ -79,7 +79,7 @@ func (s *Service) SetOIDC(ctx context.Context, config OIDC) error {
 	if err := config.Check(ctx); err != nil {
 		return errcode.Wrap(errcode.Invalid, "check --issuer, --client-id and --ca-file; the control plane must be able to reach the provider", err)
 	}
-	return update(ctx, s, oidcRecord, func(old *OIDC) (*OIDC, error) {
+	return update(ctx, s, kindOIDC, oidcRecord, func(old *OIDC) (*OIDC, error) {
 		config.ID, config.Groups = rand.Text(), nil
 		if old == nil {
 			return &config, nil
@@ -94,7 +94,7 @@ func (s *Service) SetOIDC(ctx context.Context, config OIDC) error {
 
 // GetOIDC reads the configuration from the store.
 func (s *Service) GetOIDC(ctx context.Context) (*OIDC, error) {
-	config, _, _, err := records.Get[*OIDC](ctx, s.store, kind, oidcRecord)
+	config, _, _, err := records.Get(ctx, s.store, kindOIDC, oidcRecord)
 	if err == nil && config == nil {
 		err = oidcNotConfigured()
 	}
@@ -103,7 +103,7 @@ func (s *Service) GetOIDC(ctx context.Context) (*OIDC, error) {
 
 // DeleteOIDC deletes the configuration, which ends all sessions.
 func (s *Service) DeleteOIDC(ctx context.Context) error {
-	return update(ctx, s, oidcRecord, func(old *OIDC) (*OIDC, error) {
+	return update(ctx, s, kindOIDC, oidcRecord, func(old *OIDC) (*OIDC, error) {
 		if old == nil {
 			return nil, oidcNotConfigured()
 		}
@@ -117,7 +117,7 @@ func (s *Service) SetGroup(ctx context.Context, group string, grants rbac.Grants
 	if group == "" {
 		return nil, errcode.New(errcode.Invalid, "use a value of the provider's groups claim", "a group is required")
 	}
-	err = update(ctx, s, oidcRecord, func(config *OIDC) (*OIDC, error) {
+	err = update(ctx, s, kindOIDC, oidcRecord, func(config *OIDC) (*OIDC, error) {
 		if config == nil {
 			return nil, oidcNotConfigured()
 		}
@@ -215,7 +215,7 @@ func (s *Service) startSession(ctx context.Context, login verifiedLogin) (Issued
 	issued := s.newToken(ctx, login.user, login.config.SessionTTL)
 	issued.CreatedBy, issued.Provider = login.user, login.config.ID
 	audit.Annotate(ctx, func(r *audit.Record) { r.Credential = issued.ID })
-	err := update(ctx, s, userPrefix+login.user, func(u *User) (*User, error) {
+	err := update(ctx, s, kindUser, login.user, func(u *User) (*User, error) {
 		u = cmp.Or(u, &User{Name: login.user})
 		if err := u.checkUnused(login.idToken); err != nil {
 			return nil, err
@@ -301,17 +301,17 @@ func noGrantsError(u *User) error {
 		"%s has no role: none of the groups %q is mapped", u.Name, u.Groups[:min(len(u.Groups), 20)])
 }
 
-// DeleteExpiredSessions deletes the OIDC users whose sessions all expired long ago.
-func (s *Service) DeleteExpiredSessions(ctx context.Context) error {
-	docs, _, err := s.store.List(ctx, store.Query{Kind: kind, Prefix: userPrefix + OIDCPrefix})
+// Maintain deletes the OIDC users whose sessions all expired long ago.
+func (s *Service) Maintain(ctx context.Context) error {
+	docs, _, err := s.store.List(ctx, store.Query{Kind: kindUser.Name, Prefix: OIDCPrefix})
 	if err != nil {
 		return err
 	}
 	var tx records.Tx
 	for _, d := range docs {
-		u := decode[User](d, s.Authenticator.cache.log)
+		u, _ := kindUser.Decode(d.Body)
 		if u == nil || !slices.ContainsFunc(u.Tokens, func(t Token) bool { return time.Since(t.ExpiresAt) < sessionRetention }) {
-			tx.Delete(kind, d.Name, d.Version)
+			tx.DeleteDocument(d)
 		}
 	}
 	return tx.Commit(ctx, s.store)

@@ -13,22 +13,25 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity/openid"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// All records have one kind, so that one query returns a consistent snapshot.
-const (
-	kind           = "authentication"
-	userPrefix     = "user/"
-	operatorPrefix = "operator/" // names that operator credentials use
-	oidcRecord     = "oidc"
+// Kinds of stored records.
+var (
+	kindUser     = kind.New[*User]("user")             // by name
+	kindOIDC     = kind.New[*OIDC]("oidc")             // one record
+	kindOperator = kind.New[struct{}]("operator-name") // the names that operator credentials use
 )
+
+const oidcRecord = "provider"
 
 // OIDCPrefix begins the name of every OIDC user. No other name can contain a colon.
 const OIDCPrefix = "oidc:"
@@ -92,13 +95,13 @@ type Service struct {
 	// Authenticator verifies tokens. It must be running for logins to succeed.
 	Authenticator *Authenticator
 
-	store    store.Store
+	store    *table.DB
 	ca       CA
 	verifier openid.Verifier
 }
 
 // New returns a Service for the users in st.
-func New(st store.Store, ca CA, log *slog.Logger) *Service {
+func New(st *table.DB, ca CA, log *slog.Logger) *Service {
 	return &Service{Authenticator: newAuthenticator(st, ca, log), store: st, ca: ca}
 }
 
@@ -112,18 +115,18 @@ var (
 // It returns an error if there already is such a user.
 func (s *Service) ReserveOperatorName(ctx context.Context, name string) error {
 	name = strings.ToLower(name)
-	_, _, reserved, err := records.Get[struct{}](ctx, s.store, kind, operatorPrefix+name)
+	_, _, reserved, err := records.Get(ctx, s.store, kindOperator, name)
 	if reserved || err != nil {
 		return err
 	}
 	var tx records.Tx
-	tx.Put(kind, operatorPrefix+name, 0, struct{}{})
-	tx.RequireVersion(kind, userPrefix+name, 0)
+	records.Put(&tx, kindOperator, name, 0, struct{}{})
+	tx.RequireVersion(kindUser, name, 0)
 	err = tx.Commit(ctx, s.store)
 	switch conflict := store.AsConflict(err); {
 	case conflict == nil:
 		return err
-	case conflict.Key.Name == userPrefix+name:
+	case conflict.Key.Kind == kindUser.Name:
 		return fmt.Errorf("a user is also named %s: remove that user, or run the control plane under another account", name)
 	}
 	return nil // another replica reserved it
@@ -141,15 +144,15 @@ func (s *Service) Create(ctx context.Context, name string, grants rbac.Grants, t
 	issued := s.newToken(ctx, name, cmp.Or(ttl, defaultTokenTTL))
 	audit.Annotate(ctx, func(r *audit.Record) { r.Object = name + "/" + issued.ID })
 	var tx records.Tx
-	tx.Put(kind, userPrefix+name, 0, User{Name: name, Grants: grants, Tokens: []Token{issued.Token}})
+	records.Put(&tx, kindUser, name, 0, &User{Name: name, Grants: grants, Tokens: []Token{issued.Token}})
 	for _, operator := range slices.Compact([]string{name, replacementSuffix.ReplaceAllString(name, "")}) {
-		tx.RequireVersion(kind, operatorPrefix+operator, 0)
+		tx.RequireVersion(kindOperator, operator, 0)
 	}
 	err := s.commit(ctx, &tx)
 	switch conflict := store.AsConflict(err); {
 	case conflict == nil:
 		return issued, err
-	case conflict.Key.Name == userPrefix+name:
+	case conflict.Key.Kind == kindUser.Name:
 		return Issued{}, errcode.New(errcode.Exists,
 			fmt.Sprintf("change its role with `fairlead user update %s`, or create a token with `fairlead user token create %[1]s`", name),
 			"user %s already exists", name)
@@ -182,7 +185,7 @@ func (s *Service) Delete(ctx context.Context, name string) error {
 			return nil
 		})
 	}
-	return update(ctx, s, userPrefix+name, func(u *User) (*User, error) {
+	return update(ctx, s, kindUser, name, func(u *User) (*User, error) {
 		if u == nil {
 			return nil, userNotFound(name)
 		}
@@ -191,19 +194,18 @@ func (s *Service) Delete(ctx context.Context, name string) error {
 }
 
 // List returns all users, or only the named one, with the grants that they currently have.
-func (s *Service) List(ctx context.Context, name string) ([]User, error) {
-	all, err := records.List[User](ctx, s.store, kind, userPrefix+name)
+func (s *Service) List(ctx context.Context, name string) ([]*User, error) {
+	all, err := records.List(ctx, s.store, kindUser, name)
 	if err != nil {
 		return nil, err
 	}
 	if name != "" {
-		if all = slices.DeleteFunc(all, func(u User) bool { return u.Name != name }); len(all) == 0 {
+		if all = slices.DeleteFunc(all, func(u *User) bool { return u.Name != name }); len(all) == 0 {
 			return nil, userNotFound(name)
 		}
 	}
-	config, _, _, err := records.Get[*OIDC](ctx, s.store, kind, oidcRecord)
-	for i := range all {
-		u := &all[i]
+	config, _, _, err := records.Get(ctx, s.store, kindOIDC, oidcRecord)
+	for _, u := range all {
 		u.Grants = config.grantsOf(u)
 		for j, t := range u.Tokens {
 			u.Tokens[j].Revoked = config.revoked(t)
@@ -214,16 +216,16 @@ func (s *Service) List(ctx context.Context, name string) ([]User, error) {
 
 // ReservedDomains returns the domains in the grants of all users and OIDC groups, in no order.
 func ReservedDomains(ctx context.Context, st store.Store) (domains []string, _ error) {
-	all, err := records.List[User](ctx, st, kind, userPrefix)
+	all, err := records.List(ctx, st, kindUser, "")
 	if err != nil {
 		return nil, err
 	}
-	config, _, _, err := records.Get[OIDC](ctx, st, kind, oidcRecord)
+	config, _, _, err := records.Get(ctx, st, kindOIDC, oidcRecord)
 	var grants rbac.Grants
 	for _, u := range all {
 		grants = append(grants, u.Grants...)
 	}
-	for _, group := range config.Groups {
+	for _, group := range cmp.Or(config, &OIDC{}).Groups {
 		grants = append(grants, group...)
 	}
 	for _, g := range grants {
@@ -306,7 +308,7 @@ func (u *User) addToken(t Token) {
 }
 
 func (s *Service) updateUser(ctx context.Context, name string, change func(*User) error) error {
-	return update(ctx, s, userPrefix+name, func(u *User) (*User, error) {
+	return update(ctx, s, kindUser, name, func(u *User) (*User, error) {
 		if u == nil {
 			return nil, userNotFound(name)
 		}
@@ -316,9 +318,9 @@ func (s *Service) updateUser(ctx context.Context, name string, change func(*User
 
 // update replaces a record with the result of change, and retries after a concurrent write. nil
 // stands for a record that does not exist.
-func update[T any](ctx context.Context, s *Service, name string, change func(*T) (*T, error)) error {
+func update[T any](ctx context.Context, s *Service, k kind.Of[*T], name string, change func(*T) (*T, error)) error {
 	for attempt := 1; ; attempt++ {
-		value, version, _, err := records.Get[*T](ctx, s.store, kind, name)
+		value, version, _, err := records.Get(ctx, s.store, k, name)
 		if err != nil {
 			return err
 		}
@@ -328,9 +330,9 @@ func update[T any](ctx context.Context, s *Service, name string, change func(*T)
 		var tx records.Tx
 		tx.Essential = true // users must be able to log in and revoke tokens while the disk is full
 		if value == nil {
-			tx.Delete(kind, name, version)
+			tx.Delete(k, name, version)
 		} else {
-			tx.Put(kind, name, version, value)
+			records.Put(&tx, k, name, version, value)
 		}
 		if err := s.commit(ctx, &tx); store.AsConflict(err) == nil || attempt == 10 {
 			return err
@@ -349,7 +351,8 @@ func (s *Service) commit(ctx context.Context, tx *records.Tx) error {
 	if err := tx.Commit(ctx, s.store); err != nil {
 		return err
 	}
-	s.Authenticator.cache.awaitOwnWrite(ctx, tx.Sequence)
+	_, _ = s.store.Sync(ctx) // the commit has succeeded even if the watch is stalled
+	s.Authenticator.endInvalidCalls()
 	return nil
 }
 

@@ -15,6 +15,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -26,7 +27,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
 	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
@@ -186,7 +186,7 @@ func (w *cluster) start() {
 	close(done)
 	go func() {
 		defer close(l.done)
-		l.Run(ctx, l.Task(), leader.Task{Run: peer})
+		l.Run(ctx, l, leader.Func(peer))
 	}()
 	w.current = l
 }
@@ -241,7 +241,7 @@ func (w *cluster) restartIfCrashed() {
 
 // editDesired updates the desired state as the API would.
 func (w *cluster) editDesired(edit func(d *service.Desired)) {
-	k := store.Key{Kind: service.KindDesired, Name: name}
+	k := store.Key{Kind: service.KindDesired.Name, Name: name}
 	doc, _ := w.store.Get(w.t.Context(), k)
 	d := service.Desired{Service: name, Instances: 1}
 	if doc.Version != 0 {
@@ -315,20 +315,20 @@ func (w *cluster) snapshot() snapshot {
 	f := snapshot{revisions: map[string]service.Revision{}}
 	for _, d := range docs {
 		switch d.Kind {
-		case service.KindDesired:
+		case service.KindDesired.Name:
 			f.desired = new(decodeOnce[service.Desired](w, d))
-		case service.KindCatalog:
+		case service.KindCatalog.Name:
 			f.catalog = decodeOnce[service.Catalog](w, d)
-		case service.KindRoutes:
+		case service.KindRoutes.Name:
 			f.routes = decodeOnce[service.Routes](w, d)
-		case service.KindRevision:
+		case service.KindRevision.Name:
 			f.revisions[d.Name] = decodeOnce[service.Revision](w, d)
-		case service.KindSaga:
+		case service.KindSaga.Name:
 			f.sagas = append(f.sagas, decodeOnce[saga.Record](w, d))
 		}
 		switch d.Kind {
-		case service.KindGateway, service.KindHost, leader.Kind, service.KindRoutes, engine.KindIDReservation:
-		case history.KindTransition: // remains until it is archived to the bucket
+		case service.KindGateway.Name, service.KindHost.Name, leader.Kind.Name, service.KindRoutes.Name, engine.KindIDReservation.Name:
+		case history.KindTransition.Name: // remains until it is archived to the bucket
 		default:
 			f.remaining++
 		}
@@ -362,7 +362,7 @@ func (w *cluster) dump() string {
 	docs, _, _ := w.store.List(context.Background(), store.Query{})
 	var b strings.Builder
 	for _, d := range docs {
-		if d.Kind != event.KindEvent && d.Kind != leader.Kind {
+		if d.Kind != event.KindEvent.Name && d.Kind != leader.Kind.Name {
 			fmt.Fprintf(&b, "%s@%d %s\n", d.Key, d.Version, d.Body)
 		}
 	}

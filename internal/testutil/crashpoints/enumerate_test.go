@@ -180,7 +180,7 @@ func runCase(t *testing.T, c testCase) result {
 // mayVary reports whether the number of such calls depends on batching, as it does for reports and
 // the discovery engine's writes.
 func mayVary(call string) bool {
-	return strings.HasPrefix(call, "report ") || strings.Contains(call, history.KindTransition+" ") || strings.Contains(call, history.KindInstance+" ")
+	return strings.HasPrefix(call, "report ") || strings.Contains(call, history.KindTransition.Name+" ") || strings.Contains(call, history.KindInstance.Name+" ")
 }
 
 func onDisk(t *testing.T) store.Store {

@@ -10,13 +10,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
@@ -70,7 +70,7 @@ func (c *jobCluster) runControl(injector *crashpoints.PlanInjector) {
 		c.control, c.crash = jobs, process.Crash
 		c.connection++
 		c.mu.Unlock()
-		elector.Run(ctx, queues.Task(), jobs.Task())
+		elector.Run(ctx, queues, jobs)
 		var downtime time.Duration
 		c.locked(func() { downtime, c.downtime = c.downtime, 0 })
 		retry.Sleep(c.ctx, downtime+300*time.Millisecond)

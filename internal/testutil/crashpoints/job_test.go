@@ -10,13 +10,13 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
@@ -193,7 +193,7 @@ func (c *jobCluster) requireOnly(kinds ...string) {
 	c.t.Helper()
 	docs, _, _ := c.store.List(c.ctx, store.Query{})
 	for _, d := range docs {
-		if d.Kind != leader.Kind && !slices.Contains(kinds, d.Kind) || d.Kind == taskqueue.Kind && d.Name != job.SharedQueueName("j") {
+		if d.Kind != leader.Kind.Name && !slices.Contains(kinds, d.Kind) || d.Kind == taskqueue.Kind && d.Name != job.SharedQueueName("j") {
 			c.t.Errorf("%s is left over", d.Key)
 		}
 	}
@@ -216,7 +216,7 @@ func runJobScenario(t *testing.T, s jobScenario, plan crashpoints.Plan) (res res
 		s.spec.Parallelism, s.spec.Template.Kind = jobParallelism, service.JobWorkload
 		s.spec.Template.Command = append(slices.Clip(s.spec.Template.Command), "task")
 		var tx records.Tx
-		tx.Put(job.KindJob, "j", 0, job.Job{Name: "j"}.WithSpec(s.spec, service.Author{At: time.Now()}))
+		records.Put(&tx, job.KindJob, "j", 0, job.Job{Name: "j"}.WithSpec(s.spec, service.Author{At: time.Now()}))
 		if err := tx.Commit(ctx, c.store); err != nil {
 			t.Fatal(err)
 		}
@@ -226,7 +226,7 @@ func runJobScenario(t *testing.T, s jobScenario, plan crashpoints.Plan) (res res
 
 		s.run(c)
 		if s.name != "delete" {
-			c.requireOnly(job.KindJob, job.KindStatus, job.KindRun, taskqueue.Kind)
+			c.requireOnly(job.KindJob.Name, job.KindStatus.Name, job.KindRun.Name, taskqueue.Kind)
 		}
 		c.until("delete", func(jobs *jobcontroller.Controller) error {
 			err := jobs.Delete(ctx, "j", service.Author{})
@@ -274,11 +274,11 @@ func TestJobs_ScheduleContinuesAfterClockIsCorrected(t *testing.T) {
 	spec := job.Spec{Schedule: job.Schedule{Cron: "@hourly"}}
 	runJobScenario(t, jobScenario{spec: spec, run: func(c *jobCluster) {
 		ahead := time.Now().Add(11 * 24 * time.Hour)
-		j, version, _, err := records.Get[job.Job](c.ctx, c.store, job.KindJob, "j")
+		j, version, _, err := records.Get(c.ctx, c.store, job.KindJob, "j")
 		j.ScheduleSince = ahead.Add(-time.Minute)
 		var tx records.Tx
-		tx.Put(job.KindJob, "j", version, j)
-		tx.Put(job.KindStatus, "j", 0, job.Status{Handled: []job.Period{{From: ahead, To: ahead}}})
+		records.Put(&tx, job.KindJob, "j", version, j)
+		records.Put(&tx, job.KindStatus, "j", 0, job.Status{Handled: []job.Period{{From: ahead, To: ahead}}})
 		if err := errors.Join(err, tx.Commit(c.ctx, c.store)); err != nil {
 			c.t.Fatal(err)
 		}

@@ -146,7 +146,7 @@ func (w *cluster) checkPool(o operation, live map[string]bool) string {
 			return fmt.Sprintf("route table %s includes the pool", t.Version)
 		}
 	}
-	d, err := w.store.Get(context.Background(), store.Key{Kind: service.KindCatalog, Name: name})
+	d, err := w.store.Get(context.Background(), store.Key{Kind: service.KindCatalog.Name, Name: name})
 	if err != nil {
 		return "cannot read the catalog"
 	}
@@ -207,7 +207,7 @@ func (a *checkedStore) Apply(ctx context.Context, x store.Transaction) (store.Re
 	}
 	for _, write := range x.Writes {
 		var r saga.Record
-		if write.Kind != service.KindSaga || write.Delete || json.Unmarshal(write.Body, &r) != nil {
+		if write.Kind != service.KindSaga.Name || write.Delete || json.Unmarshal(write.Body, &r) != nil {
 			continue
 		}
 		ended := r.State == saga.Waiting || r.State == saga.Failed || r.State == saga.Superseded
@@ -226,7 +226,7 @@ func (a *checkedStore) Apply(ctx context.Context, x store.Transaction) (store.Re
 func (w *cluster) checkAgreement(ctx context.Context) string {
 	var c service.Catalog
 	var p service.Routes
-	for kind, v := range map[string]any{service.KindCatalog: &c, service.KindRoutes: &p} {
+	for kind, v := range map[string]any{service.KindCatalog.Name: &c, service.KindRoutes.Name: &p} {
 		d, err := w.store.Get(ctx, store.Key{Kind: kind, Name: name})
 		if err != nil || json.Unmarshal(d.Body, v) != nil {
 			return "" // nothing was ever published, or the service is being deleted
@@ -391,7 +391,7 @@ func (w *cluster) checkProcesses(f snapshot, e expected) string {
 
 // checkHistory validates the service's events in commit order.
 func (w *cluster) checkHistory() string {
-	docs, _, err := w.store.List(w.t.Context(), store.Query{Kind: event.KindEvent})
+	docs, _, err := w.store.List(w.t.Context(), store.Query{Kind: event.KindEvent.Name})
 	if err != nil {
 		return err.Error()
 	}

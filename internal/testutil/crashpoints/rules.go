@@ -57,7 +57,7 @@ func (r *RuleInjector) transactionName(tx store.Transaction) string {
 		}
 		b.WriteString(w.Kind + " " + w.Name)
 		var e event.Event
-		if w.Kind == event.KindEvent && json.Unmarshal(w.Body, &e) == nil {
+		if w.Kind == event.KindEvent.Name && json.Unmarshal(w.Body, &e) == nil {
 			b.WriteString(": " + EventName(e))
 		}
 	}

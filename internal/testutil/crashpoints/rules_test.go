@@ -30,8 +30,8 @@ func TestRules_FireOnceAcrossProcesses(t *testing.T) {
 	n := 0
 	apply := func(s store.Store) error {
 		n++
-		event := store.Write{Key: store.Key{Kind: event.KindEvent, Name: "hello." + string(rune('a'+n))}, Body: []byte(`{"reason":"StepDone","details":{"kind":"deploy","step":"routes"}}`)}
-		saga := store.Write{Key: store.Key{Kind: service.KindSaga, Name: "hello." + string(rune('a'+n))}, Body: []byte(`{}`)}
+		event := store.Write{Key: store.Key{Kind: event.KindEvent.Name, Name: "hello." + string(rune('a'+n))}, Body: []byte(`{"reason":"StepDone","details":{"kind":"deploy","step":"routes"}}`)}
+		saga := store.Write{Key: store.Key{Kind: service.KindSaga.Name, Name: "hello." + string(rune('a'+n))}, Body: []byte(`{}`)}
 		_, err := s.Apply(t.Context(), store.Transaction{ID: event.Key.Name, Writes: []store.Write{saga, event}})
 		return err
 	}

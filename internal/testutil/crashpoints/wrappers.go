@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
@@ -13,7 +14,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -106,15 +106,15 @@ func stableTransactionName(tx store.Transaction) string {
 	var names []string
 	for _, w := range tx.Writes {
 		switch w.Kind {
-		case service.KindGateway, service.KindHost, leader.Kind:
+		case service.KindGateway.Name, service.KindHost.Name, leader.Kind.Name:
 			continue
-		case event.KindEvent:
+		case event.KindEvent.Name:
 			if !w.Delete {
 				continue
 			}
 		}
 		name := w.Kind + " " + stripULIDs(w.Name)
-		if w.Kind == history.KindTransition { // the rest of the name varies between runs
+		if w.Kind == history.KindTransition.Name { // the rest of the name varies between runs
 			name, _, _ = strings.Cut(name, ".")
 		}
 		if w.Delete {
@@ -136,7 +136,7 @@ func (s *faultInjectingStore) Get(ctx context.Context, k store.Key) (d store.Doc
 		d, err = s.Store.Get(ctx, k)
 		return err
 	}
-	if k.Kind == leader.Kind {
+	if k.Kind == leader.Kind.Name {
 		err = fn()
 		return d, err
 	}

@@ -13,13 +13,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 )
 
-// Kinds of store records. Each comment says how records of that kind are named.
-const (
-	KindJob    = "job"        // job name
-	KindStatus = "job-status" // job name
-	KindRun    = "job-run"    // JOB/RUN
+// Kinds of stored records.
+var (
+	KindJob    = kind.New[Job]("job")           // by job
+	KindStatus = kind.New[Status]("job-status") // by job
+	KindRun    = kind.New[Run]("job-run")       // by JOB/RUN
 )
 
 // Defaults and limits of a [Spec].

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 )
 
 // DetailWithPreviousExit appends the previous process's exit status, if any, to a status text.
@@ -72,9 +73,16 @@ type UserNumber struct {
 	Holder string `json:"holder"`
 }
 
-// KindUserNumber is the document kind that holds each index that was ever allocated, and the cluster's random
-// ID under UserNumberCluster. They are never deleted, because files outlive their workloads.
-const KindUserNumber, UserNumberCluster = "user-number", "cluster"
+// KindUserNumber holds the holder of each [UserNumber], by its index, and the cluster's random ID under
+// UserNumberCluster. They are never deleted, because files outlive their workloads.
+var KindUserNumber, UserNumberCluster = kind.New[UserNumberHolder]("user-number"), "cluster"
+
+// UserNumberHolder is the workload that has, or last had, a [UserNumber].
+type UserNumberHolder struct {
+	Workload string `json:"workload"`
+	Creator  string `json:"creator"`
+	ID       string `json:"id"` // see [UserNumber.Holder]; it stays when the number is reused
+}
 
 // Supersedes reports whether a replaces the slot of other, which must then never start again.
 func (a Assignment) Supersedes(other Assignment) bool {

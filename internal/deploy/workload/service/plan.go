@@ -123,7 +123,7 @@ func (p planner) nextWork() Work {
 func (s *Snapshot) corruptRecordMessage() string {
 	for _, b := range s.Corrupt {
 		switch b.Kind {
-		case KindDesired, KindCatalog, KindRevision, KindSaga:
+		case KindDesired.Name, KindCatalog.Name, KindRevision.Name, KindSaga.Name:
 			return fmt.Sprintf("cannot read %s record %s (version %d): %s; repair it or remove it from the store", b.Kind, b.Name, b.Version, b.Problem)
 		}
 	}

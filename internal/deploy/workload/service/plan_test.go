@@ -351,7 +351,7 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 		}},
 		"unused host name claim": {edit: func(s *Snapshot, _ *ClusterState) { s.Claims = []Doc[string]{{Value: "x.example", Version: 3}} }, kind: WorkReleaseHostNames},
 		"an unreadable saga": {edit: func(s *Snapshot, _ *ClusterState) {
-			s.Corrupt = []CorruptRecord{{Kind: KindSaga, Name: "s.deploy.x.y", Problem: "bad"}}
+			s.Corrupt = []CorruptRecord{{Kind: KindSaga.Name, Name: "s.deploy.x.y", Problem: "bad"}}
 			desireSecond(s)
 		}, kind: WorkNeedsOperator, needs: "s.deploy.x.y"},
 		"saga from a newer version": {edit: func(s *Snapshot, w *ClusterState) {

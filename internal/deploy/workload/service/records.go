@@ -8,28 +8,25 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Kinds of store records. Each comment says how records of that kind are named.
-const (
-	KindDesired         = "desired"    // service name
-	KindRevision        = "revision"   // revision name
-	KindSaga            = "saga"       // saga ID
-	KindRoutes          = "routes"     // service name
-	KindCatalog         = "catalog"    // service name
-	KindHostName        = "hostname"   // DNS name claimed by a service
-	KindGateway         = "gateway"    // gateway name
-	KindHost            = "host"       // host name
-	KindVolume          = "volume"     // volume name
-	KindDrill           = "drill"      // ULID of the drill
-	KindToken           = "token"      // join token ID
-	KindIdentity        = "identity"   // ROLE.NAME of an identity that joined or was issued
-	KindRevoked         = "revoked"    // ROLE.NAME of a revoked identity
-	KindSubscriberCount = "population" // always "subscribers"; stores the number of view subscribers
+// Kinds of stored records.
+var (
+	KindDesired  = kind.New[Desired]("desired")        // by service
+	KindRevision = kind.New[Revision]("revision")      // by revision
+	KindSaga     = kind.New[saga.Record]("saga")       // by ID
+	KindRoutes   = kind.New[Routes]("routes")          // by service
+	KindCatalog  = kind.New[Catalog]("catalog")        // by service
+	KindHostName = kind.New[HostNameClaim]("hostname") // by DNS name
+	KindGateway  = kind.New[Gateway]("gateway")        // by name
+	KindHost     = kind.New[fleet.Host]("host")        // by name
+	KindVolume   = kind.New[Volume]("volume")          // by name
 )
 
 // Desired is the requested state of a service. Every change increments Generation. AbortedGeneration,

@@ -167,7 +167,7 @@ func (s *Snapshot) FallbackRoute() (r routetable.Route, ok bool) {
 // CorruptRoutesMessage describes a corrupt routes record and its fallback, or returns "".
 func (s *Snapshot) CorruptRoutesMessage() string {
 	for _, b := range s.Corrupt {
-		if b.Kind != KindRoutes {
+		if b.Kind != KindRoutes.Name {
 			continue
 		}
 		fallback := "Clients use cached routes and endpoints"
@@ -181,7 +181,7 @@ func (s *Snapshot) CorruptRoutesMessage() string {
 }
 
 func (s *Snapshot) routesCorrupt() bool {
-	return slices.ContainsFunc(s.Corrupt, func(b CorruptRecord) bool { return b.Kind == KindRoutes })
+	return slices.ContainsFunc(s.Corrupt, func(b CorruptRecord) bool { return b.Kind == KindRoutes.Name })
 }
 
 // canServe reports whether r sends traffic somewhere, and only to revisions with a live instance.

@@ -8,10 +8,11 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 )
 
 // KindRestore and RestoreName are the key of the [LostPeriod] of the latest restore.
-const KindRestore, RestoreName = "restore", "latest"
+var KindRestore, RestoreName = kind.New[LostPeriod]("restore"), "latest"
 
 // LostPeriod is the time from a backup until it was restored. The store lacks the changes of that
 // time. From and To are ULIDs, which sort by time as the UIDs of revisions and runs do. The zero value

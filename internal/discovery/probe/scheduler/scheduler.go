@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
@@ -49,7 +50,7 @@ type ProberRecord struct {
 	Expired bool `json:"expired,omitempty"`
 }
 
-func (r ProberRecord) key() store.Key { return store.Key{Kind: KindProber, Name: r.Name} }
+func (r ProberRecord) key() store.Key { return store.Key{Kind: KindProber.Name, Name: r.Name} }
 
 func (r ProberRecord) toStoreWrite() store.Write {
 	b, err := json.Marshal(r)
@@ -59,8 +60,8 @@ func (r ProberRecord) toStoreWrite() store.Write {
 	return store.Write{Key: r.key(), Unconditional: true, Body: b}
 }
 
-// KindProber is the store kind of a ProberRecord, keyed by prober name.
-const KindProber = "prober"
+// KindProber holds the registered probers, by name.
+var KindProber = kind.Define(kind.Of[ProberRecord]{Name: "prober", Uncached: true})
 
 // Config connects a Scheduler to the rest of discovery.
 type Config struct {

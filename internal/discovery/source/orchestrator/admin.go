@@ -8,9 +8,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
@@ -44,7 +44,7 @@ func (m *Manager) SetSource(ctx context.Context, name string, spec *pb.SourceSpe
 	if err != nil {
 		return "", errcode.Wrap(errcode.Invalid, describeSetupError(err).Remedy, err)
 	}
-	old, version, found, err := records.Get[sourceRecord](ctx, m.cfg.Store, kindSource, name)
+	old, version, found, err := records.Get(ctx, m.cfg.Store, kindSource, name)
 	if err != nil {
 		return "", err
 	}
@@ -79,7 +79,7 @@ func (m *Manager) SetSource(ctx context.Context, name string, spec *pb.SourceSpe
 	}
 	rec.UpdatedBy = opts.By
 	var tx records.Tx
-	tx.Put(kindSource, name, version, rec)
+	records.Put(&tx, kindSource, name, version, rec)
 	return result, m.commit(ctx, &tx)
 }
 
@@ -90,7 +90,7 @@ func (m *Manager) DeleteSource(ctx context.Context, name string, force bool) err
 	if err != nil {
 		return err
 	}
-	_, version, found, err := records.Get[sourceRecord](ctx, m.cfg.Store, kindSource, name)
+	_, version, found, err := records.Get(ctx, m.cfg.Store, kindSource, name)
 	if err != nil {
 		return err
 	}
@@ -123,7 +123,7 @@ func (m *Manager) SetServiceSources(ctx context.Context, service string, sources
 	if err != nil {
 		return "", err
 	}
-	old, version, claimed, err := records.Get[claim](ctx, m.cfg.Store, kindClaim, service)
+	old, version, claimed, err := records.Get(ctx, m.cfg.Store, kindClaim, service)
 	if err != nil {
 		return "", err
 	}
@@ -153,7 +153,7 @@ func (m *Manager) SetServiceSources(ctx context.Context, service string, sources
 	if err != nil || result == Unchanged || opts.DryRun {
 		return result, err
 	}
-	tx.Put(kindClaim, service, version, next)
+	records.Put(&tx, kindClaim, service, version, next)
 	if next.isReleased() {
 		disown, err := ownership.DropPolicyOwner(ctx, m.cfg.Store, service)
 		if err != nil {
@@ -170,7 +170,7 @@ func (m *Manager) checkOrigin(ctx context.Context, origin string, mayBeMissing b
 	if !naming.IsDNSLabel(name) || hasNamespace && !naming.IsDNSLabel(namespace) {
 		return errcode.New(errcode.Invalid, "use SOURCE or SOURCE/NAMESPACE", "invalid source %q", origin)
 	}
-	rec, _, found, err := records.Get[sourceRecord](ctx, m.cfg.Store, kindSource, name)
+	rec, _, found, err := records.Get(ctx, m.cfg.Store, kindSource, name)
 	if err != nil || !found && mayBeMissing {
 		return err
 	}

@@ -6,8 +6,9 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
@@ -131,21 +132,21 @@ func (t *term) updateClaims() bool {
 
 // claimFreeName adds to tx the first claim of a name or, if an earlier service's settings still hold the
 // name, the record of that collision.
-func (t *term) claimFreeName(tx *records.Tx, c stored[claim]) error {
-	name := c.value.Service
+func (t *term) claimFreeName(tx *records.Tx, c table.Row[claim]) error {
+	name := c.Value.Service
 	err := ownership.Claim(t.ctx, t.cfg.Store, tx, name, ownership.Orchestrator)
 	if errors.Is(err, ownership.ErrTaken) {
-		c.value = claim{Service: name}
-		if c.value.FormerOwner, err = ownership.FormerOwner(t.ctx, t.cfg.Store, name); c.value.FormerOwner == "" {
+		c.Value = claim{Service: name}
+		if c.Value.FormerOwner, err = ownership.FormerOwner(t.ctx, t.cfg.Store, name); c.Value.FormerOwner == "" {
 			return err // it has just been claimed, which the next reload shows
 		}
 	}
-	tx.Put(kindClaim, name, c.version, c.value)
+	records.Put(tx, kindClaim, name, c.Version, c.Value)
 	return err
 }
 
 // planClaims returns the changes to claims, and separately the claims of names that have no owner.
-func (t *term) planClaims() (tx records.Tx, free []stored[claim]) {
+func (t *term) planClaims() (tx records.Tx, free []table.Row[claim]) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if !t.loaded {
@@ -155,7 +156,7 @@ func (t *term) planClaims() (tx records.Tx, free []stored[claim]) {
 	mayPlan := func(service string) bool { return !planned[service] && len(planned) < maxClaimsPerCommit }
 	put := func(c claim) {
 		planned[c.Service] = true
-		tx.Put(kindClaim, c.Service, t.claims[c.Service].version, c)
+		records.Put(&tx, kindClaim, c.Service, t.claims[c.Service].Version, c)
 	}
 	for _, name := range slices.Sorted(maps.Keys(t.watchers)) {
 		for service, sc := range t.watchers[name].scopes {
@@ -163,12 +164,12 @@ func (t *term) planClaims() (tx records.Tx, free []stored[claim]) {
 			if !mayPlan(service) || !t.needsClaim(name, sc) {
 				continue
 			}
-			c := t.claims[service].value
+			c := t.claims[service].Value
 			owner, owned := t.owners[service]
 			if !owned {
 				c = claim{Service: service, Sources: []string{name}}
 			} else if !c.hasSource(name) {
-				put(claim{Service: service, FormerOwner: owner.value.Source})
+				put(claim{Service: service, FormerOwner: owner.Value.Source})
 				continue
 			}
 			if namespaces := sc.report.Namespaces; len(namespaces) > 0 {
@@ -178,20 +179,20 @@ func (t *term) planClaims() (tx records.Tx, free []stored[claim]) {
 				put(c)
 			} else {
 				planned[service] = true
-				free = append(free, stored[claim]{value: c, version: t.claims[service].version})
+				free = append(free, table.Row[claim]{Value: c, Version: t.claims[service].Version})
 			}
 		}
 	}
 	for service, owner := range t.owners {
 		// Nobody deletes a registered service. Its ownership record only lapses while it has no instances.
-		if _, claimed := t.claims[service]; !claimed && owner.value.Source == ownership.Lease && mayPlan(service) {
+		if _, claimed := t.claims[service]; !claimed && owner.Value.Source == ownership.Lease && mayPlan(service) {
 			put(claim{Service: service, FormerOwner: ownership.Lease})
 		}
 	}
 	for service, c := range t.claims {
-		if c.value.isReleased() && !used[service] && mayPlan(service) {
+		if c.Value.isReleased() && !used[service] && mayPlan(service) {
 			planned[service] = true
-			tx.Delete(kindClaim, service, c.version)
+			tx.Delete(kindClaim, service, c.Version)
 			tx.Add(ownership.Release(service), ownership.DeleteExport(service), ownership.DeleteOverrides(service))
 		}
 	}
@@ -204,8 +205,8 @@ func (t *term) needsClaim(name string, sc *scope) bool {
 	if !claimed {
 		return sc.declared
 	}
-	return c.value.hasSource(name) && len(sc.report.Namespaces) > 0 && len(c.value.Namespaces[name]) == 0
+	return c.Value.hasSource(name) && len(sc.report.Namespaces) > 0 && len(c.Value.Namespaces[name]) == 0
 }
 
 // allows reports whether a source may provide a service's instances.
-func (t *term) allows(name, service string) bool { return t.claims[service].value.hasSource(name) }
+func (t *term) allows(name, service string) bool { return t.claims[service].Value.hasSource(name) }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
@@ -42,8 +43,7 @@ type Config struct {
 type Leader interface {
 	// Commit writes atomically, unless leadership was lost.
 	Commit(ctx context.Context, writes []store.Write) error
-	// LastChange returns a number that grows whenever a stored document of the given kinds changes.
-	LastChange(kinds ...string) uint64
+	table.Tables
 }
 
 // Manager configures sources and reports their state. It is safe for concurrent use.

@@ -11,14 +11,15 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/keyring"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// Kinds of the documents that this package stores.
-const (
-	kindSource = "source"         // a sourceRecord, keyed by source name
-	kindClaim  = "servicesources" // a claim, keyed by service name
+// Kinds of stored records.
+var (
+	kindSource = kind.New[sourceRecord]("source")  // by name
+	kindClaim  = kind.New[claim]("servicesources") // by service
 )
 
 // sourceRecord is a stored source.
@@ -38,7 +39,7 @@ type Records struct {
 // Get returns a source's configuration, including its credentials. The error is errcode.NotFound if
 // there is no such source.
 func (r Records) Get(ctx context.Context, name string) (*pb.SourceSpec, error) {
-	rec, _, found, err := records.Get[sourceRecord](ctx, r.Store, kindSource, name)
+	rec, _, found, err := records.Get(ctx, r.Store, kindSource, name)
 	if err != nil {
 		return nil, err
 	}
@@ -66,7 +67,7 @@ func (r Records) decrypt(rec sourceRecord) (*pb.SourceSpec, error) {
 	if err != nil || rec.Kubeconfig == nil || spec.GetKubernetes() == nil {
 		return spec, err
 	}
-	text, err := r.Keyring.Open(rec.Kubeconfig, []byte(kindSource+"/"+rec.Name))
+	text, err := r.Keyring.Open(rec.Kubeconfig, []byte(kindSource.Name+"/"+rec.Name))
 	if err != nil {
 		return nil, fmt.Errorf("cannot decrypt the kubeconfig of source %s: %w", rec.Name, err)
 	}
@@ -78,7 +79,7 @@ func (r Records) encrypt(ctx context.Context, name string, spec *pb.SourceSpec) 
 	rec.Name, spec = name, proto.CloneOf(spec)
 	if text := spec.GetKubernetes().GetKubeconfig(); text != "" {
 		spec.GetKubernetes().Kubeconfig = ""
-		if rec.Kubeconfig, err = r.Keyring.Seal(ctx, []byte(text), []byte(kindSource+"/"+name)); err != nil {
+		if rec.Kubeconfig, err = r.Keyring.Seal(ctx, []byte(text), []byte(kindSource.Name+"/"+name)); err != nil {
 			return rec, err
 		}
 	}

@@ -12,9 +12,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/remote"
 )
 
@@ -63,8 +63,8 @@ func (m *Manager) List(ctx context.Context) (sources []Status, declarations map[
 	}
 	declarations = map[string][]string{}
 	for service, c := range t.claims {
-		if len(c.value.Sources) > 0 && (c.value.Declared || !t.isReported(service)) {
-			declarations[service] = c.value.origins()
+		if len(c.Value.Sources) > 0 && (c.Value.Declared || !t.isReported(service)) {
+			declarations[service] = c.Value.origins()
 		}
 	}
 	return t.statuses(), declarations, nil
@@ -83,11 +83,11 @@ func (m *Manager) statuses() []Status {
 func (t *term) statuses() (out []Status) {
 	for _, name := range slices.Sorted(maps.Keys(t.watchers)) {
 		w := t.watchers[name]
-		if w.record.version == 0 {
+		if w.record.Version == 0 {
 			continue
 		}
-		s := Status{Name: name, UpdatedBy: w.record.value.UpdatedBy, Synced: w.isCurrent(), Listed: w.synced, Lag: w.lag()}
-		s.Spec, _ = w.record.value.publicSpec() // the error is among the problems
+		s := Status{Name: name, UpdatedBy: w.record.Value.UpdatedBy, Synced: w.isCurrent(), Listed: w.synced, Lag: w.lag()}
+		s.Spec, _ = w.record.Value.publicSpec() // the error is among the problems
 		s.Problems = slices.Collect(maps.Values(w.problems))
 		if _, failing := w.problems[""]; !failing && (w.synced && s.Lag > w.maxLag || time.Since(w.started) > slowListing && !s.Synced) {
 			reason, remedy := remote.Describe(nil)
@@ -97,7 +97,7 @@ func (t *term) statuses() (out []Status) {
 			if t.allows(name, service) {
 				s.Services, s.Instances = append(s.Services, service), s.Instances+sc.count()
 			}
-			if _, ignored := t.splitOrigins(name, sc); len(ignored) > 0 && !t.needsClaim(name, sc) && !t.claims[service].value.isReleased() {
+			if _, ignored := t.splitOrigins(name, sc); len(ignored) > 0 && !t.needsClaim(name, sc) && !t.claims[service].Value.isReleased() {
 				s.Problems = append(s.Problems, t.collision(service, ignored))
 			}
 		}
@@ -113,7 +113,7 @@ func (t *term) splitOrigins(name string, sc *scope) (bound, ignored []string) {
 	if !sc.declared {
 		return nil, nil
 	}
-	allowed := t.claims[sc.service].value.origins()
+	allowed := t.claims[sc.service].Value.origins()
 	for _, origin := range originsOf(name, sc.report.Namespaces) {
 		if slices.Contains(allowed, origin) {
 			bound = append(bound, origin)
@@ -139,14 +139,14 @@ func (t *term) isReported(service string) bool {
 // collision describes why some origins may not provide a service. It cannot know which one is meant to
 // have the name, so its remedy leads with the way to rebind it.
 func (t *term) collision(service string, ignored []string) Problem {
-	c, share := t.claims[service].value, "fairlead source share "+service+" "
+	c, share := t.claims[service].Value, "fairlead source share "+service+" "
 	bound, move := strings.Join(c.origins(), " "), "`"+share+ignored[0]+"`"
 	cause, remedy := "belongs to "+strings.Join(c.origins(), ", "), "run "+move
 	switch owner, owned := t.owners[service]; {
 	case !owned:
 		cause = "was used by a " + ownership.DescribeSource(c.FormerOwner) + " workload"
-	case owner.value.Source != ownership.Orchestrator:
-		cause, remedy = "belongs to a "+ownership.DescribeSource(owner.value.Source)+" workload", "remove that workload and run "+move
+	case owner.Value.Source != ownership.Orchestrator:
+		cause, remedy = "belongs to a "+ownership.DescribeSource(owner.Value.Source)+" workload", "remove that workload and run "+move
 	case t.isReported(service):
 		remedy = "run `" + share + bound + " " + ignored[0] + "` to use both, and then " + move + " to use only it"
 	default:
@@ -159,9 +159,6 @@ func (t *term) collision(service string, ignored []string) Problem {
 			ignored[0], service, remedy),
 	}
 }
-
-// Alerts returns the alerts about all sources.
-func (m *Manager) Alerts() []alert.Alert { return m.ServiceAlerts("") }
 
 // ServiceAlerts returns the alerts about sources that affect a service. An empty name selects all.
 func (m *Manager) ServiceAlerts(service string) (out []alert.Alert) {

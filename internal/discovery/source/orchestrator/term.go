@@ -2,18 +2,16 @@ package orchestrator
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 // term runs the providers during one leadership term, and passes their instances to discovery.
@@ -25,21 +23,15 @@ type term struct {
 	wake    chan struct{} // signals a service name that may need a claim
 	running sync.WaitGroup
 
-	storeMu  sync.Mutex // held while reading or writing claims; guards the next two fields
-	loadedAt uint64     // the store's sequence before the last load
+	storeMu  sync.Mutex      // held while reading or writing claims; guards the next two fields
+	snapshot *table.Snapshot // that was last applied
 	throttle logthrottle.Throttle
 
 	mu       sync.Mutex // acquired before the sink's lock
 	loaded   bool
-	watchers map[string]*watcher                 // by source name
-	claims   map[string]stored[claim]            // by service
-	owners   map[string]stored[ownership.Record] // by service
-}
-
-// stored is a decoded document and its version.
-type stored[T any] struct {
-	value   T
-	version uint64
+	watchers map[string]*watcher                    // by source name
+	claims   map[string]table.Row[claim]            // by service
+	owners   map[string]table.Row[ownership.Record] // by service
 }
 
 func newTerm(ctx context.Context, cfg Config, l Leader, sink source.Sink) *term {
@@ -79,27 +71,26 @@ func (t *term) run() {
 	t.running.Wait()
 }
 
-// reload applies the stored sources and claims, if they have changed or force is set.
-func (t *term) reload(ctx context.Context, force bool) {
+// reload applies the stored sources and claims, if they have changed. With ownWrites, it first waits
+// briefly for the tables to show this replica's writes.
+func (t *term) reload(ctx context.Context, ownWrites bool) {
+	if ownWrites {
+		_, _ = t.leader.Sync(ctx) // if the tables lag, a later call applies the writes
+	}
 	t.storeMu.Lock()
 	defer t.storeMu.Unlock()
-	at := t.leader.LastChange(kindSource, kindClaim, ownership.Kind)
-	if !force && at == t.loadedAt && at != 0 {
+	s := t.leader.Snapshot()
+	changed := s.ChangedSince(t.snapshot, kindSource, kindClaim, ownership.Kind)
+	if t.snapshot = s; !changed {
 		return
 	}
-	t.loadedAt = 0
-	sources, err1 := load[sourceRecord](ctx, t.cfg.Store, kindSource)
-	claims, err2 := load[claim](ctx, t.cfg.Store, kindClaim)
-	owners, err3 := load[ownership.Record](ctx, t.cfg.Store, ownership.Kind)
-	if t.logFailure("cannot read the sources; keeping the current ones", errors.Join(err1, err2, err3)) {
-		return
-	}
+	sources := table.Map(s, kindSource) // a corrupt record does not count as deleted
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.ctx.Err() != nil {
 		return
 	}
-	t.loadedAt, t.loaded, t.claims, t.owners = at, true, claims, owners
+	t.loaded, t.claims, t.owners = true, table.Map(s, kindClaim), table.Map(s, ownership.Kind)
 	for name := range sources {
 		t.watcher(name)
 	}
@@ -109,19 +100,6 @@ func (t *term) reload(ctx context.Context, force bool) {
 			t.publish(w, sc)
 		}
 	}
-}
-
-// load reads all documents of a kind. One that cannot be decoded has a zero value, so that it does
-// not count as deleted.
-func load[T any](ctx context.Context, st store.Store, kind string) (map[string]stored[T], error) {
-	docs, _, err := st.List(ctx, store.Query{Kind: kind})
-	out := make(map[string]stored[T], len(docs))
-	for _, d := range docs {
-		x := stored[T]{version: d.Version}
-		_ = json.Unmarshal(d.Body, &x.value)
-		out[d.Name] = x
-	}
-	return out, err
 }
 
 // logFailure reports whether err is not nil. The caller must hold storeMu.
@@ -135,7 +113,7 @@ func (t *term) logFailure(message string, err error) bool {
 // publish passes one source's instances of a service to discovery. The caller must hold mu.
 func (t *term) publish(w *watcher, sc *scope) {
 	allowed := !w.deleted && t.allows(w.name, sc.service)
-	sc.bind(t.claims[sc.service].value.Namespaces[w.name])
+	sc.bind(t.claims[sc.service].Value.Namespaces[w.name])
 	if t.needsClaim(w.name, sc) {
 		notify.Signal(t.wake)
 	}

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -21,7 +22,7 @@ const setupRetryInterval = 5 * time.Second
 type watcher struct {
 	name    string
 	typ     string // see TypeOf
-	record  stored[sourceRecord]
+	record  table.Row[sourceRecord]
 	deleted bool
 	stop    context.CancelFunc // stops the provider
 	relist  chan struct{}
@@ -58,9 +59,9 @@ func (w *watcher) isCurrent() bool {
 
 // configure starts, restarts or stops the provider if the stored record has changed. A zero record
 // deletes the source. A restarted source keeps its instances until the new provider has listed them.
-func (w *watcher) configure(t *term, record stored[sourceRecord]) {
-	deleted := record.version == 0
-	if record.version == w.record.version && deleted == w.deleted {
+func (w *watcher) configure(t *term, record table.Row[sourceRecord]) {
+	deleted := record.Version == 0
+	if record.Version == w.record.Version && deleted == w.deleted {
 		return
 	}
 	if w.stop != nil {
@@ -74,11 +75,11 @@ func (w *watcher) configure(t *term, record stored[sourceRecord]) {
 		}
 		return
 	}
-	spec, _ := record.value.publicSpec() // the reporter reports the error
+	spec, _ := record.Value.publicSpec() // the reporter reports the error
 	w.typ = TypeOf(spec)
 	r := &reporter{term: t, watcher: w, log: t.cfg.Log.With("source", w.name)}
 	r.ctx, w.stop = context.WithCancel(t.ctx)
-	t.running.Go(func() { r.run(record.value) })
+	t.running.Go(func() { r.run(record.Value) })
 }
 
 // reporter implements Reporter for one run of a provider. It ignores reports after that run has ended.

@@ -5,7 +5,6 @@ package static
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -15,19 +14,21 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/egress"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
 )
 
-// Kind is the store kind of a Service, keyed by service name.
-const Kind = "static"
+// Kind holds the endpoints of static services, by name.
+var Kind = kind.New[Service]("static")
 
 // Service is the stored list of endpoints that an operator declared for a service.
 type Service struct {
@@ -43,11 +44,7 @@ type Endpoint struct {
 }
 
 // Source reports the static endpoints that operators have declared in the store.
-type Source struct {
-	Store store.Store
-	// Sequence returns a number that increases when a stored document of the given kinds changes.
-	Sequence func(kinds ...string) uint64
-}
+type Source struct{ Tables table.Tables }
 
 func (Source) Name() registry.Source { return registry.Static }
 
@@ -56,7 +53,7 @@ func (Source) Traits() source.Traits { return source.Traits{OutcomesOnly: true} 
 
 // Run reports the declared endpoints to the sink whenever they change, until ctx ends.
 func (s Source) Run(ctx context.Context, sink source.Sink) {
-	var readAt uint64
+	var read *table.Snapshot
 	var deleted []string // scopes that the previous tick emptied
 	sink.Start(func(tick bool) {
 		if !tick {
@@ -66,16 +63,17 @@ func (s Source) Run(ctx context.Context, sink source.Sink) {
 			sink.Forget(scope)
 		}
 		deleted = nil
-		at := s.Sequence(Kind)
-		if at == readAt && at != 0 {
+		snapshot := s.Tables.Snapshot()
+		if !snapshot.ChangedSince(read, Kind) {
+			read = snapshot
 			return
 		}
-		declared, err := s.readEndpoints(ctx)
+		declared, err := readEndpoints(snapshot)
 		if err != nil {
 			sink.ReportError(source.AllScopes, err)
 			return
 		}
-		readAt = at
+		read = snapshot
 		for _, x := range sink.Instances() {
 			if _, ok := declared[x.Scope]; !ok {
 				declared[x.Scope], deleted = nil, append(deleted, x.Scope)
@@ -90,20 +88,15 @@ func (s Source) Run(ctx context.Context, sink source.Sink) {
 }
 
 // readEndpoints returns the declared endpoints by service.
-func (s Source) readEndpoints(ctx context.Context) (map[string][]source.Instance, error) {
-	docs, _, err := s.Store.List(ctx, store.Query{Kind: Kind})
-	if err != nil {
-		return nil, err
-	}
+func readEndpoints(s *table.Snapshot) (map[string][]source.Instance, error) {
 	out := map[string][]source.Instance{}
-	for _, d := range docs {
-		var x Service
-		if err := json.Unmarshal(d.Body, &x); err != nil {
-			return nil, fmt.Errorf("cannot decode %s: %w", d.Key, err)
+	for r := range table.All(s, Kind, "") {
+		if r.Err != nil {
+			return nil, fmt.Errorf("cannot decode the endpoints of %s: %w", r.Name, r.Err)
 		}
-		for _, e := range x.Endpoints {
-			out[d.Name] = append(out[d.Name], source.Instance{Instance: registry.Instance{
-				ID: e.ID, Service: d.Name, Address: e.Address, Zone: e.Zone, Listening: true,
+		for _, e := range r.Value.Endpoints {
+			out[r.Name] = append(out[r.Name], source.Instance{Instance: registry.Instance{
+				ID: e.ID, Service: r.Name, Address: e.Address, Zone: e.Zone, Listening: true,
 			}})
 		}
 	}
@@ -133,7 +126,7 @@ func Declare(ctx context.Context, st store.Store, name string, endpoints []Endpo
 	if n := len(endpoints); n > maxEndpoints {
 		return next, errcode.New(errcode.Invalid, "", "too many endpoints: %d exceeds the limit of %d", n, maxEndpoints)
 	}
-	old, version, found, err := records.Get[Service](ctx, st, Kind, name)
+	old, version, found, err := records.Get(ctx, st, Kind, name)
 	if err != nil {
 		return next, err
 	}
@@ -154,7 +147,7 @@ func Declare(ctx context.Context, st store.Store, name string, endpoints []Endpo
 	}
 	switch {
 	case len(endpoints) > 0:
-		tx.Put(Kind, name, version, next)
+		records.Put(&tx, Kind, name, version, next)
 	case found:
 		disown, err := ownership.DropPolicyOwner(ctx, st, name)
 		if err != nil {

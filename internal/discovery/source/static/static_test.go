@@ -21,7 +21,7 @@ func TestConformance(t *testing.T) {
 				t.Fatal(err)
 			}
 			sequence++
-			writes := []store.Write{{Key: store.Key{Kind: Kind, Name: "web"}, Unconditional: true, Body: body}}
+			writes := []store.Write{{Key: store.Key{Kind: Kind.Name, Name: "web"}, Unconditional: true, Body: body}}
 			if _, err := st.Apply(t.Context(), store.Transaction{ID: fmt.Sprint(sequence), Writes: writes}); err != nil {
 				t.Fatal(err)
 			}

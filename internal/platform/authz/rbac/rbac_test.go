@@ -56,4 +56,3 @@ func TestGrant_ValidateRejects(t *testing.T) {
 		}
 	}
 }
-

@@ -12,12 +12,12 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-var recordKey = store.Key{Kind: leader.Kind, Name: "ca"}
+var recordKey = store.Key{Kind: kind.Cluster, Name: "ca"}
 
 // caRecord identifies the CA that all replicas sharing a store must use, and when it was chosen.
 type caRecord struct {

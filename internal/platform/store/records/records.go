@@ -10,46 +10,59 @@ import (
 	"github.com/oklog/ulid/v2"
 
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// Get reads one record. A record that cannot be decoded is an errcode.NeedsOperator error.
-func Get[T any](ctx context.Context, st store.Store, kind, name string) (value T, version uint64, found bool, err error) {
-	d, err := st.Get(ctx, store.Key{Kind: kind, Name: name})
+// Key returns the store key of a record.
+func Key(k kind.Any, name string) store.Key { return store.Key{Kind: k.String(), Name: name} }
+
+// Get reads one record. If there is none, value is the kind's default. A corrupt record is an
+// errcode.NeedsOperator error, with the record's version so that it can be replaced or deleted.
+func Get[T any](ctx context.Context, r store.Getter, k kind.Of[T], name string) (value T, version uint64, found bool, err error) {
+	d, err := r.Get(ctx, Key(k, name))
 	if errors.Is(err, store.ErrNotFound) {
-		return value, 0, false, nil
+		return k.Zero(), 0, false, nil
 	}
 	if err != nil {
 		return value, 0, false, err
 	}
-	if err := json.Unmarshal(d.Body, &value); err != nil {
-		return value, 0, false, errcode.New(errcode.NeedsOperator, "inspect and repair this record in the store; other records are not affected", "cannot read %s: %w", d.Key, err)
+	if value, err = k.Decode(d.Body); err != nil {
+		return value, d.Version, false, errcode.New(errcode.NeedsOperator,
+			"inspect and repair this record in the store; other records are not affected", "cannot read %s: %w", d.Key, err)
 	}
 	return value, d.Version, true, nil
 }
 
-// List reads the records whose names have the prefix. It skips those that cannot be decoded.
-func List[T any](ctx context.Context, st store.Store, kind, prefix string) ([]T, error) {
-	docs, _, err := st.List(ctx, store.Query{Kind: kind, Prefix: prefix})
+// IgnoreCorrupt returns err, which comes from [Get], unless it means that the record is corrupt.
+func IgnoreCorrupt(err error) error {
+	if errors.Is(err, errcode.NeedsOperator) {
+		return nil
+	}
+	return err
+}
+
+// List reads the records whose names have the prefix. It skips corrupt ones.
+func List[T any](ctx context.Context, r store.Reader, k kind.Of[T], prefix string) ([]T, error) {
+	docs, _, err := r.List(ctx, store.Query{Kind: k.Name, Prefix: prefix})
 	var out []T
 	for _, d := range docs {
-		var v T
-		if json.Unmarshal(d.Body, &v) == nil {
+		if v, err := k.Decode(d.Body); err == nil {
 			out = append(out, v)
 		}
 	}
 	return out, err
 }
 
-// ListStrict reads all records of a kind, and fails if one cannot be decoded.
-func ListStrict[T any](ctx context.Context, st store.Store, kind string) ([]T, error) {
-	docs, _, err := st.List(ctx, store.Query{Kind: kind})
+// ListStrict reads all records of a kind, and fails if one is corrupt.
+func ListStrict[T any](ctx context.Context, r store.Reader, k kind.Of[T]) ([]T, error) {
+	docs, _, err := r.List(ctx, store.Query{Kind: k.Name})
 	if err != nil {
 		return nil, err
 	}
 	out := make([]T, len(docs))
 	for i, d := range docs {
-		if err := json.Unmarshal(d.Body, &out[i]); err != nil {
+		if out[i], err = k.Decode(d.Body); err != nil {
 			return nil, fmt.Errorf("cannot read %s: %w", d.Key, err)
 		}
 	}
@@ -63,25 +76,40 @@ type Tx struct {
 	err      error  // first encoding error
 }
 
-// RequireVersion makes the commit fail unless the record has this version. Zero means absent.
-func (t *Tx) RequireVersion(kind, name string, version uint64) {
-	t.Checks = append(t.Checks, store.Check{Key: store.Key{Kind: kind, Name: name}, Version: version})
+// Put adds a write of value to tx. An expectedVersion of zero means that the record must not exist.
+// An encoding error is returned later, by Commit.
+func Put[T any](tx *Tx, k kind.Of[T], name string, expectedVersion uint64, value T) {
+	body, err := json.Marshal(value)
+	if err != nil && tx.err == nil {
+		tx.err = fmt.Errorf("cannot encode %s: %w", Key(k, name), err)
+	}
+	tx.Add(store.Write{Key: Key(k, name), Expect: expectedVersion, Body: body})
 }
 
-// Put adds a write of value as JSON. An expectedVersion of zero means that the record must not exist.
-// An encoding error is returned later, by Commit.
-func (t *Tx) Put(kind, name string, expectedVersion uint64, value any) {
-	key := store.Key{Kind: kind, Name: name}
-	body, err := json.Marshal(value)
-	if err != nil && t.err == nil {
-		t.err = fmt.Errorf("cannot encode %s: %w", key, err)
-	}
-	t.Add(store.Write{Key: key, Expect: expectedVersion, Body: body})
+// Overwrite is like [Put], whatever the record's version is.
+func Overwrite[T any](tx *Tx, k kind.Of[T], name string, value T) {
+	Put(tx, k, name, 0, value)
+	tx.Writes[len(tx.Writes)-1].Unconditional = true
+}
+
+// Removal returns a write that deletes a record if it exists.
+func Removal(k kind.Any, name string) store.Write {
+	return store.Write{Key: Key(k, name), Unconditional: true, Delete: true}
+}
+
+// RequireVersion makes the commit fail unless the record has this version. Zero means absent.
+func (t *Tx) RequireVersion(k kind.Any, name string, version uint64) {
+	t.Checks = append(t.Checks, store.Check{Key: Key(k, name), Version: version})
 }
 
 // Delete adds the deletion of a record. The commit fails unless the record has expectedVersion.
-func (t *Tx) Delete(kind, name string, expectedVersion uint64) {
-	t.Add(store.Write{Key: store.Key{Kind: kind, Name: name}, Expect: expectedVersion, Delete: true})
+func (t *Tx) Delete(k kind.Any, name string, expectedVersion uint64) {
+	t.Add(store.Write{Key: Key(k, name), Expect: expectedVersion, Delete: true})
+}
+
+// DeleteDocument is like Delete for a document that was listed.
+func (t *Tx) DeleteDocument(d store.Document) {
+	t.Add(store.Write{Key: d.Key, Expect: d.Version, Delete: true})
 }
 
 // Add appends already encoded writes to the transaction.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
@@ -23,7 +24,7 @@ func PrepareRestore(ctx context.Context, s store.Store, replaced store.Getter) e
 	current, _ := readLease(ctx, replaced)
 	epoch := epochRecord{Number: max(backup.epoch.Number, current.epoch.Number) + restoreEpochGap, Nonce: newID(), AcquiredAt: time.Now()}
 	var tx records.Tx
-	tx.Put(Kind, epochKey.Name, backup.epochVersion, epoch)
-	tx.Put(Kind, heartbeatKey.Name, backup.heartbeatVersion, heartbeatRecord{Nonce: epoch.Nonce, At: epoch.AcquiredAt, Released: true})
+	records.Put(&tx, Kind, epochKey.Name, backup.epochVersion, epoch)
+	records.Put(&tx, kind.InCluster[heartbeatRecord](), heartbeatKey.Name, backup.heartbeatVersion, heartbeatRecord{Nonce: epoch.Nonce, At: epoch.AcquiredAt, Released: true})
 	return tx.Commit(ctx, s)
 }

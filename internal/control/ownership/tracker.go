@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -74,7 +75,7 @@ func (t *Tracker) Create(ctx context.Context, owner Record, w store.Write) error
 func (t *Tracker) Commit(ctx context.Context, writes []store.Write) error {
 	all := slices.Clip(writes)
 	for owner := range t.unclaimEmptiedServices(writes) {
-		stored, version, _, err := records.Get[Record](ctx, t.store, Kind, owner.Service)
+		stored, version, _, err := records.Get(ctx, t.store, Kind, owner.Service)
 		if err != nil && !errors.Is(err, errcode.NeedsOperator) {
 			return err
 		}
@@ -121,5 +122,5 @@ func (t *Tracker) unclaimEmptiedServices(writes []store.Write) map[Record]bool {
 
 func isOwnershipConflict(err error) bool {
 	conflict := store.AsConflict(err)
-	return conflict != nil && (conflict.Key.Kind == Kind || conflict.Key.Kind == KindExposure)
+	return conflict != nil && (conflict.Key.Kind == Kind.Name || conflict.Key.Kind == policy.KindExposure.Name)
 }

@@ -6,16 +6,19 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math"
 	"slices"
 	"strings"
 
-	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/model/override"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/view"
 )
+
+// Kind holds the policies, by service. A corrupt one must not fall back to the default, which allows
+// every caller.
+var Kind = kind.Define(kind.Of[Policy]{Name: "policy", Default: DefaultPolicy, Check: Policy.Validate, KeepLastValid: true})
 
 // ZonePolicy selects the zones from which a caller picks endpoints.
 type ZonePolicy string
@@ -37,7 +40,7 @@ const (
 
 // Policy holds a service's routing and access settings. [DefaultPolicy] applies if none is declared.
 type Policy struct {
-	Owner     string            `json:"owner,omitempty"` // contact, for display
+	Owner     string            `json:"owner,omitempty"` // a team, whose users' grants then cover the service
 	Labels    map[string]string `json:"labels,omitempty"`
 	Protocol  view.Protocol     `json:"protocol"`
 	MTLS      bool              `json:"mtls,omitempty"` // instances that Fairlead does not deploy serve mutual TLS
@@ -53,13 +56,28 @@ type Policy struct {
 	DisruptionBudget override.Budget `json:"disruptionBudget,omitzero"`
 	// Failover, if set, lets other regions serve the service's requests.
 	Failover *Failover `json:"failover,omitempty"`
+	// Leftover marks the policy of a deleted service, until someone sets the policy again.
+	Leftover bool `json:"leftover,omitempty"`
 }
 
 // FractionGuard configures what happens when too few of a service's instances are healthy.
 type FractionGuard struct {
-	Fraction float64            `json:"fraction"` // minimum healthy fraction, per zone and request group
-	Mode     assemble.GuardMode `json:"mode"`
+	Fraction float64   `json:"fraction"` // minimum healthy fraction, per zone and request group
+	Mode     GuardMode `json:"mode"`
 }
+
+// GuardMode selects what the fraction guard does when too few instances are healthy.
+type GuardMode string
+
+const (
+	// ServeAll, the default, keeps all instances in rotation while too few are healthy. The fewer
+	// signals there are against an instance, the higher its weight.
+	ServeAll GuardMode = "serve-all"
+	// HoldForOperator suspends ejections until an operator accepts them.
+	HoldForOperator GuardMode = "hold"
+	// HonorVerdicts ejects unhealthy instances even if none remain.
+	HonorVerdicts GuardMode = "honor"
+)
 
 // Ramp configures slow start, which raises an instance's weight gradually.
 type Ramp struct {
@@ -70,7 +88,7 @@ type Ramp struct {
 
 // DefaultPolicy returns the policy for services that declare none.
 func DefaultPolicy() Policy {
-	return Policy{Protocol: view.HTTP, Zones: PreferZone, Guard: FractionGuard{Fraction: 0.5, Mode: assemble.ServeAll}}
+	return Policy{Protocol: view.HTTP, Zones: PreferZone, Guard: FractionGuard{Fraction: 0.5, Mode: ServeAll}}
 }
 
 // Attributes returns the parts of the policy that are published in the service's view.
@@ -94,11 +112,6 @@ func (p Policy) WithoutDeployedFields(service string, effective Policy) (Policy,
 	}
 	p.Protocol, p.Labels, p.MTLS = view.HTTP, nil, false
 	return p, nil
-}
-
-// Policy converts g to its internal form, with the minimum healthy fraction in thousandths.
-func (g FractionGuard) Policy() assemble.GuardPolicy {
-	return assemble.GuardPolicy{Fraction: int(math.Round(g.Fraction * 1000)), Mode: g.Mode}
 }
 
 // Limits on policy fields.
@@ -131,7 +144,7 @@ func (p Policy) Validate() error {
 	rejectIf(!slices.Contains([]view.Protocol{view.HTTP, view.HTTP2, view.GRPC, view.TCP}, p.Protocol),
 		"unknown protocol %q: use http, http2, grpc or tcp", p.Protocol)
 	rejectIf(p.Zones != PreferZone && p.Zones != AnyZone, "unknown zonePolicy %q: use prefer or any", p.Zones)
-	rejectIf(!slices.Contains([]assemble.GuardMode{assemble.ServeAll, assemble.HoldForOperator, assemble.HonorVerdicts}, p.Guard.Mode), "unknown guard.mode %q: use serve-all, hold or honor", p.Guard.Mode)
+	rejectIf(!slices.Contains([]GuardMode{ServeAll, HoldForOperator, HonorVerdicts}, p.Guard.Mode), "unknown guard.mode %q: use serve-all, hold or honor", p.Guard.Mode)
 	rejectIf(!slices.Contains([]Readiness{"", ReadinessIsEvidence, FollowReadiness}, p.Readiness), "unknown readiness %q: use evidence or follow", p.Readiness)
 	rejectIf(p.Readiness == FollowReadiness && p.Ramp != nil && p.Ramp.Seconds != 0, "readiness follow gives a ready instance its full weight at once: remove ramp")
 	f := p.Guard.Fraction
@@ -181,7 +194,7 @@ func (r *Ramp) validate() (errs []error) {
 // Risks describes the settings that are valid but unsafe. Applying them needs operator confirmation.
 func (p Policy) Risks() (risks []string) {
 	switch f := p.Guard.Fraction; {
-	case p.Guard.Mode == assemble.HonorVerdicts:
+	case p.Guard.Mode == HonorVerdicts:
 		risks = append(risks, "guard.mode honor lets one faulty health check eject every instance; mode hold asks an operator instead")
 	case f < minSafeFraction:
 		risks = append(risks, fmt.Sprintf("guard.fraction %v is below %v: a faulty health check can eject almost all instances before ejections are stopped", f, minSafeFraction))

@@ -7,14 +7,15 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// Kinds of documents that hold a [UID].
-const (
-	KindUID        = "workload-uid" // of an existing service, pool or job, keyed by its name
-	KindDeletedUID = "deleted-uid"  // of a deleted one, keyed by NAME.UID
+// Kinds of stored records.
+var (
+	KindUID        = kind.New[UID]("workload-uid") // of a service, pool or job, by its name
+	KindDeletedUID = kind.New[UID]("deleted-uid")  // of a deleted one, by NAME.UID
 )
 
 // UID distinguishes a workload from others that have had its name. Its certificates carry the value.
@@ -27,8 +28,8 @@ type UID struct {
 // RetireUID returns the store writes that revoke the certificates of a deleted workload, if it has had
 // any. Commit them after its last assignment has been removed, and no later than the release of its name.
 func RetireUID(ctx context.Context, st store.Store, name string, now time.Time) ([]store.Write, error) {
-	uid, version, found, err := records.Get[UID](ctx, st, KindUID, name)
-	key := store.Key{Kind: KindUID, Name: name}
+	uid, version, found, err := records.Get(ctx, st, KindUID, name)
+	key := store.Key{Kind: KindUID.Name, Name: name}
 	if errors.Is(err, errcode.NeedsOperator) { // a corrupt record must not prevent the deletion
 		return []store.Write{{Key: key, Unconditional: true, Delete: true}}, nil
 	}
@@ -39,6 +40,6 @@ func RetireUID(ctx context.Context, st store.Store, name string, now time.Time) 
 	body, err := json.Marshal(uid)
 	return []store.Write{
 		{Key: key, Expect: version, Delete: true},
-		{Key: store.Key{Kind: KindDeletedUID, Name: name + "." + uid.Value}, Unconditional: true, Body: body},
+		{Key: store.Key{Kind: KindDeletedUID.Name, Name: name + "." + uid.Value}, Unconditional: true, Body: body},
 	}, err
 }

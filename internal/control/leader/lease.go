@@ -11,12 +11,13 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// Kind is the document kind under which leader election records are stored.
-const Kind = "leader"
+// Kind holds the epoch, and the heartbeat that renews its lease.
+var Kind = kind.New[epochRecord](kind.Cluster)
 
 const (
 	leaseDuration  = 5 * time.Second
@@ -28,8 +29,8 @@ const (
 // Store keys of the epoch record and the latest lease renewal. They are separate because every commit
 // by the leader requires the epoch record to be unchanged.
 var (
-	epochKey     = store.Key{Kind: Kind, Name: "epoch"}
-	heartbeatKey = store.Key{Kind: Kind, Name: "heartbeat"}
+	epochKey     = store.Key{Kind: Kind.Name, Name: "epoch"}
+	heartbeatKey = store.Key{Kind: Kind.Name, Name: "heartbeat"}
 )
 
 var errLeaseExpired = fmt.Errorf("the lease could not be renewed for %s", leaseDuration)

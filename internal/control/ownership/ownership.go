@@ -9,12 +9,17 @@ import (
 	"context"
 	"errors"
 
+	"github.com/fairlead-platform/fairlead/internal/model/override"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// Kind is the document kind under which a [Record] is stored, keyed by service name.
-const Kind = "owner"
+// Kinds of stored records.
+var (
+	Kind                   = kind.New[Record]("owner")                 // by service
+	kindRegisteredSettings = kind.New[struct{}]("registered-settings") // see RegisteredSettingsKey
+)
 
 // Sources of a service's instances: deployed on Fairlead hosts, registered under a renewable lease,
 // or listed statically. Each service name belongs to at most one source.
@@ -39,7 +44,7 @@ type Record struct {
 
 // Owner returns which source (Host, Lease or Static) owns the service name, or "" if it is free.
 func Owner(ctx context.Context, st store.Store, service string) (string, error) {
-	r, _, _, err := records.Get[Record](ctx, st, Kind, service)
+	r, _, _, err := records.Get(ctx, st, Kind, service)
 	return r.Source, err
 }
 
@@ -52,21 +57,19 @@ func Release(service string) store.Write {
 // DeleteExport returns an unconditional store write that ends a service's export, if it has one. Commit
 // it together with the deletion of the service.
 func DeleteExport(service string) store.Write {
-	return store.Write{Key: store.Key{Kind: KindExport, Name: service}, Unconditional: true, Delete: true}
+	return store.Write{Key: store.Key{Kind: ExportKind, Name: service}, Unconditional: true, Delete: true}
 }
 
 // DeleteOverrides is like [DeleteExport], for the service's overrides.
 func DeleteOverrides(service string) store.Write {
-	return store.Write{Key: store.Key{Kind: KindOverrides, Name: service}, Unconditional: true, Delete: true}
+	return records.Removal(override.Kind, service)
 }
-
-const kindRegisteredSettings = "registered-settings"
 
 // RegisteredSettingsKey names an empty record that exists if a service was configured while its
 // instances registered themselves. Such a service may have no instances for a while, so its policy and
 // health contract are kept until a user deletes it, although its name is released.
 func RegisteredSettingsKey(service string) store.Key {
-	return store.Key{Kind: kindRegisteredSettings, Name: service}
+	return store.Key{Kind: kindRegisteredSettings.Name, Name: service}
 }
 
 // DescribeSource describes a source of instances in messages, such as "deployed" or "registered".
@@ -74,4 +77,4 @@ func DescribeSource(source string) string {
 	return cmp.Or(map[string]string{Host: "deployed", Lease: "registered", Orchestrator: "discovered"}[source], source)
 }
 
-func ownerKey(service string) store.Key { return store.Key{Kind: Kind, Name: service} }
+func ownerKey(service string) store.Key { return store.Key{Kind: Kind.Name, Name: service} }

@@ -3,21 +3,19 @@ package ownership
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 
+	"github.com/fairlead-platform/fairlead/internal/model/override"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// Kinds of documents that other packages key by service name, and that can outlast the name's owner.
+// Names of kinds that other packages declare, and whose records can outlast the owner of their service.
 const (
-	KindPolicy    = "policy"
-	KindContract  = "contract"
-	KindExposure  = "exposure"
-	KindOverrides = "overrides"
-	KindExport    = "export" // to other regions
+	ContractKind = "contract"
+	ExportKind   = "export" // to other regions
 )
 
 // Claim adds to tx the writes that reserve a service name for source. Commit them together with the
@@ -30,7 +28,7 @@ const (
 //   - A policy with failover that was set while the name had no service stays, with its contract.
 //   - Any other policy, contract or override is deleted.
 func Claim(ctx context.Context, st store.Store, tx *records.Tx, service, source string) error {
-	r, version, found, err := records.Get[Record](ctx, st, Kind, service)
+	r, version, found, err := records.Get(ctx, st, Kind, service)
 	if err != nil {
 		return err
 	}
@@ -47,7 +45,7 @@ func Claim(ctx context.Context, st store.Store, tx *records.Tx, service, source 
 		}
 		s.handOver(tx, source)
 	}
-	tx.Put(Kind, service, version, Record{Service: service, Source: source})
+	records.Put(tx, Kind, service, version, Record{Service: service, Source: source})
 	return nil
 }
 
@@ -55,7 +53,7 @@ func Claim(ctx context.Context, st store.Store, tx *records.Tx, service, source 
 func Reclaim(ctx context.Context, st store.Store, tx *records.Tx, service string) error {
 	s, err := readSettings(ctx, st, service)
 	if err == nil {
-		delete(s.policy.fields, "failover") // it is the deleted service's
+		s.policy.Failover = nil // it is the deleted service's
 		s.handOver(tx, Host)
 	}
 	return err
@@ -64,11 +62,11 @@ func Reclaim(ctx context.Context, st store.Store, tx *records.Tx, service string
 // ClaimForDeletion adds to tx the write that reserves a name while the deploy controller deletes what
 // remains under it. It reports false, and adds nothing, if the name has an owner of another kind.
 func ClaimForDeletion(ctx context.Context, st store.Store, tx *records.Tx, service string) (bool, error) {
-	r, version, found, err := records.Get[Record](ctx, st, Kind, service)
+	r, version, found, err := records.Get(ctx, st, Kind, service)
 	if err != nil || found && r.Source != Host {
 		return false, err
 	}
-	tx.Put(Kind, service, version, Record{Service: service, Source: Host})
+	records.Put(tx, Kind, service, version, Record{Service: service, Source: Host})
 	return true, nil
 }
 
@@ -85,7 +83,7 @@ func IsVacant(ctx context.Context, st store.Store, service string) (vacant, fail
 		return false, false, err
 	}
 	s, err := readSettings(ctx, st, service)
-	return s.formerOwner() != Lease, s.policy.has("failover"), err
+	return s.formerOwner() != Lease, s.policy.Failover != nil, err
 }
 
 func takenError(service, owner, source string) error {
@@ -104,71 +102,47 @@ func takenError(service, owner, source string) error {
 		"%s %w as a %s service", service, ErrTaken, DescribeSource(owner))
 }
 
-// document is a record whose type belongs to another package. A corrupt one has no fields.
-type document struct {
-	key     store.Key
-	version uint64 // zero if it does not exist
-	fields  map[string]json.RawMessage
-}
-
-func readDocument(ctx context.Context, st store.Store, key store.Key) (document, error) {
-	stored, err := st.Get(ctx, key)
-	d := document{key: key, version: stored.Version}
-	if errors.Is(err, store.ErrNotFound) {
-		return d, nil
-	}
-	_ = json.Unmarshal(stored.Body, &d.fields)
-	return d, err
-}
-
-func (d document) exists() bool { return d.version != 0 }
-
-func (d document) has(field string) bool {
-	return d.fields[field] != nil && string(d.fields[field]) != "null"
-}
-
-func (d document) put(tx *records.Tx) { tx.Put(d.key.Kind, d.key.Name, d.version, d.fields) }
-
-func (d document) delete(tx *records.Tx) {
-	if d.exists() {
-		tx.Add(store.Write{Key: d.key, Unconditional: true, Delete: true})
-	}
-}
-
-func (d document) dropOwner(tx *records.Tx) {
-	if d.has("owner") {
-		delete(d.fields, "owner")
-		d.put(tx)
-	}
-}
-
-// settings is what the store has under a service name, besides the records of its source.
+// settings is what the store has under a service name, besides the records of its source. A corrupt
+// record has its kind's default value.
 type settings struct {
-	service                                                   string
-	policy, contract, exposure, overrides, export, registered document
-	exposedFor                                                string // the exposure's source
+	service                        string
+	policy                         policy.Policy
+	exposure                       policy.Exposure
+	policyVersion, exposureVersion uint64          // zero if there is no such record
+	has                            map[string]bool // by the name of each other kind
 }
 
-func readSettings(ctx context.Context, st store.Store, service string) (s settings, err error) {
-	for kind, d := range map[string]*document{
-		KindPolicy: &s.policy, KindContract: &s.contract, KindExposure: &s.exposure,
-		KindOverrides: &s.overrides, KindExport: &s.export, kindRegisteredSettings: &s.registered,
-	} {
-		if *d, err = readDocument(ctx, st, store.Key{Kind: kind, Name: service}); err != nil {
-			return settings{}, err
+func readSettings(ctx context.Context, st store.Store, service string) (s settings, _ error) {
+	var policyErr, exposureErr error
+	s.service, s.has = service, map[string]bool{}
+	s.policy, s.policyVersion, _, policyErr = records.Get(ctx, st, policy.Kind, service)
+	s.exposure, s.exposureVersion, _, exposureErr = records.Get(ctx, st, policy.KindExposure, service)
+	for _, name := range []string{ContractKind, ExportKind, override.Kind.Name, kindRegisteredSettings.Name} {
+		_, err := st.Get(ctx, store.Key{Kind: name, Name: service})
+		if s.has[name] = err == nil; err != nil && !errors.Is(err, store.ErrNotFound) {
+			return s, err
 		}
 	}
-	s.service = service
-	_ = json.Unmarshal(s.exposure.fields["source"], &s.exposedFor) // absent if exposed before any instance
-	return s, nil
+	return s, cmp.Or(records.IgnoreCorrupt(policyErr), records.IgnoreCorrupt(exposureErr))
+}
+
+func (s settings) configured() bool { return s.policyVersion != 0 || s.has[ContractKind] }
+
+// remove adds to tx the deletion of the service's records of the named kinds, if they exist.
+func (s settings) remove(tx *records.Tx, kinds ...string) {
+	for _, name := range kinds {
+		if s.has[name] {
+			tx.Add(store.Write{Key: store.Key{Kind: name, Name: s.service}, Unconditional: true, Delete: true})
+		}
+	}
 }
 
 func (s settings) formerOwner() string {
 	// The other sources delete a service's export with the service.
-	if s.export.exists() || s.registered.exists() && (s.policy.exists() || s.contract.exists()) {
-		return cmp.Or(s.exposedFor, Lease)
+	if s.has[ExportKind] || s.has[kindRegisteredSettings.Name] && s.configured() {
+		return cmp.Or(s.exposure.Source, Lease)
 	}
-	return s.exposedFor
+	return s.exposure.Source
 }
 
 // checkAvailable returns an error if the settings keep source from taking a name that has no owner.
@@ -179,7 +153,7 @@ func (s settings) checkAvailable(source string) error {
 	case former == Lease:
 		return errcode.New(errcode.Invalid, "choose another name, or first delete its settings with: fairlead delete "+s.service,
 			"%s %w as a registered service that has no instances now", s.service, ErrTaken)
-	case former != "", s.exposure.has("external") && (source == Host || source == Job):
+	case former != "", s.exposure.External && (source == Host || source == Job):
 		return errcode.New(errcode.Invalid, "choose another name, or first run: fairlead unexpose "+s.service,
 			"%s %w as the exposed name of another service", s.service, ErrTaken)
 	}
@@ -188,44 +162,41 @@ func (s settings) checkAvailable(source string) error {
 
 // handOver adds to tx the writes that give the name's new owner only the settings that are meant for it.
 func (s settings) handOver(tx *records.Tx, source string) {
-	keep := s.policy.has("failover") && !s.policy.has(leftoverField) || source == Lease && s.formerOwner() == Lease
-	if !keep {
-		s.policy.delete(tx)
-		s.contract.delete(tx)
-	} else if source == Host || source == Job { // an owner's grant must not give access to a new workload's secrets
-		s.policy.dropOwner(tx)
+	keep := s.policy.Failover != nil && !s.policy.Leftover || source == Lease && s.formerOwner() == Lease
+	switch {
+	case !keep:
+		if s.remove(tx, ContractKind); s.policyVersion != 0 {
+			tx.Add(records.Removal(policy.Kind, s.service))
+		}
+	case (source == Host || source == Job) && s.policy.Owner != "":
+		s.policy.Owner = "" // an owner's grant must not give access to a new workload's secrets
+		records.Put(tx, policy.Kind, s.service, s.policyVersion, s.policy)
 	}
-	if keep && source == Lease && (s.policy.exists() || s.contract.exists()) {
-		tx.Add(store.Write{Key: s.registered.key, Unconditional: true, Body: []byte("{}")})
+	if keep && source == Lease && s.configured() {
+		records.Overwrite(tx, kindRegisteredSettings, s.service, struct{}{})
 	} else {
-		s.registered.delete(tx)
+		s.remove(tx, kindRegisteredSettings.Name)
 	}
 	if source != Lease { // an override outlasts the restart of a registered service's only instance
-		s.overrides.delete(tx)
+		s.remove(tx, override.Kind.Name)
 	}
-	if s.exposure.has("external") && s.exposedFor == "" {
-		s.exposure.fields["source"] = json.RawMessage(`"` + source + `"`)
-		s.exposure.put(tx)
+	if s.exposure.External && s.exposure.Source == "" {
+		s.exposure.Source = source
+		records.Put(tx, policy.KindExposure, s.service, s.exposureVersion, s.exposure)
 	} else {
-		tx.RequireVersion(KindExposure, s.service, s.exposure.version)
+		tx.RequireVersion(policy.KindExposure, s.service, s.exposureVersion)
 	}
 }
-
-// leftoverField marks the policy of a deleted service, until someone sets the policy again.
-const leftoverField = "leftover"
 
 // DropPolicyOwner returns the store write, if one is needed, that removes the owner from a service's policy, and
 // keeps that from the name's next service. Commit it with the deletion of the service: the policy outlives it for
 // a while, or for good if it has failover, and that owner's users would keep their access to the name.
 func DropPolicyOwner(ctx context.Context, st store.Store, service string) ([]store.Write, error) {
 	var tx records.Tx
-	policy, err := readDocument(ctx, st, store.Key{Kind: KindPolicy, Name: service})
-	if policy.has("failover") {
-		delete(policy.fields, "owner")
-		policy.fields[leftoverField] = json.RawMessage("true")
-		policy.put(&tx)
-	} else {
-		policy.dropOwner(&tx)
+	p, version, _, err := records.Get(ctx, st, policy.Kind, service)
+	if p.Failover != nil || p.Owner != "" {
+		p.Owner, p.Leftover = "", p.Failover != nil
+		records.Put(&tx, policy.Kind, service, version, p)
 	}
-	return tx.Writes, cmp.Or(err, tx.Err())
+	return tx.Writes, cmp.Or(records.IgnoreCorrupt(err), tx.Err())
 }

@@ -1,5 +1,5 @@
-// Package leader elects one control-plane replica through a lease in the store, and runs tasks on it
-// while it leads. Tasks write through the [Term], which rejects the writes of a former leader.
+// Package leader elects one control-plane replica through a lease in the store, and runs components
+// on it while it leads. They write through the [Term], which rejects the writes of a former leader.
 package leader
 
 import (
@@ -11,37 +11,31 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/platform/watchcache"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // Config configures an Elector. Only Store is required.
 type Config struct {
 	Store store.Store
+	// Tables follows Store. If it is nil, the Elector keeps its own while it runs.
+	Tables *table.DB
 	// Name and Address identify this replica to standbys.
 	Name, Address string
 	// ExclusiveStore means that only one process can open the store, so no lease is needed.
 	ExclusiveStore bool
-	// OnChange is called with true before the leader's tasks start, and false when leadership ends.
+	// OnChange is called with true before the components start, and false when leadership ends.
 	OnChange func(leading bool)
 	Logger   *slog.Logger
 }
 
-// Task is work that runs only on the leader. It is started each time a replica becomes the leader.
-type Task struct {
-	// Index, if set, returns an in-memory index for the Elector to keep in sync with the store. All
-	// indexes are loaded before any task runs. Index must not write to the store.
-	Index func(*Term) watchcache.Index
-	// Run must return when ctx is done. The next term does not begin until it has.
-	Run func(ctx context.Context, t *Term)
-}
-
 // Elector campaigns for leadership on behalf of one replica. It is safe for concurrent use.
 type Elector struct {
+	ownsTables  bool
 	cfg         Config
 	termChanged notify.Broadcast
 
@@ -58,17 +52,27 @@ func New(cfg Config) *Elector {
 	if cfg.OnChange == nil {
 		cfg.OnChange = func(bool) {}
 	}
-	return &Elector{cfg: cfg}
+	if cfg.Tables != nil {
+		return &Elector{cfg: cfg}
+	}
+	cfg.Tables = table.New(cfg.Store, cfg.Logger)
+	cfg.Store = cfg.Tables
+	return &Elector{cfg: cfg, ownsTables: true}
 }
 
-// Run repeatedly tries to become the leader, and runs tasks whenever this replica leads. It returns
-// once ctx is done and all tasks have returned.
-func (e *Elector) Run(ctx context.Context, tasks ...Task) {
+// Run repeatedly tries to become the leader, and starts the components, in order, whenever this replica
+// leads. It returns once ctx is done and all their work has ended.
+func (e *Elector) Run(ctx context.Context, components ...Component) {
+	if e.ownsTables {
+		var following sync.WaitGroup
+		defer following.Wait()
+		following.Go(func() { _ = e.cfg.Tables.Run(ctx) }) // the election reports a closed store
+	}
 	for ; ctx.Err() == nil; retry.Sleep(ctx, pollInterval) {
 		problem := "cannot acquire leadership"
 		t, err := e.campaign(ctx)
 		if err == nil {
-			problem, err = "lost leadership", e.lead(ctx, t, tasks)
+			problem, err = "lost leadership", e.lead(ctx, t, components)
 		}
 		if ctx.Err() == nil {
 			e.cfg.Logger.Warn(problem, "error", err)
@@ -76,11 +80,11 @@ func (e *Elector) Run(ctx context.Context, tasks ...Task) {
 	}
 }
 
-// lead runs tasks until this replica loses leadership, and returns the cause. After each drill, it
-// restarts the tasks in a new term.
-func (e *Elector) lead(ctx context.Context, t *Term, tasks []Task) error {
+// lead runs the components until this replica loses leadership, and returns the cause. After each drill, it
+// restarts them in a new term.
+func (e *Elector) lead(ctx context.Context, t *Term, components []Component) error {
 	for {
-		if err := e.runTerm(ctx, t, tasks); !errors.Is(err, errSuspended) || ctx.Err() != nil {
+		if err := e.runTerm(ctx, t, components); !errors.Is(err, errSuspended) || ctx.Err() != nil {
 			return err
 		}
 		e.cfg.Logger.Warn("leader paused to simulate an outage (drill)")
@@ -93,40 +97,45 @@ func (e *Elector) lead(ctx context.Context, t *Term, tasks []Task) error {
 	}
 }
 
-// runTerm runs tasks and renews the lease until the term ends, and returns why it ended.
-func (e *Elector) runTerm(parent context.Context, t *Term, tasks []Task) (err error) {
-	ctx, cancel := context.WithCancelCause(parent)
-	defer cancel(nil)
-	t.cancel, t.done = cancel, ctx.Done()
-	var indexes []watchcache.Index
-	for _, task := range tasks {
-		if task.Index != nil {
-			indexes = append(indexes, task.Index(t))
+// runTerm runs the components and renews the lease until the term ends, and returns why it ended.
+func (e *Elector) runTerm(parent context.Context, t *Term, components []Component) error {
+	t.ctx, t.cancel = context.WithCancelCause(parent)
+	defer t.cancel(nil)
+	t.started = make(chan struct{})
+	t.running.Go(func() { t.keepAlive(t.ctx) }) // loading a large store can take longer than the lease
+	// A sequence number would not show that the tables have caught up with a store that was restored.
+	_, err := t.Tables().Await(t.ctx, func(s *table.Snapshot) bool {
+		return table.Get(s, Kind, epochKey.Name).Value.Nonce == t.Epoch().Nonce
+	})
+	if err != nil {
+		t.running.Wait()
+		return context.Cause(t.ctx)
+	}
+	var indexes []table.Index
+	for _, c := range components {
+		if x, ok := c.(Indexer); ok {
+			indexes = append(indexes, x.Index(t))
 		}
 	}
-	var running sync.WaitGroup
-	running.Go(func() { t.keepAlive(ctx) }) // loading a large store can take longer than the lease
-	if t.cache, err = watchcache.Open(ctx, e.cfg.Store, e.cfg.Logger, indexes...); err != nil {
-		cancel(err)
-		running.Wait()
-		return context.Cause(ctx)
+	detach := t.Tables().Attach(func() {
+		e.cfg.Logger.Info("became leader", "epoch", t.FirstEpoch, "reason", t.reason)
+		e.cfg.OnChange(true)
+	}, indexes...)
+	for _, c := range components {
+		c.Lead(t)
 	}
-	e.cfg.Logger.Info("became leader", "epoch", t.FirstEpoch, "reason", t.reason)
-	e.cfg.OnChange(true)
-	t.cache.NotifyIndexes()
-	running.Go(func() { cancel(t.cache.Run(ctx)) })
-	for _, task := range tasks {
-		running.Go(func() { task.Run(ctx, t) })
-	}
+	close(t.started)
 	e.setTerm(t)
-	<-ctx.Done()
+
+	<-t.Done()
 	e.setTerm(nil)
+	detach()
 	e.cfg.OnChange(false)
-	running.Wait()
+	t.running.Wait()
 	if parent.Err() != nil {
 		t.releaseLease(parent)
 	}
-	return context.Cause(ctx)
+	return context.Cause(t.ctx)
 }
 
 func (e *Elector) setTerm(t *Term) {

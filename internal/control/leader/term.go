@@ -8,9 +8,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/platform/watchcache"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -27,9 +27,10 @@ type Term struct {
 	cfg         Config
 	reason      string    // why the lease was available
 	requestedAt time.Time // when the lease was requested, which is no later than when it began
-	cache       *watchcache.Cache
+	ctx         context.Context
 	cancel      context.CancelCauseFunc
-	done        <-chan struct{}
+	started     chan struct{} // closed once every component has started
+	running     sync.WaitGroup
 
 	mu           sync.Mutex
 	epoch        view.Epoch
@@ -38,18 +39,37 @@ type Term struct {
 }
 
 // Done returns a channel that is closed when this period of leadership ends.
-func (t *Term) Done() <-chan struct{} { return t.done }
+func (t *Term) Done() <-chan struct{} { return t.ctx.Done() }
+
+// Context returns a context that is canceled when this period of leadership ends.
+func (t *Term) Context() context.Context { return t.ctx }
+
+// Go calls f in a new goroutine, once every component has started. f must return when ctx is done,
+// because the next term waits for that. Call Go from [Component.Lead], or from another such goroutine.
+func (t *Term) Go(f func(ctx context.Context)) {
+	t.running.Go(func() {
+		<-t.started
+		f(t.ctx)
+	})
+}
+
+// Tables returns the in-memory tables, which include all commits from before the term.
+func (t *Term) Tables() *table.DB { return t.cfg.Tables }
+
+// Snapshot implements [table.Tables].
+func (t *Term) Snapshot() *table.Snapshot { return t.cfg.Tables.Snapshot() }
+
+// Sync implements [table.Tables].
+func (t *Term) Sync(ctx context.Context) (*table.Snapshot, error) { return t.cfg.Tables.Sync(ctx) }
+
+// WaitIndexed blocks until the tables and indexes include the given store commit.
+func (t *Term) WaitIndexed(ctx context.Context, sequence uint64) error {
+	_, err := t.cfg.Tables.Wait(ctx, sequence)
+	return err
+}
 
 // Reader gives access to records that are not in the cache. Write with [Term.Apply] instead.
 func (t *Term) Reader() store.Store { return t.cfg.Store }
-
-// LastChange returns a commit sequence number that grows when a document of these kinds changes.
-func (t *Term) LastChange(kinds ...string) uint64 { return t.cache.LastChange(kinds...) }
-
-// WaitIndexed blocks until the leader's in-memory indexes include the given store commit.
-func (t *Term) WaitIndexed(ctx context.Context, sequence uint64) error {
-	return t.cache.Wait(ctx, sequence)
-}
 
 // Epoch returns the term's current epoch. It changes only through [Term.RaiseEpoch], which is used
 // after the store is restored from a backup.

@@ -1,0 +1,93 @@
+// Package component runs the parts of a control-plane replica. A component is any value that implements
+// some of the interfaces that [Set.Add] lists, so a feature's work, alerts and metrics are added in one
+// place.
+package component
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+)
+
+// Alerter is a component with alerts that concern the cluster or this replica. Alerts must read only
+// memory, and must work on a standby.
+type Alerter interface{ Alerts() alert.List }
+
+// Instrumented is a component with metrics, which is not itself a [prometheus.Collector].
+type Instrumented interface{ Collector() prometheus.Collector }
+
+// Maintainer is a component with obsolete records to delete. The leader calls it every five minutes.
+type Maintainer interface {
+	Maintain(context.Context) error
+}
+
+const maintenanceInterval = 5 * time.Minute
+
+// Set is an ordered list of components. It is safe for concurrent use once all have been added.
+type Set struct {
+	Metrics prometheus.Registerer
+	Log     *slog.Logger
+
+	leaders     []leader.Component
+	alerters    []Alerter
+	maintainers []Maintainer
+}
+
+// Add appends components. Each must implement at least one of [leader.Component], [Alerter],
+// [Maintainer], [Instrumented] and [prometheus.Collector].
+func (s *Set) Add(components ...any) {
+	for _, c := range components {
+		var instrumented []Instrumented
+		var collectors []prometheus.Collector
+		roles := []bool{
+			collect(&s.leaders, c), collect(&s.alerters, c), collect(&s.maintainers, c),
+			collect(&instrumented, c), collect(&collectors, c),
+		}
+		if !slices.Contains(roles, true) {
+			panic(fmt.Sprintf("%T is not a component", c))
+		}
+		for _, x := range instrumented {
+			collectors = append(collectors, x.Collector())
+		}
+		s.Metrics.MustRegister(collectors...)
+	}
+}
+
+func collect[T any](list *[]T, component any) bool {
+	v, ok := component.(T)
+	if ok {
+		*list = append(*list, v)
+	}
+	return ok
+}
+
+// Leaders returns what the leader must run, in the order in which to start it.
+func (s *Set) Leaders() []leader.Component {
+	return append(slices.Clip(s.leaders), leader.Func(s.maintain))
+}
+
+func (s *Set) maintain(ctx context.Context, _ *leader.Term) {
+	for retry.Sleep(ctx, maintenanceInterval) {
+		for _, m := range s.maintainers {
+			if err := m.Maintain(ctx); err != nil && ctx.Err() == nil {
+				s.Log.Warn("cannot delete obsolete records; will retry", "component", fmt.Sprintf("%T", m), "error", err)
+			}
+		}
+	}
+}
+
+// Alerts returns the alerts of all components.
+func (s *Set) Alerts() (out alert.List) {
+	for _, a := range s.alerters {
+		out = append(out, a.Alerts()...)
+	}
+	return out
+}

@@ -1,0 +1,161 @@
+package table
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+// firstStagedVersion is above the version of any stored document.
+const firstStagedVersion = 1 << 62
+
+// Txn combines any number of commits into one. Its reads see its own writes, so code that commits by
+// itself can take part in it unchanged. A Txn that is never committed is a dry run. It is safe for
+// concurrent use.
+type Txn struct {
+	db *DB
+
+	mu        sync.Mutex
+	tx        records.Tx
+	staged    map[store.Key]stagedWrite
+	checked   map[store.Check]bool
+	commits   uint64 // staged so far
+	committed []func()
+}
+
+type stagedWrite struct {
+	store.Document     // its Version is zero if it is deleted
+	index          int // in tx.Writes
+}
+
+// Begin returns a context in which the writes to db are staged in a new Txn.
+func (db *DB) Begin(ctx context.Context) (context.Context, *Txn) {
+	t := &Txn{db: db, staged: map[store.Key]stagedWrite{}, checked: map[store.Check]bool{}}
+	t.tx.Essential = true // until a transaction that is not essential joins
+	return context.WithValue(ctx, db, scope{txn: t}), t
+}
+
+// OnCommit calls f once the writes that were made with ctx are stored: at once, unless ctx has a [Txn].
+func (db *DB) OnCommit(ctx context.Context, f func()) {
+	t := db.scope(ctx).txn
+	if t == nil {
+		f()
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.committed = append(t.committed, f)
+}
+
+// Commits returns the number of commits with writes that have been staged.
+func (t *Txn) Commits() uint64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.commits
+}
+
+// Commit stores the staged writes atomically, provided that the conditions of all of them still hold.
+// It returns the commit's sequence, or zero if there are no writes. The Txn must not be used afterwards.
+func (t *Txn) Commit(ctx context.Context) (sequence uint64, err error) {
+	if len(t.tx.Writes) > 0 {
+		if err := t.tx.Commit(t.db.At(ctx, nil), t.db); err != nil {
+			return 0, err
+		}
+	}
+	for _, f := range t.committed {
+		f()
+	}
+	return t.tx.Sequence, nil
+}
+
+// Get implements [store.Reader].
+func (t *Txn) Get(ctx context.Context, key store.Key) (store.Document, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.getLocked(ctx, key)
+}
+
+func (t *Txn) getLocked(ctx context.Context, key store.Key) (store.Document, error) {
+	w, found := t.staged[key]
+	switch {
+	case !found:
+		return t.db.Store.Get(ctx, key)
+	case w.Version == 0:
+		return store.Document{}, fmt.Errorf("%s: %w", key, store.ErrNotFound)
+	}
+	return w.Document, nil
+}
+
+// List implements [store.Reader]. q must have a kind.
+func (t *Txn) List(ctx context.Context, q store.Query) ([]store.Document, uint64, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	wider := q
+	if q.Limit > 0 {
+		wider.Limit += len(t.staged) // each may hide a stored document
+	}
+	docs, sequence, err := t.db.Store.List(ctx, wider)
+	if err != nil {
+		return nil, 0, err
+	}
+	docs = slices.DeleteFunc(docs, func(d store.Document) bool { _, staged := t.staged[d.Key]; return staged })
+	for key, w := range t.staged {
+		if w.Version != 0 && key.Kind == q.Kind && strings.HasPrefix(key.Name, q.Prefix) && key.Name > q.After {
+			docs = append(docs, w.Document)
+		}
+	}
+	slices.SortFunc(docs, func(a, b store.Document) int { return cmp.Compare(a.Name, b.Name) })
+	return docs[:min(len(docs), cmp.Or(q.Limit, len(docs)))], sequence, nil
+}
+
+// stage adds a transaction. For each key, the store checks the conditions from before its first write.
+func (t *Txn) stage(ctx context.Context, txn store.Transaction) (store.Result, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	err := cmp.Or(txn.Validate(), txn.CheckVersions(func(key store.Key) (store.Document, error) {
+		d, err := t.getLocked(ctx, key)
+		if errors.Is(err, store.ErrNotFound) {
+			err = nil
+		}
+		return d, err
+	}))
+	if err != nil {
+		return store.Result{}, err
+	}
+	for _, c := range txn.Checks {
+		t.checkLocked(c)
+	}
+	if len(txn.Writes) > 0 {
+		t.commits++
+		t.tx.Essential = t.tx.Essential && (txn.Essential || txn.OnlyDeletes())
+	}
+	version := firstStagedVersion + t.commits
+	for _, w := range txn.Writes {
+		if !w.Unconditional {
+			t.checkLocked(store.Check{Key: w.Key, Version: w.Expect})
+		}
+		s, found := t.staged[w.Key]
+		if !found {
+			s.index, t.tx.Writes = len(t.tx.Writes), append(t.tx.Writes, store.Write{})
+		}
+		t.tx.Writes[s.index] = store.Write{Key: w.Key, Unconditional: true, Delete: w.Delete, Body: w.Body}
+		if s.Document = (store.Document{Key: w.Key, Version: version, Body: w.Body}); w.Delete {
+			s.Version = 0
+		}
+		t.staged[w.Key] = s
+	}
+	return store.Result{Sequence: version}, nil
+}
+
+func (t *Txn) checkLocked(c store.Check) {
+	if _, staged := t.staged[c.Key]; !staged && !t.checked[c] {
+		t.checked[c], t.tx.Checks = true, append(t.tx.Checks, c)
+	}
+}
