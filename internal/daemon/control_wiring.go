@@ -136,7 +136,8 @@ func (c *controlRole) wireComponents() {
 	})
 	c.discovery = engine.New(engine.Config{
 		Region: c.opts.Region, Retention: history.Retention(c.opts.Retention), OnUnlisted: c.unlisted.Record,
-		Store: c.store, Bucket: c.bucket, Publisher: watch, Acks: tracker, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
+		Store: diskReportingStore{c.store, c.rawStore}, Bucket: c.bucket,
+		Publisher: watch, Acks: tracker, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
 		Revocations: c.revoked.List, Federation: &c.federation, Gateways: c.gateways.States, OnDeadlock: c.handleDeadlock,
 		Sources: func(l engine.Leader) []source.Source {
 			return []source.Source{
@@ -311,6 +312,18 @@ func (c *controlRole) openArtifact(ctx context.Context, digest string) (io.ReadC
 type subscriberStatus struct {
 	*viewstream.Inspector
 	*acks.Tracker
+}
+
+// diskReportingStore tells the history writer when the disk is full, so that it leaves the store's
+// reserve to recovery. The tables do not pass that on.
+type diskReportingStore struct {
+	store.Store
+	raw store.Store
+}
+
+func (s diskReportingStore) DiskFull() bool {
+	disk, ok := s.raw.(interface{ DiskFull() bool })
+	return ok && disk.DiskFull()
 }
 
 // runDiscovery runs the discovery engine for one leadership term. It also saves subscriber
