@@ -3,6 +3,7 @@ package leader
 import (
 	"context"
 	"errors"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -10,9 +11,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 )
 
-func start(ctx context.Context, cfg Config, tasks ...Task) *Elector {
+func start(ctx context.Context, cfg Config, components ...Component) *Elector {
 	e := New(cfg)
-	go e.Run(ctx, tasks...)
+	go e.Run(ctx, components...)
 	synctest.Wait()
 	return e
 }
@@ -23,8 +24,8 @@ func TestElector_ReleasesLeaseAfterAllTasksReturn(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		finish := make(chan struct{})
 		first := start(ctx, cfg,
-			Task{Run: func(context.Context, *Term) {}},
-			Task{Run: func(context.Context, *Term) { <-finish }})
+			Func(func(context.Context, *Term) {}),
+			Func(func(context.Context, *Term) { <-finish }))
 		second := start(t.Context(), cfg)
 		time.Sleep(time.Minute + pollInterval/2)
 		if !first.Leading() {
@@ -59,5 +60,50 @@ func TestTerm_FencedBySuccessorButNotByRaisedEpoch(t *testing.T) {
 			}
 		}
 		<-term.Done()
+	})
+}
+
+// leadFunc is a Component that, unlike a Func, runs as part of the term's start.
+type leadFunc func(*Term)
+
+func (f leadFunc) Lead(t *Term) { f(t) }
+
+func TestElector_StartsComponentsInOrderBeforeTheirWork(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		events := make(chan string, 4)
+		component := func(name string) Component {
+			return leadFunc(func(term *Term) {
+				term.Go(func(context.Context) { events <- "work" })
+				time.Sleep(time.Second) // lets the work run, if it can
+				events <- name
+			})
+		}
+		start(t.Context(), Config{Store: memory.Open(memory.Options{}), ExclusiveStore: true}, component("a"), component("b"))
+		if got, want := []string{<-events, <-events, <-events, <-events}, []string{"a", "b", "work", "work"}; !slices.Equal(got, want) {
+			t.Errorf("events = %q, want %q", got, want)
+		}
+	})
+}
+
+func TestLocal_HasValueOnlyDuringTerm(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var local Local[int]
+		expectNone := func(when string) {
+			if v, err := local.Get(); local.Load() != nil || !errors.Is(err, ErrNotLeading) {
+				t.Errorf("%s: Get = %v, %v; want ErrNotLeading", when, v, err)
+			}
+		}
+		expectNone("before the term")
+		ctx, stop := context.WithCancel(t.Context())
+		value := new(int)
+		start(ctx, Config{Store: memory.Open(memory.Options{}), ExclusiveStore: true}, leadFunc(func(term *Term) {
+			local.Set(term, value)
+			expectNone("while components start")
+		}))
+		if got := local.Load(); got != value {
+			t.Errorf("during the term: Load = %v, want %v", got, value)
+		}
+		stop()
+		expectNone("after the term")
 	})
 }
