@@ -19,6 +19,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
+	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
@@ -84,7 +85,7 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 	w.put("binding", "b", map[string]string{"role": "service", "identity": "pay-pods"})
 	w.setSource("web", ownership.Host)
 	w.setSource("pay-here", ownership.Static)
-	w.put(policy.Kind.Name, "pay-remote", map[string]any{"failover": struct{}{}})
+	w.put(policy.Kind.Name, "pay-remote", map[string]any{"failover": policy.Failover{Regions: []string{"us"}}})
 	w.setOwner("index", "search")
 
 	const allowed, denied = true, false
@@ -326,7 +327,7 @@ func (logStream) Send(any) error { return nil }
 
 func TestAuthorize_StreamEndsWhenOwnerChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := &fixture{t: t, ctx: t.Context(), st: memory.Open(memory.Options{})}
+		w := &fixture{t: t, ctx: t.Context(), st: tabletest.Open(t, memory.Open(memory.Options{}))}
 		defer w.st.Close()
 		w.setOwner("index", "search")
 		err := authorizer{store: w.st}.WrapStreamingHandler(func(_ context.Context, conn connect.StreamingHandlerConn) error {

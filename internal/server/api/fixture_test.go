@@ -20,6 +20,8 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
+	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -59,7 +61,7 @@ type fixture struct {
 	rollout   service.RolloutStatus
 	t         *testing.T
 	ctx       context.Context
-	st        store.Store
+	st        *table.DB
 	config    Config
 	api       *API
 	handler   atomic.Value // http.Handler
@@ -79,7 +81,8 @@ type fixture struct {
 	lines    []service.LogLine
 }
 
-func newFixture(t *testing.T, st store.Store) *fixture {
+func newFixture(t *testing.T, underlying store.Store) *fixture {
+	st := tabletest.Open(t, underlying)
 	ca, err := identity.OpenCA(t.TempDir(), identity.CAOptions{})
 	if err != nil {
 		t.Fatal(err)

@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strings"
 	"testing"
 	"time"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -167,12 +169,12 @@ func TestAbort_RetriesAfterConcurrentChange(t *testing.T) {
 		w.put(service.KindSaga.Name, "hello.s2", sagaRecord(2, saga.Running, step("finalize", "running", "")))
 		times := 0
 		w.configure(func(c *Config) {
-			c.Store = afterSagaList{w.st, func() {
+			c.Store = table.New(afterSagaList{w.st, func() {
 				if times++; times == 1 {
 					w.put(service.KindSaga.Name, "hello.s2", sagaRecord(2, saga.Done))
 					w.catalog("hello-00002")
 				}
-			}}
+			}}, slog.New(slog.DiscardHandler))
 		})
 		_, err := w.api.services.writer.Abort(w.ctx, desired.Request{Service: "hello"})
 		var input *naming.InputError
