@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/http"
 	"os"
@@ -25,6 +26,7 @@ import (
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
@@ -151,7 +153,7 @@ func (p *fakeServer) view(name string, allowed []string) *view.Service {
 // fakeServer serves the real API with fake backends that the test controls.
 type fakeServer struct {
 	data     string
-	store    *memory.Store
+	store    *table.DB
 	bucket   *dir.Bucket
 	ca       *identity.CA
 	views    *viewstream.Server
@@ -177,7 +179,7 @@ type fakeServer struct {
 }
 
 func newFakeServer(work string) (*fakeServer, error) {
-	p := &fakeServer{data: filepath.Join(work, "data"), store: memory.Open(memory.Options{}), watchErr: make(chan error, 1), streamOpened: make(chan struct{}, 1000), written: make(chan struct{}), emitted: make(chan struct{}, 1000), leadershipLost: make(chan struct{})}
+	p := &fakeServer{data: filepath.Join(work, "data"), store: table.New(memory.Open(memory.Options{}), slog.New(slog.DiscardHandler)), watchErr: make(chan error, 1), streamOpened: make(chan struct{}, 1000), written: make(chan struct{}), emitted: make(chan struct{}, 1000), leadershipLost: make(chan struct{})}
 	if err := os.MkdirAll(p.data, 0o700); err != nil {
 		return nil, err
 	}
@@ -200,7 +202,8 @@ func newFakeServer(work string) (*fakeServer, error) {
 	p.config.Alerts = alerting.New(alerting.Config{Store: p.store, Observe: p.observeAlerts})
 	p.api.Store(api.New(p.config).Handler())
 	ctx, cancel := context.WithCancel(context.Background())
-	go elector.Run(ctx, p.config.Jobs, leader.Func(func(ctx context.Context, t *leader.Term) { p.config.Alerts.Run(ctx, t) }))
+	go func() { _ = p.store.Run(ctx) }()
+	go elector.Run(ctx, p.config.Jobs, p.config.Alerts)
 	p.cancel = cancel
 	go func() { p.watchErr <- p.watchDesired(ctx) }()
 	return p, p.start()

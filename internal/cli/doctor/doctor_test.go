@@ -1,10 +1,12 @@
 package doctor
 
 import (
+	"bytes"
 	"context"
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"net/url"
@@ -17,6 +19,7 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
@@ -54,13 +57,20 @@ type fakeAPI struct {
 	alerts        []*pb.Alert
 }
 
-func (f *fakeAPI) GetInfo(ctx context.Context, _ *pb.GetInfoRequest) (*pb.GetInfoResponse, error) {
+func (f *fakeAPI) GetInfo(ctx context.Context, req *pb.GetInfoRequest) (*pb.GetInfoResponse, error) {
 	if f.hung {
 		<-ctx.Done()
 		return nil, connect.NewError(connect.CodeDeadlineExceeded, ctx.Err())
 	}
-	resp := &pb.GetInfoResponse{Leading: !f.standby, Alerts: []*pb.Condition{{Reason: f.condition, Message: "text"}}}
-	return resp, nil
+	// Only a real client passes the response's headers to its caller.
+	return fairleadv1connect.NewAdminAPIServiceClient(f, "http://api").GetInfo(ctx, req)
+}
+
+// Do answers GetInfo, with a Date header.
+func (f *fakeAPI) Do(*http.Request) (*http.Response, error) {
+	body, err := proto.Marshal(&pb.GetInfoResponse{Leading: !f.standby, Alerts: []*pb.Condition{{Reason: f.condition, Message: "text"}}})
+	header := http.Header{"Content-Type": {"application/proto"}, "Date": {time.Now().UTC().Format(http.TimeFormat)}}
+	return &http.Response{StatusCode: http.StatusOK, Header: header, Body: io.NopCloser(bytes.NewReader(body))}, err
 }
 
 func (f *fakeAPI) ListGateways(context.Context, *pb.ListGatewaysRequest) (*pb.ListGatewaysResponse, error) {

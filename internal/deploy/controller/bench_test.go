@@ -5,10 +5,10 @@ import (
 	"encoding/json"
 	"fmt"
 	"log/slog"
-	"sync"
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/control/leader/leadertest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
@@ -150,13 +150,13 @@ func TestReconcile_IdlePassScalesLinearly(t *testing.T) {
 	}
 }
 
+// indexOnly is a Controller that does not reconcile.
+type indexOnly struct{ *Controller }
+
+func (indexOnly) Lead(*leader.Term) {}
+
 // idleTerm returns a term whose cache follows the store, but whose controller does not run.
 func idleTerm(tb testing.TB, c *Controller) *leaderTerm {
-	started, task := make(chan struct{}), c
-	task.Run = func(context.Context, *leader.Term) { close(started) }
-	var running sync.WaitGroup
-	running.Go(func() { leader.New(leader.Config{Store: c.cfg.Store, ExclusiveStore: true}).Run(tb.Context(), task) })
-	tb.Cleanup(running.Wait)
-	<-started
+	leadertest.Start(tb, c.cfg.Store, indexOnly{c})
 	return c.term.Latest()
 }

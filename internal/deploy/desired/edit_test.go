@@ -32,9 +32,9 @@ func TestCommit_ReversesAVolumeMoveOnlyIfForced(t *testing.T) {
 		st := memory.Open(memory.Options{})
 		defer st.Close()
 		var restored records.Tx
-		restored.Put(service.KindDesired, "db", 0, service.Desired{Service: "db", Generation: 1, Template: mounting("old")})
-		restored.Put(service.KindCatalog, "db", 0, service.Catalog{VolumeMove: service.VolumeMove{From: "old", To: "new"}})
-		restored.Put(service.KindRevision, "db-00001", 0, service.Revision{Name: "db-00001", Service: "db", Number: 1, Template: mounting("old")})
+		records.Put(&restored, service.KindDesired, "db", 0, service.Desired{Service: "db", Generation: 1, Template: mounting("old")})
+		records.Put(&restored, service.KindCatalog, "db", 0, service.Catalog{VolumeMove: service.VolumeMove{From: "old", To: "new"}})
+		records.Put(&restored, service.KindRevision, "db-00001", 0, service.Revision{Name: "db-00001", Service: "db", Number: 1, Template: mounting("old")})
 		if err := restored.Commit(t.Context(), st); err != nil {
 			t.Fatal(err)
 		}
@@ -54,9 +54,9 @@ func TestRestart_ExceedsTheRestartsThatARestoreLost(t *testing.T) {
 		defer st.Close()
 		w := &Writer{Store: st, State: &state.Reader{Store: st}}
 		var backup records.Tx
-		backup.Put(service.KindDesired, "web", 0, service.Desired{Service: "web", Generation: 1, Instances: 1})
+		records.Put(&backup, service.KindDesired, "web", 0, service.Desired{Service: "web", Generation: 1, Instances: 1})
 		if at := time.Date(2026, 1, 1, 0, restores, 0, 0, time.UTC); restores > 0 {
-			backup.Put(service.KindRestore, service.RestoreName, 0, service.LostPeriod{To: ulid.MustNewDefault(at).String()})
+			records.Put(&backup, service.KindRestore, service.RestoreName, 0, service.LostPeriod{To: ulid.MustNewDefault(at).String()})
 		}
 		if err := backup.Commit(t.Context(), st); err != nil {
 			t.Fatal(err)

@@ -49,7 +49,7 @@ func TestUserNumber_NeverPassesToAnotherOwner(t *testing.T) {
 	for n := range uint32(service.UserNumbers) {
 		if !used[n] {
 			commit(func(tx *records.Tx) {
-				records.Put(&tx, service.KindUserNumber, strconv.Itoa(int(n)), 0, numberHolder{"live", "eve", "x"})
+				records.Put(tx, service.KindUserNumber, strconv.Itoa(int(n)), 0, service.UserNumberHolder{Workload: "live", Creator: "eve", ID: "x"})
 			})
 		}
 	}

@@ -5,6 +5,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/view"
@@ -46,7 +47,7 @@ func TestAccess(t *testing.T) {
 		"external tcp":           {external, `{"protocol": "tcp"}`, `{"external": true}`, routetable.Hidden, ReasonTCP},
 	} {
 		ix := NewIndex()
-		for kind, body := range map[string]string{KindPolicy: c.policy, Kind: c.exposure} {
+		for kind, body := range map[string]string{policy.Kind.Name: c.policy, policy.KindExposure.Name: c.exposure} {
 			if body != "" {
 				ix.Put(kind, "web", 1, []byte(body))
 			}
@@ -66,8 +67,8 @@ func TestAccess_DefaultDenyClosesOnlyTheInternalListener(t *testing.T) {
 	}{
 		{false, "", "", routetable.Public},
 		{true, "", "", routetable.Hidden},
-		{true, Kind, "{}", routetable.Internal},
-		{true, KindPolicy, `{"allowedCallers": ["*"]}`, routetable.Internal},
+		{true, policy.KindExposure.Name, "{}", routetable.Internal},
+		{true, policy.Kind.Name, `{"allowedCallers": ["*"]}`, routetable.Internal},
 	} {
 		ix := NewIndex()
 		ix.Put(authz.KindMode.Name, authz.ModeRecordName, 1, []byte(`{"mode": "deny"}`))

@@ -6,6 +6,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -15,10 +16,9 @@ import (
 func TestWatch_RelistsAfterFallingBehind(t *testing.T) {
 	st := memory.Open(memory.Options{KeepCommits: 1})
 	defer st.Close()
-	put := func(kind, name string, value any) {
+	put := func(kindName, name string, value any) {
 		var tx records.Tx
-		records.Put(&tx, kind, name, 0, value)
-		tx.Writes[0].Unconditional = true
+		records.Overwrite(&tx, kind.Of[any]{Name: kindName}, name, value)
 		if err := tx.Commit(t.Context(), st); err != nil {
 			t.Fatal(err)
 		}

@@ -42,7 +42,7 @@ func TestPublish_ExitDoesNotWaitForTickOrStore(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withFixture(t, func(r *fixture) {
 				r.hosts.run(4)
-				client, leader := newFakeClient(r.t), &fakeLeader{store: r.store, number: 1}
+				client, leader := newFakeClient(r.t), &fakeLeader{store: r.tables, number: 1}
 				e := New(Config{Store: r.store, Bucket: r.bucket, Publisher: client, Sources: func(Leader) []source.Source {
 					return []source.Source{host.Source{Hosts: r.hosts}, stallingSource{}}
 				}})

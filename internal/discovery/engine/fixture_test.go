@@ -20,6 +20,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
+	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/host"
@@ -43,6 +45,7 @@ type fixture struct {
 
 	t         *testing.T
 	store     *memory.Store
+	tables    *table.DB // follows store
 	bucket    *fakeBucket
 	retention history.Retention
 	hosts     *fakeHost
@@ -71,6 +74,7 @@ func withFixture(t *testing.T, f func(r *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		r := &fixture{t: t, store: memory.Open(memory.Options{}), bucket: &fakeBucket{objects: map[string][]byte{}}, hosts: &fakeHost{changed: make(chan struct{})}}
 		defer r.store.Close()
+		r.tables = tabletest.Open(t, r.store)
 		f(r)
 	})
 }
@@ -102,7 +106,7 @@ func (r *fixture) startLeader() *runningEngine {
 	loadDelay := r.loadDelay
 	sources := func(l Leader) []source.Source {
 		time.Sleep(loadDelay)
-		all := []source.Source{hosts, leases, static.Source{Store: r.store, Sequence: l.LastChange}}
+		all := []source.Source{hosts, leases, static.Source{Tables: l}}
 		if r.orchestrators != nil {
 			all = append(all, r.orchestrators.Source(l))
 		}
@@ -111,7 +115,7 @@ func (r *fixture) startLeader() *runningEngine {
 	l := &runningEngine{
 		Engine: New(Config{Store: r.store, Bucket: r.bucket, Retention: r.retention, Sources: sources, Logger: r.logger, Metrics: r.promRegistry, Publisher: r.views, Acks: r.views, Now: r.now, Region: r.region, Federation: &r.federation, Gateways: r.gatewayStates}),
 		Source: leases,
-		fake:   &fakeLeader{store: r.store, number: r.epoch, version: res.Sequence, stopping: r.stopping, retired: r.retired, desired: r.desired}, cancel: end, done: make(chan struct{}),
+		fake:   &fakeLeader{store: r.tables, number: r.epoch, version: res.Sequence, stopping: r.stopping, retired: r.retired, desired: r.desired}, cancel: end, done: make(chan struct{}),
 	}
 	go func() {
 		defer close(l.done)
@@ -151,7 +155,7 @@ type fakeLeader struct {
 	retired       bool
 	desired       int // instances of every revision; 0 if unknown
 
-	store   store.Store
+	store   *table.DB
 	number  uint64
 	version uint64
 
@@ -220,12 +224,21 @@ func (l *fakeLeader) changesAt(sequence uint64, all bool, routes ...routetable.R
 
 func (l *fakeLeader) RoutesChanged() <-chan struct{} { return nil }
 
-func (l *fakeLeader) LastChange(...string) uint64 {
-	_, at, err := l.store.List(context.Background(), store.Query{Kind: KindContract.Name})
+// Sync waits until the tables show the store's latest commit, whoever made it.
+func (l *fakeLeader) Sync(ctx context.Context) (*table.Snapshot, error) {
+	_, latest, err := l.store.List(ctx, store.Query{Kind: epochKey.Kind, Limit: 1})
 	if err != nil {
-		return 0
+		return nil, err
 	}
-	return at
+	return l.store.Wait(ctx, latest)
+}
+
+// Snapshot is never stale, so that tests do not depend on when the watch runs.
+func (l *fakeLeader) Snapshot() *table.Snapshot {
+	if s, err := l.Sync(context.Background()); err == nil {
+		return s
+	}
+	return l.store.Snapshot() // the store is closed
 }
 
 func (l *fakeLeader) HasService(name string) bool {

@@ -19,6 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/view"
@@ -390,7 +391,7 @@ func TestLease_NameIsReleasedIfLastInstanceIsCorrupt(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		ctx := context.Background()
 		var tx records.Tx
-		records.Put(&tx, history.KindInstance, "corrupt", 0, "not an instance")
+		records.Put(&tx, kind.Of[string]{Name: history.KindInstance.Name}, "corrupt", 0, "not an instance")
 		records.Put(&tx, ownership.Kind, "m", 0, ownership.Record{Service: "m", Source: ownership.Lease})
 		records.Put(&tx, ownership.Kind, "web", 0, ownership.Record{Service: "web", Source: ownership.Host})
 		if err := tx.Commit(ctx, r.store); err != nil {

@@ -482,7 +482,7 @@ func TestOrchestrator(t *testing.T) {
 			f.expect(time.Minute, "")
 			f.mustShare()
 			var tx records.Tx
-			records.Put(&tx, policy.KindExposure, "web", 0, map[string]any{"external": true, "source": ownership.Static})
+			records.Put(&tx, policy.KindExposure, "web", 0, policy.Exposure{External: true, Source: ownership.Static})
 			if err := tx.Commit(t.Context(), f.store); err != nil {
 				t.Fatal(err)
 			}

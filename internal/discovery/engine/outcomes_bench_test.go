@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
@@ -15,7 +16,7 @@ func BenchmarkOutcomesByIdentity(b *testing.B) {
 	st := memory.Open(memory.Options{})
 	defer st.Close()
 	p := New(Config{Store: st, Bucket: &fakeBucket{objects: map[string][]byte{}}, Sources: onlyHosts(&fakeHost{changed: make(chan struct{})})})
-	t := p.startTerm(b.Context(), &fakeLeader{store: st, number: 1})
+	t := p.startTerm(b.Context(), &fakeLeader{store: tabletest.Open(b, st), number: 1})
 	p.setLeaderState(t)
 	ids := make([]string, instances)
 	for i := range ids {

@@ -15,6 +15,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
@@ -98,7 +99,7 @@ func newBenchRegion(b *testing.B) *benchRegion {
 	st := memory.Open(memory.Options{})
 	b.Cleanup(func() { st.Close() })
 	r := &benchRegion{
-		fakeLeader: &fakeLeader{store: st}, b: b, random: rand.New(rand.NewPCG(1, 2)),
+		fakeLeader: &fakeLeader{store: tabletest.Open(b, st)}, b: b, random: rand.New(rand.NewPCG(1, 2)),
 		bucket: &fakeBucket{objects: map[string][]byte{}}, hosts: make([]fleet.HostState, regionHosts),
 	}
 	for i := range regionInstances {
@@ -144,10 +145,9 @@ func (r *benchRegion) Commit(ctx context.Context, writes []store.Write) error {
 	return err
 }
 
-func (r *benchRegion) HasService(string) bool      { return true }
-func (r *benchRegion) LastChange(...string) uint64 { return 1 }
-func (r *benchRegion) Changed() <-chan struct{}    { return nil }
-func (r *benchRegion) States() []fleet.HostState   { return slices.Clone(r.hosts) }
+func (r *benchRegion) HasService(string) bool    { return true }
+func (r *benchRegion) Changed() <-chan struct{}  { return nil }
+func (r *benchRegion) States() []fleet.HostState { return slices.Clone(r.hosts) }
 
 func (r *benchRegion) ChangesSince(version uint64) fleet.HostChanges {
 	out := fleet.HostChanges{Hosts: r.changed, Complete: version == 0, Version: 1}

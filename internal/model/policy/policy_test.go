@@ -4,7 +4,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -52,9 +51,9 @@ func TestRisks_DescribeUnsafeGuards(t *testing.T) {
 		guard FractionGuard
 		want  string
 	}{
-		{FractionGuard{0.5, policy.HonorVerdicts}, "eject every instance"},
-		{FractionGuard{0.1, policy.ServeAll}, "is below 0.2"},
-		{FractionGuard{0.95, policy.HoldForOperator}, "is above 0.9"},
+		{FractionGuard{0.5, HonorVerdicts}, "eject every instance"},
+		{FractionGuard{0.1, ServeAll}, "is below 0.2"},
+		{FractionGuard{0.95, HoldForOperator}, "is above 0.9"},
 	} {
 		p := DefaultPolicy()
 		p.Guard = x.guard

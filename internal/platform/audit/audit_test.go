@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -23,8 +24,6 @@ type faultyStore struct {
 	lostReplies int
 }
 
-func (s *faultyStore) DiskFull() bool { return s.full.Load() }
-
 func (s *faultyStore) Apply(ctx context.Context, txn store.Transaction) (store.Result, error) {
 	if s.full.Load() && !txn.Essential && !txn.OnlyDeletes() {
 		return store.Result{}, store.ErrFull
@@ -36,6 +35,8 @@ func (s *faultyStore) Apply(ctx context.Context, txn store.Transaction) (store.R
 	}
 	return result, err
 }
+
+var kindThing = kind.Of[int]{Name: "thing"}
 
 type fixture struct {
 	*Recorder
@@ -61,7 +62,7 @@ func inBubble(t *testing.T, test func(*fixture)) {
 
 func (f *fixture) put(ctx context.Context, name string, version uint64) error {
 	var tx records.Tx
-	records.Put(&tx, "thing", name, version, 1)
+	records.Put(&tx, kindThing, name, version, 1)
 	return tx.Commit(ctx, f.store)
 }
 
@@ -117,7 +118,7 @@ func TestStore_CommitsRecordWithEffect(t *testing.T) {
 			_ = f.put(Detach(ctx), "a", 0)
 			f.faults.full.Store(true)
 			var tx records.Tx
-			tx.Delete("thing", "a", 1)
+			tx.Delete(kindThing, "a", 1)
 			return tx.Commit(ctx, f.store)
 		}, "ok true, 2"},
 		"batch":       {func(ctx context.Context, f *fixture) error { return f.put(Batch(f.t.Context(), ctx, ctx), "a", 0) }, "ok true, 1"},
@@ -142,9 +143,6 @@ func TestStore_CommitsRecordWithEffect(t *testing.T) {
 				}
 				if got += fmt.Sprint(commits); got != tc.want {
 					f.t.Errorf("got %q, want %q", got, tc.want)
-				}
-				if f.store.DiskFull() != f.faults.full.Load() {
-					f.t.Error("DiskFull is not passed on")
 				}
 			})
 		})
@@ -219,7 +217,7 @@ func TestRecorder_FloodStopsGrowingLargeBacklog(t *testing.T) {
 	inBubble(t, func(f *fixture) {
 		var fill, drain records.Tx
 		for i := range maxBacklog {
-			fill.Put(Kind, fmt.Sprint("x", i), 0, Record{})
+			records.Put(&fill, Kind, fmt.Sprint("x", i), 0, Record{})
 			drain.Delete(Kind, fmt.Sprint("x", i), 1)
 		}
 		_ = fill.Commit(f.t.Context(), f.store)

@@ -67,7 +67,7 @@ func TestLimitsAndExpiry(t *testing.T) {
 		put(t, s, "new", nil, errcode.Exhausted)
 		put(t, s, "account", nil, nil)
 		time.Sleep(2 * time.Hour)
-		if err := s.DeleteExpired(t.Context()); err != nil {
+		if err := s.Maintain(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		put(t, s, "new", nil, nil)

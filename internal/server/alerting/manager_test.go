@@ -19,11 +19,12 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/oklog/ulid/v2"
 	standardwebhooks "github.com/standard-webhooks/standard-webhooks/libraries/go"
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/control/leader/leadertest"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/keyring"
@@ -33,7 +34,7 @@ import (
 
 const testSecret = "whsec_MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="
 
-// fixture is the leader, the source of conditions and the network of a Manager.
+// fixture is the source of conditions and the network of a Manager.
 type fixture struct {
 	*Manager
 	t    *testing.T
@@ -66,10 +67,7 @@ func withFixture(t *testing.T, test func(*fixture)) {
 }
 
 func (f *fixture) start() {
-	ctx, cancel := context.WithCancel(f.t.Context())
-	var running sync.WaitGroup
-	running.Go(func() { f.Run(ctx, f) })
-	f.stop = func() { cancel(); running.Wait() }
+	_, f.stop = leadertest.Start(f.t, countingStore{f.cfg.Store, f}, f.Manager)
 	synctest.Wait()
 }
 
@@ -84,20 +82,22 @@ func (f *fixture) observe(string) (out []Alert, ok bool) {
 	return out, true
 }
 
-func (f *fixture) Apply(ctx context.Context, txn store.Transaction) (sequence uint64, err error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.storeDown {
-		return 0, errors.New("disk full")
-	}
-	txn.ID, f.sequence = ulid.Make().String(), f.sequence+1
-	_, err = f.cfg.Store.Apply(ctx, txn)
-	return f.sequence, err
+// countingStore counts the Manager's commits, or fails them while the fixture's store is down.
+type countingStore struct {
+	store.Store
+	f *fixture
 }
 
-func (f *fixture) LastChange(...string) (n uint64) {
-	f.locked(func() { n = f.sequence })
-	return n
+func (s countingStore) Apply(ctx context.Context, txn store.Transaction) (store.Result, error) {
+	s.f.mu.Lock()
+	defer s.f.mu.Unlock()
+	if len(txn.Writes) > 0 && txn.Writes[0].Kind != leader.Kind.Name {
+		if s.f.storeDown {
+			return store.Result{}, errors.New("disk full")
+		}
+		s.f.sequence++
+	}
+	return s.Store.Apply(ctx, txn)
 }
 
 func (f *fixture) RoundTrip(r *http.Request) (*http.Response, error) {

@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -76,7 +77,7 @@ func (f *fixture) add(services ...string) {
 		object := fmt.Sprint(service, len(f.added))
 		ctx, end := f.cfg.Recorder.Begin(f.t.Context(), audit.Record{Actor: "user/" + service + "-owner", Service: service, Object: object}, false)
 		var tx records.Tx
-		records.Put(&tx, "thing", object, 0, 1)
+		records.Put(&tx, kind.Of[int]{Name: "thing"}, object, 0, 1)
 		f.check(tx.Commit(ctx, f.cfg.Store))
 		end(nil)
 		f.added = slices.Insert(f.added, 0, object)

@@ -27,6 +27,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity/sharedca"
 	"github.com/fairlead-platform/fairlead/internal/platform/keyring"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/sqlite"
@@ -87,9 +88,9 @@ func create(t *testing.T, s *Source) *backupfile.File {
 	return must(backupfile.Open(bytes.NewReader(out.Bytes()), int64(out.Len()), key))
 }
 
-func write(t *testing.T, s store.Store, kind, name string, value any) uint64 {
+func write(t *testing.T, s store.Store, kindName, name string, value any) uint64 {
 	var tx records.Tx
-	records.Put(&tx, kind, name, 0, value)
+	records.Put(&tx, kind.Of[any]{Name: kindName}, name, 0, value)
 	check(tx.Commit(t.Context(), s))
 	return tx.Sequence
 }

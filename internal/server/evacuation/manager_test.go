@@ -2,13 +2,14 @@ package evacuation
 
 import (
 	"context"
-	"crypto/rand"
+	"errors"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader/leadertest"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/shiftback"
@@ -48,21 +49,28 @@ func (f *fixture) elect() {
 	f.resign()
 	f.holder = &federation.Holder{}
 	f.Manager = New(Config{Store: f.store, Region: "eu", Federation: f.holder, Discovery: f, Acks: f})
-	ctx, cancel := context.WithCancel(f.t.Context())
-	wait := f.Lead(ctx, f)
-	f.resign = func() { cancel(); wait() }
+	_, f.resign = leadertest.Start(f.t, faultyStore{f.store, f}, f.Manager)
 }
 
-func (f *fixture) Apply(ctx context.Context, txn store.Transaction) (uint64, error) {
-	if f.storeDown.Load() {
-		return 0, store.ErrUnknown
+// faultyStore fails the writes of the ledger as the fixture demands.
+type faultyStore struct {
+	store.Store
+	f *fixture
+}
+
+func (s faultyStore) Apply(ctx context.Context, txn store.Transaction) (store.Result, error) {
+	if len(txn.Writes) == 0 || txn.Writes[0].Key != ledgerKey {
+		return s.Store.Apply(ctx, txn)
 	}
-	txn.ID = rand.Text()
-	result, err := f.store.Apply(ctx, txn)
-	if f.loseReply.Swap(false) {
-		return 0, store.ErrUnknown
+	inDoubt := errors.Join(store.ErrUnknown, store.ErrGone) // the term would retry a plain ErrUnknown
+	if s.f.storeDown.Load() {
+		return store.Result{}, inDoubt
 	}
-	return result.Sequence, err
+	result, err := s.Store.Apply(ctx, txn)
+	if s.f.loseReply.Swap(false) {
+		return store.Result{}, inDoubt
+	}
+	return result, err
 }
 
 func (f *fixture) Census() ([]shiftback.Service, map[string]int, bool) {

@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/override"
 	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -54,13 +55,14 @@ func withService(t *testing.T, instances, maxUnavailable int, test func(*fixture
 }
 
 func (f *fixture) setBudget(maxUnavailable int) {
-	f.put(policy.Kind.Name, "web", policy.Policy{DisruptionBudget: override.Budget{MaxUnavailable: &maxUnavailable}})
+	p := policy.DefaultPolicy()
+	p.DisruptionBudget = override.Budget{MaxUnavailable: &maxUnavailable}
+	f.put(policy.Kind.Name, "web", p)
 }
 
-func (f *fixture) put(kind, name string, value any) {
+func (f *fixture) put(kindName, name string, value any) {
 	var tx records.Tx
-	records.Put(&tx, kind, name, 0, value)
-	tx.Writes[0].Unconditional = true
+	records.Overwrite(&tx, kind.Of[any]{Name: kindName}, name, value)
 	if err := tx.Commit(f.t.Context(), f.Store); err != nil {
 		f.t.Fatal(err)
 	}
@@ -79,13 +81,13 @@ func (f *fixture) OverridesChanged()                                       {}
 
 func (f *fixture) Snapshot(_ context.Context, name string) (*service.Snapshot, *service.ClusterState, error) {
 	return &service.Snapshot{
-		Service: name, Desired: doc[service.Desired](f, service.KindDesired.Name, name), Catalog: doc[service.Catalog](f, service.KindCatalog.Name, name),
-		Revisions: []service.Doc[service.Revision]{doc[service.Revision](f, service.KindRevision.Name, "web-00001")},
+		Service: name, Desired: doc(f, service.KindDesired, name), Catalog: doc(f, service.KindCatalog, name),
+		Revisions: []service.Doc[service.Revision]{doc(f, service.KindRevision, "web-00001")},
 	}, &service.ClusterState{}, nil
 }
 
-func doc[T any](f *fixture, kind, name string) service.Doc[T] {
-	value, version, _, err := records.Get(f.t.Context(), f, kind, name)
+func doc[T any](f *fixture, k kind.Of[T], name string) service.Doc[T] {
+	value, version, _, err := records.Get(f.t.Context(), f, k, name)
 	if err != nil {
 		f.t.Error(err)
 	}
@@ -141,7 +143,7 @@ func TestAdd_RechecksChangesBeforeItsCommit(t *testing.T) {
 	for name, change := range map[string]func(*fixture){
 		"lower budget": func(f *fixture) { f.setBudget(0) },
 		"exclusive drain": func(f *fixture) {
-			rev := doc[service.Revision](f, service.KindRevision.Name, "web-00001").Value
+			rev := doc(f, service.KindRevision, "web-00001").Value
 			rev.Slots[2].ID = "replacement"
 			f.put(service.KindRevision.Name, rev.Name, rev)
 		},
@@ -238,7 +240,7 @@ func TestAdd_RejectsBadInput(t *testing.T) {
 				t.Errorf("%+v: error = %v", r, err)
 			}
 		}
-		if doc[override.Record](f, override.Kind.Name, "web").Exists() {
+		if doc(f, override.Kind, "web").Exists() {
 			t.Error("a rejected request was stored")
 		}
 	})

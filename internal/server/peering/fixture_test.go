@@ -166,8 +166,7 @@ func (r *node) start(lead bool) {
 	running.Go(func() { m.Announce(ctx) })
 	if lead {
 		running.Go(func() {
-			leader.New(leader.Config{Store: r.store, ExclusiveStore: true}).Run(ctx, leader.Func(func(ctx context.Context, term *leader.Term) {
-				defer m.Start(ctx, term)()
+			leader.New(leader.Config{Store: r.store, ExclusiveStore: true}).Run(ctx, m, leader.Func(func(_ context.Context, term *leader.Term) {
 				r.epoch = term.Epoch()
 				r.views.BeginTerm(r.epoch)
 			}))

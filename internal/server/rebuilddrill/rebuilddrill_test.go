@@ -9,12 +9,12 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/leader/leadertest"
 	"github.com/fairlead-platform/fairlead/internal/discovery/rebuild"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 // fixture runs successive leaders against one store. Each drill takes a minute.
@@ -39,12 +39,6 @@ func withFixture(t *testing.T, test func(f *fixture)) {
 	})
 }
 
-func (f *fixture) Commit(ctx context.Context, writes []store.Write) error {
-	var tx records.Tx
-	tx.Add(writes...)
-	return tx.Commit(ctx, f.store)
-}
-
 func (f *fixture) changeLeader() {
 	f.stop()
 	m := New(Config{Store: f.store, Log: slog.New(slog.DiscardHandler), Drill: func(ctx context.Context) (rebuild.Report, error) {
@@ -55,10 +49,8 @@ func (f *fixture) changeLeader() {
 		}
 		return *f.report.Load(), ctx.Err()
 	}})
-	ctx, cancel := context.WithCancel(f.t.Context())
-	done := make(chan struct{})
-	go func() { defer close(done); m.Run(ctx, f) }()
-	f.Manager, f.stop = m, func() { cancel(); <-done }
+	f.Manager = m
+	_, f.stop = leadertest.Start(f.t, f.store, m)
 	synctest.Wait()
 }
 

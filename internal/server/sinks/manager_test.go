@@ -2,7 +2,6 @@ package sinks
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"net/netip"
 	"slices"
@@ -14,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/leader/leadertest"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/sink"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/sink/sinktest"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -33,21 +33,21 @@ type fixture struct {
 	lb      *sinktest.Memory
 	views   *sinktest.Leader
 	resign  func()
-	commits atomic.Uint64
 	deposed atomic.Bool
 }
 
-func (f *fixture) Apply(ctx context.Context, txn store.Transaction) (uint64, error) {
-	if f.deposed.Load() {
-		return 0, errDown
-	}
-	defer f.commits.Add(1)
-	txn.ID, txn.Checks = rand.Text(), append(txn.Checks, store.Check{Key: store.Key{Kind: "leader", Name: "epoch"}})
-	r, err := f.store.Apply(ctx, txn)
-	return r.Sequence, err
+// fencedStore rejects all commits once the fixture's leader is deposed.
+type fencedStore struct {
+	store.Store
+	deposed *atomic.Bool
 }
 
-func (f *fixture) LastChange(...string) uint64 { return f.commits.Load() }
+func (s fencedStore) Apply(ctx context.Context, txn store.Transaction) (store.Result, error) {
+	if s.deposed.Load() {
+		return store.Result{}, errDown
+	}
+	return s.Store.Apply(ctx, txn)
+}
 
 // elect starts a new leader, which publishes a view with the given addresses.
 func (f *fixture) elect(addresses ...string) {
@@ -62,9 +62,7 @@ func (f *fixture) elect(addresses ...string) {
 			Open: func(_ context.Context, o sink.Owner, l sink.Ledger) (sink.Driver, error) { return f.lb.Open(o, l), nil },
 		}, nil
 	}})
-	ctx, cancel := context.WithCancel(f.t.Context())
-	wait := f.Start(ctx, f)
-	f.resign = func() { cancel(); wait() }
+	_, f.resign = leadertest.Start(f.t, fencedStore{f.store, &f.deposed}, f.Manager)
 	f.views.Publish(sinktest.View(addresses...))
 }
 
@@ -199,7 +197,7 @@ func TestManager(t *testing.T) {
 		"keep entries": func(f *fixture) {
 			add(f)
 			ctx, claims := f.t.Context(), []netip.AddrPort{netip.MustParseAddrPort(first)}
-			l := ledger{f.store, f, f.term.Load().runners()[0].record}
+			l := ledger{f.store, f.term.Load().leader, f.term.Load().runners()[0].record}
 			err := l.Save(ctx, claims)
 			if got, _ := l.Load(ctx); err != nil || !slices.Equal(got, claims) {
 				f.t.Errorf("claims = %v, %v", got, err)

@@ -215,7 +215,7 @@ func TestLogin_BoundsSessions(t *testing.T) {
 
 	f.create("ci", viewer, time.Nanosecond)
 	for _, want := range []int{2, 1} {
-		f.must(f.a.DeleteExpiredSessions(t.Context()))
+		f.must(f.a.Maintain(t.Context()))
 		if all, err := f.a.List(t.Context(), ""); len(all) != want {
 			t.Fatalf("%d users remain, want %d; error %v", len(all), want, err)
 		}

@@ -12,11 +12,13 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 var (
@@ -78,12 +80,11 @@ type replicas struct {
 func newReplicas(t *testing.T, lag time.Duration) *replicas {
 	st := memory.Open(memory.Options{})
 	r := &replicas{t: t, storeB: &replicaStore{Store: st, lag: lag}}
-	r.a, r.b = New(st, fakeCA{}, slog.New(slog.DiscardHandler)), New(r.storeB, fakeCA{}, slog.New(slog.DiscardHandler))
+	r.a, r.b = New(tabletest.Open(t, st), fakeCA{}, slog.New(slog.DiscardHandler)), New(tabletest.Open(t, r.storeB), fakeCA{}, slog.New(slog.DiscardHandler))
 	var running sync.WaitGroup
 	t.Cleanup(func() { running.Wait(); st.Close() })
 	for _, s := range []*Service{r.a, r.b} {
 		running.Go(func() { s.Authenticator.Run(t.Context()) })
-		r.must(s.Authenticator.cache.await(t.Context(), 0))
 	}
 	return r
 }
@@ -158,7 +159,7 @@ func TestAuthenticate_DeniesBadTokens(t *testing.T) {
 		docs, _, err := r.storeB.List(t.Context(), store.Query{})
 		r.must(err)
 		secret := strings.Split(valid.Secret.Reveal(), ".")[2]
-		if strings.Contains(fmt.Sprintf("%s %v %#v", docs[0].Body, valid, valid), secret) || docs[0].Name != "user/ann" {
+		if strings.Contains(fmt.Sprintf("%s %v %#v", docs[0].Body, valid, valid), secret) || docs[0].Key != records.Key(kindUser, "ann") {
 			t.Error("the secret is stored or printed")
 		}
 	})

@@ -1,33 +1,29 @@
 package static
 
 import (
-	"encoding/json"
-	"fmt"
 	"testing"
+	"testing/synctest"
 
+	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/sourcetest"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 func TestConformance(t *testing.T) {
 	sourcetest.Run(t, func(t *testing.T) sourcetest.Fixture {
-		st := memory.Open(memory.Options{})
-		t.Cleanup(func() { st.Close() })
-		var sequence uint64
+		db := tabletest.Open(t, memory.Open(memory.Options{}))
 		put := func(doc any) {
-			body, err := json.Marshal(doc)
-			if err != nil {
+			var tx records.Tx
+			records.Overwrite(&tx, kind.Of[any]{Name: Kind.Name}, "web", doc)
+			if err := tx.Commit(t.Context(), db); err != nil {
 				t.Fatal(err)
 			}
-			sequence++
-			writes := []store.Write{{Key: store.Key{Kind: Kind.Name, Name: "web"}, Unconditional: true, Body: body}}
-			if _, err := st.Apply(t.Context(), store.Transaction{ID: fmt.Sprint(sequence), Writes: writes}); err != nil {
-				t.Fatal(err)
-			}
+			synctest.Wait()
 		}
 		return sourcetest.Fixture{
-			Source: Source{Store: st, Sequence: func(...string) uint64 { return sequence }},
+			Source: Source{Tables: db},
 			Break:  func() { put("corrupt") },
 			Set: func(addresses ...string) {
 				s := Service{Service: "web"}
