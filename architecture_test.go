@@ -18,25 +18,26 @@ const module = "github.com/fairlead-platform/fairlead/"
 // forbidden lists, for each subtree, the subtrees that its non-test code must not depend on,
 // directly or indirectly. The "internal/" prefix is omitted. Every subtree must have an entry.
 var forbidden = map[string]string{
-	"view":      "api platform model dataplane resolver discovery deploy server daemon cli",
-	"platform":  "model dataplane resolver discovery deploy server daemon cli",
-	"model":     "platform/store dataplane resolver discovery deploy server daemon cli",
-	"dataplane": "platform/store discovery deploy server daemon cli",
-	"resolver":  "platform/store discovery deploy server daemon cli",
-	"mtls":      "platform/store model dataplane resolver discovery deploy server daemon cli",
+	"view":      "api platform model control dataplane resolver discovery deploy server daemon cli",
+	"platform":  "model control dataplane resolver discovery deploy server daemon cli",
+	"model":     "platform/store control dataplane resolver discovery deploy server daemon cli",
+	"control":   "dataplane resolver discovery deploy server daemon cli",
+	"dataplane": "platform/store control discovery deploy server daemon cli",
+	"resolver":  "platform/store control discovery deploy server daemon cli",
+	"mtls":      "platform/store model control dataplane resolver discovery deploy server daemon cli",
 	"discovery": "dataplane resolver deploy server daemon cli",
 	"deploy":    "dataplane resolver discovery server daemon cli",
-	"console":   "platform/store model dataplane resolver discovery deploy server daemon cli",
+	"console":   "platform/store model control dataplane resolver discovery deploy server daemon cli",
 	"server":    "daemon cli",
 	"daemon":    "cli",
-	"cli":       "platform/store server",
+	"cli":       "platform/store control server",
 
 	"api": "", "cmd": "", "e2e": "", "examples": "", "scripts": "", "testutil": "",
 }
 
 // pure packages hold the core rules. They depend on no third-party module.
 var pure = []string{
-	"view", "model/routetable", "model/routing", "model/slo", "model/fleet",
+	"view", "model/routetable", "model/routing", "model/slo", "model/fleet", "model/policy",
 	"deploy/saga", "deploy/rollout", "deploy/workload/service", "deploy/explain", "deploy/exposure",
 	"discovery/assemble", "discovery/eligibility", "discovery/registry",
 	"dataplane/admission", "dataplane/gateway/dispatch", "dataplane/outlier", "dataplane/viewcache",
