@@ -123,7 +123,7 @@ format: ## format Go files with gofumpt
 generate: ## generate code from api/*.proto and the command-line reference
 	$(TOOL) buf generate
 	go run ./cmd/fairlead reference > docs/reference/cli.md
-	go run ./cmd/fairlead schema > docs/reference/service.schema.json
+	go run ./cmd/fairlead get schema > docs/reference/service.schema.json
 
 .PHONY: api-accept
 api-accept: ## use the current API as the baseline for the breaking-change check

@@ -149,15 +149,14 @@ func (b *bench) startMutationTarget(ctx context.Context, program string, asUser 
 		return nil, err
 	}
 	if asUser {
-		admin := fairleadv1connect.NewUserAPIServiceClient(t.apiClient(), "http://api")
-		user, err := admin.CreateUser(ctx, &pb.CreateUserRequest{Name: "bench-user", Grants: []*pb.RoleGrant{{Role: "deployer", Services: []string{"bench-*"}}}})
+		token, err := t.runCLI(ctx, "auth", "add-user", "bench-user", "--role", "deployer", "--service", "bench-*", "--quiet")
 		if err != nil {
 			return nil, err
 		}
-		t.authorization = "Bearer " + user.GetIssued().GetToken()
+		t.authorization = "Bearer " + strings.TrimSpace(token)
 	}
 	t.http = &http.Client{Transport: &http.Transport{TLSClientConfig: config}}
-	_, err = t.runCLI(ctx, "queue", "create", "bench-queue")
+	_, err = t.runCLI(ctx, "set", "queue/bench-queue")
 	return t, err
 }
 

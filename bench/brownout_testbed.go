@@ -138,9 +138,9 @@ func (f fault) respond(w http.ResponseWriter) {
 }
 
 func (t *brownoutTestbed) createService(ctx context.Context, service string, backends []string) error {
-	args := []string{"source", "static", "set", service}
+	args := []string{"set", service}
 	for _, address := range backends {
-		args = append(args, "--endpoint", address)
+		args = append(args, "endpoints+="+address)
 	}
 	_, err := t.fleet.runCLI(ctx, args...)
 	return err

@@ -40,7 +40,7 @@ func (r *regionRun) measureConsole(ctx context.Context) (*section, error) {
 	if err := sleep(ctx, r.period(45*time.Second)); err != nil { // warm up
 		return nil, err
 	}
-	link, err := r.cluster.CLI(ctx, "console", "--print-url")
+	link, err := r.cluster.CLI(ctx, "cluster", "console", "--print-url")
 	if err != nil {
 		return nil, err
 	}

@@ -61,10 +61,10 @@ func (b *bench) measureLargeRun(ctx context.Context, window time.Duration) (acce
 		}
 		grownKiB = max(grownKiB, now-before)
 	}
-	status, err := c.runCLI(ctx, "job", "status", "large", "-o", "json")
+	status, err := c.runCLI(ctx, "status", "large", "-o", "json")
 	if err != nil || !someTasksSucceeded.MatchString(status) {
 		return 0, 0, cmp.Or(err, fmt.Errorf("no task succeeded within %s:\n%s", window, status))
 	}
-	_, err = c.runCLI(ctx, "job", "delete", "large")
+	_, err = c.runCLI(ctx, "delete", "large")
 	return accepted, grownKiB, err
 }

@@ -150,15 +150,15 @@ func (k *kubeCluster) spec() *pb.KubernetesSource {
 
 // addTo adds the cluster as a source, and waits until the source provides all pods.
 func (k *kubeCluster) addTo(ctx context.Context, c *cluster) error {
-	sources := fairleadv1connect.NewSourceAPIServiceClient(c.apiClient(), "http://api")
+	sources := fairleadv1connect.NewResourceServiceClient(c.apiClient(), "http://api")
 	spec := &pb.SourceSpec{Type: &pb.SourceSpec_Kubernetes{Kubernetes: k.spec()}}
-	if _, err := sources.SetSource(ctx, &pb.SetSourceRequest{Name: "bench", Spec: spec}); err != nil {
+	if err := applyResource(ctx, sources, "bench", spec); err != nil {
 		return err
 	}
 	return c.await(ctx, "the source to sync", func() bool {
 		sleep(ctx, kubePollInterval)
-		resp, err := sources.ListSources(ctx, &pb.ListSourcesRequest{})
-		return err == nil && int(resp.GetSources()[0].GetInstances()) == k.pods()
+		resp, err := sources.GetResource(ctx, &pb.GetResourceRequest{Kind: "Source", Name: "bench"})
+		return err == nil && int(resp.GetResource().GetSourceStatus().GetInstances()) == k.pods()
 	})
 }
 

@@ -68,7 +68,7 @@ func benchKubeSync(ctx context.Context, b *bench) (*section, error) {
 		t.addResult("heap per pod, `fairlead up`", formatMedianRange(whole.podBytes, "%.0f B"), "≤ 4 KiB", median(whole.podBytes) <= maxKubePodBytes)
 		return &section{tables: []table{t}, notes: []string{fmt.Sprintf(
 			"%s pods in %d Services, with a real API server and etcd on the same machine. The informer reads only Pods, as protobuf. "+
-				"Fairlead's sync lasts from adding the source until `source list` counts every pod. Heap is the growth of the live heap; "+
+				"Fairlead's sync lasts from adding the source until `get sources` counts every pod. Heap is the growth of the live heap; "+
 				"for `fairlead up` it covers all roles, %s after the pods entered rotation.", formatWithCommas(k.pods()), services, idleFor)}}, nil
 	})
 }

@@ -149,9 +149,9 @@ func (l *leader) startRole(ctx context.Context, role identity.Role, args ...stri
 	return p, nil
 }
 
-// envoyConfig returns the output of `fairlead bootstrap envoy` for a workload of the agent.
+// envoyConfig returns the output of `fairlead discovery bootstrap envoy` for a workload of the agent.
 func (l *leader) envoyConfig(ctx context.Context, args ...string) (string, error) {
-	return runCommand(ctx, l.data, l.program, append([]string{"bootstrap", "envoy", "--data", l.data, "--workload", "bench"}, args...)...)
+	return runCommand(ctx, l.data, l.program, append([]string{"discovery", "bootstrap", "envoy", "--data", l.data, "--workload", "bench"}, args...)...)
 }
 
 // startEnvoy runs Envoy with one worker thread and waits until it listens on address.

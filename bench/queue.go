@@ -96,20 +96,20 @@ func (b *bench) queueRate(ctx context.Context, worker string, tasks int, flags .
 		return 0, err
 	}
 	for _, args := range [][]string{
-		{"queue", "create", "bench", "--max-tasks", strconv.Itoa(tasks)},
+		{"set", "queue/bench", "maxTasks=" + strconv.Itoa(tasks)},
 		{"queue", "publish", "bench", "--file", input},
-		{"pool", "deploy", "bench", "--queue", "bench", "--", worker, "-gate", gate, "-batch", strconv.Itoa(queueBatch), "-loops", strconv.Itoa(tasksInFlight / queueBatch)},
+		{"deploy", "bench", "--pool", "--queue", "bench", "--", worker, "-gate", gate, "-batch", strconv.Itoa(queueBatch), "-loops", strconv.Itoa(tasksInFlight / queueBatch)},
 	} {
 		if _, err := c.runCLI(ctx, args...); err != nil {
 			return 0, err
 		}
 	}
-	api := fairleadv1connect.NewQueueAPIServiceClient(c.apiClient(), "http://fairlead")
+	api := fairleadv1connect.NewResourceServiceClient(c.apiClient(), "http://fairlead")
 	start := time.Now()
 	err = os.WriteFile(gate, nil, 0o600)
 	for ; err == nil; err = sleep(ctx, 10*time.Millisecond) {
-		resp, err := api.GetQueue(ctx, &fairleadv1.GetQueueRequest{Name: "bench"})
-		if err != nil || resp.GetQueue().GetCompleted() == int64(tasks) {
+		resp, err := api.GetResource(ctx, &fairleadv1.GetResourceRequest{Kind: "Queue", Name: "bench"})
+		if err != nil || resp.GetResource().GetQueueStatus().GetCompleted() == int64(tasks) {
 			return float64(tasks) / time.Since(start).Seconds(), err
 		}
 	}

@@ -111,12 +111,12 @@ func peerHealth(v *view.Service) int {
 func (r *twoRegions) measureShiftBack(ctx context.Context, t *table) error {
 	const interval = 10 * time.Second
 	start := time.Now()
-	if _, err := r.eu.runCLI(ctx, "failover", "start", "--region", "eu", "--reason", "benchmark", "--wait"); err != nil {
+	if _, err := r.eu.runCLI(ctx, "region", "failover", "start", "--region", "eu", "--reason", "benchmark", "--wait"); err != nil {
 		return err
 	}
 	for _, percent := range []int32{0, 10, 25, 50} {
 		if percent == 10 {
-			if _, err := r.eu.runCLI(ctx, "failover", "restore", "--region", "eu", "--step-interval", interval.String()); err != nil {
+			if _, err := r.eu.runCLI(ctx, "region", "failover", "restore", "--region", "eu", "--step-interval", interval.String()); err != nil {
 				return err
 			}
 		}
@@ -141,7 +141,7 @@ func (r *twoRegions) measureShiftBack(ctx context.Context, t *table) error {
 	if err := r.awaitEvacuation(ctx, func(e *pb.EvacuationStatus) bool { return e.GetPhase() == "awaiting-confirmation" }); err != nil {
 		return err
 	}
-	if _, err := r.eu.runCLI(ctx, "failover", "confirm", "--region", "eu"); err != nil {
+	if _, err := r.eu.runCLI(ctx, "region", "failover", "confirm", "--region", "eu"); err != nil {
 		return err
 	}
 	err := sleep(ctx, 3*time.Second)
@@ -153,7 +153,7 @@ func (r *twoRegions) awaitEvacuation(ctx context.Context, cond func(*pb.Evacuati
 	return r.eu.await(ctx, "the next step", func() bool {
 		time.Sleep(200 * time.Millisecond)
 		var m pb.GetFailoverStatusResponse
-		out, _ := r.eu.runCLI(ctx, "failover", "status", "-o", "json")
+		out, _ := r.eu.runCLI(ctx, "region", "failover", "status", "-o", "json")
 		return protojson.Unmarshal([]byte(out), &m) == nil && slices.ContainsFunc(m.GetEvacuations(), cond)
 	})
 }
@@ -166,7 +166,7 @@ func (r *twoRegions) measureSignal(ctx context.Context, b *bench, t *table) erro
 	for i := range b.runs {
 		for _, off := range []string{"eu", "us"} {
 			start := time.Now()
-			if _, err := r.eu.runCLI(ctx, "failover", "start", "--region", off, "--reason", fmt.Sprint("run ", i), "--signal-key", r.signalKey()); err != nil {
+			if _, err := r.eu.runCLI(ctx, "region", "failover", "start", "--region", off, "--reason", fmt.Sprint("run ", i), "--signal-key", r.signalKey()); err != nil {
 				return err
 			}
 			if err := sleep(ctx, maxSignalDelay+time.Second+time.Duration(i)*170*time.Millisecond); err != nil { // vary the phase of the polls
@@ -183,7 +183,7 @@ func (r *twoRegions) measureSignal(ctx context.Context, b *bench, t *table) erro
 				}
 				delays = append(delays, last.Sub(start))
 			}
-			if _, err := r.eu.runCLI(ctx, "failover", "restore", "--region", off, "--signal-key", r.signalKey()); err != nil {
+			if _, err := r.eu.runCLI(ctx, "region", "failover", "restore", "--region", off, "--signal-key", r.signalKey()); err != nil {
 				return err
 			}
 		}

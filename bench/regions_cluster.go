@@ -47,7 +47,7 @@ func (b *bench) startRegions(ctx context.Context, cleanup *cleanups) (_ *twoRegi
 	if err != nil {
 		return nil, err
 	}
-	token, err := r.us.runCLI(ctx, "peer", "token", "eu", "--address", toUS)
+	token, err := r.us.runCLI(ctx, "region", "peer", "token", "eu", "--address", toUS)
 	tokenFile, key := filepath.Join(r.eu.data, "peer-token"), r.signalKey()
 	if err == nil {
 		token, _, _ = strings.Cut(token, "\n")
@@ -58,20 +58,20 @@ func (b *bench) startRegions(ctx context.Context, cleanup *cleanups) (_ *twoRegi
 			_, err = c.runCLI(ctx, args...)
 		}
 	}
-	run(r.eu, "peer", "add", "us", "--token-file", tokenFile, "--advertise", toEU)
-	run(r.eu, "signal", "keygen", key, "--regions", "eu,us", "--location", filepath.Join(r.eu.data, "signal"))
-	run(r.eu, "signal", "publish", key)
-	run(r.eu, "signal", "configure", key+".pub")
+	run(r.eu, "region", "peer", "add", "us", "--token-file", tokenFile, "--advertise", toEU)
+	run(r.eu, "region", "signal", "keygen", key, "--regions", "eu,us", "--location", filepath.Join(r.eu.data, "signal"))
+	run(r.eu, "region", "signal", "publish", key)
+	run(r.eu, "region", "signal", "configure", key+".pub")
 	run(r.eu, "deploy", "web", "--instances", "2", "--", backend)
 	run(r.us, "deploy", "web", "--instances", "4", "--", backend)
-	run(r.us, "export", "web", "--to", "eu")
-	run(r.eu, "policy", "failover", "web", "--regions", "us")
+	run(r.us, "set", "export/web", "to=eu")
+	run(r.eu, "set", "web", "policy.failover.regions=us")
 	run(r.eu, "identity", "caller", "load", "--out", filepath.Join(r.eu.data, "caller"))
 	r.setHealthy = func(healthy bool) error {
 		if healthy {
-			run(r.us, "override", "remove", "web/web-00001.0")
+			run(r.us, "discovery", "override", "remove", "web/web-00001.0")
 		} else {
-			run(r.us, "override", "add", "web/web-00001.0", "--for", "1m", "--reason", "benchmark")
+			run(r.us, "discovery", "override", "add", "web/web-00001.0", "--for", "1m", "--reason", "benchmark")
 		}
 		return err
 	}
@@ -175,7 +175,7 @@ func (r *twoRegions) startLoad(ctx context.Context, b *bench, cleanup *cleanups)
 	if err != nil {
 		return err
 	}
-	config, err := r.eu.runCLI(ctx, "bootstrap", "envoy", "--xds", r.xds, "--listen", listen, "--service", "web")
+	config, err := r.eu.runCLI(ctx, "discovery", "bootstrap", "envoy", "--xds", r.xds, "--listen", listen, "--service", "web")
 	if err != nil {
 		return err
 	}

@@ -43,13 +43,13 @@ func benchRevoke(ctx context.Context, b *bench) (*section, error) {
 	t.addRow(fmt.Sprintf("revocation to the last of %d closed streams, median of %d", streams, n), formatMillis(median(elapsed)), "", "")
 	t.addResult("revocation to the last closed stream, maximum", formatMillis(slowest), "≤ "+formatMillis(maxRevocation), slowest <= maxRevocation)
 	return &section{tables: []table{t}, notes: []string{
-		"Measured from the start of `fairlead user token revoke` until every `fairlead logs -f` with that token has exited. There is one replica, and the store is SQLite.",
+		"Measured from the start of `fairlead auth token revoke` until every `fairlead logs -f` with that token has exited. There is one replica, and the store is SQLite.",
 	}}, nil
 }
 
 // revokeStreams creates a user, opens its streams and returns how long revoking takes to close them.
 func revokeStreams(ctx context.Context, c *cluster, user string, streams int) (time.Duration, error) {
-	token, err := c.runCLI(ctx, "user", "add", user, "--role", "viewer", "--quiet")
+	token, err := c.runCLI(ctx, "auth", "add-user", user, "--role", "viewer", "--quiet")
 	if err != nil {
 		return 0, err
 	}
@@ -67,7 +67,7 @@ func revokeStreams(ctx context.Context, c *cluster, user string, streams int) (t
 		followers = append(followers, p)
 	}
 	startedAt := time.Now()
-	if _, err := c.runCLI(ctx, "user", "token", "revoke", user, token); err != nil {
+	if _, err := c.runCLI(ctx, "auth", "token", "revoke", user, token); err != nil {
 		return 0, err
 	}
 	for _, p := range followers {

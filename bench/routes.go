@@ -14,9 +14,11 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/model/apikind"
 )
 
 const maxRouteChangeTime = 50 * time.Millisecond
@@ -24,8 +26,7 @@ const maxRouteChangeTime = 50 * time.Millisecond
 // routesBench is a control plane and a gateway, whose routes lead to one backend.
 type routesBench struct {
 	*fleet
-	static    fairleadv1connect.DiscoveryAPIServiceClient
-	exposures fairleadv1connect.ExposureAPIServiceClient
+	resources fairleadv1connect.ResourceServiceClient
 	backend   string // address
 	routes    int
 	changes   int
@@ -87,8 +88,7 @@ func (b *bench) startRoutesBench(ctx context.Context, backend string) (*routesBe
 	}}
 	r := &routesBench{
 		fleet: f, backend: backend,
-		static:    fairleadv1connect.NewDiscoveryAPIServiceClient(f.client, "http://api"),
-		exposures: fairleadv1connect.NewExposureAPIServiceClient(f.client, "http://api"),
+		resources: fairleadv1connect.NewResourceServiceClient(f.client, "http://api"),
 	}
 	if err = f.startControl(ctx); err == nil {
 		err = f.startGateway(ctx, f.gateways[0])
@@ -117,10 +117,6 @@ func routeService(i int) string { return fmt.Sprintf("route-%04d", i) }
 // grow adds routes until there are n, and checks that the gateway serves each of them.
 func (r *routesBench) grow(ctx context.Context, n int) error {
 	for _, step := range []func(ctx context.Context, service string) error{
-		func(ctx context.Context, service string) error {
-			_, err := r.static.SetStaticService(ctx, &pb.SetStaticServiceRequest{Service: service, Endpoints: []*pb.StaticEndpoint{{Address: r.backend}}})
-			return err
-		},
 		func(ctx context.Context, service string) error { return r.expose(ctx, service, service+".example.com") },
 		func(ctx context.Context, service string) error { return r.awaitHost(ctx, service+".example.com") },
 	} {
@@ -138,7 +134,13 @@ func (r *routesBench) grow(ctx context.Context, n int) error {
 }
 
 func (r *routesBench) expose(ctx context.Context, service, host string) error {
-	_, err := r.exposures.Expose(ctx, &pb.ExposeRequest{Service: service, HostNames: []string{host}})
+	return applyResource(ctx, r.resources, service, &pb.ServiceSettings{
+		Endpoints: []*pb.StaticEndpoint{{Address: r.backend}}, Exposure: &pb.Exposure{HostNames: []string{host}},
+	})
+}
+
+func applyResource(ctx context.Context, api fairleadv1connect.ResourceServiceClient, name string, spec proto.Message) error {
+	_, err := api.ApplyResources(ctx, &pb.ApplyResourcesRequest{Resources: []*pb.Resource{apikind.New(name, spec)}})
 	return err
 }
 

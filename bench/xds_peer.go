@@ -54,16 +54,17 @@ func (b *bench) startPeerPath(ctx context.Context, v view.Service, cleanup *clea
 	return p, envoy.await(ctx, "a response", func() bool { _, err := p.request(ctx); return err == nil })
 }
 
-// peerAssignment lists the first two endpoints as active and the others as standby.
+// peerAssignment lists the first two endpoints as active and the others as standby. Like Fairlead, it
+// omits a withdrawn endpoint.
 func peerAssignment(v view.Service, firstWithdrawn bool) *endpointv3.ClusterLoadAssignment {
 	groups := []*endpointv3.LocalityLbEndpoints{{}, {Priority: 1}}
 	for i, e := range v.Endpoints {
-		health, address, group := corev3.HealthStatus_HEALTHY, netip.MustParseAddrPort(e.Address), groups[min(i/2, 1)]
 		if i == 0 && firstWithdrawn {
-			health = corev3.HealthStatus_UNHEALTHY
+			continue
 		}
+		address, group := netip.MustParseAddrPort(e.Address), groups[min(i/2, 1)]
 		socket := &corev3.SocketAddress{Address: address.Addr().String(), PortSpecifier: &corev3.SocketAddress_PortValue{PortValue: uint32(address.Port())}}
-		group.LbEndpoints = append(group.LbEndpoints, &endpointv3.LbEndpoint{HealthStatus: health, HostIdentifier: &endpointv3.LbEndpoint_Endpoint{
+		group.LbEndpoints = append(group.LbEndpoints, &endpointv3.LbEndpoint{HealthStatus: corev3.HealthStatus_HEALTHY, HostIdentifier: &endpointv3.LbEndpoint_Endpoint{
 			Endpoint: &endpointv3.Endpoint{Address: &corev3.Address{Address: &corev3.Address_SocketAddress{SocketAddress: socket}}},
 		}})
 	}

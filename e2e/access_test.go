@@ -44,8 +44,8 @@ func TestAccess_ScopedDeployer(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t)
 	w.up("--min-ready", "100ms")
-	w.must("user", "add", "pay", "--role", "deployer", "--service", "pay-*", "--domain", "pay.example.com")
-	token := strings.TrimSpace(w.must("user", "add", "dev", "--role", "deployer", "--service", "dev-*", "--quiet").stdout)
+	w.must("auth", "add-user", "pay", "--role", "deployer", "--service", "pay-*", "--domain", "pay.example.com")
+	token := strings.TrimSpace(w.must("auth", "add-user", "dev", "--role", "deployer", "--service", "dev-*", "--quiet").stdout)
 	for want, args := range map[string][]string{
 		"reserved for services":           {"--host-name", "payments", "--", testapp},
 		"reserved for service payments":   {"--host-name", "payments.fairlead.internal", "--", testapp},
@@ -72,7 +72,7 @@ func TestAccess_ScopedDeployer(t *testing.T) {
 	}
 
 	address := porttest.Free(t)
-	w.start("source", "register", "dev-y", "--address", strings.Replace(address, "127.0.0.1", "localhost", 1))
+	w.start("discovery", "register", "dev-y", "--address", strings.Replace(address, "127.0.0.1", "localhost", 1))
 	eventually(t, "the instance has the address that answered the challenge", func() bool {
 		return strings.Contains(w.run("resolve", "dev-y").stdout, address)
 	})
@@ -82,44 +82,45 @@ func TestAccess_OwnershipEndsWithTheService(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t)
 	w.up("--min-ready", "100ms")
-	token := strings.TrimSpace(w.must("user", "add", "ann", "--role", "deployer", "--owner", "search", "--quiet").stdout)
+	token := strings.TrimSpace(w.must("auth", "add-user", "ann", "--role", "deployer", "--owner", "search", "--quiet").stdout)
 	policy := filepath.Join(t.TempDir(), "policy.yaml")
 	if err := os.WriteFile(policy, []byte("owner: search\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	mayUse := func(name string) bool {
-		cmd := exec.Command(fairlead, "queue", "create", name)
+		cmd := exec.Command(fairlead, "set", "queue/"+name)
 		cmd.Env = append(w.env(), "FAIRLEAD_DATA=", "FAIRLEAD_API=https://"+w.api, "FAIRLEAD_TOKEN="+token)
 		out, _ := cmd.CombinedOutput()
 		return !strings.Contains(string(out), "does not have the permission")
 	}
 	for name, commands := range map[string][2][]string{
 		"deployed": {{"deploy", "deployed", "--", "sh", "-c", "echo first-tenant; exec " + testapp}, {"delete", "deployed"}},
-		"static":   {{"source", "static", "set", "static", "--endpoint", "127.0.0.1:1"}, {"source", "static", "delete", "static"}},
+		"static":   {{"set", "static", "endpoints=127.0.0.1:1"}, {"delete", "static"}},
 	} {
 		w.must(commands[0]...)
-		eventually(t, "the policy is set", func() bool { return w.run("policy", "set", name, "-f", policy).code == 0 })
+		eventually(t, "the policy is set", func() bool { return w.run("set", name, "policy=@"+policy).code == 0 })
 		before := mayUse(name)
 		w.must(commands[1]...)
 		if after := mayUse(name); !before || after {
 			t.Errorf("%s: the owner has access before the deletion: %v, and after: %v", name, before, after)
 		}
 	}
-	registration := w.start("source", "register", "registered", "--address", porttest.Free(t))
-	eventually(t, "the policy is set", func() bool { return w.run("policy", "set", "registered", "-f", policy).code == 0 })
+	registration := w.start("discovery", "register", "registered", "--address", porttest.Free(t))
+	eventually(t, "the policy is set", func() bool { return w.run("set", "registered", "policy=@"+policy).code == 0 })
 	_ = registration.cmd.Process.Signal(os.Interrupt)
 	eventually(t, "the service is deleted once it has no instances", func() bool {
-		return w.must("policy", "get", "registered").stdout != "" && w.run("delete", "registered").code == 0
+		return w.must("get", "registered", "--settings").stdout != "" && w.run("delete", "registered").code == 0
 	})
 	if mayUse("registered") {
 		t.Error("the owner of a deleted registered service has access")
 	}
 
-	w.must("source", "static", "set", "public", "--endpoint", "127.0.0.1:1")
+	w.must("set", "public", "endpoints=127.0.0.1:1")
 	w.must("expose", "public")
-	w.must("source", "static", "delete", "public")
-	if r := w.run("source", "static", "set", "public", "--endpoint", "127.0.0.1:2"); r.code != 2 {
-		t.Errorf("a new static service with an exposed name: exit code %d, want 2", r.code)
+	w.must("delete", "public")
+	w.must("set", "public", "endpoints=127.0.0.1:2")
+	if out := w.must("get", "public", "-o", "yaml").stdout; strings.Contains(out, "exposure") {
+		t.Errorf("the exposure of the deleted service passed to its successor:\n%s", out)
 	}
 
 	w.must("deploy", "deployed", "--", testapp)

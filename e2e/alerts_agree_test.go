@@ -33,7 +33,7 @@ func TestAlerts_AreTheSameEverywhere(t *testing.T) {
 	if out := w.must("alerts").stdout + w.must("status", "web").stdout; strings.Contains(out, "ListensOnAllAddresses") {
 		t.Errorf("advice is shown as an alert:\n%s", out)
 	}
-	w.run("override", "add", "web/web-00001.0", "--for", "1h", "--reason", "test", "--exceed-budget") // awaits approval
+	w.run("discovery", "override", "add", "web/web-00001.0", "--for", "1h", "--reason", "test", "--exceed-budget") // awaits approval
 	if err := errors.Join(os.Remove(required), syscall.Kill(w.status("web").Instances[0].Pid, syscall.SIGKILL)); err != nil {
 		t.Fatal(err)
 	}

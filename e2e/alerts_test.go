@@ -114,22 +114,22 @@ func TestAlerts_QuarantineReachesAlertmanager(t *testing.T) {
 	})
 	w.expectOutput("alerts", 0, "No alerts")
 	w.expectOutput("alerts shop", 2, "not found")
-	w.expectOutput("apply -f "+dir+"/receiver.yaml", 0, "AlertReceiver main created")
-	w.expectOutput("alerts receiver add alertmanager main --url "+alertmanager, 0, "unchanged")
-	if w.expectOutput("alerts receiver test main", 0, "accepted"); len(active("TestAlert")) != 1 {
+	w.expectOutput("apply -f "+dir+"/receiver.yaml", 0, "receiver/main created")
+	w.expectOutput("set receiver/main alertmanager.urls="+alertmanager, 0, "unchanged")
+	if w.expectOutput("alerts test main", 0, "accepted"); len(active("TestAlert")) != 1 {
 		t.Error("Alertmanager lacks the test alert")
 	}
-	addWebhook := "alerts receiver add webhook shop --owner team-shop --url " + webhook + " --secret-file " + dir
+	addWebhook := "set receiver/shop owners=team-shop webhook.url=" + webhook + " webhook.secret=@" + dir
 	w.expectOutput(addWebhook+"/wrong-key", 0, "created")
-	w.expectOutput("alerts receiver test shop", 1, "401")
+	w.expectOutput("alerts test shop", 1, "401")
 	w.expectOutput(addWebhook+"/key", 0, "updated")
-	if log := w.must("audit", "list", "-o", "json").stdout; !strings.Contains(log, "SetAlertReceiver") || strings.Contains(log, "whsec_") {
+	if log := w.must("cluster", "audit", "list", "-o", "json").stdout; !strings.Contains(log, "receiver/shop") || strings.Contains(log, "whsec_") {
 		t.Errorf("the audit log lacks the receiver, or has its secret: %s", log)
 	}
 
 	w.must("deploy", "shop", "--instances", "3", "--ready-path", "/ready", "--dir", dir, "--", "python3", "app.py", dir)
-	w.must("policy", "set", "shop", "-f", dir+"/policy.yaml")
-	w.must("contract", "set", "shop", "-f", dir+"/contract.yaml")
+	w.must("set", "shop", "policy=@"+dir+"/policy.yaml")
+	w.must("set", "shop", "health=@"+dir+"/contract.yaml")
 	_, id, _ := w.get("shop", "/")
 	isEjected := func() bool { return strings.Contains(w.verdictOf("shop", id), "ineligible") }
 	for i := range 3 {
@@ -149,12 +149,12 @@ func TestAlerts_QuarantineReachesAlertmanager(t *testing.T) {
 		t.Errorf("alert = %+v", a)
 	}
 	w.expectOutput("alerts shop", 0, "InstanceQuarantined", "team-shop")
-	w.expectOutput("alerts receiver list", 0, "alertmanager", "team-shop")
+	w.expectOutput("get receivers", 0, "alertmanager", "team-shop")
 
 	up.kill()
 	w.up("--region", "eu")
 	eventually(t, "the next leader resolves the alert", func() bool { return len(active("InstanceQuarantined")) == 0 })
-	if flaps := w.must("health", "flaps", "shop", "-o", "json").stdout; regexp.MustCompile(`"active": *true`).MatchString(flaps) {
+	if flaps := w.must("discovery", "flaps", "shop", "-o", "json").stdout; regexp.MustCompile(`"active": *true`).MatchString(flaps) {
 		t.Errorf("the alert was resolved during the quarantine: %s", flaps)
 	}
 	eventually(t, "the webhook gets the resolution", func() bool { return len(events()) > 1 })
@@ -163,7 +163,7 @@ func TestAlerts_QuarantineReachesAlertmanager(t *testing.T) {
 	}
 
 	w.must("deploy", "shop", "--instances", "2", "--ready-path", "/ready", "--dir", dir, "--", "python3", "app.py", dir, "v2")
-	w.expectOutput("alerts receiver remove main", 0, "Removed")
+	w.expectOutput("delete receiver/main", 0, "deleted")
 	if got := events(); len(got) != 2 {
 		t.Errorf("webhook events = %v, want none for a deploy", got)
 	}
@@ -203,11 +203,11 @@ func TestAlerts_PrometheusRules(t *testing.T) {
 	w, dir := newFixture(t), t.TempDir()
 	cert, key := tlstest.Files(t, time.Hour, "example.test")
 	w.up("--region", "eu", "--https", porttest.Free(t), "--tls-cert", cert, "--tls-key", key)
-	w.must("alerts", "receiver", "add", "alertmanager", "main", "--url", "http://"+porttest.Free(t))
+	w.must("set", "receiver/main", "alertmanager.urls=http://"+porttest.Free(t))
 	signalKey := filepath.Join(dir, "signal.key")
-	w.must("signal", "keygen", signalKey, "--regions", "eu,us", "--location", filepath.Join(dir, "signal"))
-	w.must("signal", "publish", signalKey)
-	w.must("signal", "configure", signalKey+".pub")
+	w.must("region", "signal", "keygen", signalKey, "--regions", "eu,us", "--location", filepath.Join(dir, "signal"))
+	w.must("region", "signal", "publish", signalKey)
+	w.must("region", "signal", "configure", signalKey+".pub")
 	w.must("identity", "caller", "monitoring", "--out", filepath.Join(dir, "identity"))
 	agentOps, relayOps := porttest.Free(t), porttest.Free(t)
 	w.start("agent", "--data", filepath.Join(w.data, "agent"), "--control", w.api, "--identity", filepath.Join(dir, "identity"),

@@ -29,22 +29,22 @@ func TestAudit_ObjectLock(t *testing.T) {
 	url := server.CreateBucket(t, *name, true)
 	up := w.up("--bucket", url)
 	for _, queue := range []string{"a", "b", "c"} {
-		w.must("queue", "create", queue)
-		eventually(t, "the record is sealed", func() bool { return strings.Contains(w.must("audit", "verify").stdout, "sealed:    0") })
+		w.must("set", "queue/"+queue)
+		eventually(t, "the record is sealed", func() bool { return strings.Contains(w.must("cluster", "audit", "verify").stdout, "sealed:    0") })
 	}
 
 	t.Log("the leader is killed while S3 does not respond")
 	resume := server.Suspend(t)
-	w.must("queue", "create", "d")
-	w.start("audit", "verify") // begins to seal
-	w.must("queue", "delete", "d")
-	if out := w.must("audit", "list", "--limit", "1").stdout; !strings.Contains(out, "DeleteQueue") {
+	w.must("set", "queue/d")
+	w.start("cluster", "audit", "verify") // begins to seal
+	w.must("delete", "queue/d")
+	if out := w.must("cluster", "audit", "list", "--limit", "1").stdout; !strings.Contains(out, "DeleteResource") {
 		t.Errorf("the newest record is not listed during the outage:\n%s", out)
 	}
 	up.kill()
 	resume()
 	w.up("--bucket", url)
-	eventually(t, "the records are sealed", func() bool { return strings.Contains(w.must("audit", "verify").stdout, "sealed:    0") })
+	eventually(t, "the records are sealed", func() bool { return strings.Contains(w.must("cluster", "audit", "verify").stdout, "sealed:    0") })
 
 	list, err := server.Client.ListObjectVersions(ctx, &s3.ListObjectVersionsInput{Bucket: name, Prefix: aws.String("audit/")})
 	check(nil, err)
@@ -61,15 +61,15 @@ func TestAudit_ObjectLock(t *testing.T) {
 
 	wantProblems := func(reason string, count int) {
 		t.Helper()
-		if r := w.run("audit", "verify"); r.code != 1 || strings.Count(r.stdout, reason) != count {
-			t.Errorf("audit verify exited with %d, want 1 and %d times %s:\n%s", r.code, count, reason, r.all())
+		if r := w.run("cluster", "audit", "verify"); r.code != 1 || strings.Count(r.stdout, reason) != count {
+			t.Errorf("cluster audit verify exited with %d, want 1 and %d times %s:\n%s", r.code, count, reason, r.all())
 		}
 	}
 	check(server.Client.DeleteObject(ctx, &s3.DeleteObjectInput{Bucket: name, Key: segments[0].Key}))
 	wantProblems("SegmentHidden", 1)
 	check(server.Client.PutObject(ctx, &s3.PutObjectInput{Bucket: name, Key: segments[1].Key, Body: strings.NewReader("forged")}))
 	wantProblems("SegmentHidden", 2)
-	if out := w.must("audit", "list").stdout; strings.Count(out, "CreateQueue") != 4 {
+	if out := w.must("cluster", "audit", "list").stdout; strings.Count(out, "ApplyResources") != 4 {
 		t.Errorf("hidden records are not listed:\n%s", out)
 	}
 	erase.BypassGovernanceRetention = aws.Bool(true)

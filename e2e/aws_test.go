@@ -58,17 +58,17 @@ func TestAWS_ServiceSpansECSAndAutoScaling(t *testing.T) {
 	awaitSourceList := func(text string, present bool) {
 		t.Helper()
 		eventually(t, fmt.Sprintf("%q is in the source list: %t", text, present), func() bool {
-			return strings.Contains(w.must("source", "list").stdout, text) == present
+			return strings.Contains(w.must("get", "sources").stdout, text) == present
 		})
 	}
 	serve(task.Address)
 	serve(vm.Address)
 	up := w.up()
 
-	w.must("source", "add", "ecs", "tasks", "--region", awstest.Region, "--cluster", "prod", "--queue-url", cluster.QueueURL, "--interval", "1s")
-	w.must("source", "add", "autoscaling", "vms", "--region", awstest.Region, "--interval", "1s")
+	w.must("set", "source/tasks", "ecs.aws.region="+awstest.Region, "ecs.cluster=prod", "ecs.queueUrl="+cluster.QueueURL, "ecs.interval=1s")
+	w.must("set", "source/vms", "autoscaling.aws.region="+awstest.Region, "autoscaling.interval=1s")
 	awaitSourceList("NameCollision", true)
-	w.must("source", "share", "payments", "tasks", "vms")
+	w.must("set", "payments", "sources=tasks,vms")
 	w.must("expose", "payments")
 	awaitResponders(task.Address, vm.Address)
 	t.Log(w.must("instances", "payments").stdout)
@@ -86,7 +86,7 @@ func TestAWS_ServiceSpansECSAndAutoScaling(t *testing.T) {
 	awaitSourceList("allow ecs:ListTasks", true)
 	awaitSourceList("allow autoscaling:DescribeAutoScalingGroups", true)
 	awaitResponders(replacement.Address, vm.Address)
-	t.Log(w.must("source", "list").stdout)
+	t.Log(w.must("get", "sources").stdout)
 	m.EnforceIAM(t, policies...)
 	awaitSourceList("PermissionDenied", false)
 

@@ -81,11 +81,11 @@ func TestBackup_RebuildsLostControlPlaneUnderLoad(t *testing.T) {
 	p.deployAll("1", "hello", "still")
 	p.must("identity", "caller", "former", "--out", filepath.Join(t.TempDir(), "former"))
 	p.must("identity", "revoke", "caller/former")
-	p.must("audit", "verify") // seals a segment
+	p.must("cluster", "audit", "verify") // seals a segment
 	pid := p.status("still").Instances[0].Pid
 	hello, still := p.startLoad("hello", "/", 2), p.startLoad("still", "/", 2)
 
-	backup := p.start("backup", b.file, "--recipient", b.recipient)
+	backup := p.start("cluster", "backup", b.file, "--recipient", b.recipient)
 	for n := 0; n == 0 || !strings.Contains(backup.out.String(), "\n"); n++ {
 		p.must("secret", "set", fmt.Sprint("write-", n), "--from-file", b.passphrase)
 	}
@@ -109,12 +109,12 @@ func TestBackup_RebuildsLostControlPlaneUnderLoad(t *testing.T) {
 	p.waitServing("hello", rev3("hello"))
 	p.waitCollected("hello", rev1("hello"))
 
-	restore := []string{"restore", b.file, "--identity-file", b.identity}
+	restore := []string{"cluster", "restore", b.file, "--identity-file", b.identity}
 	t.Log(p.must(append(restore, "--dry-run")...).stdout)
 	p.refused("control plane is running", append(restore, "--replace")...)
 	p.control.kill()
 	p.refused("--replace", restore...)
-	p.refused("cannot decrypt", "restore", b.file, "--passphrase-file", b.passphrase)
+	p.refused("cannot decrypt", "cluster", "restore", b.file, "--passphrase-file", b.passphrase)
 	p.destroyControlPlane()
 	p.must(restore...)
 	p.control.start()
@@ -128,8 +128,8 @@ func TestBackup_RebuildsLostControlPlaneUnderLoad(t *testing.T) {
 	still.waitMore(50)
 	hello.finish()
 	still.finish()
-	p.must("audit", "verify")
-	log := p.must("audit", "list").stdout
+	p.must("cluster", "audit", "verify")
+	log := p.must("cluster", "audit", "list").stdout
 	for _, action := range []string{"RevokeIdentity", "CreateBackup", "RestoreBackup"} {
 		if !strings.Contains(log, action) {
 			t.Errorf("the audit log lacks %s:\n%s", action, log)
@@ -146,9 +146,9 @@ func TestBackup_MovesBetweenSQLiteAndPostgres(t *testing.T) {
 	p.must("secret", "set", "password", "--from-file", b.passphrase)
 	p.deploy("hello")
 	load := p.startLoad("hello", "/", 2)
-	admin := strings.TrimSpace(p.must("user", "add", "ann", "--role", "admin", "--quiet").stdout)
-	operator := strings.TrimSpace(p.must("user", "add", "bob", "--role", "operator", "--quiet").stdout)
-	p.must("backup", b.file, "--passphrase-file", b.passphrase)
+	admin := strings.TrimSpace(p.must("auth", "add-user", "ann", "--role", "admin", "--quiet").stdout)
+	operator := strings.TrimSpace(p.must("auth", "add-user", "bob", "--role", "operator", "--quiet").stdout)
+	p.must("cluster", "backup", b.file, "--passphrase-file", b.passphrase)
 	p.destroyControlPlane()
 
 	shared := t.TempDir()
@@ -156,7 +156,7 @@ func TestBackup_MovesBetweenSQLiteAndPostgres(t *testing.T) {
 		"--store", postgrestest.Start(t).URL, "--ca-dir", filepath.Join(shared, "ca"),
 		"--bucket", filepath.Join(shared, "bucket"), "--secret-key-file", filepath.Join(shared, "key"),
 	}
-	p.must(append([]string{"restore", b.file, "--passphrase-file", b.passphrase}, flags...)...)
+	p.must(append([]string{"cluster", "restore", b.file, "--passphrase-file", b.passphrase}, flags...)...)
 	onSQLite := p.control.command
 	p.control.command = func() *exec.Cmd { return exec.Command(fairlead, append(onSQLite().Args[1:], flags...)...) }
 	p.control.start()
@@ -167,9 +167,9 @@ func TestBackup_MovesBetweenSQLiteAndPostgres(t *testing.T) {
 	standby.waitFor("this replica is a standby")
 	for token, code := range map[string]int{operator: 2, admin: 0} {
 		remote := newWorkstation(p.fixture, "FAIRLEAD_API=https://"+standbyAPI, "FAIRLEAD_TOKEN="+token)
-		remote.expect(code, "", "backup", b.file, "--recipient", b.recipient)
+		remote.expect(code, "", "cluster", "backup", b.file, "--recipient", b.recipient)
 	}
-	restore := []string{"restore", b.file, "--identity-file", b.identity}
+	restore := []string{"cluster", "restore", b.file, "--identity-file", b.identity}
 	p.destroyControlPlane()
 	p.refused("control plane is running", slices.Concat(restore, flags, []string{"--replace"})...)
 	standby.kill()
@@ -203,9 +203,9 @@ func TestBackup_LargeStore(t *testing.T) {
 	})
 	p.control.start()
 	for i, args := range [][]string{
-		{"backup", b.file, "--recipient", b.recipient},
-		{"restore", b.file, "--identity-file", b.identity, "--data", t.TempDir()},
-		{"restore", b.file, "--identity-file", b.identity, "--data", t.TempDir(), "--store", postgrestest.Start(t).URL},
+		{"cluster", "backup", b.file, "--recipient", b.recipient},
+		{"cluster", "restore", b.file, "--identity-file", b.identity, "--data", t.TempDir()},
+		{"cluster", "restore", b.file, "--identity-file", b.identity, "--data", t.TempDir(), "--store", postgrestest.Start(t).URL},
 	} {
 		cmd := exec.Command(fairlead, append(args, "-o", "json")...)
 		cmd.Env = p.env()
@@ -243,24 +243,24 @@ func TestBackup_RestoreRepeatsNothingAndKeepsNewerWorkloads(t *testing.T) {
 	deployJob("migrate", "migrated")
 	deployJob("tick", "tick", "--schedule", "@every 2s")
 	p.must("job", "run", "migrate")
-	p.must("queue", "create", "mail")
+	p.must("set", "queue/mail")
 	p.must("queue", "publish", "mail", "--data", "1")
 	eventually(t, "the migration runs", func() bool { return len(started("migrate")) == 1 })
-	p.must("backup", b.file, "--recipient", b.recipient)
+	p.must("cluster", "backup", b.file, "--recipient", b.recipient)
 
 	touch("migrated")
 	p.awaitRun("migrate-00001", runSucceeded)
-	p.must("job", "delete", "tick")
+	p.must("delete", "tick")
 	deployJob("idle", "finish")
 	deployJob("newer", "finish")
 	p.must("job", "run", "newer")
-	p.must("pool", "deploy", "workers", "--", "sleep", "3600")
+	p.must("deploy", "workers", "--pool", "--", "sleep", "3600")
 	worker := p.status("workers").Instances[0].Pid
 	eventually(t, "the newer job runs", func() bool { return len(started("newer")) == 1 })
 	p.control.kill()
 	ticks := len(started("tick"))
 	for _, flag := range []string{"--dry-run", "--replace"} {
-		out := p.must("restore", b.file, "--identity-file", b.identity, flag).stdout
+		out := p.must("cluster", "restore", b.file, "--identity-file", b.identity, flag).stdout
 		t.Log(out)
 		for _, command := range []string{"job resume tick", "job cancel migrate-00001", "queue requeue mail"} {
 			if !strings.Contains(out, command) {

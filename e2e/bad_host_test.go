@@ -12,10 +12,10 @@ func TestBadHost_WorkIsRetriedElsewhere(t *testing.T) {
 	const works = `test $FAIRLEAD_ZONE = b`
 	w.jobRun(0, "deploy", "one", "--max-retries", "1", "--wait", "--", "sh", "-c", works)
 	w.jobRun(0, "deploy", "many", "--tasks", "20", "--max-retries", "1", "--wait", "--", "sh", "-c", works)
-	w.must("pool", "deploy", "workers", "--instances", "2",
+	w.must("deploy", "workers", "--pool", "--instances", "2",
 		"--startup-probe", "exec.command=test -e ready", "--", "sh", "-c", works+" && touch ready && exec sleep 1000")
 	w.must("deploy", "web", "--instances", "2", "--", "sh", "-c", works+" && exec "+testapp)
-	for _, command := range [][]string{{"alerts"}, {"hosts"}, {"explain", "web"}, {"explain", "many"}} {
+	for _, command := range [][]string{{"alerts"}, {"get", "hosts"}, {"explain", "web"}, {"explain", "many"}} {
 		eventually(t, command[0]+" names the host", func() bool {
 			return strings.Contains(w.run(append(command, "-o", "json")...).stdout, "HostUnhealthy")
 		})

@@ -36,7 +36,7 @@ func awaitCA(w *fixture, phase string, dependents ...string) {
 				Dependents []struct{ Role, Name string }
 			}
 		}
-		if json.Unmarshal([]byte(w.run("ca", "status", "-o", "json").stdout), &resp) != nil {
+		if json.Unmarshal([]byte(w.run("cluster", "ca", "status", "-o", "json").stdout), &resp) != nil {
 			return false
 		}
 		var got []string
@@ -133,7 +133,7 @@ func TestCARotation_UnderLoadFailsNoRequest(t *testing.T) {
 	forged, backup := forgeCredential(t, filepath.Join(f.data, "ca")), copyOf(t, filepath.Join(f.data, "ca"))
 	c := f.startCaller("hello", filepath.Join(f.data, "state"), batch)
 	eventually(t, "the client is connected to the relay", func() bool {
-		return regexp.MustCompile(`caller/batch\S* via r-1`).MatchString(f.run("clients", "list", "hello").stdout)
+		return regexp.MustCompile(`caller/batch\S* via r-1`).MatchString(f.run("discovery", "clients", "hello").stdout)
 	})
 	l := f.startLoad("hello", "/", 4)
 	progress := func() {
@@ -143,13 +143,13 @@ func TestCARotation_UnderLoadFailsNoRequest(t *testing.T) {
 	progress()
 	pids := f.pidsOf("hello", 2)
 
-	f.must("ca", "rotate")
+	f.must("cluster", "ca", "rotate")
 	f.control.kill()
 	f.control = f.startControl()
 	awaitCA(f.fixture, "reissuing", "caller/nightly", "prober/p1")
-	t.Log(f.must("ca", "status").stdout)
-	if r := f.run("ca", "retire"); !strings.Contains(r.stderr, "prober/p1") {
-		t.Fatalf("ca retire was not refused: %s", r.all())
+	t.Log(f.must("cluster", "ca", "status").stdout)
+	if r := f.run("cluster", "ca", "retire"); !strings.Contains(r.stderr, "prober/p1") {
+		t.Fatalf("cluster ca retire was not refused: %s", r.all())
 	}
 	f.must("identity", "renew", nightly, "--if-due")
 	awaitCA(f.fixture, "reissuing", "prober/p1")
@@ -159,7 +159,7 @@ func TestCARotation_UnderLoadFailsNoRequest(t *testing.T) {
 		open = append(open, dialWith(t, forged, address))
 	}
 	progress()
-	f.must("ca", "retire", "--force")
+	f.must("cluster", "ca", "retire", "--force")
 	awaitCA(f.fixture, "stable", "caller/nightly", "prober/p1")
 	assertRejected := func() {
 		t.Helper()
@@ -180,7 +180,7 @@ func TestCARotation_UnderLoadFailsNoRequest(t *testing.T) {
 		}
 	}
 	assertRejected()
-	bundle := f.must("ca", "bundle").stdout
+	bundle := f.must("cluster", "ca", "bundle").stdout
 	for _, path := range []string{filepath.Join(batch, "bundle.pem"), filepath.Join(f.data, "ca.crt")} {
 		if got := string(f.read(path)); got != bundle || strings.Count(got, "BEGIN") != 1 {
 			t.Errorf("%s has more than the new root:\n%s", path, got)
@@ -253,10 +253,10 @@ func TestCARotation_TwoReplicas(t *testing.T) {
 	c := p.call("hello", 4)
 	c.waitMore(50)
 
-	other.must("ca", "rotate")
+	other.must("cluster", "ca", "rotate")
 	p.control.kill()
 	awaitCA(&other, "reissuing")
-	other.must("ca", "retire")
+	other.must("cluster", "ca", "retire")
 	awaitCA(&other, "stable")
 	p.control.start() // its CA directory has missed the rotation
 	for _, address := range []string{p.api, other.api} {

@@ -26,8 +26,8 @@ func TestConsole_ServedByTheCLI(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t)
 	up := w.up()
-	token := strings.TrimSpace(w.must("user", "add", "guest", "--role", "viewer", "--quiet").stdout)
-	cmd := exec.Command(fairlead, "console", "--api", w.api, "--listen", "127.0.0.1:0", "--print-url")
+	token := strings.TrimSpace(w.must("auth", "add-user", "guest", "--role", "viewer", "--quiet").stdout)
+	cmd := exec.Command(fairlead, "cluster", "console", "--api", w.api, "--listen", "127.0.0.1:0", "--print-url")
 	cmd.Env = append(w.env(), "FAIRLEAD_TOKEN="+token)
 	session := signIn(t, w.startCommand(cmd).waitFor("/console/#"))
 

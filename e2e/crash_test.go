@@ -58,7 +58,7 @@ func (p *cluster) unreachableFor(host *member) time.Duration {
 			Connected         bool
 		}
 	}
-	if err := json.Unmarshal([]byte(p.must("hosts", "-o", "json").stdout), &list); err != nil {
+	if err := json.Unmarshal([]byte(p.must("get", "hosts", "-o", "json").stdout), &list); err != nil {
 		p.t.Fatal(err)
 	}
 	for _, h := range list.Hosts {

@@ -149,7 +149,7 @@ func TestCredits_ConservedAcrossGatewayAndHostCrashes(t *testing.T) {
 	more("gateway restarted after its credits were reclaimed")
 	gw.kill()
 	eventually(t, "the dead gateway can be retired", func() bool {
-		return p.run("gateways", "retire", gw.name).code == 0
+		return p.run("cluster", "gateways", "retire", gw.name).code == 0
 	})
 
 	more("gateway killed and retired")

@@ -33,7 +33,7 @@ func TestFullDisk_KeepsServingAndAllowsDelete(t *testing.T) {
 		t.Errorf("deploy: exit %d, want a disk-full error:\n%s", r.code, r.all())
 	}
 	eventually(t, "all hosts are unschedulable", func() bool {
-		return strings.Count(p.run("hosts").stdout, "is not accepting new instances: ") == len(p.hosts)
+		return strings.Count(p.run("get", "hosts").stdout, "is not accepting new instances: ") == len(p.hosts)
 	})
 	p.awaitAlerts("HostUnschedulable")
 
@@ -71,7 +71,7 @@ func TestFullDisk_AllowsRecoveryCommands(t *testing.T) {
 	c := p.call("hello", 4, rev1("hello"), rev2("hello"))
 	p.shell("dd if=/dev/zero of=" + p.data + "/filler bs=64k 2>/dev/null || true; sync")
 	eventually(t, "the store finds its disk full", func() bool {
-		p.run("source", "static", "set", "filler", "--endpoint", fmt.Sprintf("127.0.0.1:%d", 1024+rand.N(60000)))
+		p.run("set", "filler", fmt.Sprintf("endpoints=127.0.0.1:%d", 1024+rand.N(60000)))
 		return strings.Contains(p.run("alerts", "-o", "json").stdout, "StoreFull")
 	})
 	p.mustFail("full", p.deployArgs("another")...)

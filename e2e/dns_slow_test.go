@@ -33,8 +33,8 @@ func TestDNS_CoreDNSForwarder(t *testing.T) {
 	w.awaitInstances(forwarder, "big", endpoints)
 	w.awaitRcode(forwarder, "later", "NXDOMAIN")
 	// The cached positive and negative answers both expire.
-	w.must("source", "static", "set", "db", "--endpoint", "127.0.0.3:5432,b")
-	w.must("source", "static", "set", "later", "--endpoint", "127.0.0.4:80")
+	w.must("set", "db", "endpoints={address: 127.0.0.3:5432, zone: b}")
+	w.must("set", "later", "endpoints=127.0.0.4:80")
 	w.awaitRecords(forwarder, "db", "A", "127.0.0.3")
 	w.awaitRecords(forwarder, "later", "A", "127.0.0.4")
 }
@@ -78,7 +78,7 @@ func TestDNS_PlannedStopWaitsForTTL(t *testing.T) {
 	f.startDNSAgent(server)
 	f.awaitInstances(server, "hello", 2)
 	eventually(t, "the control plane lists the DNS server", func() bool {
-		return strings.Contains(f.run("clients", "list", "hello").stdout, "dns")
+		return strings.Contains(f.run("discovery", "clients", "hello").stdout, "dns")
 	})
 	instances, lastNamed := f.status("hello").Instances, time.Now()
 	f.awaitInstances(server, "hello", 2)

@@ -65,7 +65,7 @@ func TestDrill_PassesUnderLoad(t *testing.T) {
 	}
 	// The resumed control plane publishes new views, which take a moment to arrive.
 	eventually(t, "the gateway has the latest view", func() bool {
-		propagation, clients := f.must("clients", "propagation", "hello").stdout, f.must("clients", "list", "hello").stdout
+		propagation, clients := f.must("discovery", "propagation", "hello").stdout, f.must("discovery", "clients", "hello").stdout
 		return strings.Contains(propagation, "connected clients: 1") && strings.Contains(clients, "gateway/gw") && strings.Contains(clients, "current")
 	})
 
@@ -109,7 +109,7 @@ func TestDrill_ChecksClientsBehindRelays(t *testing.T) {
 	c := f.startCallerAt("hello", filepath.Join(f.data, "state"), identity, relayAt)
 	c.waitFor("first 200 OK")
 	eventually(t, "the client is listed", func() bool {
-		return strings.Contains(f.run("clients", "routes", "hello").stdout, "caller/batch via r-1")
+		return strings.Contains(f.run("discovery", "routes", "hello").stdout, "caller/batch via r-1")
 	})
 	r := f.run("cluster", "drill", "control-plane", "--for", "5s", "--yes", "-o", "json")
 	c.finish()

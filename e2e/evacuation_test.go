@@ -40,7 +40,7 @@ func TestEvacuation_ZoneUnderLoad(t *testing.T) {
 	checkShares := func(percent int) {
 		t.Helper()
 		eventually(t, "clients have acknowledged the step", func() bool {
-			all := query[pb.GetFailoverStatusResponse](w, "failover", "status").GetEvacuations()
+			all := query[pb.GetFailoverStatusResponse](w, "region", "failover", "status").GetEvacuations()
 			return len(all) == 0 || int(all[0].GetAdmitPercent()) == percent && all[0].GetWaitingFor().GetReason() != "Acknowledgements"
 		})
 		const n = 1500
@@ -77,15 +77,15 @@ func TestEvacuation_ZoneUnderLoad(t *testing.T) {
 		}
 	}
 
-	w.must("failover", "start", "--zone", "a", "--reason", "power maintenance", "--wait")
+	w.must("region", "failover", "start", "--zone", "a", "--reason", "power maintenance", "--wait")
 	checkShares(0)
-	for command, want := range map[string]string{"instances web": "a (evacuated)", "explain web": "power maintenance", "audit list": "StartFailover"} {
+	for command, want := range map[string]string{"instances web": "a (evacuated)", "explain web": "power maintenance", "cluster audit list": "StartFailover"} {
 		if out := w.must(strings.Fields(command)...).stdout; !strings.Contains(out, want) {
 			t.Errorf("%s does not show %q:\n%s", command, want, out)
 		}
 	}
-	refuse("failover start --zone x --reason test")
-	refuse("failover confirm --zone a")
+	refuse("region failover start --zone x --reason test")
+	refuse("region failover confirm --zone a")
 
 	// A rollout finishes and moves its service out of the zone.
 	w.must("deploy", "api", "--force")
@@ -96,11 +96,11 @@ func TestEvacuation_ZoneUnderLoad(t *testing.T) {
 	}
 
 	for _, percent := range []int{10, 25, 50} {
-		t.Log(w.must("failover", "restore", "--zone", "a", "--steps", strconv.Itoa(percent), "--step-interval", "1s", "--wait").stdout)
+		t.Log(w.must("region", "failover", "restore", "--zone", "a", "--steps", strconv.Itoa(percent), "--step-interval", "1s", "--wait").stdout)
 		checkShares(percent)
 	}
-	t.Log(w.must("failover", "status").stdout)
-	w.must("failover", "confirm")
+	t.Log(w.must("region", "failover", "status").stdout)
+	w.must("region", "failover", "confirm")
 	eventually(t, "the resolver has the full weights", func() bool {
 		got, err := client.Resolve("web")
 		for _, e := range got.View.Endpoints {

@@ -186,8 +186,8 @@ func TestExclusiveHandover_IsUndoneByAPartitionedHost(t *testing.T) {
 	t.Parallel()
 	p := newCluster(t, clusterOptions{})
 	link := startProxy(t, p.api)
-	p.must("hosts", "drain", "h1")
-	p.must("hosts", "drain", "h2")
+	p.must("cluster", "hosts", "drain", "h1")
+	p.must("cluster", "hosts", "drain", "h2")
 	token, far := p.token("host"), p.withT(t)
 	far.api = link.address
 	far.addHost("far", "a", token)

@@ -80,8 +80,8 @@ func TestHealth_ExplainsEachFailureMode(t *testing.T) {
 		return false
 	})
 
-	if out := w.must("health", "history", "hello", "--instance", killed.ID).stdout; !strings.Contains(out, "exited") {
-		t.Errorf("health history lacks the exit:\n%s", out)
+	if out := w.must("discovery", "history", "hello", "--instance", killed.ID).stdout; !strings.Contains(out, "exited") {
+		t.Errorf("discovery history lacks the exit:\n%s", out)
 	}
 	for id, s := range w.instances("hello") {
 		if broken := slices.Contains([]string{killed.ID, stalled.ID, closed.ID, failing.ID, slow.ID}, id); broken == (s.Verdict == "eligible") {

@@ -242,7 +242,7 @@ func TestResolver_RenewsCertificateExpiredInOutage(t *testing.T) {
 	f.control = f.startControl()
 	eventually(t, "the certificate is renewed", func() bool { return f.timeToExpiry(dir) > identity.DefaultLifetime/2 })
 	eventually(t, "the client resubscribes", func() bool {
-		return regexp.MustCompile(`caller/batch\s.*current`).MatchString(f.run("clients", "list", "hello").stdout)
+		return regexp.MustCompile(`caller/batch\s.*current`).MatchString(f.run("discovery", "clients", "hello").stdout)
 	})
 
 	c.waitMore(100)

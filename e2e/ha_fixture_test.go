@@ -73,7 +73,7 @@ func (r *haCluster) waitLeader(p replica) {
 	p.waitFor("this replica is now the leader")
 	since := time.Now()
 	eventually(r.t, "hosts and gateways connect to the new leader", func() bool {
-		hosts, gateways := r.run(r.via(p, "hosts")...), r.run(r.via(p, "gateways")...)
+		hosts, gateways := r.run(r.via(p, "get", "hosts")...), r.run(r.via(p, "get", "gateways")...)
 		return strings.Count(hosts.stdout, " yes ") == len(r.hosts) && strings.Count(gateways.stdout, " yes ") == len(r.gateways)
 	})
 

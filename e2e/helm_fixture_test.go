@@ -255,7 +255,7 @@ func (r *helmRelease) awaitHealthy() (leader string) {
 		}
 		return false
 	})
-	for command, members := range map[string]string{"gateways": "gateways", "cluster probers": "probers"} {
+	for command, members := range map[string]string{"get gateways": "gateways", "get probers": "probers"} {
 		eventually(r.t, "both "+members+", and no others, are connected", func() bool {
 			var lists map[string]json.RawMessage
 			var list []struct{ Connected bool }

@@ -78,7 +78,7 @@ func TestHelm_RunsCluster(t *testing.T) {
 		t.Error("a pod or ConfigMap reveals the database password or the CA key")
 	}
 	r.awaitHealthy()
-	r.cli("cluster probers", "zone-a")
+	r.cli("get probers", "zone-a")
 
 	r.step("an annotated Service is resolved by the agent, and served by the gateways and by Envoy")
 	r.cli("instances payments", "2/2 healthy", "zone-a")
@@ -90,7 +90,7 @@ func TestHelm_RunsCluster(t *testing.T) {
 	}
 	envoy := r.startEnvoy()
 	r.awaitPayments(envoy)
-	r.cli("clients list payments", "/shop")
+	r.cli("discovery clients payments", "/shop")
 
 	r.step("an operator uses the API from outside")
 	extract := exec.Command("tar", "-x", "-C", r.w.data)
@@ -108,7 +108,7 @@ func TestHelm_RunsCluster(t *testing.T) {
 	const renamed = "--set-json=manifests=[" + `{"apiVersion": "fairlead.dev/v1", "kind": "IdentityBinding", "metadata": {"name": "second"},` +
 		`"spec": {"caller": "reports", "awsRole": "arn:aws:iam::123456789012:role/reports"}}]`
 	r.deploy("upgrade", renamed)
-	r.cli("identity bindings", "first", "second")
+	r.cli("get bindings", "first", "second")
 	if after := r.podUIDs(); !slices.Equal(after, before) {
 		t.Errorf("the pods changed from %v to %v", before, after)
 	}
@@ -120,7 +120,7 @@ func TestHelm_RunsCluster(t *testing.T) {
 		t.Errorf("the pods changed from %v to %v", before, after)
 	}
 	r.awaitHealthy()
-	r.cli("clients list payments", "/shop")
+	r.cli("discovery clients payments", "/shop")
 
 	r.step("the agent is restarted, and no lookup fails")
 	r.awaitDNS()
@@ -128,10 +128,10 @@ func TestHelm_RunsCluster(t *testing.T) {
 	r.kubectl("rollout", "restart", "daemonset/fairlead-agent")
 	r.awaitRollouts("fairlead")
 
-	r.step("the service's pods are replaced, first with a sleep and then with fairlead prestop as their hook")
+	r.step("the service's pods are replaced, first with a sleep and then with fairlead discovery prestop as their hook")
 	r.givePaymentsAnIdentity()
 	pod := slices.Min(slices.Collect(maps.Keys(r.paymentsPods())))
-	r.Kubectl("exec", pod, "--", "fairlead", "prestop")
+	r.Kubectl("exec", pod, "--", "fairlead", "discovery", "prestop")
 	r.cli("instances payments", "terminating")
 	r.Kubectl("set", "env", "deployment/payments", "--containers=payments", "FAIRLEAD_REVISION=v2")
 	r.awaitDNS()
@@ -169,7 +169,7 @@ func TestHelm_RunsCluster(t *testing.T) {
 	r.awaitPayments(r.gateway())
 
 	r.step("the replacement of a retired gateway can join")
-	r.vanish("fairlead-gateway-0", func() { r.cli("gateways retire fairlead-gateway-0") })
+	r.vanish("fairlead-gateway-0", func() { r.cli("cluster gateways retire fairlead-gateway-0") })
 	r.awaitRollouts("fairlead")
 	r.awaitHealthy()
 
@@ -224,7 +224,7 @@ func (r *helmRelease) givePaymentsAnIdentity() {
 	for pod := range pods { // package resolver needs the directory even before there is a certificate
 		r.Kubectl("exec", pod, "--", "sh", "-c", `ls "$FAIRLEAD_IDENTITY"`)
 	}
-	r.cli("identity bind payments --kubernetes local --service-account default/payments --service payments")
+	r.cli("set binding/payments kubernetes.source=local kubernetes.namespace=default kubernetes.serviceAccount=payments service=payments")
 	for pod := range pods {
 		eventually(r.t, pod+" has a certificate", func() bool {
 			return r.KubectlCommand("exec", pod, "--", "sh", "-c", `ls "$FAIRLEAD_IDENTITY/cert.pem"`).Run() == nil

@@ -25,7 +25,7 @@ func (p *cluster) liveOn(service, host string) (live []instance) {
 // waitForHosts waits until instances can be placed on both hosts.
 func (p *cluster) waitForHosts() {
 	p.t.Helper()
-	eventually(p.t, "both hosts are connected", func() bool { return strings.Count(p.must("hosts").stdout, " yes ") == 2 })
+	eventually(p.t, "both hosts are connected", func() bool { return strings.Count(p.must("get", "hosts").stdout, " yes ") == 2 })
 }
 
 // killAndAwaitReplacements kills a service's instances on one host and waits for their replacements.
@@ -74,13 +74,13 @@ func TestHost_GracefulShutdownMovesInstances(t *testing.T) {
 	}
 	hello.waitMore(200)
 	solo.waitMore(50)
-	if out := p.must("hosts").stdout; !strings.Contains(out, " left ") {
+	if out := p.must("get", "hosts").stdout; !strings.Contains(out, " left ") {
 		t.Errorf("hosts does not show the state left:\n%s", out)
 	}
 	leaving.start()
 	p.waitForHosts()
 	note := "hello: 4 of 4 instances are on host " + remaining.name + ", and " + leaving.name
-	for _, args := range [][]string{{"hosts"}, {"status", "hello"}, {"explain", "hello"}} {
+	for _, args := range [][]string{{"get", "hosts"}, {"status", "hello"}, {"explain", "hello"}} {
 		if out := p.must(args...).stdout; !strings.Contains(out, note) {
 			t.Errorf("%v does not report the uneven placement:\n%s", args, out)
 		}
@@ -137,16 +137,16 @@ func TestHost_DrainUndrainAndRetire(t *testing.T) {
 	p.waitServing("hello", "hello-00001")
 	c := p.call("hello", 4, "hello-00001")
 	c.waitMore(50)
-	if r := p.run("hosts", "drain", "no-such-host"); r.code == 0 || !strings.Contains(r.all(), "h1, h2") {
+	if r := p.run("cluster", "hosts", "drain", "no-such-host"); r.code == 0 || !strings.Contains(r.all(), "h1, h2") {
 		t.Errorf("drain of an unknown host: exit %d, want an error that lists the hosts:\n%s", r.code, r.all())
 	}
 	for range 2 { // draining is idempotent
-		if out := p.must("hosts", "drain", "h1").stdout; !strings.Contains(out, "drain requested") {
+		if out := p.must("cluster", "hosts", "drain", "h1").stdout; !strings.Contains(out, "drain requested") {
 			t.Errorf("drain output = %q, want a confirmation", out)
 		}
 	}
 	eventually(t, "h1 is drained", func() bool {
-		return strings.Contains(p.must("hosts", "-o", "json").stdout, "HostDrained") && len(p.liveOn("hello", "h2")) == 2
+		return strings.Contains(p.must("get", "hosts", "-o", "json").stdout, "HostDrained") && len(p.liveOn("hello", "h2")) == 2
 	})
 
 	p.control.kill()
@@ -154,13 +154,13 @@ func TestHost_DrainUndrainAndRetire(t *testing.T) {
 	p.hosts[0].start()
 	p.control.start()
 	p.waitForHosts()
-	if out := p.must("hosts").stdout; !strings.Contains(out, "draining") {
+	if out := p.must("get", "hosts").stdout; !strings.Contains(out, "draining") {
 		t.Errorf("the drain did not survive a restart:\n%s", out)
 	}
 	c.waitMore(50)
 
 	// With no host to move to, the instances stay and the drain is reported as blocked.
-	out := p.must("hosts", "drain", "h2").stdout
+	out := p.must("cluster", "hosts", "drain", "h2").stdout
 	if !strings.Contains(out, "left per service: hello=2") || !strings.Contains(out, "h1: drain requested") {
 		t.Errorf("drain output = %q, want the blocked instances and the cause", out)
 	}
@@ -168,21 +168,21 @@ func TestHost_DrainUndrainAndRetire(t *testing.T) {
 		t.Errorf("explain does not report DrainBlocked:\n%s", out)
 	}
 	c.waitMore(50)
-	p.must("hosts", "undrain", "h2")
-	p.must("hosts", "undrain", "h2")
+	p.must("cluster", "hosts", "undrain", "h2")
+	p.must("cluster", "hosts", "undrain", "h2")
 
 	// A connected host cannot be retired. After a graceful shutdown, it can be retired immediately.
-	if r := p.run("hosts", "retire", "h1"); r.code == 0 || !strings.Contains(r.all(), "is connected") {
+	if r := p.run("cluster", "hosts", "retire", "h1"); r.code == 0 || !strings.Contains(r.all(), "is connected") {
 		t.Errorf("retire of a connected host: exit %d, want a rejection:\n%s", r.code, r.all())
 	}
 	p.hosts[0].shutDown()
-	p.must("hosts", "retire", "h1")
-	if out := p.must("hosts").stdout; strings.Contains(out, "h1") {
+	p.must("cluster", "hosts", "retire", "h1")
+	if out := p.must("get", "hosts").stdout; strings.Contains(out, "h1") {
 		t.Errorf("the retired host is still listed:\n%s", out)
 	}
 	c.waitMore(50)
 	c.finish()
-	if out := p.must("identity", "list").stdout; !strings.Contains(out, "revoked") {
+	if out := p.must("get", "identities").stdout; !strings.Contains(out, "revoked") {
 		t.Errorf("the retired host is not revoked:\n%s", out)
 	}
 }
@@ -196,7 +196,7 @@ func TestHost_PartitionedKeepsInstances(t *testing.T) {
 	p.api = link.address
 	p.addHost("far", "c", p.token("host"))
 	p.api = at
-	eventually(t, "all hosts are connected", func() bool { return strings.Count(p.must("hosts").stdout, " yes ") == 3 })
+	eventually(t, "all hosts are connected", func() bool { return strings.Count(p.must("get", "hosts").stdout, " yes ") == 3 })
 	p.deploy("hello", "--instances", "3")
 	p.waitServing("hello", "hello-00001")
 	before := p.liveOn("hello", "far")
@@ -213,7 +213,7 @@ func TestHost_PartitionedKeepsInstances(t *testing.T) {
 		t.Errorf("instances changed during the partition (process %d alive: %v): %+v", before[0].Pid, alive(before[0].Pid), p.status("hello").Instances)
 	}
 	link.resume()
-	eventually(t, "the host reconnects", func() bool { return strings.Count(p.must("hosts").stdout, " yes ") == 3 })
+	eventually(t, "the host reconnects", func() bool { return strings.Count(p.must("get", "hosts").stdout, " yes ") == 3 })
 	if now := p.liveOn("hello", "far"); len(now) != 1 || now[0].ID != before[0].ID {
 		t.Errorf("instances after reconnecting = %+v, want %+v", now, before)
 	}

@@ -14,7 +14,7 @@ import (
 func TestHost_LostInstancesAreReplaced(t *testing.T) {
 	t.Parallel()
 	p := newCluster(t, clusterOptions{})
-	eventually(t, "both hosts are connected", func() bool { return strings.Count(p.must("hosts").stdout, " yes ") == 2 })
+	eventually(t, "both hosts are connected", func() bool { return strings.Count(p.must("get", "hosts").stdout, " yes ") == 2 })
 	p.deploy("hello", "--instances", "4")
 	p.waitServing("hello", "hello-00001")
 	on := func(host string) (live []instance) {

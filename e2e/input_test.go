@@ -35,7 +35,7 @@ func TestCLI_RejectsInvalidInput(t *testing.T) {
 		"unknown flag":                    {[]string{"deploy", "hello", "--instance", "2"}, 2, "--instance"},
 		"unknown command":                 {[]string{"deplo", "hello"}, 2, "deplo"},
 		"unknown role":                    {[]string{"token", "create", "--role", "king"}, 2, "host"},
-		"unknown gateway":                 {[]string{"gateways", "retire", "no-such-gateway"}, 2, "no-such-gateway"},
+		"unknown gateway":                 {[]string{"cluster", "gateways", "retire", "no-such-gateway"}, 2, "no-such-gateway"},
 		"missing directory":               {[]string{"deploy", "hello", "--dir", "relative/path"}, 2, "relative/path"},
 	} {
 		t.Run(name, func(t *testing.T) {

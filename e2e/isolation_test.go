@@ -118,17 +118,17 @@ func TestIsolate_EveryPairOfWorkloadKinds(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.must("secret", "set", s.Name, "--from-file", secretFile)
-		w.must("queue", "create", s.Name, "--publisher", s.Name)
+		w.must("set", "queue/"+s.Name, "publishers="+s.Name)
 		args, mount, loopback := []string{"--", program}, shared, "127.0.0.1"
 		if secretFile = "./spy-secret"; s.Container {
 			args, mount, loopback = []string{"--image", image, "--volume", "shared:/shared:shared", "--", "/spy"}, "/shared", "host.containers.internal"
 			secretFile = "/spy-secret"
 		}
 		reach := strings.NewReplacer("127.0.0.1", loopback).Replace
-		s.run(w, "deploy", slices.Concat([]string{"--secret", secretFile + "=" + s.Name, "--env", "SECRET_FILE=" + secretFile},
+		s.deploy(w, slices.Concat([]string{"--secret", secretFile + "=" + s.Name, "--env", "SECRET_FILE=" + secretFile},
 			args, []string{s.Name, reach(url), mount, secret, reach("http://" + internal)})...)
 		if s.kind == "job" {
-			s.run(w, "run")
+			w.must("job", "run", s.Name)
 		}
 		s.inspect(t, secret, w.data, instances)
 	}
@@ -159,8 +159,9 @@ func TestIsolate_EveryPairOfWorkloadKinds(t *testing.T) {
 }
 
 // run runs a command of the spy's kind on it.
-func (s *spy) run(w *fixture, command string, args ...string) {
-	w.must(slices.Concat(strings.Fields(strings.TrimPrefix(s.kind, "service")), []string{command, s.Name}, args)...)
+func (s *spy) deploy(w *fixture, args ...string) {
+	command := map[string][]string{"service": {"deploy"}, "job": {"job", "deploy"}, "pool": {"deploy", "--pool"}}[s.kind]
+	w.must(slices.Concat(command, []string{s.Name}, args)...)
 }
 
 // call calls the API with the spy's key, and returns the status and the body without the argument.
@@ -200,7 +201,7 @@ func (s *spy) report(w *fixture, service string) (refused bool) {
 // checkAPI uses the key of each spy against the others, and against a registered service.
 func checkAPI(w *fixture, spies []*spy) {
 	const resolve, request = "ResolveService/Resolve", `{"service": %q}`
-	w.start("source", "register", "leased", "--address", porttest.Free(w.t))
+	w.start("discovery", "register", "leased", "--address", porttest.Free(w.t))
 	var lease string
 	eventually(w.t, "the lease exists", func() bool {
 		_, text := spies[0].call(w, resolve, request, "leased")
@@ -212,15 +213,15 @@ func checkAPI(w *fixture, spies []*spy) {
 	allows := func(service *spy, s *spy) bool { return service.Container != s.Container }
 	for _, service := range spies[:2] {
 		w.must("expose", service.Name, "--visibility", "cluster-local")
-		args := []string{"policy", "allow", service.Name}
+		args := []string{"set", service.Name}
 		for _, s := range spies {
 			if allows(service, s) {
-				args = append(args, "service/"+s.Name)
+				args = append(args, "policy.allowedCallers+=service/"+s.Name)
 			}
 		}
 		w.must(args...)
 	}
-	w.must("policy", "default", "deny", "--force")
+	w.must("set", "default-access", "mode=deny", "--force")
 	eventually(w.t, "the policies apply", func() bool {
 		status, _ := spies[0].call(w, resolve, request, "sibling")
 		return status != http.StatusOK
@@ -281,7 +282,7 @@ func checkDeletion(w *fixture, spies []*spy, siblingIdentity string) {
 				w.t.Errorf("a server for %s accepts %s: %t", s.Name, client.Name, client != s)
 			}
 		}
-		s.run(w, "delete")
+		w.must("delete", s.Name)
 		w.must("job", "deploy", s.Name, "--wait", "--", "true")
 		eventually(w.t, "the key of "+s.Name+" stops working", func() bool {
 			_, text := s.call(w, "ResolveService/Resolve", `{"service": %q}`, "sibling")

@@ -27,7 +27,7 @@ func TestJob_ContainerImage(t *testing.T) {
 	if tasks := run.GetTasks(); run.GetCounts().GetSucceeded() != 1 || len(tasks) != 1 || !strings.Contains(tasks[0].GetLastError(), "42") {
 		t.Errorf("want one success and one exit status 42, got %v", run)
 	}
-	w.expectLines([]string{"[task 0] 101", "[task 1] 101"}, "job", "logs", "batch")
+	w.expectLines([]string{"[task 0] 101", "[task 1] 101"}, "logs", "batch")
 }
 
 func TestJob_FailsIfAServiceWritesItsVolumeUnderAnotherName(t *testing.T) {

@@ -67,7 +67,7 @@ func (p jobCluster) awaitCleanup() {
 		daemons = append(daemons, m.process)
 	}
 	p.awaitProcesses(daemons, func() int { return 0 })
-	if out := p.must("queue", "list", "-o", "json").stdout; strings.Contains(out, `"name"`) {
+	if out := p.must("get", "queues", "-o", "json").stdout; strings.Contains(out, `"name"`) {
 		p.t.Errorf("queues are left over:\n%s", out)
 	}
 }
@@ -144,7 +144,7 @@ func testKillsDuringRun(t *testing.T, p jobCluster, queueMode string) {
 	}
 	t.Logf("%d tasks ran to their end %d times", tasks, len(attempts))
 	if queueMode == "shared" { // the queue lives as long as the job
-		p.must("job", "delete", "work")
+		p.must("delete", "work")
 	}
 	p.awaitCleanup()
 }

@@ -21,5 +21,5 @@ print(sum(range(index, 10, count)), open("key").read())
 `))
 	w.must("secret", "set", "key", "--from-file", writeProgram(t, "key", "hunter2"))
 	w.must("job", "deploy", "sum", "--tasks", "2", "--source", dir, "--secret", "./key=key", "--wait", "--", "python3", "main.py")
-	w.expectLines([]string{"[task 0] 20 hunter2", "[task 1, retry 1] 25 hunter2"}, "job", "logs", "sum")
+	w.expectLines([]string{"[task 0] 20 hunter2", "[task 1, retry 1] 25 hunter2"}, "logs", "sum")
 }

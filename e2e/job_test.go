@@ -22,12 +22,15 @@ const (
 	runCancelled = fairleadv1.RunState_RUN_STATE_CANCELLED
 )
 
-// job runs `fairlead job ARGS`, checks its exit code, and reads its output into m.
+// job runs `fairlead job ARGS` or `fairlead status`, checks its exit code, and reads its output into m.
 func (w *fixture) job(code int, m proto.Message, args ...string) {
 	w.t.Helper()
-	r := w.run(append([]string{"-o", "json", "job"}, args...)...)
+	if args[0] != "status" {
+		args = append([]string{"job"}, args...)
+	}
+	r := w.run(append([]string{"-o", "json"}, args...)...)
 	if err := protojson.Unmarshal([]byte(r.stdout), m); err != nil || r.code != code {
-		w.t.Fatalf("fairlead job %s: exit %d, want %d: %v\n%s", strings.Join(args, " "), r.code, code, err, r.all())
+		w.t.Fatalf("fairlead %s: exit %d, want %d: %v\n%s", strings.Join(args, " "), r.code, code, err, r.all())
 	}
 }
 
@@ -107,14 +110,14 @@ echo $FAIRLEAD_TASK_INDEX/$FAIRLEAD_TASK_COUNT/$FAIRLEAD_TASK_ATTEMPT $FAIRLEAD_
 	for i := range 100 {
 		want = append(want, fmt.Sprintf("[task %d] %[1]d/100/0 resize %[2]s %[1]d/100/0 resize %[2]s", i, run.GetName()))
 	}
-	w.expectLines(want, "job", "logs", "resize")
+	w.expectLines(want, "logs", "resize")
 
 	args := []string{"run", "resize", "--wait", "--tasks", "2", "--env", "SIZE=small", "--request-id", "once"}
 	second := w.jobRun(0, args...).GetName()
 	if again := w.jobRun(0, args...).GetName(); again != second || len(w.jobRuns("resize")) != 2 {
 		t.Errorf("the same request ID started %s and %s", second, again)
 	}
-	w.expectLines([]string{fmt.Sprintf("1/2/0 resize %s 1/2/0 resize %[1]s small", second)}, "job", "logs", second, "--task", "1")
+	w.expectLines([]string{fmt.Sprintf("1/2/0 resize %s 1/2/0 resize %[1]s small", second)}, "logs", second, "--task", "1")
 
 	if out := w.must("explain", "resize").stdout; !strings.Contains(out, second) {
 		t.Errorf("explain does not show the latest run:\n%s", out)
@@ -126,8 +129,8 @@ echo $FAIRLEAD_TASK_INDEX/$FAIRLEAD_TASK_COUNT/$FAIRLEAD_TASK_ATTEMPT $FAIRLEAD_
 			}
 		}
 	}
-	w.must("job", "delete", "resize")
-	if r := w.run("job", "status", second); r.code != 2 {
+	w.must("delete", "resize")
+	if r := w.run("status", second); r.code != 2 {
 		t.Errorf("the run of a deleted job exists: %+v", r)
 	}
 }
@@ -143,7 +146,7 @@ func testJobRetries(t *testing.T, w *fixture) {
 		!strings.Contains(task.GetLastError(), "7") || !strings.Contains(task.GetLastError(), "attempt 1") {
 		t.Errorf("want task 2 with its exit status and last line, got %v", task)
 	}
-	w.expectLines([]string{"attempt 0", "==> retry 1 <==", "attempt 1"}, "job", "logs", "flaky", "--task", "2")
+	w.expectLines([]string{"attempt 0", "==> retry 1 <==", "attempt 1"}, "logs", "flaky", "--task", "2")
 }
 
 func testJobTimeout(t *testing.T, w *fixture) {
@@ -166,7 +169,7 @@ func testJobCancel(t *testing.T, w *fixture) {
 	if err := interrupted.wait(); err == nil {
 		t.Error("an interrupted wait succeeded")
 	}
-	logs := w.start("job", "logs", "endless", "--follow")
+	logs := w.start("logs", "endless", "--follow")
 	eventually(t, "two tasks start", func() bool { return strings.Count(logs.out.String(), "started") == 2 })
 	waiting := w.start("job", "run", "endless", "--wait")
 	waiting.waitFor("created")
@@ -190,7 +193,7 @@ func testJobCancel(t *testing.T, w *fixture) {
 func testJobSchedule(t *testing.T, w *fixture) {
 	program := writeProgram(t, "report", "#!/bin/sh\necho $FAIRLEAD_SCHEDULED_TIME\n")
 	w.must("job", "deploy", "report", "--schedule", "0 3 * * *", "--time-zone", "Europe/Berlin", "--queue", "per-run", "--", program)
-	if out := w.must("job", "status", "report").stdout; strings.Count(out, " 03:00:00 CE") != 3 {
+	if out := w.must("status", "report").stdout; strings.Count(out, " 03:00:00 CE") != 3 {
 		t.Errorf("status lacks the next three times in the schedule's zone:\n%s", out)
 	}
 	w.must("job", "deploy", "report", "--schedule", "@every 1s", "--history-limit", "2")
@@ -203,7 +206,7 @@ func testJobSchedule(t *testing.T, w *fixture) {
 	})
 	w.must("job", "suspend", "report")
 	last := w.awaitRun(w.jobRuns("report")[0].GetName(), runSucceeded)
-	out := strings.TrimSpace(w.must("job", "logs", "report", "--task", "0").stdout)
+	out := strings.TrimSpace(w.must("logs", "report", "--task", "0").stdout)
 	if at, err := time.Parse(time.RFC3339, out); err != nil || !at.Equal(last.GetScheduledFor().AsTime()) {
 		t.Errorf("the task printed %q, want the scheduled time of %v", out, last)
 	}
@@ -254,7 +257,7 @@ fairlead: {source: .}
 		t.Errorf("want one generation, a schedule and no run, got %v", &job)
 	}
 	w.must("job", "run", "export", "--wait")
-	w.expectLines([]string{"full postgres://db job.yaml"}, "job", "logs", "export", "--task", "1")
+	w.expectLines([]string{"full postgres://db job.yaml"}, "logs", "export", "--task", "1")
 }
 
 func testJobBadInput(t *testing.T, w *fixture) {
@@ -274,8 +277,8 @@ func testJobBadInput(t *testing.T, w *fixture) {
 		{"job", "run", "valid", "--parallelism=-1"},
 		{"job", "run", "absent"},
 		{"job", "suspend", "valid"},
-		{"job", "logs", "valid"},
-		{"job", "status", "absent"},
+		{"logs", "valid"},
+		{"status", "absent"},
 	} {
 		if r := w.run(args...); r.code != 2 {
 			t.Errorf("%q: %+v, want exit code 2", args, r)

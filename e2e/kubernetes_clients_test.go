@@ -37,7 +37,7 @@ func newKubeRegion(t *testing.T) *kubeRegion {
 	r := &kubeRegion{k: kubetest.Start(t), cluster: newCluster(t, clusterOptions{})}
 	r.start("prober", "--name", "p1", "--zone", "zone-a", "--data", r.data, "--control", r.api, "--token", r.token("prober"),
 		"--ops", "127.0.0.1:0").waitFor("prober is up")
-	r.must("source", "add", "kubernetes", "prod-1", "--kubeconfig", r.k.KubeconfigForToken(kubetest.AdminToken))
+	r.must("set", "source/prod-1", "kubernetes.kubeconfig=@"+r.k.KubeconfigForToken(kubetest.AdminToken))
 	return r
 }
 
@@ -51,7 +51,7 @@ func (r *kubeRegion) startEnvoy(zone string, services ...string) (address string
 	xds, address, data := porttest.Free(r.t), porttest.Free(r.t), filepath.Join(r.data, zone)
 	r.start("agent", "--name", zone, "--zone", zone, "--data", data, "--control", r.api, "--token", r.token("agent"),
 		"--socket", data+".sock", "--ops", "127.0.0.1:0", "--xds", xds).waitFor("agent is up")
-	args := []string{"bootstrap", "envoy", "--data", data, "--xds", xds, "--workload", "shop", "--listen", address, "--out", data + ".yaml"}
+	args := []string{"discovery", "bootstrap", "envoy", "--data", data, "--xds", xds, "--workload", "shop", "--listen", address, "--out", data + ".yaml"}
 	for _, name := range services {
 		args = append(args, "--service", name)
 	}
@@ -92,7 +92,7 @@ func TestKubernetes_NameStaysBound(t *testing.T) {
 		r.k.AddPod(kubetest.PodSpec{Name: namespace + "-pod", Namespace: namespace, App: "pay"})
 		r.awaitOutput("prod/prod-pod", "instances", "pay")
 	}
-	r.awaitOutput("NameCollision", "source", "list")
+	r.awaitOutput("NameCollision", "get", "sources")
 	envoy := route{r.startEnvoy("zone-a", "pay"), "pay"}
 	envoy.waitFor(t, http.StatusOK, "prod-pod")
 
@@ -100,16 +100,16 @@ func TestKubernetes_NameStaysBound(t *testing.T) {
 	expectUnavailable(t, 5*time.Second, envoy)
 	r.control.kill()
 	r.control.start()
-	r.awaitOutput("fairlead source share pay prod-1/staging", "source", "list")
-	t.Log("\n" + r.must("source", "list").stdout)
+	r.awaitOutput("fairlead set pay sources=prod-1/staging", "get", "sources")
+	t.Log("\n" + r.must("get", "sources").stdout)
 	expectUnavailable(t, 5*time.Second, envoy)
 	r.addService("prod", "pay")
 	envoy.waitFor(t, http.StatusOK, "prod-pod")
-	t.Log("\n" + r.must("source", "list").stdout)
+	t.Log("\n" + r.must("get", "sources").stdout)
 
-	r.must("source", "share", "pay", "prod-1/prod", "prod-1/staging")
+	r.must("set", "pay", "sources=prod-1/prod,prod-1/staging")
 	envoy.waitFor(t, http.StatusOK, "staging-pod")
-	r.must("source", "share", "pay", "prod-1/staging")
+	r.must("set", "pay", "sources=prod-1/staging")
 	eventually(t, "only staging is listed", func() bool { return !strings.Contains(r.must("instances", "pay").stdout, "prod-pod") })
 }
 
@@ -135,7 +135,7 @@ func TestKubernetes_DeclaredProtocolIsUsed(t *testing.T) {
 	r.awaitOutput("eligible", "instances", "rpc")
 	r.must("expose", "rpc")
 	contract := (&xdsCluster{fixture: r.fixture}).writeTemp("contract.yaml", "check: {kind: http, path: /healthz}\n")
-	r.must("contract", "set", "rpc", "-f", contract)
+	r.must("set", "rpc", "health=@"+contract)
 	eventually(t, "a probe uses HTTP/2", probed.Load)
 
 	for _, address := range []string{r.startEnvoy("zone-a", "rpc"), r.gateway} {
@@ -183,7 +183,7 @@ func TestKubernetes_OutageAndRollout(t *testing.T) {
 		end := r.control.start
 		if name == "no-source" {
 			r.k.StopAPIServer()
-			r.awaitOutput("Unreachable", "source", "list")
+			r.awaitOutput("Unreachable", "get", "sources")
 			end = r.k.StartAPIServer
 		} else {
 			r.control.kill()

@@ -36,7 +36,7 @@ func TestKubernetes_HealthDecisions(t *testing.T) {
 	}
 	k.AddService("default", "web", 8080)
 	old := addPods("old")
-	c.must("source", "add", "kubernetes", "prod", "--kubeconfig", followKubernetesHowTo(t, k))
+	c.must("set", "source/prod", "kubernetes.kubeconfig=@"+followKubernetesHowTo(t, k))
 	k.Kubectl("annotate", "service", "web", "fairlead.dev/service=web")
 	eventually(t, "the pods are healthy", func() bool { return strings.Contains(c.run("instances", "web").stdout, "3/3 healthy") })
 	explain := func() *pb.ExplainServiceResponse {
@@ -77,7 +77,7 @@ func TestKubernetes_HealthDecisions(t *testing.T) {
 	}
 
 	t.Log("a wrong health check meets a rolling update")
-	c.must("contract", "set", "web", "-f", c.writeTemp("contract.yaml", "check: {kind: http, path: /nope}"))
+	c.must("set", "web", "health=@"+c.writeTemp("contract.yaml", "check: {kind: http, path: /nope}"))
 	eventually(t, "the check fails", func() bool { return strings.Contains(c.must("explain", "web").stdout, "/nope") })
 	pods := addPods("new")
 	for _, p := range old {
@@ -98,7 +98,7 @@ func TestKubernetes_HealthDecisions(t *testing.T) {
 	t.Log(c.must("explain", "web").stdout)
 
 	t.Log("a primary with standbys fails over and back")
-	c.must("contract", "set", "web", "-f", c.writeTemp("contract.yaml", "check: {kind: tcp}"))
+	c.must("set", "web", "health=@"+c.writeTemp("contract.yaml", "check: {kind: tcp}"))
 	k.Kubectl("annotate", "service", "web", "fairlead.dev/readiness=follow")
 	for _, primary := range []int{0, 1, 0, 1, 0, 1, 0} { // enough changes for a quarantine
 		for i, p := range pods {
@@ -114,11 +114,11 @@ func TestKubernetes_HealthDecisions(t *testing.T) {
 
 	t.Log("the policy shows what the Service declares, and can override it")
 	policy := func() *pb.ServicePolicy {
-		return query[pb.GetPolicyResponse](c.fixture, "policy", "get", "web").GetPolicy()
+		return query[pb.Resource](c.fixture, "get", "web", "--settings").GetServiceStatus().GetPolicy()
 	}
 	k.Kubectl("patch", "service", "web", "--type", "json", "-p", `[{"op": "add", "path": "/spec/ports/0/appProtocol", "value": "grpc"}]`)
 	eventually(t, "the policy has both settings", func() bool { return policy().GetProtocol() == "grpc" && policy().GetReadiness() == "follow" })
-	c.must("policy", "set", "web", "--readiness", "evidence")
+	c.must("set", "web", "policy.readiness=evidence")
 	eventually(t, "there are no standbys", func() bool { return explain().GetHealth().GetStandby() == 0 })
 	k.Kubectl("patch", "service", "web", "--type", "json", "-p", `[{"op": "remove", "path": "/spec/ports/0/appProtocol"}]`)
 	eventually(t, "the protocol still follows the Service", func() bool { return policy().GetProtocol() == "http" })
@@ -138,7 +138,7 @@ func TestKubernetes_GuardIsGraduated(t *testing.T) {
 		return
 	}
 	k, c := kubetest.Start(t), newXDSCluster(t)
-	c.must("source", "add", "kubernetes", "prod", "--kubeconfig", followKubernetesHowTo(t, k))
+	c.must("set", "source/prod", "kubernetes.kubeconfig=@"+followKubernetesHowTo(t, k))
 	addService := func(name string, zones ...string) (pods []*kubetest.Pod) {
 		k.AddService("default", name, 8080)
 		for i, zone := range zones {
@@ -184,7 +184,7 @@ func TestKubernetes_GuardIsGraduated(t *testing.T) {
 	load.finish()
 
 	t.Log("an evacuated zone is powered off, and the other trips the guard")
-	c.must("failover", "start", "--zone", "zone-a", "--reason", "test")
+	c.must("region", "failover", "start", "--zone", "zone-a", "--reason", "test")
 	blackHole(pay[:3])
 	pay[3].SetReady(false)
 	pay[4].SetReady(false)

@@ -87,11 +87,11 @@ func TestKubernetes_AdoptsAService(t *testing.T) {
 	}
 	awaitProblem := func(reason string) {
 		t.Helper()
-		eventually(t, "source list shows "+reason, func() bool { return strings.Contains(w.must("source", "list").stdout, reason) })
+		eventually(t, "get sources shows "+reason, func() bool { return strings.Contains(w.must("get", "sources").stdout, reason) })
 	}
 
 	kubeconfig := followKubernetesHowTo(t, k)
-	w.must("source", "add", "kubernetes", "prod-1", "--kubeconfig", kubeconfig)
+	w.must("set", "source/prod-1", "kubernetes.kubeconfig=@"+kubeconfig)
 	k.Kubectl("annotate", "service", "payments", "fairlead.dev/service=payments")
 	eventually(t, "the pods are listed", func() bool { return strings.Contains(w.run("instances", "payments").stdout, "default/payments-3") })
 	w.must("expose", "payments")
@@ -113,17 +113,17 @@ func TestKubernetes_AdoptsAService(t *testing.T) {
 	k.Kubectl("annotate", "--overwrite", "service", "payments", "fairlead.dev/service=Not_Valid")
 	awaitProblem("Misconfigured")
 	wrongToken := k.KubeconfigForToken("wrong")
-	for _, flags := range [][]string{{"--kubeconfig", wrongToken}, {"--kubeconfig", kubeconfig, "--namespace", "typo"}} {
-		if r := w.run(append([]string{"source", "add", "kubernetes", "prod-1"}, flags...)...); r.code != 2 {
-			t.Errorf("source add %v: exit code %d, want a refusal\n%s", flags, r.code, r.all())
+	for _, field := range []string{"kubernetes.kubeconfig=@" + wrongToken, "kubernetes.namespaces=typo"} {
+		if r := w.run("set", "source/prod-1", field); r.code != 2 {
+			t.Errorf("set %s: exit code %d, want a refusal\n%s", field, r.code, r.all())
 		}
 	}
-	w.run("source", "add", "kubernetes", "prod-1", "--kubeconfig", wrongToken, "--force")
+	w.run("set", "source/prod-1", "kubernetes.kubeconfig=@"+wrongToken, "--force")
 	awaitProblem("CredentialsInvalid")
 	up.kill()
 	w.up("--dns", dns)
 	awaitServing(pods...)
-	w.must("source", "add", "kubernetes", "prod-1", "--kubeconfig", kubeconfig)
+	w.must("set", "source/prod-1", "kubernetes.kubeconfig=@"+kubeconfig)
 	awaitProblem("NameCollision")
 	k.Kubectl("annotate", "--overwrite", "service", "payments", "fairlead.dev/service=payments")
 	awaitServing(pods...)

@@ -22,9 +22,9 @@ func TestDeploy_WarnsOfPrivateProcessOnAllAddresses(t *testing.T) {
 	if r := w.must("deploy", "web", "--", testapp, "-listen", "127.0.0.1:$(PORT)"); strings.Contains(r.stderr, "warning:") || warns("web") {
 		t.Errorf("the warning remains after the fix:\n%s", r.all())
 	}
-	w.must("pool", "deploy", "workers", "--", testapp, "-listen", "0.0.0.0:0")
+	w.must("deploy", "workers", "--pool", "--", testapp, "-listen", "0.0.0.0:0")
 	eventually(t, "the pool has a warning", func() bool {
-		return strings.Contains(w.must("pool", "status", "workers", "-o", "json").stdout, "ListensOnAllAddresses")
+		return strings.Contains(w.must("status", "workers", "-o", "json").stdout, "ListensOnAllAddresses")
 	})
 }
 

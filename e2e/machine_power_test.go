@@ -47,7 +47,7 @@ func TestMachine_PowerLoss(t *testing.T) {
 		echo data >/var/lib/unsynced; sync /var/lib
 		systemctl start fairlead@up`)
 	m.login("fairlead")
-	m.must("queue", "create", "mail")
+	m.must("set", "queue/mail")
 
 	// An image pull syncs the whole file system, which would hide other files that lack a sync. So there is
 	// none before the first cut, which thus also covers the files of the first start.
@@ -128,7 +128,7 @@ func (m *machine) checkRecovery(clients []client) {
 		systemctl show -p NRestarts fairlead@up | grep -v =0 || true`); damaged != "" {
 		m.t.Errorf("the server did not start cleanly:\n%s", damaged)
 	}
-	m.must("audit", "verify")
+	m.must("cluster", "audit", "verify")
 }
 
 // attempt runs a command, and reports whether it succeeded before ctx ended.
@@ -218,7 +218,7 @@ func (c *secretClient) write(ctx context.Context) bool {
 // check gives every secret to a service, because nothing else can read their values.
 func (c *secretClient) check() {
 	var list fairleadv1.ListSecretsResponse
-	c.m.read(&list, "secret", "list")
+	c.m.read(&list, "get", "secrets")
 	var flags, want []string
 	for i, r := range c.secrets {
 		name := fmt.Sprint("s", i)

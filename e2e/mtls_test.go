@@ -149,10 +149,10 @@ func TestMTLS(t *testing.T) {
 	}
 	address := pick.Address()
 	pick.Done(resolver.Unknown)
-	w.must("source", "static", "set", "ledger", "--endpoint", "https://"+address)
+	w.must("set", "ledger", "endpoints=https://"+address)
 	w.must("expose", "ledger")
 	writeTree(t, w.data, map[string]string{"policy.yaml": "mtls: true"})
-	w.must("policy", "set", "ledger", "-f", filepath.Join(w.data, "policy.yaml"))
+	w.must("set", "ledger", "policy=@"+filepath.Join(w.data, "policy.yaml"))
 	explains("ledger", "wrong-identity")
 
 	t.Log("a CA rotation fails no request, even with a handshake for each")
@@ -165,8 +165,8 @@ func TestMTLS(t *testing.T) {
 		return errors.Join(webErr, vaultErr)
 	})
 	defer stop()
-	w.must("ca", "rotate")
-	eventually(t, "the old root to be retired", func() bool { return w.run("ca", "retire").code == 0 })
+	w.must("cluster", "ca", "rotate")
+	eventually(t, "the old root to be retired", func() bool { return w.run("cluster", "ca", "retire").code == 0 })
 	more()
 	load.finish()
 	stop()

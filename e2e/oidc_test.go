@@ -89,11 +89,12 @@ func TestOIDC_LoginWithRealProvider(t *testing.T) {
 	w := newFixture(t)
 	w.up()
 	provider := startOIDCProvider(w)
-	set := w.must("user", "oidc", "set", "--issuer", provider.issuer, "--client-id", "fairlead", "--ca-file", provider.caFile)
-	_, printed, _ := strings.Cut(set.stdout, "  fairlead ")
+	set := w.must("set", "oidc-provider", "issuer="+provider.issuer, "clientId=fairlead", "caPem=@"+provider.caFile)
+	_, printed, _ := strings.Cut(set.stdout, ": fairlead ")
+	printed, _, _ = strings.Cut(printed, "\n")
 	loginArgs := strings.Fields(printed)
-	w.must("user", "oidc", "map", "dev", "--role", "deployer", "--service", "pay-*")
-	w.must("user", "oidc", "map", "unverified", "--role", "admin")
+	w.must("set", "group/dev", "grants={role: deployer, services: [pay-*]}")
+	w.must("set", "group/unverified", "grants={role: admin}")
 	login := func(s workstation, user string, args ...string) *process {
 		p := s.start("", args...)
 		provider.browse(p, user)
@@ -101,27 +102,27 @@ func TestOIDC_LoginWithRealProvider(t *testing.T) {
 	}
 
 	laptop, server := newWorkstation(w), newWorkstation(w)
-	laptop.expect(3, "--ca-fingerprint", "login", "https://"+w.api)
+	laptop.expect(3, "--ca-fingerprint", "auth", "login", "https://"+w.api)
 	expectExit(login(laptop, "sales", loginArgs...), 2, "has no role")
 	expectExit(login(laptop, "unverified", loginArgs...), 2, "has not verified")
 	expectExit(login(laptop, "dev", loginArgs...), 0, "as oidc:dev@example.com (deployer for pay-*)")
-	expectExit(login(server, "dev", "login", w.api, "--device", "--ca-file", filepath.Join(w.data, "ca.crt")), 0, "as oidc:dev@example.com")
+	expectExit(login(server, "dev", "auth", "login", w.api, "--device", "--ca-file", filepath.Join(w.data, "ca.crt")), 0, "as oidc:dev@example.com")
 
-	laptop.expect(0, "Logged out", "logout")
-	if list := w.must("user", "token", "list").stdout; strings.Count(list, " revoked ") != 1 || strings.Count(list, " active ") != 1 {
+	laptop.expect(0, "Logged out", "auth", "logout")
+	if list := w.must("auth", "token", "list").stdout; strings.Count(list, " revoked ") != 1 || strings.Count(list, " active ") != 1 {
 		t.Errorf("want one revoked and one active session:\n%s", list)
 	}
-	expectExit(login(laptop, "dev", "login"), 0, "Logged in") // the context has the address and the CA
+	expectExit(login(laptop, "dev", "auth", "login"), 0, "Logged in") // the context has the address and the CA
 
 	provider.kill()
 	laptop.expect(0, "pay-api", "deploy", "pay-api", "--", testapp)
 	logs := server.start("", "logs", "-f", "pay-api")
 	logs.waitFor("==>")
-	w.must("user", "oidc", "map", "dev", "--role", "viewer")
+	w.must("set", "group/dev", "grants={role: viewer}")
 	expectExit(logs, 2, "have changed")
 	laptop.expect(2, "services.deploy", "restart", "pay-api")
 
-	records := w.must("audit", "list").stdout
+	records := w.must("cluster", "audit", "list").stdout
 	for _, want := range []string{`oidc:dev@example.com .* Login .*ok`, `oidc:sales@example.com .* Login .*NoGrants`, `Login .*EmailUnverified`, `oidc:dev@example.com .* Logout`} {
 		if !regexp.MustCompile(want).MatchString(records) {
 			t.Errorf("no audit record matches %q:\n%s", want, records)

@@ -210,7 +210,7 @@ func TestGateway_RejoinsAfterControlPlaneDataLoss(t *testing.T) {
 	l.waitMore(100)
 	writeToken()
 	eventually(t, "the gateway joins the new control plane", func() bool {
-		return strings.Contains(w.must("gateways", "-o", "json").stdout, `"gw"`)
+		return strings.Contains(w.must("get", "gateways", "-o", "json").stdout, `"gw"`)
 	})
 
 	l.waitMore(100)

@@ -35,9 +35,9 @@ func TestOverride_TwoReplicas(t *testing.T) {
 
 // addStaticInstances creates a service with n endpoints that get no traffic, and returns their IDs.
 func (r *haCluster) addStaticInstances(service string, n int) (ids []string) {
-	args := []string{"source", "static", "set", service}
+	args := []string{"set", service}
 	for i := range n {
-		args = append(args, "--endpoint", fmt.Sprintf("127.0.2.%d:80", i+1))
+		args = append(args, fmt.Sprintf("endpoints+=127.0.2.%d:80", i+1))
 	}
 	r.must(args...)
 	eventually(r.t, "all endpoints are in rotation, with unknown health", func() bool {
@@ -51,24 +51,24 @@ func (r *haCluster) addStaticInstances(service string, n int) (ids []string) {
 
 func testConcurrentOverrides(r *haCluster) {
 	ids := r.addStaticInstances("db", 20)
-	r.must("policy", "set", "db", "--max-unavailable", "1")
+	r.must("set", "db", "disruptionBudget.maxUnavailable=1")
 	results := make([]result, len(ids))
 	var wg sync.WaitGroup
 	for i, id := range ids {
 		wg.Go(func() {
-			results[i] = r.run(r.via([]replica{r.a, r.b}[i%2], "override", "add", "db/"+id, "--for", "1h", "--reason", "bad disk")...)
+			results[i] = r.run(r.via([]replica{r.a, r.b}[i%2], "discovery", "override", "add", "db/"+id, "--for", "1h", "--reason", "bad disk")...)
 		})
 	}
 	wg.Wait()
 	if granted := slices.DeleteFunc(slices.Clone(results), func(x result) bool { return x.code != 0 }); len(granted) != 1 {
 		r.t.Fatalf("granted %d overrides, want 1: %+v", len(granted), results)
 	}
-	if all := query[pb.ListOverridesResponse](r.fixture, r.via(r.b, "override", "list", "db")...).GetOverrides(); len(all) != 1 {
+	if all := query[pb.ListOverridesResponse](r.fixture, r.via(r.b, "get", "overrides", "db")...).GetOverrides(); len(all) != 1 {
 		r.t.Errorf("overrides = %v, want 1", all)
 	}
 	var audited []*pb.AuditRecord
 	eventually(r.t, "all attempts are audited", func() bool {
-		audited = query[pb.ListAuditRecordsResponse](r.fixture, "audit", "list", "--service", "db").GetRecords()
+		audited = query[pb.ListAuditRecordsResponse](r.fixture, "cluster", "audit", "list", "--service", "db").GetRecords()
 		audited = slices.DeleteFunc(audited, func(x *pb.AuditRecord) bool { return x.GetAction() != "AddOverride" })
 		return len(audited) >= len(ids)
 	})
@@ -90,7 +90,7 @@ func testOverrideApproval(r *haCluster) {
 	id := r.addStaticInstances("cache", 1)[0]
 	// newUser returns a function that runs a command as the user, through the standby.
 	newUser := func(name string, flags ...string) func(wantExit int, args ...string) {
-		token := strings.TrimSpace(r.must(append([]string{"user", "add", name, "-q"}, flags...)...).stdout)
+		token := strings.TrimSpace(r.must(append([]string{"auth", "add-user", name, "-q"}, flags...)...).stdout)
 		w := *r.fixture
 		w.enter = []string{"env", "FAIRLEAD_API=https://" + r.b.api, "FAIRLEAD_TOKEN=" + token}
 		return func(wantExit int, args ...string) {
@@ -103,7 +103,7 @@ func testOverrideApproval(r *haCluster) {
 	ann, bob := newUser("ann", "--role", "operator", "--service", "cache"), newUser("bob", "--role", "operator")
 	deployer, outsider := newUser("dev", "--role", "deployer"), newUser("other", "--role", "operator", "--service", "db")
 
-	add, approve := []string{"override", "add", "cache/" + id, "--for", "1h", "--reason", "test"}, []string{"override", "approve", "cache/" + id}
+	add, approve := []string{"discovery", "override", "add", "cache/" + id, "--for", "1h", "--reason", "test"}, []string{"discovery", "override", "approve", "cache/" + id}
 	deployer(2, add...)
 	ann(1, add...)
 	ann(4, append(add, "--exceed-budget")...)
@@ -120,7 +120,7 @@ func testOverrideApproval(r *haCluster) {
 	}
 	eventually(r.t, "each attempt is audited under its user's name", func() bool {
 		var got []string
-		for _, x := range query[pb.ListAuditRecordsResponse](r.fixture, "audit", "list", "--service", "cache").GetRecords() {
+		for _, x := range query[pb.ListAuditRecordsResponse](r.fixture, "cluster", "audit", "list", "--service", "cache").GetRecords() {
 			if strings.HasSuffix(x.GetAction(), "Override") {
 				got = append(got, x.GetActor()+" "+x.GetAction()+" "+x.GetResult())
 			}
@@ -173,9 +173,9 @@ func testOverrideReachesClients(r *haCluster) {
 	awaitRotation("")
 
 	target := r.status("web").Instances[0]
-	r.must(r.via(r.b, "override", "add", "web/"+target.ID, "--for", "1h", "--reason", "bad disk")...)
+	r.must(r.via(r.b, "discovery", "override", "add", "web/"+target.ID, "--for", "1h", "--reason", "bad disk")...)
 	awaitRotation(target.Slot)
-	for _, command := range []string{"status web", "explain web", "explain web/" + target.ID, "events web", "health history web"} {
+	for _, command := range []string{"status web", "explain web", "explain web/" + target.ID, "events web", "discovery history web"} {
 		eventually(t, command+" shows the override", func() bool { return strings.Contains(r.must(strings.Fields(command)...).stdout, "bad disk") })
 	}
 
@@ -215,6 +215,6 @@ func testOverrideReachesClients(r *haCluster) {
 	awaitRotation(target.Slot)
 
 	stopWatching()
-	r.must(r.via(r.b, "override", "remove", "web/"+target.Slot)...)
+	r.must(r.via(r.b, "discovery", "override", "remove", "web/"+target.Slot)...)
 	awaitRotation("")
 }

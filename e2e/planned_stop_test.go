@@ -43,10 +43,10 @@ func TestPlannedStop_FailsNoClientRequest(t *testing.T) {
 		return true
 	}
 	eventually(t, "the first revision is collected", gone)
-	table := f.must("clients", "routes", "hello").stdout
+	table := f.must("discovery", "routes", "hello").stdout
 	for _, want := range []string{"hello-00003", "gateway/", "caller/batch", "current"} {
 		if !strings.Contains(table, want) {
-			t.Errorf("clients routes output lacks %q:\n%s", want, table)
+			t.Errorf("discovery routes output lacks %q:\n%s", want, table)
 		}
 	}
 	c.waitMore(100)
@@ -64,7 +64,7 @@ func TestPlannedStop_WaitsForStalledClient(t *testing.T) {
 	c := f.startCaller("hello", filepath.Join(f.data, "state"), identity)
 	c.waitFor("first 200 OK")
 	eventually(t, "the client is connected to the relay", func() bool {
-		return strings.Contains(f.run("clients", "list", "hello").stdout, "via r-1")
+		return strings.Contains(f.run("discovery", "clients", "hello").stdout, "via r-1")
 	})
 
 	c.waitMore(100)

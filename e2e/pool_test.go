@@ -70,19 +70,19 @@ func TestPool_RolloutAndRollbackLoseNoTask(t *testing.T) {
 		}
 	}
 
-	w.must("pool", "deploy", "mailer", "--instances", "2", "--queue", "mail", "--env", "LEDGER="+ledger, "--source", source, "--", "./worker")
-	change("mailer-00002", "pool", "deploy", "mailer", "--env", "VERSION=2")
-	change("mailer-00001", "pool", "rollback", "mailer")
+	w.must("deploy", "mailer", "--pool", "--instances", "2", "--queue", "mail", "--env", "LEDGER="+ledger, "--source", source, "--", "./worker")
+	change("mailer-00002", "deploy", "mailer", "--pool", "--env", "VERSION=2")
+	change("mailer-00001", "rollback", "mailer")
 	eventually(t, "every task is completed", func() bool {
-		return strings.Contains(strings.Join(strings.Fields(w.must("queue", "status", "mail", "-o", "json").stdout), ""), fmt.Sprintf(`"completed":"%d"`, published))
+		return strings.Contains(strings.Join(strings.Fields(w.must("status", "queue/mail", "-o", "json").stdout), ""), fmt.Sprintf(`"completed":"%d"`, published))
 	})
 	if n := len(executions()); n != published {
 		t.Errorf("%d of %d tasks ran", n, published)
 	}
 
-	if r := w.run("queue", "delete", "mail"); r.code != 2 {
+	if r := w.run("delete", "queue/mail"); r.code != 2 {
 		t.Errorf("deleting the pool's queue: exit %d, want 2\n%s", r.code, r.all())
 	}
-	w.must("pool", "delete", "mailer")
-	w.must("queue", "delete", "mail")
+	w.must("delete", "mailer")
+	w.must("delete", "queue/mail")
 }

@@ -21,7 +21,7 @@ func (p *cluster) addProber(name, zone string) *member {
 	return m
 }
 
-// proberStatus is one line of `fairlead cluster probers`.
+// proberStatus is one line of `fairlead get probers`.
 type proberStatus struct {
 	Name, Zone                  string
 	Connected, Expired, Suspect bool
@@ -32,7 +32,7 @@ type proberStatus struct {
 func (w *fixture) probers() map[string]proberStatus {
 	w.t.Helper()
 	var all struct{ Probers []proberStatus }
-	out := w.must("cluster", "probers", "-o", "json").stdout
+	out := w.must("get", "probers", "-o", "json").stdout
 	if err := json.Unmarshal([]byte(out), &all); err != nil {
 		w.t.Fatalf("cannot read probers: %v\n%s", err, out)
 	}
@@ -46,7 +46,7 @@ func (w *fixture) probers() map[string]proberStatus {
 // useProbesOnly sets a health contract that considers only probes.
 func (w *fixture) useProbesOnly(service string) {
 	w.t.Helper()
-	cmd := exec.Command(fairlead, "contract", "set", service, "-f", "-")
+	cmd := exec.Command(fairlead, "set", service, "health=@-")
 	cmd.Env, cmd.Stdin = w.env(), strings.NewReader("profile: {probe: true}\n")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		w.t.Fatalf("cannot set the contract: %v\n%s", err, out)
@@ -119,7 +119,7 @@ func TestProbers_DetectFailuresAndFailSafe(t *testing.T) {
 		return strings.Contains(p.must("cluster", "info").stdout, "No prober is reachable (p-a1, p-a2, p-b1). Health is unknown for 6 of 8 instances")
 	})
 
-	if out := p.must("health", "history", "plain").stdout; strings.Contains(out, "  ineligible  ") {
+	if out := p.must("discovery", "history", "plain").stdout; strings.Contains(out, "  ineligible  ") {
 		t.Errorf("an instance was ejected because the probers failed:\n%s", out)
 	}
 
@@ -130,7 +130,7 @@ func TestProbers_DetectFailuresAndFailSafe(t *testing.T) {
 		return byName["p-a1"].Targets == 8 && byName["p-a2"].Targets == 8 && eligible("plain") == 4 && eligible("web") == 2
 	})
 
-	if out := p.must("cluster", "probers").stdout; !strings.Contains(out, "p-b1 is unreachable") {
+	if out := p.must("get", "probers").stdout; !strings.Contains(out, "p-b1 is unreachable") {
 		t.Errorf("p-b1 is not listed as unreachable:\n%s", out)
 	}
 	p.breakOnePerZone("plain", syscall.SIGUSR2, "probe-connection-refused", "refused")

@@ -29,7 +29,7 @@ func TestQueue_SurvivesKillsDuring2000Tasks(t *testing.T) {
 
 func testKillsDuringPoolTasks(t *testing.T, p *cluster) {
 	const tasks, batch = 2000, 200
-	p.must("queue", "create", "mail", "--max-attempts", "20", "--lease-duration", "10s")
+	p.must("set", "queue/mail", "maxAttempts=20", "leaseDuration=10s")
 	// A worker stops at every batch until the test lets it go on, so that no fault comes too late.
 	ledger := p.deployShellWorker(fmt.Sprintf(`until [ -e $LEDGER.$((task / %d)) ]; do sleep 0.1; done
 	echo $task >> $LEDGER
@@ -103,8 +103,8 @@ func testKillsDuringPoolTasks(t *testing.T, p *cluster) {
 	}
 	t.Logf("%d tasks ran %d times", tasks, len(lines(ledger)))
 
-	p.must("pool", "delete", "mailer")
-	p.must("queue", "delete", "mail")
+	p.must("delete", "mailer")
+	p.must("delete", "queue/mail")
 	eventually(t, "no workers or undelivered results are left", func() bool {
 		var files []string
 		for _, pattern := range []string{"*/queue-results/*", "*/*/queue-results/*"} {

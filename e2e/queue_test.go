@@ -14,15 +14,15 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
-func (w *fixture) queue(name string) *fairleadv1.Queue {
+func (w *fixture) queue(name string) *fairleadv1.QueueStatus {
 	w.t.Helper()
-	var resp fairleadv1.GetQueueResponse
-	if r := w.run("queue", "status", name, "-o", "json"); r.code == 0 { // it fails during an election
+	var resp fairleadv1.Resource
+	if r := w.run("status", "queue/"+name, "-o", "json"); r.code == 0 { // it fails during an election
 		if err := protojson.Unmarshal([]byte(r.stdout), &resp); err != nil {
 			w.t.Fatal(err)
 		}
 	}
-	return resp.GetQueue()
+	return resp.GetQueueStatus()
 }
 
 func (w *fixture) awaitQueue(name string, completed, failed int64) {
@@ -54,7 +54,7 @@ while :; do
 	[ -n "$lease" ] || continue
 	read -r task < task
 	`+script+"\ndone\n")
-	w.must(append(append([]string{"pool", "deploy", "mailer", "--queue", "mail", "--env", "LEDGER=" + ledger}, flags...), "--", program)...)
+	w.must(append(append([]string{"deploy", "mailer", "--pool", "--queue", "mail", "--env", "LEDGER=" + ledger}, flags...), "--", program)...)
 	return ledger
 }
 
@@ -74,11 +74,11 @@ func TestQueue_ExampleWorkers(t *testing.T) {
 			t.Parallel()
 			w := newFixture(t)
 			w.up("--min-ready", "200ms")
-			w.must("queue", "create", "mail", "--max-attempts", "2")
-			w.must("pool", "deploy", "mailer", "--instances", "2", "--queue", "mail", "--", "../examples/workers/"+example)
+			w.must("set", "queue/mail", "maxAttempts=2")
+			w.must("deploy", "mailer", "--pool", "--instances", "2", "--queue", "mail", "--", "../examples/workers/"+example)
 			w.must("queue", "publish", "mail", "--data", `{"to": "a@example.com"}`, "--data", `{"subject": "Hello"}`)
 			w.awaitQueue("mail", 1, 1)
-			if logs := w.must("pool", "logs", "mailer").stdout; !strings.Contains(logs, `sent {"to":"a@example.com"}`) {
+			if logs := w.must("logs", "mailer").stdout; !strings.Contains(logs, `sent {"to":"a@example.com"}`) {
 				t.Errorf("the task is missing from the logs:\n%s", logs)
 			}
 			if task := w.queueTasks("mail")[0]; task.GetPayload() != `{"subject":"Hello"}` || task.GetLastError() != "the task has no recipient" {
@@ -102,7 +102,7 @@ func TestQueue_SecretsAreRedactedFromErrors(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t)
 	w.up("--min-ready", "200ms")
-	w.must("queue", "create", "mail", "--max-attempts", "1")
+	w.must("set", "queue/mail", "maxAttempts=1")
 	w.must("secret", "set", "pw", "--from-file", writeProgram(t, "pw", "hunter2hunter2"))
 	w.deployShellWorker(`queue "fail?lease=$lease" -d "wrong password $PW"`, "--secret", "PW=pw")
 	w.must("queue", "publish", "mail", "--data", "1")
@@ -117,13 +117,13 @@ func TestQueue_HostReleasesLeasesOfExitedWorkers(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t)
 	w.up("--min-ready", "200ms")
-	w.must("queue", "create", "mail", "--max-attempts", "2", "--lease-duration", "12h")
+	w.must("set", "queue/mail", "maxAttempts=2", "leaseDuration=12h")
 	ledger := w.deployShellWorker(`echo $task >> $LEDGER; [ $task = 1 ] && kill -9 $$; exec sleep 3600`)
 	w.must("queue", "publish", "mail", "--data", "1")
 	w.awaitQueue("mail", 0, 1)
 	w.must("queue", "publish", "mail", "--data", "2")
 	awaitLine(t, ledger, "2")
-	w.must("pool", "delete", "mailer")
+	w.must("delete", "mailer")
 	eventually(t, "the task is ready again", func() bool { return w.queue("mail").GetReady() == 1 })
 	if tasks := w.queueTasks("mail"); tasks[0].GetAttempts() != 2 || tasks[1].GetAttempts() != 0 {
 		t.Errorf("want two counted crashes and one refunded stop, got %v", tasks)
@@ -133,7 +133,7 @@ func TestQueue_HostReleasesLeasesOfExitedWorkers(t *testing.T) {
 func TestQueue_ResultWaitsOnHostDuringOutage(t *testing.T) {
 	t.Parallel()
 	p := newCluster(t, clusterOptions{controlArgs: []string{"--min-ready", "200ms"}})
-	p.must("queue", "create", "mail", "--max-attempts", "1", "--lease-duration", "12h")
+	p.must("set", "queue/mail", "maxAttempts=1", "leaseDuration=12h")
 	ledger := p.deployShellWorker(`echo started >> $LEDGER; until [ -e $LEDGER.finish ]; do sleep 0.05; done
 	queue lease -o /dev/null -w '%{http_code} %header{retry-after}\n' >> $LEDGER
 	queue "complete?lease=$lease" -w '%{http_code}\n' >> $LEDGER; exit 1`)

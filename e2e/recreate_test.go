@@ -15,7 +15,7 @@ func TestRecreate_NeverRoutesToOldProcesses(t *testing.T) {
 	t.Parallel()
 	f := newSmallCluster(t)
 	f.startHost("--name", "h2", "--data", filepath.Join(f.data, "h2"), "--token", f.token("host"))
-	eventually(t, "both hosts are connected", func() bool { return strings.Count(f.run("hosts").stdout, " yes ") == 2 })
+	eventually(t, "both hosts are connected", func() bool { return strings.Count(f.run("get", "hosts").stdout, " yes ") == 2 })
 	f.must("deploy", "hello", "--instances", "2", "--", testapp)
 	oldPID := 0 // runs on the host that will be killed
 	for _, i := range f.status("hello").Instances {
@@ -36,7 +36,7 @@ func TestRecreate_NeverRoutesToOldProcesses(t *testing.T) {
 
 	f.control.kill()
 	f.control = f.startControl()
-	eventually(t, "h2 reconnects", func() bool { return strings.Contains(f.run("hosts").stdout, "h2") })
+	eventually(t, "h2 reconnects", func() bool { return strings.Contains(f.run("get", "hosts").stdout, "h2") })
 	f.must("deploy", "hello", "--instances", "2", "--", testapp2)
 	s := f.status("hello")
 	if s.serving() != "hello-00001" || !alive(oldPID) {

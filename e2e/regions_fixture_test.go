@@ -56,17 +56,17 @@ func newWorld(t *testing.T) *world {
 	for i, r := range all {
 		for _, peer := range all[i+1:] {
 			token := filepath.Join(peer.data, "peer-token")
-			if err := os.WriteFile(token, []byte(r.must("peer", "token", peer.name).stdout), 0o600); err != nil {
+			if err := os.WriteFile(token, []byte(r.must("region", "peer", "token", peer.name).stdout), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			peer.must("peer", "add", r.name, "--token-file", token)
+			peer.must("region", "peer", "add", r.name, "--token-file", token)
 		}
 	}
 	w.configureSignal()
 	for r, others := range map[*region]string{w.eu: "us,ap", w.us: "eu,ap", w.ap: "us,eu"} {
 		r.must("deploy", "web", "--instances", "2", "--env", "LABEL="+r.name, "--", testapp, "-graceful")
-		r.must("export", "web", "--to", others)
-		r.must("policy", "failover", "web", "--regions", others)
+		r.must("set", "export/web", "to="+others)
+		r.must("set", "web", "policy.failover.regions="+others)
 	}
 	w.waitConnected()
 	return w
@@ -136,10 +136,10 @@ func (w *world) configureSignal() {
 	w.t.Cleanup(func() { server.Close() })
 	first := w.eu
 	w.signalKey = filepath.Join(first.data, "signal.key")
-	first.must("signal", "keygen", w.signalKey, "--regions", "eu,us,ap", "--location", "http://"+hubIP+"/signal", "--write-to", filepath.Join(dir, "signal"))
-	first.must("signal", "publish", w.signalKey)
+	first.must("region", "signal", "keygen", w.signalKey, "--regions", "eu,us,ap", "--location", "http://"+hubIP+"/signal", "--write-to", filepath.Join(dir, "signal"))
+	first.must("region", "signal", "publish", w.signalKey)
 	for _, r := range w.regions() {
-		r.must("signal", "configure", w.signalKey+".pub")
+		r.must("region", "signal", "configure", w.signalKey+".pub")
 	}
 }
 
@@ -156,7 +156,7 @@ func (r *region) waitPeers(states ...string) {
 	r.t.Helper()
 	eventually(r.t, fmt.Sprintf("the peers of %s are %v", r.name, states), func() bool {
 		var m pb.ListPeersResponse
-		return protojson.Unmarshal([]byte(r.run("peer", "list", "-o", "json").stdout), &m) == nil &&
+		return protojson.Unmarshal([]byte(r.run("get", "peers", "-o", "json").stdout), &m) == nil &&
 			slices.EqualFunc(m.GetPeers(), states, func(p *pb.PeerInfo, state string) bool {
 				return p.GetState() == state && len(p.GetImportedServices()) > 0 && len(p.GetGateways()) > 0
 			})
@@ -203,7 +203,7 @@ type regionClients struct {
 func (r *region) startClients() regionClients {
 	t := r.t
 	config, identity := filepath.Join(r.data, "envoy.yaml"), filepath.Join(r.data, "caller")
-	r.must("bootstrap", "envoy", "--xds", "127.0.0.1:7730", "--listen", r.ip+":10000", "--service", "web", "--out", config)
+	r.must("discovery", "bootstrap", "envoy", "--xds", "127.0.0.1:7730", "--listen", r.ip+":10000", "--service", "web", "--out", config)
 	line := r.commandLine("envoy", "-c", config, "--disable-hot-restart", "--concurrency", "1", "--log-level", "warn")
 	r.startCommand(exec.Command(line[0], line[1:]...))
 	route{r.ip + ":10000", "web"}.waitFor(t, http.StatusOK, "web-")

@@ -19,7 +19,7 @@ import (
 // finishShiftBack confirms the region's shift-back as soon as that is allowed.
 func (r *region) finishShiftBack() {
 	r.t.Helper()
-	eventually(r.t, "the shift-back can be confirmed", func() bool { return r.run("failover", "confirm", "--region", r.name).code == 0 })
+	eventually(r.t, "the shift-back can be confirmed", func() bool { return r.run("region", "failover", "confirm", "--region", r.name).code == 0 })
 }
 
 func TestRegions_PartitionFailsNoRequest(t *testing.T) {
@@ -39,7 +39,7 @@ func TestRegions_PartitionFailsNoRequest(t *testing.T) {
 	if out := eu.must("resolve", "web", "--region", "us").stdout; !strings.Contains(out, "eligible") {
 		t.Errorf("the last view from us was lost:\n%s", out)
 	}
-	if r := eu.run("failover", "start", "--region", "eu", "--reason", "test"); r.code == 0 {
+	if r := eu.run("region", "failover", "start", "--region", "eu", "--reason", "test"); r.code == 0 {
 		t.Errorf("an isolated region was evacuated:\n%s", r.all())
 	}
 	clients.waitServedBy(eu)
@@ -48,7 +48,7 @@ func TestRegions_PartitionFailsNoRequest(t *testing.T) {
 	w.waitConnected()
 
 	t.Log("an evacuated region uses the next peer, and then its own instances")
-	eu.must("failover", "start", "--region", "eu", "--reason", "test")
+	eu.must("region", "failover", "start", "--region", "eu", "--reason", "test")
 	clients.waitServedBy(w.us)
 	for name, c := range map[string]struct {
 		partition func()
@@ -94,7 +94,7 @@ func TestRegions_SignalMovesTrafficWithoutControlPlanes(t *testing.T) {
 		r.control.kill()
 	}
 	signal := func(args ...string) result {
-		return eu.run(append(append([]string{"failover"}, args...), "--signal-key", w.signalKey)...)
+		return eu.run(append(append([]string{"region", "failover"}, args...), "--signal-key", w.signalKey)...)
 	}
 	for _, c := range []struct {
 		off    string
@@ -125,7 +125,7 @@ func TestRegions_SignalMovesTrafficWithoutControlPlanes(t *testing.T) {
 		r.startControl()
 	}
 	eventually(t, "the shift-back awaits confirmation", func() bool {
-		return strings.Contains(eu.run("failover", "status").stdout, "fairlead failover confirm")
+		return strings.Contains(eu.run("region", "failover", "status").stdout, "fairlead region failover confirm")
 	})
 	for client, served := range clients.sample(400) { // 50%, with a margin of five standard deviations
 		if served["eu"] < 150 || served["eu"] > 250 || served["us"] > 0 {
@@ -147,13 +147,13 @@ func TestRegions_SpillAndReconcile(t *testing.T) {
 
 	t.Log("both sides change during a partition")
 	w.isolate(us)
-	us.must("unexport", "web")
-	us.must("failover", "start", "--region", "ap", "--reason", "unreachable")
+	us.must("delete", "export/web")
+	us.must("region", "failover", "start", "--region", "ap", "--reason", "unreachable")
 	w.heal()
 	ids := map[string]string{} // by item
 	eventually(t, "eu lists both differences", func() bool {
 		var m pb.DiffPeerResponse
-		r := eu.run("peer", "diff", "us", "-o", "json")
+		r := eu.run("region", "peer", "diff", "us", "-o", "json")
 		_ = protojson.Unmarshal([]byte(r.stdout), &m) // there is no output until us has reported
 		clear(ids)
 		for _, d := range m.GetDifferences() {
@@ -161,10 +161,10 @@ func TestRegions_SpillAndReconcile(t *testing.T) {
 		}
 		return r.code == 1 && ids["import/web"] != "" && ids["failover/ap"] != ""
 	})
-	eu.must("peer", "reconcile", "us", ids["import/web"], "--keep", "peer", "--reason", "us no longer offers web")
-	eu.must("peer", "reconcile", "us", ids["failover/ap"], "--keep", "local", "--reason", "ap was reachable from here")
-	eu.must("peer", "diff", "us")
-	if out := eu.must("audit", "list", "-o", "json").stdout; !strings.Contains(out, "us/import/web") || !strings.Contains(out, "ap was reachable from here") {
+	eu.must("region", "peer", "reconcile", "us", ids["import/web"], "--keep", "peer", "--reason", "us no longer offers web")
+	eu.must("region", "peer", "reconcile", "us", ids["failover/ap"], "--keep", "local", "--reason", "ap was reachable from here")
+	eu.must("region", "peer", "diff", "us")
+	if out := eu.must("cluster", "audit", "list", "-o", "json").stdout; !strings.Contains(out, "us/import/web") || !strings.Contains(out, "ap was reachable from here") {
 		t.Errorf("the audit log lacks the choices:\n%s", out)
 	}
 	clients.checkNoFailures(t)

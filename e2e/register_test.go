@@ -16,7 +16,7 @@ func TestSources_RegistrationAndStaticService(t *testing.T) {
 	w := newFixture(t)
 	w.up()
 	address := porttest.Free(t) // the command itself serves the address challenge
-	p := w.start("source", "register", "legacy", "--address", address, "--zone", "z1")
+	p := w.start("discovery", "register", "legacy", "--address", address, "--zone", "z1")
 	eventually(t, "the instance is listed", func() bool {
 		r := w.run("instances", "legacy")
 		return r.code == 0 && strings.Contains(r.stdout, "z1")
@@ -28,22 +28,22 @@ func TestSources_RegistrationAndStaticService(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer program.Close()
-	p = w.start("source", "register", "legacy", "--address", address, "--zone", "z1")
+	p = w.start("discovery", "register", "legacy", "--address", address, "--zone", "z1")
 	if again := p.waitFor("registered instance"); again != registered {
 		t.Errorf("the first run printed %q, and the second %q", registered, again)
 	}
 
-	if r := w.run("source", "diff"); !strings.Contains(r.stdout, "host") {
+	if r := w.run("discovery", "diff"); !strings.Contains(r.stdout, "host") {
 		t.Errorf("the sources are not shown:\n%s", r.stdout)
 	}
 	w.must("deploy", "hello", "--", testapp)
-	if r := w.run("source", "register", "hello", "--address", address); r.code != 2 || !strings.Contains(r.stderr, "deployed service") {
+	if r := w.run("discovery", "register", "hello", "--address", address); r.code != 2 || !strings.Contains(r.stderr, "deployed service") {
 		t.Errorf("registering a deployed service: exit %d, want 2 and the owning source\n%s", r.code, r.stderr)
 	}
 	if err := p.cmd.Process.Signal(syscall.SIGINT); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, "the instance is deregistered", func() bool { return w.run("instances", "legacy").code == 2 })
-	w.must("source", "static", "set", "pay", "--endpoint", "pay.example:443,abroad")
+	w.must("set", "pay", "endpoints={address: pay.example:443, zone: abroad}")
 	eventually(t, "the static endpoint is listed", func() bool { return strings.Contains(w.run("instances", "pay").stdout, "abroad") })
 }

@@ -61,7 +61,7 @@ func TestRelay_OutageFailsNoRequest(t *testing.T) {
 	c := f.startCaller("hello", filepath.Join(f.data, "state"), identity)
 	c.waitFor("first 200 OK")
 	eventually(t, "the client is connected to the relay", func() bool {
-		return regexp.MustCompile(`caller/batch\S* via r-1`).MatchString(f.run("clients", "list", "hello").stdout)
+		return regexp.MustCompile(`caller/batch\S* via r-1`).MatchString(f.run("discovery", "clients", "hello").stdout)
 	})
 
 	l := f.startLoad("hello", "/", 4)
@@ -104,7 +104,7 @@ func TestRelay_ShutdownRedirectsClients(t *testing.T) {
 	c := f.startCaller("hello", filepath.Join(f.data, "state"), identity)
 	c.waitFor("first 200 OK")
 	via := func() string {
-		m := regexp.MustCompile(`caller/batch\S* via (\S+)`).FindStringSubmatch(f.run("clients", "list", "hello").stdout)
+		m := regexp.MustCompile(`caller/batch\S* via (\S+)`).FindStringSubmatch(f.run("discovery", "clients", "hello").stdout)
 		return strings.Join(m, " ")
 	}
 	eventually(t, "the client is connected to a relay", func() bool { return via() != "" })

@@ -113,7 +113,7 @@ func TestSecrets_RotateAndStayPrivate(t *testing.T) {
 	set(password + "-a")
 	p.must(deploy...)
 	p.awaitEnv("shop", "SEEN=hunter2-a hunter2-a")
-	p.mustRefuse("secret", "delete", "db")
+	p.mustRefuse("delete", "secret/db")
 
 	set(password + "-b")
 	if out := p.must("explain", "shop", "-o", "json").stdout; !strings.Contains(out, "SecretOutdated") {
@@ -126,7 +126,7 @@ func TestSecrets_RotateAndStayPrivate(t *testing.T) {
 	assertNoFileContains(t, p.data, password)
 
 	output := p.run("deploy", "leaky", "--secret", "DB=db", "--", "sh", "-c", `echo "bad URL $DB"; exit 1`).all()
-	for _, command := range []string{"get leaky", "status leaky", "explain leaky", "events leaky", "secret list"} {
+	for _, command := range []string{"get leaky", "status leaky", "explain leaky", "events leaky", "get secrets"} {
 		output += p.must(strings.Fields(command + " -o json")...).all()
 	}
 	output += p.control.out.String() + p.hosts[0].out.String()

@@ -66,7 +66,7 @@ func TestS3_ControlPlaneNeedsNoDisk(t *testing.T) {
 	c.must("identity", "revoke", "caller/batch", "--reason", "leaked")
 	const changes = 52 // the store keeps 50, and the others move to the bucket
 	for i := range changes {
-		c.must("contract", "set", "hello", "-f", write("contract.yaml", fmt.Sprintf("recoveryPeriod: %d", 100+i)))
+		c.must("set", "hello", "health=@"+write("contract.yaml", fmt.Sprintf("recoveryPeriod: %d", 100+i)))
 	}
 	history := c.awaitObject("history/hello/")
 	c.awaitObject("evidence/")
@@ -82,7 +82,7 @@ func TestS3_ControlPlaneNeedsNoDisk(t *testing.T) {
 	second := c.startReplica("replica 2", c.otherControl)
 	second.waitFor("this replica is a standby")
 	c.failOver(first, second)
-	if got := strings.Count(c.must("health", "history", "hello").stdout, "set by "); got != changes {
+	if got := strings.Count(c.must("discovery", "history", "hello").stdout, "set by "); got != changes {
 		t.Errorf("the new leader shows %d contract changes, want %d", got, changes)
 	}
 	if metrics := c.opsGet("/metrics"); !strings.Contains(metrics, `fairlead_revoked_identities{role="control"} 1`) {
@@ -91,7 +91,7 @@ func TestS3_ControlPlaneNeedsNoDisk(t *testing.T) {
 	c.addHost("h2", "b", c.token("host"))
 	c.hosts[1].waitFor(`msg="connected to the control plane"`)
 	calls.expect(rev1("hello"), rev2("hello"))
-	c.must("hosts", "drain", "h1")
+	c.must("cluster", "hosts", "drain", "h1")
 	c.awaitOnlyOn("h2")
 	if _, env, _ := c.get("hello", "/env"); !strings.Contains(env, "DB=hunter2hunter2") {
 		t.Errorf("the instance on the new host lacks the secret:\n%s", env)
@@ -104,11 +104,11 @@ func TestS3_ControlPlaneNeedsNoDisk(t *testing.T) {
 	if ready := c.opsGet("/readyz"); !strings.Contains(ready, "s3://prod") {
 		t.Errorf("/readyz does not mention the outage:\n%s", ready)
 	}
-	if got := strings.Count(c.must("health", "history", "hello").stdout, "set by "); got != 50 {
+	if got := strings.Count(c.must("discovery", "history", "hello").stdout, "set by "); got != 50 {
 		t.Errorf("got %d contract changes during the outage, want the 50 in the store", got)
 	}
 	c.must("scale", "hello", "2")
-	c.must("hosts", "undrain", "h1")
+	c.must("cluster", "hosts", "undrain", "h1")
 	if r := c.run("deploy", "hello", "--", testapp2); r.code == 0 || !strings.Contains(r.all(), "s3://prod") {
 		t.Errorf("a deploy during the outage exited with %d, want an error that names the bucket:\n%s", r.code, r.all())
 	} else {
@@ -172,7 +172,7 @@ func (c *s3Cluster) failOver(leader, standby *member) {
 	standby.waitFor("this replica is now the leader")
 	standby.waitFor("loaded registered instances")
 	eventually(c.t, "hosts and gateways connect to the new leader", func() bool {
-		return strings.Count(c.run("hosts").stdout, " yes ") == len(c.hosts) && strings.Count(c.run("gateways").stdout, " yes ") == len(c.gateways)
+		return strings.Count(c.run("get", "hosts").stdout, " yes ") == len(c.hosts) && strings.Count(c.run("get", "gateways").stdout, " yes ") == len(c.gateways)
 	})
 	eventually(c.t, "the new leader publishes a view", func() bool { return c.run("resolve", "hello").code == 0 })
 }

@@ -43,7 +43,7 @@ func TestSelfReport_DegradedDependencyLowersWeight(t *testing.T) {
 		}
 	}
 	w.must("deploy", "shop", "--instances", "2", "--dir", dir, "--", "python3", "app.py")
-	w.must("contract", "set", "shop", "-f", filepath.Join(dir, "contract.yaml"))
+	w.must("set", "shop", "health=@"+filepath.Join(dir, "contract.yaml"))
 	code, id, _ := w.get("shop", "/database/0.6")
 	if code != 200 {
 		t.Fatalf("response = %d %q, want 200", code, id)

@@ -53,10 +53,10 @@ func TestSink_HAProxyFailsNoRequest(t *testing.T) {
 	w, h := newFixture(t), haproxytest.Start(t)
 	up := w.up()
 	w.must("deploy", "hello", "--instances", "3", "--", testapp)
-	add := "sink add haproxy edge --service hello --address " + h.API + " --backend "
+	add := "set sink/edge service=hello haproxy.address=" + h.API + " haproxy.backend="
 	w.expectOutput(add+"missing", 2, "no backend")
-	w.expectOutput(add+"web --dry-run", 0, "would change: 3")
-	if w.expectOutput("sink list", 0, "No sinks"); len(h.Servers()) > 0 {
+	w.expectOutput(add+"web --dry-run", 0, "(dry run)", "add 127.0.0.1:")
+	if w.expectOutput("get sinks", 0, "None found"); len(h.Servers()) > 0 {
 		t.Fatal("a dry run added servers")
 	}
 	w.expectOutput(add+"web", 0, "created")
@@ -86,21 +86,21 @@ func TestSink_HAProxyFailsNoRequest(t *testing.T) {
 	l.waitMore(20)
 	l.finish()
 
-	eventually(t, "the sink is synced", func() bool { return strings.Contains(w.must("sink", "list").stdout, "synced") })
+	eventually(t, "the sink is synced", func() bool { return strings.Contains(w.must("get", "sinks", "-o", "json").stdout, "SINK_STATE_SYNCED") })
 	manifest := filepath.Join(t.TempDir(), "sink.yaml")
 	if err := os.WriteFile(manifest, []byte("apiVersion: fairlead.dev/v1\nkind: Sink\nmetadata: {name: edge}\n"+
 		"spec: {service: hello, haproxy: {address: '"+h.API+"', backend: web}}\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	w.expectOutput("apply -f "+manifest, 0, "Sink edge unchanged")
+	w.expectOutput("apply -f "+manifest, 0, "sink/edge unchanged")
 	w.expectOutput("explain hello", 0, "Sink edge")
 	if metrics, err := fetchOK("http://" + w.ops + "/metrics"); !strings.Contains(metrics, `fairlead_sink_entries{sink="edge"} 2`) {
 		t.Errorf("the metrics lack the sink's entries: %v", err)
 	}
-	w.expectOutput("sink remove edge", 2, "--force")
+	w.expectOutput("delete sink/edge", 2, "--force")
 	w.must("delete", "hello")
 	eventually(t, "HAProxy has no servers", func() bool { return len(h.Servers()) == 0 })
-	w.expectOutput("sink remove edge", 0, "edge")
+	w.expectOutput("delete sink/edge", 0, "edge")
 }
 
 func TestSink_AWS(t *testing.T) {
@@ -119,14 +119,14 @@ func TestSink_AWS(t *testing.T) {
 		})
 	}
 	up := w.up()
-	w.must("source", "static", "set", "web", "--endpoint", "10.200.0.1:80", "--endpoint", "10.200.0.2:80")
+	w.must("set", "web", "endpoints=10.200.0.1:80,10.200.0.2:80")
 	m.EnforceIAM(t)
-	w.expectOutput("sink add target-group alb --service web --interval 1s --arn "+arn, 1, "PermissionDenied", "allow elasticloadbalancing:DescribeTargetGroups")
+	w.expectOutput("set sink/alb service=web interval=1s targetGroup.arn="+arn, 1, "PermissionDenied", "allow elasticloadbalancing:DescribeTargetGroups")
 	m.EnforceIAM(t, "../deploy/iam/target-group-sink.json", "../deploy/iam/cloud-map-sink.json", "../deploy/iam/route53-sink.json")
 	await("10.200.0.9 10.200.0.1 10.200.0.2")
 	for call, command := range map[string]string{
-		"GetService":             "sink add cloud-map map --service web --service-id srv-missing",
-		"ListResourceRecordSets": "sink add route53 dns --service web --zone-id Z1 --record web.example.test",
+		"GetService":             "set sink/map service=web cloudMap.serviceId=srv-missing",
+		"ListResourceRecordSets": "set sink/dns service=web route53.zoneId=Z1 route53.record=web.example.test",
 	} {
 		// The emulator loads each service on first use, and a sink whose destination is that slow is accepted.
 		eventually(t, call+" answers", func() bool { return w.run(strings.Fields(command+" --dry-run")...).code == 2 })
@@ -135,10 +135,10 @@ func TestSink_AWS(t *testing.T) {
 
 	up.kill()
 	w.up()
-	w.must("source", "static", "set", "web", "--endpoint", "10.200.0.1:80")
+	w.must("set", "web", "endpoints=10.200.0.1:80")
 	await("10.200.0.9 10.200.0.1")
-	w.expectOutput("sink remove alb --dry-run", 0, "10.200.0.1:80")
-	w.expectOutput("sink remove alb", 0, "alb")
+	w.expectOutput("delete sink/alb --dry-run", 0, "10.200.0.1:80")
+	w.expectOutput("delete sink/alb", 0, "alb")
 	await("10.200.0.9")
 }
 
@@ -148,7 +148,7 @@ func TestPrometheus_DiscoversThroughAgent(t *testing.T) {
 	}
 	w, dir := newFixture(t), t.TempDir()
 	up := w.up()
-	w.must("source", "static", "set", "web", "--endpoint", w.ops+",zone-a")
+	w.must("set", "web", "endpoints={address: "+w.ops+", zone: zone-a}")
 	w.must("identity", "caller", "monitoring", "--out", filepath.Join(dir, "identity"))
 	listen, web := porttest.Free(t), porttest.Free(t)
 	const token = "0123456789abcdef"

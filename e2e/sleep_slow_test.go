@@ -111,9 +111,9 @@ func TestSleep_DormantSlotMovesToAnotherHost(t *testing.T) {
 			return slices.ContainsFunc(f.status("web").Instances, func(i instance) bool { return i.Host == host && i.State == "dormant" })
 		})
 	}
-	f.must("hosts", "drain", "h1")
+	f.must("cluster", "hosts", "drain", "h1")
 	waitDormantOn("h2")
-	f.must("hosts", "undrain", "h1")
+	f.must("cluster", "hosts", "undrain", "h1")
 	h2.kill()
 	waitDormantOn("h1")
 	f.pidOf("web")

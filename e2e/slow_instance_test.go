@@ -43,7 +43,7 @@ func TestHealth_EjectsSlowInstance(t *testing.T) {
 		t.Logf("%s after %s", verdict, time.Since(start).Round(time.Second))
 	}
 
-	for _, args := range [][]string{{"explain", "hello"}, {"explain", "hello/" + slow.ID}, {"health", "history", "hello"}} {
+	for _, args := range [][]string{{"explain", "hello"}, {"explain", "hello/" + slow.ID}, {"discovery", "history", "hello"}} {
 		output := w.must(args...).stdout
 		if t.Log(output); !strings.Contains(output, "slow: median about") {
 			t.Errorf("%v does not give the reason", args)

@@ -41,9 +41,9 @@ backend web
 // spanningManifest declares everything but the Kubernetes sources.
 const spanningManifest = `
 apiVersion: fairlead.dev/v1
-kind: ExternalService
+kind: Service
 metadata: {name: web}
-spec: {sources: [prod-0, prod-1, ecs]}
+fairlead: {sources: [prod-0, prod-1, ecs]}
 ---
 apiVersion: fairlead.dev/v1
 kind: Source
@@ -94,8 +94,8 @@ func TestSources_ServiceSpansTwoClustersAndECS(t *testing.T) {
 			addPod(n, "v1", i)
 		}
 		source := fmt.Sprint("prod-", n)
-		c.must("source", "add", "kubernetes", source, "--kubeconfig", k.KubeconfigForToken(kubetest.AdminToken))
-		c.must("identity", "bind", source, "--kubernetes", source, "--service-account", "default/default", "--service", "web")
+		c.must("set", "source/"+source, "kubernetes.kubeconfig=@"+k.KubeconfigForToken(kubetest.AdminToken))
+		c.must("set", "binding/"+source, "service=web", "kubernetes={source: "+source+", namespace: default, serviceAccount: default}")
 	}
 	admin, haproxy := porttest.Free(t), route{porttest.Free(t), "web"}
 	c.startCommand(exec.Command("haproxy", "-f", c.writeTemp("haproxy.cfg", fmt.Sprintf(haproxyConfig, admin, haproxy.address))))
@@ -122,7 +122,7 @@ func TestSources_ServiceSpansTwoClustersAndECS(t *testing.T) {
 		}
 	}
 	awaitAll()
-	t.Log("\n" + c.must("instances", "web").stdout + c.must("source", "list").stdout + c.must("sink", "list").stdout)
+	t.Log("\n" + c.must("instances", "web").stdout + c.must("get", "sources").stdout + c.must("get", "sinks").stdout)
 	for _, r := range routes {
 		defer r.startLoad(t).finish()
 	}
@@ -133,7 +133,7 @@ func TestSources_ServiceSpansTwoClustersAndECS(t *testing.T) {
 		cluster, token := pods[old], c.writeTemp("token", old.Token("fairlead"))
 		addPod(cluster, revision, i)
 		old.Delete()
-		c.must("prestop", "--control", c.api, "--ca-bundle", filepath.Join(c.data, "ca", "ca.crt"),
+		c.must("discovery", "prestop", "--control", c.api, "--ca-bundle", filepath.Join(c.data, "ca", "ca.crt"),
 			"--attest", fmt.Sprint("kubernetes:prod-", cluster), "--attest-token-file", token)
 		old.FinishDeletion()
 		delete(pods, old)
@@ -149,7 +149,7 @@ func TestSources_ServiceSpansTwoClustersAndECS(t *testing.T) {
 	}
 
 	t.Log("rolling replacement")
-	c.must("contract", "set", "web", "-f", c.writeTemp("contract.yaml", "check: {kind: http, path: /, tls: false, host: web.example.com}"))
+	c.must("set", "web", "health=@"+c.writeTemp("contract.yaml", "check: {kind: http, path: /, tls: false, host: web.example.com}"))
 	for i, old := range slices.Collect(maps.Keys(pods)) {
 		replace(old, "v2", i)
 	}
@@ -180,5 +180,5 @@ func TestSources_ServiceSpansTwoClustersAndECS(t *testing.T) {
 	awaitAlert("GuardTripped", true)
 	c.waitCurrent("web", 1)
 	awaitAll()
-	eventually(t, "the registry matches the sources", func() bool { return c.run("source", "diff").code == 0 })
+	eventually(t, "the registry matches the sources", func() bool { return c.run("discovery", "diff").code == 0 })
 }

@@ -60,7 +60,7 @@ func TestUpgrade_RollingRestartUnderLoad(t *testing.T) {
 	awaitConnections := func() {
 		t.Helper()
 		eventually(t, "all hosts and gateways are connected to the leader", func() bool {
-			return strings.Count(r.run("hosts").stdout+r.run("gateways").stdout, " yes ") == len(r.hosts)+len(r.gateways)
+			return strings.Count(r.run("get", "hosts").stdout+r.run("get", "gateways").stdout, " yes ") == len(r.hosts)+len(r.gateways)
 		})
 	}
 
@@ -124,14 +124,14 @@ func TestUpgrade_LoadsDataOfEarlierReleases(t *testing.T) {
 				_, body, _, _ := w.tryGet("web", "/password")
 				return body == backupSecret
 			})
-			w.must("audit", "verify")
+			w.must("cluster", "audit", "verify")
 			w.must("rollback", "web")
 			w.must("job", "run", "report", "--wait")
 			w.checkNothingSetAside()
 		})
 		t.Run(filepath.Base(archive)+"/backup", func(t *testing.T) {
 			from, w := extract(t).data, newFixture(t)
-			w.must("restore", filepath.Join(from, "backup"), "--passphrase-file", filepath.Join(from, "passphrase"))
+			w.must("cluster", "restore", filepath.Join(from, "backup"), "--passphrase-file", filepath.Join(from, "passphrase"))
 			w.startControl()
 			w.must("queue", "requeue", "mail") // the restore suspended its task, and lastError says so
 			w.checkRecordedAnswers(from, "lastError")
@@ -153,20 +153,27 @@ func recordRelease(w *fixture, archive string) {
 	source, passphrase := w.t.TempDir(), write(filepath.Join(w.data, "passphrase"), backupSecret)
 	write(filepath.Join(source, "index.html"), "hello")
 	contract := write(filepath.Join(w.t.TempDir(), "contract.yaml"), "latency: {ratio: 5, floor: 0.1}\n")
+	queue := write(filepath.Join(w.t.TempDir(), "queue.yaml"), "{apiVersion: fairlead.dev/v1, kind: Queue, metadata: {name: applied}, spec: {maxTasks: 10}}\n")
 	up := w.up()
 	for _, line := range []string{
 		"secret set password --from-file " + passphrase,
 		"deploy web --source " + source + " --secret ./password=password --label team=a -- python3 -m http.server $(PORT)",
 		"deploy web --env RELEASE=2 --concurrency 7",
-		"contract set web -f " + contract,
-		"policy set web --max-unavailable 50%",
-		"source static set payments --endpoint " + recordedEndpoint + ",a",
+		"set web health=@" + contract,
+		"set web disruptionBudget.maxUnavailablePercent=50",
+		`set payments endpoints={"address":"` + recordedEndpoint + `","zone":"a"}`,
 		"expose payments --host-name pay.example.com",
 		"job deploy report --tasks 2 --wait -- true",
-		"queue create mail --max-attempts 3",
+		"set queue/mail maxAttempts=3",
 		`queue publish mail --data {"to":"a@example.com"}`,
-		"user add ann --role operator --quiet",
-		"audit verify", // seals a segment
+		"auth add-user ann --role operator --quiet",
+		"set service/planned policy.owner=shop",
+		"set binding/batch awsRole=arn:aws:iam::123456789012:role/batch caller=batch",
+		"set receiver/main owners=shop alertmanager.urls=http://" + recordedEndpoint,
+		"set drill-schedule interval=12h",
+		"set default-access mode=report",
+		"apply --set recorded -f " + queue,
+		"cluster audit verify", // seals a segment
 	} {
 		w.must(strings.Fields(line)...)
 	}
@@ -176,8 +183,8 @@ func recordRelease(w *fixture, archive string) {
 	})
 	answers := map[string]json.RawMessage{}
 	for _, query := range []string{
-		"get web", "contract get web", "policy get web", "secret describe password", "source static list", "expose",
-		"queue tasks mail", "user list",
+		"get web", "get web --settings", "status secret/password", "get payments", "get planned", "queue tasks mail", "get users",
+		"get queue/applied", "get bindings", "get receivers", "get drill-schedule", "get default-access",
 	} {
 		answers[query] = json.RawMessage(w.must(strings.Fields(query + " -o json")...).stdout)
 	}
@@ -186,14 +193,15 @@ func recordRelease(w *fixture, archive string) {
 		w.t.Fatal(err)
 	}
 	write(filepath.Join(w.data, "answers.json"), string(text))
-	w.must("backup", filepath.Join(w.data, "backup"), "--passphrase-file", passphrase)
+	w.must("cluster", "backup", filepath.Join(w.data, "backup"), "--passphrase-file", passphrase)
 	for _, p := range []*process{agent, up} {
 		p.signal(syscall.SIGTERM)
 		if err := p.wait(); err != nil {
 			w.t.Fatal(err)
 		}
 	}
-	runTar(w.t, "-czf", archive, "--sparse", "-C", w.data, ".")
+	// The gateway's reserve of disk space is not data, and does not compress.
+	runTar(w.t, "-czf", archive, "--sparse", "--exclude=routes-reserve", "-C", w.data, ".")
 }
 
 func runTar(t *testing.T, args ...string) {
@@ -226,8 +234,8 @@ func (w *fixture) checkRecordedAnswers(dir string, ignored ...string) {
 	}
 }
 
-// volatileFields depend on the gateway's port or on the current time.
-var volatileFields = []string{"url", "active", "tokens"}
+// volatileFields depend on the gateway's port, the current time, or what the process has observed.
+var volatileFields = []string{"url", "active", "tokens", "activeTokens", "accessUntil", "defaultAccessStatus", "alertReceiverStatus"}
 
 // checkContains compares JSON values, but allows got to have additional fields.
 func checkContains(t *testing.T, path string, got, want any, ignored []string) {

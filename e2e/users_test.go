@@ -23,7 +23,7 @@ func TestUsers_TokensOnTwoReplicas(t *testing.T) {
 	c.startCommand(exec.Command(fairlead, append([]string{"control", "--data", standbyData, "--api", standbyAPI, "--ops", porttest.Free(t)}, args...)...)).
 		waitFor("this replica is a standby")
 	addUser := func(name string, flags ...string) string {
-		return strings.TrimSpace(c.must(append([]string{"user", "add", name, "--quiet"}, flags...)...).stdout)
+		return strings.TrimSpace(c.must(append([]string{"auth", "add-user", name, "--quiet"}, flags...)...).stdout)
 	}
 	withToken := func(c *cluster, api, token string) workstation {
 		return newWorkstation(c.fixture, "FAIRLEAD_API=https://"+api, "FAIRLEAD_TOKEN="+token)
@@ -34,15 +34,15 @@ func TestUsers_TokensOnTwoReplicas(t *testing.T) {
 	ci.expect(0, "", c.deployArgs("pay-api")...)
 	ci.expect(0, "pay-api-00001", "status", "pay-api") // forwarded to the leader
 	ci.expect(2, "services.read", "status", "other")
-	ci.expect(2, "users.manage", "user", "list")
+	ci.expect(2, "users.manage", "get", "users")
 
 	for name, tc := range map[string]struct {
 		command func(id string) []string
 		message string
 	}{
-		"revoked": {func(id string) []string { return []string{"user", "token", "revoke", "revoked", id} }, "was revoked"},
-		"removed": {func(string) []string { return []string{"user", "remove", "removed", "--data", standbyData} }, "was removed"},
-		"changed": {func(string) []string { return []string{"user", "update", "changed", "--role", "viewer"} }, "have changed"},
+		"revoked": {func(id string) []string { return []string{"auth", "token", "revoke", "revoked", id} }, "was revoked"},
+		"removed": {func(string) []string { return []string{"delete", "user/removed", "--data", standbyData} }, "was removed"},
+		"changed": {func(string) []string { return []string{"set", "user/changed", "grants={role: viewer}"} }, "have changed"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			token := addUser(name, "--role", "operator")
@@ -63,18 +63,18 @@ func TestUsers_TokensOnTwoReplicas(t *testing.T) {
 		c := c.withT(t)
 		watch := withToken(c, standbyAPI, addUser("watcher", "--role", "deployer")).start("", "deploy", "stuck", "--", "sleep", "600")
 		watch.waitFor("instances")
-		c.must("user", "remove", "watcher")
+		c.must("delete", "user/watcher")
 		expectExit(watch, 2, "was removed")
 	})
 
 	t.Run("CA rotation", func(t *testing.T) {
 		c := c.withT(t)
 		laptop := newWorkstation(c.fixture)
-		expectExit(laptop.start(addUser("ann", "--role", "viewer"), "login", standbyAPI, "--token-stdin"), 0, "Logged in")
-		c.must("ca", "rotate")
+		expectExit(laptop.start(addUser("ann", "--role", "viewer"), "auth", "login", standbyAPI, "--token-stdin"), 0, "Logged in")
+		c.must("cluster", "ca", "rotate")
 		eventually(t, "the old root is retired", func() bool {
-			laptop.expect(0, "ann", "whoami")
-			return c.run("ca", "retire").code == 0
+			laptop.expect(0, "ann", "auth", "whoami")
+			return c.run("cluster", "ca", "retire").code == 0
 		})
 		laptop.expect(0, "pay-api", "get")
 		withToken(c, c.api, ciToken).expect(0, "pay-api", "get")

@@ -77,7 +77,7 @@ func TestHealth_EjectsErrorRateOutlier(t *testing.T) {
 			t.Errorf("explain output lacks %q:\n%s", want, explanation)
 		}
 	}
-	history := w.must("health", "history", "hello", "--instance", failing.ID).stdout
+	history := w.must("discovery", "history", "hello", "--instance", failing.ID).stdout
 	degraded, out := strings.Index(history, "elevated-errors"), strings.Index(history, "failing-requests")
 	if degraded < 0 || out < degraded {
 		t.Errorf("the instance was not degraded before it was ejected:\n%s", history)

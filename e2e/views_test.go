@@ -91,7 +91,7 @@ func (w *fixture) currentViews() (n int) {
 			ViewsConnected     bool
 		}
 	}
-	out := w.must("gateways", "-o", "json").stdout
+	out := w.must("get", "gateways", "-o", "json").stdout
 	if err := json.Unmarshal([]byte(out), &all); err != nil {
 		w.t.Fatalf("cannot read gateways: %v\n%s", err, out)
 	}
@@ -169,7 +169,7 @@ func TestHealth_SlowStartAndFractionGuard(t *testing.T) {
 	if err := os.WriteFile(contract, []byte("recoveryPeriod: 10\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	w.must("contract", "set", "hello", "-f", contract)
+	w.must("set", "hello", "health=@"+contract)
 	all := w.status("hello").Instances
 	signal := func(s syscall.Signal, some ...instance) {
 		t.Helper()

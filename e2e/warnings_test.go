@@ -42,7 +42,7 @@ func TestLogging_RoutineOperationsDoNotWarn(t *testing.T) {
 	}
 	f.control = f.startControl()
 	eventually(t, "the host, gateway and client reconnect", func() bool {
-		return strings.Contains(f.run("hosts").stdout, " yes ") && strings.Contains(f.run("gateways").stdout, " yes ") && strings.Contains(f.run("clients", "list", "hello").stdout, "caller/batch")
+		return strings.Contains(f.run("get", "hosts").stdout, " yes ") && strings.Contains(f.run("get", "gateways").stdout, " yes ") && strings.Contains(f.run("discovery", "clients", "hello").stdout, "caller/batch")
 	})
 
 	f.must("deploy", "hello", "--env", "A=c")

@@ -155,15 +155,15 @@ func TestWorkloadIdentity_Kubernetes(t *testing.T) {
 		pods = append(pods, k.AddPod(kubetest.PodSpec{Name: name, App: "payments", ServiceAccount: "payments"}))
 	}
 	controlToken := c.file("control.token", k.Token("default", "control-1"))
-	c.must("source", "add", "kubernetes", "prod", "--kubeconfig-path", k.KubeconfigForTokenFile(controlToken))
+	c.must("set", "source/prod", "kubernetes.kubeconfigPath="+k.KubeconfigForTokenFile(controlToken))
 	a := c.podConfig(pods[0])
 
 	t.Log("refusals")
 	c.wantRefused("an unbound account", a, attestation.ReasonNotBound)
-	bindPayments := []string{"identity", "bind", "payments", "--kubernetes", "prod", "--service-account", "default/payments", "--service", "payments"}
+	bindPayments := []string{"set", "binding/payments", "kubernetes={source: prod, namespace: default, serviceAccount: payments}", "service=payments"}
 	c.must(bindPayments...)
 	c.wantRefused("a missing permission", a, string(remote.PermissionDenied))
-	if out := c.must("identity", "bindings").stdout; !strings.Contains(out, "tokenreviews") {
+	if out := c.must("get", "bindings").stdout; !strings.Contains(out, "tokenreviews") {
 		t.Errorf("the bindings do not show the missing permission:\n%s", out)
 	}
 	k.Apply(fmt.Sprintf(tokenReviewRBAC, "create"))
@@ -175,7 +175,7 @@ func TestWorkloadIdentity_Kubernetes(t *testing.T) {
 	sidecar := c.start(withAttest(a, "identity", "attest", dir, "--watch", "--self-listen", self)...)
 	sidecar.waitFor("certificate issued")
 	c.awaitRules(map[string]string{"a": "normal", "b": "normal", "c": "normal"})
-	c.must("contract", "set", "payments", "-f", c.file("contract.yaml", "dependencies:\n- name: database\n"))
+	c.must("set", "payments", "health=@"+c.file("contract.yaml", "dependencies:\n- name: database\n"))
 	if code := putSelfReport(t, self, `{"instance": "b", "ready": false}`); code != http.StatusForbidden {
 		t.Errorf("a report about a sibling returned %d", code)
 	}
@@ -208,7 +208,7 @@ func TestWorkloadIdentity_Kubernetes(t *testing.T) {
 	member := k.AddPod(kubetest.PodSpec{Name: "member-1", ServiceAccount: "member", NoServer: true})
 	m := c.podConfig(member)
 	bindMember := func(role string) {
-		c.must("identity", "bind", "members", "--kubernetes", "prod", "--service-account", "default/member", "--role", role)
+		c.must("set", "binding/members", "kubernetes={source: prod, namespace: default, serviceAccount: member}", "role="+role)
 	}
 	awaitReady := func(ops string, want bool) {
 		eventually(t, fmt.Sprint("the member's readiness is ", want), func() bool {
@@ -226,7 +226,7 @@ func TestWorkloadIdentity_Kubernetes(t *testing.T) {
 		p.waitFor("joined the cluster")
 		awaitReady(ops, true)
 		if role[0] != "gateway" { // a gateway stays ready, because it serves from its cache
-			c.must("identity", "unbind", "members")
+			c.must("delete", "binding/members")
 			awaitReady(ops, false)
 			bindMember(role[0])
 			awaitReady(ops, true)
@@ -242,10 +242,10 @@ func TestWorkloadIdentity_Kubernetes(t *testing.T) {
 
 	t.Log("Envoy connects to a relay with the pod's identity")
 	xds, admin := porttest.Free(t), porttest.Free(t)
-	c.must("identity", "bind", "relays", "--kubernetes", "prod", "--service-account", "default/relay", "--role", "relay")
+	c.must("set", "binding/relays", "kubernetes={source: prod, namespace: default, serviceAccount: relay}", "role=relay")
 	relay := c.podConfig(k.AddPod(kubetest.PodSpec{Name: "relay-1", ServiceAccount: "relay", NoServer: true}))
 	c.start(withAttest(relay, "relay", "--listen", porttest.Free(t), "--xds", xds, "--ops", porttest.Free(t))...).waitFor("added the advertised host to the certificate")
-	config := c.must("bootstrap", "envoy", "--xds", xds, "--identity", dir, "--service", "payments", "--listen", porttest.Free(t), "--admin", admin).stdout
+	config := c.must("discovery", "bootstrap", "envoy", "--xds", xds, "--identity", dir, "--service", "payments", "--listen", porttest.Free(t), "--admin", admin).stdout
 	c.startCommand(exec.Command("envoy", "-c", c.file("envoy.yaml", config), "--concurrency", "1", "--disable-hot-restart"))
 	awaitEnvoy := func(state string) {
 		eventually(t, "Envoy's connected_state is "+state, func() bool {
@@ -268,7 +268,7 @@ func TestWorkloadIdentity_Kubernetes(t *testing.T) {
 	k.AddServiceAccount("default", "payments")
 	c.wantRefused("an outdated token", old, attestation.ReasonProofRejected)
 	c.podConfig(pods[0])
-	c.must("identity", "unbind", "payments")
+	c.must("delete", "binding/payments")
 	sidecar.waitFor("has no binding")
 	awaitEnvoy("0")
 	c.must(bindPayments...)
@@ -278,20 +278,20 @@ func TestWorkloadIdentity_Kubernetes(t *testing.T) {
 
 	t.Log("the preStop hook")
 	b := c.podConfig(pods[1])
-	if r := c.must(withAttest(b, "prestop", "--timeout", "3m")...); r.stderr != "" {
+	if r := c.must(withAttest(b, "discovery", "prestop", "--timeout", "3m")...); r.stderr != "" {
 		t.Error(r.stderr)
 	}
 	c.awaitRules(map[string]string{"a": "dependency-degraded", "b": "terminating", "c": "normal"})
 	pods[1].FinishDeletion()
 	c.wantRefused("a deleted pod", b, attestation.ReasonProofRejected)
 	k.StopAPIServer()
-	if r := c.must(withAttest(a, "prestop", "--identity", dir, "--timeout", "3m")...); r.stderr != "" {
+	if r := c.must(withAttest(a, "discovery", "prestop", "--identity", dir, "--timeout", "3m")...); r.stderr != "" {
 		t.Error(r.stderr)
 	}
 	c.awaitRules(map[string]string{"a": "terminating", "c": "normal"})
 	c.leader.kill()
 	c.standby.kill()
-	if r := c.must(withAttest(a, "prestop", "--timeout", "1s")...); !strings.Contains(r.stderr, "not confirmed") {
+	if r := c.must(withAttest(a, "discovery", "prestop", "--timeout", "1s")...); !strings.Contains(r.stderr, "not confirmed") {
 		t.Errorf("prestop during an outage printed %q", r.all())
 	}
 }
@@ -304,7 +304,7 @@ func TestWorkloadIdentity_AWS(t *testing.T) {
 	m.Setenv(t)
 	c := newAttestCluster(t)
 	tasks := ecstest.NewCluster(t, m, "prod").RunTasks(t, "payments", 8080, 2)
-	c.must("source", "add", "ecs", "prod", "--cluster", "prod")
+	c.must("set", "source/prod", "ecs.cluster=prod")
 	const anyone = `{"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": "sts:AssumeRole", "Principal": {"AWS": "*"}}]}`
 	const all = `{"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": "*", "Resource": "*"}]}`
 	roles := map[string]string{}
@@ -320,13 +320,13 @@ func TestWorkloadIdentity_AWS(t *testing.T) {
 	}
 	cfg := c.config("aws", "")
 	c.wantRefused("a cluster without IAM bindings", cfg, attestation.ReasonNotBound)
-	c.must("identity", "bind", "probers", "--aws-role", roles["prober"], "--role", "prober")
+	c.must("set", "binding/probers", "awsRole="+roles["prober"], "role=prober")
 	c.wantRefused("an IAM user", cfg, attestation.ReasonProofRejected)
 	assume("payments", tasks[0].ID)
 	c.wantRefused("an unbound role", cfg, attestation.ReasonNotBound)
-	c.must("identity", "bind", "payments", "--aws-role", roles["payments"], "--service", "payments")
+	c.must("set", "binding/payments", "awsRole="+roles["payments"], "service=payments")
 	c.awaitRules(map[string]string{tasks[0].ID: "normal", tasks[1].ID: "normal"})
-	c.must(withAttest(cfg, "prestop", "--timeout", "3m")...)
+	c.must(withAttest(cfg, "discovery", "prestop", "--timeout", "3m")...)
 	c.awaitRules(map[string]string{tasks[0].ID: "terminating", tasks[1].ID: "normal"})
 
 	m.EnforceIAM(t)

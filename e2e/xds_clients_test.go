@@ -66,7 +66,7 @@ func (c *xdsCluster) writeTemp(name, content string) string {
 
 func (c *xdsCluster) setPolicy(service, policy string) {
 	c.t.Helper()
-	c.must("policy", "set", service, "-f", c.writeTemp("policy.yaml", policy))
+	c.must("set", service, "policy=@"+c.writeTemp("policy.yaml", policy))
 }
 
 // startAgent starts or restarts the agent a1, and makes later clients use it. It shares the cluster's
@@ -95,14 +95,14 @@ type xdsClient struct {
 	config string // path of the bootstrap file
 }
 
-// startClient starts a client of c.xds, with extra flags for `fairlead bootstrap`. Flags of the form
+// startClient starts a client of c.xds, with extra flags for `fairlead discovery bootstrap`. Flags of the form
 // --service=NAME apply only to Envoy.
 func (c *xdsCluster) startClient(kind clientKind, flags ...string) *xdsClient {
 	c.t.Helper()
 	address := porttest.Free(c.t)
-	args := append([]string{"bootstrap", "envoy", "--xds", c.xds, "--protocol", kind.envoyProtocol, "--listen", address, "--service", kind.service}, flags...)
+	args := append([]string{"discovery", "bootstrap", "envoy", "--xds", c.xds, "--protocol", kind.envoyProtocol, "--listen", address, "--service", kind.service}, flags...)
 	if kind.envoyProtocol == "" {
-		args = append([]string{"bootstrap", "grpc", "--xds", c.xds}, flags...)
+		args = append([]string{"discovery", "bootstrap", "grpc", "--xds", c.xds}, flags...)
 		args = slices.DeleteFunc(args, func(arg string) bool { return strings.HasPrefix(arg, "--service=") })
 	}
 	return c.runClient(kind, address, c.writeTemp("bootstrap.yaml", c.must(args...).stdout))

@@ -47,7 +47,7 @@ func query[M any, P interface {
 // xdsSubscribers returns a service's xDS clients that are in the given state.
 func (w *fixture) xdsSubscribers(service string, state pb.SyncState) []*pb.SubscriberStatus {
 	w.t.Helper()
-	return slices.DeleteFunc(query[pb.ListSubscribersResponse](w, "clients", "list", service).GetSubscribers(), func(s *pb.SubscriberStatus) bool {
+	return slices.DeleteFunc(query[pb.ListSubscribersResponse](w, "discovery", "clients", service).GetSubscribers(), func(s *pb.SubscriberStatus) bool {
 		return !strings.HasSuffix(s.GetLibrary(), "(xDS)") || s.GetState() != state
 	})
 }

@@ -279,7 +279,7 @@ func TestXDS_EnvoyListensOnceItsPortIsFree(t *testing.T) {
 	}
 	waitNACKs := func(n int) {
 		eventually(t, fmt.Sprintf("%d clients report a NACK", n), func() bool {
-			all := query[pb.ListSubscribersResponse](c.fixture, "clients", "list", "web").GetSubscribers()
+			all := query[pb.ListSubscribersResponse](c.fixture, "discovery", "clients", "web").GetSubscribers()
 			return len(slices.DeleteFunc(all, func(s *pb.SubscriberStatus) bool { return s.GetNackReason() == "" })) == n
 		})
 	}
@@ -339,7 +339,7 @@ func TestXDS_EnvoyOutcomesEjectInstance(t *testing.T) {
 	c := newXDSCluster(t)
 	c.must("deploy", "web", "--instances", "3", "--", testapp)
 	c.setPolicy("web", "ramp: {seconds: 0}")
-	c.must("contract", "set", "web", "-f", c.writeTemp("contract.yaml", "recoveryPeriod: 600")) // outlasts the test
+	c.must("set", "web", "health=@"+c.writeTemp("contract.yaml", "recoveryPeriod: 600")) // outlasts the test
 	envoys := []clientKind{envoyDelta, envoySotW}
 	anonymous := c.startClients(envoys)
 	failing := c.signalInstance("web", syscall.SIGUSR1)
@@ -547,16 +547,16 @@ func TestXDS_RelayRequiresCertificate(t *testing.T) {
 	finish()
 
 	// A client that trusts the relay but has no certificate gets nothing, and neither does one without TLS.
-	lines := slices.Collect(strings.Lines(c.must("bootstrap", "grpc", "--xds", c.xds, "--identity", identity).stdout))
+	lines := slices.Collect(strings.Lines(c.must("discovery", "bootstrap", "grpc", "--xds", c.xds, "--identity", identity).stdout))
 	lines = slices.DeleteFunc(lines, func(l string) bool {
 		return strings.Contains(l, `"certificate_file"`) || strings.Contains(l, `"private_key_file"`)
 	})
 	noCertificate := strings.Replace(strings.Join(lines, ""), `.pem",`, `.pem"`, 1)
-	for _, config := range []string{noCertificate, c.must("bootstrap", "grpc", "--xds", c.xds).stdout} {
+	for _, config := range []string{noCertificate, c.must("discovery", "bootstrap", "grpc", "--xds", c.xds).stdout} {
 		c.runClient(grpcGo, porttest.Free(t), c.writeTemp("xds.json", config)).waitError(t, "rpc", 0, codes.Unavailable)
 	}
 	address, admin := porttest.Free(t), porttest.Free(t)
-	config := c.must("bootstrap", "envoy", "--xds", c.xds, "--identity", identity, "--listen", address, "--service", "web", "--admin", admin).stdout
+	config := c.must("discovery", "bootstrap", "envoy", "--xds", c.xds, "--identity", identity, "--listen", address, "--service", "web", "--admin", admin).stdout
 	config = regexp.MustCompile(`(?s) *tls_certificates:.*key.pem"}\n`).ReplaceAllString(config, "")
 	c.runClient(envoyDelta, address, c.writeTemp("envoy.yaml", config))
 	eventually(t, "the relay refuses Envoy", func() bool {
@@ -582,7 +582,7 @@ func TestXDS_OtherGRPCClients(t *testing.T) {
 	t.Parallel()
 	c := newXDSCluster(t)
 	c.must("deploy", "rpc", "--instances", "2", "--protocol", "grpc", "--", xdsProgram(t, "server"))
-	config := c.writeTemp("xds.json", c.must("bootstrap", "grpc", "--xds", c.xds).stdout)
+	config := c.writeTemp("xds.json", c.must("discovery", "bootstrap", "grpc", "--xds", c.xds).stdout)
 	for _, test := range []struct{ command, want string }{
 		{"grpcurl -plaintext xds:///rpc list", "grpc.testing.TestService"},
 		{"grpc-node testdata/xds/client.js xds:///rpc", rev1("rpc")},

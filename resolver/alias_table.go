@@ -35,12 +35,16 @@ type aliasEntry struct {
 	threshold uint32
 }
 
-// newAliasTable builds a weighted sampler over each endpoints[i] for which weight(i) is positive.
-func newAliasTable(endpoints []*lbEndpoint, weight func(i int) float64) aliasTable {
-	entries, weights := make([]aliasEntry, 0, len(endpoints)), make([]float64, 0, len(endpoints))
+// newAliasTable builds a weighted sampler over the included endpoints whose share is positive.
+func newAliasTable(endpoints []*lbEndpoint, shares []float64, include func(i int) bool) aliasTable {
+	var entries []aliasEntry
+	var weights []float64
 	uniform := true // every endpoint may take a request from any other
 	for i, m := range endpoints {
-		if w := weight(i); w > 0 {
+		if w := shares[i]; w > 0 && include(i) {
+			if entries == nil { // the table for other zones is usually empty
+				entries, weights = make([]aliasEntry, 0, len(endpoints)-i), make([]float64, 0, len(endpoints)-i)
+			}
 			entries = append(entries, aliasEntry{endpoint: m, stats: m.endpointStats, weight: int32(m.effectiveWeight), threshold: ^uint32(0)})
 			weights = append(weights, w)
 			uniform = uniform && m.Revision == entries[0].endpoint.Revision && m.isSubstitute()

@@ -49,16 +49,17 @@ type Ejection struct {
 }
 
 func (e *Ejection) setDefaults() {
-	e.ConsecutiveFailures = cmp.Or(e.ConsecutiveFailures, 5)
-	e.FailureRate = cmp.Or(e.FailureRate, 0.5)
-	e.MinRequests = cmp.Or(e.MinRequests, 20)
-	e.BaseDuration = cmp.Or(e.BaseDuration, 5*time.Second)
-	e.MaxDuration = max(cmp.Or(e.MaxDuration, 5*time.Minute), e.BaseDuration)
-	e.MaxFraction = cmp.Or(e.MaxFraction, 0.5)
+	e.ConsecutiveFailures = cmp.Or(e.ConsecutiveFailures, outlier.EjectConsecutiveFailures)
+	e.FailureRate = cmp.Or(e.FailureRate, outlier.EjectFailureRate)
+	e.MinRequests = cmp.Or(e.MinRequests, outlier.EjectMinRequests)
+	e.BaseDuration = cmp.Or(e.BaseDuration, outlier.BaseEjectionTime)
+	e.MaxDuration = max(cmp.Or(e.MaxDuration, outlier.MaxEjectionTime), e.BaseDuration)
+	e.MaxFraction = cmp.Or(e.MaxFraction, outlier.EjectMaxFraction)
 }
 
 func (e *Ejection) validate() error {
-	if e.ConsecutiveFailures < 0 || e.FailureRate < 0 || e.FailureRate > 1 || e.MinRequests < 0 || e.BaseDuration < 0 || e.MaxDuration < 0 || e.MaxFraction < 0 || e.MaxFraction > 1 {
+	if e.ConsecutiveFailures < 0 || e.FailureRate < 0 || e.FailureRate > 1 || e.MinRequests < 0 ||
+		e.BaseDuration < 0 || e.MaxDuration < 0 || e.MaxFraction < 0 || e.MaxFraction > 1 {
 		return fmt.Errorf("%w: Ejection fields must not be negative, and FailureRate and MaxFraction must not exceed 1", ErrConfig)
 	}
 	return nil
@@ -125,7 +126,7 @@ func (sb *serviceBalancer) maybeEject(stats *endpointStats, reason EjectionReaso
 // ejectIfStillHungLocked ejects an endpoint with an overdue request, if it has had no success since an
 // ejection. It would otherwise get its full share until the first request timed out.
 func (sb *serviceBalancer) ejectIfStillHungLocked(stats *endpointStats, uptime time.Duration) bool {
-	onTrial := stats.ejectionCount > 0 && int(stats.failureStreak.Load()) >= max(1, sb.ejection.ConsecutiveFailures-1)
+	onTrial := stats.ejections.Count > 0 && int(stats.failureStreak.Load()) >= max(1, sb.ejection.ConsecutiveFailures-1)
 	if !onTrial || stats.isActivator() || stats.history.Penalized() || sb.view == nil || sb.view.Slow.Disabled || splitsTraffic(sb.view) {
 		return false
 	}
@@ -173,14 +174,11 @@ func (sb *serviceBalancer) tryEjectLocked(stats *endpointStats, reason EjectionR
 	if stats.isGateway() && reason == EjectedRefused {
 		atLimit = totals.active == 0
 	}
-	if atLimit || mustBeOutlier && !stats.recentCounts().WorseThan(others, int(stats.failureStreak.Load()), stats.ejectionCount) {
+	if atLimit || mustBeOutlier && !stats.recentCounts().WorseThan(others, int(stats.failureStreak.Load()), stats.ejections.Count) {
 		return false
 	}
-	if uptime-stats.restoredAt > sb.ejectionDuration(stats.ejectionCount) {
-		stats.ejectionCount = 0
-	}
-	stats.ejectReason, stats.ejectedUntil = reason, uptime+sb.ejectionDuration(stats.ejectionCount)
-	stats.ejectionCount++
+	stats.ejectReason = reason
+	stats.ejections.Begin(uptime, sb.ejection.BaseDuration, sb.ejection.MaxDuration)
 	stats.ejected.Store(true)
 	sb.emit(Event{Kind: EndpointEjected, Service: sb.service, Instance: stats.id, Reason: string(reason)})
 	totals.active, totals.ejected, totals.results = totals.active-1, totals.ejected+1, others
@@ -188,18 +186,13 @@ func (sb *serviceBalancer) tryEjectLocked(stats *endpointStats, reason EjectionR
 	return true
 }
 
-// ejectionDuration returns how long to avoid a failing endpoint. Each prior ejection doubles it.
-func (sb *serviceBalancer) ejectionDuration(priorEjections int) time.Duration {
-	return outlier.EjectionTime(priorEjections, sb.ejection.BaseDuration, sb.ejection.MaxDuration)
-}
-
 // restoreExpiredLocked resumes using the endpoints whose ejection period has ended, and reports
 // whether there were any.
 func (sb *serviceBalancer) restoreExpiredLocked(uptime time.Duration) (changed bool) {
 	for _, m := range sb.endpoints {
-		if m.ejected.Load() && uptime >= m.ejectedUntil {
+		if m.ejected.Load() && uptime >= m.ejections.Until {
 			m.failureStreak.Store(int32(sb.ejection.ConsecutiveFailures) - 1) // one more failure ejects it again
-			m.recent, m.restoredAt = outlier.Counts{}, uptime
+			m.recent, m.ejections.RestoredAt = outlier.Counts{}, uptime
 			m.ejected.Store(false)
 			sb.emit(Event{Kind: EndpointReturned, Service: sb.service, Instance: m.ID})
 			changed = true
@@ -217,7 +210,8 @@ func (sb *serviceBalancer) ejectByRateLocked(uptime time.Duration) (changed bool
 	s := sb.summarizeLocked(false)
 	for _, m := range sb.endpoints {
 		r := m.recent
-		if !m.isGateway() && r.Total() >= float64(sb.ejection.MinRequests) && r.FailureRate() >= sb.ejection.FailureRate && sb.tryEjectLocked(m.endpointStats, EjectedRate, uptime, &s) {
+		if !m.isGateway() && r.Total() >= float64(sb.ejection.MinRequests) && r.FailureRate() >= sb.ejection.FailureRate &&
+			sb.tryEjectLocked(m.endpointStats, EjectedRate, uptime, &s) {
 			changed = true
 		}
 	}
@@ -240,7 +234,7 @@ func (sb *serviceBalancer) ejectedEndpoints() []EjectedEndpoint {
 	var out []EjectedEndpoint
 	for _, m := range sb.endpoints {
 		if m.ejected.Load() {
-			out = append(out, EjectedEndpoint{m.ID, m.Address, m.ejectReason, max(0, m.ejectedUntil-now)})
+			out = append(out, EjectedEndpoint{m.ID, m.Address, m.ejectReason, max(0, m.ejections.Until-now)})
 		}
 	}
 	slices.SortFunc(out, func(a, b EjectedEndpoint) int { return cmp.Compare(a.ID, b.ID) })

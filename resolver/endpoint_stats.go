@@ -2,7 +2,6 @@ package resolver
 
 import (
 	"sync/atomic"
-	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/outlier"
@@ -29,11 +28,9 @@ type endpointStats struct {
 
 	// Guarded by the serviceBalancer's lock.
 
-	recent        outlier.Counts // successes and failures; older ones count for less
-	ejectedUntil  time.Duration  // measured from Open
-	ejectionCount int            // consecutive ejections; each doubles the duration
-	restoredAt    time.Duration  // resolver uptime at which the last ejection expired
-	ejectReason   EjectionReason
+	recent      outlier.Counts    // successes and failures; older ones count for less
+	ejections   outlier.Ejections // times are measured from Open
+	ejectReason EjectionReason
 
 	_ [40]byte
 }

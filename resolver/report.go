@@ -4,12 +4,17 @@ import (
 	"context"
 	"errors"
 	"io"
+	"slices"
 	"sync/atomic"
+	"time"
 
 	"google.golang.org/grpc"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 func init() {
@@ -92,4 +97,113 @@ type requestCounters struct{ good, failed, unroutable atomic.Uint64 }
 func (c *requestCounters) totals() (total, failed, unroutable uint64) {
 	failed, unroutable = c.failed.Load(), c.unroutable.Load()
 	return c.good.Load() + failed + unroutable, failed, unroutable
+}
+
+// sampleLoads returns the requests in flight to each revision of each service, for autoscaling.
+func (r *Resolver) sampleLoads() (loads []*pb.RevisionLoad) {
+	for _, sb := range *r.balancers.Load() {
+		loads = append(loads, sb.sampleLoads()...)
+	}
+	return loads
+}
+
+// sampleLoads returns the requests in flight by revision. A revision that has become idle is listed
+// once more, so that the control plane can tell an idle client from one that is cut off. The result
+// also names a penalized instance of each revision.
+func (sb *serviceBalancer) sampleLoads() (loads []*pb.RevisionLoad) {
+	sb.mu.Lock()
+	defer sb.mu.Unlock()
+	inFlight := map[string]int64{}
+	for _, revision := range sb.busyRevisions {
+		inFlight[revision] = 0
+	}
+	count := func(s *endpointStats, revision string) {
+		if n := s.inflight.Load(); n > 0 && revision != "" && !s.isActivator() {
+			inFlight[revision] += n
+		}
+	}
+	for _, m := range sb.endpoints {
+		count(m.endpointStats, m.Revision)
+	}
+	for _, m := range sb.removedStats { // such a request keeps a service from going to sleep
+		count(m.endpointStats, m.revision)
+	}
+	sb.busyRevisions = sb.busyRevisions[:0]
+	for revision, n := range inFlight {
+		loads = append(loads, &pb.RevisionLoad{Service: sb.service, Revision: revision, MilliConcurrency: uint32(1000 * min(n, outcome.MaxCount))})
+		if n > 0 {
+			sb.busyRevisions = append(sb.busyRevisions, revision)
+		}
+	}
+	for _, m := range sb.endpoints {
+		if m.id == "" || !m.history.Penalized() {
+			continue
+		}
+		i := slices.IndexFunc(loads, func(l *pb.RevisionLoad) bool { return l.GetRevision() == m.Revision })
+		if i < 0 {
+			i, loads = len(loads), append(loads, &pb.RevisionLoad{Service: sb.service, Revision: m.Revision})
+		}
+		loads[i].AvoidedInstance = m.id
+	}
+	return loads
+}
+
+const (
+	tickInterval = time.Second
+	// batchQueueSize limits unsent outcome batches. It is small because old outcomes have little value.
+	batchQueueSize       = 3
+	maxEndpointsPerBatch = 20_000
+)
+
+func (r *Resolver) sinceOpen() time.Duration { return time.Since(r.startedAt) }
+
+// requestRebuild asks runMaintenance to rebuild the load-balancing tables without the ejected endpoints.
+func (r *Resolver) requestRebuild() { notify.Signal(r.rebuild) }
+
+func (r *Resolver) applyView(v *view.Service) {
+	if p := (*r.balancers.Load())[v.Name]; p != nil {
+		p.setView(v)
+	}
+}
+
+// runMaintenance does the resolver's background work until ctx is done. Every second it queues
+// request outcomes for the control plane. After an ejection it rebuilds the load-balancing tables.
+func (r *Resolver) runMaintenance(ctx context.Context) {
+	tick := time.NewTicker(tickInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-r.rebuild:
+			for _, p := range *r.balancers.Load() {
+				p.rebuildIfDirty()
+			}
+		case <-tick.C:
+			r.enqueueOutcomes(r.tick(), r.sampleLoads())
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// tick updates every service's ejections and retry budget, and returns the last second's outcomes.
+func (r *Resolver) tick() (outcomes []*pb.InstanceOutcomes) {
+	now := r.sinceOpen()
+	for _, p := range *r.balancers.Load() {
+		outcomes = append(outcomes, p.tick(now)...)
+	}
+	return outcomes
+}
+
+// enqueueOutcomes queues per-endpoint request summaries for the control plane without blocking. Those
+// that do not fit in the queue are dropped and counted.
+func (r *Resolver) enqueueOutcomes(outcomes []*pb.InstanceOutcomes, loads []*pb.RevisionLoad) {
+	for ; len(outcomes)+len(loads) > 0; loads = nil {
+		batch := outcomes[:min(len(outcomes), maxEndpointsPerBatch)]
+		outcomes = outcomes[len(batch):]
+		select {
+		case r.outcomeBatches <- &pb.ReportOutcomesRequest{Rows: batch, Loads: loads, Zone: r.cfg.Zone, Revision: r.cfg.Revision}:
+		default:
+			r.countDropped(len(batch))
+		}
+	}
 }

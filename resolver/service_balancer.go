@@ -51,7 +51,10 @@ type removedEndpoint struct {
 // newServiceBalancer returns the balancer for one service. clock must return the time since Open.
 // requestRebuild is called after an endpoint is ejected. It must schedule rebuildIfDirty, which
 // recomputes the load-balancing table.
-func newServiceBalancer(service string, cfg *Config, requests *requestCounters, clock func() time.Duration, requestRebuild func(), emit func(Event)) *serviceBalancer {
+func newServiceBalancer(
+	service string, cfg *Config, requests *requestCounters, clock func() time.Duration,
+	requestRebuild func(), emit func(Event),
+) *serviceBalancer {
 	p := &serviceBalancer{
 		service: service, zone: cfg.Zone, requests: requests, clock: clock, ejection: cfg.Ejection, errs: newPickErrors(service),
 		budget: newRetryBucket(cfg.Retry), requestRebuild: requestRebuild, emit: emit, removedStats: map[string]removedEndpoint{},
@@ -60,7 +63,8 @@ func newServiceBalancer(service string, cfg *Config, requests *requestCounters, 
 	if addresses := cfg.Fallback[service]; len(addresses) > 0 {
 		for _, a := range addresses {
 			p.endpoints = append(p.endpoints, &lbEndpoint{
-				&view.Endpoint{Address: a, Weight: view.FullWeight, Verdict: view.Unknown, HealthUnknown: true}, &endpointStats{}, view.FullWeight, view.FullWeight,
+				&view.Endpoint{Address: a, Weight: view.FullWeight, Verdict: view.Unknown, HealthUnknown: true},
+				&endpointStats{}, view.FullWeight, view.FullWeight,
 			})
 		}
 		p.table.Store(newPickTable(nil, p.endpoints, ""))
@@ -216,7 +220,7 @@ func (sb *serviceBalancer) tick(uptime time.Duration) (outcomes []*pb.InstanceOu
 		flush(m.endpointStats)
 	}
 	for id, n := range sb.removedStats {
-		if !flush(n.endpointStats) && n.inflight.Load() == 0 && (!n.ejected.Load() || uptime >= n.ejectedUntil) {
+		if !flush(n.endpointStats) && n.inflight.Load() == 0 && (!n.ejected.Load() || uptime >= n.ejections.Until) {
 			delete(sb.removedStats, id)
 		}
 	}

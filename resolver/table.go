@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/model/balance"
+	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -37,24 +38,17 @@ func newPickTable(v *view.Service, endpoints []*lbEndpoint, zone string) *pickTa
 func newZonedTable(v *view.Service, endpoints []*lbEndpoint, zone string) *pickTable {
 	t := &pickTable{view: v, endpoints: endpoints, localChance: alwaysLocal}
 	t.revoked = v != nil && slices.Contains(v.Revoked, "service/"+v.Name)
-	z := weighZones(v, withoutEjected(endpoints))
-	own, here := z.findZone(zone)
-	if zone == "" || v != nil && v.AnyZone || !here || !z.zones[own].eligible {
-		t.local = newAliasTable(z.endpoints, z.endpointWeight)
-		return t
+	endpoints = withoutEjected(endpoints)
+	weights := make([]float64, len(endpoints))
+	for i, m := range endpoints {
+		weights[i] = float64(m.effectiveWeight)
 	}
-	t.local = newAliasTable(z.endpoints, func(i int) float64 {
-		if z.zoneIndex[i] != own {
-			return 0
-		}
-		return z.endpointWeight(i)
-	})
-	// Assume that callers are spread evenly over the zones. A zone with at least the mean weight serves
-	// all of its own callers. A smaller one serves a proportional part, and the rest goes to the other
-	// zones in proportion to their surplus. This equalizes load with minimal cross-zone traffic.
-	if share := z.total / float64(z.numEligible); z.zones[own].weight < share {
-		t.localChance = uint32(z.zones[own].weight / share * alwaysLocal)
-		t.spillover = newAliasTable(z.endpoints, func(i int) float64 { return z.endpointWeight(i) * z.zones[z.zoneIndex[i]].surplus(share) })
+	weights, local := balance.PreferZone(v, weights, func(i int) string { return endpoints[i].Zone }, zone)
+	isLocal := func(i int) bool { return !local || endpoints[i].Zone == zone }
+	t.local = newAliasTable(endpoints, weights, isLocal)
+	if local {
+		t.spillover = newAliasTable(endpoints, weights, func(i int) bool { return !isLocal(i) })
+		t.localChance = uint32(t.local.total / (t.local.total + t.spillover.total) * alwaysLocal)
 	}
 	return t
 }
@@ -71,84 +65,6 @@ func withoutEjected(endpoints []*lbEndpoint) []*lbEndpoint {
 		return endpoints
 	}
 	return out
-}
-
-// zoneWeights groups a service's endpoints by zone and sums their load-balancing weights.
-type zoneWeights struct {
-	endpoints   []*lbEndpoint
-	zoneIndex   []int // for each endpoint, an index into zones
-	zones       []zone
-	numEligible int     // number of zones that receive traffic
-	total       float64 // combined weight of those zones
-}
-
-type zone struct {
-	name     string
-	weight   float64 // sum of the effective weights of the zone's endpoints
-	eligible bool    // receives traffic: it has enough healthy endpoints, or no zone does
-}
-
-// weighZones sums the endpoints' weights by zone and decides which zones receive traffic.
-func weighZones(v *view.Service, endpoints []*lbEndpoint) *zoneWeights {
-	z := &zoneWeights{endpoints: endpoints, zoneIndex: make([]int, len(endpoints))}
-	at := 0
-	for i, m := range endpoints {
-		if m.effectiveWeight == 0 {
-			continue
-		}
-		if at == len(z.zones) || z.zones[at].name != m.Zone {
-			at = z.findOrAddZone(m.Zone)
-		}
-		z.zoneIndex[i] = at
-		z.zones[at].weight += float64(m.effectiveWeight)
-	}
-	for i := range z.zones {
-		if z.zones[i].eligible = !balance.AvoidZone(v, z.zones[i].name); z.zones[i].eligible {
-			z.numEligible++
-		}
-	}
-	for i := range z.zones {
-		if z.numEligible == 0 {
-			z.zones[i].eligible = true
-		}
-		if z.zones[i].eligible {
-			z.total += z.zones[i].weight
-		}
-	}
-	if z.numEligible == 0 {
-		z.numEligible = len(z.zones)
-	}
-	return z
-}
-
-func (z *zoneWeights) findZone(name string) (index int, found bool) {
-	index = slices.IndexFunc(z.zones, func(x zone) bool { return x.name == name }) // there are few zones
-	return index, index >= 0
-}
-
-// findOrAddZone returns the index of the named zone in z.zones, adding it if necessary.
-func (z *zoneWeights) findOrAddZone(name string) int {
-	if i, found := z.findZone(name); found {
-		return i
-	}
-	z.zones = append(z.zones, zone{name: name})
-	return len(z.zones) - 1
-}
-
-// endpointWeight returns the weight of z.endpoints[i], or 0 if its zone receives no traffic.
-func (z *zoneWeights) endpointWeight(i int) float64 {
-	if z.endpoints[i].effectiveWeight == 0 || !z.zones[z.zoneIndex[i]].eligible {
-		return 0
-	}
-	return float64(z.endpoints[i].effectiveWeight)
-}
-
-// surplus returns the fraction of the zone's weight that exceeds the mean weight per zone.
-func (z *zone) surplus(meanWeight float64) float64 {
-	if z.weight <= meanWeight {
-		return 0
-	}
-	return (z.weight - meanWeight) / z.weight
 }
 
 // pick chooses an endpoint by zone, weight and load, or returns nil if none can receive traffic.
@@ -207,3 +123,66 @@ func (t *pickTable) scan(f *pickFilter, replaced *lbEndpoint) *lbEndpoint {
 	}
 	return cmp.Or(found, ejected)
 }
+
+// splitWeight is the sum of the effective weights while traffic is split. It fits in an [aliasEntry].
+const splitWeight = 100 << 20
+
+// splitsTraffic reports whether v, which may be nil, divides requests among revisions by percentage.
+func splitsTraffic(v *view.Service) bool {
+	if v == nil {
+		return false
+	}
+	active := 0
+	for i := range v.Shares {
+		if v.Shares[i].Percent > 0 {
+			active++
+		}
+	}
+	return active > 1
+}
+
+// setEffectiveWeights applies v's split between revisions to endpoints, which must be those of v that are
+// in rotation.
+func setEffectiveWeights(v *view.Service, endpoints []*lbEndpoint) {
+	split, weights, total := splitsTraffic(v), balance.SplitWeights(v), 0.0
+	for _, w := range weights {
+		total += w
+	}
+	for i, w := range weights {
+		if !v.Endpoints[i].InRotation() {
+			continue
+		}
+		switch m := endpoints[0]; {
+		case w == 0:
+			m.effectiveWeight = 0
+		case split:
+			m.effectiveWeight = max(1, int64(w/total*splitWeight))
+		default:
+			m.effectiveWeight = m.weight
+		}
+		endpoints = endpoints[1:]
+	}
+}
+
+// addStandby adds the table of local instances to one whose requests go to gateways, which choose the
+// region. The instances take over while every gateway is ejected.
+func (t *pickTable) addStandby(zone string) {
+	var instances []*lbEndpoint
+	reachable := false
+	for _, m := range t.endpoints {
+		if m.isGateway() {
+			reachable = reachable || !m.ejected.Load()
+			continue
+		}
+		instance := *m // it shares the statistics, but has another effective weight
+		instances = append(instances, &instance)
+	}
+	setEffectiveWeights(t.view.Standby, instances)
+	t.standby = newPickTable(t.view.Standby, instances, zone)
+	if !reachable && slices.ContainsFunc(instances, func(m *lbEndpoint) bool { return m.effectiveWeight > 0 }) {
+		t.local, t.spillover, t.localChance = t.standby.local, t.standby.spillover, t.standby.localChance
+	}
+}
+
+// isGateway reports whether the endpoint is a gateway that chooses the region.
+func (s *endpointStats) isGateway() bool { return federation.IsGateway(s.id) }

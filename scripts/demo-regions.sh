@@ -50,21 +50,21 @@ done
 heading "Connect them"
 for pair in "eu us" "eu ap" "us ap"; do
   read -r first second <<<"$pair"
-  run "$first" peer token "$second" >"$data/token" 2> >(head -n1 >&2)
-  run "$second" peer add "$first" --token-file "$data/token" >/dev/null
+  run "$first" region peer token "$second" >"$data/token" 2> >(head -n1 >&2)
+  run "$second" region peer add "$first" --token-file "$data/token" >/dev/null
 done
 
 heading "Deploy a service in each, and let it fail over to the others"
 for pair in "eu us,ap" "us eu,ap" "ap us,eu"; do
   read -r region others <<<"$pair"
   run "$region" deploy hello --instances 2 --env "GREETING=$region" -- ./bin/hello >/dev/null
-  run "$region" export hello --to "$others" >/dev/null
-  run "$region" policy failover hello --regions "$others" >/dev/null
+  run "$region" set export/hello "to=$others" >/dev/null
+  run "$region" set hello "policy.failover.regions=$others" >/dev/null
 done
 for region in us ap; do
   until in_region eu resolve hello --region "$region" >/dev/null 2>&1; do sleep 0.2; done
 done
-run eu peer list
+run eu get peers
 
 heading "Send equal traffic to each region's gateway, and show which region serves it"
 regionload -host hello.localhost "${gateways[@]}" &
@@ -72,14 +72,14 @@ load=$!
 sleep 5
 
 heading "Evacuate eu"
-run eu failover start --region eu --reason demo
+run eu region failover start --region eu --reason demo
 sleep 5
 
 heading "Bring it back in steps"
-run eu failover restore --region eu --step-interval 4s --wait >/dev/null
+run eu region failover restore --region eu --step-interval 4s --wait >/dev/null
 sleep 2
-run eu failover status
-run eu failover confirm --region eu
+run eu region failover status
+run eu region failover confirm --region eu
 sleep 5
 
 kill "$load"

@@ -86,7 +86,7 @@ explain shop
 
 heading "The cluster runs until Ctrl-C. To use it from another terminal:"
 printf '  export PATH=%s/bin:$PATH FAIRLEAD_DATA=%s\n  curl http://hello.localhost:%s/\n' "$PWD" "$data" "${gateway##*:}"
-heading "Watch the live traffic in the console. This link works once; \`fairlead console\` makes another."
-fairlead console --print-url
+heading "Watch the live traffic in the console. This link works once; \`fairlead cluster console\` makes another."
+fairlead cluster console --print-url
 [ -z "${DEMO_EXIT:-}" ] || exit 0
 wait "$up"

@@ -39,7 +39,7 @@ jobs:
       - run: go build -o bin/ ./cmd/fairlead
       - name: Run the client
         run: |
-          bin/fairlead version
-          bin/fairlead context use local
+          bin/fairlead --version
+          bin/fairlead auth context use local
           (bin/fairlead up 2>&1 || true) | grep 'only on Linux'
-          (bin/fairlead get 2>&1 || true) | grep 'fairlead login'
+          (bin/fairlead get 2>&1 || true) | grep 'fairlead auth login'

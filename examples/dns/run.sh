@@ -22,7 +22,7 @@ until grep -q '^fairlead is up' "$log"; do
   sleep 0.1
 done
 
-run fairlead source static set db --endpoint 127.0.0.2:5432,a --endpoint 127.0.0.3:5432,b
+run fairlead set db 'endpoints=[{address: 127.0.0.2:5432, zone: a}, {address: 127.0.0.3:5432, zone: b}]'
 run fairlead deploy hello --instances 2 -- "$FAIRLEAD_DATA/hello"
 until [[ $(lookup db.fairlead.internal SRV) == *5432* ]]; do sleep 0.1; done
 

@@ -9,7 +9,7 @@ trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -r "$dir"' EXIT
 go build -o "$dir/hello" ../hello
 fairlead deploy payments --instances 2 -- "$dir/hello"
 
-fairlead bootstrap envoy --xds "$xds" --listen "$listen" --service payments >"$dir/envoy.yaml"
+fairlead discovery bootstrap envoy --xds "$xds" --listen "$listen" --service payments >"$dir/envoy.yaml"
 envoy -c "$dir/envoy.yaml" --disable-hot-restart --concurrency 1 --log-level warn &
 
 until curl -fs -H 'Host: payments' "http://$listen/"; do

@@ -9,6 +9,6 @@ trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -r "$dir"' EXIT
 go build -tags xds -o "$dir" ./server ./client
 fairlead deploy orders --protocol grpc --instances 2 -- "$dir/server"
 
-fairlead bootstrap grpc --xds "$xds" >"$dir/xds.json"
+fairlead discovery bootstrap grpc --xds "$xds" >"$dir/xds.json"
 GRPC_XDS_BOOTSTRAP=$dir/xds.json "$dir/client" xds:///orders &
 wait $!

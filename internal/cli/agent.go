@@ -46,7 +46,7 @@ func (cmd *agentCmd) Run(c *invocation) error {
 		}
 	}
 	return wrapUnavailable(c.env.Roles.Agent(c.ctx, options.Agent{
-		Process: c.processOptions(cmd.logFlags), Join: join,
+		Process: processOptions(c, cmd.logFlags), Join: join,
 		IdentityDir: cmd.Identity, Socket: cmp.Or(cmd.Socket, filepath.Join(c.opts.Data, AgentSocket)), Listen: cmd.Listen, Ops: cmd.Ops, Zone: cmd.Zone,
 		Workloads: workloads, AccessTokensFile: cmd.Tokens, Outputs: options.Outputs(cmd.outputFlags), XDSPlaintext: cmd.XDSPlaintext,
 	}))

@@ -5,44 +5,99 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
+	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
+	"strings"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-type fileFlag struct {
-	File string `short:"f" name:"file" required:"" placeholder:"FILE|-" help:"YAML file with one or more manifests, or - for standard input."`
+// fileFlags select a set of manifests.
+type fileFlags struct {
+	File  string `short:"f" name:"file" required:"" placeholder:"FILE|DIR|-" help:"YAML file, a directory to search for .yaml, .yml and .json files, or - for standard input."`
+	Prune bool   `name:"prune" help:"Delete what an earlier apply of this set created, and its manifests no longer declare."`
+	Set   string `name:"set" placeholder:"NAME" help:"Name of the set. Default: the path, after its Git repository's origin or else this machine's name."`
 }
 
-const maxInputBytes = 8 << 20
-
-// readBytes returns the contents of the --file input and the directory for resolving relative paths.
-func (f fileFlag) readBytes(c *invocation) (text []byte, dir string, err error) {
-	in, dir := c.env.Stdin, "."
-	if f.File != "-" {
-		file, err := os.Open(f.File)
+// readInput returns the contents of a file, or of standard input for "-".
+func (inv *invocation) readInput(name string) ([]byte, error) {
+	in := inv.env.Stdin
+	if name != "-" {
+		file, err := os.Open(name)
 		if err != nil {
-			return nil, "", errcode.New(errcode.Invalid, "", "cannot read input file: %w", err)
+			return nil, errcode.New(errcode.Invalid, "", "cannot read input file: %w", err)
 		}
 		defer file.Close()
-		in, dir = file, filepath.Dir(f.File)
+		in = file
 	}
-	text, err = io.ReadAll(io.LimitReader(in, maxInputBytes+1))
+	text, err := io.ReadAll(io.LimitReader(in, maxInputBytes+1))
 	if err == nil && len(text) > maxInputBytes {
 		err = errcode.New(errcode.Invalid, "", "cannot read input file: larger than %d bytes", maxInputBytes)
 	}
-	return text, dir, err
+	return text, err
 }
 
+// read returns the names and contents of the files. It skips the hidden files and directories in a directory.
+func (f fileFlags) read(c *invocation) (names []string, texts [][]byte, err error) {
+	if info, _ := os.Stat(f.File); f.File == "-" || info == nil || !info.IsDir() {
+		names = []string{f.File}
+	} else {
+		err = fs.WalkDir(os.DirFS(f.File), ".", func(path string, d fs.DirEntry, err error) error {
+			switch hidden := path != "." && strings.HasPrefix(filepath.Base(path), "."); {
+			case err != nil:
+				return errcode.New(errcode.Invalid, "", "cannot read %s: %w", f.File, err)
+			case hidden && d.IsDir():
+				return fs.SkipDir
+			case !hidden && !d.IsDir() && slices.Contains([]string{".yaml", ".yml", ".json"}, filepath.Ext(path)):
+				names = append(names, filepath.Join(f.File, path))
+			}
+			return nil
+		})
+	}
+	for _, name := range names {
+		text, readErr := c.readInput(name)
+		texts, err = append(texts, text), cmp.Or(err, readErr)
+	}
+	return names, texts, err
+}
+
+// setName returns a name that is the same wherever a repository is checked out, and differs between
+// repositories. It is empty for standard input.
+func (f fileFlags) setName(c *invocation) string {
+	path, err := filepath.EvalSymlinks(f.File)
+	if f.Set != "" || f.File == "-" || err != nil {
+		return f.Set
+	}
+	path, _ = filepath.Abs(path) // fails only without a working directory
+	dir, base := path, ""
+	if info, err := os.Stat(path); err == nil && !info.IsDir() {
+		dir, base = filepath.Split(path)
+	}
+	origin, originErr := exec.CommandContext(c.ctx, "git", "-C", dir, "config", "remote.origin.url").Output()
+	prefix, prefixErr := exec.CommandContext(c.ctx, "git", "-C", dir, "rev-parse", "--show-prefix").Output()
+	if originErr != nil || prefixErr != nil {
+		host, _ := os.Hostname()
+		return host + ":" + filepath.ToSlash(path)
+	}
+	repository := repositoryPrefix.ReplaceAllString(strings.TrimSuffix(strings.TrimSpace(string(origin)), ".git"), "")
+	return strings.TrimSuffix(strings.Replace(repository, ":", "/", 1)+"/"+strings.TrimSpace(string(prefix))+base, "/")
+}
+
+// repositoryPrefix matches the scheme and credentials in a Git URL.
+var repositoryPrefix = regexp.MustCompile(`^(\w+://)?([^/]*@)?`)
+
+const maxInputBytes = 8 << 20
+
 type applyCmd struct {
-	fileFlag
+	fileFlags
 	DryRun bool `name:"dry-run" help:"Validate the manifests, and show the changes if a control plane is reachable. Nothing is uploaded, pulled or changed."`
-	Force  bool `name:"force" help:"Create new revisions, and resolve image tags again, even if nothing has changed. Update sources even if that loses their instances."`
+	Force  bool `name:"force" help:"Create new revisions, and resolve image tags again, even if nothing has changed. Implies --yes, except for --prune."`
+	Yes    bool `short:"y" name:"yes" help:"Accept settings that are refused as unsafe, and let --prune delete data or everything."`
 	Watch  bool `name:"watch" help:"Keep running: retry after failures, and apply the file again whenever it changes."`
 	followFlags
 
@@ -51,8 +106,8 @@ type applyCmd struct {
 	watching bool
 }
 
-// Run checks all manifests, and then applies them. A manifest is rejected if someone else changes its
-// service in the meantime.
+// Run applies all manifests in one transaction, which fails if someone else changes one of their
+// workloads in the meantime.
 func (cmd *applyCmd) Run(c *invocation) error {
 	if cmd.Watch {
 		return cmd.watch(c)
@@ -84,15 +139,15 @@ func (cmd *applyCmd) Run(c *invocation) error {
 	case err != nil:
 		return err
 	case cmd.DryRun:
-		return set.printDryRun(c, cl, complete)
+		return set.printDryRun(c, cl, complete, cmd.Yes || cmd.Force && !cmd.Prune)
 	case !complete:
 		return errcode.New(errcode.Invalid, "", "the manifests need secrets or revisions that do not exist; nothing was changed")
 	}
 	return cmd.apply(c, cl, set)
 }
 
-func (set manifestSet) printDryRun(c *invocation, cl *client, complete bool) error {
-	if _, err := set.printDifferences(c, cl, false); err != nil {
+func (set manifestSet) printDryRun(c *invocation, cl *client, complete, force bool) error {
+	if _, err := set.printDifferences(c, cl, false, complete, force); err != nil {
 		return err
 	}
 	verdict := "valid"
@@ -103,55 +158,44 @@ func (set manifestSet) printDryRun(c *invocation, cl *client, complete bool) err
 	return nil
 }
 
-// apply sets the secrets, integrations and jobs, submits each service and then waits for the rollouts.
+// apply uploads the programs, stores everything and then waits for the rollouts.
 func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
-	written, err := c.applySecrets(cl, set.secrets)
+	req := set.request(cmd.Yes || cmd.Force && !cmd.Prune)
+	if req.DryRun = true; slices.ContainsFunc(set.programs(), func(s *manifestService) bool { return s.digest != "" }) {
+		if _, err := cl.ApplyResources(c.ctx, req); err != nil { // an invalid set must not even upload
+			return apiError(err)
+		}
+	}
+	for _, s := range set.programs() {
+		if err := s.uploadProgram(c, cl); err != nil {
+			return fmt.Errorf("%s: %w", s.Name, err)
+		}
+	}
+	req.DryRun = false
+	resp, err := cl.ApplyResources(c.ctx, req)
 	if err != nil {
-		return c.applyExitError(written, err)
+		return apiError(err)
 	}
-	changed, err := set.applyIntegrations(c, cl, false)
-	if written = written || changed; err != nil {
-		return c.applyExitError(written, err)
-	}
-	for _, j := range set.jobs {
-		changed, err := j.apply(c, cl)
-		if err != nil {
-			return c.applyExitError(written, fmt.Errorf("job %s: %w", j.Name, err))
+	var failed error
+	written := false
+	for _, r := range resp.GetResults() {
+		changed := r.GetAction() != fairleadv1.ResourceResult_ACTION_UNCHANGED
+		if written = written || changed; changed || !set.deploys(r) {
+			failed = cmp.Or(failed, changeFlags{}.print(c, r))
 		}
-		written = written || changed
 	}
-	var submitted []applyResult
-	for _, s := range set.services {
-		a, err := c.submitManifest(cl, s)
-		if err != nil {
-			c.printSubmitted(submitted)
-			return c.applyExitError(written, fmt.Errorf("service %s: %w", s.Name, err))
+	for _, j := range resp.GetJobs() {
+		written, failed = written || !j.GetUnchanged(), cmp.Or(failed, printDeployedJob(c, j))
+	}
+	for i, d := range resp.GetDeploys() {
+		if written = written || !d.GetUnchanged(); d.GetMessage() != "" {
+			fmt.Fprintf(c.env.Stderr, "%s: %s\n", set.services[i].Name, sanitize(d.GetMessage()))
 		}
-		submitted, written = append(submitted, a), written || !a.GetUnchanged()
 	}
-	changed, failed := set.applyIntegrations(c, cl, true)
-	written = written || changed
-	for _, a := range submitted {
-		failed = cmp.Or(failed, cmd.waitFor(c, cl, a))
+	for i, d := range resp.GetDeploys() {
+		failed = cmp.Or(failed, cmd.waitFor(c, cl, applyResult{set.services[i].Name, d}))
 	}
 	return c.applyExitError(written, failed)
-}
-
-func (inv *invocation) applySecrets(cl *client, secrets map[string]manifest.Secret) (written bool, _ error) {
-	for _, name := range slices.Sorted(maps.Keys(secrets)) {
-		resp, err := cl.secrets.SetSecret(inv.ctx, &fairleadv1.SetSecretRequest{
-			Name: name, Namespace: secrets[name].Namespace, Values: secrets[name].Values,
-		})
-		if err != nil {
-			return written, fmt.Errorf("secret %s: %w", name, apiError(err))
-		}
-		outcome := "is already up to date"
-		if !resp.GetUnchanged() {
-			written, outcome = true, "has a new version"
-		}
-		fmt.Fprintln(inv.env.Stderr, "secret", name, outcome)
-	}
-	return written, nil
 }
 
 // applyExitError returns the error that sets the exit code of `fairlead apply`. It replaces ExitInvalid
@@ -168,30 +212,6 @@ func (inv *invocation) applyExitError(written bool, err error) error {
 type applyResult struct {
 	service string
 	*fairleadv1.DeployResponse
-}
-
-// submitManifest uploads a service's program, if any, and submits its deploy request.
-func (inv *invocation) submitManifest(cl *client, s *manifestService) (applyResult, error) {
-	if err := s.uploadProgram(inv, cl); err != nil {
-		return applyResult{}, err
-	}
-	resp, err := cl.Deploy(deployContext(inv.ctx, s.request), s.request)
-	if err != nil {
-		return applyResult{}, apiError(err)
-	}
-	if text := resp.GetMessage(); text != "" {
-		fmt.Fprintf(inv.env.Stderr, "%s: %s\n", s.Name, sanitize(text))
-	}
-	return applyResult{service: s.Name, DeployResponse: resp}, nil
-}
-
-// printSubmitted lists the rollouts that were submitted before a later manifest failed.
-func (inv *invocation) printSubmitted(submitted []applyResult) {
-	for _, a := range submitted {
-		if !a.GetUnchanged() {
-			fmt.Fprintf(inv.env.Stderr, "generation %d of %s was already submitted and continues to roll out\n", a.GetGeneration(), a.service)
-		}
-	}
 }
 
 func (cmd *applyCmd) waitFor(c *invocation, cl *client, result applyResult) error {

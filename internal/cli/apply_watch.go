@@ -14,14 +14,14 @@ const (
 	watchRetryInterval = 3 * time.Second
 )
 
-// watch applies the file whenever it changes, until the command is interrupted.
+// watch applies the files whenever they change, until the command is interrupted.
 func (cmd *applyCmd) watch(c *invocation) error {
 	if cmd.File == "-" || cmd.DryRun || cmd.Force || cmd.Verify {
 		return errcode.New(errcode.Invalid, "", "--watch cannot be combined with standard input, --dry-run, --force or --verify")
 	}
 	read := func() ([]byte, error) {
-		text, _, err := cmd.readBytes(c)
-		return text, err
+		_, texts, err := cmd.read(c)
+		return bytes.Join(texts, []byte{0}), err
 	}
 	if _, err := read(); err != nil {
 		return err

@@ -25,7 +25,7 @@ import (
 )
 
 type attestFlags struct {
-	Attest          string `name:"attest" env:"FAIRLEAD_ATTEST" placeholder:"METHOD" help:"Obtain the identity from a binding, with kubernetes:SOURCE or aws. See 'fairlead identity bind'."`
+	Attest          string `name:"attest" env:"FAIRLEAD_ATTEST" placeholder:"METHOD" help:"Obtain the identity from a binding, with kubernetes:SOURCE or aws. See 'fairlead get bindings'."`
 	AttestTokenFile string `name:"attest-token-file" env:"FAIRLEAD_ATTEST_TOKEN_FILE" placeholder:"FILE" default:"/var/run/secrets/fairlead/token" help:"Service-account token with the audience fairlead. It is reread on each attempt. Default: ${default}."`
 	CABundle        string `name:"ca-bundle" env:"FAIRLEAD_CA_BUNDLE" placeholder:"FILE" help:"The control plane's CA certificate (ca.crt in its data directory). Required with --attest."`
 }
@@ -84,7 +84,7 @@ func (cmd *identityAttestCmd) Run(c *invocation) error {
 	if err := cfg.WriteDir(c.ctx, cmd.Dir); err != nil {
 		return err
 	}
-	return c.out.printIssuedIdentity(cmd.Dir)
+	return printIssuedIdentity(c.out, cmd.Dir)
 }
 
 func (cmd *identityAttestCmd) watch(c *invocation, cfg attest.Config) error {

@@ -6,8 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/protobuf/types/known/timestamppb"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
@@ -17,19 +15,11 @@ type auditCmd struct {
 	Verify auditVerifyCmd `cmd:"" help:"Check the audit log for edited, missing and hidden segments; exit 1 if there are any."`
 }
 
-// ago returns the time that is l before now, or nil if l is not set.
-func ago(l positiveDuration) *timestamppb.Timestamp {
-	if l == 0 {
-		return nil
-	}
-	return timestamppb.New(time.Now().Add(-time.Duration(l)))
-}
-
 type auditListCmd struct {
-	Service string           `name:"service" placeholder:"NAME" help:"Only records of this service, job, queue or secret."`
-	Actor   string           `name:"actor" placeholder:"NAME" help:"Only records of this actor: NAME or ROLE/NAME."`
-	Since   positiveDuration `name:"since" placeholder:"DURATION" help:"Only records newer than this, such as 24h or 30d."`
-	Limit   int              `name:"limit" placeholder:"N" default:"100" help:"Maximum number of records; 0 for all. Default: ${default}."`
+	Service string    `name:"service" placeholder:"NAME" help:"Only records of this service, job, queue or secret."`
+	Actor   string    `name:"actor" placeholder:"NAME" help:"Only records of this actor: NAME or ROLE/NAME."`
+	Since   sinceFlag `name:"since" placeholder:"TIME" help:"Only records since this time: a duration such as 24h, or an RFC 3339 time."`
+	Limit   int       `name:"limit" placeholder:"N" default:"100" help:"Maximum number of records; 0 for all. Default: ${default}."`
 }
 
 func (cmd *auditListCmd) Run(c *invocation, cl *client) error {
@@ -37,7 +27,7 @@ func (cmd *auditListCmd) Run(c *invocation, cl *client) error {
 		return errcode.New(errcode.Invalid, "use --limit 0 for all records", "--limit cannot be negative")
 	}
 	const pageSize = 1000
-	req := &fairleadv1.ListAuditRecordsRequest{Service: cmd.Service, Actor: cmd.Actor, Since: ago(cmd.Since), Limit: pageSize}
+	req := &fairleadv1.ListAuditRecordsRequest{Service: cmd.Service, Actor: cmd.Actor, Since: cmd.Since.timestamp(time.Now()), Limit: pageSize}
 	all := &fairleadv1.ListAuditRecordsResponse{}
 	for more := true; more; more = req.PageToken != "" && (cmd.Limit == 0 || len(all.Records) < cmd.Limit) {
 		if cmd.Limit > 0 {
@@ -58,7 +48,7 @@ func (cmd *auditListCmd) Run(c *invocation, cl *client) error {
 	})
 	if err == nil && all.Problem != nil {
 		fmt.Fprintln(c.env.Stderr, all.Problem.GetMessage())
-		fmt.Fprintln(c.env.Stderr, "The list is incomplete. To check the log, run: fairlead audit verify")
+		fmt.Fprintln(c.env.Stderr, "The list is incomplete. To check the log, run: fairlead cluster audit verify")
 		return exitError{ExitFailed}
 	}
 	return err
@@ -82,7 +72,7 @@ func printAuditRecords(p *printer, records []*fairleadv1.AuditRecord) {
 			result += fmt.Sprintf(", %d times", r.GetCount())
 		}
 		object := r.GetObject()
-		if !strings.HasPrefix(object, r.GetService()+"/") {
+		if !strings.HasPrefix(object, r.GetService()+"/") && !strings.HasSuffix(object, "/"+r.GetService()) {
 			object = strings.Trim(r.GetService()+"/"+object, "/")
 		}
 		rows = append(rows, []string{formatTime(r.GetTime()), r.GetActor(), orDash(r.GetAddress()), r.GetAction(), orDash(object), result})
@@ -91,11 +81,11 @@ func printAuditRecords(p *printer, records []*fairleadv1.AuditRecord) {
 }
 
 type auditVerifyCmd struct {
-	Since positiveDuration `name:"since" placeholder:"DURATION" help:"Read only the segments with records newer than this, such as 30d."`
+	Since sinceFlag `name:"since" placeholder:"TIME" help:"Read only the segments with records since this time: a duration such as 30d, or an RFC 3339 time."`
 }
 
 func (cmd *auditVerifyCmd) Run(c *invocation, cl *client) error {
-	resp, err := cl.audit.VerifyAuditLog(c.ctx, &fairleadv1.VerifyAuditLogRequest{Since: ago(cmd.Since)})
+	resp, err := cl.audit.VerifyAuditLog(c.ctx, &fairleadv1.VerifyAuditLogRequest{Since: cmd.Since.timestamp(time.Now())})
 	if err != nil {
 		return apiError(err)
 	}

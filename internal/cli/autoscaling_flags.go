@@ -16,7 +16,7 @@ type autoscalingFlags struct {
 	TargetConcurrency *int           `name:"target-concurrency" placeholder:"N" help:"Concurrent requests per instance that autoscaling aims for. Default: 70% of --concurrency."`
 	IdleTimeout       *time.Duration `name:"idle-timeout" placeholder:"DURATION" help:"How long the last instance runs without demand if --min-instances is 0. Default: 5m."`
 
-	targetBacklog *int // a flag of the pool commands
+	TargetBacklog *int `name:"target-backlog" placeholder:"N" help:"For a worker pool, the unfinished tasks per instance that autoscaling aims for. Default: 10."`
 }
 
 func (f autoscalingFlags) given() bool { return f != autoscalingFlags{} }
@@ -30,8 +30,8 @@ func (f autoscalingFlags) check(fixed *int32) error {
 		return errcode.New(errcode.Invalid, "set --max-instances to 1 or more", "invalid maximum instance count %d", *f.MaxInstances)
 	case f.TargetConcurrency != nil && *f.TargetConcurrency < 1:
 		return errcode.New(errcode.Invalid, "set --target-concurrency to 1 or more", "invalid target concurrency %d", *f.TargetConcurrency)
-	case f.targetBacklog != nil && *f.targetBacklog < 1:
-		return errcode.New(errcode.Invalid, "set --target-backlog to 1 or more", "invalid target backlog %d", *f.targetBacklog)
+	case f.TargetBacklog != nil && *f.TargetBacklog < 1:
+		return errcode.New(errcode.Invalid, "set --target-backlog to 1 or more", "invalid target backlog %d", *f.TargetBacklog)
 	case f.IdleTimeout != nil && *f.IdleTimeout <= 0:
 		return errcode.New(errcode.Invalid, "set --idle-timeout to 1s or more", "invalid idle timeout %s", *f.IdleTimeout)
 	}
@@ -50,7 +50,7 @@ func (f autoscalingFlags) apply(base *fairleadv1.Service) *fairleadv1.Autoscalin
 	}
 	setIfGiven(&a.Max, f.MaxInstances)
 	setIfGiven(&a.TargetConcurrency, f.TargetConcurrency)
-	setIfGiven(&a.TargetBacklog, f.targetBacklog)
+	setIfGiven(&a.TargetBacklog, f.TargetBacklog)
 	setIfGiven(&a.IdleTimeout, f.IdleTimeout)
 	return servicepb.AutoscalingProto(a)
 }

@@ -137,7 +137,7 @@ func (r *backupReader) Read(p []byte) (int, error) {
 }
 
 type restoreCmd struct {
-	File           string `arg:"" help:"File that 'fairlead backup' wrote."`
+	File           string `arg:"" help:"File that 'fairlead cluster backup' wrote."`
 	IdentityFile   string `name:"identity-file" placeholder:"FILE" help:"Decrypt with the age private key in this file."`
 	PassphraseFile string `name:"passphrase-file" placeholder:"FILE" help:"Decrypt with the passphrase in this file instead."`
 	DryRun         bool   `name:"dry-run" help:"Only verify and describe the file. The control plane may be running."`
@@ -156,7 +156,7 @@ func (cmd *restoreCmd) Run(c *invocation) error {
 	if err != nil {
 		return err
 	}
-	const hint = "name a file that `fairlead backup` wrote"
+	const hint = "name a file that `fairlead cluster backup` wrote"
 	st, err := os.Stat(cmd.File)
 	if err != nil || !st.Mode().IsRegular() {
 		return errcode.New(errcode.Invalid, hint, "cannot read the backup: %w", cmp.Or(err, fmt.Errorf("%s is not a regular file", cmd.File)))
@@ -171,7 +171,7 @@ func (cmd *restoreCmd) Run(c *invocation) error {
 		return err
 	}
 	summary, err := c.env.Roles.Restore(c.ctx, options.Restore{
-		Process: c.processOptions(logFlags{LogLevel: "warn", LogFormat: "text"}), File: file, DryRun: cmd.DryRun, Replace: cmd.Replace,
+		Process: processOptions(c, logFlags{LogLevel: "warn", LogFormat: "text"}), File: file, DryRun: cmd.DryRun, Replace: cmd.Replace,
 		ControlPlane: options.ControlPlane{
 			Store: cmd.Store, Bucket: cmd.Bucket, ReplaceBucket: cmd.ReplaceBucket, HistoryLock: cmd.HistoryLock,
 			CADir: cmd.CADir, SecretKey: options.SecretKey{File: cmd.SecretKeyFile}, Region: string(cmd.Region),

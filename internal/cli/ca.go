@@ -32,7 +32,7 @@ func (*caRotateCmd) Run(c *invocation, cl *client) error {
 	req := &pb.RotateCARequest{Root: current.GetStatus().GetRoots()[0].GetFingerprint()}
 	return callAndPrint(c, cl.ca.RotateCA, req, func(*pb.RotateCAResponse) {
 		c.out.line("Added a new root. It starts to sign within a minute, and connected roles renew automatically.")
-		c.out.line("Follow the progress with `fairlead ca status`, and finish with `fairlead ca retire`.")
+		c.out.line("Follow the progress with `fairlead cluster ca status`, and finish with `fairlead cluster ca retire`.")
 	})
 }
 
@@ -42,8 +42,8 @@ type caRetireCmd struct {
 
 func (cmd *caRetireCmd) Run(c *invocation, cl *client) error {
 	return callAndPrint(c, cl.ca.RetireCA, &pb.RetireCARequest{Force: cmd.Force}, func(*pb.RetireCAResponse) {
-		c.out.line("Retired the old root. `fairlead ca status` lists the identities that have not removed it yet.")
-		c.out.line("Back up the CA directory and the store now, and replace copies of ca.crt with `fairlead ca bundle`.")
+		c.out.line("Retired the old root. `fairlead cluster ca status` lists the identities that have not removed it yet.")
+		c.out.line("Back up the CA directory and the store now, and replace copies of ca.crt with `fairlead cluster ca bundle`.")
 	})
 }
 
@@ -87,9 +87,9 @@ func printCAStatus(out *printer, s *pb.CAStatus) {
 	case phase == identity.Distributing:
 		out.line("\nThe new root signs once every replica has it, and gateways, hosts and relays have it or a minute has passed.")
 	case phase == identity.Reissuing && s.GetDependentCount() == 0:
-		out.line("\nNothing depends on the old root. To finish, run `fairlead ca retire`.")
+		out.line("\nNothing depends on the old root. To finish, run `fairlead cluster ca retire`.")
 	case phase == identity.Reissuing:
-		out.line("\nConnected roles and resolvers renew automatically. Start, renew or revoke the others, then run `fairlead ca retire`.")
+		out.line("\nConnected roles and resolvers renew automatically. Start, renew or revoke the others, then run `fairlead cluster ca retire`.")
 	}
 }
 

@@ -48,78 +48,45 @@ type Env struct {
 type commands struct {
 	API     string `name:"api" env:"FAIRLEAD_API" placeholder:"ADDR" help:"API address, as HOST:PORT, an https:// URL or a socket path. Default: the current context, then the socket in the data directory, then 127.0.0.1:7700."`
 	Data    string `name:"data" env:"FAIRLEAD_DATA" placeholder:"DIR" help:"Data directory. Default: /var/lib/fairlead for root, otherwise $XDG_DATA_HOME/fairlead."`
-	Context string `name:"context" placeholder:"NAME" help:"Use this context instead of the current one or the environment variables. See 'fairlead context list'."`
+	Context string `name:"context" placeholder:"NAME" help:"Use this context instead of the current one or the environment variables. See 'fairlead auth context list'."`
 	Output  string `short:"o" name:"output" enum:"table,json,yaml" default:"table" help:"Output format: ${enum}."`
 
 	ShowVersion kong.VersionFlag `name:"version" help:"Print the version."`
 
-	Deploy   deployCmd   `cmd:"" group:"Deploy" help:"Deploy a service or a new revision."`
-	Apply    applyCmd    `cmd:"" group:"Deploy" help:"Create or update workloads, sources and sinks from YAML files."`
-	Diff     diffCmd     `cmd:"" group:"Deploy" help:"Show the changes that apply would make."`
-	Schema   schemaCmd   `cmd:"" minor:"" group:"Deploy" help:"Print the JSON Schema of manifests."`
+	Deploy   deployCmd   `cmd:"" group:"Deploy" help:"Deploy a service or worker pool, or a new revision."`
 	Scale    scaleCmd    `cmd:"" group:"Deploy" help:"Set the number of instances, or the range for autoscaling."`
-	Restart  restartCmd  `cmd:"" group:"Deploy" help:"Replace a service's instances one at a time."`
-	Traffic  trafficCmd  `cmd:"" group:"Deploy" help:"Split traffic between revisions, or set tags."`
+	Restart  restartCmd  `cmd:"" group:"Deploy" help:"Replace the instances of a service or pool one at a time."`
 	Rollback rollbackCmd `cmd:"" group:"Deploy" help:"Return all traffic to the previous revision."`
+	Traffic  trafficCmd  `cmd:"" group:"Deploy" help:"Split traffic between revisions, or set tags."`
 	Promote  promoteCmd  `cmd:"" group:"Deploy" help:"Move a canary to its next step, or to all traffic."`
 	Retry    retryCmd    `cmd:"" group:"Deploy" help:"Retry a failed deploy, rollback or traffic change."`
 	Abort    abortCmd    `cmd:"" group:"Deploy" help:"Cancel and undo a rollout, or discard a failed release."`
-	Delete   deleteCmd   `cmd:"" group:"Deploy" help:"Stop and delete a service."`
+	Rollout  rolloutCmd  `cmd:"" group:"Deploy" help:"Follow, pause or resume a rollout, and list revisions."`
+	Secret   secretCmd   `cmd:"" group:"Deploy" help:"Store passwords and keys for services."`
+	Job      jobCmd      `cmd:"" group:"Deploy" help:"Run tasks to completion, on request or on a schedule."`
+	Queue    queueCmd    `cmd:"" group:"Deploy" help:"Publish and inspect the tasks that worker pools run."`
 
-	Job  jobCmd  `cmd:"" group:"Deploy" help:"Run tasks to completion, on request or on a schedule."`
-	Pool poolCmd `cmd:"" group:"Deploy" help:"Deploy and manage worker pools, which have no port."`
-
-	Console   consoleCmd   `cmd:"" group:"Inspect" help:"Open the web console, signed in."`
-	Get       getCmd       `cmd:"" group:"Inspect" help:"List services, or show one service's configuration."`
-	Status    statusCmd    `cmd:"" group:"Inspect" help:"Show a service's rollout, traffic and instances."`
-	Explain   explainCmd   `cmd:"" group:"Inspect" help:"Diagnose a service or an instance."`
+	Get       getCmd       `cmd:"" group:"Inspect" help:"List workloads or another kind, or show the configuration of one."`
+	Status    statusCmd    `cmd:"" group:"Inspect" help:"Show the state of a service, pool, job, run or other resource."`
+	Logs      logsCmd      `cmd:"" group:"Inspect" help:"Print the output of a service, pool, job or run."`
+	Events    eventsCmd    `cmd:"" group:"Inspect" help:"List the recent events of a service or pool, or the runs of a job."`
+	Explain   explainCmd   `cmd:"" group:"Inspect" help:"Diagnose a service, pool, job or instance."`
+	Alerts    alertsCmd    `cmd:"" group:"Inspect" help:"List alerts, and test their delivery."`
 	Instances instancesCmd `cmd:"" group:"Inspect" help:"List a service's instances and their health."`
 	Resolve   resolveCmd   `cmd:"" group:"Inspect" help:"Show the endpoints that clients route to."`
-	Logs      logsCmd      `cmd:"" group:"Inspect" help:"Print the output of a service's instances."`
-	Alerts    alertsCmd    `cmd:"" group:"Inspect" help:"List alerts, and deliver them to Alertmanager or webhooks."`
-	Events    eventsCmd    `cmd:"" group:"Inspect" help:"List a service's recent events."`
-	Doctor    doctorCmd    `cmd:"" minor:"" group:"Inspect" help:"Check connectivity, clocks, certificates, disk and runtime; exit 1 on failure."`
 
-	Rollout   rolloutCmd   `cmd:"" group:"Manage" help:"Follow, pause or resume a rollout, and list revisions."`
-	Secret    secretCmd    `cmd:"" group:"Manage" help:"Store passwords and keys for services."`
-	Queue     queueCmd     `cmd:"" group:"Manage" help:"Publish and inspect the tasks that worker pools run."`
-	Health    healthCmd    `cmd:"" group:"Manage" help:"Show health history; approve taking many instances out of traffic."`
-	Override  overrideCmd  `cmd:"" group:"Manage" help:"Take instances out of rotation for a limited time."`
-	Contract  contractCmd  `cmd:"" group:"Manage" help:"Configure and test health checking."`
-	Policy    policyCmd    `cmd:"" group:"Manage" help:"Configure routing policy and allowed callers."`
-	Expose    exposeCmd    `cmd:"" group:"Manage" help:"Make a service reachable through gateways, or list exposures."`
-	Unexpose  unexposeCmd  `cmd:"" minor:"" group:"Manage" help:"Remove a service's exposure."`
-	Recompute recomputeCmd `cmd:"" minor:"" group:"Manage" help:"Rebuild health verdicts from recorded evidence, after a preview."`
-	Clients   clientsCmd   `cmd:"" group:"Manage" help:"List a service's clients and their update latency."`
-	Bootstrap bootstrapCmd `cmd:"" minor:"" group:"Manage" help:"Print the xDS configuration for Envoy or a gRPC client."`
-	Source    sourceCmd    `cmd:"" group:"Manage" help:"Discover instances on Kubernetes, AWS and elsewhere."`
-	Sink      sinkCmd      `cmd:"" minor:"" group:"Manage" help:"Keep load balancers and DNS records in step with a service."`
-	Hosts     hostsCmd     `cmd:"" group:"Manage" help:"List, drain and retire hosts."`
-	Gateways  gatewaysCmd  `cmd:"" minor:"" group:"Manage" help:"List and retire gateways."`
-	Cluster   clusterCmd   `cmd:"" group:"Manage" help:"Show the leader and probers, and run drills."`
-	Prestop   prestopCmd   `cmd:"" minor:"" group:"Manage" help:"Withdraw this pod or task, and wait until clients have acknowledged that."`
-	Version   versionCmd   `cmd:"" minor:"" group:"Manage" help:"Print the version."`
+	Apply  applyCmd  `cmd:"" group:"Configure" help:"Create, update or prune what YAML files declare, all or nothing."`
+	Diff   diffCmd   `cmd:"" group:"Configure" help:"Show the changes that apply would make; exit 1 if there are any."`
+	Set    setCmd    `cmd:"" group:"Configure" help:"Change a service's settings, or create or change another resource."`
+	Expose exposeCmd `cmd:"" group:"Configure" help:"Make a service reachable through gateways."`
+	Delete deleteCmd `cmd:"" group:"Configure" help:"Delete a service, pool, job or other resource."`
 
-	Completion completionCmd `cmd:"" minor:"" group:"Manage" help:"Print a script that completes commands in bash, zsh or fish."`
-
-	Failover failoverCmd `cmd:"" group:"Regions" help:"Evacuate a zone or region, and return its traffic in steps."`
-	Peer     peerCmd     `cmd:"" group:"Regions" help:"Connect this region to other regions."`
-	Export   exportCmd   `cmd:"" group:"Regions" help:"Let other regions call a service, or list exports."`
-	Unexport unexportCmd `cmd:"" minor:"" group:"Regions" help:"Withdraw a service from other regions."`
-	Signal   signalCmd   `cmd:"" minor:"" group:"Regions" help:"Set up the signal that fails over without a control plane."`
-
-	Backup  backupCmd  `cmd:"" group:"Regions" help:"Write an encrypted backup of the store, the keys and the uploaded programs."`
-	Restore restoreCmd `cmd:"" minor:"" group:"Regions" help:"Restore a backup while the control plane is stopped."`
-
-	Login    loginCmd    `cmd:"" group:"Access" help:"Log in to a cluster with OIDC or a token."`
-	Logout   logoutCmd   `cmd:"" minor:"" group:"Access" help:"Log out of the current context."`
-	Contexts contextCmd  `cmd:"" name:"context" group:"Access" help:"List and select the clusters that you have logged in to."`
-	Whoami   whoamiCmd   `cmd:"" minor:"" group:"Access" help:"Show your user name and roles."`
-	User     userCmd     `cmd:"" group:"Access" help:"Manage users, their tokens and OIDC."`
-	Audit    auditCmd    `cmd:"" group:"Access" help:"List and verify the audit log."`
-	Token    tokenCmd    `cmd:"" group:"Access" help:"Create tokens for joining the cluster."`
-	Identity identityCmd `cmd:"" group:"Access" help:"Issue, renew and revoke certificates."`
-	CA       caCmd       `cmd:"" name:"ca" minor:"" group:"Access" help:"Show and rotate the certificate authority."`
+	Cluster   clusterCmd   `cmd:"" group:"Operate" help:"Open the console, check, back up and maintain the cluster."`
+	Token     tokenCmd     `cmd:"" group:"Operate" help:"Create tokens for joining the cluster."`
+	Auth      authCmd      `cmd:"" group:"Operate" help:"Log in, select a cluster, and manage users and their tokens."`
+	Identity  identityCmd  `cmd:"" group:"Operate" help:"Issue, renew and revoke certificates."`
+	Discovery discoveryCmd `cmd:"" group:"Operate" help:"Inspect and override health, and connect instances and clients."`
+	Region    regionCmd    `cmd:"" group:"Operate" help:"Evacuate a zone or region, and connect regions."`
 
 	Up      upCmd      `cmd:"" group:"Run" help:"Run a complete cluster in one process."`
 	Control controlCmd `cmd:"" group:"Run" help:"Run a control-plane replica."`
@@ -129,8 +96,9 @@ type commands struct {
 	Agent   agentCmd   `cmd:"" group:"Run" help:"Run an agent, which looks up service endpoints for local programs."`
 	Relay   relayCmd   `cmd:"" group:"Run" help:"Run a relay, which forwards endpoint updates to many clients."`
 
-	Help      helpCmd      `cmd:"" hidden:"" help:"Show help for a command."`
-	Reference referenceCmd `cmd:"" hidden:"" help:"Print the CLI reference as Markdown."`
+	Help       helpCmd       `cmd:"" hidden:"" help:"Show help for a command."`
+	Completion completionCmd `cmd:"" hidden:"" help:"Print a script that completes commands in bash, zsh or fish."`
+	Reference  referenceCmd  `cmd:"" hidden:"" help:"Print the CLI reference as Markdown."`
 }
 
 type rolloutCmd struct {
@@ -140,27 +108,35 @@ type rolloutCmd struct {
 	Resume  rolloutResumeCmd  `cmd:"" help:"Resume a paused rollout."`
 }
 
-type healthCmd struct {
-	History healthHistoryCmd `cmd:"" help:"List changes in the health of a service's instances."`
-	Flaps   healthFlapsCmd   `cmd:"" help:"List flapping and quarantined instances."`
-	Guard   fractionGuardCmd `cmd:"" help:"Decide whether to eject instances when too many are unhealthy at once."`
-}
-
-type clientsCmd struct {
-	List        clientsListCmd        `cmd:"" help:"List a service's clients and whether their endpoints are up to date."`
+type discoveryCmd struct {
+	History     healthHistoryCmd      `cmd:"" help:"List changes in the health of a service's instances."`
+	Flaps       healthFlapsCmd        `cmd:"" help:"List flapping and quarantined instances."`
+	Guard       fractionGuardCmd      `cmd:"" help:"Decide whether to eject instances when too many are unhealthy at once."`
+	Override    overrideCmd           `cmd:"" help:"Take instances out of rotation for a limited time."`
+	Test        contractTestCmd       `cmd:"" help:"Replay recorded health data under another health contract; exit 1 if it ejects more, or 4 if inconclusive."`
+	Recompute   recomputeCmd          `cmd:"" help:"Rebuild health verdicts from recorded evidence, after a preview."`
+	Diff        sourceDiffCmd         `cmd:"" help:"Check that discovery matches the instances that all sources report; exit 1 if not."`
+	Register    sourceRegisterCmd     `cmd:"" help:"Register an external instance for as long as this command runs."`
+	Prestop     prestopCmd            `cmd:"" help:"Withdraw this pod or task, and wait until clients have acknowledged that."`
+	Bootstrap   bootstrapCmd          `cmd:"" help:"Print the xDS configuration for Envoy or a gRPC client."`
+	Clients     clientsListCmd        `cmd:"" help:"List a service's clients and whether their endpoints are up to date."`
 	Routes      clientsRoutesCmd      `cmd:"" help:"Show which revisions each gateway and client can still reach."`
 	Propagation clientsPropagationCmd `cmd:"" help:"Show how fast endpoint changes reach clients, compared with the SLOs."`
 }
 
-type sourceCmd struct {
-	Add      sourceAddCmd      `cmd:"" help:"Add or update a Kubernetes, ECS or Auto Scaling source; exit 1 if it cannot be read."`
-	List     sourceListCmd     `cmd:"" default:"1" help:"List Kubernetes and AWS sources with their lag and problems."`
-	Remove   sourceRemoveCmd   `cmd:"" help:"Remove a source and deregister its instances."`
-	Share    sourceShareCmd    `cmd:"" help:"Declare the sources that together provide one service."`
-	Unshare  sourceUnshareCmd  `cmd:"" help:"Delete the declaration of a service's sources, or free a name that has no instances."`
-	Register sourceRegisterCmd `cmd:"" help:"Register an external instance for as long as this command runs."`
-	Static   staticCmd         `cmd:"" help:"Manage services with a fixed list of endpoints."`
-	Diff     sourceDiffCmd     `cmd:"" help:"Check that discovery matches the instances that all sources report; exit 1 if not."`
+type regionCmd struct {
+	Failover failoverCmd `cmd:"" help:"Evacuate a zone or region, and return its traffic in steps."`
+	Peer     peerCmd     `cmd:"" help:"Connect this region to other regions."`
+	Signal   signalCmd   `cmd:"" help:"Set up the signal that fails over without a control plane."`
+}
+
+type authCmd struct {
+	Login    loginCmd     `cmd:"" help:"Log in to a cluster with OIDC or a token."`
+	Logout   logoutCmd    `cmd:"" help:"Log out of the current context."`
+	Whoami   whoamiCmd    `cmd:"" help:"Show your user name and roles."`
+	Contexts contextCmd   `cmd:"" name:"context" help:"List and select the clusters that you have logged in to."`
+	AddUser  userAddCmd   `cmd:"" name:"add-user" help:"Create a user and print its first token."`
+	Token    userTokenCmd `cmd:"" help:"Create, list and revoke users' tokens."`
 }
 
 // invocation is the state shared by one run of a command.
@@ -230,8 +206,11 @@ func Run(ctx context.Context, env Env) int {
 // *client. Other commands call dial themselves if they need a connection.
 func (inv *invocation) run(kctx *kong.Context) error {
 	if n := kctx.Selected(); inv.env.Roles == nil && needsRoles(n) {
-		return errcode.New(errcode.Invalid, "run it on a Linux machine, and connect from this one with `fairlead login URL`",
+		return errcode.New(errcode.Invalid, "run it on a Linux machine, and connect from this one with `fairlead auth login URL`",
 			"`%s` runs only on Linux", n.FullPath())
+	}
+	if err := removeKind(inv, kctx.Selected()); err != nil {
+		return err
 	}
 	var cl *client
 	var dialErr error
@@ -247,14 +226,14 @@ func (inv *invocation) run(kctx *kong.Context) error {
 		cl.close()
 	}
 	if err != nil {
-		err = inv.redirect(kctx.Selected(), err)
+		err = redirect(inv, kctx.Selected(), err)
 	}
 	return cmp.Or(dialErr, err) // kong prefixes a provider's error with its Go type
 }
 
 // needsRoles reports whether a command calls [Roles].
 func needsRoles(n *kong.Node) bool {
-	return n.Parent.Type == kong.ApplicationNode && (n.Name == "restore" || n.Group != nil && n.Group.Title == "Run")
+	return n.Path() == "cluster restore" || n.Parent.Type == kong.ApplicationNode && n.Group != nil && n.Group.Title == "Run"
 }
 
 // reportError prints err and its hint, if any, and returns the exit code.
@@ -354,7 +333,9 @@ func missingNameHint(parseErr *kong.ParseError) string {
 	if len(node.Positional) == 0 || !strings.Contains(parseErr.Error(), "<"+node.Positional[0].Name+">") {
 		return ""
 	}
-	for noun, listCmd := range map[string]string{"service": "get", "pool": "pool list", "job": "job list", "gateway": "gateways", "source": "source list", "sink": "sink list", "receiver": "alerts receiver list", "host": "hosts"} {
+	for noun, listCmd := range map[string]string{
+		"service": "get", "job": "get jobs", "gateway": "get gateways", "receiver": "get receivers", "host": "get hosts",
+	} {
 		if node.Positional[0].Tag.Get("noun") == noun {
 			return fmt.Sprintf("Specify a %s: %s NAME. Run `fairlead %s` to list them. ", noun, node.FullPath(), listCmd)
 		}

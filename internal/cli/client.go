@@ -38,15 +38,12 @@ const (
 
 // client bundles the clients of all API services.
 type client struct {
+	fairleadv1connect.ResourceServiceClient
 	fairleadv1connect.ServiceAPIServiceClient
-	fairleadv1connect.ExposureAPIServiceClient
 	fairleadv1connect.DiscoveryAPIServiceClient
 	fairleadv1connect.OverrideAPIServiceClient
 	fairleadv1connect.PeerDiffAPIServiceClient
 	fairleadv1connect.FailoverAPIServiceClient
-	fairleadv1connect.SourceAPIServiceClient
-	fairleadv1connect.CallerAPIServiceClient
-	fairleadv1connect.SinkAPIServiceClient
 	audit    fairleadv1connect.AuditAPIServiceClient
 	backups  fairleadv1connect.BackupAPIServiceClient
 	peering  fairleadv1connect.PeeringAPIServiceClient
@@ -58,7 +55,6 @@ type client struct {
 	admin    fairleadv1connect.AdminAPIServiceClient
 	registry fairleadv1connect.RegistryServiceClient
 	identity fairleadv1connect.IdentityServiceClient
-	bindings fairleadv1connect.BindingAPIServiceClient
 	ca       fairleadv1connect.CAAPIServiceClient
 	signals  fairleadv1connect.SignalAPIServiceClient
 	resolve  fairleadv1connect.ResolveServiceClient
@@ -99,11 +95,11 @@ func (inv *invocation) dial() (*client, error) {
 
 func noControlPlaneHint(inv *invocation) string {
 	if runtime.GOOS != "linux" {
-		return "connect to a cluster with `fairlead login URL`"
+		return "connect to a cluster with `fairlead auth login URL`"
 	}
 	_, err := os.Stat(filepath.Join(options.SystemDataDir, options.SocketName))
 	if !inv.explicitData && errors.Is(err, fs.ErrPermission) {
-		return "to use the system service in " + options.SystemDataDir + ", run this command with sudo, or log in with `fairlead login URL`"
+		return "to use the system service in " + options.SystemDataDir + ", run this command with sudo, or log in with `fairlead auth login URL`"
 	}
 	return "start or restart it with `fairlead up` or `fairlead control`, or select a running one with --data or --api"
 }
@@ -142,7 +138,7 @@ func (inv *invocation) dialTLS(api string) (*client, error) {
 	}
 	cfg, err := identity.OperatorTLS(inv.opts.Data)
 	if err != nil {
-		return nil, &unreachableError{errcode.Wrap(errcode.Unauthenticated, "to connect as a user, set FAIRLEAD_TOKEN, or run `fairlead login` and omit --api", err)}
+		return nil, &unreachableError{errcode.Wrap(errcode.Unauthenticated, "to connect as a user, set FAIRLEAD_TOKEN, or run `fairlead auth login` and omit --api", err)}
 	}
 	probe, err := (&tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: cfg}).DialContext(inv.ctx, "tcp", address)
 	if err != nil {
@@ -164,21 +160,17 @@ func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 	// A redirect could send a token to a server that has not been verified.
 	hc.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	return &client{
+		ResourceServiceClient:     fairleadv1connect.NewResourceServiceClient(hc, baseURL),
 		ServiceAPIServiceClient:   fairleadv1connect.NewServiceAPIServiceClient(hc, baseURL),
-		ExposureAPIServiceClient:  fairleadv1connect.NewExposureAPIServiceClient(hc, baseURL),
 		DiscoveryAPIServiceClient: fairleadv1connect.NewDiscoveryAPIServiceClient(hc, baseURL),
 		PeerDiffAPIServiceClient:  fairleadv1connect.NewPeerDiffAPIServiceClient(hc, baseURL),
 		FailoverAPIServiceClient:  fairleadv1connect.NewFailoverAPIServiceClient(hc, baseURL),
 		OverrideAPIServiceClient:  fairleadv1connect.NewOverrideAPIServiceClient(hc, baseURL),
-		SourceAPIServiceClient:    fairleadv1connect.NewSourceAPIServiceClient(hc, baseURL),
-		CallerAPIServiceClient:    fairleadv1connect.NewCallerAPIServiceClient(hc, baseURL),
-		SinkAPIServiceClient:      fairleadv1connect.NewSinkAPIServiceClient(hc, baseURL),
 		alerts:                    fairleadv1connect.NewAlertAPIServiceClient(hc, baseURL),
 		users:                     fairleadv1connect.NewUserAPIServiceClient(hc, baseURL),
 		login:                     fairleadv1connect.NewLoginServiceClient(hc, baseURL),
 		registry:                  fairleadv1connect.NewRegistryServiceClient(hc, baseURL),
 		identity:                  fairleadv1connect.NewIdentityServiceClient(hc, baseURL),
-		bindings:                  fairleadv1connect.NewBindingAPIServiceClient(hc, baseURL),
 		ca:                        fairleadv1connect.NewCAAPIServiceClient(hc, baseURL),
 		signals:                   fairleadv1connect.NewSignalAPIServiceClient(hc, baseURL),
 		resolve:                   fairleadv1connect.NewResolveServiceClient(hc, baseURL),

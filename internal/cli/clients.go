@@ -24,9 +24,9 @@ func (cmd *clientsListCmd) Run(c *invocation, cl *client) error {
 			c.out.line("%s", c.out.colorize(red, fmt.Sprintf("clients denied by the service's policy: %d (they may still use cached endpoints)", m.GetDenied())))
 		}
 		if cmd.Versions {
-			c.out.printSubscribersPerVersion(m)
+			printSubscribersPerVersion(c.out, m)
 		} else {
-			c.out.printSubscribers(m.GetSubscribers())
+			printSubscribers(c.out, m.GetSubscribers())
 			if m.GetOmitted() > 0 {
 				c.out.line("%d more not shown; raise --limit, or use --versions for a summary", m.GetOmitted())
 			}
@@ -37,7 +37,7 @@ func (cmd *clientsListCmd) Run(c *invocation, cl *client) error {
 	})
 }
 
-func (p *printer) printSubscribersPerVersion(m *fairleadv1.ListSubscribersResponse) {
+func printSubscribersPerVersion(p *printer, m *fairleadv1.ListSubscribersResponse) {
 	var rows [][]string
 	known := int32(0)
 	for _, v := range m.GetVersions() {
@@ -50,7 +50,7 @@ func (p *printer) printSubscribersPerVersion(m *fairleadv1.ListSubscribersRespon
 	p.printTable("VERSION CLIENTS LAG", rows)
 }
 
-func (p *printer) printSubscribers(subscribers []*fairleadv1.SubscriberStatus) {
+func printSubscribers(p *printer, subscribers []*fairleadv1.SubscriberStatus) {
 	var rows [][]string
 	for _, s := range subscribers {
 		name := s.GetRole() + "/" + s.GetName()
@@ -97,7 +97,7 @@ func (cmd *clientsPropagationCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return apiError(err)
 	}
-	if err := printMessage(c.out, resp, c.printPropagation); err != nil {
+	if err := printMessage(c.out, resp, withPrinter(c.out, printPropagation)); err != nil {
 		return err
 	}
 	for _, p := range resp.GetObjectives() {
@@ -108,14 +108,14 @@ func (cmd *clientsPropagationCmd) Run(c *invocation, cl *client) error {
 	return nil
 }
 
-func (inv *invocation) printPropagation(m *fairleadv1.GetPropagationResponse) {
+func printPropagation(p *printer, m *fairleadv1.GetPropagationResponse) {
 	if m.GetPublished() == "" {
-		inv.out.line("no endpoints have been published for %s", m.GetService())
+		p.line("no endpoints have been published for %s", m.GetService())
 		return
 	}
-	inv.out.line("%s: endpoint list version %s, connected clients: %d", m.GetService(), versionCounter(m.GetPublished()), m.GetCallers())
+	p.line("%s: endpoint list version %s, connected clients: %d", m.GetService(), versionCounter(m.GetPublished()), m.GetCallers())
 	if n := m.GetDisconnected(); n > 0 {
-		inv.out.line("%s", inv.out.colorize(red, fmt.Sprintf(
+		p.line("%s", p.colorize(red, fmt.Sprintf(
 			"Disconnected clients: %d of %d. They count as stale until they reconnect, for up to %s.",
 			n, n+m.GetCallers(), durationText(m.GetExpectedWithin()))))
 	}
@@ -123,27 +123,27 @@ func (inv *invocation) printPropagation(m *fairleadv1.GetPropagationResponse) {
 	for _, l := range m.GetLatencies() {
 		rows = append(rows, []string{l.GetKind(), fmt.Sprint(l.GetAcknowledged()), upperBoundText(l.GetP50()), upperBoundText(l.GetP99()), upperBoundText(l.GetP999())})
 	}
-	inv.out.printTable("CHANGE ACKNOWLEDGED P50 P99 P99.9", rows)
-	inv.out.line("")
+	p.printTable("CHANGE ACKNOWLEDGED P50 P99 P99.9", rows)
+	p.line("")
 	rows = nil
-	for _, p := range m.GetObjectives() {
+	for _, o := range m.GetObjectives() {
 		actual := "no data"
-		if p.GetDue() > 0 {
-			actual = fmt.Sprintf("%.4g%% of %d", 100*float64(p.GetInTime())/float64(p.GetDue()), p.GetDue())
+		if o.GetDue() > 0 {
+			actual = fmt.Sprintf("%.4g%% of %d", 100*float64(o.GetInTime())/float64(o.GetDue()), o.GetDue())
 		}
-		if p.GetMissed() {
-			actual = inv.out.colorize(red, "MISSED: "+actual)
+		if o.GetMissed() {
+			actual = p.colorize(red, "MISSED: "+actual)
 		}
-		rows = append(rows, []string{p.GetKind(), fmt.Sprintf("%g%% within %s", 100*p.GetTarget(), durationText(p.GetWithin())), actual})
+		rows = append(rows, []string{o.GetKind(), fmt.Sprintf("%g%% within %s", 100*o.GetTarget(), durationText(o.GetWithin())), actual})
 	}
-	inv.out.printTable("CHANGE OBJECTIVE ACTUAL", rows)
-	inv.out.line("A withdrawal moves traffic off failing instances. A removal is a planned stop.")
+	p.printTable("CHANGE OBJECTIVE ACTUAL", rows)
+	p.line("A withdrawal moves traffic off failing instances. A removal is a planned stop.")
 	if m.GetShedDelay() != nil {
-		inv.out.line("%s", inv.out.colorize(red, fmt.Sprintf("additions and planned removals are delayed by up to %s: %s", durationText(m.GetShedDelay()), m.GetShedReason())))
+		p.line("%s", p.colorize(red, fmt.Sprintf("additions and planned removals are delayed by up to %s: %s", durationText(m.GetShedDelay()), m.GetShedReason())))
 	}
 	if len(m.GetBehind()) > 0 {
-		inv.out.line("\nOutdated clients:")
-		inv.out.printSubscribers(m.GetBehind())
+		p.line("\nOutdated clients:")
+		printSubscribers(p, m.GetBehind())
 	}
 }
 
@@ -161,10 +161,10 @@ type clientsRoutesCmd struct {
 }
 
 func (cmd *clientsRoutesCmd) Run(c *invocation, cl *client) error {
-	return callAndPrint(c, cl.ListRouters, &fairleadv1.ListRoutersRequest{Service: cmd.Name, Limit: cmd.Limit}, c.out.printClientRoutes)
+	return callAndPrint(c, cl.ListRouters, &fairleadv1.ListRoutersRequest{Service: cmd.Name, Limit: cmd.Limit}, withPrinter(c.out, printClientRoutes))
 }
 
-func (p *printer) printClientRoutes(m *fairleadv1.ListRoutersResponse) {
+func printClientRoutes(p *printer, m *fairleadv1.ListRoutersResponse) {
 	p.line("%s: %s", m.GetService(), cmp.Or(m.GetPlan(), "no routes"))
 	p.line("route table %s; endpoint list %s, connected clients: %d", cmp.Or(m.GetRoutes(), "none"), cmp.Or(m.GetView(), "not published"), m.GetCallers())
 	var rows [][]string

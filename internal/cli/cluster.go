@@ -64,9 +64,16 @@ func (cmd *clusterProbersCmd) Run(c *invocation, cl *client) error {
 }
 
 type clusterCmd struct {
-	Info    clusterInfoCmd    `cmd:"" help:"Show the leader, the store and cluster-wide alerts."`
-	Probers clusterProbersCmd `cmd:"" help:"List probers and their status."`
-	Drill   drillCmd          `cmd:"" help:"Simulate an outage, or test the rebuild of health verdicts."`
+	Info     clusterInfoCmd `cmd:"" help:"Show the leader, the store and cluster-wide alerts."`
+	Console  consoleCmd     `cmd:"" help:"Open the web console, signed in."`
+	Doctor   doctorCmd      `cmd:"" help:"Check connectivity, clocks, certificates, disk and runtime; exit 1 on failure."`
+	Backup   backupCmd      `cmd:"" help:"Write an encrypted backup of the store, the keys and the uploaded programs."`
+	Restore  restoreCmd     `cmd:"" help:"Restore a backup while the control plane is stopped."`
+	Hosts    hostsCmd       `cmd:"" help:"Drain and retire hosts."`
+	Gateways gatewaysCmd    `cmd:"" help:"Retire gateways."`
+	Drill    drillCmd       `cmd:"" help:"Simulate an outage, or test the rebuild of health verdicts."`
+	Audit    auditCmd       `cmd:"" help:"List and verify the audit log."`
+	CA       caCmd          `cmd:"" name:"ca" help:"Show and rotate the certificate authority."`
 }
 
 type tokenCmd struct {

@@ -57,11 +57,10 @@ func TestRun_ExitCodes(t *testing.T) {
 	}{
 		{"--help", ExitOK},
 		{"--version", ExitOK},
-		{"version", ExitOK},
 		{"get", ExitOK},
 		{"cluster info", ExitOK},
-		{"hosts", ExitOK},
-		{"gateways", ExitOK},
+		{"get hosts", ExitOK},
+		{"get gateways", ExitOK},
 		{"token create --role host", ExitOK},
 		{"deploy hello -- python3", ExitOK},
 		{"deploy hello", ExitOK},
@@ -71,15 +70,15 @@ func TestRun_ExitCodes(t *testing.T) {
 		{"explain hello", ExitOK},
 		{"events hello", ExitOK},
 		{"instances hello", ExitOK},
-		{"health history hello", ExitOK},
-		{"contract get hello", ExitOK},
-		{"health flaps hello", ExitOK},
-		{"health flaps helo", ExitInvalid},
-		{"source diff", ExitOK},
+		{"discovery history hello", ExitOK},
+		{"get hello --settings", ExitOK},
+		{"discovery flaps hello", ExitOK},
+		{"discovery flaps helo", ExitInvalid},
+		{"discovery diff", ExitOK},
 		{"instances helo", ExitInvalid},
-		{"health history helo", ExitInvalid},
-		{"contract get helo", ExitInvalid},
-		{"contract set hello -f /no/such/file", ExitInvalid},
+		{"discovery history helo", ExitInvalid},
+		{"get helo --settings", ExitInvalid},
+		{"set hello health=@/no/such/file", ExitInvalid},
 		{"explain hello/01ABD", ExitInvalid},
 		{"logs hello --instance 01ABC", ExitInvalid},
 		{"scale hello 2", ExitOK},
@@ -108,8 +107,8 @@ func TestRun_ExitCodes(t *testing.T) {
 		{"rollout resume hello", ExitInvalid},
 		{"apply -f /no/such/file", ExitInvalid},
 		{"diff -f /no/such/file", ExitInvalid},
-		{"gateways retire unknown", ExitInvalid},
-		{"hosts retire unknown", ExitInvalid},
+		{"cluster gateways retire unknown", ExitInvalid},
+		{"cluster hosts retire unknown", ExitInvalid},
 		{"token create --role king", ExitInvalid},
 		{"up", ExitFailed}, // noRoles returns an error
 		{"--api 127.0.0.1:1 get", ExitUnreachable},
@@ -131,17 +130,17 @@ func TestRun_ExitCodes(t *testing.T) {
 
 func TestSourceDiff_FailsOnDifferenceOrLag(t *testing.T) {
 	p := startFakeServer(t)
-	if code, out, _ := p.run("source", "diff"); code != ExitOK || !strings.Contains(out, "No differences found") {
+	if code, out, _ := p.run("discovery", "diff"); code != ExitOK || !strings.Contains(out, "No differences found") {
 		t.Errorf("without a difference: exit code %d\n%s", code, out)
 	}
 	p.mustDo(t, "set-lag", "11s")
-	if code, out, _ := p.run("source", "diff"); code != ExitFailed || !strings.Contains(out, "11.0 s") {
+	if code, out, _ := p.run("discovery", "diff"); code != ExitFailed || !strings.Contains(out, "11.0 s") {
 		t.Errorf("with an unreachable host: exit code %d\n%s", code, out)
 	}
 	p.mustDo(t, "set-lag", "1s")
 	p.mustDo(t, "add-difference", "hello", "i1")
 	for _, format := range []string{"table", "json"} {
-		if code, out, _ := p.run("source", "diff", "-o", format); code != ExitFailed || !strings.Contains(out, "unconfirmed") {
+		if code, out, _ := p.run("discovery", "diff", "-o", format); code != ExitFailed || !strings.Contains(out, "unconfirmed") {
 			t.Errorf("with a difference: exit code %d\n%s", code, out)
 		}
 	}
@@ -168,36 +167,40 @@ func TestContractTest_FailsOnRegression(t *testing.T) {
 		if err := os.WriteFile(file, []byte(c.contract), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		code, out, stderr := p.run("contract", "test", "hello", "-f", file)
+		code, out, stderr := p.run("discovery", "test", "hello", "-f", file)
 		if code != c.code || !strings.Contains(out, c.want) {
 			t.Errorf("%s: exit code %d, want %d\n%s%s", c.contract, code, c.code, out, stderr)
 		}
-		if code, _, _ := p.run("contract", "test", "hello", "-f", file, "-o", "json"); code != c.code {
+		if code, _, _ := p.run("discovery", "test", "hello", "-f", file, "-o", "json"); code != c.code {
 			t.Errorf("%s as JSON: exit code %d", c.contract, code)
 		}
 	}
-	if code, _, _ := p.run("contract", "test", "hello", "-f", file, "--since", "200h"); code != ExitInvalid {
+	if code, _, _ := p.run("discovery", "test", "hello", "-f", file, "--since", "200h"); code != ExitInvalid {
 		t.Errorf("--since beyond retention: exit code %d, want ExitInvalid", code)
 	}
 }
 
 func TestContractSet_ErrorsNameTheField(t *testing.T) {
 	p := startFakeServer(t)
+	if code, _, stderr := p.run("deploy", "hello", "--no-wait", "--", "python3"); code != ExitOK {
+		t.Fatal(stderr)
+	}
 	file := filepath.Join(t.TempDir(), "contract.yaml")
 	for contract, want := range map[string]string{
-		"failureCodes: {http: []}":   "failureCodes.http is empty",
-		"failure_codes: {grpc: []}":  "failure_codes.grpc is empty",
-		"failureCodes: [500]":        "failureCodes must be a mapping, got [500]",
-		"failureCodes: {http: 500}":  "failureCodes.http must be a list, got 500",
-		"failureCodes: {grpc: [14]}": "failureCodes.grpc must be a name such as UNAVAILABLE, got 14",
-		"latency: false":             "latency must be a mapping, got false",
-		`latency: {ratio: "NaN"}`:    "latency.ratio must be a finite number",
-		`latency: {ratio: [1]}`:      "ratio must be a number",
+		"failureCodes: {http: []}":   "health.failureCodes.http: is empty",
+		"failureCodes: {grpc: []}":   "health.failureCodes.grpc: is empty",
+		"failure_codes: {grpc: []}":  "did you mean failureCodes?",
+		"failureCodes: [500]":        "health.failureCodes: must be a mapping",
+		"failureCodes: {http: 500}":  "health.failureCodes.http: must be a list",
+		"failureCodes: {grpc: [14]}": "failureCodes.grpc",
+		"latency: false":             "health.latency: must be a mapping",
+		`latency: {ratio: "NaN"}`:    "health.latency.ratio: must be a number",
+		`latency: {ratio: [1]}`:      "health.latency.ratio: must be a number",
 	} {
 		if err := os.WriteFile(file, []byte(contract), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if code, _, stderr := p.run("contract", "set", "hello", "-f", file); code != ExitInvalid || !strings.Contains(stderr, want) {
+		if code, _, stderr := p.run("set", "hello", "health=@"+file); code != ExitInvalid || !strings.Contains(stderr, want) {
 			t.Errorf("%s: exit code %d, want %d and %q\n%s", contract, code, ExitInvalid, want, stderr)
 		}
 	}
@@ -228,7 +231,7 @@ func TestContractTest_InconclusiveWithoutEvidence(t *testing.T) {
 		{"601", "-f " + regressing, ExitFailed, "Regressions found", "Inconclusive"}, // a regression is conclusive
 	} {
 		p.mustDo(t, "lose-evidence", c.lost)
-		code, out, stderr := p.run(append([]string{"contract", "test", "hello"}, strings.Fields(c.args)...)...)
+		code, out, stderr := p.run(append([]string{"discovery", "test", "hello"}, strings.Fields(c.args)...)...)
 		if code != c.code || !strings.Contains(out, c.want) || c.unwanted != "" && strings.Contains(out, c.unwanted) {
 			t.Errorf("%s lost, %s: exit code %d, want %d\n%s%s", c.lost, c.args, code, c.code, out, stderr)
 		}
@@ -266,7 +269,7 @@ func TestRun_InputErrorsHaveHints(t *testing.T) {
 	for _, line := range []string{
 		"nothing", "deploy hello python3", "deploy Hello -- python3", "deploy hello -- ./no-such-file", "scale hello 0", "status helo",
 		"traffic hello LATEST=90", "traffic hello LATEST", "rollback hello --to hello-00009",
-		"gateways retire unknown", "hosts retire nobody", "token create --role king", "deploy other",
+		"cluster gateways retire unknown", "cluster hosts retire nobody", "token create --role king", "deploy other",
 	} {
 		_, _, stderr := p.run(strings.Fields(line)...)
 		if lines := strings.Split(strings.TrimSpace(stderr), "\n"); len(lines) < 2 || !strings.HasPrefix(lines[0], "fairlead: ") {
@@ -293,7 +296,7 @@ func (p *fakeServer) wantKeys(t *testing.T, line, keys string) {
 	t.Helper()
 	for _, format := range []string{"json", "yaml"} {
 		code, out, stderr := p.run(append([]string{"-o", format}, strings.Fields(line)...)...)
-		if line == "get hello" && format == "yaml" {
+		if strings.HasPrefix(line, "get hello") && format == "yaml" {
 			keys = "apiVersion fairlead kind metadata spec" // a manifest
 		}
 		var v any
@@ -311,11 +314,10 @@ func TestOutput_KeysAreStable(t *testing.T) {
 	p := startFakeServer(t)
 	p.mustDo(t, "auto-deploy", "on")
 	clusterCommands := [][2]string{
-		{"version", "go platform version"},
 		{"cluster info", "alerts epoch gatewayUrl guarantee incarnation leading region store version"},
-		{"hosts", "hosts notes"},
-		{"source diff", "differences observing sources"},
-		{"gateways", "gateways"},
+		{"get hosts", "hosts notes"},
+		{"discovery diff", "differences observing sources"},
+		{"get gateways", "gateways"},
 		{"get", "age services"},
 	}
 	for _, r := range clusterCommands {
@@ -330,11 +332,11 @@ func TestOutput_KeysAreStable(t *testing.T) {
 		{"rollout history hello", "revisions"},
 		{"explain hello", "health sections service summary"},
 		{"events hello", "events"},
-		{"clients routes hello", "callers omitted plan routers routes service stops unreachableRelays view"},
+		{"discovery routes hello", "callers omitted plan routers routes service stops unreachableRelays view"},
 		{"instances hello", "guards health instances observing omitted service traffic zones"},
-		{"health history hello", "incompleteReason policies transitions"},
-		{"contract get hello", "contract declared service"},
-		{"health flaps hello", "changes observing quarantines service"},
+		{"discovery history hello", "incompleteReason policies transitions"},
+		{"get hello --settings", "managed name problems service serviceStatus set state updatedAt updatedBy version"},
+		{"discovery flaps hello", "changes observing quarantines service"},
 		{"rollback hello --to hello-00001 --dry-run", "generation reason reasonCode revision warm"},
 	}, clusterCommands...) {
 		p.wantKeys(t, r[0], r[1])

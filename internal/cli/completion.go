@@ -13,6 +13,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/apikind"
 )
 
 //go:embed completion
@@ -65,6 +66,8 @@ type partialLine struct {
 	arguments int               // the number of positional arguments
 	pending   *kong.Flag        // the flag whose value comes next
 	values    map[string]string // by flag name
+
+	firstArgument string
 }
 
 // read consumes words. It returns false after --, where the words belong to another program.
@@ -86,6 +89,7 @@ func (l *partialLine) read(words []string) bool {
 			l.command = l.command.Children[child]
 		default:
 			l.arguments++
+			l.firstArgument = cmp.Or(l.firstArgument, word)
 		}
 	}
 	return true
@@ -114,7 +118,7 @@ func (l *partialLine) findFlag(word string) *kong.Flag {
 func (l *partialLine) candidates(inv *invocation, current string) map[string]string {
 	found := map[string]string{}
 	addValues := func(prefix string, v *kong.Value) {
-		for _, value := range l.valuesOf(inv, v) {
+		for _, value := range l.valuesOf(inv, v, current) {
 			found[prefix+value] = ""
 		}
 	}
@@ -130,7 +134,7 @@ func (l *partialLine) candidates(inv *invocation, current string) map[string]str
 		}
 	case len(l.command.Children) > 0 && l.arguments == 0:
 		for _, n := range l.command.Children {
-			if !n.Hidden {
+			if !n.Hidden || n.Name != "reference" && current != "" { // the overview of help names the others
 				found[n.Name] = n.Help
 			}
 		}
@@ -141,7 +145,7 @@ func (l *partialLine) candidates(inv *invocation, current string) map[string]str
 }
 
 // valuesOf lists the known values of a flag or argument. It returns none after a failure.
-func (l *partialLine) valuesOf(inv *invocation, v *kong.Value) []string {
+func (l *partialLine) valuesOf(inv *invocation, v *kong.Value, current string) []string {
 	switch noun := v.Tag.Get("noun"); {
 	case v.Enum != "":
 		return v.EnumSlice()
@@ -150,13 +154,46 @@ func (l *partialLine) valuesOf(inv *invocation, v *kong.Value) []string {
 			return append(slices.Collect(maps.Keys(config.Contexts)), localContext)
 		}
 	case noun == "service" || noun == "job":
-		return l.workloadNames(*inv, noun)
+		return l.namesFor(inv, noun, current)
+	case l.command.Name == "get" && v == l.command.Positional[len(l.command.Positional)-1]:
+		return l.listNames(*inv, l.firstArgument)
 	}
 	return nil
 }
 
-// workloadNames lists the services or jobs of the cluster that the line selects.
-func (l *partialLine) workloadNames(inv invocation, noun string) (names []string) {
+// namesFor lists the workloads that the command accepts and, if it accepts others, their kinds. After
+// KIND/, it lists the names of that kind.
+func (l *partialLine) namesFor(inv *invocation, noun, current string) (words []string) {
+	verb := l.command.Path()
+	anyKind := slices.Contains([]string{"get", "status", "set", "delete"}, verb)
+	if kind, _, qualified := strings.Cut(current, "/"); qualified && anyKind {
+		for _, name := range l.listNames(*inv, kind) {
+			words = append(words, kind+"/"+name)
+		}
+		return words
+	}
+	if words = l.listNames(*inv, noun); verb == "get" || verb == "explain" || verb != "restart" && slices.Contains(workloadVerbs, verb) {
+		words = append(words, l.listNames(*inv, "job")...)
+	}
+	if verb == "get" {
+		words = slices.Concat(words, slices.Collect(maps.Keys(listers)), []string{"services", "pools", "kinds", "schema"})
+	} else if verb == "status" || verb == "delete" {
+		words = append(words, "secret/")
+	}
+	for _, k := range apikind.All() {
+		switch {
+		case !anyKind || k == serviceKind:
+		case verb == "get" && !k.GetSingleton():
+			words = append(words, k.String()+"s")
+		default:
+			words = append(words, k.Ref(""))
+		}
+	}
+	return words
+}
+
+// listNames lists the names of a kind in the cluster that the line selects.
+func (l *partialLine) listNames(inv invocation, kind string) []string {
 	ctx, cancel := context.WithTimeout(inv.ctx, completionTimeout)
 	defer cancel()
 	opts := commands{API: inv.opts.API, Data: cmp.Or(l.values["data"], inv.opts.Data), Context: l.values["context"]}
@@ -169,16 +206,26 @@ func (l *partialLine) workloadNames(inv invocation, noun string) (names []string
 		return nil
 	}
 	defer cl.close()
-	if noun == "job" {
-		if resp, err := cl.jobs.ListJobs(ctx, &fairleadv1.ListJobsRequest{}); err == nil {
-			for _, job := range resp.GetJobs() {
-				names = append(names, job.GetName())
-			}
-		}
-	} else if resp, err := cl.ListServices(ctx, &fairleadv1.ListServicesRequest{}); err == nil {
-		for _, service := range resp.GetServices() {
-			names = append(names, service.GetService())
-		}
+	switch singular := strings.TrimSuffix(kind, "s"); {
+	case singular == "job":
+		resp, _ := cl.jobs.ListJobs(ctx, &fairleadv1.ListJobsRequest{})
+		return namesOf(resp.GetJobs(), (*fairleadv1.Job).GetName)
+	case singular == "secret":
+		resp, _ := cl.secrets.ListSecrets(ctx, &fairleadv1.ListSecretsRequest{})
+		return namesOf(resp.GetSecrets(), (*fairleadv1.Secret).GetName)
+	case singular == "service" || singular == "pool":
+		resp, _ := cl.ListServices(ctx, &fairleadv1.ListServicesRequest{})
+		return namesOf(resp.GetServices(), (*fairleadv1.ServiceSummary).GetService)
+	case apikind.Lookup(kind) != nil:
+		all, _ := inv.listResources(cl, ref{kind: apikind.Lookup(kind)})
+		return namesOf(all, (*fairleadv1.Resource).GetName)
+	}
+	return nil
+}
+
+func namesOf[T any](all []T, name func(T) string) (names []string) {
+	for _, x := range all {
+		names = append(names, name(x))
 	}
 	return names
 }

@@ -7,22 +7,39 @@ import (
 
 func TestCompletion_Candidates(t *testing.T) {
 	p := startFakeServer(t)
-	if code, _, stderr := p.run("deploy", "web", "--no-wait", "--", "server"); code != ExitOK {
-		t.Fatal(stderr)
+	for _, line := range []string{"deploy web --no-wait -- server", "job deploy report -- report", "set queue/mail"} {
+		if code, _, stderr := p.run(strings.Fields(line)...); code != ExitOK {
+			t.Fatal(stderr)
+		}
 	}
 	for line, want := range map[string]string{
-		"roll":                        "rollback rollout",
-		"refer":                       "", // hidden
-		"help rollout p":              "pause",
-		"-o json rollout p":           "pause",
-		"up --log-l":                  "--log-level",
-		"up --pprof --log-format ":    "json text",
-		"get --output=y":              "--output=yaml",
-		"context use ":                "local",
-		"status ":                     "web",
-		"status web ":                 "",
-		"--data /nonexistent status ": "",
-		"deploy web -- ./server --":   "",
+		"roll":                         "rollback rollout",
+		"refer":                        "", // hidden
+		"help rollout p":               "pause",
+		"-o json rollout p":            "pause",
+		"up --log-l":                   "--log-level",
+		"up --pprof --log-format ":     "json text",
+		"get --output=y":               "--output=yaml",
+		"auth context use ":            "local",
+		"comp":                         "completion",
+		"completion z":                 "zsh",
+		"discovery gu":                 "guard",
+		"restart ":                     "web",
+		"logs ":                        "report web",
+		"job run ":                     "report",
+		"status w":                     "web",
+		"status r":                     "region-signal report",
+		"delete s":                     "secret/ sink/ source/",
+		"set q":                        "queue/",
+		"set queue/":                   "queue/mail",
+		"set d":                        "default-access drill-schedule",
+		"get p":                        "peers pools probers",
+		"get qu":                       "queues",
+		"get queues ":                  "mail",
+		"scale web --wait --no":        "--no-wait",
+		"status web ":                  "",
+		"--data /nonexistent restart ": "",
+		"deploy web -- ./server --":    "",
 	} {
 		code, stdout, stderr := p.run(append([]string{"completion", "bash", "--"}, strings.Split(line, " ")...)...)
 		var got []string

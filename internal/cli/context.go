@@ -20,7 +20,7 @@ import (
 // localContext is the built-in context for the cluster in the data directory.
 const localContext = "local"
 
-// userConfig is the file in which `fairlead login` saves contexts.
+// userConfig is the file in which `fairlead auth login` saves contexts.
 type userConfig struct {
 	Current  string                   `json:"currentContext,omitempty"` // empty means localContext
 	Contexts map[string]*savedContext `json:"contexts"`
@@ -98,7 +98,7 @@ func (c *userConfig) find(name string) (*savedContext, error) {
 	if saved := c.Contexts[name]; saved != nil {
 		return saved, nil
 	}
-	return nil, errcode.New(errcode.NotFound, "run `fairlead context list`, or create it with `fairlead login URL --name "+name+"`", "context %s not found", name)
+	return nil, errcode.New(errcode.NotFound, "run `fairlead auth context list`, or create it with `fairlead auth login URL --name "+name+"`", "context %s not found", name)
 }
 
 type contextCmd struct {

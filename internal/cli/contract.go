@@ -5,18 +5,17 @@ import (
 	"fmt"
 	"time"
 
-	"google.golang.org/protobuf/encoding/protojson"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
-	"sigs.k8s.io/yaml"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 type contractTestCmd struct {
-	Name  string        `arg:"" noun:"service" help:"Name of the service."`
-	File  string        `short:"f" name:"file" required:"" placeholder:"FILE|-" help:"YAML health contract, or - for standard input. Omitted fields use their defaults."`
-	Since time.Duration `name:"since" default:"6h" placeholder:"DURATION" help:"How much health history to replay, up to 7d. Default: ${default}."`
+	Name  string    `arg:"" noun:"service" help:"Name of the service."`
+	File  string    `short:"f" name:"file" required:"" placeholder:"FILE|-" help:"YAML health contract, or - for standard input. Omitted fields use their defaults."`
+	Since sinceFlag `name:"since" default:"6h" placeholder:"TIME" help:"Replay the health history since this time: a duration such as 24h, or an RFC 3339 time. At most 7d. Default: ${default}."`
 
 	AllowPartial bool `name:"allow-partial" help:"Allow the test to pass even if most of the health data is missing, or a change cannot be replayed."`
 }
@@ -25,7 +24,7 @@ type contractTestCmd struct {
 // contract is unsafe or performs worse than the current one. It exits with ExitInconclusive if there
 // is too little evidence, or a change cannot be replayed.
 func (cmd *contractTestCmd) Run(c *invocation) error {
-	m, err := c.readContract(cmd.File)
+	m, err := readContract(c, cmd.File)
 	if err != nil {
 		return err
 	}
@@ -34,14 +33,14 @@ func (cmd *contractTestCmd) Run(c *invocation) error {
 		return err
 	}
 	defer cl.close()
-	req := &fairleadv1.TestContractRequest{Service: cmd.Name, Contract: m, Since: durationpb.New(cmd.Since)}
+	req := &fairleadv1.TestContractRequest{Service: cmd.Name, Contract: m, Since: durationpb.New(cmd.Since.period(time.Now()))}
 	resp, err := cl.TestContract(c.ctx, req)
 	if err != nil {
 		return apiError(err)
 	}
 	if c.out.isTable() {
 		sanitizeFields(resp)
-		c.out.printContractTest(resp, cmd.AllowPartial)
+		printContractTest(c.out, resp, cmd.AllowPartial)
 	} else if err := c.out.printProto(resp); err != nil {
 		return err
 	}
@@ -54,15 +53,15 @@ func (cmd *contractTestCmd) Run(c *invocation) error {
 	return nil
 }
 
-func (p *printer) printContractTest(m *fairleadv1.TestContractResponse, allowPartial bool) {
+func printContractTest(p *printer, m *fairleadv1.TestContractResponse, allowPartial bool) {
 	p.line("%s, %s to %s: %d s of health data, %d s missing", m.GetService(), formatTime(m.GetFrom()), formatTime(m.GetTo()), m.GetSeconds(), m.GetLostSeconds())
 	p.line("Replaying the current contract reproduces %d of %d recorded health changes.", m.GetReproduced(), m.GetRecorded())
 	if m.GetFailureCodesChanged() {
 		p.line("\nThe change to failureCodes cannot be replayed, because clients report only whether each request failed.")
 		p.line("The results below use the current failure codes for both contracts.")
 	}
-	p.printRemovals("Removals under the new contract:", m.GetRemovals(), true)
-	p.printRemovals("Removals that the new contract would have avoided:", m.GetAvoidedRemovals(), false)
+	printRemovals(p, "Removals under the new contract:", m.GetRemovals(), true)
+	printRemovals(p, "Removals that the new contract would have avoided:", m.GetAvoidedRemovals(), false)
 	var rows [][]string
 	for _, t := range m.GetTrips() {
 		zone := cmp.Or(t.GetZone(), "(small zones combined)")
@@ -92,7 +91,7 @@ func (p *printer) printContractTest(m *fairleadv1.TestContractResponse, allowPar
 
 // printRemovals lists the instances that were ejected in a replay of recorded evidence.
 // compareWithCurrent adds a column that shows whether the current health contract ejects them too.
-func (p *printer) printRemovals(heading string, removals []*fairleadv1.ReplayedEjection, compareWithCurrent bool) {
+func printRemovals(p *printer, heading string, removals []*fairleadv1.ReplayedEjection, compareWithCurrent bool) {
 	if len(removals) == 0 {
 		return
 	}
@@ -112,90 +111,11 @@ func (p *printer) printRemovals(heading string, removals []*fairleadv1.ReplayedE
 	p.printTable(columns, rows)
 }
 
-type contractCmd struct {
-	Get  contractGetCmd  `cmd:"" help:"Show a service's health contract (its health-check settings)."`
-	Set  contractSetCmd  `cmd:"" help:"Change a service's health-check settings. Unsafe settings are rejected."`
-	Test contractTestCmd `cmd:"" help:"Test health-check settings against recorded health data. Exits with 1 if they eject more instances or leave too few healthy, or 4 if most of the health data is missing or a change cannot be replayed."`
-}
-
-type contractGetCmd struct {
-	Name string `arg:"" noun:"service" help:"Name of the service."`
-}
-
-func (cmd *contractGetCmd) Run(c *invocation, cl *client) error {
-	resp, err := cl.GetContract(c.ctx, &fairleadv1.GetContractRequest{Service: cmd.Name})
-	if err != nil {
-		return apiError(err)
-	}
-	return c.out.printConfig(resp, resp.GetContract(), resp.GetDeclared())
-}
-
-// printConfig prints a health contract or policy as editable YAML. customized is false if config
-// holds the defaults. With -o json or -o yaml, it prints the whole API response instead.
-func (p *printer) printConfig(response, config proto.Message, customized bool) error {
-	if !p.isTable() {
-		return p.printProto(response)
-	}
-	sanitizeFields(config)
-	origin := "# defaults (not configured for this service)"
-	if customized {
-		origin = "# configured for this service"
-	}
-	p.line("%s", p.colorize(faint, origin))
-	raw, err := protojson.Marshal(config)
-	if err == nil {
-		raw, err = yaml.JSONToYAML(raw)
-	}
-	if err != nil {
-		return fmt.Errorf("cannot encode the output: %w", err)
-	}
-	_, err = p.Write(raw)
-	return err
-}
-
-type contractSetCmd struct {
-	Name string `arg:"" noun:"service" help:"Name of the service."`
-	File string `short:"f" name:"file" required:"" placeholder:"FILE|-" help:"YAML health contract, or - for standard input. Omitted fields use their defaults."`
-}
-
-func (cmd *contractSetCmd) Run(c *invocation) error {
-	m, err := c.readContract(cmd.File)
-	if err != nil {
-		return err
-	}
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
-	resp, err := cl.SetContract(c.ctx, &fairleadv1.SetContractRequest{Service: cmd.Name, Contract: m})
-	if err != nil {
-		return apiError(err)
-	}
-	return c.out.printConfig(resp, resp.GetContract(), true)
-}
-
-func (inv *invocation) readContract(file string) (*fairleadv1.HealthContract, error) {
+func readContract(inv *invocation, file string) (*fairleadv1.HealthContract, error) {
 	m := &fairleadv1.HealthContract{}
-	return m, inv.readYAML(file, "health contract", "see docs/reference/health-contract.md for the supported fields", m, checkFailureCodes)
-}
-
-// checkFailureCodes rejects an empty list, which the API cannot distinguish from an omitted one, and gRPC
-// codes that are not names.
-func checkFailureCodes(contract map[string]any) error {
-	for _, key := range []string{"failureCodes", "failure_codes"} {
-		codes, _ := contract[key].(map[string]any)
-		for _, protocol := range []string{"http", "grpc"} {
-			list, isList := codes[protocol].([]any)
-			if isList && len(list) == 0 {
-				return fmt.Errorf("%s.%s is empty: list at least one code, or omit it for the default", key, protocol)
-			}
-			for _, code := range list {
-				if _, isName := code.(string); protocol == "grpc" && !isName {
-					return wrongType("each entry of "+key+".grpc", "a name such as UNAVAILABLE", code)
-				}
-			}
-		}
+	text, err := inv.readInput(file)
+	if err == nil {
+		err = errcode.Wrap(errcode.Invalid, "see docs/reference/health-contract.md for the supported fields", manifest.ParseMessage(text, m))
 	}
-	return nil
+	return m, err
 }

@@ -25,14 +25,14 @@ import (
 )
 
 type deployCmd struct {
-	Name    string   `arg:"" noun:"service" help:"Name of the service. Must be a DNS label."`
+	Name    string   `arg:"" noun:"service" help:"Name of the service or pool. Must be a DNS label."`
 	Command []string `arg:"" optional:"" help:"Command and arguments, after --. With an image, the arguments of its entrypoint. Without an image or a source directory, a command containing a slash is uploaded from this machine. It must listen on $$PORT; a single-quoted '$$(PORT)' in an argument is expanded on the host. Optional for an existing service."`
 
 	Program     programFlags     `embed:"" group:"Program"`
 	Port        *int             `name:"port" group:"Program" placeholder:"PORT" help:"Port that the container listens on, if it ignores $$PORT."`
 	Environment environmentFlags `embed:"" group:"Environment"`
 
-	Instances  *int32   `name:"instances" group:"Service" placeholder:"N" help:"Fixed number of instances. Turns autoscaling off. Default: 1."`
+	Instances  *int32   `name:"instances" group:"Service" placeholder:"N" help:"Fixed number of instances, which may be 0 for a pool. Turns autoscaling off. Default: 1."`
 	HostName   []string `name:"host-name" group:"Service" sep:"none" placeholder:"HOST" help:"Additional host name to route to the service. May be repeated. Replaces the current list; an empty value clears it."`
 	Visibility *string  `name:"visibility" group:"Service" enum:"public,cluster-local" placeholder:"MODE" help:"Either public, or cluster-local to hide the service from the gateways' public listeners. Default: public."`
 	Label      []string `name:"label" group:"Service" sep:"none" placeholder:"K=V" help:"Set a label of the service; K- removes it. May be repeated."`
@@ -50,11 +50,12 @@ type deployCmd struct {
 	Force       bool   `name:"force" group:"Rollout" help:"Create a new revision even if nothing has changed."`
 	followFlags `group:"Rollout"`
 
-	pool *poolSettings // set by `fairlead pool deploy`
+	Pool  bool    `name:"pool" group:"Worker pool" help:"Deploy a worker pool, whose instances have no port and lease tasks from a queue. Optional for an existing pool."`
+	Queue *string `name:"queue" group:"Worker pool" placeholder:"QUEUE" help:"Queue from which the workers lease tasks. It is created if it does not exist. An empty value removes it from the pool."`
 }
 
 func (cmd *deployCmd) kind() service.WorkloadKind {
-	if cmd.pool != nil {
+	if cmd.Pool {
 		return service.PoolWorkload
 	}
 	return service.ServiceWorkload
@@ -75,11 +76,11 @@ func (cmd *deployCmd) Run(c *invocation) error {
 		cmd.Replacement.Handover = new(service.HandoverExclusive) // the old primary must make way
 	}
 	var notice strings.Builder // printed only if the deploy is accepted
-	base, err := c.baseSettings(cl, cmd.Name, &notice)
+	base, err := baseSettings(c, cl, cmd.Name, &notice)
 	if err != nil {
 		return err
 	}
-	if err := checkKind(base, cmd.kind(), "deploy"); err != nil {
+	if err := cmd.selectKind(base); err != nil {
 		return err
 	}
 	var req *fairleadv1.DeployRequest
@@ -90,14 +91,9 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	if err != nil {
 		return err
 	}
-	resp, err := cl.Deploy(deployContext(c.ctx, req), req)
+	resp, err := cmd.submit(c, cl, req)
 	if err != nil {
 		return apiError(err)
-	}
-	if cmd.Readiness != nil { // a new service can have a policy only now
-		if _, err := cl.SetPolicy(c.ctx, readinessRequest(cmd.Name, *cmd.Readiness)); err != nil {
-			return fmt.Errorf("the deploy has started, but its readiness cannot be set: %w", apiError(err))
-		}
 	}
 	fmt.Fprint(c.env.Stderr, notice.String())
 	if resp.GetMessage() != "" {
@@ -110,9 +106,9 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	if resp.GetUnchanged() && !resp.GetInProgress() {
 		return c.reportUnchanged(cl, op, resp)
 	}
-	if attempt := readyTimeout(req.GetTemplate()); cmd.Wait != 0 && cmd.Wait < attempt {
+	if attempt := readyTimeout(req.GetTemplate()); cmd.Wait.limit != 0 && cmd.Wait.limit < attempt {
 		fmt.Fprintf(c.env.Stderr, "warning: --wait %s is shorter than the ready timeout (%s); this command may exit before the deploy finishes\n",
-			shortDuration(cmd.Wait), shortDuration(attempt))
+			shortDuration(cmd.Wait.limit), shortDuration(attempt))
 	}
 	return c.waitFor(cl, op)
 }
@@ -159,9 +155,6 @@ func (cmd *deployCmd) checkFlags(c *invocation) error {
 	if len(cmd.Command) > 0 && !slices.Contains(c.env.Args, "--") {
 		return errcode.New(errcode.Invalid, fmt.Sprintf("%s %s -- %s", cmd.kind().Command("deploy"), cmd.Name, service.ShellQuote(cmd.Command)), "the command must come after --")
 	}
-	if cmd.Instances != nil && *cmd.Instances < 1 && cmd.pool == nil {
-		return errcode.New(errcode.Invalid, "set --instances to 1 or more", "invalid instance count %d", *cmd.Instances)
-	}
 	if err := checkLabelFlags(cmd.Label, "--visibility or --instances"); err != nil {
 		return err
 	}
@@ -195,7 +188,7 @@ func absoluteHostDir(dir string) (string, error) {
 }
 
 // baseSettings returns the settings that omitted deploy flags inherit, or nil for a new service.
-func (inv *invocation) baseSettings(cl *client, name string, notice io.Writer) (*fairleadv1.Service, error) {
+func baseSettings(inv *invocation, cl *client, name string, notice io.Writer) (*fairleadv1.Service, error) {
 	resp, err := inv.findService(cl, name)
 	if base := resp.GetLastSuccessful(); base != nil {
 		fmt.Fprintf(notice, "The previous rollout of %s has not succeeded. "+
@@ -245,8 +238,8 @@ func (cmd *deployCmd) buildRequest(base *fairleadv1.Service, source string) (*fa
 // editTemplate applies the flags to t and validates it. It returns the executable to upload, if any.
 func (cmd *deployCmd) editTemplate(t *service.Template, source string) (executable *artifact, err error) {
 	t.Metadata.Name = "" // a name belongs to one revision
-	if t.Kind = cmd.kind(); cmd.pool != nil {
-		setIfGiven(&t.Queue, cmd.pool.queue)
+	if t.Kind = cmd.kind(); cmd.Pool {
+		setIfGiven(&t.Queue, cmd.Queue)
 	}
 	cmd.Program.port = cmd.Port
 	cmd.Requests.apply(t)
@@ -273,4 +266,43 @@ func resolveLocalFiles(t *service.Template, words []string) (executable *artifac
 		t.Command[0], t.Artifact = filepath.Base(executable.path), executable.digest
 	}
 	return executable, t.Validate()
+}
+
+// selectKind sets --pool if base, which may be nil, is a pool. It checks the flags that depend on the kind.
+func (cmd *deployCmd) selectKind(base *fairleadv1.Service) error {
+	kind := service.WorkloadKind(base.GetTemplate().GetKind())
+	if cmd.Pool = cmd.Pool || kind == service.PoolWorkload && !base.GetDeleted(); base != nil {
+		current := service.Desired{Service: cmd.Name, Deleted: base.GetDeleted(), Template: service.Template{Kind: kind}}
+		if err := current.CheckKind(cmd.kind(), "deploy"); err != nil {
+			return err
+		}
+	}
+	switch n := cmd.Instances; {
+	case n != nil && (*n < 0 || *n == 0 && !cmd.Pool):
+		return errcode.New(errcode.Invalid, "set --instances to 1 or more", "invalid instance count %d", *n)
+	case !cmd.Pool && (cmd.Queue != nil || cmd.Autoscaling.TargetBacklog != nil):
+		return errcode.New(errcode.Invalid, "to create a pool, add --pool", "--queue and --target-backlog apply only to a worker pool")
+	case cmd.Pool && (cmd.Readiness != nil || cmd.NoTraffic || cmd.Tag != "" || cmd.Verify):
+		return errcode.New(errcode.Invalid, "omit them", "--readiness, --no-traffic, --tag and --verify do not apply to a worker pool")
+	}
+	return nil
+}
+
+// submit sends req, together with the change of policy that --readiness asks for.
+func (cmd *deployCmd) submit(c *invocation, cl *client, req *fairleadv1.DeployRequest) (*fairleadv1.DeployResponse, error) {
+	if cmd.Readiness == nil {
+		return cl.Deploy(deployContext(c.ctx, req), req)
+	}
+	r, err := c.resourceToEdit(cl, ref{serviceKind, cmd.Name}, true)
+	if err != nil {
+		return nil, err
+	}
+	settings := r.GetService()
+	settings.Policy = cmp.Or(settings.Policy, &fairleadv1.ServicePolicy{})
+	settings.Policy.Readiness = *cmd.Readiness
+	resp, err := cl.ApplyResources(c.ctx, &fairleadv1.ApplyResourcesRequest{Deploys: []*fairleadv1.DeployRequest{req}, Resources: []*fairleadv1.Resource{r}})
+	if err != nil {
+		return nil, err
+	}
+	return resp.GetDeploys()[0], nil
 }

@@ -4,8 +4,9 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
+
+	"google.golang.org/protobuf/proto"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
@@ -14,7 +15,7 @@ import (
 )
 
 type diffCmd struct {
-	fileFlag
+	fileFlags
 	ShowEnv bool `name:"show-env" help:"Show the values of environment variables."`
 }
 
@@ -33,46 +34,80 @@ func (cmd *diffCmd) Run(c *invocation) error {
 	if err := set.buildRequests(c, cl, false); err != nil {
 		return err
 	}
-	if _, err := set.checkReferences(c, cl); err != nil {
+	complete, err := set.checkReferences(c, cl)
+	if err != nil {
 		return err
 	}
-	changed, err := set.printDifferences(c, cl, cmd.ShowEnv)
+	changed, err := set.printDifferences(c, cl, cmd.ShowEnv, complete, true)
 	if err == nil && changed {
 		return exitError{ExitFailed}
 	}
 	return err
 }
 
-// printDifferences prints what the requests would change.
-func (set manifestSet) printDifferences(c *invocation, cl *client, showEnv bool) (changed bool, err error) {
-	for _, name := range slices.Sorted(maps.Keys(set.secrets)) {
-		fmt.Fprintf(c.env.Stderr, "secret %s would be set; its values are not compared\n", name)
+// dryRun has the control plane validate the set, and returns what would change besides the workloads. Unless
+// complete is set, the workloads cannot be deployed yet, and are left out.
+func (set manifestSet) dryRun(c *invocation, cl *client, complete, force bool) (diffs []manifest.Difference, _ error) {
+	req := set.request(force)
+	if req.DryRun = true; !complete {
+		req.Deploys, req.Jobs, req.Prune = nil, nil, false
+		req.Resources = slices.DeleteFunc(req.Resources, func(r *fairleadv1.Resource) bool { return r.GetService() != nil || r.GetExport() != nil })
 	}
-	diffs, err := set.checkIntegrations(c, cl)
+	resp, err := cl.ApplyResources(c.ctx, req)
+	onlyWorkloads := !req.Prune && len(req.Secrets) == 0 && !slices.ContainsFunc(req.Resources, func(r *fairleadv1.Resource) bool {
+		return r.GetService() == nil || proto.Size(r.GetService()) > 0
+	})
+	if err = apiError(err); onlyWorkloads && errcode.HasReason(err, errcode.ReasonPermissionDenied) {
+		fmt.Fprintln(c.env.Stderr, "warning: only the templates are compared:", sanitize(err.Error()))
+		return nil, nil
+	}
+	for _, r := range resp.GetResults() {
+		name := resultName(r)
+		if set.deploys(r) {
+			name = r.GetName()
+		}
+		for _, f := range r.GetChanges() {
+			diffs = append(diffs, manifest.Difference{Service: name, Field: f.GetField(), Current: f.GetOld(), Desired: f.GetNew()})
+		}
+		switch action := r.GetAction(); {
+		case action >= fairleadv1.ResourceResult_ACTION_DELETED:
+			diffs = append(diffs, manifest.Difference{Service: name, Field: "pruned", Current: "no longer declared"})
+		case action != fairleadv1.ResourceResult_ACTION_UNCHANGED && len(r.GetChanges()) == 0:
+			diffs = append(diffs, manifest.Difference{Service: name, Field: r.GetKind(), Desired: enumText(action)})
+		}
+	}
+	return diffs, err
+}
+
+// printDifferences prints what the set would change.
+func (set manifestSet) printDifferences(c *invocation, cl *client, showEnv, complete, force bool) (changed bool, err error) {
+	others, err := set.dryRun(c, cl, complete, force)
 	if err != nil {
 		return false, err
 	}
-	diffs = append([]manifest.Difference{}, diffs...) // print [] rather than null
+	diffs := []manifest.Difference{} // print [] rather than null
 	for _, j := range set.jobs {
-		rotated, err := c.compareSecrets(cl, j.Name, j.base.GetSpec().GetTemplate(), j.request.GetSpec().GetTemplate())
+		rotated, err := compareSecrets(c, cl, j.Name, j.base.GetSpec().GetTemplate(), j.request.GetSpec().GetTemplate())
 		if err != nil {
 			return false, err
 		}
 		diffs = append(diffs, slices.Concat(manifest.DiffJob(j.base, j.request, showEnv), rotated)...)
 	}
 	for _, s := range set.services {
-		rotated, err := c.compareSecrets(cl, s.Name, s.base.GetTemplate(), s.request.GetTemplate())
+		rotated, err := compareSecrets(c, cl, s.Name, s.base.GetTemplate(), s.request.GetTemplate())
 		if err != nil {
 			return false, err
 		}
 		s.resolveTraffic()
 		diffs = append(diffs, slices.Concat(manifest.Diff(s.base, s.request, showEnv), rotated)...)
 	}
-	return len(diffs) > 0, c.out.printDifferences(diffs)
+	diffs = append(diffs, others...)
+	slices.SortStableFunc(diffs, func(a, b manifest.Difference) int { return cmp.Compare(a.Service, b.Service) })
+	return len(diffs) > 0, printDifferences(c.out, diffs)
 }
 
 // compareSecrets returns the secrets whose newer versions would change the named workload.
-func (inv *invocation) compareSecrets(cl *client, name string, base, requested *fairleadv1.Template) (diffs []manifest.Difference, _ error) {
+func compareSecrets(inv *invocation, cl *client, name string, base, requested *fairleadv1.Template) (diffs []manifest.Difference, _ error) {
 	t := servicepb.TemplateFromProto(requested)
 	keepsTemplate := t.Metadata.Name == "" && t.Equal(servicepb.TemplateFromProto(base))
 	for _, ref := range t.Secrets {
@@ -108,7 +143,7 @@ func (s *manifestService) resolveTraffic() {
 	}
 }
 
-func (p *printer) printDifferences(diffs []manifest.Difference) error {
+func printDifferences(p *printer, diffs []manifest.Difference) error {
 	if !p.isTable() {
 		return p.printValue(diffs)
 	}

@@ -20,7 +20,6 @@ type drillCmd struct {
 	End          drillEndCmd          `cmd:"" help:"Stop the current outage drill and resume the control plane."`
 	Rebuild      drillRebuildCmd      `cmd:"" help:"Check that the store and the bucket reproduce the live verdicts; exit 1 if not, or 4 if inconclusive."`
 	List         drillListCmd         `cmd:"" help:"Show the schedule and the latest reports of rebuild drills."`
-	Schedule     drillScheduleCmd     `cmd:"" help:"Set how often the rebuild drill runs, or turn it off."`
 }
 
 type drillControlPlaneCmd struct {
@@ -46,7 +45,7 @@ func (cmd *drillControlPlaneCmd) Run(c *invocation, cl *client) error {
 	}
 	if c.out.isTable() {
 		c.out.line(drillWarning, formatDuration(cmd.For))
-		c.out.printDrillWarnings(ready)
+		printDrillWarnings(c.out, ready)
 	}
 	if !cmd.Yes && !c.confirm("Start the drill?") {
 		return errcode.New(errcode.Invalid, "type yes at the prompt, or pass --yes", "drill not started: confirmation required")
@@ -54,11 +53,11 @@ func (cmd *drillControlPlaneCmd) Run(c *invocation, cl *client) error {
 	if _, err := cl.StartDrill(c.ctx, &fairleadv1.StartDrillRequest{Duration: durationpb.New(cmd.For)}); err != nil {
 		return apiError(err)
 	}
-	d, err := c.waitForDrill(cl)
+	d, err := waitForDrill(c, cl)
 	if err != nil {
 		return err
 	}
-	if err := printMessage(c.out, d, c.out.printDrill); err != nil {
+	if err := printMessage(c.out, d, withPrinter(c.out, printDrill)); err != nil {
 		return err
 	}
 	if !d.GetVerdict().GetPassed() {
@@ -68,7 +67,7 @@ func (cmd *drillControlPlaneCmd) Run(c *invocation, cl *client) error {
 }
 
 // printDrillWarnings lists the gateways and clients that may misroute during the outage.
-func (p *printer) printDrillWarnings(m *fairleadv1.PrepareDrillResponse) {
+func printDrillWarnings(p *printer, m *fairleadv1.PrepareDrillResponse) {
 	if len(m.GetWarnings()) == 0 {
 		p.line("Connections: %d. All gateways and clients are ready to route from their caches.", m.GetParticipants())
 		return
@@ -90,7 +89,7 @@ func (inv *invocation) confirm(question string) bool {
 }
 
 // waitForDrill polls until the drill finishes. If the command is interrupted, it stops the drill.
-func (inv *invocation) waitForDrill(cl *client) (*fairleadv1.Drill, error) {
+func waitForDrill(inv *invocation, cl *client) (*fairleadv1.Drill, error) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	state := ""
@@ -128,12 +127,12 @@ func (inv *invocation) waitForDrill(cl *client) (*fairleadv1.Drill, error) {
 	}
 }
 
-func (p *printer) printDrill(d *fairleadv1.Drill) {
+func printDrill(p *printer, d *fairleadv1.Drill) {
 	v := d.GetVerdict()
 	p.line("Reconnected: %d of %d, the last after %s", d.GetReconnected(), d.GetParticipants(), durationText(v.GetRecoveryTime()))
 	p.line("Requests during the outage: %d total, %d failed at an instance, %d unroutable; oldest cached endpoint list: %s", v.GetCalls(), v.GetFailed(), v.GetUnroutable(), durationText(v.GetMaxStaleness()))
 	p.line("Gateways and clients checked: %d; least recently seen: %s ago", v.GetRoutersChecked(), durationText(v.GetMaxLastSeenAge()))
-	p.printDrillClients(d.GetRouters())
+	printDrillClients(p, d.GetRouters())
 	for _, n := range v.GetNotes() {
 		p.line("note: %s", alertText(n))
 	}
@@ -150,7 +149,7 @@ func (p *printer) printDrill(d *fairleadv1.Drill) {
 // maxDrillRows limits the clients listed in a drill report. JSON and YAML output lists them all.
 const maxDrillRows = 20
 
-func (p *printer) printDrillClients(clients []*fairleadv1.DrillRouter) {
+func printDrillClients(p *printer, clients []*fairleadv1.DrillRouter) {
 	var rows [][]string
 	for _, r := range clients[:min(len(clients), maxDrillRows)] {
 		views := fmt.Sprintf("%d of %d current", r.GetCurrent(), r.GetServices())

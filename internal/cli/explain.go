@@ -13,12 +13,12 @@ type explainCmd struct {
 
 func (cmd *explainCmd) Run(c *invocation, cl *client) error {
 	if service, instance, ok := strings.Cut(cmd.Name, "/"); ok {
-		return c.explainInstance(cl, service, instance)
+		return explainInstance(c, cl, service, instance)
 	}
 	req := &fairleadv1.ExplainServiceRequest{Service: cmd.Name}
 	return callAndPrint(c, cl.ExplainService, req, func(m *fairleadv1.ExplainServiceResponse) {
 		c.out.line("%s: %s", m.GetService(), m.GetSummary().GetMessage())
-		c.out.printHealth(m.GetHealth())
+		printHealth(c.out, m.GetHealth())
 		for _, s := range m.GetSections() {
 			c.out.line("\n%s", c.out.colorize(bold, s.GetTitle()))
 			for _, l := range s.GetLines() {
@@ -29,7 +29,7 @@ func (cmd *explainCmd) Run(c *invocation, cl *client) error {
 }
 
 type eventsCmd struct {
-	Name  string `arg:"" noun:"service" help:"Name of the service."`
+	Name  string `arg:"" noun:"service" help:"Name of a service, pool, job or run."`
 	Limit int32  `name:"limit" placeholder:"N" default:"100" help:"Number of recent events to show. Default: ${default}."`
 }
 

@@ -2,8 +2,7 @@ package cli
 
 import (
 	"cmp"
-	"fmt"
-	"strings"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -15,7 +14,7 @@ import (
 )
 
 type exposeCmd struct {
-	Name           string         `arg:"" optional:"" noun:"service" help:"Name of the service. Omit it to list exposed services."`
+	Name           string         `arg:"" noun:"service" help:"Name of the service."`
 	Visibility     *string        `name:"visibility" enum:"public,cluster-local" placeholder:"MODE" help:"Either public, or cluster-local to use only the gateways' internal listener. Default: public."`
 	HostName       []string       `name:"host-name" sep:"none" placeholder:"NAME" help:"Additional host name, such as shop.example.com or *.example.com. May be repeated. Replaces the list; an empty value clears it."`
 	Concurrency    *int32         `name:"concurrency" placeholder:"N" help:"Concurrent requests from each gateway to each instance. Default: 100."`
@@ -24,59 +23,29 @@ type exposeCmd struct {
 }
 
 func (cmd *exposeCmd) Run(c *invocation, cl *client) error {
-	req := &fairleadv1.ExposeRequest{
-		Service: cmd.Name, HostNames: cmd.HostName, Concurrency: cmd.Concurrency, Idempotent: cmd.Idempotent,
-	}
-	if cmd.Visibility != nil {
-		req.ClusterLocal = new(*cmd.Visibility != "public")
-	}
-	if cmd.RequestTimeout != nil {
-		req.RequestTimeout = durationpb.New(*cmd.RequestTimeout)
-	}
-	if proto.Size(req) == 0 { // no name and no flags
-		return callAndPrint(c, cl.ListExposures, &fairleadv1.ListExposuresRequest{}, c.out.printExposures)
-	}
-	return callAndPrint(c, cl.Expose, req, func(m *fairleadv1.ExposeResponse) {
-		e := m.GetExposure()
-		c.out.line("Exposed %s. %s", cmd.Name, e.GetAccess().GetMessage())
-		if e.GetUrl() != "" {
-			c.printURL(cl, operation{service: cmd.Name}, e)
+	_, err := changeFlags{}.edit(c, cl, ref{serviceKind, cmd.Name}, false, func(spec proto.Message) error {
+		s := spec.(*fairleadv1.ServiceSettings)
+		e := cmp.Or(s.Exposure, &fairleadv1.Exposure{})
+		if s.Exposure = e; cmd.HostName != nil {
+			e.HostNames = slices.DeleteFunc(cmd.HostName, func(name string) bool { return name == "" })
 		}
-		c.out.printPendingGateways(m.GetPendingGateways())
-	})
-}
-
-type unexposeCmd struct {
-	Name string `arg:"" noun:"service" help:"Name of the service."`
-}
-
-func (cmd *unexposeCmd) Run(c *invocation, cl *client) error {
-	return callAndPrint(c, cl.Unexpose, &fairleadv1.UnexposeRequest{Service: cmd.Name}, func(m *fairleadv1.UnexposeResponse) {
-		c.out.line("Removed the exposure of %s.\n%s", cmd.Name, m.GetAccess().GetMessage())
-		c.out.printPendingGateways(m.GetPendingGateways())
-	})
-}
-
-func (p *printer) printPendingGateways(names []string) {
-	if len(names) > 0 {
-		p.line("warning: these gateways may still use the previous routes: %s. Run `fairlead gateways`.", strings.Join(names, ", "))
-	}
-}
-
-func (p *printer) printExposures(m *fairleadv1.ListExposuresResponse) {
-	if len(m.GetExposures()) == 0 {
-		p.line("No services are exposed. Deployed services are reachable by default; run `fairlead get`.")
-		return
-	}
-	var rows [][]string
-	for _, e := range m.GetExposures() {
-		concurrency := "-"
-		if n := e.GetConcurrency(); n > 0 {
-			concurrency = fmt.Sprint(n)
+		if cmd.Visibility != nil {
+			e.ClusterLocal = *cmd.Visibility != "public"
 		}
-		rows = append(rows, []string{e.GetService(), orDash(strings.Join(e.GetHostNames(), ",")), concurrency, urlText(e)})
+		if cmd.RequestTimeout != nil {
+			e.RequestTimeout = durationpb.New(*cmd.RequestTimeout)
+		}
+		e.Concurrency, e.Idempotent = *cmp.Or(cmd.Concurrency, &e.Concurrency), *cmp.Or(cmd.Idempotent, &e.Idempotent)
+		return nil
+	})
+	if err != nil || !c.out.isTable() {
+		return err
 	}
-	p.printTable("SERVICE ALIASES CONCURRENCY URL", rows)
+	r, err := c.getResource(cl, ref{serviceKind, cmd.Name})
+	if status := r.GetServiceStatus(); status.GetUrl() != "" {
+		c.printURL(cl, operation{service: cmd.Name}, status)
+	}
+	return err
 }
 
 // serviceAccess is a message that describes how a service can be reached.

@@ -45,7 +45,7 @@ type failoverStartCmd struct {
 func (cmd *failoverStartCmd) Run(c *invocation) error {
 	switch {
 	case cmd.SignalKey != "" && (cmd.DryRun || cmd.Force || cmd.Wait.set):
-		return errcode.New(errcode.Invalid, "to check the locations, run `fairlead signal show KEY`", "--dry-run, --force and --wait do not apply to --signal-key")
+		return errcode.New(errcode.Invalid, "to check the locations, run `fairlead region signal show KEY`", "--dry-run, --force and --wait do not apply to --signal-key")
 	case cmd.SignalKey != "":
 		return cmd.writeSignal(c, cmd.target(), federation.RegionSignal{Off: true, Automatic: cmd.Automatic, Reason: cmd.Reason})
 	case cmd.Automatic:
@@ -65,7 +65,7 @@ func (cmd *failoverStartCmd) Run(c *invocation) error {
 	if cmd.Wait.set && !cmd.DryRun {
 		resp.Evacuation, err = waitForEvacuation(c, cl, resp.GetEvacuation(), cmd.Wait.limit, func(e *fairleadv1.EvacuationStatus) (bool, error) {
 			if e.GetPhase() != string(shiftback.Evacuated) {
-				return false, errcode.New(errcode.Superseded, "run `fairlead failover status`", "a shift-back to %s has begun", cmd.target())
+				return false, errcode.New(errcode.Superseded, "run `fairlead region failover status`", "a shift-back to %s has begun", cmd.target())
 			}
 			return e.GetWaitingFor().GetReason() != string(shiftback.WaitAcknowledgements), nil
 		})
@@ -89,7 +89,7 @@ func (cmd *failoverStartCmd) Run(c *invocation) error {
 			c.out.line("  %s", s.GetMessage())
 		}
 		if !cmd.DryRun {
-			c.out.line("To return its traffic: fairlead failover restore %s", cmd.target().Flag())
+			c.out.line("To return its traffic: fairlead region failover restore %s", cmd.target().Flag())
 		}
 	})
 }
@@ -139,7 +139,7 @@ func (cmd *failoverRestoreCmd) Run(c *invocation) error {
 		}
 		c.out.line("%s", evacuationProgress(e))
 		if !cmd.Wait.set {
-			c.out.line("Steps: %s, at least %s each. To follow them: fairlead failover status", stepsText(e), shortDuration(e.GetStepInterval().AsDuration()))
+			c.out.line("Steps: %s, at least %s each. To follow them: fairlead region failover status", stepsText(e), shortDuration(e.GetStepInterval().AsDuration()))
 		}
 	})
 }
@@ -153,7 +153,7 @@ func waitForShiftBack(c *invocation, cl *client, e *fairleadv1.EvacuationStatus,
 		case e == nil, e.GetPhase() == string(shiftback.AwaitingConfirmation):
 			return true, nil
 		case e.GetPhase() == string(shiftback.Evacuated):
-			return false, errcode.New(errcode.Superseded, "run `fairlead failover status`", "%s was evacuated again", evacuationTarget(e))
+			return false, errcode.New(errcode.Superseded, "run `fairlead region failover status`", "%s was evacuated again", evacuationTarget(e))
 		case c.out.isTable() && (e.GetPhase() != shown.GetPhase() || e.GetAdmitPercent() != shown.GetAdmitPercent()):
 			shown = e
 			sanitizeFields(e)
@@ -174,7 +174,7 @@ func waitForEvacuation(c *invocation, cl *client, e *fairleadv1.EvacuationStatus
 			return e, err
 		}
 		if time.Now().After(deadline) || !retry.Sleep(c.ctx, 200*time.Millisecond) {
-			return e, errcode.New(errcode.Timeout, "it continues in the background; run `fairlead failover status`", "stopped waiting: %s", evacuationProgress(e))
+			return e, errcode.New(errcode.Timeout, "it continues in the background; run `fairlead region failover status`", "stopped waiting: %s", evacuationProgress(e))
 		}
 		resp, err := cl.GetFailoverStatus(c.ctx, &fairleadv1.GetFailoverStatusRequest{})
 		if isUnreachable(err) || errcode.CodeOf(err) == errcode.Unavailable {

@@ -7,7 +7,6 @@ import (
 )
 
 type gatewaysCmd struct {
-	List   gatewaysListCmd   `cmd:"" default:"withargs" help:"List the known gateways."`
 	Retire gatewaysRetireCmd `cmd:"" help:"Remove a gateway. If it joined with a token, its name is permanently revoked."`
 }
 
@@ -57,11 +56,11 @@ func (cmd *gatewaysRetireCmd) Run(c *invocation, cl *client) error {
 		c.out.line("gateway %s is retired; its binding lets a replacement join under the same name", cmd.Name)
 		return nil
 	}
-	return c.out.printRetired("gateway", cmd.Name)
+	return printRetired(c.out, "gateway", cmd.Name)
 }
 
 // printRetired confirms that a host or gateway was retired.
-func (p *printer) printRetired(role, name string) error {
+func printRetired(p *printer, role, name string) error {
 	if !p.isTable() {
 		return p.printValue(map[string]string{role: name, "state": "retired"})
 	}

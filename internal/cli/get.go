@@ -1,60 +1,313 @@
 package cli
 
 import (
+	"bytes"
+	"cmp"
+	"errors"
 	"fmt"
+	"io"
+	"maps"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/apikind"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 type getCmd struct {
-	Name     string   `arg:"" optional:"" noun:"service" help:"Name of the service or job. Omit it to list all services."`
+	Name     string   `arg:"" optional:"" name:"name|kind" noun:"service" help:"Name of a service, pool or job, a kind, or KIND/NAME. Omit it to list services and pools. 'kinds' lists the kinds."`
+	Of       string   `arg:"" optional:"" name:"name" help:"After a kind, the name of one resource."`
+	All      bool     `name:"all" help:"Print manifests for everything that is declared. Secrets and credentials appear only by name."`
+	Settings bool     `name:"settings" help:"Show only a service's health contract, policy and other settings, with their defaults."`
 	ShowEnv  bool     `name:"show-env" help:"Show the values of environment variables."`
 	Selector []string `short:"l" name:"selector" placeholder:"KEY=VALUE" help:"List only services with these labels. Also accepts KEY!=VALUE, KEY and !KEY."`
 }
 
-func (cmd *getCmd) Run(c *invocation, cl *client) error {
-	if cmd.Name == "" {
-		return c.listServices(cl, cmd.Selector)
+// listers has the commands for what can be listed but is not configuration. name may be empty.
+var listers = map[string]func(c *invocation, cl *client, name string) error{
+	"secrets": func(c *invocation, cl *client, name string) error {
+		if name != "" {
+			return (&secretDescribeCmd{Name: name}).Run(c, cl)
+		}
+		return (&secretListCmd{}).Run(c, cl)
+	},
+	"overrides":  func(c *invocation, cl *client, name string) error { return (&overrideListCmd{Name: name}).Run(c, cl) },
+	"jobs":       listOnly(&jobListCmd{}),
+	"hosts":      listOnly(&hostsListCmd{}),
+	"gateways":   listOnly(&gatewaysListCmd{}),
+	"probers":    listOnly(&clusterProbersCmd{}),
+	"peers":      listOnly(&peerListCmd{}),
+	"identities": listOnly(&identityListCmd{}),
+}
+
+func listOnly(cmd interface {
+	Run(*invocation, *client) error
+},
+) func(*invocation, *client, string) error {
+	return func(c *invocation, cl *client, name string) error {
+		if name != "" {
+			return errcode.New(errcode.Invalid, "omit the name", "this kind can only be listed")
+		}
+		return cmd.Run(c, cl)
 	}
-	if len(cmd.Selector) > 0 {
-		return naming.Invalidf("omit one of them", "cannot combine a service name with --selector")
+}
+
+func (cmd *getCmd) Run(c *invocation) error {
+	switch {
+	case cmd.Name != "" && cmd.All, len(cmd.Selector) > 0 && (cmd.All || cmd.Of != "" || cmd.Name != "" && cmd.Name != "services" && cmd.Name != "pools"):
+		return naming.Invalidf("omit one of them", "cannot combine a name, --all and --selector")
+	case cmd.Name == "kinds":
+		printKinds(c.out)
+		return nil
+	case cmd.Name == "schema":
+		text, err := manifest.Schema()
+		_, writeErr := c.env.Stdout.Write(text)
+		return cmp.Or(err, writeErr)
 	}
-	resp, err := cl.GetService(c.ctx, &fairleadv1.GetServiceRequest{Service: cmd.Name})
+	cl, err := c.dial()
 	if err != nil {
-		return apiError(err)
+		return err
 	}
-	status, err := cl.GetStatus(c.ctx, &fairleadv1.GetStatusRequest{Service: cmd.Name})
+	defer cl.close()
+	if cmd.All {
+		return exportAll(c, cl)
+	}
+	kind, name, qualified := strings.Cut(cmd.Name, "/")
+	if name = cmp.Or(name, cmd.Of); kind != "" && !qualified && name == "" && len(cmd.Selector) == 0 {
+		// A workload takes precedence over a kind with the same name.
+		if err = cmd.showWorkload(c, cl, kind); err == nil || exitCode(err) != ExitInvalid {
+			return err
+		}
+	}
+	plural := strings.TrimSuffix(strings.ToLower(kind), "s") + "s"
+	switch list, k := listers[plural], apikind.Lookup(kind); {
+	case name != "" && (plural == "services" || plural == "pools" || plural == "jobs"):
+		return cmd.showWorkload(c, cl, name)
+	case kind == "" || plural == "services" || plural == "pools":
+		return listServices(c, cl, cmd.Selector, plural == "pools")
+	case list != nil:
+		return list(c, cl, name)
+	case k != nil:
+		return showResources(c, cl, ref{k, name})
+	case err == nil:
+		_, err = apikind.Parse(kind)
+	}
+	return err
+}
+
+func printKinds(p *printer) {
+	rows := [][]string{{"service, pool, job", "Service, WorkerPool, Job", "-"}}
+	for _, k := range apikind.All() {
+		if k != serviceKind {
+			rows = append(rows, []string{k.String(), k.GetName(), orDash(strings.Join(k.GetAliases(), ", "))})
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(listers)) {
+		if name != "jobs" {
+			rows = append(rows, []string{name, map[bool]string{true: "Secret", false: "-"}[name == "secrets"], "-"})
+		}
+	}
+	p.printTable("KIND MANIFEST ALIASES", rows)
+	p.line("\nFor the JSON Schema of manifests, run: fairlead get schema")
+}
+
+// showResources prints the resources of a kind, or the one that r names. As YAML, they are manifests.
+func showResources(c *invocation, cl *client, r ref) error {
+	all, err := c.listResources(cl, r)
+	switch {
+	case err != nil:
+		return err
+	case c.out.format == "yaml":
+		w := &documentWriter{Writer: c.out}
+		for _, x := range all {
+			err = cmp.Or(err, manifest.ExportResource(w.next(), x))
+		}
+		return err
+	case r.name != "" && !c.out.isTable():
+		return c.out.printProto(all[0])
+	}
+	return printMessage(c.out, &fairleadv1.ListResourcesResponse{Resources: all}, func(*fairleadv1.ListResourcesResponse) {
+		if len(all) == 0 {
+			c.out.line("None found. To create one, run: fairlead set %s FIELD=VALUE", r.kind.Ref("NAME"))
+			return
+		}
+		printResources(c.out, r.kind, all)
+	})
+}
+
+// documentWriter separates the documents of a YAML stream.
+type documentWriter struct {
+	io.Writer
+	started bool
+}
+
+func (w *documentWriter) next() io.Writer {
+	if w.started {
+		fmt.Fprintln(w, "---")
+	}
+	w.started = true
+	return w
+}
+
+// exportAll prints manifests for all secrets, workloads and resources, or nothing if that fails.
+func exportAll(c *invocation, cl *client) error {
+	if c.out.format == "json" {
+		return errcode.New(errcode.Invalid, "use -o yaml", "--all prints manifests, which are YAML")
+	}
+	var text bytes.Buffer
+	w := &documentWriter{Writer: &text}
+	secrets, err := cl.secrets.ListSecrets(c.ctx, &fairleadv1.ListSecretsRequest{})
+	for _, s := range secrets.GetSecrets() {
+		err = cmp.Or(err, manifest.ExportSecret(w.next(), s))
+	}
+	for _, k := range apikind.All() {
+		if err != nil {
+			return apiError(err)
+		}
+		all, listErr := c.listResources(cl, ref{kind: k})
+		if errcode.HasReason(listErr, errcode.ReasonPermissionDenied) {
+			fmt.Fprintf(c.env.Stderr, "warning: the kind %s is omitted, because you may not read it\n", k.GetName())
+		} else if err = listErr; err == nil && k == serviceKind {
+			all, err = exportWorkloads(c, cl, w, all)
+		}
+		for _, r := range all {
+			if len(r.GetProblems()) > 0 && r.GetProblems()[0].GetReason() == "UnreadableRecord" {
+				return errcode.New(errcode.NeedsOperator, "apply it again, or delete it", "cannot export %s: its record is corrupt", k.Ref(r.GetName()))
+			}
+			if isDefault := k.GetSingleton() && r.GetVersion() == 0; !isDefault && !r.GetManaged() && r.GetState() != fairleadv1.Resource_STATE_DELETING {
+				r.Version = nil // it means nothing in another cluster
+				err = cmp.Or(err, manifest.ExportResource(w.next(), r))
+			}
+		}
+	}
+	if err == nil {
+		_, err = c.out.Write(text.Bytes())
+	}
+	return err
+}
+
+// exportWorkloads prints the deployed workloads with their settings, and returns the settings that remain.
+func exportWorkloads(c *invocation, cl *client, w *documentWriter, settings []*fairleadv1.Resource) ([]*fairleadv1.Resource, error) {
+	services, err := cl.ListServices(c.ctx, &fairleadv1.ListServicesRequest{})
+	jobs, jobsErr := cl.jobs.ListJobs(c.ctx, &fairleadv1.ListJobsRequest{})
+	for _, summary := range services.GetServices() {
+		if summary.GetGeneration() == 0 {
+			continue
+		}
+		s, _, loadErr := loadService(c, cl, summary.GetService())
+		if errors.Is(loadErr, errcode.NotFound) || s.GetDeleted() { // its deletion may have just ended
+			continue
+		} else if loadErr != nil {
+			return nil, loadErr
+		}
+		var own *fairleadv1.ServiceSettings
+		if i := slices.IndexFunc(settings, func(r *fairleadv1.Resource) bool { return r.GetName() == s.GetService() }); i >= 0 && len(settings[i].GetProblems()) == 0 {
+			own = settings[i].GetService()
+			settings = slices.Delete(settings, i, i+1)
+		}
+		err = cmp.Or(err, manifest.Export(w.next(), s, own))
+	}
+	for _, j := range jobs.GetJobs() {
+		if !j.GetDeleting() {
+			err = cmp.Or(err, manifest.ExportJob(w.next(), j))
+		}
+	}
+	return settings, cmp.Or(err, jobsErr)
+}
+
+// loadService returns the deployed settings and the status of a service or pool.
+func loadService(inv *invocation, cl *client, name string) (*fairleadv1.Service, *fairleadv1.GetStatusResponse, error) {
+	resp, err := cl.GetService(inv.ctx, &fairleadv1.GetServiceRequest{Service: name})
 	if err != nil {
-		return apiError(err)
+		return nil, nil, apiError(err)
 	}
-	s := c.settingsToShow(resp, status)
-	if !cmd.ShowEnv {
+	status, err := cl.GetStatus(inv.ctx, &fairleadv1.GetStatusRequest{Service: name, OmitInstances: true})
+	if err != nil {
+		return nil, nil, apiError(err)
+	}
+	return settingsToShow(inv, resp, status), status, nil
+}
+
+// showWorkload prints the configuration of a service of any source, a pool or a job.
+func (cmd *getCmd) showWorkload(c *invocation, cl *client, name string) error {
+	s, status, err := loadService(c, cl, name)
+	if err != nil && !errors.Is(err, errcode.NotFound) {
+		return err
+	}
+	if err != nil {
+		if job, _ := c.findJob(cl, name); job != nil && cmd.Settings {
+			return noSettingsError(name, "job")
+		} else if job != nil {
+			return printJobSpec(c, job, cmd.ShowEnv)
+		}
+	}
+	settings, settingsErr := c.getResource(cl, ref{serviceKind, name})
+	if errors.Is(settingsErr, errcode.NotFound) { // a pool has none
+		settingsErr = err
+	}
+	if !cmd.ShowEnv && s != nil {
 		s = redactEnv(s)
 	}
-	if c.out.format == "yaml" {
-		return c.exportService(s, status)
-	}
-	if !c.out.isTable() {
+	switch {
+	case settingsErr != nil:
+		return settingsErr
+	case cmd.Settings && s.GetTemplate().GetKind() == string(service.PoolWorkload):
+		return noSettingsError(name, "pool")
+	case c.out.format == "yaml" && s == nil:
+		return manifest.ExportResource(c.out, settings)
+	case c.out.format == "yaml":
+		return manifest.Export(c.out, s, settings.GetService())
+	case !c.out.isTable() && (s == nil || cmd.Settings):
+		return c.out.printProto(settings)
+	case !c.out.isTable():
 		return c.out.printProto(s)
+	case s != nil && !cmd.Settings:
+		sanitizeFields(s)
+		printService(c.out, s)
+		sanitizeFields(status)
+		c.out.line("%-16s %s", "health", healthText(status.GetHealth()))
+	default:
+		c.out.line("%-16s %s", "service", name)
 	}
-	sanitizeFields(s)
-	c.out.printService(s)
-	sanitizeFields(status)
-	c.out.line("%-16s %s", "health", healthText(status.GetHealth()))
-	return nil
+	if err = cmd.printSettings(c.out, settings); err == nil && cmd.Settings {
+		printRegionDefault(c, cl)
+	}
+	return err
+}
+
+// printSettings prints the settings that are declared or, with --settings, all that are in effect.
+func (cmd *getCmd) printSettings(p *printer, r *fairleadv1.Resource) error {
+	if r == nil {
+		return nil
+	}
+	sanitizeFields(r)
+	s, status := r.GetService(), r.GetServiceStatus()
+	if cmd.Settings {
+		s.Health, s.Policy = status.GetHealth(), status.GetPolicy()
+	}
+	if bound := status.GetBoundSources(); len(bound) > 0 {
+		p.line("%-16s %s", "bound to", strings.Join(bound, ", "))
+	}
+	if printProblems(p, r.GetName(), r.GetProblems()); proto.Size(s) == 0 {
+		return nil
+	}
+	p.line("")
+	err := manifest.WriteMessage(p, s)
+	for _, region := range status.GetRegions() {
+		p.line("# %s", region.GetMessage())
+	}
+	return err
 }
 
 // settingsToShow returns the settings of a service, and warns if the last ones requested do not serve. Those of
 // a failed release are not shown, so that an export does not deploy it again.
-func (inv *invocation) settingsToShow(resp *fairleadv1.GetServiceResponse, status *fairleadv1.GetStatusResponse) *fairleadv1.Service {
+func settingsToShow(inv *invocation, resp *fairleadv1.GetServiceResponse, status *fairleadv1.GetStatusResponse) *fairleadv1.Service {
 	s, r := resp.GetService(), status.GetRollout()
 	warn := func(format string, args ...any) { fmt.Fprintf(inv.env.Stderr, "warning: "+format+"\n", args...) }
 	switch last, failed := resp.GetLastSuccessful(), status.GetFailedRelease() != nil; {
@@ -69,18 +322,6 @@ func (inv *invocation) settingsToShow(resp *fairleadv1.GetServiceResponse, statu
 	return s
 }
 
-// exportService prints a manifest for s. Exposures and policies are stored apart from the service, so
-// it adds their restrictions to the manifest, or warns if it cannot.
-func (inv *invocation) exportService(s *fairleadv1.Service, status *fairleadv1.GetStatusResponse) error {
-	switch alert.Reason(status.GetAccess().GetReason()) {
-	case exposure.ReasonClusterLocal, exposure.ReasonDefaultDeny:
-		s.ClusterLocal = true
-	case exposure.ReasonCallerRestricted, exposure.ReasonCorrupt:
-		fmt.Fprintf(inv.env.Stderr, "warning: the policy that restricts access to %s is not part of its manifest\n", s.GetService())
-	}
-	return manifest.Export(inv.out, s)
-}
-
 // redactEnv returns a copy of s with the values of environment variables redacted.
 func redactEnv(s *fairleadv1.Service) *fairleadv1.Service {
 	out := proto.CloneOf(s)
@@ -90,7 +331,7 @@ func redactEnv(s *fairleadv1.Service) *fairleadv1.Service {
 	return out
 }
 
-func (inv *invocation) listServices(cl *client, terms []string) error {
+func listServices(inv *invocation, cl *client, terms []string, onlyPools bool) error {
 	selector, err := naming.ParseSelector(terms)
 	if err != nil {
 		return err
@@ -100,11 +341,15 @@ func (inv *invocation) listServices(cl *client, terms []string) error {
 		return apiError(err)
 	}
 	resp.Services = slices.DeleteFunc(resp.Services, func(s *fairleadv1.ServiceSummary) bool {
-		return !selector.Matches(s.GetLabels())
+		return !selector.Matches(s.GetLabels()) || onlyPools && s.GetKind() != string(service.PoolWorkload)
 	})
 	return printMessage(inv.out, resp, func(m *fairleadv1.ListServicesResponse) {
 		if len(m.GetServices()) == 0 && len(selector) > 0 {
 			inv.out.line("No services match the selector.")
+			return
+		}
+		if onlyPools {
+			printPools(inv.out, m.GetServices())
 			return
 		}
 		if len(m.GetServices()) == 0 {
@@ -122,8 +367,23 @@ func (inv *invocation) listServices(cl *client, terms []string) error {
 	})
 }
 
+func printPools(p *printer, pools []*fairleadv1.ServiceSummary) {
+	if len(pools) == 0 {
+		p.line("No pools found. Create one with `fairlead deploy NAME --pool -- COMMAND`.")
+		return
+	}
+	var rows [][]string
+	for _, s := range pools {
+		rows = append(rows, []string{
+			s.GetService(), healthStateText(s.GetHealth()), orDash(s.GetRevision()), healthyCountText(s.GetHealth()),
+			orDash(s.GetRollout()), orDash(s.GetQueue()),
+		})
+	}
+	p.printTable("POOL HEALTH REVISION HEALTHY ROLLOUT QUEUE", rows)
+}
+
 // printService prints a service's desired state.
-func (p *printer) printService(s *fairleadv1.Service) {
+func printService(p *printer, s *fairleadv1.Service) {
 	rows := append([][2]string{
 		{service.WorkloadKind(s.GetTemplate().GetKind()).Noun(), s.GetService()},
 		{"generation", fmt.Sprintf("%d, by %s at %s", s.GetGeneration(), orDash(s.GetUpdatedBy()), formatTime(s.GetUpdatedAt()))},

@@ -61,7 +61,7 @@ func healthText(h *fairleadv1.ServiceHealth) string {
 	return text
 }
 
-func (p *printer) printHealth(h *fairleadv1.ServiceHealth) {
+func printHealth(p *printer, h *fairleadv1.ServiceHealth) {
 	if h != nil {
 		p.line("health         %s", healthText(h))
 	}
@@ -88,7 +88,7 @@ type fractionGuardCmd struct {
 	Decline declineEjectionsCmd `cmd:"" help:"Keep the unhealthy instances in rotation."`
 }
 
-// ejectionFlags holds the arguments of `fairlead health guard accept` and `decline`.
+// ejectionFlags holds the arguments of `fairlead discovery guard accept` and `decline`.
 type ejectionFlags struct {
 	Name  string `arg:"" noun:"service" help:"Name of the service."`
 	Group string `name:"group" placeholder:"GROUP" help:"Apply only to this request group."`
@@ -99,27 +99,27 @@ type ejectionFlags struct {
 type acceptEjectionsCmd struct{ ejectionFlags }
 
 func (cmd *acceptEjectionsCmd) Run(c *invocation, cl *client) error {
-	return c.decideEjections(cl, cmd.ejectionFlags, true)
+	return decideEjections(c, cl, cmd.ejectionFlags, true)
 }
 
 // declineEjectionsCmd confirms that the fraction guard should keep unhealthy instances in rotation.
 type declineEjectionsCmd struct{ ejectionFlags }
 
 func (cmd *declineEjectionsCmd) Run(c *invocation, cl *client) error {
-	return c.decideEjections(cl, cmd.ejectionFlags, false)
+	return decideEjections(c, cl, cmd.ejectionFlags, false)
 }
 
 // decideEjections submits an operator's decision on the unhealthy instances that the fraction guard
 // keeps in rotation. If accept is set, they are ejected.
-func (inv *invocation) decideEjections(cl *client, f ejectionFlags, accept bool) error {
+func decideEjections(inv *invocation, cl *client, f ejectionFlags, accept bool) error {
 	req := &fairleadv1.DecideGuardRequest{Service: f.Name, Group: f.Group, Zone: f.Zone, Accept: accept}
 	return callAndPrint(inv, cl.DecideGuard, req, func(m *fairleadv1.DecideGuardResponse) {
-		inv.out.printFractionGuards(f.Name, m.GetDecided())
+		printFractionGuards(inv.out, f.Name, m.GetDecided())
 	})
 }
 
 // printFractionGuards prints a line for each request group and zone in which the fraction guard is active.
-func (p *printer) printFractionGuards(serviceName string, guards []*fairleadv1.FractionGuardStatus) {
+func printFractionGuards(p *printer, serviceName string, guards []*fairleadv1.FractionGuardStatus) {
 	for _, g := range guards {
 		p.line("guard     Only %d of %d instances of %s%s are healthy. %s. (since %s)", g.GetInRotation(), g.GetCounted(),
 			g.GetGroup(), zoneSuffix(g.GetZone()), fractionGuardEffectText(serviceName, g), formatTime(g.GetSince()))
@@ -134,7 +134,7 @@ func fractionGuardEffectText(serviceName string, g *fairleadv1.FractionGuardStat
 	case g.GetMode() != "hold":
 		return "Unhealthy instances still receive traffic, in case the health check is wrong; less if several signals agree"
 	case g.GetDecision() == "":
-		return "Removing unhealthy instances from rotation needs approval: run `fairlead health guard accept|decline " + serviceName + "`"
+		return "Removing unhealthy instances from rotation needs approval: run `fairlead discovery guard accept|decline " + serviceName + "`"
 	case g.GetDecision() == "accepted":
 		return "Removals accepted by " + orDash(g.GetDecidedBy())
 	}

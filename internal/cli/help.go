@@ -34,13 +34,8 @@ func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
 	fmt.Fprintln(w, "Fairlead deploys services and routes clients to their healthy instances.")
 	fmt.Fprintln(w, "Usage: fairlead [--context NAME] [--api ADDR] [--data DIR] [-o table|json|yaml] COMMAND")
 	group := ""
-	var minor []string // listed by name only, to save lines
 	for _, n := range ctx.Model.Children {
 		if n.Hidden {
-			continue
-		}
-		if n.Tag.Has("minor") {
-			minor = append(minor, n.Name)
 			continue
 		}
 		if n.Group.Title != group {
@@ -49,8 +44,8 @@ func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
 		}
 		fmt.Fprintf(w, "  %-11s%s\n", n.Name, n.Help)
 	}
-	_, err := fmt.Fprintf(w, "\nOther commands: %s.\nRun `fairlead help COMMAND` for flags and examples.\n%s\n",
-		strings.Join(minor, ", "), exitCodesHelp)
+	_, err := fmt.Fprintf(w, "\nRun `fairlead help COMMAND` for flags and examples, `fairlead completion SHELL` for shell\n"+
+		"completion, and `fairlead --version` for the version.\n%s\n", exitCodesHelp)
 	return err
 }
 
@@ -98,7 +93,9 @@ func writeFlagsMarkdown(w io.Writer, flags []*kong.Flag) {
 		if f.Short != 0 {
 			name = fmt.Sprintf("-%c, %s", f.Short, name)
 		}
-		if !f.IsBool() {
+		if _, isWait := f.Target.Interface().(waitFlag); isWait {
+			name += " [DURATION]"
+		} else if !f.IsBool() {
 			name += " " + f.FormatPlaceHolder()
 		}
 		env := ""

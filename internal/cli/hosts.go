@@ -8,7 +8,6 @@ import (
 )
 
 type hostsCmd struct {
-	List    hostsListCmd    `cmd:"" default:"withargs" help:"List the known hosts."`
 	Drain   hostsDrainCmd   `cmd:"" help:"Move a host's instances to other hosts and stop placing new ones on it."`
 	Undrain hostsUndrainCmd `cmd:"" help:"Allow new instances on a drained host, and forget what has failed on it. Existing instances are not moved back."`
 	Retire  hostsRetireCmd  `cmd:"" help:"Remove a host and permanently revoke its name. Its instances move to other hosts."`
@@ -22,7 +21,7 @@ func (cmd *hostsRetireCmd) Run(c *invocation, cl *client) error {
 	if _, err := cl.admin.RetireHost(c.ctx, &fairleadv1.RetireHostRequest{Name: cmd.Name}); err != nil {
 		return apiError(err)
 	}
-	return c.out.printRetired("host", cmd.Name)
+	return printRetired(c.out, "host", cmd.Name)
 }
 
 type hostsDrainCmd struct {

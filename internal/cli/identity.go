@@ -24,16 +24,12 @@ import (
 )
 
 type identityCmd struct {
-	Caller   identityCallerCmd   `cmd:"" help:"Issue an identity for a client that does not run on a Fairlead host."`
-	Bind     identityBindCmd     `cmd:"" help:"Give an identity to a Kubernetes service account or an IAM role."`
-	Unbind   identityUnbindCmd   `cmd:"" help:"Delete a binding and revoke the certificates issued under it."`
-	Bindings identityBindingsCmd `cmd:"" help:"List bindings."`
-	Attest   identityAttestCmd   `cmd:"" help:"Obtain the identity that is bound to this pod, task or virtual machine."`
-	Renew    identityRenewCmd    `cmd:"" help:"Renew an identity's certificate, even if it has expired."`
-	Export   identityExportCmd   `cmd:"" help:"Print this replica's operator credential as a tar archive, for use on another machine."`
-	Show     identityShowCmd     `cmd:"" help:"Show an identity's name, expiry and revocation status."`
-	List     identityListCmd     `cmd:"" default:"1" help:"List issued and revoked identities."`
-	Revoke   identityRevokeCmd   `cmd:"" help:"Permanently revoke an identity throughout the cluster."`
+	Caller identityCallerCmd `cmd:"" help:"Issue an identity for a client that does not run on a Fairlead host."`
+	Attest identityAttestCmd `cmd:"" help:"Obtain the identity that is bound to this pod, task or virtual machine."`
+	Renew  identityRenewCmd  `cmd:"" help:"Renew an identity's certificate, even if it has expired."`
+	Export identityExportCmd `cmd:"" help:"Print this replica's operator credential as a tar archive, for use on another machine."`
+	Show   identityShowCmd   `cmd:"" help:"Show an identity's name, expiry and revocation status."`
+	Revoke identityRevokeCmd `cmd:"" help:"Permanently revoke an identity throughout the cluster."`
 }
 
 type identityCallerCmd struct {
@@ -76,7 +72,7 @@ func (cmd *identityCallerCmd) Run(c *invocation) error {
 	if err := (credential.Files{Key: key.PEM, Cert: resp.GetCertificatePem(), Bundle: resp.GetBundlePem()}).Write(dir); err != nil {
 		return err
 	}
-	return c.out.printIssuedIdentity(dir)
+	return printIssuedIdentity(c.out, dir)
 }
 
 // containsCaller reports whether dir contains the identity of the named caller.
@@ -95,7 +91,7 @@ func (cmd *identityShowCmd) Run(c *invocation) error {
 	if err != nil {
 		return errcode.Wrap(errcode.Invalid, "", err)
 	}
-	return c.out.printIdentity(creds, cmd.Dir, c.checkRevoked(creds))
+	return printIdentity(c.out, creds, cmd.Dir, checkRevoked(c, creds))
 }
 
 // revocationCheckTimeout is short so that `fairlead identity show` does not hang during an outage.
@@ -109,8 +105,8 @@ type revocationStatus struct {
 }
 
 // checkRevoked makes an API call with creds to find out whether they are revoked.
-func (inv *invocation) checkRevoked(creds *credential.Dir) revocationStatus {
-	addresses, err := inv.serverAddresses()
+func checkRevoked(inv *invocation, creds *credential.Dir) revocationStatus {
+	addresses, err := serverAddresses(inv)
 	if err != nil {
 		return revocationStatus{err: err}
 	}
@@ -133,7 +129,7 @@ func (inv *invocation) checkRevoked(creds *credential.Dir) revocationStatus {
 }
 
 // serverAddresses returns the control-plane addresses, preferring --api to FAIRLEAD_SERVERS.
-func (inv *invocation) serverAddresses() ([]string, error) {
+func serverAddresses(inv *invocation) ([]string, error) {
 	if servers := inv.env.Getenv("FAIRLEAD_SERVERS"); inv.opts.API == "" && servers != "" {
 		return strings.Split(servers, ","), nil
 	}
@@ -141,16 +137,16 @@ func (inv *invocation) serverAddresses() ([]string, error) {
 	return []string{address}, err
 }
 
-func (p *printer) printIssuedIdentity(dir string) error {
+func printIssuedIdentity(p *printer, dir string) error {
 	creds, err := credential.Open(dir)
 	if err != nil {
 		return errcode.Wrap(errcode.Invalid, "", err)
 	}
-	return p.printIdentity(creds, dir, revocationStatus{})
+	return printIdentity(p, creds, dir, revocationStatus{})
 }
 
 // printIdentity prints an identity's name, expiry and revocation status.
-func (p *printer) printIdentity(creds *credential.Dir, dir string, s revocationStatus) error {
+func printIdentity(p *printer, creds *credential.Dir, dir string, s revocationStatus) error {
 	if !p.isTable() {
 		all := map[string]any{"identity": creds.ID(), "directory": dir, "expires": creds.NotAfter(), "renewal": creds.RenewAt(), "managed": creds.Managed(), "revoked": s.revoked}
 		if s.err != nil {
@@ -166,7 +162,7 @@ func (p *printer) printIdentity(creds *credential.Dir, dir string, s revocationS
 	case s.err != nil:
 		p.line("revoked  unknown, cannot query the control plane: %s; set its address with --api HOST:PORT", s.err)
 	case s.revoked:
-		p.line("%s  yes, permanently (checked with %s); issue an identity with a new name, and see `fairlead identity list` for details", p.colorize(red, "revoked"), s.server)
+		p.line("%s  yes, permanently (checked with %s); issue an identity with a new name, and see `fairlead get identities` for details", p.colorize(red, "revoked"), s.server)
 	case s.server != "":
 		p.line("revoked  no (checked with %s)", s.server)
 	}
@@ -203,25 +199,25 @@ func (cmd *identityRenewCmd) Run(c *invocation) error {
 	}
 	if cmd.IfDue && !creds.Due() {
 		// Contacting the control plane also reveals a CA rotation.
-		if status := c.checkRevoked(creds); !creds.Due() && !errors.Is(status.err, errCertificateRejected) {
-			return c.out.printIdentity(creds, cmd.Dir, status)
+		if status := checkRevoked(c, creds); !creds.Due() && !errors.Is(status.err, errCertificateRejected) {
+			return printIdentity(c.out, creds, cmd.Dir, status)
 		}
 	}
 	address, err := c.tlsAddress()
 	if err != nil {
 		return err
 	}
-	if err := c.checkReachable(creds, address); err != nil {
+	if err := checkReachable(c, creds, address); err != nil {
 		return err
 	}
 	if err := credential.Renew(c.ctx, creds, renewFunc(creds, address)); err != nil {
 		return err
 	}
-	return c.out.printIssuedIdentity(cmd.Dir)
+	return printIssuedIdentity(c.out, cmd.Dir)
 }
 
 // dialAs connects with the identity in dir, or as the operator if dir is empty.
-func (inv *invocation) dialAs(dir string) (*client, error) {
+func dialAs(inv *invocation, dir string) (*client, error) {
 	if dir == "" {
 		return inv.dial()
 	}
@@ -233,7 +229,7 @@ func (inv *invocation) dialAs(dir string) (*client, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := inv.checkReachable(creds, address); err != nil {
+	if err := checkReachable(inv, creds, address); err != nil {
 		return nil, err
 	}
 	return inv.newClient(&http.Transport{TLSClientConfig: creds.TLS("control")}, "https://"+address), nil
@@ -251,7 +247,7 @@ func (inv *invocation) tlsAddress() (string, error) {
 }
 
 // checkReachable verifies that a TLS connection to the control plane can be established.
-func (inv *invocation) checkReachable(creds *credential.Dir, address string) error {
+func checkReachable(inv *invocation, creds *credential.Dir, address string) error {
 	probe, err := (&tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: creds.TLS("control")}).DialContext(inv.ctx, "tcp", address)
 	if err != nil {
 		return &unreachableError{fmt.Errorf("cannot reach the control plane at %s: %w", address, err)}
@@ -294,10 +290,10 @@ func (cmd *identityRevokeCmd) Run(c *invocation, cl *client) error {
 	c.out.line("%s is revoked. The name cannot be used again.", resp.GetIdentity())
 	switch identity.Role(m.GetRole()) {
 	case identity.Host:
-		c.out.line("Stop its processes, then run `fairlead hosts retire %s`. "+
+		c.out.line("Stop its processes, then run `fairlead cluster hosts retire %s`. "+
 			"Until then, instances deployed with --handover exclusive are not replaced.", m.GetName())
 	case identity.Gateway:
-		c.out.line("To remove it from the cluster, run `fairlead gateways retire %s`.", m.GetName())
+		c.out.line("To remove it from the cluster, run `fairlead cluster gateways retire %s`.", m.GetName())
 	case identity.Service:
 		c.out.line("Warning: if %s uses mTLS, it has stopped serving, because gateways and resolvers now refuse its instances. "+
 			"Deploy it under a new name.", m.GetName())

@@ -40,8 +40,8 @@ func (cmd *instancesCmd) Run(c *invocation, cl *client) error {
 			c.out.printTable("REVISION REQUESTS/S ERRORS IN-FLIGHT", trafficRows(m.GetTraffic()))
 			c.out.line("")
 		}
-		c.out.printHealth(m.GetHealth())
-		c.out.printFractionGuards(cmd.Name, m.GetGuards())
+		printHealth(c.out, m.GetHealth())
+		printFractionGuards(c.out, cmd.Name, m.GetGuards())
 	})
 }
 
@@ -78,7 +78,7 @@ func signalsText(c *fairleadv1.Confidence) string {
 }
 
 // explainInstance prints an instance's verdict and the evidence that led to it.
-func (inv *invocation) explainInstance(cl *client, service, instance string) error {
+func explainInstance(inv *invocation, cl *client, service, instance string) error {
 	req := &fairleadv1.ExplainInstanceRequest{Service: service, Instance: instance}
 	return callAndPrint(inv, cl.ExplainInstance, req, func(m *fairleadv1.ExplainInstanceResponse) {
 		i := m.GetInstance()
@@ -96,7 +96,7 @@ func (inv *invocation) explainInstance(cl *client, service, instance string) err
 		}
 		serving := i.GetRule() == "serving" && m.GetEjectionBlocker() == ""
 		if i.GetHostUnreachable() {
-			inv.out.line("host      unreachable: the instance may still be running, but cannot be managed; run `fairlead hosts`")
+			inv.out.line("host      unreachable: the instance may still be running, but cannot be managed; run `fairlead get hosts`")
 		}
 		if !serving || !i.GetHostUnreachable() {
 			inv.out.line("rule      %s: %s", i.GetRule(), m.GetExplanation())
@@ -112,7 +112,7 @@ func (inv *invocation) explainInstance(cl *client, service, instance string) err
 		} else {
 			inv.out.line("next      %s", m.GetNext())
 		}
-		inv.out.printFractionGuards(m.GetService(), m.GetGuards())
+		printFractionGuards(inv.out, m.GetService(), m.GetGuards())
 		if m.GetView() != "" {
 			inv.out.line("endpoints version %s, %s", versionCounter(m.GetView()), viewSubscribersText(m.GetSubscribers()))
 		}

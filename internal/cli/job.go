@@ -13,14 +13,10 @@ import (
 type jobCmd struct {
 	Deploy  jobDeployCmd  `cmd:"" help:"Create or update a job. Existing runs are not affected."`
 	Run     jobRunCmd     `cmd:"" help:"Start a run of a job."`
-	List    jobListCmd    `cmd:"" default:"1" help:"List jobs."`
 	Runs    jobRunsCmd    `cmd:"" help:"List a job's runs, newest first."`
-	Status  jobStatusCmd  `cmd:"" help:"Show a job's schedule and latest run, or one run's tasks."`
-	Logs    jobLogsCmd    `cmd:"" help:"Print the output of a run's tasks."`
 	Cancel  jobCancelCmd  `cmd:"" help:"Cancel a run, or all unfinished runs of a job."`
 	Suspend jobSuspendCmd `cmd:"" help:"Stop a job's schedule from creating runs."`
 	Resume  jobResumeCmd  `cmd:"" help:"Resume a suspended schedule, and the runs that a restore suspended."`
-	Delete  jobDeleteCmd  `cmd:"" help:"Cancel a job's runs, and delete the job with its history."`
 }
 
 type jobName struct {
@@ -49,8 +45,9 @@ func (cmd *jobResumeCmd) Run(c *invocation, cl *client) error {
 }
 
 type jobCancelCmd struct {
-	Name   string `arg:"" name:"job|run" noun:"job" help:"Name of a run, or of a job to cancel all of its unfinished runs."`
-	NoWait bool   `name:"no-wait" help:"Return without waiting for the tasks to stop."`
+	Name   string   `arg:"" name:"job|run" noun:"job" help:"Name of a run, or of a job to cancel all of its unfinished runs."`
+	Wait   waitFlag `name:"wait" xor:"wait" help:"Wait for the tasks to stop, as by default. A duration after the flag limits the wait."`
+	NoWait bool     `name:"no-wait" xor:"wait" help:"Return without waiting for the tasks to stop."`
 }
 
 func (cmd *jobCancelCmd) Run(c *invocation, cl *client) error {
@@ -64,7 +61,7 @@ func (cmd *jobCancelCmd) Run(c *invocation, cl *client) error {
 			lines = append(lines, name+" is being cancelled")
 			continue
 		}
-		run, err := c.awaitRun(cl, name, 0, func(*fairleadv1.Run) {})
+		run, err := c.awaitRun(cl, name, cmd.Wait.limit, func(*fairleadv1.Run) {})
 		if err != nil {
 			return err
 		}
@@ -75,12 +72,8 @@ func (cmd *jobCancelCmd) Run(c *invocation, cl *client) error {
 	})
 }
 
-type jobDeleteCmd struct {
-	jobName
-	NoWait bool `name:"no-wait" help:"Return without waiting for the tasks to stop."`
-}
-
-func (cmd *jobDeleteCmd) Run(c *invocation, cl *client) error {
+// deleteJob cancels a job's runs, and deletes the job with its history.
+func (cmd *deleteCmd) deleteJob(c *invocation, cl *client) error {
 	resp, err := cl.jobs.DeleteJob(c.ctx, &fairleadv1.DeleteJobRequest{Job: cmd.Name})
 	if err != nil {
 		return apiError(err)
@@ -88,7 +81,7 @@ func (cmd *jobDeleteCmd) Run(c *invocation, cl *client) error {
 	outcome := "is being deleted"
 	if !cmd.NoWait {
 		outcome = "deleted"
-		err = c.pollJobAPI("the deletion", cmd.Name, func() (bool, error) {
+		err = cmd.awaitDeletion(c, func() (bool, error) {
 			job, err := c.findJob(cl, cmd.Name)
 			return !job.GetDeleting(), err
 		})

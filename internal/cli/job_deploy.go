@@ -78,7 +78,7 @@ func (cmd *jobDeployCmd) Run(c *invocation) error {
 		return apiError(err)
 	}
 	if !cmd.Start && !cmd.Wait.set {
-		return c.printDeployedJob(resp)
+		return printDeployedJob(c, resp)
 	}
 	if c.out.isTable() { // otherwise the run is the only document on standard output
 		sanitizeFields(resp)
@@ -160,7 +160,7 @@ func (f scheduleFlags) apply(spec *fairleadv1.JobSpec) error {
 	return nil
 }
 
-func (inv *invocation) printDeployedJob(resp *fairleadv1.DeployJobResponse) error {
+func printDeployedJob(inv *invocation, resp *fairleadv1.DeployJobResponse) error {
 	redactSpec(resp.GetJob().GetSpec())
 	return printMessage(inv.out, resp, func(m *fairleadv1.DeployJobResponse) {
 		inv.out.line("%s", deployedJobText(m))

@@ -78,7 +78,7 @@ func (r *taskLogReader) printStream(cl *client, req *fairleadv1.StreamRunLogsReq
 }
 
 func (r *taskLogReader) printEntry(e *fairleadv1.TaskLogEntry) {
-	text := r.out.logText(e.GetText(), e.GetTime().AsTime(), r.cmd.Timestamps)
+	text := logText(r.out, e.GetText(), e.GetTime().AsTime(), r.cmd.Timestamps)
 	switch task, attempt := e.GetTask(), e.GetAttempt(); {
 	case r.cmd.Task == nil && attempt == 0:
 		text = r.out.colorize(faint, fmt.Sprintf("[task %d] ", task)) + text

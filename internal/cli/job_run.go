@@ -70,7 +70,7 @@ func (cmd *jobRunCmd) Run(c *invocation, cl *client) error {
 	if !cmd.Wait.set {
 		redactSpec(run.GetSpec())
 		return printMessage(c.out, run, func(*fairleadv1.Run) {
-			c.out.line("run %s created; to see its progress: fairlead job status %s", name, name)
+			c.out.line("run %s created; to see its progress: fairlead status %s", name, name)
 		})
 	}
 	progress := &runProgress{progressPrinter: c.newProgressPrinter()}
@@ -79,11 +79,11 @@ func (cmd *jobRunCmd) Run(c *invocation, cl *client) error {
 	if progress.clearLine(); err != nil {
 		return err
 	}
-	return c.reportRun(run)
+	return reportRun(c, run)
 }
 
 // reportRun prints a finished run, and returns an exitError unless it succeeded.
-func (inv *invocation) reportRun(run *fairleadv1.Run) error {
+func reportRun(inv *invocation, run *fairleadv1.Run) error {
 	redactSpec(run.GetSpec())
 	err := printMessage(inv.out, run, func(*fairleadv1.Run) { inv.out.line("%s", runSummary(run)) })
 	if err != nil || run.GetState() == fairleadv1.RunState_RUN_STATE_SUCCEEDED {
@@ -94,7 +94,7 @@ func (inv *invocation) reportRun(run *fairleadv1.Run) error {
 	for _, c := range run.GetConditions() {
 		stderr.line("%s", c.GetMessage())
 	}
-	stderr.printTasks(run)
+	printTasks(stderr, run)
 	return exitError{ExitFailed}
 }
 
@@ -117,7 +117,7 @@ func (inv *invocation) awaitRun(
 		return isFinished(run), err
 	})
 	if err == nil && !isFinished(run) {
-		return nil, errcode.New(errcode.Timeout, "it continues in the background; run `fairlead job status "+name+"`",
+		return nil, errcode.New(errcode.Timeout, "it continues in the background; run `fairlead status "+name+"`",
 			"run %s did not finish within %s", name, shortDuration(limit))
 	}
 	if errors.Is(err, errcode.NotFound) { // ExitInvalid would wrongly imply that nothing changed
@@ -131,7 +131,7 @@ func isFinished(run *fairleadv1.Run) bool {
 }
 
 // pollJobAPI repeats call until it is done or fails, and outlasts an unavailable API. activity
-// describes the work on the server, whose state `fairlead job status NAME` shows.
+// describes the work on the server, whose state `fairlead status NAME` shows.
 func (inv *invocation) pollJobAPI(activity, name string, call func() (done bool, _ error)) error {
 	var lostAt time.Time
 	for {
@@ -140,7 +140,7 @@ func (inv *invocation) pollJobAPI(activity, name string, call func() (done bool,
 		case err == nil && done:
 			return nil
 		case inv.ctx.Err() != nil:
-			return fmt.Errorf("interrupted; %s continues in the background (see `fairlead job status %s`)", activity, name)
+			return fmt.Errorf("interrupted; %s continues in the background (see `fairlead status %s`)", activity, name)
 		case err == nil:
 			lostAt = time.Time{}
 		case !isRetryable(err):

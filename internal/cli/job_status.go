@@ -72,17 +72,17 @@ func (cmd *jobStatusCmd) Run(c *invocation, cl *client) error {
 	resp, err := cl.jobs.GetRun(c.ctx, &fairleadv1.GetRunRequest{Run: cmd.Name})
 	if err = apiError(err); err == nil && resp.GetRun().GetName() == cmd.Name {
 		redactSpec(resp.GetRun().GetSpec())
-		return printMessage(c.out, resp.GetRun(), c.out.printRun)
+		return printMessage(c.out, resp.GetRun(), withPrinter(c.out, printRun))
 	}
 	job, jobErr := c.findJob(cl, cmd.Name)
 	if job == nil {
-		return cmp.Or[error](err, jobErr, errcode.New(errcode.NotFound, "run `fairlead job list`", "job %s does not exist", cmd.Name))
+		return cmp.Or[error](err, jobErr, errcode.New(errcode.NotFound, "run `fairlead get jobs`", "job %s does not exist", cmd.Name))
 	}
-	return c.showJob(cl, job)
+	return showJob(c, cl, job)
 }
 
 // showJob prints a job's status, including the tasks of its latest run.
-func (inv *invocation) showJob(cl *client, job *fairleadv1.Job) error {
+func showJob(inv *invocation, cl *client, job *fairleadv1.Job) error {
 	if latest := job.GetLatestRun(); latest != nil {
 		resp, err := cl.jobs.GetRun(inv.ctx, &fairleadv1.GetRunRequest{Run: latest.GetName()})
 		if err = apiError(err); err == nil {
@@ -93,7 +93,7 @@ func (inv *invocation) showJob(cl *client, job *fairleadv1.Job) error {
 	}
 	redactSpec(job.GetSpec())
 	redactSpec(job.GetLatestRun().GetSpec())
-	return printMessage(inv.out, job, inv.out.printJob)
+	return printMessage(inv.out, job, withPrinter(inv.out, printJob))
 }
 
 // redactSpec hides the values of environment variables in spec, which may be nil.
@@ -103,14 +103,7 @@ func redactSpec(spec *fairleadv1.JobSpec) {
 	}
 }
 
-// field prints a named value of a job or run, unless it is empty.
-func (p *printer) field(name, value string) {
-	if value != "" {
-		p.line("%-14s %s", name, value)
-	}
-}
-
-func (p *printer) printJob(job *fairleadv1.Job) {
+func printJob(p *printer, job *fairleadv1.Job) {
 	p.field("job", job.GetName())
 	p.field("generation", generationText(job))
 	if job.GetDeleting() {
@@ -135,14 +128,14 @@ func (p *printer) printJob(job *fairleadv1.Job) {
 		return
 	}
 	p.line("")
-	p.printRun(job.GetLatestRun())
+	printRun(p, job.GetLatestRun())
 }
 
 func generationText(job *fairleadv1.Job) string {
 	return fmt.Sprintf("%d, by %s at %s", job.GetGeneration(), orDash(job.GetUpdatedBy()), formatTime(job.GetUpdatedAt()))
 }
 
-func (p *printer) printRun(run *fairleadv1.Run) {
+func printRun(p *printer, run *fairleadv1.Run) {
 	spec, origin := run.GetSpec(), "by "+run.GetCreatedBy()
 	if at := run.GetScheduledFor(); at != nil {
 		origin = "scheduled for " + scheduledTimeText(at.AsTime(), spec.GetSchedule())
@@ -157,11 +150,11 @@ func (p *printer) printRun(run *fairleadv1.Run) {
 	for _, c := range run.GetConditions() {
 		p.field("note", c.GetMessage())
 	}
-	p.printTasks(run)
+	printTasks(p, run)
 }
 
 // printTasks lists the run's failed, running and retrying tasks, and how to read their logs.
-func (p *printer) printTasks(run *fairleadv1.Run) {
+func printTasks(p *printer, run *fairleadv1.Run) {
 	const maxRows = 20
 	tasks := run.GetTasks()
 	if len(tasks) == 0 {
@@ -184,11 +177,11 @@ func (p *printer) printTasks(run *fairleadv1.Run) {
 	if more := int(c.GetFailed()+c.GetRunning()+c.GetRetrying()) - len(rows); more > 0 {
 		p.line("and %d more", more)
 	}
-	p.line("To see a task's output: fairlead job logs %s --task %d", run.GetName(), tasks[0].GetIndex())
+	p.line("To see a task's output: fairlead logs %s --task %d", run.GetName(), tasks[0].GetIndex())
 }
 
 // printJobSpec prints a job's definition. In YAML, that is its manifest.
-func (inv *invocation) printJobSpec(job *fairleadv1.Job, showEnv bool) error {
+func printJobSpec(inv *invocation, job *fairleadv1.Job, showEnv bool) error {
 	redactSpec(job.GetLatestRun().GetSpec())
 	if !showEnv {
 		redactSpec(job.GetSpec())

@@ -104,9 +104,9 @@ func TestJobRun_Wait(t *testing.T) {
 	}{
 		"short outage": {scriptedJobs{outage: time.Minute, result: fairleadv1.RunState_RUN_STATE_SUCCEEDED}, false, ExitOK, "1/2"},
 		"long outage":  {scriptedJobs{outage: 2 * maxJobOutage}, false, ExitUnreachable, "continues"},
-		"failed":       {scriptedJobs{result: fairleadv1.RunState_RUN_STATE_FAILED}, false, ExitFailed, "job logs report-1 --task 7"},
+		"failed":       {scriptedJobs{result: fairleadv1.RunState_RUN_STATE_FAILED}, false, ExitFailed, "logs report-1 --task 7"},
 		"cancelled":    {scriptedJobs{result: fairleadv1.RunState_RUN_STATE_CANCELLED}, true, ExitFailed, "[====="},
-		"interrupted":  {scriptedJobs{result: fairleadv1.RunState_RUN_STATE_RUNNING}, false, ExitFailed, "job status report-1"},
+		"interrupted":  {scriptedJobs{result: fairleadv1.RunState_RUN_STATE_RUNNING}, false, ExitFailed, "status report-1"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			ctx, interrupt := context.WithTimeout(t.Context(), 3*maxJobOutage)

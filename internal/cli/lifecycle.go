@@ -1,15 +1,12 @@
 package cli
 
 import (
-	"cmp"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 type scaleCmd struct {
-	Name      string `arg:"" noun:"service" help:"Name of the service."`
+	Name      string `arg:"" noun:"service" help:"Name of the service or pool."`
 	Instances *int32 `arg:"" optional:"" help:"Fixed number of instances. Turns autoscaling off."`
 
 	Autoscaling autoscalingFlags `embed:"" group:"Autoscaling"`
@@ -17,11 +14,7 @@ type scaleCmd struct {
 }
 
 func (cmd *scaleCmd) Run(c *invocation, cl *client) error {
-	return cmd.run(c, cl, service.ServiceWorkload)
-}
-
-func (cmd *scaleCmd) run(c *invocation, cl *client, kind service.WorkloadKind) error {
-	if err := cmp.Or(cmd.Autoscaling.check(cmd.Instances), c.requireKind(cl, cmd.Name, kind, "scale")); err != nil {
+	if err := cmd.Autoscaling.check(cmd.Instances); err != nil {
 		return err
 	}
 	req := &fairleadv1.ScaleServiceRequest{Service: cmd.Name}
@@ -41,42 +34,11 @@ func (cmd *scaleCmd) run(c *invocation, cl *client, kind service.WorkloadKind) e
 }
 
 type restartCmd struct {
-	Name string `arg:"" noun:"service" help:"Name of the service."`
+	Name string `arg:"" noun:"service" help:"Name of the service or pool."`
 	waitFlags
 }
 
 func (cmd *restartCmd) Run(c *invocation, cl *client) error {
-	return cmd.run(c, cl, service.ServiceWorkload)
-}
-
-func (cmd *restartCmd) run(c *invocation, cl *client, kind service.WorkloadKind) error {
-	if err := c.requireKind(cl, cmd.Name, kind, "restart"); err != nil {
-		return err
-	}
 	req := &fairleadv1.RestartServiceRequest{Service: cmd.Name}
 	return submitAndWait(c, cl, cl.RestartService, req, operation{service: cmd.Name, verb: "restart", wait: cmd.waitFlags})
-}
-
-type deleteCmd struct {
-	Name     string `arg:"" noun:"service" help:"Name of the service."`
-	Revision string `name:"revision" placeholder:"REV" help:"Delete only this revision. Fails if it is still in use."`
-	waitFlags
-}
-
-func (cmd *deleteCmd) Run(c *invocation, cl *client) error {
-	return cmd.run(c, cl, service.ServiceWorkload)
-}
-
-func (cmd *deleteCmd) run(c *invocation, cl *client, kind service.WorkloadKind) error {
-	if err := c.requireKind(cl, cmd.Name, kind, "delete"); err != nil {
-		return err
-	}
-	if cmd.Revision != "" {
-		req := &fairleadv1.DeleteRevisionRequest{Service: cmd.Name, Revision: cmd.Revision}
-		return callAndPrint(c, cl.DeleteRevision, req, func(*fairleadv1.DeleteRevisionResponse) {
-			c.out.line("%s deleted", cmd.Revision)
-		})
-	}
-	req := &fairleadv1.DeleteServiceRequest{Service: cmd.Name}
-	return submitAndWait(c, cl, cl.DeleteService, req, operation{service: cmd.Name, verb: "delete", wait: cmd.waitFlags})
 }

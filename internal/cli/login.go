@@ -30,7 +30,7 @@ type loginCmd struct {
 	Name          string `name:"name" placeholder:"CONTEXT" help:"Name under which to save the context. Default: the existing context for the URL, or the host name."`
 	TokenStdin    bool   `name:"token-stdin" xor:"method" help:"Read a token from standard input instead of logging in with OIDC."`
 	Device        bool   `name:"device" xor:"method" help:"Log in with a browser on another machine."`
-	CAFingerprint string `name:"ca-fingerprint" placeholder:"HEX" help:"Fingerprint of the cluster's CA, from 'fairlead user oidc show'. A token already contains it."`
+	CAFingerprint string `name:"ca-fingerprint" placeholder:"HEX" help:"Fingerprint of the cluster's CA, from 'fairlead get oidc-provider'. A token already contains it."`
 	CAFile        string `name:"ca-file" placeholder:"FILE" help:"CA certificate of the cluster, or of a proxy in front of it."`
 	CallbackPort  uint16 `name:"callback-port" placeholder:"PORT" help:"Local port for the provider's redirect, if the provider requires a fixed one."`
 }
@@ -70,7 +70,7 @@ func (cmd *loginCmd) Run(c *invocation) error {
 	defer warnIfContextIsOverridden(c.env)
 	return printMessage(c.out, resp, func(m *pb.WhoAmIResponse) {
 		c.out.line("Logged in to %s as %s (%s) until %s.", t.URL, m.GetName(), grantsText(m.GetGrants()), formatTimeToMinute(m.GetExpireTime()))
-		c.out.line("The current context is %s. For the cluster on this machine, run `fairlead context use local`.", name)
+		c.out.line("The current context is %s. For the cluster on this machine, run `fairlead auth context use local`.", name)
 	})
 }
 
@@ -91,7 +91,7 @@ func (cmd *loginCmd) target(c *invocation) (*target, error) {
 	} else if t.context = cmp.Or(t.context, config.Current); config.Contexts[t.context] != nil {
 		t.URL = config.Contexts[t.context].URL
 	} else {
-		return nil, errcode.New(errcode.Invalid, "run `fairlead login https://HOST:PORT`; a cluster on this machine needs no login", "the address of the API is required")
+		return nil, errcode.New(errcode.Invalid, "run `fairlead auth login https://HOST:PORT`; a cluster on this machine needs no login", "the address of the API is required")
 	}
 	if t.context == localContext || identity.CheckName(t.context) != nil {
 		return nil, errcode.New(errcode.Invalid, "use --name with letters, digits, dots and dashes, other than \"local\"", "invalid context name %q", t.context)
@@ -104,7 +104,7 @@ func (cmd *loginCmd) target(c *invocation) (*target, error) {
 	}
 	if cmd.CAFingerprint != "" {
 		if !fingerprintPattern.MatchString(cmd.CAFingerprint) {
-			return nil, errcode.New(errcode.Invalid, "copy the 32 hexadecimal digits from `fairlead user oidc show`", "invalid --ca-fingerprint %q", cmd.CAFingerprint)
+			return nil, errcode.New(errcode.Invalid, "copy the 32 hexadecimal digits from `fairlead get oidc-provider`", "invalid --ca-fingerprint %q", cmd.CAFingerprint)
 		}
 		t.serverTrust = serverTrust{CAFingerprints: []string{identity.ShortFingerprint(cmd.CAFingerprint)}}
 	}
@@ -208,7 +208,7 @@ func (cmd *logoutCmd) Run(c *invocation) error {
 	}
 	name := cmp.Or(c.opts.Context, config.Current, localContext)
 	if name == localContext {
-		return errcode.New(errcode.Invalid, "select a context with --context; see `fairlead context list`", "the local context has no login")
+		return errcode.New(errcode.Invalid, "select a context with --context; see `fairlead auth context list`", "the local context has no login")
 	}
 	saved, err := config.find(name)
 	if err != nil {
@@ -229,7 +229,7 @@ func (cmd *logoutCmd) Run(c *invocation) error {
 	case err != nil:
 		return err
 	case revokeErr != nil:
-		return errcode.New(errcode.Unavailable, "it stays valid until it expires, or an admin runs `fairlead user token revoke`",
+		return errcode.New(errcode.Unavailable, "it stays valid until it expires, or an admin runs `fairlead auth token revoke`",
 			"the token was deleted from this machine, but not revoked: %w", revokeErr)
 	case revoke || saved.Token == "":
 		c.out.line("Logged out of %s.", name)

@@ -33,14 +33,12 @@ type loginFixture struct {
 
 func newLoginFixture(t *testing.T) *loginFixture {
 	f := &loginFixture{fakeServer: startFakeServer(t), t: t, home: t.TempDir()}
-	config := f.config
-	config.Rotation = &carotation.Manager{CA: f.ca}
-	a := api.New(config)
+	a := api.New(f.config)
 	var running sync.WaitGroup
 	running.Go(func() { a.Users.Authenticator.Run(t.Context()) })
 	t.Cleanup(running.Wait)
-	f.handler = rpcauth.Guard{Socket: rpcauth.SocketControl, Authenticate: a.Users.Authenticator.Authenticate}.HTTP(a.Handler())
-	f.token = strings.TrimSpace(f.expect("FAIRLEAD_DATA="+f.data+" user add bob --role viewer -q", ExitOK, "flu1."))
+	f.handler = rpcauth.Guard{Socket: rpcauth.SocketControl, Authenticate: a.Users.Authenticator.Authenticate}.HTTP(a.Handler(&carotation.Manager{CA: f.ca}))
+	f.token = strings.TrimSpace(f.expect("FAIRLEAD_DATA="+f.data+" auth add-user bob --role viewer -q", ExitOK, "flu1."))
 	return f
 }
 
@@ -95,44 +93,45 @@ func fixed(cert tls.Certificate) *atomic.Pointer[tls.Certificate] {
 func TestLogin_SelectsClusterAndCredential(t *testing.T) {
 	f := newLoginFixture(t)
 	url := f.serve(f.handler, fixed(f.certificate(f.ca, identity.Control)))
-	ci := strings.TrimSpace(f.expect("--data "+f.data+" user add ci --role deployer --ttl 90d -q", ExitOK, ""))
+	ci := strings.TrimSpace(f.expect("--data "+f.data+" auth add-user ci --role deployer --ttl 90d -q", ExitOK, ""))
 	expand := strings.NewReplacer("$URL", url, "$DATA", f.data, "$CI", ci, "$BOB", f.token).Replace
 	for _, step := range []struct {
 		line string
 		code int
 		want string
 	}{
-		{"FAIRLEAD_API=$URL FAIRLEAD_TOKEN=$CI HOME= whoami", ExitOK, "deployer"},
-		{"FAIRLEAD_API=$URL FAIRLEAD_TOKEN=flu1.x whoami", ExitInvalid, "FAIRLEAD_TOKEN"},
-		{"FAIRLEAD_TOKEN=$CI --api $DATA/api.sock whoami", ExitInvalid, "socket"},
-		{"login http://127.0.0.1:1 --token-stdin", ExitInvalid, "https://"},
-		{"login $URL --token-stdin --name local", ExitInvalid, "context name"},
-		{"login $URL --token-stdin --name prod", ExitOK, "as bob (viewer)"},
-		{"whoami", ExitOK, "context prod"},
-		{"user list", ExitInvalid, "users.manage"},
-		{"FAIRLEAD_TOKEN=$CI whoami", ExitOK, "deployer"},
-		{"FAIRLEAD_DATA=$DATA whoami", ExitOK, "local socket"},
-		{"--api $DATA/api.sock whoami", ExitOK, "local socket"},
-		{"FAIRLEAD_API=127.0.0.1:1 FAIRLEAD_DATA=$DATA FAIRLEAD_TOKEN=$CI --context prod whoami", ExitOK, "viewer"},
-		{"--context local --data $DATA whoami", ExitOK, "local socket"},
-		{"--context nope whoami", ExitInvalid, "not found"},
-		{"context use nope", ExitInvalid, "not found"},
-		{"context use local", ExitOK, ""},
-		{"context list", ExitOK, "prod   no"},
-		{"FAIRLEAD_DATA=$DATA context use prod", ExitOK, "FAIRLEAD_DATA is set"},
-		{"logout", ExitOK, "not revoked"},
-		{"whoami", ExitInvalid, "logged out"},
-		{"login --token-stdin", ExitOK, "context is prod"},
-		{"logout --revoke", ExitOK, ""},
-		{"login --token-stdin", ExitInvalid, "revoked"},
-		{"context delete prod", ExitOK, "context is local"},
+		{"FAIRLEAD_API=$URL FAIRLEAD_TOKEN=$CI HOME= auth whoami", ExitOK, "deployer"},
+		{"FAIRLEAD_API=$URL FAIRLEAD_TOKEN=flu1.x auth whoami", ExitInvalid, "FAIRLEAD_TOKEN"},
+		{"FAIRLEAD_TOKEN=$CI --api $DATA/api.sock auth whoami", ExitInvalid, "socket"},
+		{"auth login http://127.0.0.1:1 --token-stdin", ExitInvalid, "https://"},
+		{"auth login $URL --token-stdin --name local", ExitInvalid, "context name"},
+		{"auth login $URL --token-stdin --name prod", ExitOK, "as bob (viewer)"},
+		{"auth whoami", ExitOK, "context prod"},
+		{"get users", ExitInvalid, "users.manage"},
+		{"FAIRLEAD_TOKEN=$CI auth whoami", ExitOK, "deployer"},
+		{"FAIRLEAD_DATA=$DATA auth whoami", ExitOK, "local socket"},
+		{"--api $DATA/api.sock auth whoami", ExitOK, "local socket"},
+		{"FAIRLEAD_API=127.0.0.1:1 FAIRLEAD_DATA=$DATA FAIRLEAD_TOKEN=$CI --context prod auth whoami", ExitOK, "viewer"},
+		{"--context local --data $DATA auth whoami", ExitOK, "local socket"},
+		{"--context nope auth whoami", ExitInvalid, "not found"},
+		{"auth context use nope", ExitInvalid, "not found"},
+		{"auth context use local", ExitOK, ""},
+		{"auth context list", ExitOK, "prod   no"},
+		{"FAIRLEAD_DATA=$DATA auth context use prod", ExitOK, "FAIRLEAD_DATA is set"},
+		{"auth logout", ExitOK, "not revoked"},
+		{"auth whoami", ExitInvalid, "logged out"},
+		{"auth login --token-stdin", ExitOK, "context is prod"},
+		{"auth logout --revoke", ExitOK, ""},
+		{"auth login --token-stdin", ExitInvalid, "revoked"},
+		{"auth context delete prod", ExitOK, "context is local"},
 
-		{"--data $DATA user update ci --role viewer --owner a,b --add", ExitOK, "deployer; viewer for owner a,b"},
-		{"--data $DATA user add x --role viewer --ttl 0", ExitInvalid, "positive"},
-		{"--data $DATA user token revoke ci $CI", ExitOK, ""},
-		{"--data $DATA user token list ci", ExitOK, "revoked"},
-		{"--data $DATA user remove ci", ExitOK, ""},
-		{"--data $DATA user token create ci", ExitInvalid, "not found"},
+		{"--data $DATA set user/ci grants+={\"role\":viewer,\"owners\":['a,b']}", ExitOK, "user/ci updated"},
+		{"--data $DATA get users", ExitOK, "deployer; viewer for owner a,b"},
+		{"--data $DATA auth add-user x --role viewer --ttl 0", ExitInvalid, "positive"},
+		{"--data $DATA auth token revoke ci $CI", ExitOK, ""},
+		{"--data $DATA auth token list ci", ExitOK, "revoked"},
+		{"--data $DATA delete user/ci", ExitOK, ""},
+		{"--data $DATA auth token create ci", ExitInvalid, "not found"},
 	} {
 		f.expect(expand(step.line), step.code, step.want)
 	}
@@ -180,17 +179,17 @@ func TestToken_IsSentOnlyToVerifiedServer(t *testing.T) {
 		{otherProxy, otherProxyCA},
 	} {
 		url := byName(f.serve(trap, fixed(tc.cert)))
-		f.expect("FAIRLEAD_CA_FILE="+tc.caFile+" FAIRLEAD_TOKEN="+f.token+" --api "+url+" whoami", ExitUnreachable, "cannot verify")
-		f.expect("FAIRLEAD_CA_FILE="+tc.caFile+" login "+url, ExitUnreachable, "cannot verify")
+		f.expect("FAIRLEAD_CA_FILE="+tc.caFile+" FAIRLEAD_TOKEN="+f.token+" --api "+url+" auth whoami", ExitUnreachable, "cannot verify")
+		f.expect("FAIRLEAD_CA_FILE="+tc.caFile+" auth login "+url, ExitUnreachable, "cannot verify")
 	}
 
 	plain := httptest.NewServer(trap)
 	defer plain.Close()
 	redirect := f.serve(http.RedirectHandler(plain.URL, http.StatusTemporaryRedirect), fixed(control))
-	f.expect("login --token-stdin "+redirect, ExitUnreachable, "")
+	f.expect("auth login --token-stdin "+redirect, ExitUnreachable, "")
 
-	f.expect("login --token-stdin --ca-file "+ourProxyCA+" "+byName(f.serve(f.handler, fixed(ourProxy))), ExitOK, "")
-	f.expect("whoami", ExitOK, "bob")
+	f.expect("auth login --token-stdin --ca-file "+ourProxyCA+" "+byName(f.serve(f.handler, fixed(ourProxy))), ExitOK, "")
+	f.expect("auth whoami", ExitOK, "bob")
 }
 
 func TestLogin_SurvivesCARotation(t *testing.T) {
@@ -198,19 +197,19 @@ func TestLogin_SurvivesCARotation(t *testing.T) {
 	retired := f.certificate(f.ca, identity.Control)
 	cert := fixed(retired)
 	url := f.serve(f.handler, cert)
-	f.expect("login --token-stdin --name idle "+url, ExitOK, "")
-	f.expect("login --token-stdin --name active "+url, ExitOK, "")
+	f.expect("auth login --token-stdin --name idle "+url, ExitOK, "")
+	f.expect("auth login --token-stdin --name active "+url, ExitOK, "")
 	for range 6 { // two rotations
 		next, err := f.ca.NextRoots(f.ca.Roots())
 		if err != nil || f.ca.Adopt(next) != nil {
 			t.Fatalf("cannot rotate the CA: %v", err)
 		}
 		cert.Store(new(f.certificate(f.ca, identity.Control)))
-		f.expect("whoami", ExitOK, "bob")
-		f.expect("FAIRLEAD_TOKEN="+f.token+" --api "+url+" whoami", ExitOK, "bob")
+		f.expect("auth whoami", ExitOK, "bob")
+		f.expect("FAIRLEAD_TOKEN="+f.token+" --api "+url+" auth whoami", ExitOK, "bob")
 	}
-	f.expect("--context idle whoami", ExitOK, "bob")
+	f.expect("--context idle auth whoami", ExitOK, "bob")
 	cert.Store(&retired)
-	f.expect("whoami", ExitUnreachable, "cannot verify")
-	f.expect("--context idle whoami", ExitUnreachable, "cannot verify")
+	f.expect("auth whoami", ExitUnreachable, "cannot verify")
+	f.expect("--context idle auth whoami", ExitUnreachable, "cannot verify")
 }

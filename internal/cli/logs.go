@@ -8,57 +8,36 @@ import (
 	"slices"
 	"time"
 
-	"google.golang.org/protobuf/types/known/timestamppb"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
 type logsCmd struct {
-	Name string `arg:"" noun:"service" help:"Name of the service."`
+	Name string `arg:"" noun:"service" help:"Name of a service, pool or run, or of a job to select its newest run."`
 	logQueryFlags
 }
 
 type logQueryFlags struct {
-	Follow     bool          `short:"f" name:"follow" help:"Stream new output, reconnecting if the API becomes unavailable."`
-	Instance   string        `name:"instance" placeholder:"ID" help:"Show only this instance."`
-	Revision   string        `name:"revision" placeholder:"REV" help:"Show only this revision. Logs of failed revisions remain available after they stop."`
-	Tail       int32         `name:"tail" placeholder:"N" help:"Number of recent lines to show per instance. Default: 100, or all with --since."`
-	Since      string        `name:"since" placeholder:"TIME" help:"Show only lines newer than a duration, such as 15m, or an RFC 3339 time."`
-	Previous   bool          `short:"p" name:"previous" help:"Show only the output of processes that failed and were restarted."`
-	Timestamps bool          `name:"timestamps" help:"Begin each line with the time at which it was written."`
-	Wait       time.Duration `name:"wait" placeholder:"DURATION" default:"10m" help:"How long --follow keeps trying to reconnect. Default: ${default}."`
-}
+	Follow     bool      `short:"f" name:"follow" help:"Stream new output, reconnecting if the API becomes unavailable."`
+	Instance   string    `name:"instance" placeholder:"ID" help:"Show only this instance."`
+	Revision   string    `name:"revision" placeholder:"REV" help:"Show only this revision. Logs of failed revisions remain available after they stop."`
+	Tail       int32     `name:"tail" placeholder:"N" help:"Number of recent lines to show per instance. Default: 100, or all with --since."`
+	Since      sinceFlag `name:"since" placeholder:"TIME" help:"Show only lines since this time: a duration such as 15m, or an RFC 3339 time."`
+	Task       *int32    `name:"task" placeholder:"INDEX" help:"For a job or run, show only this task. The first is 0."`
+	Previous   bool      `short:"p" name:"previous" help:"Show only the output of processes that failed and were restarted."`
+	Timestamps bool      `name:"timestamps" help:"Begin each line with the time at which it was written."`
 
-func (cmd *logsCmd) request() (*fairleadv1.StreamLogsRequest, error) {
-	req := &fairleadv1.StreamLogsRequest{
-		Service: cmd.Name, Instance: cmd.Instance, Revision: cmd.Revision,
-		Follow: cmd.Follow, Previous: cmd.Previous, TailLines: cmd.Tail,
-	}
-	if cmd.Since == "" {
-		return req, nil
-	}
-	since, err := parseSince(cmd.Since, time.Now())
-	req.Since = timestamppb.New(since)
-	return req, err
-}
-
-func parseSince(text string, now time.Time) (time.Time, error) {
-	if d, err := parseDuration(text); err == nil && d >= 0 {
-		return now.Add(-d), nil
-	}
-	if at, err := time.Parse(time.RFC3339, text); err == nil {
-		return at, nil
-	}
-	return time.Time{}, errcode.New(errcode.Invalid, "use a duration such as 15m, or a time such as 2030-01-02T15:04:05Z",
-		"invalid --since %q", text)
+	ReconnectTimeout time.Duration `name:"reconnect-timeout" placeholder:"DURATION" default:"10m" help:"How long --follow keeps trying to reconnect. Default: ${default}."`
 }
 
 func (cmd *logsCmd) Run(c *invocation) error {
-	req, err := cmd.request()
-	if err != nil {
-		return err
+	if cmd.Task != nil { // redirect answers for a job or run
+		return errcode.New(errcode.Invalid, "to select an instance, use --instance", "%s is not a job or run, so it has no tasks", cmd.Name)
+	}
+	req := &fairleadv1.StreamLogsRequest{
+		Service: cmd.Name, Instance: cmd.Instance, Revision: cmd.Revision,
+		Follow: cmd.Follow, Previous: cmd.Previous, TailLines: cmd.Tail, Since: cmd.Since.timestamp(time.Now()),
 	}
 	cl, err := c.dial()
 	if err != nil {
@@ -78,12 +57,12 @@ func (cmd *logsCmd) Run(c *invocation) error {
 			r.disconnectedAt = time.Now()
 			fmt.Fprintln(c.env.Stderr, "lost connection to the API; reconnecting")
 		}
-		next := c.reconnectWithin(cmd.Wait - time.Since(r.disconnectedAt))
+		next := reconnectWithin(c, cmd.ReconnectTimeout-time.Since(r.disconnectedAt))
 		switch {
 		case c.ctx.Err() != nil:
 			return nil
 		case next == nil:
-			return &unreachableError{fmt.Errorf("cannot reconnect to the API within %s: %w", cmd.Wait, err)}
+			return &unreachableError{fmt.Errorf("cannot reconnect to the API within %s: %w", cmd.ReconnectTimeout, err)}
 		}
 		cl.close()
 		cl = next
@@ -93,7 +72,7 @@ func (cmd *logsCmd) Run(c *invocation) error {
 
 // reconnectWithin redials the API for up to d and returns nil on timeout. It pauses first, to avoid a
 // busy loop when the server closes every stream immediately.
-func (inv *invocation) reconnectWithin(d time.Duration) *client {
+func reconnectWithin(inv *invocation, d time.Duration) *client {
 	ctx, cancel := context.WithTimeout(inv.ctx, d)
 	defer cancel()
 	retry.Sleep(ctx, reconnectDelay)
@@ -158,13 +137,13 @@ func (r *logReader) print(msg *fairleadv1.StreamLogsResponse) error {
 			r.lastInstance = e.GetInstance()
 			r.out.line("%s", r.out.colorize(faint, "==> "+e.GetRevision()+" "+e.GetInstance()+" <=="))
 		}
-		r.out.line("%s", r.out.logText(e.GetText(), e.GetTime().AsTime(), r.cmd.Timestamps))
+		r.out.line("%s", logText(r.out, e.GetText(), e.GetTime().AsTime(), r.cmd.Timestamps))
 	}
 	return nil
 }
 
 // logText formats a line that a program wrote at the given time.
-func (p *printer) logText(text string, at time.Time, showTime bool) string {
+func logText(p *printer, text string, at time.Time, showTime bool) string {
 	if p.terminal { // piped output keeps its control characters
 		text = sanitizeKeepColor(text)
 	}
@@ -176,7 +155,7 @@ func (p *printer) logText(text string, at time.Time, showTime bool) string {
 
 func warnSkippedHosts(w io.Writer, hosts []string) {
 	for _, host := range hosts {
-		fmt.Fprintf(w, "warning: lines from host %s are missing: it is disconnected or not responding; run `fairlead hosts`\n", host)
+		fmt.Fprintf(w, "warning: lines from host %s are missing: it is disconnected or not responding; run `fairlead get hosts`\n", host)
 	}
 }
 

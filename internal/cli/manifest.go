@@ -4,21 +4,67 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"path/filepath"
+	"slices"
+	"strings"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/model/apikind"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-// manifestSet is a valid manifest file together with the local programs that it refers to.
+// manifestSet is a valid set of manifests together with the local programs that it refers to.
 type manifestSet struct {
-	services []*manifestService
-	jobs     []*manifestJob
-	secrets  map[string]manifest.Secret
+	name        string
+	prune       bool
+	services    []*manifestService
+	jobs        []*manifestJob
+	secrets     map[string]manifest.Secret
+	keptSecrets []string // declared without their values
+	resources   []*fairleadv1.Resource
+}
 
-	integrations []manifest.Integration
-	force        bool // set by buildRequests
+type manifestJob struct {
+	manifest.Job
+	program *manifestService
+
+	// Set by buildRequests.
+	base    *fairleadv1.Job // nil for a new job
+	request *fairleadv1.DeployJobRequest
+}
+
+// programs returns the programs of all workloads in the set.
+func (set manifestSet) programs() []*manifestService {
+	all := slices.Clone(set.services)
+	for _, j := range set.jobs {
+		all = append(all, j.program)
+	}
+	return all
+}
+
+// deploys reports whether a result concerns the settings of a service that the set deploys.
+func (set manifestSet) deploys(r *fairleadv1.ResourceResult) bool {
+	return r.GetKind() == serviceKind.GetName() && slices.ContainsFunc(set.services, func(s *manifestService) bool { return s.Name == r.GetName() })
+}
+
+// request returns the request that applies the set. buildRequests must have succeeded.
+func (set manifestSet) request(force bool) *fairleadv1.ApplyResourcesRequest {
+	req := &fairleadv1.ApplyResourcesRequest{
+		Resources: slices.Clone(set.resources), KeptSecrets: set.keptSecrets, Merge: true, Set: set.name, Prune: set.prune, Force: force,
+	}
+	for _, name := range slices.Sorted(maps.Keys(set.secrets)) {
+		s := set.secrets[name]
+		req.Secrets = append(req.Secrets, &fairleadv1.SetSecretRequest{Name: name, Namespace: s.Namespace, Values: s.Values})
+	}
+	for _, j := range set.jobs {
+		req.Jobs = append(req.Jobs, j.request)
+	}
+	for _, s := range set.services {
+		req.Deploys = append(req.Deploys, s.request)
+	}
+	return req
 }
 
 type manifestService struct {
@@ -34,43 +80,108 @@ type manifestService struct {
 	revisionNames map[string]string
 }
 
-// loadManifests parses the file, prints its problems and hashes its programs, all without any API
-// call. The caller must close the result.
-func (f fileFlag) loadManifests(c *invocation) (manifestSet, error) {
-	text, dir, err := f.readBytes(c)
+// loadManifests parses the files, prints their problems, resolves their references and hashes their
+// programs, all without any API call. The caller must close the result.
+func (f fileFlags) loadManifests(c *invocation) (set manifestSet, err error) {
+	names, texts, err := f.read(c)
 	if err != nil {
-		return manifestSet{}, err
+		return set, err
 	}
-	name := f.File
-	if name == "-" {
-		name = "stdin"
-	}
-	file, problems := manifest.Parse(text)
-	for _, p := range problems {
-		fmt.Fprintln(c.env.Stderr, sanitize(p.Describe(name)))
-	}
-	if file == nil {
-		return manifestSet{}, errcode.New(errcode.Invalid, "see docs/reference/manifest.md, or run `fairlead schema`",
-			"%s has errors; nothing was changed", name)
-	}
-	set := manifestSet{secrets: file.Secrets, integrations: file.Integrations}
-	for _, parsed := range file.Services {
-		s := &manifestService{Service: parsed}
-		if err := s.loadProgram(c, dir); err != nil {
-			set.close()
-			return manifestSet{}, fmt.Errorf("service %s: %w", s.Name, err)
+	set = manifestSet{name: f.setName(c), prune: f.Prune, secrets: map[string]manifest.Secret{}}
+	dirs := map[any]string{} // the directory of the file that declares each workload, secret and resource
+	file, problems := manifest.ParseAll(texts, func(i int, file *manifest.File) {
+		for _, s := range file.Services[len(set.services):] {
+			set.services = append(set.services, &manifestService{Service: s})
 		}
-		set.services = append(set.services, s)
-	}
-	for _, parsed := range file.Jobs {
-		j := &manifestJob{Job: parsed, program: &manifestService{Service: parsed.Service}}
-		if err := j.program.loadProgram(c, dir); err != nil {
-			set.close()
-			return manifestSet{}, fmt.Errorf("job %s: %w", j.Name, err)
+		for _, j := range file.Jobs[len(set.jobs):] {
+			set.jobs = append(set.jobs, &manifestJob{Job: j, program: &manifestService{Service: j.Service}})
 		}
-		set.jobs = append(set.jobs, j)
+		declare := func(key any) { dirs[key] = cmp.Or(dirs[key], filepath.Dir(names[i])) }
+		for _, s := range set.programs() {
+			declare(s)
+		}
+		for _, r := range file.Resources {
+			declare(r)
+		}
+		for name := range file.Secrets {
+			declare(name)
+		}
+	})
+	label := func(name string) string { return cmp.Or(map[string]string{"-": "stdin"}[name], name) }
+	for i, name := range names {
+		for _, p := range problems[i] {
+			fmt.Fprintln(c.env.Stderr, sanitize(p.Describe(label(name))))
+		}
 	}
-	return set, nil
+	switch hint := "see docs/reference/manifest.md, or run `fairlead get schema`"; {
+	case file == nil:
+		return set, errcode.New(errcode.Invalid, hint, "%s has errors; nothing was changed", label(f.File))
+	case file.Empty() && !f.Prune:
+		return set, errcode.New(errcode.Invalid, hint, "%s contains no manifests", label(f.File))
+	}
+	set.resources = file.Resources
+	err = set.resolveReferences(c, file, dirs)
+	for _, s := range set.programs() {
+		if err != nil {
+			break
+		}
+		if err = s.loadProgram(c, dirs[s]); err != nil {
+			err = fmt.Errorf("%s: %w", s.Name, err)
+		}
+	}
+	if err != nil {
+		set.close()
+	}
+	return set, err
+}
+
+// resolveReferences replaces the references in credentials and secrets with their values. If a variable is
+// not set, the stored value is kept.
+func (set *manifestSet) resolveReferences(c *invocation, file *manifest.File, dirs map[any]string) (err error) {
+	resolve := func(dir, field, value, kubeContext string) string {
+		var readErr error
+		switch scheme, name := manifest.ParseReference(value); scheme {
+		case "env":
+			value = cmp.Or(c.env.Getenv(name), apikind.Hidden)
+		case "file":
+			if !filepath.IsAbs(name) {
+				name = filepath.Join(dir, name)
+			}
+			if field != "" {
+				value, readErr = c.readValue(field, name, kubeContext)
+				break
+			}
+			var text []byte // a secret's value is used as it is
+			text, readErr = c.readInput(name)
+			value = string(text)
+		}
+		err = cmp.Or(err, readErr)
+		return value
+	}
+	for _, r := range file.Resources {
+		_, spec := apikind.SpecOf(r)
+		apikind.EditCredentials(spec, func(path, value string) string {
+			return resolve(dirs[r], path, value, r.GetSource().GetKubernetes().GetContext())
+		})
+	}
+	for _, name := range slices.Sorted(maps.Keys(file.Secrets)) {
+		s, unset := file.Secrets[name], []string(nil)
+		for key, reference := range s.Values {
+			if s.Values[key] = []byte(resolve(dirs[name], "", string(reference), "")); string(s.Values[key]) == apikind.Hidden {
+				unset = append(unset, string(reference))
+			}
+		}
+		switch slices.Sort(unset); len(unset) {
+		case 0:
+			set.secrets[name] = s
+		case len(s.Values):
+			set.keptSecrets = append(set.keptSecrets, name)
+		default:
+			err = cmp.Or[error](err, errcode.New(errcode.Invalid, "set all of its variables, or none to keep its values",
+				"secret %s lacks %s", name, strings.Join(unset, ", ")))
+		}
+	}
+	return err
 }
 
 func (set manifestSet) close() {
@@ -113,7 +224,6 @@ func (s *manifestService) uploadProgram(c *invocation, cl *client) error {
 // buildRequests reads each deployed service, and builds the request that would replace it. With force,
 // each request creates a revision and resolves its image again.
 func (set *manifestSet) buildRequests(c *invocation, cl *client, force bool) error {
-	set.force = force
 	for _, s := range set.services {
 		deployed, err := c.findService(cl, s.Name)
 		if err == nil {
@@ -130,10 +240,16 @@ func (set *manifestSet) buildRequests(c *invocation, cl *client, force bool) err
 			fmt.Fprintf(c.env.Stderr, "warning: %s is cluster-local, and this manifest makes it public\n", s.Name)
 		}
 	}
-	if _, err := set.checkIntegrations(c, cl); err != nil {
-		return err
+	for _, j := range set.jobs {
+		var err error
+		if j.base, err = c.findJob(cl, j.Name); err == nil {
+			j.request, err = j.Request(j.base, j.program.digest, force)
+		}
+		if err != nil {
+			return fmt.Errorf("job %s: %w", j.Name, err)
+		}
 	}
-	return set.buildJobRequests(c, cl, force)
+	return nil
 }
 
 // findService returns the desired state of a service, or nil if there is no such service.
@@ -145,14 +261,4 @@ func (inv *invocation) findService(cl *client, name string) (*fairleadv1.GetServ
 		return nil, err
 	}
 	return resp, nil
-}
-
-type schemaCmd struct{}
-
-func (*schemaCmd) Run(c *invocation) error {
-	text, err := manifest.Schema()
-	if err == nil {
-		_, err = c.env.Stdout.Write(text)
-	}
-	return err
 }

@@ -13,7 +13,6 @@ import (
 
 type overrideCmd struct {
 	Add     overrideAddCmd     `cmd:"" help:"Take an instance out of rotation for a limited time."`
-	List    overrideListCmd    `cmd:"" default:"withargs" help:"List overrides and the requests that await approval."`
 	Remove  overrideRemoveCmd  `cmd:"" help:"End an override, or reject a request."`
 	Approve overrideApproveCmd `cmd:"" help:"Approve another user's request to exceed the disruption budget."`
 }
@@ -57,12 +56,12 @@ func printOverride(p *printer, o *fairleadv1.Override, b *fairleadv1.DisruptionS
 	if o.GetPending() {
 		p.line("%s is still in rotation: the override needs approval.", path)
 		p.line("%d of %d instances would be unavailable; the disruption budget allows %d, and never the last one.", b.GetUnavailable(), b.GetInstances(), b.GetMaxUnavailable())
-		p.line("Before %s, another user must run: fairlead override approve %s/%s", formatTime(o.GetExpiresAt()), o.GetService(), o.GetId())
+		p.line("Before %s, another user must run: fairlead discovery override approve %s/%s", formatTime(o.GetExpiresAt()), o.GetService(), o.GetId())
 		return
 	}
 	p.line("%s is out of rotation until %s.", path, formatTime(o.GetExpiresAt()))
 	p.line("%d of %d instances are unavailable; the disruption budget allows %d.", b.GetUnavailable(), b.GetInstances(), b.GetMaxUnavailable())
-	p.line("To end it sooner: fairlead override remove %s", path)
+	p.line("To end it sooner: fairlead discovery override remove %s", path)
 }
 
 // overrideArg names an existing override.

@@ -14,7 +14,6 @@ import (
 type peerCmd struct {
 	Token  peerTokenCmd  `cmd:"" help:"Create a single-use token with which another region can peer with this one."`
 	Add    peerAddCmd    `cmd:"" help:"Peer with the region that created a token."`
-	List   peerListCmd   `cmd:"" default:"1" help:"List peers and the age of their state."`
 	Remove peerRemoveCmd `cmd:"" help:"Stop trusting a peer, and delete its views and the exports to it."`
 
 	Diff      peerDiffCmd      `cmd:"" help:"List the exports, policies and evacuations that differ from a peer's; exit 1 if there are any."`
@@ -43,17 +42,20 @@ type peerAddCmd struct {
 
 func (cmd *peerAddCmd) Run(c *invocation, cl *client) error {
 	if cmd.TokenFile == "" && (len(cmd.Address) == 0 || len(cmd.Advertise) > 0) {
-		return errcode.New(errcode.Invalid, "create the token in region "+cmd.Region+" with: fairlead peer token REGION", "--token-file is required")
+		return errcode.New(errcode.Invalid, "create the token in region "+cmd.Region+" with: fairlead region peer token REGION", "--token-file is required")
 	}
-	token, err := readFlagFile("--token-file", cmd.TokenFile, c.env.Stdin)
-	if err != nil {
-		return err
+	var token string
+	if cmd.TokenFile != "" {
+		var err error
+		if token, err = c.readValue("--token-file", cmd.TokenFile, ""); err != nil {
+			return err
+		}
 	}
-	req := &fairleadv1.AddPeerRequest{Name: cmd.Region, Token: strings.TrimSpace(string(token)), Addresses: cmd.Address, Advertise: cmd.Advertise}
+	req := &fairleadv1.AddPeerRequest{Name: cmd.Region, Token: strings.TrimSpace(token), Addresses: cmd.Address, Advertise: cmd.Advertise}
 	return callAndPrint(c, cl.peering.AddPeer, req, func(m *fairleadv1.AddPeerResponse) {
 		c.out.line("Peer %s %s.", cmd.Region, m.GetResult())
 		if m.GetPeer().GetState() != "connected" {
-			c.out.line("warning: its updates are not arriving yet. Run `fairlead peer list`.")
+			c.out.line("warning: its updates are not arriving yet. Run `fairlead get peers`.")
 		}
 	})
 }
@@ -63,7 +65,7 @@ type peerListCmd struct{}
 func (*peerListCmd) Run(c *invocation, cl *client) error {
 	return callAndPrint(c, cl.peering.ListPeers, &fairleadv1.ListPeersRequest{}, func(m *fairleadv1.ListPeersResponse) {
 		if len(m.GetPeers()) == 0 {
-			c.out.line("This cluster has no peers. To add one, run `fairlead peer token REGION`.")
+			c.out.line("This cluster has no peers. To add one, run `fairlead region peer token REGION`.")
 			return
 		}
 		var rows [][]string
@@ -90,47 +92,8 @@ func (cmd *peerRemoveCmd) Run(c *invocation, cl *client) error {
 	})
 }
 
-type exportCmd struct {
-	Name        string   `arg:"" optional:"" noun:"service" help:"Name of the service. Omit it to list exports."`
-	To          []string `name:"to" placeholder:"REGION" help:"Peers that may resolve and call the service. Replaces the list."`
-	MaxRequests *int32   `name:"max-requests" placeholder:"N" help:"Concurrent requests from other regions at each gateway. Default: 512."`
-}
-
-func (cmd *exportCmd) Run(c *invocation, cl *client) error {
-	if cmd.Name == "" && cmd.To == nil && cmd.MaxRequests == nil {
-		return callAndPrint(c, cl.peering.ListExports, &fairleadv1.ListExportsRequest{}, c.out.printExports)
-	}
-	req := &fairleadv1.SetExportRequest{Service: cmd.Name, Spec: &fairleadv1.ExportSpec{To: cmd.To, MaxRequests: cmd.MaxRequests}}
-	return callAndPrint(c, cl.peering.SetExport, req, func(m *fairleadv1.SetExportResponse) {
-		e := m.GetExport()
-		c.out.line("Exported %s to %s, for up to %d concurrent requests at each gateway.", cmd.Name, strings.Join(e.GetTo(), ", "), e.GetMaxRequests())
-	})
-}
-
-func (p *printer) printExports(m *fairleadv1.ListExportsResponse) {
-	if len(m.GetExports()) == 0 {
-		p.line("No services are exported. To export one, run `fairlead export SERVICE --to REGION`.")
-		return
-	}
-	var rows [][]string
-	for _, e := range m.GetExports() {
-		rows = append(rows, []string{e.GetService(), strings.Join(e.GetTo(), ","), fmt.Sprint(e.GetMaxRequests()), orDash(e.GetUpdatedBy())})
-	}
-	p.printTable("SERVICE TO MAX-REQUESTS UPDATED-BY", rows)
-}
-
-type unexportCmd struct {
-	Name string `arg:"" noun:"service" help:"Name of the service."`
-}
-
-func (cmd *unexportCmd) Run(c *invocation, cl *client) error {
-	return callAndPrint(c, cl.peering.DeleteExport, &fairleadv1.DeleteExportRequest{Service: cmd.Name}, func(*fairleadv1.DeleteExportResponse) {
-		c.out.line("%s is no longer exported.", cmd.Name)
-	})
-}
-
 // resolveInPeer prints the last view of a service that was received from a peer.
-func (inv *invocation) resolveInPeer(cl *client, service, region string) error {
+func resolveInPeer(inv *invocation, cl *client, service, region string) error {
 	resp, err := cl.peering.ResolvePeerService(inv.ctx, &fairleadv1.ResolvePeerServiceRequest{Service: service, Region: region})
 	if err != nil {
 		return apiError(err)
@@ -138,6 +101,6 @@ func (inv *invocation) resolveInPeer(cl *client, service, region string) error {
 	if !inv.out.isTable() {
 		return inv.out.printProto(resp.GetView())
 	}
-	inv.out.printView(resp.GetView())
+	printView(inv.out, resp.GetView())
 	return nil
 }

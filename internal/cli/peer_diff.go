@@ -34,7 +34,7 @@ func (cmd *peerDiffCmd) Run(c *invocation, cl *client) error {
 
 func printPeerDiff(p *printer, peer string, m *fairleadv1.DiffPeerResponse) {
 	if !m.GetConnected() {
-		p.line("Region %s is disconnected, so its side may be out of date. See `fairlead peer list`.", peer)
+		p.line("Region %s is disconnected, so its side may be out of date. See `fairlead get peers`.", peer)
 	}
 	if len(m.GetDifferences()) == 0 {
 		p.line("No unresolved differences between %s and %s.", m.GetRegion(), peer)
@@ -49,7 +49,7 @@ func printPeerDiff(p *printer, peer string, m *fairleadv1.DiffPeerResponse) {
 			p.line("  %s chose to keep the local value.", d.GetKeptBy())
 		}
 	}
-	p.line("\nTo resolve one: fairlead peer reconcile %s ID --keep local|peer --reason TEXT", peer)
+	p.line("\nTo resolve one: fairlead region peer reconcile %s ID --keep local|peer --reason TEXT", peer)
 }
 
 // describePeerAction returns what adopting the peer's side does, as an imperative phrase.
@@ -83,7 +83,7 @@ func (cmd *peerReconcileCmd) Run(c *invocation, cl *client) error {
 		return (&peerDiffCmd{Region: cmd.Region}).Run(c, cl)
 	}
 	if cmd.ID == "" || cmd.Keep == "" {
-		return errcode.New(errcode.Invalid, "to list the differences, run: fairlead peer diff "+cmd.Region, "a choice needs the ID of a difference, and --keep local or --keep peer")
+		return errcode.New(errcode.Invalid, "to list the differences, run: fairlead region peer diff "+cmd.Region, "a choice needs the ID of a difference, and --keep local or --keep peer")
 	}
 	resp, err := cl.ReconcilePeer(c.ctx, &fairleadv1.ReconcilePeerRequest{Name: cmd.Region, Id: cmd.ID, Keep: cmd.Keep, Reason: cmd.Reason})
 	if err != nil {

@@ -15,6 +15,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 	"sigs.k8s.io/yaml"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 )
 
 // printer writes command output in the format selected by --output.
@@ -23,6 +25,7 @@ type printer struct {
 	format   string // table, json or yaml
 	terminal bool
 	color    bool
+	started  bool // a JSON or YAML document has been written
 }
 
 func newPrinter(env Env, format string) *printer {
@@ -39,34 +42,33 @@ func (p *printer) printProto(m proto.Message) error {
 	if err != nil {
 		return fmt.Errorf("cannot encode the output: %w", err)
 	}
-	var out bytes.Buffer
-	if err := json.Indent(&out, raw, "", "  "); err != nil { // protojson randomizes its whitespace
-		return fmt.Errorf("cannot encode the output: %w", err)
-	}
-	out.WriteByte('\n')
-	if p.format == "yaml" {
-		text, err := yaml.JSONToYAML(out.Bytes())
-		if err != nil {
-			return fmt.Errorf("cannot encode the output: %w", err)
-		}
-		out.Reset()
-		out.Write(text)
-	}
-	_, err = p.Write(out.Bytes())
-	return err
+	return p.printValue(json.RawMessage(raw)) // this also replaces protojson's random whitespace
 }
 
-// printValue writes v as JSON or YAML.
+// printValue writes v as one document in a stream of JSON or YAML.
 func (p *printer) printValue(v any) error {
-	raw, err := json.MarshalIndent(v, "", "  ")
+	var out bytes.Buffer
+	encoder := json.NewEncoder(&out)
+	encoder.SetEscapeHTML(false)
+	encoder.SetIndent("", "  ")
+	err := encoder.Encode(v)
+	text := out.Bytes()
 	if err == nil && p.format == "yaml" {
-		raw, err = yaml.JSONToYAML(raw)
+		if text, err = yaml.JSONToYAML(text); p.started {
+			text = append([]byte("---\n"), text...)
+		}
 	}
 	if err != nil {
 		return fmt.Errorf("cannot encode the output: %w", err)
 	}
-	_, err = fmt.Fprintln(p, strings.TrimRight(string(raw), "\n"))
+	p.started = true
+	_, err = p.Write(text)
 	return err
+}
+
+// withPrinter adapts a function that prints a message for [printMessage].
+func withPrinter[M any](p *printer, render func(*printer, M)) func(M) {
+	return func(m M) { render(p, m) }
 }
 
 // printTable writes aligned rows under heading, a space-separated list of column names.
@@ -81,6 +83,13 @@ func (p *printer) printTable(heading string, rows [][]string) {
 
 // line prints formatted text followed by a newline.
 func (p *printer) line(format string, args ...any) { fmt.Fprintf(p, format+"\n", args...) }
+
+// field prints a named value, unless it is empty.
+func (p *printer) field(name, value string) {
+	if value != "" {
+		p.line("%-14s %s", name, value)
+	}
+}
 
 // ANSI codes for terminal colors and styles.
 const (
@@ -173,14 +182,5 @@ func formatTimeToMinute(t *timestamppb.Timestamp) string {
 // formatPercent formats a fraction between 0 and 1 as a percentage.
 func formatPercent(x float64) string { return fmt.Sprintf("%.3g%%", 100*x) }
 
-// shortDuration formats d without trailing zero units: 2m instead of 2m0s.
-func shortDuration(d time.Duration) string {
-	text := d.String()
-	if strings.HasSuffix(text, "m0s") {
-		text = strings.TrimSuffix(text, "0s")
-	}
-	if strings.HasSuffix(text, "h0m") {
-		text = strings.TrimSuffix(text, "0m")
-	}
-	return text
-}
+// shortDuration formats d as flags and manifests accept it, such as 2m.
+func shortDuration(d time.Duration) string { return manifest.FormatDuration(d) }

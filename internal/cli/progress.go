@@ -21,8 +21,8 @@ import (
 )
 
 type waitFlags struct {
-	Wait   time.Duration `name:"wait" xor:"wait" placeholder:"DURATION" help:"How long to wait for the operation to finish. It continues after a timeout. Default: 2m, or longer if the service's ready timeout requires it."`
-	NoWait bool          `name:"no-wait" xor:"wait" help:"Return without waiting for the operation to finish."`
+	Wait   waitFlag `name:"wait" xor:"wait" help:"Wait for the operation to finish, as by default. A duration after the flag limits the wait. Default: 2m, or longer if the service's ready timeout requires it."`
+	NoWait bool     `name:"no-wait" xor:"wait" help:"Return without waiting for the operation to finish."`
 }
 
 // operation identifies a submitted change that a command waits for.
@@ -50,13 +50,13 @@ func (op operation) sagaKind() string {
 // as needed.
 func (inv *invocation) waitFor(cl *client, op operation) error {
 	if op.wait.NoWait {
-		return inv.out.printAccepted(op)
+		return printAccepted(inv.out, op)
 	}
 	follower := newRolloutFollower(inv, cl, op) // the default timeout does not apply to it
-	if op.wait.Wait == 0 {
-		op.wait.Wait = inv.defaultWait(cl, op.service)
+	if op.wait.Wait.limit == 0 {
+		op.wait.Wait.limit = defaultWait(inv, cl, op.service)
 	}
-	ctx, cancel := context.WithTimeout(inv.ctx, op.wait.Wait)
+	ctx, cancel := context.WithTimeout(inv.ctx, op.wait.Wait.limit)
 	defer cancel()
 	p := inv.newProgressPrinter()
 	var connErr error
@@ -90,13 +90,13 @@ func (inv *invocation) waitFor(cl *client, op operation) error {
 		return fmt.Errorf("interrupted; the %s operation continues in the background (see `fairlead status %s`)", op.verb, op.service)
 	}
 	if connErr != nil {
-		return &unreachableError{fmt.Errorf("cannot reconnect to the API within %s, so the result of the %s operation is unknown: %w", op.wait.Wait, op.verb, connErr)}
+		return &unreachableError{fmt.Errorf("cannot reconnect to the API within %s, so the result of the %s operation is unknown: %w", op.wait.Wait.limit, op.verb, connErr)}
 	}
 	return waitTimeoutError(op, p.currentStep)
 }
 
 // defaultWait returns how long to wait for an operation if --wait is not given.
-func (inv *invocation) defaultWait(cl *client, name string) time.Duration {
+func defaultWait(inv *invocation, cl *client, name string) time.Duration {
 	const minWait = 2 * time.Minute
 	ctx, cancel := context.WithTimeout(inv.ctx, 5*time.Second)
 	defer cancel()
@@ -109,7 +109,7 @@ func (inv *invocation) defaultWait(cl *client, name string) time.Duration {
 }
 
 // printAccepted confirms an operation submitted with --no-wait.
-func (p *printer) printAccepted(op operation) error {
+func printAccepted(p *printer, op operation) error {
 	if !p.isTable() {
 		return p.printValue(struct {
 			Service    string `json:"service"`
@@ -130,7 +130,7 @@ func waitTimeoutError(op operation, step string) error {
 		hint += fmt.Sprintf("; cancel with `fairlead abort %s`", op.service)
 	}
 	return errcode.New(errcode.Timeout, hint+"; use --wait to wait longer",
-		"still in progress after %s%s: the %s operation on %s continues in the background", shortDuration(op.wait.Wait), step, op.verb, op.service)
+		"still in progress after %s%s: the %s operation on %s continues in the background", shortDuration(op.wait.Wait.limit), step, op.verb, op.service)
 }
 
 // reconnect dials until it succeeds. It returns nil if ctx is done first.
@@ -241,18 +241,18 @@ func (inv *invocation) reportResult(cl *client, op operation, result *fairleadv1
 	sanitizeFields(result)
 	switch {
 	case result.GetOutcome() == "done":
-		return inv.printOperationSuccess(cl, op, result)
+		return printOperationSuccess(inv, cl, op, result)
 	case result.GetOutcome() == "deleted" && op.verb == "delete":
 		if inv.out.isTable() {
 			inv.out.line("%s deleted", op.service)
 		}
 		return nil
 	}
-	inv.printFailure(op, result)
+	printFailure(inv, op, result)
 	return exitError{ExitFailed}
 }
 
-func (inv *invocation) printOperationSuccess(cl *client, op operation, result *fairleadv1.DeploymentResult) error {
+func printOperationSuccess(inv *invocation, cl *client, op operation, result *fairleadv1.DeploymentResult) error {
 	if !inv.out.isTable() {
 		return nil
 	}
@@ -309,7 +309,7 @@ func (inv *invocation) reportUnchanged(cl *client, op operation, resp *fairleadv
 // printURL prints the service's URL and a curl command that works even if NAME.localhost does not
 // resolve. For a service that is not public, it prints the reason instead.
 func (inv *invocation) printURL(cl *client, op operation, s serviceAccess) {
-	defer inv.warnOfListeners(cl, op.service)
+	defer warnOfListeners(inv, cl, op.service)
 	if s.GetAccess().GetReason() == string(exposure.ReasonPool) {
 		return
 	}
@@ -349,7 +349,7 @@ func isRemoteURL(text string) bool {
 }
 
 // printFailure explains a failed operation on standard error.
-func (inv *invocation) printFailure(op operation, result *fairleadv1.DeploymentResult) {
+func printFailure(inv *invocation, op operation, result *fairleadv1.DeploymentResult) {
 	err := &printer{Writer: inv.env.Stderr}
 	subject := op.verb + " of " + op.service
 	if result.GetRevision() != "" {
@@ -384,7 +384,7 @@ func (inv *invocation) printFailure(op operation, result *fairleadv1.DeploymentR
 
 // warnOfListeners warns if a workload that is not public can be reached directly, or if it redirects
 // clients to HTTPS that no gateway serves.
-func (inv *invocation) warnOfListeners(cl *client, name string) {
+func warnOfListeners(inv *invocation, cl *client, name string) {
 	status, err := cl.GetStatus(inv.ctx, &fairleadv1.GetStatusRequest{Service: name, OmitInstances: true})
 	if err != nil {
 		return // the deploy has succeeded

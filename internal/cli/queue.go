@@ -3,144 +3,28 @@ package cli
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
 	"os"
 	"slices"
 	"strings"
-	"time"
 	"unicode/utf8"
 
-	"google.golang.org/protobuf/types/known/durationpb"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/model/tasklimit"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 type queueCmd struct {
-	List    queueListCmd    `cmd:"" default:"withargs" help:"List queues."`
-	Create  queueCreateCmd  `cmd:"" help:"Create a queue."`
-	Update  queueUpdateCmd  `cmd:"" help:"Change a queue's limits or publishers."`
-	Status  queueStatusCmd  `cmd:"" help:"Show a queue's task counts and settings."`
 	Publish queuePublishCmd `cmd:"" help:"Add tasks to a queue."`
 	Tasks   queueTasksCmd   `cmd:"" help:"List unfinished and failed tasks, with their payloads and errors."`
 	Requeue queueRequeueCmd `cmd:"" help:"Give failed tasks a new set of attempts."`
 	Purge   queuePurgeCmd   `cmd:"" help:"Delete failed tasks, or all tasks."`
-	Delete  queueDeleteCmd  `cmd:"" help:"Delete a queue."`
 }
 
 type queueArg struct {
 	Name string `arg:"" help:"Name of the queue."`
-}
-
-type queueSettingsFlags struct {
-	MaxAttempts   *int32         `placeholder:"N" help:"Attempts after which a task has failed. Default: 5."`
-	LeaseDuration *time.Duration `placeholder:"DURATION" help:"How long a worker has to settle or extend a lease. Default: 1m."`
-	MaxTasks      *int32         `placeholder:"N" help:"Limit on unfinished and failed tasks. Default: 100000."`
-	MaxBytes      string         `placeholder:"SIZE" help:"Limit on the total size of their payloads. Default: 64Mi."`
-	Publisher     []string       `placeholder:"NAME" help:"Let only this service, pool or job publish, besides operators. May be repeated. Default: all."`
-}
-
-func (f queueSettingsFlags) proto() (*fairleadv1.QueueSettings, error) {
-	s := &fairleadv1.QueueSettings{MaxAttempts: f.MaxAttempts, MaxTasks: f.MaxTasks, Publishers: f.Publisher}
-	if f.LeaseDuration != nil {
-		s.LeaseDuration = durationpb.New(*f.LeaseDuration)
-	}
-	if f.MaxBytes != "" {
-		n, err := manifest.ParseMemory(f.MaxBytes)
-		if err != nil {
-			return nil, errcode.New(errcode.Invalid, "use a size such as 512Ki or 64Mi", "invalid --max-bytes %q", f.MaxBytes)
-		}
-		s.MaxBytes = &n
-	}
-	return s, nil
-}
-
-type queueCreateCmd struct {
-	queueArg
-	queueSettingsFlags
-}
-
-func (cmd *queueCreateCmd) Run(c *invocation, cl *client) error {
-	settings, err := cmd.proto()
-	if err != nil {
-		return err
-	}
-	req := &fairleadv1.CreateQueueRequest{Name: cmd.Name, Settings: settings}
-	return callAndPrint(c, cl.queues.CreateQueue, req, func(*fairleadv1.CreateQueueResponse) { c.out.line("queue %s created", cmd.Name) })
-}
-
-type queueUpdateCmd struct {
-	queueArg
-	queueSettingsFlags
-	AnyPublisher bool `help:"Let every workload publish."`
-}
-
-func (cmd *queueUpdateCmd) Run(c *invocation, cl *client) error {
-	settings, err := cmd.proto()
-	if err != nil {
-		return err
-	}
-	if cmd.AnyPublisher && len(cmd.Publisher) > 0 {
-		return errcode.New(errcode.Invalid, "", "--publisher and --any-publisher cannot be used together")
-	}
-	req := &fairleadv1.UpdateQueueRequest{Name: cmd.Name, Settings: settings, AnyPublisher: cmd.AnyPublisher}
-	return callAndPrint(c, cl.queues.UpdateQueue, req, func(*fairleadv1.UpdateQueueResponse) { c.out.line("queue %s updated", cmd.Name) })
-}
-
-type queueListCmd struct{}
-
-func (cmd *queueListCmd) Run(c *invocation, cl *client) error {
-	return callAndPrint(c, cl.queues.ListQueues, &fairleadv1.ListQueuesRequest{}, func(m *fairleadv1.ListQueuesResponse) {
-		if len(m.GetQueues()) == 0 {
-			c.out.line("No queues found. Create one with `fairlead queue create NAME`.")
-			return
-		}
-		var rows [][]string
-		for _, q := range m.GetQueues() {
-			row := []string{q.GetName()}
-			for _, n := range []int64{q.GetReady(), q.GetLeased(), q.GetRetrying(), q.GetFailed(), q.GetCompleted()} {
-				if q.GetError() == "" {
-					row = append(row, fmt.Sprint(n))
-				} else {
-					row = append(row, "?")
-				}
-			}
-			rows = append(rows, append(row, durationText(q.GetOldestAge()), orDash(q.GetJob())))
-		}
-		c.out.printTable("QUEUE READY LEASED RETRYING FAILED COMPLETED OLDEST JOB", rows)
-		for _, q := range m.GetQueues() {
-			if q.GetError() != "" {
-				c.out.line("%s", q.GetError())
-			}
-		}
-	})
-}
-
-type queueStatusCmd struct{ queueArg }
-
-func (cmd *queueStatusCmd) Run(c *invocation, cl *client) error {
-	return callAndPrint(c, cl.queues.GetQueue, &fairleadv1.GetQueueRequest{Name: cmd.Name}, func(m *fairleadv1.GetQueueResponse) {
-		q, s := m.GetQueue(), m.GetQueue().GetSettings()
-		c.out.line("Queue:       %s", q.GetName())
-		c.out.line("Tasks:       %d ready, %d leased, %d retrying, %d failed, %d completed", q.GetReady(), q.GetLeased(), q.GetRetrying(), q.GetFailed(), q.GetCompleted())
-		c.out.line("Oldest task: %s", durationText(q.GetOldestAge()))
-		if q.GetJob() != "" {
-			c.out.line("Job:         %s", q.GetJob())
-			return
-		}
-		c.out.line("Capacity:    %d of %d tasks, %s of %s", q.GetReady()+q.GetLeased()+q.GetRetrying()+q.GetFailed(), s.GetMaxTasks(),
-			formatBytes(q.GetPayloadBytes()), formatBytes(s.GetMaxBytes()))
-		c.out.line("Attempts:    at most %d, each leased for %s", s.GetMaxAttempts(), shortDuration(s.GetLeaseDuration().AsDuration()))
-		c.out.line("Publishers:  %s", cmp.Or(strings.Join(s.GetPublishers(), ", "), "all"))
-		if q.GetFailed() > 0 {
-			c.out.line("\nTo inspect the failed tasks, run `fairlead queue tasks %s --state failed`.", q.GetName())
-		}
-	})
 }
 
 type queuePublishCmd struct {
@@ -218,18 +102,18 @@ func (cmd *queuePublishCmd) Run(c *invocation, cl *client) error {
 // checkRoom rejects input that would fill the queue part of the way through. With an idempotency key
 // some of it may be in the queue already, and the command can be repeated anyway.
 func (cmd *queuePublishCmd) checkRoom(c *invocation, cl *client, batches [][]string) error {
-	resp, err := cl.queues.GetQueue(c.ctx, &fairleadv1.GetQueueRequest{Name: cmd.Name})
+	resp, err := cl.GetResource(c.ctx, &fairleadv1.GetResourceRequest{Kind: "Queue", Name: cmd.Name})
 	if err != nil || cmd.IdempotencyKey != "" {
 		return apiError(err)
 	}
-	q, payloads := resp.GetQueue(), slices.Concat(batches...)
+	limits, q, payloads := resp.GetResource().GetQueue(), resp.GetResource().GetQueueStatus(), slices.Concat(batches...)
 	var size int64
 	for _, p := range payloads {
 		size += int64(len(p))
 	}
-	tasks := int64(q.GetSettings().GetMaxTasks()) - q.GetReady() - q.GetLeased() - q.GetRetrying() - q.GetFailed()
-	if room := q.GetSettings().GetMaxBytes() - q.GetPayloadBytes(); int64(len(payloads)) > tasks || size > room {
-		return errcode.New(errcode.Exhausted, "publish fewer tasks, or raise the limit with `fairlead queue update "+cmd.Name+"`",
+	tasks := int64(limits.GetMaxTasks()) - q.GetReady() - q.GetLeased() - q.GetRetrying() - q.GetFailed()
+	if room := limits.GetMaxBytes() - q.GetPayloadBytes(); int64(len(payloads)) > tasks || size > room {
+		return errcode.New(errcode.Exhausted, "publish fewer tasks, or raise the limit with `fairlead set queue/"+cmd.Name+"`",
 			"queue %s has room for %d tasks and %s, but the input has %d tasks and %s", cmd.Name, max(tasks, 0), formatBytes(max(room, 0)), len(payloads), formatBytes(size))
 	}
 	return nil
@@ -358,14 +242,4 @@ func taskCount(n int32) string {
 		return "1 task"
 	}
 	return fmt.Sprintf("%d tasks", n)
-}
-
-type queueDeleteCmd struct {
-	queueArg
-	Force bool `help:"Delete the queue even if it has tasks."`
-}
-
-func (cmd *queueDeleteCmd) Run(c *invocation, cl *client) error {
-	req := &fairleadv1.DeleteQueueRequest{Name: cmd.Name, Force: cmd.Force}
-	return callAndPrint(c, cl.queues.DeleteQueue, req, func(*fairleadv1.DeleteQueueResponse) { c.out.line("queue %s deleted", cmd.Name) })
 }

@@ -38,7 +38,7 @@ func (cmd *recomputeCmd) Run(c *invocation, cl *client) error {
 	}
 	apply := !cmd.DryRun && len(req.Instances) > 0
 	if c.out.isTable() || !apply || !cmd.Yes { // JSON and YAML output is one document
-		if err := printMessage(c.out, resp, func(*fairleadv1.PrepareRecomputeResponse) { c.out.printRecomputePreview(preview) }); err != nil {
+		if err := printMessage(c.out, resp, func(*fairleadv1.PrepareRecomputeResponse) { printRecomputePreview(c.out, preview) }); err != nil {
 			return err
 		}
 	}
@@ -54,7 +54,7 @@ func (cmd *recomputeCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return apiError(err)
 	}
-	err = printMessage(c.out, applied, func(m *fairleadv1.RecomputeResponse) { c.out.printRecomputed(preview, m.GetApplied()) })
+	err = printMessage(c.out, applied, func(m *fairleadv1.RecomputeResponse) { printRecomputed(c.out, preview, m.GetApplied()) })
 	if err == nil && applied.GetApplied().GetInconclusive() {
 		return exitError{ExitInconclusive}
 	}
@@ -63,12 +63,12 @@ func (cmd *recomputeCmd) Run(c *invocation, cl *client) error {
 
 const recomputeInconclusive = "Inconclusive: less than a minute of evidence follows the oldest instance's start or the last gap. Nothing was changed."
 
-func (p *printer) printRecomputePreview(r *fairleadv1.Recomputation) {
+func printRecomputePreview(p *printer, r *fairleadv1.Recomputation) {
 	if r.GetInstances() == 0 {
 		p.line("There are no instances to recompute.")
 		return
 	}
-	p.printCoverage(r.GetCoverage())
+	printCoverage(p, r.GetCoverage())
 	if r.GetInconclusive() {
 		p.line(recomputeInconclusive)
 		return
@@ -76,7 +76,7 @@ func (p *printer) printRecomputePreview(r *fairleadv1.Recomputation) {
 	if r.GetReplayedSeconds() < r.GetCoverage().GetSeconds() {
 		p.line("Only the last %s, after the last gap, is used.", secondsText(r.GetReplayedSeconds()))
 	}
-	p.printSkipped("Not recomputed", r.GetSkipped())
+	printSkipped(p, "Not recomputed", r.GetSkipped())
 	if n := r.GetOlderQuarantines(); n > 0 {
 		p.line("Quarantines that continue because they began before the window: %d. A longer --window reassesses them.", n)
 	}
@@ -85,7 +85,7 @@ func (p *printer) printRecomputePreview(r *fairleadv1.Recomputation) {
 		return
 	}
 	p.line("Verdicts that would change: %d of %d", len(r.GetChanges()), r.GetInstances())
-	p.printVerdictDifferences(r.GetChanges(), len(r.GetChanges()))
+	printVerdictDifferences(p, r.GetChanges(), len(r.GetChanges()))
 	for _, s := range r.GetServices() {
 		if before, after := s.GetHealthyBefore(), s.GetHealthyAfter(); after < before {
 			p.line("%s: healthy instances would fall from %d to %d of %d. The fraction guard applies.", s.GetService(), before, after, s.GetInstances())
@@ -97,9 +97,9 @@ func (p *printer) printRecomputePreview(r *fairleadv1.Recomputation) {
 	p.line("Overrides and evacuations are not affected.")
 }
 
-func (p *printer) printRecomputed(preview, applied *fairleadv1.Recomputation) {
+func printRecomputed(p *printer, preview, applied *fairleadv1.Recomputation) {
 	if applied.GetInconclusive() {
-		p.printCoverage(applied.GetCoverage())
+		printCoverage(p, applied.GetCoverage())
 		p.line(recomputeInconclusive)
 		return
 	}
@@ -109,13 +109,13 @@ func (p *printer) printRecomputed(preview, applied *fairleadv1.Recomputation) {
 	})
 	if !asPreviewed {
 		p.line("This differs from the preview, because more evidence has arrived since.")
-		p.printVerdictDifferences(applied.GetChanges(), len(applied.GetChanges()))
+		printVerdictDifferences(p, applied.GetChanges(), len(applied.GetChanges()))
 	}
 }
 
 func secondsText(n int32) string { return shortDuration(time.Duration(n) * time.Second) }
 
-func (p *printer) printCoverage(c *fairleadv1.EvidenceCoverage) {
+func printCoverage(p *printer, c *fairleadv1.EvidenceCoverage) {
 	p.line("Evidence: %s of the last %s", coverageText(c), secondsText(c.GetSeconds()))
 	if c.GetError() != "" {
 		p.line("warning: %s (failed reads: %d)", c.GetError(), max(c.GetUnreadableFiles(), 1))
@@ -139,7 +139,7 @@ var skipReasons = map[string]string{
 	"EvidenceMissing":  "differing where evidence is missing",
 }
 
-func (p *printer) printSkipped(heading string, counts map[string]int32) {
+func printSkipped(p *printer, heading string, counts map[string]int32) {
 	var parts []string
 	for _, reason := range slices.Sorted(maps.Keys(counts)) {
 		parts = append(parts, fmt.Sprintf("%d %s", counts[reason], cmp.Or(skipReasons[reason], reason)))
@@ -152,7 +152,7 @@ func (p *printer) printSkipped(heading string, counts map[string]int32) {
 // maxDifferenceRows limits the instances that text output lists.
 const maxDifferenceRows = 100
 
-func (p *printer) printVerdictDifferences(list []*fairleadv1.VerdictDifference, total int) {
+func printVerdictDifferences(p *printer, list []*fairleadv1.VerdictDifference, total int) {
 	var rows [][]string
 	for _, d := range list[:min(len(list), maxDifferenceRows)] {
 		rows = append(rows, []string{
@@ -163,6 +163,6 @@ func (p *printer) printVerdictDifferences(list []*fairleadv1.VerdictDifference, 
 		p.printTable("SERVICE INSTANCE LIVE REBUILT REASON", rows)
 	}
 	if more := total - len(rows); more > 0 {
-		p.line("%d more not shown; `fairlead recompute --dry-run -o json` lists all changes", more)
+		p.line("%d more not shown; `fairlead discovery recompute --dry-run -o json` lists all changes", more)
 	}
 }

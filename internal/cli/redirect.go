@@ -2,23 +2,75 @@ package cli
 
 import (
 	"errors"
-	"fmt"
+	"slices"
+	"strings"
 
 	"github.com/alecthomas/kong"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
+// workloadVerbs are the commands that accept any workload, as NAME or as KIND/NAME.
+var workloadVerbs = []string{"status", "logs", "events", "restart", "delete"}
+
+// identify returns what a name refers to: a "service", "pool", "job", "run" or "discovered service". It
+// returns "" if the name is unknown or cannot be looked up.
+func identify(inv *invocation, cl *client, name string) string {
+	if deployed, _ := inv.findService(cl, name); deployed != nil {
+		return service.WorkloadKind(deployed.GetService().GetTemplate().GetKind()).Noun()
+	}
+	if job, _ := inv.findJob(cl, name); job != nil {
+		return "job"
+	}
+	if _, err := cl.jobs.GetRun(inv.ctx, &fairleadv1.GetRunRequest{Run: name}); err == nil {
+		return "run"
+	}
+	if _, err := inv.getResource(cl, ref{serviceKind, name}); err == nil {
+		return "discovered service"
+	}
+	return ""
+}
+
+// removeKind replaces KIND/NAME in the argument of a workload verb with NAME, if that is a workload of the
+// kind. It leaves other kinds to the verbs that accept them.
+func removeKind(inv *invocation, command *kong.Node) error {
+	if !slices.Contains(workloadVerbs, command.Path()) {
+		return nil
+	}
+	arg := command.Positional[0].Target
+	for _, kind := range []string{"service", "pool", "job", "run"} {
+		name, ok := cutKind(arg.String(), kind)
+		if !ok {
+			continue
+		}
+		cl, err := inv.dial()
+		if err != nil {
+			return err
+		}
+		defer cl.close()
+		if actual := identify(inv, cl, name); actual != "" && !strings.HasSuffix(actual, kind) {
+			return errcode.New(errcode.Invalid, "omit the kind", "%s is a %s, not a %s", name, actual, kind)
+		}
+		arg.SetString(name)
+		return nil
+	}
+	if strings.Contains(arg.String(), "/") && command.Name != "status" && command.Name != "delete" {
+		return errcode.New(errcode.Invalid, "for another kind, run `fairlead status "+arg.String()+"`",
+			"`fairlead %s` applies only to a service, pool, job or run", command.Name)
+	}
+	return nil
+}
+
 // redirect handles a command that failed with err because its argument names another kind of workload. If
 // the command only reads, it runs the equivalent for that kind. In any other case it returns an error.
-func (inv *invocation) redirect(command *kong.Node, err error) error {
-	if exitCode(err) != ExitInvalid || len(command.Positional) == 0 {
+func redirect(inv *invocation, command *kong.Node, err error) error {
+	if exitCode(err) != ExitInvalid || len(command.Positional) == 0 || errors.Is(err, errcode.Unauthenticated) {
 		return err
 	}
-	noun := command.Positional[0].Tag.Get("noun")
-	if noun != "service" && noun != "pool" && noun != "job" {
+	name, path := command.Positional[0].Target.String(), command.Path()
+	if command.Positional[0].Tag.Get("noun") != "service" || strings.Contains(name, "/") || path == "get" || path == "set" {
 		return err
 	}
 	cl, dialErr := inv.dial()
@@ -26,93 +78,82 @@ func (inv *invocation) redirect(command *kong.Node, err error) error {
 		return err
 	}
 	defer cl.close()
-	// If a lookup fails too, err is the better explanation.
-	name, path := command.Positional[0].Target.String(), command.Path()
-	if noun != "job" {
-		if job, _ := inv.findJob(cl, name); job != nil {
-			return inv.redirectToJob(cl, job, path, noun)
-		}
-	}
-	if !errors.Is(err, errcode.NotFound) {
-		return err
-	}
-	if _, runErr := cl.jobs.GetRun(inv.ctx, &fairleadv1.GetRunRequest{Run: name}); runErr == nil && noun != "job" {
-		return inv.redirectToRun(cl, name, path, err)
-	}
-	if deployed, _ := inv.findService(cl, name); deployed != nil {
-		return inv.redirectToService(cl, name, path, err)
-	}
-	if errcode.HasReason(err, naming.ReasonDiscovered) {
-		return inv.redirectToDiscovered(cl, name, path, err)
+	switch kind := identify(inv, cl, name); {
+	case kind == "job":
+		return redirectToJob(inv, cl, name, path, err)
+	case kind == "run":
+		return redirectToRun(inv, cl, name, path, err)
+	case kind == "discovered service" && !errors.Is(err, errcode.Forbidden):
+		return redirectToDiscovered(inv, cl, name, path, err)
 	}
 	return err
 }
 
-func (inv *invocation) redirectToJob(cl *client, job *fairleadv1.Job, path, noun string) error {
-	name, hint := job.GetName(), "see `fairlead job --help`"
+func redirectToJob(inv *invocation, cl *client, name, path string, err error) error {
+	hint := "see `fairlead job --help`"
 	switch path {
-	case "get":
-		return inv.printJobSpec(job, inv.opts.Get.ShowEnv)
-	case "status", "explain", "pool status", "pool explain":
-		return inv.showJob(cl, job)
+	case "status", "explain":
+		return (&jobStatusCmd{Name: name}).Run(inv, cl)
 	case "events":
 		return (&jobRunsCmd{jobName{name}}).Run(inv, cl)
 	case "logs":
-		return inv.printRunLogs(cl, name)
-	case "delete", "deploy":
-		hint = fmt.Sprintf("use `fairlead job %s %s`", path, name)
+		return printRunLogs(inv, cl, name)
+	case "delete":
+		if inv.opts.Delete.Revision == "" {
+			return err // it concerns the job
+		}
+	case "deploy":
+		hint = "use `fairlead job deploy " + name + "`"
+	case "restart":
+		hint = "to start a run, use `fairlead job run " + name + "`"
 	}
-	return errcode.New(errcode.Invalid, hint, "%s is a job, not a %s", name, noun)
+	return errcode.New(errcode.Invalid, hint, "%s is a job, not a service", name)
 }
 
-func (inv *invocation) redirectToRun(cl *client, name, path string, err error) error {
+func redirectToRun(inv *invocation, cl *client, name, path string, err error) error {
 	switch path {
 	case "status", "explain", "events":
 		return (&jobStatusCmd{Name: name}).Run(inv, cl)
 	case "logs":
-		return inv.printRunLogs(cl, name)
+		return printRunLogs(inv, cl, name)
+	case "restart":
+		return errcode.New(errcode.Invalid, "to start another, use `fairlead job run JOB`", "%s is a run of a job, so it cannot be restarted", name)
+	case "delete":
+		return errcode.New(errcode.Invalid, "to stop it, use `fairlead job cancel "+name+"`",
+			"%s is a run, which is deleted only with its job or by the job's --history-limit", name)
 	}
 	return err
 }
 
 // printRunLogs answers `fairlead logs` for a run, or for a job's newest run.
-func (inv *invocation) printRunLogs(cl *client, name string) error {
+func printRunLogs(inv *invocation, cl *client, name string) error {
 	f := inv.opts.Logs.logQueryFlags
-	if f.Instance != "" || f.Revision != "" || f.Since != "" || f.Previous {
-		return errcode.New(errcode.Invalid, "select a run or a task instead; see `fairlead job logs --help`",
+	if f.Instance != "" || f.Revision != "" || f.Since.set || f.Previous {
+		return errcode.New(errcode.Invalid, "name a run, or select a task with --task",
 			"--instance, --revision, --since and --previous do not apply to jobs")
 	}
-	return (&jobLogsCmd{Name: name, Follow: f.Follow, Tail: f.Tail, Timestamps: f.Timestamps}).Run(inv, cl)
-}
-
-// redirectToService answers a job command for a deployed service or pool.
-func (inv *invocation) redirectToService(cl *client, name, path string, err error) error {
-	switch logs := inv.opts.Job.Logs; {
-	case path == "job status":
-		return (&statusCmd{Name: name}).Run(inv, cl)
-	case path == "job logs" && logs.Task == nil:
-		flags := logQueryFlags{Follow: logs.Follow, Tail: logs.Tail, Timestamps: logs.Timestamps, Wait: maxJobOutage}
-		return (&logsCmd{Name: name, logQueryFlags: flags}).Run(inv)
-	}
-	return err
+	return (&jobLogsCmd{Name: name, Task: f.Task, Follow: f.Follow, Tail: f.Tail, Timestamps: f.Timestamps}).Run(inv, cl)
 }
 
 // redirectToDiscovered answers for a service that Fairlead does not deploy.
-func (inv *invocation) redirectToDiscovered(cl *client, name, path string, err error) error {
+func redirectToDiscovered(inv *invocation, cl *client, name, path string, err error) error {
 	switch path {
 	case "status":
-		return inv.showDiscovered(cl, name)
+		return showDiscovered(inv, cl, name)
 	case "events":
 		return (&healthHistoryCmd{Name: name, Limit: inv.opts.Events.Limit}).Run(inv, cl)
 	case "logs":
 		return errcode.New(errcode.Invalid, "read them where it runs, for example with `kubectl logs`",
 			"Fairlead does not run %s, so it does not have its logs", name)
+	case "restart":
+		return errcode.New(errcode.Invalid, "restart it where it runs, for example with `kubectl rollout restart`",
+			"Fairlead does not run %s, so it cannot restart it", name)
 	}
 	return err
 }
 
 // showDiscovered prints the instances, health and alerts of a service that Fairlead does not deploy.
-func (inv *invocation) showDiscovered(cl *client, name string) error {
+func showDiscovered(inv *invocation, cl *client, name string) error {
 	if !inv.out.isTable() {
 		return (&instancesCmd{Name: name}).Run(inv, cl)
 	}

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -15,10 +16,10 @@ import (
 )
 
 type resolveCmd struct {
-	Name   string        `arg:"" noun:"service" help:"Name of the service."`
-	Agent  string        `name:"agent" xor:"source" placeholder:"SOCKET" help:"Show the endpoints cached by the agent at this socket instead of querying the control plane."`
-	Region string        `name:"region" xor:"source" placeholder:"REGION" help:"Show the last endpoints received from this peer region, and their age."`
-	Wait   time.Duration `name:"wait" placeholder:"DURATION" help:"With --agent, how long to wait if no endpoints are cached yet. At most 1s."`
+	Name   string   `arg:"" noun:"service" help:"Name of the service."`
+	Agent  string   `name:"agent" xor:"source" placeholder:"SOCKET" help:"Show the endpoints cached by the agent at this socket instead of querying the control plane."`
+	Region string   `name:"region" xor:"source" placeholder:"REGION" help:"Show the last endpoints received from this peer region, and their age."`
+	Wait   waitFlag `name:"wait" help:"With --agent, wait for endpoints if none are cached yet. A duration after the flag limits the wait. Default and maximum: 1s."`
 }
 
 func (cmd *resolveCmd) Run(c *invocation) error {
@@ -32,17 +33,17 @@ func (cmd *resolveCmd) Run(c *invocation) error {
 	}
 	defer cl.close()
 	if cmd.Region != "" {
-		return c.resolveInPeer(cl, cmd.Name, cmd.Region)
+		return resolveInPeer(c, cl, cmd.Name, cmd.Region)
 	}
 	req := &fairleadv1.ResolveRequest{Service: cmd.Name}
-	if cmd.Wait > 0 {
-		req.Wait = durationpb.New(cmd.Wait)
+	if cmd.Wait.set {
+		req.Wait = durationpb.New(cmp.Or(cmd.Wait.limit, time.Second))
 	}
-	return callAndPrint(c, cl.resolve.Resolve, req, c.out.printView)
+	return callAndPrint(c, cl.resolve.Resolve, req, withPrinter(c.out, printView))
 }
 
 // printView prints a service's endpoints and routing settings.
-func (p *printer) printView(m *fairleadv1.ResolveResponse) {
+func printView(p *printer, m *fairleadv1.ResolveResponse) {
 	p.line("%s at version %s, %s", p.colorize(bold, m.GetService()), versionCounter(m.GetVersion()), viewOriginText(m))
 	for _, f := range [][2]string{{"protocol", m.GetProtocol()}, {"region", m.GetRegion()}, {"owner", m.GetOwner()}} {
 		if f[1] != "" {
@@ -69,7 +70,7 @@ func (p *printer) printView(m *fairleadv1.ResolveResponse) {
 			p.line("share     %d%% to %s", s.GetPercent(), strings.Join(s.GetRevisions(), ", "))
 		}
 	}
-	p.printRegionShares(m)
+	printRegionShares(p, m)
 	for _, t := range m.GetTags() {
 		p.line("tag       %s is %s", t.GetName(), strings.Join(t.GetRevisions(), ", "))
 	}

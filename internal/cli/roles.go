@@ -36,7 +36,7 @@ type logFlags struct {
 	MetricsTokenFile string `name:"metrics-token-file" placeholder:"FILE" help:"Require the bearer token in this file for /metrics, which names services."`
 }
 
-func (inv *invocation) processOptions(l logFlags) options.Process {
+func processOptions(inv *invocation, l logFlags) options.Process {
 	return options.Process{Data: inv.opts.Data, Stdout: inv.env.Stdout, Stderr: inv.env.Stderr, Version: version, LogLevel: l.LogLevel, LogFormat: l.LogFormat, Pprof: l.Pprof, MetricsTokenFile: l.MetricsTokenFile}
 }
 
@@ -132,13 +132,13 @@ type upCmd struct {
 
 func (cmd *upCmd) Run(c *invocation) error {
 	if name, saved, _ := selectContext(c); saved != nil {
-		fmt.Fprintf(c.env.Stderr, "warning: commands go to context %s (%s); to use this cluster, run `fairlead context use local`\n", name, saved.URL)
+		fmt.Fprintf(c.env.Stderr, "warning: commands go to context %s (%s); to use this cluster, run `fairlead auth context use local`\n", name, saved.URL)
 	}
 	return wrapUnavailable(c.env.Roles.Up(c.ctx, options.Up{
 		Instances: cmd.instanceOptions(false),
 		Outputs:   options.Outputs(cmd.outputFlags),
 		Listeners: options.Listeners(cmd.listenerFlags),
-		Process:   cmd.withTracing(c.processOptions(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof, cmd.MetricsTokenFile})), ControlPlane: options.ControlPlane{ConsoleURL: cmd.ConsoleURL, Store: cmd.Store, Bucket: cmd.Bucket, ReplaceBucket: cmd.ReplaceBucket, HistoryLock: cmd.HistoryLock, Retention: cmd.retention(), Region: string(cmd.Region), MinReady: cmd.MinReady, RollbackWindow: cmd.RollbackWindow, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SharedLogins: cmd.SharedLogins, SecretKey: cmd.secretKey(), ShiftBack: cmd.shiftBack(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
+		Process:   cmd.withTracing(processOptions(c, logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof, cmd.MetricsTokenFile})), ControlPlane: options.ControlPlane{ConsoleURL: cmd.ConsoleURL, Store: cmd.Store, Bucket: cmd.Bucket, ReplaceBucket: cmd.ReplaceBucket, HistoryLock: cmd.HistoryLock, Retention: cmd.retention(), Region: string(cmd.Region), MinReady: cmd.MinReady, RollbackWindow: cmd.RollbackWindow, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SharedLogins: cmd.SharedLogins, SecretKey: cmd.secretKey(), ShiftBack: cmd.shiftBack(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
 		Zones: cmd.Zones, KeepInstances: cmd.KeepInstances, Drain: cmd.Drain, Proxy: options.Proxy(cmd.proxyFlags),
 	}))
 }
@@ -178,7 +178,7 @@ func (cmd *controlCmd) Run(c *invocation) error {
 		return errcode.New(errcode.Invalid, "use a URL such as http://gateway.example.com/", "invalid --gateway-url %q", u)
 	}
 	return wrapUnavailable(c.env.Roles.Control(c.ctx, options.Control{
-		Process: cmd.withTracing(c.processOptions(cmd.logFlags)), API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops,
+		Process: cmd.withTracing(processOptions(c, cmd.logFlags)), API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops,
 		ControlPlane: options.ControlPlane{ConsoleURL: cmd.ConsoleURL, Store: cmd.Store, Bucket: cmd.Bucket, ReplaceBucket: cmd.ReplaceBucket, HistoryLock: cmd.HistoryLock, Retention: cmd.retention(), Region: string(cmd.Region), GatewayURL: cmd.GatewayURL, CADir: cmd.CADir, Advertise: cmd.Advertise, ReplaceCA: cmd.ReplaceCA, MinReady: cmd.MinReady, RollbackWindow: cmd.RollbackWindow, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SharedLogins: cmd.SharedLogins, SecretKey: cmd.secretKey(), ShiftBack: cmd.shiftBack(), ReconnectFloor: int(cmd.ReconnectFloor)},
 	}))
 }
@@ -212,7 +212,7 @@ func (cmd *gatewayCmd) Run(c *invocation) error {
 	}
 	return c.env.Roles.Gateway(c.ctx, options.Gateway{
 		Listeners: options.Listeners(cmd.listenerFlags),
-		Process:   cmd.withTracing(c.processOptions(cmd.logFlags)), Join: join, Listen: cmd.Listen, HostListen: cmd.HostListen, Ops: cmd.Ops, Zone: cmd.Zone, Drain: cmd.Drain, Proxy: options.Proxy(cmd.proxyFlags),
+		Process:   cmd.withTracing(processOptions(c, cmd.logFlags)), Join: join, Listen: cmd.Listen, HostListen: cmd.HostListen, Ops: cmd.Ops, Zone: cmd.Zone, Drain: cmd.Drain, Proxy: options.Proxy(cmd.proxyFlags),
 	})
 }
 
@@ -236,7 +236,7 @@ func (cmd *hostCmd) Run(c *invocation) error {
 	}
 	return c.env.Roles.Host(c.ctx, options.Host{
 		Instances: cmd.instanceOptions(os.Geteuid() == 0),
-		Process:   c.processOptions(cmd.logFlags), Join: join, Zone: cmd.Zone, Advertise: cmd.Advertise, Ops: cmd.Ops, KeepInstances: cmd.KeepInstances,
+		Process:   processOptions(c, cmd.logFlags), Join: join, Zone: cmd.Zone, Advertise: cmd.Advertise, Ops: cmd.Ops, KeepInstances: cmd.KeepInstances,
 		DrainTimeout: cmd.DrainTimeout, InsecureRegistries: cmd.InsecureRegistry, SharedLogins: cmd.SharedLogins,
 	})
 }
@@ -255,7 +255,7 @@ func (cmd *proberCmd) Run(c *invocation) error {
 	if err != nil {
 		return err
 	}
-	return c.env.Roles.Prober(c.ctx, options.Prober{Process: c.processOptions(cmd.logFlags), Join: join, Zone: cmp.Or(cmd.Zone, "default"), Ops: cmd.Ops})
+	return c.env.Roles.Prober(c.ctx, options.Prober{Process: processOptions(c, cmd.logFlags), Join: join, Zone: cmp.Or(cmd.Zone, "default"), Ops: cmd.Ops})
 }
 
 type relayCmd struct {
@@ -276,7 +276,7 @@ func (cmd *relayCmd) Run(c *invocation) error {
 		return err
 	}
 	return c.env.Roles.Relay(c.ctx, options.Relay{
-		Process: c.processOptions(cmd.logFlags), Join: join, Listen: cmd.Listen, Advertise: cmd.Advertise, Ops: cmd.Ops, Drain: cmd.Drain,
+		Process: processOptions(c, cmd.logFlags), Join: join, Listen: cmd.Listen, Advertise: cmd.Advertise, Ops: cmd.Ops, Drain: cmd.Drain,
 		Outputs: options.Outputs(cmd.outputFlags),
 	})
 }

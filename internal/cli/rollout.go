@@ -1,8 +1,6 @@
 package cli
 
 import (
-	"time"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
@@ -19,7 +17,7 @@ func (cmd *promoteCmd) Run(c *invocation, cl *client) error {
 	}
 	op := cmd.operation(cmd.Name, "promote", resp.GetGeneration())
 	if cmd.NoWait {
-		return c.out.printAccepted(op)
+		return printAccepted(c.out, op)
 	}
 	f := newRolloutFollower(c, cl, op)
 	f.promotedTo = resp.GetPercent()
@@ -36,9 +34,9 @@ func (cmd *promoteCmd) Run(c *invocation, cl *client) error {
 }
 
 type rolloutStatusCmd struct {
-	Name   string        `arg:"" noun:"service" help:"Name of the service."`
-	Wait   time.Duration `name:"wait" placeholder:"DURATION" help:"How long to wait for the rollout. Default: as for deploy."`
-	Verify bool          `name:"verify" help:"Also wait until the rollback window ends. Exit with 4 if there were too few requests to verify the revision."`
+	Name   string   `arg:"" noun:"service" help:"Name of the service."`
+	Wait   waitFlag `name:"wait" help:"Wait for the rollout, as by default. A duration after the flag limits the wait. Default: as for deploy."`
+	Verify bool     `name:"verify" help:"Also wait until the rollback window ends. Exit with 4 if there were too few requests to verify the revision."`
 }
 
 // Run follows the service's latest change as the command that made it would have.
@@ -97,7 +95,7 @@ type rolloutHistoryCmd struct {
 func (cmd *rolloutHistoryCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.ListRevisionsRequest{Service: cmd.Name}
 	return callAndPrint(c, cl.ListRevisions, req, func(m *fairleadv1.ListRevisionsResponse) {
-		c.out.printRevisions(m.GetRevisions())
+		printRevisions(c.out, m.GetRevisions())
 	})
 }
 

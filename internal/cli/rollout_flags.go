@@ -71,9 +71,9 @@ func parsePercents(text string) (percents []int, _ error) {
 
 // followFlags belong to the commands that follow a rollout after its deploy.
 type followFlags struct {
-	Wait   time.Duration `name:"wait" xor:"wait" placeholder:"DURATION" help:"How long to wait for the rollout. It continues after a timeout. Default: 2m for the new revision to start, or longer if its ready timeout requires it, and no limit for the steps that follow."`
-	NoWait bool          `name:"no-wait" xor:"wait" help:"Return without waiting for the operation to finish."`
-	Verify bool          `name:"verify" help:"Also wait until the rollback window ends. Exit with 1 if the revision is rolled back, and with 4 if there were too few requests to verify it."`
+	Wait   waitFlag `name:"wait" xor:"wait" help:"Wait for the rollout, as by default. A duration after the flag limits the wait. Default: 2m for the new revision to start, or longer if its ready timeout requires it, and no limit for the steps that follow."`
+	NoWait bool     `name:"no-wait" xor:"wait" help:"Return without waiting for the operation to finish."`
+	Verify bool     `name:"verify" help:"Also wait until the rollback window ends. Exit with 1 if the revision is rolled back, and with 4 if there were too few requests to verify it."`
 }
 
 // Validate rejects flags that contradict each other.

@@ -56,8 +56,8 @@ type rolloutFollower struct {
 
 func newRolloutFollower(inv *invocation, cl *client, op operation) *rolloutFollower {
 	f := &rolloutFollower{inv: inv, cl: cl, op: op, resumed: op.verb == "resume"}
-	if op.wait.Wait != 0 {
-		f.deadline = time.Now().Add(op.wait.Wait)
+	if op.wait.Wait.limit != 0 {
+		f.deadline = time.Now().Add(op.wait.Wait.limit)
 	}
 	return f
 }
@@ -189,7 +189,7 @@ func (f *rolloutFollower) poll(p *progressPrinter) (*fairleadv1.Rollout, error) 
 		return nil, &unreachableError{fmt.Errorf("cannot reconnect to the API, so the result of the rollout of %s is unknown: %w", f.op.service, outage)}
 	}
 	return nil, errcode.New(errcode.Timeout, hint, "still in progress after %s: the rollout of %s continues in the background",
-		shortDuration(f.op.wait.Wait), f.op.service)
+		shortDuration(f.op.wait.Wait.limit), f.op.service)
 }
 
 func getRollout(ctx context.Context, cl *client, name string) (*fairleadv1.Rollout, error) {

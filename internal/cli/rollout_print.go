@@ -123,7 +123,7 @@ func rolloutHint(name string, r *fairleadv1.Rollout) string {
 }
 
 // printRollout prints the status lines on a rollout, which may be nil.
-func (p *printer) printRollout(r *fairleadv1.Rollout) {
+func printRollout(p *printer, r *fairleadv1.Rollout) {
 	if r == nil {
 		return
 	}

@@ -97,7 +97,7 @@ func TestRolloutFollower_ExitCodes(t *testing.T) {
 			env := Env{Stdout: &stdout, Stderr: &stderr}
 			flags := followFlags{Verify: tc.options == "verify"}
 			if tc.options == "wait" {
-				flags.Wait = time.Hour
+				flags.Wait = waitFlag{true, time.Hour}
 			} else if tc.options == "interrupt" {
 				time.AfterFunc(time.Minute, cancel)
 			}
@@ -177,7 +177,7 @@ func TestPause_SaysThatAConfirmationContinues(t *testing.T) {
 	var stdout strings.Builder
 	inv := &invocation{out: newPrinter(Env{Stdout: &stdout}, "table")}
 	result := &fairleadv1.DeploymentResult{Rollout: &fairleadv1.Rollout{Revision: "web-00002", Phase: string(service.PhaseConfirming)}}
-	err := inv.printOperationSuccess(nil, operation{service: "web", verb: "pause"}, result)
+	err := printOperationSuccess(inv, nil, operation{service: "web", verb: "pause"}, result)
 	if err != nil || !strings.Contains(stdout.String(), "rollback of web-00002") {
 		t.Errorf("error %v, output %q", err, &stdout)
 	}

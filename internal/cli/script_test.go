@@ -22,10 +22,13 @@ import (
 
 	"github.com/oklog/ulid/v2"
 	"github.com/rogpeppe/go-internal/testscript"
+	"google.golang.org/protobuf/proto"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
@@ -33,6 +36,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
+	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
@@ -60,6 +64,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/internal/server/alerting"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
+	"github.com/fairlead-platform/fairlead/internal/server/peering"
+	"github.com/fairlead-platform/fairlead/internal/server/rebuilddrill"
+	"github.com/fairlead-platform/fairlead/internal/server/signals"
+	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -192,22 +200,39 @@ func newFakeServer(work string) (*fakeServer, error) {
 	}
 	p.views = viewstream.New(viewstream.Config{})
 	p.views.Views.BeginTerm(p.Epoch())
+	keys := &keyring.Keyring{Path: filepath.Join(p.data, "secret.key"), Store: p.store}
 	p.config = api.Config{
-		Secrets: &secret.Store{Records: p.store, Keyring: &keyring.Keyring{Path: filepath.Join(p.data, "secret.key"), Store: p.store}},
-		Store:   p.store, Bucket: p.bucket, Hosts: fakeHosts{p}, Gateways: fakeGateways{}, Logs: p, Leader: p, CA: p.ca, Discovery: p, Diagnostics: p, Registry: p, Views: viewStatus{p.views.Inspector, p.views.Acks},
+		Keyring: keys, Secrets: &secret.Store{Records: p.store, Keyring: keys},
+		Store: p.store, Bucket: p.bucket, Hosts: fakeHosts{p}, Gateways: fakeGateways{}, Logs: p, Leader: p, CA: p.ca, Discovery: p, Diagnostics: p, Registry: p, Views: viewStatus{p.views.Inspector, p.views.Acks},
 	}
-	elector := leader.New(leader.Config{Store: memory.Open(memory.Options{}), ExclusiveStore: true})
-	p.config.Jobs = jobcontroller.New(elector, jobcontroller.Config{HostStates: fakeHosts{p}.States}) // it has no jobs
-	p.config.SourceSpec = orchestrator.Records{Store: p.config.Store}.Get
+	elector := leader.New(leader.Config{Store: p.store, Tables: p.store, ExclusiveStore: true})
+	p.config.Queues = taskqueue.New(elector, taskqueue.Config{Store: p.store})
+	p.config.Jobs = jobcontroller.New(elector, jobcontroller.Config{
+		Queues: p.config.Queues, HostStates: fakeHosts{p}.States, Placer: noCapacity{},
+	})
+	sources := orchestrator.Records{Store: p.store, Keyring: p.config.Keyring}
+	p.config.Sources, p.config.SourceSpec = orchestrator.New(orchestrator.Config{Records: sources}), sources.Get
 	p.config.Alerts = alerting.New(alerting.Config{Store: p.store, Observe: p.observeAlerts})
-	p.api.Store(api.New(p.config).Handler())
+	a := api.New(p.config)
+	resource.Register(a.Kinds, orchestrator.Kind, inertHandler[*pb.SourceSpec]{})
+	resource.Register(a.Kinds, peering.KindExport, inertHandler[*pb.ExportSpec]{})
+	resource.Register(a.Kinds, sinks.Kind, inertHandler[*pb.SinkSpec]{})
+	resource.Register(a.Kinds, alerting.KindReceiver, inertHandler[*pb.AlertReceiverSpec]{})
+	resource.Register(a.Kinds, signals.Kind, inertHandler[*pb.SignalSourcesSpec]{})
+	resource.Register(a.Kinds, rebuilddrill.KindSchedule, inertHandler[*pb.DrillScheduleSpec]{})
+	p.api.Store(a.Handler())
 	ctx, cancel := context.WithCancel(context.Background())
 	go func() { _ = p.store.Run(ctx) }()
-	go elector.Run(ctx, p.config.Jobs, p.config.Alerts)
+	go elector.Run(ctx, p.config.Queues, p.config.Jobs, p.config.Alerts)
 	p.cancel = cancel
 	go func() { p.watchErr <- p.watchDesired(ctx) }()
 	return p, p.start()
 }
+
+// inertHandler accepts every spec, and does nothing with it.
+type inertHandler[S proto.Message] struct{}
+
+func (inertHandler[S]) Apply(context.Context, *resource.Change[S]) error { return nil }
 
 // start serves the API on the local socket.
 func (p *fakeServer) start() error {
@@ -263,6 +288,11 @@ func (h fakeHosts) States() []fleet.HostState {
 	return []fleet.HostState{{Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Instances: h.p.instances}}
 }
 
+// noCapacity places no tasks, so runs stay unfinished.
+type noCapacity struct{ jobcontroller.Placer }
+
+func (noCapacity) Place(context.Context, func(*service.ClusterState) error) error { return nil }
+
 type fakeGateways struct{}
 
 func (fakeGateways) States() []routing.GatewayState {
@@ -275,7 +305,6 @@ func (p *fakeServer) DiffSources() ([]inventory.ScopeStatus, []inventory.Differe
 	return []inventory.ScopeStatus{{Source: registry.Host, Scope: "h1", Listed: 1, Registered: 1, Reported: true, Lag: p.lag}}, p.differences, true
 }
 
-// ReplayContract reports a regression if the error rate threshold is 10% or less.
 func (p *fakeServer) InstanceVerdicts(name string) ([]engine.InstanceStatus, bool) {
 	return p.InstanceStatuses(name)
 }
@@ -288,6 +317,7 @@ func (p *fakeServer) TrafficHistory(string) []engine.TrafficSample { return nil 
 
 func (p *fakeServer) RequestRates() map[string]engine.RequestRates { return nil }
 
+// ReplayContract reports a regression if the error rate threshold is 10% or less.
 func (p *fakeServer) ReplayContract(_ context.Context, _ string, c eligibility.Contract, since time.Duration) (engine.ReplayResult, error) {
 	if since != 6*time.Hour {
 		return engine.ReplayResult{}, fmt.Errorf("since is %s", since)
@@ -369,8 +399,8 @@ func (p *fakeServer) Rollout(string) (service.RolloutStatus, bool) {
 	return service.RolloutStatus{}, false
 }
 
-func (p *fakeServer) AssessHosts(*service.ClusterState) bool { return false }
-func (p *fakeServer) Leading() bool                          { return true }
+func (p *fakeServer) ClusterState() *service.ClusterState { return nil }
+func (p *fakeServer) Leading() bool                       { return true }
 func (p *fakeServer) Epoch() view.Epoch {
 	return view.Epoch{Incarnation: p.store.Incarnation(), Number: 1}
 }
@@ -579,6 +609,11 @@ func (p *fakeServer) do(args []string) error {
 		return p.put(service.KindSaga.Name, args[1]+".deploy", saga.Record{
 			ID: args[1] + ".deploy", Kind: "deploy", Owner: args[1], Generation: 2, Attempt: 1, State: saga.Failed, Error: "aborted", Started: time.Now(),
 		})
+	case "add-volume": // SERVICE: as if it had been deployed from an image, which would need a registry
+		var d service.Desired
+		err := p.read(service.KindDesired.Name, args[1], &d)
+		d.Template.Container = service.Container{Image: "store", Volumes: []service.VolumeMount{{Name: "data", Path: "/data"}}}
+		return cmp.Or(err, p.put(service.KindDesired.Name, args[1], d))
 	case "add-instance":
 		p.mu.Lock()
 		defer p.mu.Unlock()

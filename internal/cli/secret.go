@@ -14,11 +14,8 @@ import (
 )
 
 type secretCmd struct {
-	List        secretListCmd        `cmd:"" default:"withargs" help:"List secrets."`
 	Set         secretSetCmd         `cmd:"" help:"Create a secret, or add a version that replaces all of its values."`
 	SetRegistry secretSetRegistryCmd `cmd:"" name:"set-registry" help:"Store image registry credentials, for use with deploy --pull-secret."`
-	Describe    secretDescribeCmd    `cmd:"" help:"Show a secret's versions, keys and users, but not its values."`
-	Delete      secretDeleteCmd      `cmd:"" help:"Delete a secret that is not in use."`
 }
 
 type secretSetCmd struct {

@@ -102,7 +102,7 @@ func TestServerConfig_PackagedFilesAreValid(t *testing.T) {
 }
 
 func TestClientOnlyBuild_RefusesServerCommands(t *testing.T) {
-	for _, line := range []string{"up", "control", "gateway", "host", "prober", "relay", "agent", "restore FILE"} {
+	for _, line := range []string{"up", "control", "gateway", "host", "prober", "relay", "agent", "cluster restore FILE"} {
 		var out strings.Builder
 		code := Run(t.Context(), Env{Args: strings.Fields(line), Stdout: &out, Stderr: &out, Getenv: func(string) string { return "" }})
 		if code != ExitInvalid || !strings.Contains(out.String(), "only on Linux") {

@@ -11,6 +11,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/regionsignal"
+	"github.com/fairlead-platform/fairlead/internal/model/apikind"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/shiftback"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -19,7 +20,7 @@ import (
 type signalCmd struct {
 	Keygen    signalKeygenCmd    `cmd:"" help:"Create a signing key, in a file that also lists the regions and locations."`
 	Publish   signalPublishCmd   `cmd:"" help:"Write the first document, or sign the current signal again."`
-	Configure signalConfigureCmd `cmd:"" help:"Set or remove the documents or routing controls that this region follows."`
+	Configure signalConfigureCmd `cmd:"" help:"Make this region follow the documents that a key file lists."`
 	Show      signalShowCmd      `cmd:"" help:"Show the signal and its locations; exit 1 if one of them is not usable."`
 }
 
@@ -64,11 +65,11 @@ func (cmd *signalKeygenCmd) Run(c *invocation) (err error) {
 	c.out.line("Created %s and %s. Keep the key where operators can reach it during any outage.", cmd.File, public)
 	switch {
 	case cmd.From == "":
-		c.out.line("Next, run `fairlead signal publish %s`, then `fairlead signal configure %s` in each region.", cmd.File, public)
+		c.out.line("Next, run `fairlead region signal publish %s`, then `fairlead region signal configure %s` in each region.", cmd.File, public)
 	case cmd.Revoke:
-		c.out.line("Next, run `fairlead signal publish %s --adopt`, then `fairlead signal configure %s` in each region.", cmd.File, public)
+		c.out.line("Next, run `fairlead region signal publish %s --adopt`, then `fairlead region signal configure %s` in each region.", cmd.File, public)
 	default:
-		c.out.line("Next, run `fairlead signal configure %s` in each region, then `fairlead signal publish %s`.", public, cmd.File)
+		c.out.line("Next, run `fairlead region signal configure %s` in each region, then `fairlead region signal publish %s`.", public, cmd.File)
 	}
 	return nil
 }
@@ -137,7 +138,7 @@ func (f signalKeyFlag) writeSignal(c *invocation, target shiftback.Target, entry
 		return err
 	}
 	if !entry.Off && result.Changed && c.out.isTable() {
-		c.out.line("The control plane of %s returns its traffic in steps. To follow them, run `fairlead failover status` there.", region)
+		c.out.line("The control plane of %s returns its traffic in steps. To follow them, run `fairlead region failover status` there.", region)
 	}
 	return nil
 }
@@ -201,45 +202,16 @@ func offRegionsText(off []string) string {
 }
 
 type signalConfigureCmd struct {
-	File         string            `arg:"" optional:"" noun:"file" help:"Public copy of the key file."`
-	ARCControls  map[string]string `name:"arc-control" placeholder:"REGION=ARN" help:"Follow Route 53 ARC instead: a region's routing control. Repeat for every region."`
-	ARCEndpoints map[string]string `name:"arc-endpoint" placeholder:"AWS_REGION=URL" help:"An endpoint of the ARC cluster. Repeatable."`
-	RoleARN      string            `name:"role-arn" placeholder:"ARN" help:"IAM role to assume for reading the routing controls."`
-	Automatic    bool              `name:"automatic" help:"A program operates the routing controls, so a shift-back needs no confirmation."`
-	Remove       bool              `name:"remove" help:"Stop following the signal."`
-	Force        bool              `name:"force" help:"Store sources that provide no usable signal, or remove them although a region is off."`
-	DryRun       bool              `name:"dry-run" help:"Check the sources, and change nothing."`
-}
-
-func (cmd *signalConfigureCmd) request() (*fairleadv1.SetSignalSourcesRequest, error) {
-	req := &fairleadv1.SetSignalSourcesRequest{Remove: cmd.Remove, Force: cmd.Force, DryRun: cmd.DryRun}
-	switch arc := len(cmd.ARCControls)+len(cmd.ARCEndpoints) > 0 || cmd.RoleARN != "" || cmd.Automatic; {
-	case cmd.Remove && !arc && cmd.File == "":
-	case arc && !cmd.Remove && cmd.File == "":
-		req.Spec = &fairleadv1.SignalSourcesSpec{Arc: &fairleadv1.RoutingControls{
-			Controls: cmd.ARCControls, Endpoints: cmd.ARCEndpoints, RoleArn: cmd.RoleARN, Automatic: cmd.Automatic,
-		}}
-	case cmd.File != "" && !arc && !cmd.Remove:
-		key, err := regionsignal.LoadKeyFile(cmd.File)
-		if err != nil {
-			return nil, err
-		}
-		req.Spec = regionsignal.SourcesProto(key.SignalSources)
-	default:
-		return nil, errcode.New(errcode.Invalid, "see `fairlead signal configure --help`", "give exactly one of a key file, routing controls and --remove")
-	}
-	return req, nil
+	File string `arg:"" noun:"file" help:"Public copy of the key file."`
+	changeFlags
 }
 
 func (cmd *signalConfigureCmd) Run(c *invocation, cl *client) error {
-	req, err := cmd.request()
+	key, err := regionsignal.LoadKeyFile(cmd.File)
 	if err != nil {
 		return err
 	}
-	return callAndPrint(c, cl.signals.SetSignalSources, req, func(m *fairleadv1.SetSignalSourcesResponse) {
-		c.out.line("Signal sources %s%s.", m.GetResult(), map[bool]string{true: " (dry run)"}[cmd.DryRun])
-		printSignalLocations(c.out, m.GetLocations())
-	})
+	return cmd.write(c, cl, apikind.New(apikind.Singleton, regionsignal.SourcesProto(key.SignalSources)))
 }
 
 type signalShowCmd struct {
@@ -255,7 +227,7 @@ func (cmd *signalShowCmd) Run(c *invocation) error {
 		off := offRegionsText(regionsignal.OffRegions(regionsignal.SignalFromProto(m)))
 		switch {
 		case m.GetSpec() == nil:
-			c.out.line("This region follows no signal. To set one, run `fairlead signal configure`.")
+			c.out.line("This region follows no signal. To set one, run `fairlead region signal configure`.")
 		case m.GetSequence() == 0:
 			c.out.line("No valid signal has been read.")
 		case cmd.File == "":
@@ -285,7 +257,7 @@ func (cmd *signalShowCmd) read(c *invocation) (*fairleadv1.GetRegionSignalRespon
 	if cmd.File == "" {
 		m, err := fetchRegionSignal(c)
 		if isUnreachable(err) {
-			err = &unreachableError{errcode.New(errcode.Unavailable, "to read the locations without a control plane, run `fairlead signal show KEY.pub`", "%v", err)}
+			err = &unreachableError{errcode.New(errcode.Unavailable, "to read the locations without a control plane, run `fairlead region signal show KEY.pub`", "%v", err)}
 		}
 		return m, err
 	}

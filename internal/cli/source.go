@@ -3,7 +3,6 @@ package cli
 import (
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
@@ -18,7 +17,7 @@ func (cmd *sourceDiffCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return apiError(err)
 	}
-	if err := printMessage(c.out, resp, c.out.printSourceDiff); err != nil {
+	if err := printMessage(c.out, resp, withPrinter(c.out, printSourceDiff)); err != nil {
 		return err
 	}
 	if !resp.GetObserving() || len(resp.GetDifferences()) > 0 {
@@ -33,7 +32,7 @@ func (cmd *sourceDiffCmd) Run(c *invocation, cl *client) error {
 }
 
 // printSourceDiff prints how the instances that each source reports differ from the registered ones.
-func (p *printer) printSourceDiff(m *fairleadv1.DiffRuntimeResponse) {
+func printSourceDiff(p *printer, m *fairleadv1.DiffRuntimeResponse) {
 	if !m.GetObserving() {
 		p.line("No data yet: the control plane is still starting. Try again shortly.")
 		return
@@ -48,7 +47,7 @@ func (p *printer) printSourceDiff(m *fairleadv1.DiffRuntimeResponse) {
 	}
 	p.printTable("SOURCE NAME REPORTED REGISTERED LAG REACHABLE", rows)
 	if slices.ContainsFunc(m.GetSources(), func(s *fairleadv1.RuntimeSource) bool { return s.GetSource() == "orchestrator" }) {
-		defer p.line("Sources that cannot be read and instances that are ignored are not compared. Run `fairlead source list`.")
+		defer p.line("Sources that cannot be read and instances that are ignored are not compared. Run `fairlead get sources`.")
 	}
 	if len(m.GetDifferences()) == 0 {
 		p.line("No differences found.")
@@ -60,62 +59,4 @@ func (p *printer) printSourceDiff(m *fairleadv1.DiffRuntimeResponse) {
 		rows = append(rows, []string{d.GetSource(), d.GetName(), d.GetService(), d.GetInstance(), d.GetKind(), d.GetSourceValue(), d.GetRegistryValue()})
 	}
 	p.printTable("SOURCE NAME SERVICE INSTANCE DIFFERENCE IN-SOURCE IN-REGISTRY", rows)
-}
-
-// staticCmd manages static services, whose endpoints an operator lists by hand.
-type staticCmd struct {
-	Set    staticSetCmd    `cmd:"" help:"Create a static service, or replace all of its endpoints."`
-	List   staticListCmd   `cmd:"" help:"List static services and their endpoints."`
-	Delete staticDeleteCmd `cmd:"" help:"Delete a static service."`
-}
-
-type staticSetCmd struct {
-	Name      string   `arg:"" noun:"service" help:"Name of the service."`
-	Endpoints []string `name:"endpoint" required:"" sep:"none" placeholder:"ADDRESS[,ZONE]" help:"Endpoint as HOST:PORT or a URL, with an optional zone. May be repeated."`
-}
-
-func (cmd *staticSetCmd) Run(c *invocation, cl *client) error {
-	req := &fairleadv1.SetStaticServiceRequest{Service: cmd.Name}
-	for _, e := range cmd.Endpoints {
-		address, zone, _ := strings.Cut(e, ",")
-		req.Endpoints = append(req.Endpoints, &fairleadv1.StaticEndpoint{Address: address, Zone: zone})
-	}
-	return c.setStaticService(cl, req)
-}
-
-type staticDeleteCmd struct {
-	Name string `arg:"" noun:"service" help:"Name of the service."`
-}
-
-func (cmd *staticDeleteCmd) Run(c *invocation, cl *client) error {
-	return c.setStaticService(cl, &fairleadv1.SetStaticServiceRequest{Service: cmd.Name})
-}
-
-func (inv *invocation) setStaticService(cl *client, req *fairleadv1.SetStaticServiceRequest) error {
-	return callAndPrint(inv, cl.SetStaticService, req, func(m *fairleadv1.SetStaticServiceResponse) {
-		if len(req.GetEndpoints()) == 0 {
-			inv.out.line("Deleted static service %s.", req.GetService())
-			return
-		}
-		inv.out.printStaticServices(m.GetService())
-	})
-}
-
-type staticListCmd struct{}
-
-func (cmd *staticListCmd) Run(c *invocation, cl *client) error {
-	req := &fairleadv1.ListStaticServicesRequest{}
-	return callAndPrint(c, cl.ListStaticServices, req, func(m *fairleadv1.ListStaticServicesResponse) {
-		c.out.printStaticServices(m.GetServices()...)
-	})
-}
-
-func (p *printer) printStaticServices(services ...*fairleadv1.StaticService) {
-	var rows [][]string
-	for _, x := range services {
-		for _, e := range x.GetEndpoints() {
-			rows = append(rows, []string{x.GetService(), e.GetAddress(), orDash(e.GetZone()), e.GetId()})
-		}
-	}
-	p.printTable("SERVICE ADDRESS ZONE INSTANCE", rows)
 }

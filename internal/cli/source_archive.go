@@ -31,7 +31,7 @@ func (inv *invocation) packSource(dir string) (*sourceArchive, error) {
 	if info, err := os.Stat(dir); err != nil || !info.IsDir() {
 		return nil, errcode.New(errcode.Invalid, hint, "source %s is not a directory", dir)
 	}
-	if inv.isDataDir(dir) {
+	if isDataDir(inv, dir) {
 		return nil, errcode.New(errcode.Invalid, hint,
 			"cannot upload %s: it is a Fairlead data directory, which holds private keys", dir)
 	}
@@ -41,7 +41,7 @@ func (inv *invocation) packSource(dir string) (*sourceArchive, error) {
 	}
 	src, sum := &sourceArchive{file: file, unlinked: os.Remove(file.Name()) == nil}, sha256.New()
 	out := bufio.NewWriterSize(io.MultiWriter(file, sum), uploadChunkBytes)
-	src.summary, err = sourcedir.Pack(inv.ctx, out, dir, inv.isDataDir)
+	src.summary, err = sourcedir.Pack(inv.ctx, out, dir, func(dir string) bool { return isDataDir(inv, dir) })
 	if err = cmp.Or(err, out.Flush()); err == nil && src.summary.Files == 0 {
 		err = errcode.New(errcode.Invalid, hint, "it has no files, or %s excludes them all", sourcedir.IgnoreFile)
 	}
@@ -65,7 +65,7 @@ func (s *sourceArchive) close() {
 }
 
 // isDataDir reports whether dir is this command's data directory, or that of any Fairlead process.
-func (inv *invocation) isDataDir(dir string) bool {
+func isDataDir(inv *invocation, dir string) bool {
 	info, _ := os.Stat(dir)
 	data, _ := os.Stat(inv.opts.Data)
 	return os.SameFile(info, data) || dataformat.IsRoleDir(dir) ||

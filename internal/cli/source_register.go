@@ -33,7 +33,7 @@ const (
 
 // Run registers the instance, renews its lease until interrupted, and then deregisters it.
 func (cmd *sourceRegisterCmd) Run(c *invocation) error {
-	cl, err := c.dialAs(cmd.Identity)
+	cl, err := dialAs(c, cmd.Identity)
 	if err != nil {
 		return err
 	}
@@ -59,7 +59,7 @@ func (cmd *sourceRegisterCmd) Run(c *invocation) error {
 	} else if err := c.out.printProto(registered); err != nil {
 		return err
 	}
-	return c.keepRegistered(cl, registered.GetInstance())
+	return keepRegistered(c, cl, registered.GetInstance())
 }
 
 // serveChallenge proves ownership of the instance's address by serving the challenge in m there. It
@@ -98,7 +98,7 @@ func (cmd *sourceRegisterCmd) serveChallenge(m *fairleadv1.RegisterResponse) (cl
 }
 
 // keepRegistered renews the lease until the command is interrupted, then deregisters the instance.
-func (inv *invocation) keepRegistered(cl *client, id string) error {
+func keepRegistered(inv *invocation, cl *client, id string) error {
 	wait := leaseRenewInterval
 	for retry.Sleep(inv.ctx, wait) {
 		_, err := cl.registry.RenewLease(inv.ctx, &fairleadv1.RenewLeaseRequest{Instance: id})

@@ -15,14 +15,21 @@ import (
 )
 
 type statusCmd struct {
-	Name string `arg:"" noun:"service" help:"Name of the service."`
+	Name string `arg:"" name:"name|kind/name" noun:"service" help:"Name of a service, pool, job or run, or KIND/NAME."`
 }
 
 func (cmd *statusCmd) Run(c *invocation, cl *client) error {
-	return callAndPrint(c, cl.GetStatus, &fairleadv1.GetStatusRequest{Service: cmd.Name}, c.out.printStatus)
+	if name, ok := cutKind(cmd.Name, "secret"); ok {
+		return (&secretDescribeCmd{Name: name}).Run(c, cl)
+	} else if r, bare, err := parseRef(cmd.Name); err != nil {
+		return err
+	} else if !bare {
+		return showStatus(c, cl, r)
+	}
+	return callAndPrint(c, cl.GetStatus, &fairleadv1.GetStatusRequest{Service: cmd.Name}, withPrinter(c.out, printStatus))
 }
 
-func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
+func printStatus(p *printer, s *fairleadv1.GetStatusResponse) {
 	pool := s.GetKind() == string(service.PoolWorkload)
 	if pool {
 		p.line("%s  worker pool", s.GetService())
@@ -35,7 +42,7 @@ func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
 	for _, c := range s.GetCertificates() {
 		p.line("certificate    %s", c.GetMessage())
 	}
-	p.printHealth(s.GetHealth())
+	printHealth(p, s.GetHealth())
 	applied := "none"
 	if n := s.GetObservedGeneration(); n > 0 {
 		applied = strconv.Itoa(int(n))
@@ -48,20 +55,20 @@ func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
 		p.line("%s         to resume: fairlead rollout resume %s", p.colorize(red, "paused"), s.GetService())
 	}
 	if pool {
-		p.printPoolStatus(s)
+		printPoolStatus(p, s)
 	} else {
-		p.printTraffic(s)
+		printTraffic(p, s)
 	}
 	if r := s.GetRollout(); r.GetMessage() != s.GetFailedRelease().GetError() || isActive(r) {
-		p.printRollout(r)
+		printRollout(p, r)
 	}
-	p.printScaling(s)
+	printScaling(p, s)
 	failed := s.GetFailedRelease()
 	if !proto.Equal(failed, s.GetDeployment()) {
 		if d := s.GetDeployment(); pool && d.GetKind() == service.WorkTraffic {
 			d.Kind = "rollback" // the only change of traffic that a pool has
 		}
-		p.printDeployment(s.GetDeployment())
+		printDeployment(p, s.GetDeployment())
 	}
 	if failed != nil {
 		p.line("%s %s (%s): %s", p.colorize(red, "failed release"),
@@ -79,16 +86,16 @@ func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
 	}
 	if len(s.GetRevisions()) > 0 {
 		p.line("")
-		p.printRevisions(s.GetRevisions())
+		printRevisions(p, s.GetRevisions())
 	}
 	if len(s.GetInstances()) > 0 {
 		p.line("")
-		p.printInstances(s.GetInstances(), !pool)
+		printInstances(p, s.GetInstances(), !pool)
 	}
 }
 
 // printTraffic prints the status lines on a service's traffic, gateways and clients.
-func (p *printer) printTraffic(s *fairleadv1.GetStatusResponse) {
+func printTraffic(p *printer, s *fairleadv1.GetStatusResponse) {
 	traffic := orDash(trafficText(s.GetTraffic()))
 	if from, to := s.GetTraffic(), s.GetRoutes().GetTraffic(); s.GetRoutes().GetQueuing() && len(from) > 0 && len(to) > 0 {
 		isTarget := func(t *fairleadv1.TrafficShare) bool { return t.GetRevision() == to[0].GetRevision() }
@@ -106,18 +113,18 @@ func (p *printer) printTraffic(s *fairleadv1.GetStatusResponse) {
 	if s.GetWarm() != "" {
 		p.line("warm           %s is kept on standby until %s; a rollback is fast if its instances are live", s.GetWarm(), formatTime(s.GetWarmUntil()))
 	}
-	p.printRoutes(s.GetRoutes(), s.GetService())
-	p.printStrandedCredits(s.GetMissingCredits())
+	printRoutes(p, s.GetRoutes(), s.GetService())
+	printStrandedCredits(p, s.GetMissingCredits())
 	if s.GetView() != "" {
 		p.line("endpoints      version %s, %s", versionCounter(s.GetView()), viewSubscribersText(s.GetSubscribers()))
 	}
 	if n := s.GetDenied(); n > 0 {
-		p.line("denied         clients denied by policy: %d (they may still use cached endpoints); see `fairlead clients list %s`", n, s.GetService())
+		p.line("denied         clients denied by policy: %d (they may still use cached endpoints); see `fairlead discovery clients %s`", n, s.GetService())
 	}
 }
 
 // printScaling shows the reason for each autoscaled count, or only the range until there is one.
-func (p *printer) printScaling(s *fairleadv1.GetStatusResponse) {
+func printScaling(p *printer, s *fairleadv1.GetStatusResponse) {
 	for _, c := range s.GetScaling() {
 		p.line("autoscaling    %s", c.GetMessage())
 	}
@@ -138,7 +145,7 @@ func trafficText(shares []*fairleadv1.TrafficShare) string {
 	return strings.Join(out, ", ")
 }
 
-func (p *printer) printRoutes(r *fairleadv1.RoutesStatus, service string) {
+func printRoutes(p *printer, r *fairleadv1.RoutesStatus, service string) {
 	if r.GetVersion() == "" {
 		p.line("routes         none published")
 		return
@@ -176,19 +183,19 @@ func unreachableGatewayText(g *fairleadv1.UnreachableGateway) string {
 }
 
 // printStrandedCredits warns about credits that are unusable because unreachable gateways hold them.
-func (p *printer) printStrandedCredits(missing []*fairleadv1.StrandedCredits) {
+func printStrandedCredits(p *printer, missing []*fairleadv1.StrandedCredits) {
 	for _, m := range missing {
 		text := fmt.Sprintf("capacity for %d of %d concurrent requests is reserved for gateway %s, which ", m.GetCredits(), m.GetTotal(), m.GetGateway())
 		if m.GetGatewayConnected() {
 			text += "is connected to the control plane but not to the service's hosts"
 		} else {
-			text += "is unreachable; if it is permanently down, run: fairlead gateways retire " + m.GetGateway()
+			text += "is unreachable; if it is permanently down, run: fairlead cluster gateways retire " + m.GetGateway()
 		}
 		p.line("%s        %s", p.colorize(red, "warning"), text)
 	}
 }
 
-func (p *printer) printDeployment(d *fairleadv1.DeploymentStatus) {
+func printDeployment(p *printer, d *fairleadv1.DeploymentStatus) {
 	if d == nil {
 		return
 	}
@@ -219,7 +226,7 @@ func (p *printer) printDeployment(d *fairleadv1.DeploymentStatus) {
 	}
 }
 
-func (p *printer) printRevisions(revisions []*fairleadv1.RevisionStatus) {
+func printRevisions(p *printer, revisions []*fairleadv1.RevisionStatus) {
 	var rows [][]string
 	for _, r := range revisions {
 		name := r.GetName()
@@ -247,7 +254,7 @@ func shortDigest(digest string) string {
 	return hex[:12]
 }
 
-func (p *printer) printInstances(instances []*fairleadv1.InstanceStatus, withVerdict bool) {
+func printInstances(p *printer, instances []*fairleadv1.InstanceStatus, withVerdict bool) {
 	var rows [][]string
 	for _, i := range instances {
 		detail := i.GetDetail()
@@ -283,4 +290,29 @@ func formatPID(pid int) string {
 		return "-"
 	}
 	return strconv.Itoa(pid)
+}
+
+// printRegionShares prints the lines of `resolve` on the division of requests between regions.
+func printRegionShares(p *printer, m *fairleadv1.ResolveResponse) {
+	for _, s := range m.GetRegionShares() {
+		r := s.GetRegion()
+		cause := fmt.Sprintf("%d%% healthy", r.GetHealthyPercent())
+		if admit := r.GetAdmitPercent(); admit == 0 {
+			cause += ", evacuated"
+		} else if admit < 100 {
+			cause += fmt.Sprintf(", admits %d%%", admit)
+		}
+		p.line("failover  %.0f%% to %s (%s)", 100*s.GetShare(), r.GetName(), cause)
+	}
+	if len(m.GetRegionShares()) > 0 && len(m.GetFailoverGateways()) == 0 {
+		p.line("warning   clients that call instances directly do not fail over; see `fairlead explain %s`", m.GetService())
+	}
+}
+
+// printPoolStatus prints the status lines that only a pool has.
+func printPoolStatus(p *printer, s *fairleadv1.GetStatusResponse) {
+	for _, share := range s.GetTraffic() {
+		p.line("revision       %s", share.GetRevision())
+	}
+	p.line("queue          %s", orDash(s.GetQueue()))
 }

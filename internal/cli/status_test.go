@@ -17,7 +17,7 @@ import (
 func TestStatus_PrintsGatewayAndHostProblems(t *testing.T) {
 	var out bytes.Buffer
 	since := timestamppb.New(time.Date(2026, 3, 14, 15, 9, 26, 0, time.Local))
-	(&printer{Writer: &out, format: "table"}).printStatus(&fairleadv1.GetStatusResponse{
+	printStatus(&printer{Writer: &out, format: "table"}, &fairleadv1.GetStatusResponse{
 		Service: "shop", Url: "http://shop.localhost/", Generation: 2, ObservedGeneration: 1,
 		Routes: &fairleadv1.RoutesStatus{
 			Version: "7f/3/11", Gateways: 3, Acknowledged: 1, Behind: []string{"gw-c"}, Queuing: true, QueuingSince: since, Waiting: 14,
@@ -40,7 +40,7 @@ queuing        since 2026-03-14 15:09:26, 14 requests waiting; see ` + "`fairlea
 routes         shop-00002 100%  version 11
 gateways       1 of 3 up to date; outdated: gw-c; unreachable: gw-b for 3 m 12 s, gw-c since the leader was elected
 warning        capacity for 3 of 200 concurrent requests is reserved for gateway gw-a, which is connected to the control plane but not to the service's hosts
-warning        capacity for 30 of 200 concurrent requests is reserved for gateway gw-b, which is unreachable; if it is permanently down, run: fairlead gateways retire gw-b
+warning        capacity for 30 of 200 concurrent requests is reserved for gateway gw-b, which is unreachable; if it is permanently down, run: fairlead cluster gateways retire gw-b
 last change    scale, attempt 1: done
 
 INSTANCE  SLOT          STATE         PID  RESTARTS  HOST/ZONE  VERDICT  DETAIL
@@ -54,7 +54,7 @@ i2        shop-00001.1  live,leaving  -    0         h2/a
 
 func TestStatus_OmitsEmptyTables(t *testing.T) {
 	var out strings.Builder
-	(&printer{Writer: &out, format: "table"}).printStatus(&fairleadv1.GetStatusResponse{Service: "shop"})
+	printStatus(&printer{Writer: &out, format: "table"}, &fairleadv1.GetStatusResponse{Service: "shop"})
 	if got := out.String(); strings.Contains(got, "INSTANCE") || strings.Contains(got, "REVISION") {
 		t.Errorf("status has a table header without rows:\n%s", got)
 	}
@@ -64,7 +64,7 @@ func TestPrintIdentity_OmitsRenewalIfRevoked(t *testing.T) {
 	for _, revoked := range []bool{false, true} {
 		var out strings.Builder
 		p := &printer{Writer: &out, format: "table"}
-		err := p.printIdentity(&credential.Dir{}, "creds", revocationStatus{revoked: revoked})
+		err := printIdentity(p, &credential.Dir{}, "creds", revocationStatus{revoked: revoked})
 		if err != nil || strings.Contains(out.String(), "identity renew") == revoked {
 			t.Errorf("revoked = %v: got %q, %v", revoked, out.String(), err)
 		}
@@ -74,7 +74,7 @@ func TestPrintIdentity_OmitsRenewalIfRevoked(t *testing.T) {
 func TestStatus_DoesNotCreditTrafficToTheOldSideOfAHandover(t *testing.T) {
 	for target, wantShare := range map[string]bool{"db-00001": true, "db-00002": false} {
 		var out strings.Builder
-		(&printer{Writer: &out, format: "table"}).printTraffic(&fairleadv1.GetStatusResponse{
+		printTraffic(&printer{Writer: &out, format: "table"}, &fairleadv1.GetStatusResponse{
 			Traffic: []*fairleadv1.TrafficShare{{Revision: "db-00001", Percent: 100}},
 			Routes:  &fairleadv1.RoutesStatus{Queuing: true, Traffic: []*fairleadv1.RouteTraffic{{Revision: target, Percent: 100}}},
 		})

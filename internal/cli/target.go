@@ -59,7 +59,7 @@ func selectTarget(inv *invocation) (*target, error) {
 		return nil, nil
 	}
 	if saved.Token == "" {
-		return nil, errcode.New(errcode.Unauthenticated, "run `fairlead --context "+name+" login`, or `fairlead context use local`", "you are logged out of context %s", name)
+		return nil, errcode.New(errcode.Unauthenticated, "run `fairlead --context "+name+" auth login`, or `fairlead auth context use local`", "you are logged out of context %s", name)
 	}
 	t := &target{name, *saved}
 	if inv.opts.API != "" { // another replica of the context's cluster
@@ -96,7 +96,7 @@ func environmentTarget(inv *invocation, token string, current *savedContext) (*t
 func (t *target) setToken(token string) error {
 	parsed, err := identity.ParseUserToken(token)
 	if err != nil {
-		return errcode.Wrap(errcode.Invalid, "copy the whole token that `fairlead user add` printed", err)
+		return errcode.Wrap(errcode.Invalid, "copy the whole token that `fairlead auth add-user` printed", err)
 	}
 	t.Token = parsed.Reveal()
 	if len(t.CAFingerprints) == 0 {
@@ -149,7 +149,7 @@ func dialTarget(inv *invocation, t *target) (*client, error) {
 	} else if err != nil {
 		hint := unreachableHint
 		if t.context != "" {
-			hint = "this is the address of context " + t.context + "; for the cluster on this machine, run `fairlead context use local`"
+			hint = "this is the address of context " + t.context + "; for the cluster on this machine, run `fairlead auth context use local`"
 		}
 		return nil, &unreachableError{errcode.New(errcode.Unavailable, hint, "cannot reach the API at %s: %w", t.URL, err)}
 	}
@@ -243,7 +243,7 @@ func (t serverTrust) verify(chain []*x509.Certificate, host string) error {
 	err := credential.Verifier{Roots: roots, Now: time.Now()}.VerifyServer(chain, string(identity.Control))
 	switch {
 	case len(pinned) == 0:
-		return errcode.New(errcode.Unauthenticated, "ask an admin for the fingerprint (`fairlead user oidc show`) and pass it as --ca-fingerprint, or use --ca-file",
+		return errcode.New(errcode.Unauthenticated, "ask an admin for the fingerprint (`fairlead get oidc-provider`) and pass it as --ca-fingerprint, or use --ca-file",
 			"its CA is not trusted yet; it presented the fingerprint %s", presented)
 	case errors.Is(err, credential.ErrUntrusted):
 		return errcode.New(errcode.Unauthenticated, "check the address; the token or fingerprint may belong to another cluster; no credential was sent",
@@ -263,7 +263,7 @@ func verifyProxy(chain []*x509.Certificate, host string, roots []*x509.Certifica
 		opts.Roots.AddCert(root)
 	}
 	_, err := chain[0].Verify(opts)
-	return errcode.Wrap(errcode.Unauthenticated, "if a proxy with a private CA is in front, use `fairlead login --ca-file` or FAIRLEAD_CA_FILE; no credential was sent", err)
+	return errcode.Wrap(errcode.Unauthenticated, "if a proxy with a private CA is in front, use `fairlead auth login --ca-file` or FAIRLEAD_CA_FILE; no credential was sent", err)
 }
 
 func hasSPIFFEID(c *x509.Certificate) bool {

@@ -10,7 +10,7 @@ import (
 )
 
 type trafficCmd struct {
-	Name   string   `arg:"" noun:"service" help:"Name of the service."`
+	Name   string   `arg:"" noun:"service" help:"Name of the service or pool."`
 	Shares []string `arg:"" optional:"" name:"revision=percent" help:"Percentage of traffic for each revision, totalling 100. LATEST is the revision that was last deployed or rolled back to, so LATEST=100 sends all traffic to each new deploy. Omit to keep the current split."`
 	Tag    []string `name:"tag" sep:"none" placeholder:"TAG=REV" help:"Route the host name TAG---NAME to a revision; TAG- removes the tag. May be repeated."`
 	waitFlags
@@ -54,21 +54,13 @@ func parseTrafficTarget(s string) (*fairleadv1.TrafficTarget, error) {
 }
 
 type rollbackCmd struct {
-	Name   string `arg:"" noun:"service" help:"Name of the service."`
+	Name   string `arg:"" noun:"service" help:"Name of the service or pool."`
 	To     string `name:"to" placeholder:"REV" help:"Revision to roll back to. Default: the previously serving revision."`
 	DryRun bool   `name:"dry-run" help:"Show which revision would be chosen, without rolling back."`
 	waitFlags
 }
 
 func (cmd *rollbackCmd) Run(c *invocation, cl *client) error {
-	return cmd.run(c, cl, service.ServiceWorkload)
-}
-
-// run prints the revision that a rollback would restore, then rolls back unless --dry-run is set.
-func (cmd *rollbackCmd) run(c *invocation, cl *client, kind service.WorkloadKind) error {
-	if err := c.requireKind(cl, cmd.Name, kind, "rollback"); err != nil {
-		return err
-	}
 	req := &fairleadv1.RollbackServiceRequest{Service: cmd.Name, To: cmd.To, DryRun: true}
 	choice, err := cl.RollbackService(c.ctx, req)
 	if err != nil {
@@ -77,7 +69,11 @@ func (cmd *rollbackCmd) run(c *invocation, cl *client, kind service.WorkloadKind
 	if cmd.DryRun && !c.out.isTable() {
 		return c.out.printProto(choice)
 	}
-	c.printRollbackPlan(cmd.Name, kind, choice)
+	current, err := cl.GetService(c.ctx, &fairleadv1.GetServiceRequest{Service: cmd.Name})
+	if err != nil {
+		return apiError(err)
+	}
+	printRollbackPlan(c, cmd.Name, service.WorkloadKind(current.GetService().GetTemplate().GetKind()), choice)
 	if cmd.DryRun {
 		return nil
 	}
@@ -88,7 +84,7 @@ func (cmd *rollbackCmd) run(c *invocation, cl *client, kind service.WorkloadKind
 	return submitAndWait(c, cl, cl.RollbackService, req, operation{service: cmd.Name, verb: "rollback", wait: cmd.waitFlags})
 }
 
-func (inv *invocation) printRollbackPlan(name string, kind service.WorkloadKind, choice *fairleadv1.RollbackServiceResponse) {
+func printRollbackPlan(inv *invocation, name string, kind service.WorkloadKind, choice *fairleadv1.RollbackServiceResponse) {
 	sanitizeFields(choice)
 	out := inv.out
 	if !out.isTable() { // keep stdout machine-readable

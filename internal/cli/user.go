@@ -2,26 +2,18 @@ package cli
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
-	"strconv"
 	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/apikind"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
-
-type userCmd struct {
-	Add    userAddCmd    `cmd:"" help:"Create a user and print its first token."`
-	List   userListCmd   `cmd:"" default:"1" help:"List users and their roles."`
-	Update userUpdateCmd `cmd:"" help:"Change a user's roles."`
-	Remove userRemoveCmd `cmd:"" help:"Remove a user and its tokens, or end an OIDC user's sessions."`
-	Token  userTokenCmd  `cmd:"" help:"Create, list and revoke users' tokens."`
-	OIDC   userOIDCCmd   `cmd:"" name:"oidc" help:"Let users log in with an OpenID Connect provider."`
-}
 
 type userTokenCmd struct {
 	Create userTokenCreateCmd `cmd:"" help:"Create another token for a user."`
@@ -60,7 +52,7 @@ func (f newTokenFlags) print(c *invocation, heading string, issued *pb.IssuedTok
 	}
 	url, info := loginURL(c, issued.GetApiUrl()), issued.GetInfo()
 	c.out.line("%s\nToken %s expires at %s and is not shown again:\n\n  %s\n", heading, info.GetId(), formatTimeToMinute(info.GetExpireTime()), issued.GetToken())
-	c.out.line("To log in, run this command and paste the token:\n\n  fairlead login %s --token-stdin\n", url)
+	c.out.line("To log in, run this command and paste the token:\n\n  fairlead auth login %s --token-stdin\n", url)
 	c.out.line("In CI, set FAIRLEAD_API=%s and FAIRLEAD_TOKEN instead.", url)
 }
 
@@ -83,61 +75,20 @@ type userAddCmd struct {
 }
 
 func (cmd *userAddCmd) Run(c *invocation, cl *client) error {
-	req := &pb.CreateUserRequest{Name: cmd.Name, Grants: cmd.grants(), Ttl: durationpb.New(time.Duration(cmd.TTL))}
-	return callAndPrint(c, cl.users.CreateUser, req, func(m *pb.CreateUserResponse) {
-		cmd.print(c, fmt.Sprintf("user %s created: %s", cmd.Name, grantsText(req.GetGrants())), m.GetIssued())
-	})
-}
-
-type userListCmd struct{}
-
-func (cmd *userListCmd) Run(c *invocation, cl *client) error {
-	return callAndPrint(c, cl.users.ListUsers, &pb.ListUsersRequest{}, func(m *pb.ListUsersResponse) {
-		if len(m.GetUsers()) == 0 {
-			c.out.line("No users. Create one with `fairlead user add`.")
-			return
-		}
-		var rows [][]string
-		for _, u := range m.GetUsers() {
-			active := 0
-			var last *timestamppb.Timestamp
-			for _, t := range u.GetTokens() {
-				if t.GetState() != pb.UserToken_STATE_ACTIVE {
-					continue
-				}
-				if active++; t.GetExpireTime().AsTime().After(last.AsTime()) {
-					last = t.GetExpireTime()
-				}
-			}
-			rows = append(rows, []string{u.GetName(), grantsText(u.GetGrants()), strconv.Itoa(active), formatTimeToMinute(last)})
-		}
-		c.out.printTable("NAME ROLES ACTIVE-TOKENS ACCESS-UNTIL", rows)
-	})
-}
-
-type userUpdateCmd struct {
-	Name string `arg:"" help:"Name of the user."`
-	grantFlags
-	Add bool `name:"add" help:"Keep the user's other roles instead of replacing them."`
-}
-
-func (cmd *userUpdateCmd) Run(c *invocation, cl *client) error {
-	return callAndPrint(c, cl.users.UpdateUser, &pb.UpdateUserRequest{Name: cmd.Name, Grants: cmd.grants(), Add: cmd.Add}, func(m *pb.UpdateUserResponse) {
-		c.out.line("user %s updated: %s", cmd.Name, grantsText(m.GetGrants()))
-	})
-}
-
-type userRemoveCmd struct {
-	Name string `arg:"" help:"Name of the user."`
-}
-
-func (cmd *userRemoveCmd) Run(c *invocation, cl *client) error {
-	return callAndPrint(c, cl.users.DeleteUser, &pb.DeleteUserRequest{Name: cmd.Name}, func(*pb.DeleteUserResponse) {
-		if strings.HasPrefix(cmd.Name, "oidc:") {
-			c.out.line("The sessions of %s are revoked. To prevent another login, remove the user from the groups at the provider.", cmd.Name)
-			return
-		}
-		c.out.line("user %s removed; its tokens are revoked", cmd.Name)
+	if cmd.TTL > positiveDuration(366*24*time.Hour) {
+		return errcode.New(errcode.Invalid, "use a value such as --ttl 90d", "a token's lifetime must be at most 366 days")
+	}
+	user := apikind.New(cmd.Name, &pb.UserSpec{Grants: cmd.grants()})
+	user.Version = new(uint64(0))
+	if _, err := cl.ApplyResources(c.ctx, &pb.ApplyResourcesRequest{Resources: []*pb.Resource{user}}); errors.Is(apiError(err), errcode.Conflict) {
+		return errcode.New(errcode.Exists, fmt.Sprintf("change it with `fairlead set user/%s`, or run `fairlead auth token create %[1]s`", cmd.Name),
+			"user %s already exists", cmd.Name)
+	} else if err != nil {
+		return apiError(err)
+	}
+	req := &pb.CreateUserTokenRequest{User: cmd.Name, Ttl: durationpb.New(time.Duration(cmd.TTL))}
+	return callAndPrint(c, cl.users.CreateUserToken, req, func(m *pb.CreateUserTokenResponse) {
+		cmd.print(c, fmt.Sprintf("user %s created: %s", cmd.Name, grantsText(cmd.grants())), m.GetIssued())
 	})
 }
 
@@ -159,16 +110,20 @@ type userTokenListCmd struct {
 }
 
 func (cmd *userTokenListCmd) Run(c *invocation, cl *client) error {
-	return callAndPrint(c, cl.users.ListUsers, &pb.ListUsersRequest{Name: cmd.User}, func(m *pb.ListUsersResponse) {
+	users, err := c.listResources(cl, ref{apikind.For(&pb.UserSpec{}), cmd.User})
+	if err != nil {
+		return err
+	}
+	return printMessage(c.out, &pb.ListResourcesResponse{Resources: users}, func(m *pb.ListResourcesResponse) {
 		var rows [][]string
-		for _, u := range m.GetUsers() {
-			for _, t := range u.GetTokens() {
+		for _, u := range m.GetResources() {
+			for _, t := range u.GetUserStatus().GetTokens() {
 				state := strings.ToLower(strings.TrimPrefix(t.GetState().String(), "STATE_"))
 				rows = append(rows, []string{u.GetName(), t.GetId(), state, formatTimeToMinute(t.GetExpireTime()), orDash(t.GetCreatedBy()), orDash(t.GetDescription())})
 			}
 		}
 		if len(rows) == 0 {
-			c.out.line("No tokens. Create a user with `fairlead user add`.")
+			c.out.line("No tokens. Create a user with `fairlead auth add-user`.")
 			return
 		}
 		c.out.printTable("USER ID STATE EXPIRES CREATED-BY DESCRIPTION", rows)

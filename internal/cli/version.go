@@ -21,13 +21,3 @@ func currentVersion() programVersion {
 func (v programVersion) String() string {
 	return fmt.Sprintf("fairlead %s %s %s", v.Version, v.Go, v.Platform)
 }
-
-type versionCmd struct{}
-
-func (cmd *versionCmd) Run(c *invocation) error {
-	if !c.out.isTable() {
-		return c.out.printValue(currentVersion())
-	}
-	c.out.line("%s", currentVersion())
-	return nil
-}

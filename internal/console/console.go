@@ -7,6 +7,7 @@
 package console
 
 import (
+	"bytes"
 	"context"
 	"crypto/sha256"
 	"embed"
@@ -48,19 +49,37 @@ const (
 var procedures = strings.Fields(`
 	AdminAPIService/GetInfo AdminAPIService/ListGateways AdminAPIService/ListHosts
 	AlertAPIService/ListAlerts AuditAPIService/ListAuditRecords
-	DiscoveryAPIService/ExplainInstance DiscoveryAPIService/GetContract DiscoveryAPIService/GetEvidenceHistory
+	DiscoveryAPIService/ExplainInstance DiscoveryAPIService/GetEvidenceHistory
 	DiscoveryAPIService/GetPropagation DiscoveryAPIService/GetTrafficHistory DiscoveryAPIService/ListInstances
 	DiscoveryAPIService/ListProbers DiscoveryAPIService/ListSubscribers DiscoveryAPIService/ListTransitions
-	DiscoveryAPIService/SetContract DiscoveryAPIService/TestContract
+	DiscoveryAPIService/TestContract
 	FailoverAPIService/ConfirmFailover FailoverAPIService/GetFailoverStatus
 	JobAPIService/GetJob JobAPIService/GetRun JobAPIService/ListJobs JobAPIService/ListRuns JobAPIService/StreamRunLogs
 	OverrideAPIService/AddOverride OverrideAPIService/ListOverrides OverrideAPIService/RemoveOverride
-	PeeringAPIService/ListPeers
+	PeeringAPIService/ListPeers ResourceService/GetResource ResourceService/ListResources
 	ServiceAPIService/AbortService ServiceAPIService/GetService ServiceAPIService/GetStatus
 	ServiceAPIService/ListEvents ServiceAPIService/ListServices
 	ServiceAPIService/PromoteService ServiceAPIService/RetryService ServiceAPIService/RollbackService
 	ServiceAPIService/ScaleService ServiceAPIService/StreamLogs
-	SinkAPIService/ListSinks SourceAPIService/ListSources UserAPIService/WhoAmI`)
+	UserAPIService/WhoAmI`)
+
+// setContract is the only form in which pages can call ApplyResources, which could otherwise deploy.
+const setContract = "Console/SetContract"
+
+// contractRequest converts the body of a setContract call to an ApplyResourcesRequest.
+func contractRequest(body io.Reader) ([]byte, error) {
+	var in struct {
+		Service  string
+		Contract map[string]any
+	}
+	if err := json.NewDecoder(io.LimitReader(body, 64<<10)).Decode(&in); err != nil {
+		return nil, err
+	}
+	type object = map[string]any
+	return json.Marshal(object{
+		"resources": []object{{"name": in.Service, "service": object{"health": in.Contract}}}, "fields": []string{"health"},
+	})
+}
 
 // contentSecurityPolicy stops pages from loading anything from other sites, and from being framed.
 // Trusted Types make the browser reject any attempt to parse a string as HTML.
@@ -206,7 +225,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case !s.allowsHost(r.Host):
 		s.refuse(w, r, errcode.Forbidden, ReasonHostNotAllowed,
-			"run `fairlead console`, or put an HTTPS reverse proxy in front and set --console-url", "the console is not served under this host name")
+			"run `fairlead cluster console`, or put an HTTPS reverse proxy in front and set --console-url", "the console is not served under this host name")
 	case s.origins.Check(r) != nil:
 		s.refuse(w, r, errcode.Forbidden, ReasonCrossSiteRequest, "", "the console does not accept requests from other sites")
 	default:
@@ -229,7 +248,7 @@ func (s *Server) allowsHost(hostPort string) bool {
 func (s *Server) signIn(w http.ResponseWriter, r *http.Request) {
 	link := s.links.take(bearerToken(r))
 	if link == nil {
-		s.refuse(w, r, errcode.Unauthenticated, ReasonLinkInvalid, "run `fairlead console` for a new one", "this sign-in link has expired or was already used")
+		s.refuse(w, r, errcode.Unauthenticated, ReasonLinkInvalid, "run `fairlead cluster console` for a new one", "this sign-in link has expired or was already used")
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")
@@ -240,10 +259,18 @@ func (s *Server) signIn(w http.ResponseWriter, r *http.Request) {
 func (s *Server) callAPI(w http.ResponseWriter, r *http.Request) {
 	session, procedure := s.sessions.get(bearerToken(r)), r.PathValue("service")+"/"+r.PathValue("method")
 	if session == nil {
-		s.refuse(w, r, errcode.Unauthenticated, ReasonSessionInvalid, "run `fairlead console` to sign in", "your session has ended")
+		s.refuse(w, r, errcode.Unauthenticated, ReasonSessionInvalid, "run `fairlead cluster console` to sign in", "your session has ended")
 		return
 	}
-	if !slices.Contains(procedures, procedure) {
+	if procedure == setContract {
+		body, err := contractRequest(r.Body)
+		if err != nil {
+			s.refuse(w, r, errcode.Invalid, "", "", "the request is not a health contract")
+			return
+		}
+		procedure, r.Body, r.ContentLength = "ResourceService/ApplyResources", io.NopCloser(bytes.NewReader(body)), int64(len(body))
+		r.Header.Set("Content-Type", "application/json")
+	} else if !slices.Contains(procedures, procedure) {
 		s.refuse(w, r, errcode.Forbidden, ReasonProcedureNotAllowed, "use the CLI", "the console cannot call this method")
 		return
 	}

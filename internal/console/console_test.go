@@ -158,7 +158,10 @@ func TestServer_RefusesOtherSitesAndHosts(t *testing.T) {
 func TestServer_PassesOnOnlyListedProcedures(t *testing.T) {
 	f := newFixture(t, "")
 	token := f.signIn(f.newCode("jane"))
-	for _, p := range []string{"UserAPIService/CreateConsoleLink", "ServiceAPIService/Deploy", "UserAPIService/WhoAmI%2F..%2FCreateUser"} {
+	for _, p := range []string{
+		"UserAPIService/CreateConsoleLink", "ServiceAPIService/Deploy", "UserAPIService/WhoAmI%2F..%2FCreateUser",
+		"ResourceService/ApplyResources", "ResourceService/DeleteResource",
+	} {
 		f.wantRefusal(ReasonProcedureNotAllowed, "api/"+p, token)
 	}
 	f.wantCall(token, "Fairlead-Principal", "spiffe://fairlead/operator/root")
@@ -210,7 +213,7 @@ func TestAssets(t *testing.T) {
 		if again := f.send("GET", path, "", "If-None-Match", w.Header().Get("ETag")); again.Code != http.StatusNotModified {
 			t.Errorf("GET %s with its ETag: %d", path, again.Code)
 		}
-		for _, procedure := range regexp.MustCompile(`\w+APIService/\w+`).FindAllString(w.Body.String(), -1) {
+		for _, procedure := range regexp.MustCompile(`[A-Z]\w+Service/\w+`).FindAllString(w.Body.String(), -1) {
 			called[procedure] = true
 		}
 		var packed bytes.Buffer
@@ -233,5 +236,12 @@ func TestAssets(t *testing.T) {
 		if _, ok := rpcauth.RuleFor("fairlead.v1." + procedure); !ok {
 			t.Errorf("%s is not in the users' API", procedure)
 		}
+	}
+}
+
+func TestContractRequest_WritesOnlyTheContract(t *testing.T) {
+	got, err := contractRequest(strings.NewReader(`{"service": "web", "contract": {"ramp": 5}, "deploys": [{}], "fields": ["policy"]}`))
+	if want := `{"fields":["health"],"resources":[{"name":"web","service":{"health":{"ramp":5}}}]}`; err != nil || string(got) != want {
+		t.Errorf("got %s, %v; want %s", got, err, want)
 	}
 }

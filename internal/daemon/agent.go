@@ -137,7 +137,7 @@ func (a *agentRole) openOutputs() (err error) {
 		return nil
 	}
 	if _, err := os.Stat(a.generatedTokensFile()); len(a.opts.XDS) > 0 && errors.Is(err, fs.ErrNotExist) {
-		const header = "# WORKLOAD TOKEN pairs from `fairlead bootstrap`. Delete a line to refuse new streams with that token.\n"
+		const header = "# WORKLOAD TOKEN pairs from `fairlead discovery bootstrap`. Delete a line to refuse new streams with that token.\n"
 		if err := fsutil.WriteFile(a.generatedTokensFile(), []byte(header)); err != nil {
 			return fmt.Errorf("cannot create the file for xDS tokens: %w", err)
 		}

@@ -24,7 +24,7 @@ func TestAgent_UsesRelayDuringOutage(t *testing.T) {
 	relay := run(t, relayRunner(options.Join{Name: "r1", Control: []string{api}, Token: createToken(t, data, "relay")}, anyPort), tempDataDir(t))
 	relayAddr := relay.waitFor(`subscribers ([0-9.:]+)`)[1]
 	for _, service := range []string{"pay", "mail"} {
-		if code, _, errs := fairlead(t, data, "source", "static", "set", service, "--endpoint", "127.0.0.1:9,z"); code != 0 {
+		if code, _, errs := fairlead(t, data, "set", service, "endpoints=[{address: '127.0.0.1:9', zone: z}]"); code != 0 {
 			t.Fatal(errs)
 		}
 		waitForOutput(t, data, "127.0.0.1:9", "resolve", service)

@@ -61,7 +61,7 @@ func TestExpiredIdentity_CanOnlyRenew(t *testing.T) {
 	}
 	expired := expiredIdentity(t, data, "batch")
 	control, api := startControl(t, data, anyPort)
-	if code, _, errs := fairlead(t, data, "source", "static", "set", "pay", "--endpoint", "127.0.0.1:9,z"); code != 0 {
+	if code, _, errs := fairlead(t, data, "set", "pay", "endpoints=[{address: '127.0.0.1:9', zone: z}]"); code != 0 {
 		t.Fatal(errs)
 	}
 	cfg := resolver.Config{StateDir: state, Services: []string{"pay"}, Servers: []string{api}, IdentityDir: issueCaller(t, data, "batch"), InitialFetchTimeout: -1}
@@ -121,7 +121,7 @@ func agentRunner(o options.Agent) func(context.Context, options.Process) error {
 func TestAgent_ServesSocketAndPort(t *testing.T) {
 	data := tempDataDir(t)
 	_, api := startControl(t, data, anyPort)
-	if code, _, errs := fairlead(t, data, "source", "static", "set", "pay", "--endpoint", "127.0.0.1:9,z"); code != 0 {
+	if code, _, errs := fairlead(t, data, "set", "pay", "endpoints=[{address: '127.0.0.1:9', zone: z}]"); code != 0 {
 		t.Fatal(errs)
 	}
 	tokens, socket := filepath.Join(t.TempDir(), "tokens"), filepath.Join(filepath.Dir(data), "a.sock")

@@ -103,7 +103,7 @@ func TestHostClaims_AreCheckedAgainstAssignments(t *testing.T) {
 	control, api := startControl(t, data, anyPort)
 	joining := options.Join{Name: "gw", Control: []string{api}, Token: createToken(t, data, "gateway")}
 	gateway := run(t, gatewayRunner(joining), data)
-	waitForOutput(t, data, " yes ", "gateways")
+	waitForOutput(t, data, " yes ", "get", "gateways")
 
 	t.Run("reports", func(t *testing.T) {
 		stream, err := pb.NewHostControlServiceClient(dial(t, api, identity.Control)).Attach(ctx)

@@ -12,10 +12,7 @@ func TestOutcomes_FailingClientZoneRaisesAlert(t *testing.T) {
 	data := tempDataDir(t)
 	control, api := startControl(t, data, anyPort)
 	ops := "http://" + control.waitFor(`ops http://([0-9.:]+)/`)[1]
-	args := []string{"source", "static", "set", "pay"}
-	for _, port := range []string{"9", "10", "11"} {
-		args = append(args, "--endpoint", "127.0.0.1:"+port)
-	}
+	args := []string{"set", "pay", "endpoints=127.0.0.1:9,127.0.0.1:10,127.0.0.1:11"}
 	if err := pollUntil(t.Context(), func() bool { code, _, _ := fairlead(t, data, args...); return code == 0 }); err != nil {
 		t.Fatal(err)
 	}

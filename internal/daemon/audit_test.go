@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
@@ -28,9 +27,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/postgres/postgrestest"
 )
 
-const auditKubeconfig = "{current-context: c, contexts: [{name: c, context: {cluster: c, user: u}}], " +
-	"clusters: [{name: c, cluster: {server: 'https://127.0.0.1:9'}}], users: [{name: u, user: {token: hunter2}}]}"
-
 // auditedCalls are successful calls in a workable order. kind is a kind of document that must be in the
 // same commit as the call's record, or empty if the call changes nothing in the store.
 var auditedCalls = []struct{ method, request, kind string }{
@@ -39,37 +35,37 @@ var auditedCalls = []struct{ method, request, kind string }{
 	{"Deploy", `{"service": "web", "instances": 1, "template": {"kind": "pool", "queue": "work", "command": ["sleep", "600"], "env": {"A": "hunter2"}, "secrets": [{"name": "db", "key": "pw", "env": "PW"}]}}`, "desired"},
 	{"ScaleService", `{"service": "web", "instances": 2}`, "desired"},
 	{"RestartService", `{"service": "web"}`, "desired"},
-	{"SetStaticService", `{"service": "pay", "endpoints": [{"address": "127.0.0.1:9"}]}`, "static"},
+	{"ApplyResources", `{"resources": [{"name": "pay", "service": {"endpoints": [{"address": "127.0.0.1:9"}]}}]}`, "static"},
 	{"Deploy", `{"service": "shop", "instances": 1, "template": {"command": ["sleep", "600"]}}`, "desired"},
 	{"PauseService", `{"service": "shop"}`, "desired"},
 	{"ResumeService", `{"service": "shop"}`, "desired"},
-	{"SetContract", `{"service": "shop", "contract": {"recoveryPeriod": 100}}`, "contract"},
-	{"SetPolicy", `{"service": "shop", "policy": {"owner": "team"}}`, "policy"},
-	{"Expose", `{"service": "pay"}`, "exposure"},
-	{"Unexpose", `{"service": "pay"}`, "exposure"},
-	{"SetSink", `{"name": "edge", "spec": {"service": "pay", "haproxy": {"address": "127.0.0.1:9", "backend": "b"}}}`, "sink"},
-	{"DeleteSink", `{"name": "edge", "keepEntries": true}`, "sink"},
-	{"SetSource", `{"name": "k", "force": true, "spec": {"kubernetes": {"kubeconfig": "` + auditKubeconfig + `"}}}`, "source"},
-	{"SetServiceSources", `{"service": "cart", "sources": ["k"]}`, "servicesources"},
-	{"DeleteSource", `{"name": "k", "force": true}`, "source"},
+	{"ApplyResources", `{"resources": [{"name": "shop", "service": {"health": {"recoveryPeriod": 100}}}]}`, "contract"},
+	{"ApplyResources", `{"resources": [{"name": "shop", "service": {"policy": {"owner": "team"}}}]}`, "policy"},
+	{"ApplyResources", `{"resources": [{"name": "pay", "service": {"endpoints": [{"address": "127.0.0.1:9"}], "exposure": {}}}]}`, "exposure"},
+	{"ApplyResources", `{"resources": [{"name": "pay", "service": {"endpoints": [{"address": "127.0.0.1:9"}]}}]}`, "exposure"},
+	{"ApplyResources", `{"resources": [{"name": "edge", "sink": {"service": "pay", "haproxy": {"address": "127.0.0.1:9", "backend": "b"}}}]}`, "sink"},
+	{"DeleteResource", `{"kind": "Sink", "name": "edge", "orphan": true}`, "sink"},
+	{"ApplyResources", `{"force": true, "resources": [{"name": "k", "source": {"kubernetes": {"kubeconfig": "` + unreachableKubeconfig + `"}}}]}`, "source"},
+	{"ApplyResources", `{"resources": [{"name": "cart", "service": {"sources": ["k"]}}]}`, "servicesources"},
+	{"DeleteResource", `{"kind": "Source", "name": "k", "force": true}`, "source"},
 	{"DeployJob", `{"job": "report", "spec": {"template": {"command": ["sleep", "600"]}, "schedule": {"cron": "0 0 1 1 *"}}}`, "job"},
 	{"SuspendJob", `{"job": "report", "suspend": true}`, "job"},
 	{"RunJob", `{"job": "report", "env": {"A": "hunter2"}}`, "job-run"},
 	{"CancelRun", `{"run": "report-00001"}`, "job-run"},
 	{"DeleteJob", `{"job": "report"}`, "job"},
-	{"CreateQueue", `{"name": "q"}`, "queue"},
-	{"UpdateQueue", `{"name": "q", "settings": {"maxAttempts": 2}}`, "queue"},
+	{"ApplyResources", `{"resources": [{"name": "q", "queue": {}}]}`, "declared-queue"},
+	{"ApplyResources", `{"resources": [{"name": "q", "queue": {"maxAttempts": 2}}]}`, "declared-queue"},
 	{"PublishTasks", `{"queue": "q", "payloads": ["\"hunter2\""]}`, "queue"},
 	{"RequeueTasks", `{"queue": "q"}`, ""},
 	{"PurgeQueue", `{"queue": "q", "all": true}`, "queue"},
-	{"DeleteQueue", `{"name": "q", "force": true}`, "queue"},
+	{"DeleteResource", `{"kind": "Queue", "name": "q", "force": true}`, "declared-queue"},
 	{"CreateToken", `{"role": "host"}`, "token"},
-	{"CreateUser", `{"name": "bob", "grants": [{"role": "viewer"}]}`, "user"},
-	{"UpdateUser", `{"name": "bob", "grants": [{"role": "deployer"}]}`, "user"},
-	{"CreateUserToken", `{"user": "bob"}`, "user"},
-	{"DeleteUser", `{"name": "bob"}`, "user"},
-	{"SetBinding", `{"name": "b", "spec": {"awsRole": "arn:aws:iam::123456789012:role/b", "service": "b"}}`, "binding"},
-	{"DeleteBinding", `{"name": "b"}`, "binding"},
+	{"ApplyResources", `{"resources": [{"name": "bob", "user": {"grants": [{"role": "viewer"}]}}]}`, "user"},
+	{"ApplyResources", `{"resources": [{"name": "bob", "user": {"grants": [{"role": "deployer"}]}}]}`, "user"},
+	{"CreateUserToken", `{"user": "bob"}`, "account"},
+	{"DeleteResource", `{"kind": "User", "name": "bob"}`, "user"},
+	{"ApplyResources", `{"resources": [{"name": "b", "binding": {"awsRole": "arn:aws:iam::123456789012:role/b", "service": "b"}}]}`, "identity-binding"},
+	{"DeleteResource", `{"kind": "IdentityBinding", "name": "b"}`, "identity-binding"},
 	{"RevokeIdentity", `{"role": "caller", "name": "old"}`, "revoked"},
 	{"DrainHost", `{"name": "h1"}`, "host"},
 	{"UndrainHost", `{"name": "h1"}`, "host"},
@@ -160,7 +156,7 @@ func TestAudit_TwoReplicas(t *testing.T) {
 			replica = "leader" // a standby cannot create a pool's queue
 		}
 		if s := admin.open(replica, call.method, call.request); s.wait() != codes.OK {
-			t.Errorf("%s: %v", call.method, s.err)
+			t.Errorf("%s %s: %v", call.method, call.request, s.err)
 			continue
 		}
 		if r := w.want(call.method, "operator/ann", call.kind); !strings.HasPrefix(r.Address, "127.0.0.1:") {
@@ -168,26 +164,22 @@ func TestAudit_TwoReplicas(t *testing.T) {
 		}
 	}
 	c.await("the host has read the secret", func() bool {
-		return strings.Contains(c.cli("audit", "list", "--actor", "h1", "--service", "db"), "FetchSecret")
+		return strings.Contains(c.cli("cluster", "audit", "list", "--actor", "h1", "--service", "db"), "FetchSecret")
 	})
-	c.cli("queue", "create", "forwarded")
-	if r, _ := w.next("CreateQueue"); r.Address != "local" {
-		t.Errorf("a call through the standby's socket came from %q", r.Address)
+	c.cli("set", "queue/forwarded")
+	if r, _ := w.next("ApplyResources"); r.Address != "local" || r.Object != "queue/forwarded" {
+		t.Errorf("the record of a call through the standby's socket is %+v", r)
 	}
 	// A user's call is recorded once, by the leader, with the address that the standby saw.
-	var user struct{ Issued struct{ Token string } }
-	response := admin.open("control", "CreateUser", `{"name": "oncall", "grants": [{"role": "operator"}]}`)
-	response.next()
-	c.check(json.Unmarshal([]byte(protojson.Format(response.response)), &user))
-	token := user.Issued.Token
-	created, _ := w.next("CreateUser")
-	from := w.postAsUser(token, "CreateQueue", `{"name": "oncall"}`)
-	if r := w.want("CreateQueue", "user/oncall", "queue"); r.Address != from || created.Object != "oncall/"+r.Credential {
+	token := c.user("oncall", "operator", "").token
+	created, _ := w.next("CreateUserToken")
+	from := w.postAsUser(token, "ApplyResources", `{"resources": [{"name": "oncall", "queue": {}}]}`)
+	if r := w.want("ApplyResources", "user/oncall", "declared-queue"); r.Address != from || created.Object != "oncall/"+r.Credential {
 		t.Errorf("record = %+v, want the address %s and the token %s", r, from, created.Object)
 	}
 	w.postAsUser(token, "CreateToken", `{}`)
 	w.postAsUser("forged", "ListServices", `{}`)
-	wantContains(t, c.cli("audit", "list", "--limit", "20"), "forbidden (PermissionDenied)", "unauthenticated (TokenInvalid)")
+	wantContains(t, c.cli("cluster", "audit", "list", "--limit", "20"), "forbidden (PermissionDenied)", "unauthenticated (TokenInvalid)")
 	issueCaller(t, c.data, "batch")
 	w.next("IssueCaller")
 	caller := c.client("caller/batch")
@@ -219,29 +211,29 @@ func TestAudit_TwoReplicas(t *testing.T) {
 
 	// The log survives a change of leader, and the deletion of the service.
 	sealed := func() bool {
-		code, out, _ := fairlead(t, c.data, "audit", "verify")
+		code, out, _ := fairlead(t, c.data, "cluster", "audit", "verify")
 		return code == 0 && strings.Contains(out, "sealed:    0")
 	}
 	c.await("the first leader has sealed the records", sealed)
 	c.check(errors.Join(host.stop(), leader.stop()))
 	c.cli("token", "create", "--role", "host")
 	c.await("the second leader has sealed the records", sealed)
-	wantContains(t, c.cli("audit", "list", "--service", "web", "--since", "1d"), "Deploy", "DeleteService")
-	wantContains(t, c.cli("audit", "list", "--actor", "h2"), "FetchSecret", string(errcode.Forbidden))
-	if got := c.cli("audit", "list", "--actor", "caller/batch"); strings.Count(got, "Register ") != 1 || !strings.Contains(got, "forbidden") {
+	wantContains(t, c.cli("cluster", "audit", "list", "--service", "web", "--since", "1d"), "Deploy", "DeleteService")
+	wantContains(t, c.cli("cluster", "audit", "list", "--actor", "h2"), "FetchSecret", string(errcode.Forbidden))
+	if got := c.cli("cluster", "audit", "list", "--actor", "caller/batch"); strings.Count(got, "Register ") != 1 || !strings.Contains(got, "forbidden") {
 		t.Errorf("want one registration and a denial:\n%s", got)
 	}
-	if all := c.cli("audit", "list", "--limit", "0", "-o", "json"); strings.Contains(all, "hunter2") || strings.Contains(all, "aHVudGVy") || strings.Contains(all, joining.Token) {
+	if all := c.cli("cluster", "audit", "list", "--limit", "0", "-o", "json"); strings.Contains(all, "hunter2") || strings.Contains(all, "aHVudGVy") || strings.Contains(all, joining.Token) {
 		t.Errorf("the log contains a secret:\n%s", all)
 	}
 
 	files, err := filepath.Glob(filepath.Join(opts.Bucket, "blobs", "+audit", "*", "*"))
 	c.check(errors.Join(err, os.WriteFile(files[0], []byte("edited"), 0o600), os.Remove(files[1])))
-	code, out, _ := fairlead(t, c.data, "audit", "verify")
+	code, out, _ := fairlead(t, c.data, "cluster", "audit", "verify")
 	if wantContains(t, out, "SegmentEdited", "SegmentMissing"); code != 1 {
-		t.Errorf("audit verify exited with %d, want 1", code)
+		t.Errorf("cluster audit verify exited with %d, want 1", code)
 	}
-	if code, _, _ := fairlead(t, c.data, "audit", "list"); code != 1 {
-		t.Errorf("audit list exited with %d, want 1", code)
+	if code, _, _ := fairlead(t, c.data, "cluster", "audit", "list"); code != 1 {
+		t.Errorf("cluster audit list exited with %d, want 1", code)
 	}
 }

@@ -32,31 +32,27 @@ var rpcAccess = []struct {
 		Deploy WatchDeployment GetService ListServices GetStatus ListRevisions ScaleService
 		RestartService DeleteService SetTraffic RollbackService AbortService PauseService
 		ResumeService DeleteRevision ExplainService ListInstances ExplainInstance ListTransitions
-		GetContract SetContract ListEvents StreamLogs UploadArtifact HasArtifact
+		ListEvents StreamLogs UploadArtifact HasArtifact
 		SetSecret GetSecret ListSecrets DeleteSecret
 		CreateToken ListGateways RetireGateway ListHosts RetireHost ListProbers DrainHost
-		Expose Unexpose ListExposures
 		StartFailover RestoreFailover ConfirmFailover GetFailoverStatus
-		AddOverride ApproveOverride RemoveOverride ListOverrides SetDisruptionBudget SetFailover
-		SetSource DeleteSource ListSources SetServiceSources
+		AddOverride ApproveOverride RemoveOverride ListOverrides
 		DeployJob GetJob ListJobs SuspendJob DeleteJob RunJob GetRun ListRuns CancelRun StreamRunLogs
-		SetSink DeleteSink ListSinks
-		CreatePeerToken AddPeer ListPeers RemovePeer SetExport DeleteExport ListExports ResolvePeerService DiffPeer ReconcilePeer
-		CreateQueue UpdateQueue GetQueue ListQueues DeleteQueue PublishTasks ListQueueTasks RequeueTasks PurgeQueue
-		UndrainHost GetInfo ListFlaps DiffRuntime TestContract SetStaticService ListStaticServices GetPolicy
-		GetEvidenceHistory GetTrafficHistory SetPolicy DecideGuard ListSubscribers ListRouters GetPropagation GetDrill StopDrill
+		CreatePeerToken AddPeer ListPeers RemovePeer ResolvePeerService DiffPeer ReconcilePeer
+		PublishTasks ListQueueTasks RequeueTasks PurgeQueue
+		UndrainHost GetInfo ListFlaps DiffRuntime TestContract
+		GetEvidenceHistory GetTrafficHistory DecideGuard ListSubscribers ListRouters GetPropagation GetDrill StopDrill
 		IssueCaller RevokeIdentity ListIdentities RetryService PromoteService GetRollout`},
 	{methods: "PrepareDrill StartDrill", control: "operator", request: `{"duration": "-1s"}`},
-	{methods: "PrepareRecompute Recompute RunRebuildDrill ListRebuildDrills SetRebuildDrillSchedule", control: "operator"},
+	{methods: "PrepareRecompute Recompute RunRebuildDrill ListRebuildDrills", control: "operator"},
+	{methods: "GetResource ListResources WatchResources ApplyResources DeleteResource", control: "operator"},
 	{methods: "Join", control: "anonymous", request: `{"token": "$TOKEN"}`},
-	{methods: "SetBinding DeleteBinding ListBindings", control: "operator"},
 	{methods: "ListAuditRecords VerifyAuditLog", control: "operator"},
 	{methods: "CreateBackup ConfirmBackup", control: "operator"},
-	{methods: "SetSignalSources GetRegionSignal", control: "operator"},
+	{methods: "GetRegionSignal", control: "operator"},
 	{methods: "Attest GetSTSParameters", control: "anonymous"},
-	{methods: "ListAlerts SetAlertReceiver DeleteAlertReceiver ListAlertReceivers TestAlertReceiver", control: "operator"},
-	{methods: "CreateUser UpdateUser DeleteUser ListUsers CreateUserToken RevokeUserToken WhoAmI Logout CreateConsoleLink", control: "operator"},
-	{methods: "SetOIDCProvider GetOIDCProvider DeleteOIDCProvider SetOIDCGroup", control: "operator"},
+	{methods: "ListAlerts TestAlertReceiver", control: "operator"},
+	{methods: "CreateUserToken RevokeUserToken WhoAmI Logout CreateConsoleLink", control: "operator"},
 	{methods: "GetLoginParameters Login", control: "anonymous"},
 	{methods: "ReportSelf WithdrawSelf", control: "service"},
 	{methods: "Renew", control: "operator host prober gateway relay agent caller"},
@@ -70,7 +66,6 @@ var rpcAccess = []struct {
 	{methods: "LoadItem StoreItem DeleteItem ListItems AcquireLock ReleaseLock", control: "gateway"},
 	{methods: "Probe", control: "prober"},
 	{methods: "Subscribe ReportOutcomes", control: subscriberRoles, relay: subscriberRoles},
-	{methods: "GetDefaultAccess SetDefaultAccess AllowCallers", control: "operator"},
 	{methods: "ReportMerged", control: "relay"},
 	{methods: "Resolve", control: "operator agent caller service"},
 	{methods: "Register RenewLease Deregister", control: "operator caller service"},
@@ -108,8 +103,8 @@ func TestAuthorization_EveryMethodAndRole(t *testing.T) {
 	c.startEdge()
 	c.deployWeb()
 	joinToken := createToken(t, c.data, "agent")
-	c.client("operator/admin").call("control", "SetBinding", // without one, GetSTSParameters is refused
-		`{"name": "batch", "spec": {"awsRole": "arn:aws:iam::123456789012:role/batch", "service": "batch"}}`)
+	// Without a binding, GetSTSParameters is refused.
+	c.cli("set", "binding/batch", "awsRole=arn:aws:iam::123456789012:role/batch", "service=batch")
 	for _, role := range append(identity.Roles(), "anonymous") {
 		subject := string(role) + "/web"
 		if role == identity.Service {
@@ -173,10 +168,9 @@ func TestAuthorization_Objects(t *testing.T) {
 		return string(request)
 	}
 	lease := fmt.Sprintf(`{"instance": %q}`, c.client("caller/batch").registerInstance())
-	c.cli("source", "static", "set", "pay", "--endpoint", "10.0.0.2:80")
+	c.cli("set", "pay", "endpoints=10.0.0.2:80")
+	c.cli("set", "pay", "policy.allowedCallers=caller/batch")
 	c.await("the policy of pay is enforced", func() bool {
-		c.client("operator/admin").call("control", "SetPolicy",
-			`{"service": "pay", "force": true, "policy": {"allowedCallers": ["caller/batch"]}}`)
 		return c.client("caller/other").call("control", "Resolve", `{"service": "pay"}`) == denied
 	})
 	localhost := strings.Replace(c.address["ops"], "127.0.0.1", "localhost", 1)

@@ -8,9 +8,9 @@ import (
 	"testing"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/encoding/protojson"
 
-	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/apikind"
 )
 
 // userAccess lists the least privileged user role that may call each RPC. It is written separately
@@ -22,49 +22,43 @@ var userAccess = []struct {
 }{
 	{"viewer", "object", `
 		WatchDeployment GetService GetStatus ListRevisions ExplainService ListEvents StreamLogs Resolve
-		GetRollout GetJob GetRun ListRuns StreamRunLogs GetSecret GetQueue
-		ListInstances ExplainInstance ListTransitions GetContract ListFlaps TestContract GetPolicy GetEvidenceHistory GetTrafficHistory
+		GetRollout GetJob GetRun ListRuns StreamRunLogs GetSecret
+		ListInstances ExplainInstance ListTransitions ListFlaps TestContract GetEvidenceHistory GetTrafficHistory
 		ListSubscribers ListRouters GetPropagation ListOverrides ListAlerts ResolvePeerService`},
 	{"viewer", "any", `
-		ListServices ListJobs ListSecrets ListQueues ListStaticServices ListExposures ListExports GetInfo
+		ListServices ListJobs ListSecrets GetInfo
 		WhoAmI Logout GetTrustBundle CreateConsoleLink`},
 	{"viewer", "cluster", `
-		ListProbers DiffRuntime GetDrill ListSources ListSinks ListPeers DiffPeer ListGateways ListHosts ListIdentities
-		ListBindings GetDefaultAccess`},
+		ListProbers DiffRuntime GetDrill ListPeers DiffPeer ListGateways ListHosts ListIdentities`},
 	{"viewer", "cluster", `GetRegionSignal`},
 	{"deployer", "object", `
 		Deploy ScaleService RestartService DeleteService SetTraffic RollbackService AbortService PromoteService
-		RetryService PauseService ResumeService DeleteRevision SetContract SetPolicy Unexpose Register
+		RetryService PauseService ResumeService DeleteRevision Register
 		DeployJob SuspendJob DeleteJob RunJob CancelRun SetSecret DeleteSecret
-		CreateQueue UpdateQueue DeleteQueue PublishTasks ListQueueTasks RequeueTasks PurgeQueue
-		SetExport DeleteExport
-		SetDisruptionBudget SetFailover AllowCallers`},
+		PublishTasks ListQueueTasks RequeueTasks PurgeQueue`},
 	{"viewer", "cluster", `ListRebuildDrills`},
 	{"operator", "object", `PrepareRecompute Recompute`},
 	{"operator", "cluster", `RunRebuildDrill`},
-	{"operator", "cluster", `Expose`}, // because no service has the name; a deployer may expose its own
-	{"admin", "cluster", `SetRebuildDrillSchedule`},
+	{"viewer", "any", `GetResource ListResources WatchResources`}, // see also kindAccess
+	{"deployer", "any", `ApplyResources DeleteResource`},
 	{"deployer", "any", `UploadArtifact HasArtifact RenewLease Deregister`},
 	{"viewer", "cluster", `GetFailoverStatus`},
 	{"operator", "cluster", `StartFailover RestoreFailover ConfirmFailover`},
 	{"operator", "object", `DecideGuard ListAuditRecords AddOverride ApproveOverride RemoveOverride`},
 	{"operator", "cluster", `
-		SetStaticService PrepareDrill StartDrill StopDrill RetireGateway RetireHost DrainHost UndrainHost
+		PrepareDrill StartDrill StopDrill RetireGateway RetireHost DrainHost UndrainHost
 		VerifyAuditLog`},
 	{"admin", "cluster", `
-		SetSource DeleteSource SetServiceSources SetSink DeleteSink SetDefaultAccess
 		CreateBackup ConfirmBackup
 		CreatePeerToken AddPeer RemovePeer ReconcilePeer
-		SetAlertReceiver DeleteAlertReceiver TestAlertReceiver ListAlertReceivers SetSignalSources
-		CreateToken IssueCaller RevokeIdentity SetBinding DeleteBinding GetCAStatus RotateCA RetireCA
-		CreateUser UpdateUser DeleteUser ListUsers CreateUserToken RevokeUserToken
-		SetOIDCProvider GetOIDCProvider DeleteOIDCProvider SetOIDCGroup`},
+		TestAlertReceiver
+		CreateToken IssueCaller RevokeIdentity GetCAStatus RotateCA RetireCA
+		CreateUserToken RevokeUserToken`},
 }
 
 // TestAuthorization_EveryMethodAndUserRole calls every RPC in the descriptors with the token of each
 // role, unscoped and scoped. An RPC that userAccess does not list must be denied to all users.
 func TestAuthorization_EveryMethodAndUserRole(t *testing.T) {
-	roles := []string{"viewer", "deployer", "operator", "admin"}
 	rows := map[string]int{}
 	for i, row := range userAccess {
 		for method := range strings.FieldsSeq(row.methods) {
@@ -82,7 +76,7 @@ func TestAuthorization_EveryMethodAndUserRole(t *testing.T) {
 		}
 	}
 	c := newAuthzCluster(t)
-	for rank, role := range roles {
+	for _, role := range userRoles {
 		for _, scope := range []string{"", "mine", "other"} { // requests name the object "mine"
 			if role == "admin" && scope != "" {
 				continue
@@ -91,8 +85,7 @@ func TestAuthorization_EveryMethodAndUserRole(t *testing.T) {
 			for method := range allRPCs() {
 				i, listed := rows[method]
 				row := userAccess[i]
-				allowed := listed && rank >= slices.Index(roles, row.role) &&
-					(scope == "" || row.scope == "any" || row.scope == "object" && scope == "mine")
+				allowed := listed && grantCovers(role, scope, row.role, row.scope)
 				caller := user
 				if method == "Logout" { // revokes the token
 					caller = c.user(role+scope+"-leaving", role, scope)
@@ -123,19 +116,89 @@ func requestFor(method, object string) string {
 	return string(request)
 }
 
+// kindAccess lists the least privileged user role that may read and write each kind. A scoped grant
+// reaches only the kinds that are scoped.
+var kindAccess = map[string]struct {
+	read, write string
+	scoped      bool
+}{
+	"Source":          {"viewer", "admin", false},
+	"User":            {"admin", "admin", false},
+	"OIDCProvider":    {"admin", "admin", false},
+	"OIDCGroup":       {"admin", "admin", false},
+	"Queue":           {"viewer", "deployer", true},
+	"Service":         {"viewer", "deployer", true},
+	"IdentityBinding": {"viewer", "admin", false},
+	"Export":          {"viewer", "deployer", true},
+	"Sink":            {"viewer", "admin", false},
+	"AlertReceiver":   {"admin", "admin", false},
+	"RegionSignal":    {"viewer", "admin", false},
+	"DrillSchedule":   {"viewer", "admin", false},
+	"DefaultAccess":   {"viewer", "admin", false},
+}
+
+func TestAuthorization_EveryKindAndUserRole(t *testing.T) {
+	type check struct{ method, request, role, scope string } // role and scope are as in userAccess
+	apply := func(resource string) string { return `{"dryRun": true, "resources": [` + resource + `]}` }
+	checks := []check{
+		{"ApplyResources", apply(`{"name": "mine", "service": {"endpoints": [{"address": "127.0.0.1:9"}]}}`), "operator", "cluster"},
+		{"ApplyResources", apply(`{"name": "mine", "service": {"sources": ["prod"]}}`), "admin", "cluster"},
+		// No service has the name. A deployer may expose its own.
+		{"ApplyResources", apply(`{"name": "mine", "service": {"exposure": {}}}`), "operator", "cluster"},
+	}
+	for _, k := range apikind.All() {
+		access, listed := kindAccess[k.GetName()]
+		if !listed {
+			t.Fatalf("%s is missing from kindAccess", k.GetName())
+		}
+		name, one, all := "mine", "cluster", "cluster"
+		if access.scoped {
+			one, all = "object", "any"
+		} else if k.GetSingleton() {
+			name = apikind.Singleton
+		}
+		kind := fmt.Sprintf(`"kind": %q`, k.GetName())
+		named := fmt.Sprintf(`%s, "name": %q`, kind, name)
+		checks = append(checks,
+			check{"GetResource", "{" + named + "}", access.read, one},
+			check{"ListResources", "{" + kind + "}", access.read, all},
+			check{"WatchResources", "{" + kind + "}", access.read, all},
+			check{"ApplyResources", apply(protojson.Format(apikind.New(name, k.NewSpec()))), access.write, one},
+			check{"DeleteResource", "{" + named + `, "dryRun": true}`, access.write, one})
+	}
+	c := newAuthzCluster(t)
+	for _, role := range userRoles {
+		for _, scope := range []string{"", "mine", "other"} {
+			if role == "admin" && scope != "" {
+				continue
+			}
+			user := c.user(role+scope, role, scope)
+			for _, tc := range checks {
+				got, allowed := user.call("control", tc.method, tc.request), grantCovers(role, scope, tc.role, tc.scope)
+				if (got == codes.PermissionDenied) == allowed || got == codes.Unauthenticated || got == codes.Unavailable {
+					t.Errorf("%s with scope %q calling %s %s: %v, want allowed = %v", role, scope, tc.method, tc.request, got, allowed)
+				}
+			}
+		}
+	}
+}
+
+// userRoles is in order of increasing privilege.
+var userRoles = []string{"viewer", "deployer", "operator", "admin"}
+
+// grantCovers reports whether a grant is enough for a request about the object "mine".
+func grantCovers(role, scope, neededRole, neededScope string) bool {
+	return slices.Index(userRoles, role) >= slices.Index(userRoles, neededRole) &&
+		(scope == "" || neededScope == "any" || neededScope == "object" && scope == "mine")
+}
+
 // user creates a user, and returns a client that has its token and no certificate.
 func (c *authzCluster) user(name, role, service string) *authzClient {
-	services, _ := json.Marshal(strings.Fields(service)) // cannot fail
-	s := c.client("operator/admin").open("control", "CreateUser",
-		fmt.Sprintf(`{"name": %q, "grants": [{"role": %q, "services": %s}]}`, name, role, services))
-	defer s.cancel()
-	s.next()
-	c.check(s.err)
-	var created fairleadv1.CreateUserResponse
-	encoded, err := proto.Marshal(s.response)
-	c.check(err)
-	c.check(proto.Unmarshal(encoded, &created))
+	args := []string{"auth", "add-user", name, "--role", role, "--quiet"}
+	if service != "" {
+		args = append(args, "--service", service)
+	}
 	client := c.client("anonymous")
-	client.token = created.GetIssued().GetToken()
+	client.token = c.cli(args...)
 	return client
 }

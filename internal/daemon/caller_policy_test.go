@@ -36,9 +36,9 @@ func TestCallerPolicy_DeniesUnlistedCaller(t *testing.T) {
 		if err := os.WriteFile(policy, []byte("allowedCallers: ["+callers+"]\n"), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		must("policy", "set", "pay", "-f", policy)
+		must("set", "pay", "policy=@"+policy)
 	}
-	must("source", "static", "set", "pay", "--endpoint", "127.0.0.1:9,z")
+	must("set", "pay", "endpoints=[{address: '127.0.0.1:9', zone: z}]")
 	waitForOutput(t, data, "127.0.0.1:9", "resolve", "pay")
 	allow("service/web, caller/other")
 
@@ -104,7 +104,7 @@ func TestCallerPolicy_DeniesUnlistedCaller(t *testing.T) {
 	}
 
 	// A caller that is denied later keeps its cached view. Client and server both report the denial.
-	waitForOutput(t, data, "caller/batch", "clients", "list", "pay")
+	waitForOutput(t, data, "caller/batch", "discovery", "clients", "pay")
 	allow("service/web")
 	if err := pollUntil(ctx, func() bool { return rejectReason() != "" }); err != nil {
 		t.Error("the caller with a cached view was not notified of the denial")
@@ -112,8 +112,8 @@ func TestCallerPolicy_DeniesUnlistedCaller(t *testing.T) {
 	if e, err := r.Pick("pay"); err != nil || e.Endpoint().Address != "127.0.0.1:9" {
 		t.Errorf("Pick = %v, %v; want the cached endpoint", e, err)
 	}
-	waitForOutput(t, data, "denied by policy for", "clients", "list", "pay")
-	waitForOutput(t, data, "clients denied by the service's policy: 1", "clients", "list", "pay")
+	waitForOutput(t, data, "denied by policy for", "discovery", "clients", "pay")
+	waitForOutput(t, data, "clients denied by the service's policy: 1", "discovery", "clients", "pay")
 	if err := pollUntil(ctx, func() bool { return rejections.Load() == 2 }); err != nil {
 		t.Errorf("observed %d rejections, want 2", rejections.Load())
 	}

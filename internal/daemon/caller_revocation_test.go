@@ -33,7 +33,7 @@ func TestRevoke_DisconnectsCaller(t *testing.T) {
 	joining := options.Join{Name: "r1", Control: []string{api}, Token: createToken(t, data, "relay")}
 	relay := run(t, relayRunner(joining, anyPort), relayData)
 	relayAddr := relay.waitFor(`subscribers ([0-9.:]+)`)[1]
-	if code, _, errs := fairlead(t, data, "source", "static", "set", "pay", "--endpoint", "127.0.0.1:9,z"); code != 0 {
+	if code, _, errs := fairlead(t, data, "set", "pay", "endpoints=[{address: '127.0.0.1:9', zone: z}]"); code != 0 {
 		t.Fatal(errs)
 	}
 	waitForOutput(t, data, "127.0.0.1:9", "resolve", "pay")
@@ -80,8 +80,8 @@ func TestRevoke_DisconnectsCaller(t *testing.T) {
 		t.Errorf("renew: exit %d, want a revocation error: %s", code, errs)
 	}
 	wantShown("revoked  yes, permanently (checked with "+api, "--api", api)
-	if code, out, _ := fairlead(t, data, "identity", "list"); code != 0 || !strings.Contains(out, "its laptop was stolen") || !strings.Contains(out, "caller/other") {
-		t.Errorf("identity list lacks the reason or the other caller:\n%s", out)
+	if code, out, _ := fairlead(t, data, "get", "identities"); code != 0 || !strings.Contains(out, "its laptop was stolen") || !strings.Contains(out, "caller/other") {
+		t.Errorf("get identities lacks the reason or the other caller:\n%s", out)
 	}
 
 	stopRoles(t, control, relay)

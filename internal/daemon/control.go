@@ -27,7 +27,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
-	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
@@ -39,21 +38,16 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/keyring"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
-	"github.com/fairlead-platform/fairlead/internal/server/alerting"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
 	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
 	"github.com/fairlead-platform/fairlead/internal/server/backup"
 	"github.com/fairlead-platform/fairlead/internal/server/carotation"
 	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
-	"github.com/fairlead-platform/fairlead/internal/server/evacuation"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/server/peerdiff"
 	"github.com/fairlead-platform/fairlead/internal/server/peering"
-	"github.com/fairlead-platform/fairlead/internal/server/rebuilddrill"
 	"github.com/fairlead-platform/fairlead/internal/server/region"
-	"github.com/fairlead-platform/fairlead/internal/server/signals"
-	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/standby"
 	"github.com/fairlead-platform/fairlead/internal/server/status"
 )
@@ -66,38 +60,32 @@ type controlRole struct {
 
 	unlisted defaultaccess.Observer
 
-	p           *process
-	opts        options.ControlPlane
-	ca          *identity.CA
-	rotation    *carotation.Manager
-	keys        *identity.Keystore
-	keyring     *keyring.Keyring
-	store       store.Store
-	db          *table.DB   // the same value as store, except during a restore
-	rawStore    store.Store // for the state of its disk or server, and for backups
-	components  component.Set
-	bucket      bucket.Bucket
-	audit       *audit.Recorder
-	auditLog    *auditlog.Log
-	hosts       *hostrpc.Server
-	gateways    *routestream.Server
-	elector     *leader.Elector
-	deploy      *controller.Controller
-	queues      *taskqueue.Manager
-	jobs        *jobcontroller.Controller
-	discovery   *engine.Engine
-	sources     *orchestrator.Manager
-	views       *viewstream.Server
-	sinks       *sinks.Manager
-	peering     *peering.Manager
-	peerDiff    *peerdiff.Reconciler
-	signals     *signals.Manager
-	alerts      *alerting.Manager
-	ingest      *ingest.Server
-	api         *api.API
-	drills      *drill.Runner
-	evacuations *evacuation.Manager
-	rebuilds    *rebuilddrill.Manager
+	p          *process
+	opts       options.ControlPlane
+	ca         *identity.CA
+	rotation   *carotation.Manager
+	keys       *identity.Keystore
+	keyring    *keyring.Keyring
+	store      store.Store
+	db         *table.DB   // the same value as store, except during a restore
+	rawStore   store.Store // for the state of its disk or server, and for backups
+	components component.Set
+	bucket     bucket.Bucket
+	audit      *audit.Recorder
+	auditLog   *auditlog.Log
+	hosts      *hostrpc.Server
+	gateways   *routestream.Server
+	elector    *leader.Elector
+	deploy     *controller.Controller
+	queues     *taskqueue.Manager
+	jobs       *jobcontroller.Controller
+	discovery  *engine.Engine
+	views      *viewstream.Server
+	peering    *peering.Manager
+	peerDiff   *peerdiff.Reconciler
+	ingest     *ingest.Server
+	api        *api.API
+	drills     *drill.Runner
 
 	leaderProxy *standby.Proxy
 	revoked     *identity.RevocationList
@@ -314,7 +302,7 @@ func (c *controlRole) openCA(ctx context.Context) error {
 // loadRotatedCA applies the rotations in the store. A failure prevents startup, because the replica
 // would otherwise trust a retired root.
 func (c *controlRole) loadRotatedCA(ctx context.Context) error {
-	c.rotation = &carotation.Manager{Store: c.store, Keyring: c.keyring, CA: c.ca, Log: c.p.log.With("component", "ca")}
+	c.rotation = &carotation.Manager{Store: c.db, Keyring: c.keyring, CA: c.ca, Log: c.p.log.With("component", "ca")}
 	if c.opts.ReplaceCA {
 		return c.rotation.Discard(ctx)
 	}

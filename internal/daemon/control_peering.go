@@ -15,6 +15,10 @@ import (
 // wirePeering creates the component that connects this region to its peers.
 func (c *controlRole) wirePeering(views *viewwatch.Watch) {
 	c.peerDiff = &peerdiff.Reconciler{Region: c.opts.Region, Store: c.store, State: &c.federation}
+	c.peerDiff.CheckLeading = func(ctx context.Context) error {
+		_, err := c.peering.ListPeers(ctx, nil)
+		return err
+	}
 	c.peering = peering.New(peering.Config{
 		Store: c.store, SharedStore: c.hasSharedStore(), Region: c.opts.Region, Address: advertiseAddr(c.opts.Advertise, c.listenAddr),
 		Credential: c.keys, Revoked: c.revoked, State: &c.federation, Views: views,

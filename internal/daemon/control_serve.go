@@ -81,7 +81,7 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 		SpansHosts: c.deploy.PoolSpansHosts, RecordTask: c.deploy.RecordPoolTask,
 	})
 	c.api.Register(c.grpc)
-	handler := new(rpcauth.Limiter).HTTP(c.leaderProxy.Wrap(c.api.Handler()))
+	handler := new(rpcauth.Limiter).HTTP(c.leaderProxy.Wrap(c.api.Handler(c.components.RPCServers()...)))
 	c.actAs = func(p identity.Peer, h http.Header) http.Handler { return guard.OnBehalfOf(p, h, handler) }
 	c.tlsServer = c.newAPIServer(guard.HTTP(handler))
 	c.tlsServer.ConnState = c.keys.HTTPConnState()
@@ -123,7 +123,7 @@ func (c *controlRole) consoleLink(p identity.Peer, h http.Header) string {
 
 func (c *controlRole) printConsoleAddress() {
 	if url := c.console.URL(); url != "" {
-		c.p.printLine("console %s (to sign in, run: fairlead console)", url)
+		c.p.printLine("console %s (to sign in, run: fairlead cluster console)", url)
 	}
 }
 

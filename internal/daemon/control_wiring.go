@@ -19,6 +19,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/control/component"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
@@ -34,6 +35,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
+	"github.com/fairlead-platform/fairlead/internal/discovery/rebuild"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/host"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
@@ -56,8 +58,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
 	"github.com/fairlead-platform/fairlead/internal/server/evacuation"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
+	"github.com/fairlead-platform/fairlead/internal/server/peering"
 	"github.com/fairlead-platform/fairlead/internal/server/population"
 	"github.com/fairlead-platform/fairlead/internal/server/proberrpc"
+	"github.com/fairlead-platform/fairlead/internal/server/rebuilddrill"
 	"github.com/fairlead-platform/fairlead/internal/server/signals"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/standby"
@@ -123,15 +127,15 @@ func (c *controlRole) wireComponents() {
 	})
 	c.views.SetRegion(c.opts.Region)
 	c.wirePeering(watch)
-	c.sinks = sinks.New(sinks.Config{
-		Store: c.store, SharedStore: c.hasSharedStore(), Region: c.opts.Region, Feed: sink.NewFeed(watch), Acks: tracker,
+	sinkManager := sinks.New(sinks.Config{
+		Store: c.db, SharedStore: c.hasSharedStore(), Region: c.opts.Region, Feed: sink.NewFeed(watch), Acks: tracker,
 		NewDestination: newSinkDestination, Log: c.p.log.With("component", "sinks"),
 	})
 	leases := lease.New(lease.Config{
 		CheckPort: checkTCPConnect, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
 	})
-	c.sources = orchestrator.New(orchestrator.Config{
-		Records: orchestrator.Records{Store: c.store, Keyring: c.keyring}, NewProvider: newProvider,
+	sources := orchestrator.New(orchestrator.Config{
+		Records: orchestrator.Records{Store: c.db, Keyring: c.keyring}, NewProvider: newProvider,
 		StaleCallers: tracker.StaleCallers, Log: c.p.log.With("component", "sources"),
 	})
 	c.discovery = engine.New(engine.Config{
@@ -144,11 +148,11 @@ func (c *controlRole) wireComponents() {
 				host.Source{Hosts: c.hosts.CachedLister()},
 				leases,
 				static.Source{Tables: l},
-				c.sources.Source(l),
+				sources.Source(l),
 			}
 		},
 	})
-	c.evacuations = evacuation.New(evacuation.Config{
+	evacuations := evacuation.New(evacuation.Config{
 		Store: c.store, Region: c.opts.Region, Federation: &c.federation, Discovery: c.discovery, Acks: tracker,
 		Defaults: c.opts.ShiftBack, Audit: c.audit, Log: c.p.log.With("component", "evacuation"),
 	})
@@ -166,7 +170,7 @@ func (c *controlRole) wireComponents() {
 		Store: deploy.Store, Tables: c.db, Name: processName(), Address: advertiseAddr(c.opts.Advertise, c.listenAddr),
 		ExclusiveStore: !c.hasSharedStore(), OnChange: c.onLeadershipChange, Logger: deploy.Logger,
 	})
-	c.signals = signals.New(signals.Config{
+	regionSignal := signals.New(signals.Config{
 		Store: c.store, Elector: c.elector, Holder: &c.federation, Region: c.opts.Region, Log: c.p.log.With("component", "signal"),
 	})
 	c.queues = taskqueue.New(c.elector, taskqueue.Config{Store: deploy.Store, Logger: c.p.log.With("component", "queues"), Metrics: c.p.ops.Registry()})
@@ -180,45 +184,45 @@ func (c *controlRole) wireComponents() {
 		Leader: c.elector, Store: c.store, Views: c.views, Gateways: c.gateways.States, Hosts: c.hosts.States,
 		RoutingStatus: c.deploy.RoutingStatuses, Log: c.p.log,
 	})
-	c.wireRebuildDrills()
-	gateways := standby.GatewayLister{Leading: c.elector.Leading, LiveStates: c.gateways.States, Store: c.store, Log: c.p.log}
+	gateways := status.GatewayLister{Leading: c.elector.Leading, LiveStates: c.gateways.States, Store: c.store, Log: c.p.log}
 	leaderStatus := status.Reader{
-		Elector: c.elector, Controller: c.deploy, Store: c.rawStore, Discovery: c.discovery, Sources: c.sources, Sinks: c.sinks,
+		Elector: c.elector, Controller: c.deploy, Store: c.rawStore, Discovery: c.discovery, Sources: sources, Sinks: sinkManager,
 		Components: &c.components, ClockRefusals: &c.clockRefusals, GatewayStates: c.gateways.States,
 	}
-	c.alerts = alerting.New(alerting.Config{
+	alerts := alerting.New(alerting.Config{
 		Store: c.store, Keyring: c.keyring, Region: c.opts.Region, Log: c.p.log.With("component", "alerts"),
 		Observe: leaderStatus.Observe,
 	})
 	c.api = api.New(api.Config{
 		Audit: c.audit, AuditLog: c.auditLog, Backups: c.newBackupSource(),
-		Evacuations: c.evacuations,
-		Drills:      c.drills, MinReady: c.opts.MinReady, Secrets: secrets, Queues: c.queues,
-		Store: c.db, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts, Jobs: c.jobs,
+		Drills: c.drills, MinReady: c.opts.MinReady, Secrets: secrets, Queues: c.queues,
+		Store: c.db, Keyring: c.keyring, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts, Jobs: c.jobs,
 		Leader:    leaderStatus,
-		Recompute: c.recompute, RebuildDrills: c.rebuilds,
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
 		CachedServices: c.deploy.Services, ConsoleLink: c.consoleLink, GatewayURL: c.opts.GatewayURL,
-		Alerts:  c.alerts,
-		Sources: c.sources,
-		Sinks:   c.sinks,
-		Peering: c.peering, PeerDiff: c.peerDiff,
-		Signals:  c.signals,
-		Address:  advertiseAddr(c.opts.Advertise, c.listenAddr),
-		Rotation: c.rotation,
+		Alerts: alerts, Sources: sources, Sinks: sinkManager, Address: advertiseAddr(c.opts.Advertise, c.listenAddr),
 		Unlisted: &c.unlisted, AllowedCallers: c.discovery.AllowedCallers, DescribeFailover: c.discovery.DescribeFailover,
 		ImageRegistry: image.Client{Insecure: c.opts.InsecureRegistries, SharedLogins: c.opts.SharedLogins},
 		CA:            c.ca, MaxArtifactsTotal: c.opts.MaxArtifactBytes, Version: c.p.Version, Region: c.opts.Region, Log: c.p.log.With("component", "api"),
 		OnDenied: func(error) { denials.WithLabelValues("query").Inc() }, Revocations: c.revoked,
 		AllowLoopback: netip.MustParseAddrPort(c.listenAddr).Addr().IsLoopback(), IsOwnAddress: c.p.listensOn,
-		IsControlPlaneHost: c.certificateCovers, SourceSpec: orchestrator.Records{Store: c.store, Keyring: c.keyring}.Get,
+		IsControlPlaneHost: c.certificateCovers, SourceSpec: orchestrator.Records{Store: c.db, Keyring: c.keyring}.Get,
 	})
+	c.api.Enrollment.SyncCA = c.rotation.Sync
+	c.peerDiff.Editor = c.api.RegionEditor(evacuations)
+
+	resource.Register(c.api.Kinds, orchestrator.Kind, sources)
+	resource.Register(c.api.Kinds, peering.KindExport, c.peering)
+	resource.Register(c.api.Kinds, sinks.Kind, sinkManager)
+	resource.Register(c.api.Kinds, alerting.KindReceiver, alerts)
+	resource.Register(c.api.Kinds, signals.Kind, regionSignal)
+	resource.Register(c.api.Kinds, rebuilddrill.KindSchedule, rebuilddrill.Schedule{})
 
 	// The leader starts these in order. Evacuations, peers and sinks must precede discovery's first views.
 	c.components = component.Set{Metrics: c.p.ops.Registry(), Log: c.p.log}
 	c.components.Add(
-		c.deploy, c.queues, c.jobs, c.auditLog.Sealer, c.signals, c.evacuations, c.peering, c.sinks,
-		c.discovery, leader.Func(c.runDiscovery), c.sources, c.views, tracker, c.alerts, c.rebuilds, c.peerDiff, c.rotation,
+		c.deploy, c.queues, c.jobs, c.auditLog.Sealer, regionSignal, evacuations, c.peering, sinkManager,
+		c.discovery, leader.Func(c.runDiscovery), sources, c.views, tracker, alerts, c.newRebuildDrills(), c.peerDiff, c.rotation,
 		c.api.Enrollment, c.api.Attestation, c.api.Users, c.api.Users.Authenticator, c.api.DefaultAccess, c.api.Overrides,
 		artifact.NewGarbageCollector(c.api.Artifacts, c.p.ops.Registry(), c.p.log), acmestore.New(c.store, c.keyring),
 	)
@@ -231,6 +235,27 @@ func (c *controlRole) wireComponents() {
 	if st, ok := c.rawStore.(interface{ Health() error }); ok {
 		c.p.ops.AddCheck("store", func() error { return cmp.Or(st.Health(), c.storeOutage()) })
 	}
+}
+
+// newRebuildDrills creates the component that runs rebuild drills.
+func (c *controlRole) newRebuildDrills() *rebuilddrill.Manager {
+	return rebuilddrill.New(rebuilddrill.Config{
+		Store: c.store, Log: c.p.log.With("component", "discovery"),
+		Drill: func(ctx context.Context) (rebuild.Report, error) {
+			l, err := c.discovery.Rebuilder()
+			if err != nil {
+				return rebuild.Report{}, err
+			}
+			return l.Drill(ctx)
+		},
+		Recompute: func(ctx context.Context, req rebuild.Request) (rebuild.Recomputation, error) {
+			l, err := c.discovery.Rebuilder()
+			if err != nil {
+				return rebuild.Recomputation{}, err
+			}
+			return l.Recompute(ctx, req)
+		},
+	})
 }
 
 // storeOutage returns the database's error if that is why there is no leader. A shorter outage does not

@@ -34,7 +34,7 @@ func TestDefaultDeny_Cluster(t *testing.T) {
 	}, tempDataDir(t)).waitFor(`DNS ([0-9.:]+)`)[1]
 	run(t, hostRunner(joining("host")), tempDataDir(t)).waitFor("host is up")
 	c.cli("deploy", "secret", "--visibility", "cluster-local", "--", "sh", "-c", `exec python3 -m http.server "$PORT" --bind 127.0.0.1`)
-	c.cli("source", "static", "set", "ledger", "--endpoint", "127.0.0.1:9")
+	c.cli("set", "ledger", "endpoints=127.0.0.1:9")
 
 	batch := c.client("caller/batch")
 	rpc := func(method, request string) func(string) string {
@@ -85,17 +85,18 @@ func TestDefaultDeny_Cluster(t *testing.T) {
 		}
 	}
 
-	c.cli("policy", "default", "report")
+	c.cli("set", "default-access", "mode=report")
 	c.await("the report lists every caller", func() bool {
 		awaitAccess()
-		report := c.cli("policy", "default")
+		report := c.cli("status", "default-access")
 		return strings.Contains(report, "caller/batch") && strings.Contains(report, "dns/edge") && strings.Contains(report, "gateway/edge")
 	})
-	code, out, errs := fairlead(t, c.data, "policy", "default", "deny")
-	if t.Log(out, errs); code == 0 || !strings.Contains(out, "fairlead policy allow secret caller/batch") {
-		t.Fatalf("deny was not refused with a remedy: exit %d", code)
+	code, out, errs := fairlead(t, c.data, "set", "default-access", "mode=deny")
+	if code == 0 || !strings.Contains(errs, "fairlead status default-access") {
+		t.Fatalf("deny was not refused with a remedy: exit %d: %s%s", code, out, errs)
 	}
-	c.cli("policy", "default", "deny", "--force")
+	wantContains(t, c.cli("status", "default-access"), "fairlead set secret policy.allowedCallers+=caller/batch")
+	c.cli("set", "default-access", "mode=deny", "--force")
 	awaitConcealed("Resolve", "Register", "ReportOutcomes", "DNS", "gateway")
 	if got := rpc("Register", `{"service": "batch", "address": "127.0.0.1:9"}`)(""); !strings.HasPrefix(got, "InvalidArgument") || strings.Contains(got, "ledger") {
 		t.Errorf("registering another service's address: %s", got)
@@ -117,6 +118,6 @@ func TestDefaultDeny_Cluster(t *testing.T) {
 		}
 		return code == codes.PermissionDenied
 	})
-	c.cli("policy", "allow", "secret", "*")
+	c.cli("set", "secret", "policy.allowedCallers+=*")
 	awaitAccess()
 }

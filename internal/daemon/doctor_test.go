@@ -13,10 +13,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 )
 
-// wantFindings runs `fairlead doctor`. Each element of want is "CHECK STATUS REASON".
+// wantFindings runs `fairlead cluster doctor`. Each element of want is "CHECK STATUS REASON".
 func wantFindings(t *testing.T, data string, flags []string, wantCode int, want ...string) {
 	t.Helper()
-	code, out, errs := fairlead(t, data, append([]string{"doctor", "-o", "json"}, flags...)...)
+	code, out, errs := fairlead(t, data, append([]string{"cluster", "doctor", "-o", "json"}, flags...)...)
 	var result struct{ Findings []doctor.Finding }
 	if err := json.Unmarshal([]byte(out), &result); err != nil || code != wantCode {
 		t.Fatalf("exit %d, want %d: %v\n%s%s", code, wantCode, err, out, errs)

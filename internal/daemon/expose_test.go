@@ -67,11 +67,11 @@ func TestExpose_StaticAndLeasedServices(t *testing.T) {
 
 	static, _ := serveText(t, "static")
 	for _, name := range []string{"pay", "private", "deleted"} {
-		mustRun(t, data, "source", "static", "set", name, "--endpoint", static, "--endpoint", "127.0.0.1:1")
+		mustRun(t, data, "set", name, "endpoints="+static+",127.0.0.1:1")
 	}
 	waitForOutput(t, data, "NotExposed", "explain", "pay", "-o", "json")
 	leased, webroot := serveText(t, "leased")
-	lease := spawn(t, "--data", data, "source", "register", "legacy", "--address", leased, "--webroot", webroot)
+	lease := spawn(t, "--data", data, "discovery", "register", "legacy", "--address", leased, "--webroot", webroot)
 	waitForOutput(t, data, leased, "resolve", "legacy")
 	await(public, "pay.localhost", "unknown-host")
 	await(internal, "legacy.localhost", "unknown-host")
@@ -87,10 +87,10 @@ func TestExpose_StaticAndLeasedServices(t *testing.T) {
 
 	// The servers keep running, so only the views can stop the traffic.
 	lease.signal(os.Interrupt)
-	mustRun(t, data, "source", "static", "delete", "deleted")
+	mustRun(t, data, "set", "deleted", "endpoints-")
 	await(public, "legacy.localhost", "no-instances")
 	await(public, "deleted.localhost", "no-instances")
-	mustRun(t, data, "unexpose", "legacy")
+	mustRun(t, data, "set", "legacy", "exposure-")
 	await(public, "legacy.localhost", "unknown-host")
 
 	noError(t, control.stop())

@@ -136,7 +136,7 @@ func openGateway(p *process, cfg gatewayConfig) (_ *gatewayRole, err error) {
 		Name: cfg.Name, Session: session, PublicAddress: g.gateway.PublicAddr().String(), HostAddress: g.gateway.HostAddr().String(),
 		Library: "fairlead gateway " + p.Version, Path: filepath.Join(dir, "routes"), Servers: cfg.Servers,
 		Dial: controlDialOptions(g.keys, cfg.Servers), ConnectedHosts: g.gateway.ConnectedHosts,
-		QueuedRequests: g.gateway.Waiting, Saturation: g.gateway.Saturation, Validate: gateway.ValidateRoute, Log: p.log,
+		QueuedRequests: g.gateway.Waiting, Saturation: g.gateway.Saturation, Log: p.log,
 	})
 	if err != nil {
 		return nil, errors.Join(err, g.gateway.Close())
@@ -259,7 +259,7 @@ func (g *gatewayRole) stop(deregister bool) error {
 		ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 		defer cancel()
 		if gerr := g.routes.Deregister(ctx); gerr != nil {
-			g.p.log.Warn("cannot notify the control plane that this gateway is stopping; if it will not be restarted, run `fairlead gateways retire NAME`", "error", gerr)
+			g.p.log.Warn("cannot notify the control plane that this gateway is stopping; if it will not be restarted, run `fairlead cluster gateways retire NAME`", "error", gerr)
 		}
 	}
 	return errors.Join(err, g.signalTask.stop(), g.reportTask.stop(), g.routeTask.stop(), g.viewTask.stop(), g.renewTask.stop(), g.revocationTask.stop())

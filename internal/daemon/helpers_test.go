@@ -161,8 +161,13 @@ func get(t *testing.T, url string) (int, string) {
 // fairlead runs a CLI command against a data directory.
 func fairlead(t *testing.T, data string, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
+	return fairleadWithEnv(t, data, nil, args...)
+}
+
+func fairleadWithEnv(t *testing.T, data string, env map[string]string, args ...string) (code int, stdout, stderr string) {
+	t.Helper()
 	var out, errs bytes.Buffer
-	getenv := func(string) string { return "" }
+	getenv := func(name string) string { return env[name] }
 	code = cli.Run(t.Context(), cli.Env{Args: append([]string{"--data", data}, args...), Stdout: &out, Stderr: &errs, Getenv: getenv, Roles: Roles{}})
 	return code, out.String(), errs.String()
 }

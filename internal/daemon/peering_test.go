@@ -28,7 +28,7 @@ func newRegionControl(t *testing.T, region string) *authzCluster {
 	c.ca, err = identity.OpenCA(dir, identity.CAOptions{})
 	c.check(err)
 	t.Cleanup(func() { _ = c.ca.Close() })
-	c.awaitOutput("no peers", "peer", "list")
+	c.awaitOutput("no peers", "get", "peers")
 	return c
 }
 
@@ -50,7 +50,7 @@ func (c *authzCluster) tempFile(content string) string {
 // newPeeredRegions runs the regions eu and us, and makes them peers.
 func newPeeredRegions(t *testing.T) (eu, us *authzCluster) {
 	eu, us = newRegionControl(t, "eu"), newRegionControl(t, "us")
-	us.cli("peer", "add", "eu", "--token-file", us.tempFile(eu.cli("peer", "token", "us")))
+	us.cli("region", "peer", "add", "eu", "--token-file", us.tempFile(eu.cli("region", "peer", "token", "us")))
 	return eu, us
 }
 
@@ -59,22 +59,22 @@ func TestPeering_ExportLifecycle(t *testing.T) {
 	if got := eu.ca.TrustDomain(); got != "eu.fairlead" {
 		t.Errorf("trust domain = %q", got)
 	}
-	eu.cli("source", "static", "set", "pay", "--endpoint", "127.0.0.1:9")
+	eu.cli("set", "pay", "endpoints=127.0.0.1:9")
 	eu.cli("apply", "-f", eu.tempFile("apiVersion: fairlead.dev/v1\nkind: Export\nmetadata: {name: pay}\nspec: {to: [us], maxRequests: 7}\n"))
-	eu.awaitOutput(" 7 ", "export")
+	eu.awaitOutput(" 7\n", "get", "exports")
 	us.awaitOutput("127.0.0.1:9", "resolve", "pay", "--region", "eu")
-	eu.awaitOutput("peer/us", "audit", "list")
-	us.cli("policy", "failover", "pay", "--regions", "ap", "--max-spill-percent", "20")
-	us.cli("policy", "failover", "pay", "--regions", "eu")
-	us.awaitOutput("maxSpillPercent: 20", "policy", "get", "pay")
-	us.awaitOutput("No unresolved differences", "peer", "diff", "eu")
+	eu.awaitOutput("peer/us", "cluster", "audit", "list")
+	us.cli("set", "pay", "policy.failover.regions=ap", "policy.failover.maxSpillPercent=20")
+	us.cli("set", "pay", "policy.failover.regions=eu")
+	us.awaitOutput("maxSpillPercent: 20", "get", "pay", "--settings")
+	us.awaitOutput("No unresolved differences", "region", "peer", "diff", "eu")
 
 	// The export ends with the service.
-	eu.cli("source", "static", "delete", "pay")
-	eu.awaitOutput("No services are exported", "export")
+	eu.cli("delete", "pay")
+	eu.awaitOutput("None found", "get", "exports")
 	us.awaitOutput("does not export", "resolve", "pay", "--region", "eu")
-	eu.cli("peer", "remove", "us")
-	us.awaitOutput("rejected", "peer", "list")
+	eu.cli("region", "peer", "remove", "us")
+	us.awaitOutput("rejected", "get", "peers")
 }
 
 func TestPeering_CertificatesReachOnlyThePeerStream(t *testing.T) {

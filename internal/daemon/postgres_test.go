@@ -121,9 +121,9 @@ func TestStandby_ForwardsRequestsAndTakesOver(t *testing.T) {
 	gw := run(t, gatewayRunner(options.Join{Name: "gw-1", Control: servers, Token: createToken(t, dataB, "gateway")}), hostData)
 	public := gw.waitFor(`requests http://([0-9.:]+)/`)[1]
 	for _, data := range []string{dataA, dataB} {
-		waitForOutput(t, data, " yes ", "hosts")
-		waitForOutput(t, data, " yes ", "gateways")
-		if code, out, errs := fairlead(t, data, "--api", map[string]string{dataA: addrA[1], dataB: addrB[1]}[data], "hosts"); code != 0 || !strings.Contains(out, " yes ") {
+		waitForOutput(t, data, " yes ", "get", "hosts")
+		waitForOutput(t, data, " yes ", "get", "gateways")
+		if code, out, errs := fairlead(t, data, "--api", map[string]string{dataA: addrA[1], dataB: addrB[1]}[data], "get", "hosts"); code != 0 || !strings.Contains(out, " yes ") {
 			t.Errorf("hosts over TLS: exit %d\n%s%s", code, out, errs)
 		}
 	}
@@ -164,8 +164,8 @@ func TestStandby_ForwardsRequestsAndTakesOver(t *testing.T) {
 	}
 	b.waitFor(`msg="became leader" .*reason=LeaseReleased`)
 	b.waitFor("this replica is now the leader")
-	waitForOutput(t, dataB, " yes ", "hosts")
-	waitForOutput(t, dataB, " yes ", "gateways")
+	waitForOutput(t, dataB, " yes ", "get", "hosts")
+	waitForOutput(t, dataB, " yes ", "get", "gateways")
 	waitForOutput(t, dataB, "live", "status", "hello")
 	if code, out, errs = fairlead(t, dataB, "delete", "hello"); code != 0 {
 		t.Errorf("exit %d\n%s%s", code, out, errs)

@@ -34,20 +34,20 @@ func TestUp_LeaderAndGatewayFollowRegionSignal(t *testing.T) {
 		}
 	}
 	readers := []string{`reader="leader"`, `reader="gateway"`}
-	command("signal keygen " + key + " --regions eu,us --location " + document)
-	command("signal publish " + key)
+	command("region signal keygen " + key + " --regions eu,us --location " + document)
+	command("region signal publish " + key)
 	first, err := os.ReadFile(document)
 	if err != nil {
 		t.Fatal(err)
 	}
 	r := run(t, upRunner(func(o *options.Up) { o.Region = "eu" }), data)
 	ops := r.waitFor(upLine)[4]
-	command("signal configure " + key + ".pub")
-	command("failover start --region eu --reason test --signal-key " + key)
+	command("region signal configure " + key + ".pub")
+	command("region failover start --region eu --reason test --signal-key " + key)
 	for _, reader := range readers {
 		waitForMetric(ops, "fairlead_signal_region_off{"+reader+`,region="eu"} 1`)
 	}
-	if audit := command("audit list"); !strings.Contains(audit, "SetSignalSources") {
+	if audit := command("cluster audit list"); !strings.Contains(audit, "region-signal") {
 		t.Errorf("the change of sources was not audited:\n%s", audit)
 	}
 	if err := r.stop(); err != nil {
@@ -62,11 +62,11 @@ func TestUp_LeaderAndGatewayFollowRegionSignal(t *testing.T) {
 		waitForMetric(ops, reader+`,reason="Stale"} 1`)
 		waitForMetric(ops, "fairlead_signal_region_off{"+reader+`,region="eu"} 1`)
 	}
-	command("signal publish " + key + " --adopt")
-	command("failover restore --region eu --signal-key " + key)
+	command("region signal publish " + key + " --adopt")
+	command("region failover restore --region eu --signal-key " + key)
 	for _, reader := range readers {
 		waitForMetric(ops, "fairlead_signal_sequence{"+reader+"} 4")
 	}
-	command("signal show")
-	command("signal configure --remove")
+	command("region signal show")
+	command("delete region-signal")
 }

@@ -21,7 +21,7 @@ func TestUp_PublishesStoredRegionAndPolicyAttributes(t *testing.T) {
 	if err := os.WriteFile(file, []byte("protocol: tcp\nlabels: {tier: data}\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	for _, command := range []string{"source static set db --endpoint 127.0.0.1:1", "policy set db -f " + file} {
+	for _, command := range []string{"set db endpoints=127.0.0.1:1", "set db policy=@" + file} {
 		// The policy is accepted once discovery has seen the service.
 		for deadline := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
 			code, _, stderr := fairlead(t, data, strings.Fields(command)...)

@@ -81,7 +81,7 @@ func TestRetire_RevokesIdentity(t *testing.T) {
 		client := c.client(role + "/old")
 		c.await(role+" is retired", func() bool {
 			client.open("control", tc.method, ownHello, tc.last).wait()
-			code, _, _ := fairlead(t, c.data, role+"s", "retire", "old")
+			code, _, _ := fairlead(t, c.data, "cluster", role+"s", "retire", "old")
 			return code == 0
 		})
 		client = c.client(role + "/old")
@@ -129,7 +129,7 @@ func TestRevoke_SurvivesRestore(t *testing.T) {
 	}
 
 	restore(dirControl)
-	if !denied("control") || !strings.Contains(c.cli("identity", "list"), "caller/stolen") {
+	if !denied("control") || !strings.Contains(c.cli("get", "identities"), "caller/stolen") {
 		t.Fatal("restoring the store lost the revocation")
 	}
 

@@ -71,12 +71,12 @@ func TestRoles_JoinWithTokens(t *testing.T) {
 	gw.waitFor("gateway is up: gw-1")
 	h := run(t, hostRunner(options.Join{Name: "h-1", Control: []string{api}, Token: createToken(t, data, "host")}), data)
 	h.waitFor("host is up: h-1")
-	waitForOutput(t, data, " yes ", "gateways")
-	waitForOutput(t, data, " yes ", "hosts")
+	waitForOutput(t, data, " yes ", "get", "gateways")
+	waitForOutput(t, data, " yes ", "get", "hosts")
 	pj := options.Join{Name: "p-1", Control: []string{api}, Token: createToken(t, data, "prober")}
 	p := run(t, proberRunner(pj), data)
 	ops := p.waitFor("prober is up: p-1 in zone a, ops http://([0-9.:]+)/")[1]
-	waitForOutput(t, data, "p-1     a     yes ", "cluster", "probers")
+	waitForOutput(t, data, "p-1     a     yes ", "get", "probers")
 	if err := pollUntil(t.Context(), func() bool { code, _ := get(t, "http://"+ops+"/readyz"); return code == 200 }); err != nil {
 		t.Error("the connected prober is not ready")
 	}
@@ -89,13 +89,13 @@ func TestRoles_JoinWithTokens(t *testing.T) {
 	if err := gw.stop(); err != nil {
 		t.Error(err)
 	}
-	if _, out, _ := fairlead(t, data, "gateways"); strings.Contains(out, "gw-1") {
+	if _, out, _ := fairlead(t, data, "get", "gateways"); strings.Contains(out, "gw-1") {
 		t.Errorf("the stopped gateway is still listed:\n%s", out)
 	}
 	// The gateway keeps its identity, so it restarts without a token.
 	j.Token = ""
 	run(t, gatewayRunner(j), data).waitFor("gateway is up: gw-1")
-	waitForOutput(t, data, " yes ", "gateways")
+	waitForOutput(t, data, " yes ", "get", "gateways")
 }
 
 func TestJoin_RejectsInvalidTokens(t *testing.T) {
@@ -133,7 +133,7 @@ func TestGateway_RejoinsAfterCAChange(t *testing.T) {
 	write(createToken(t, data, "gateway"))
 	gw := run(t, gatewayRunner(options.Join{Name: "gw", Control: []string{api}, TokenFile: file}), gatewayData)
 	ops := gw.waitFor(`gateway is up: .* ops http://([0-9.:]+)/`)[1]
-	waitForOutput(t, data, " yes ", "gateways")
+	waitForOutput(t, data, " yes ", "get", "gateways")
 
 	if err := control.stop(); err != nil {
 		t.Fatal(err)
@@ -151,7 +151,7 @@ func TestGateway_RejoinsAfterCAChange(t *testing.T) {
 	}
 	write(createToken(t, data, "gateway"))
 	gw.waitFor("CA mismatch resolved")
-	waitForOutput(t, data, " yes ", "gateways")
+	waitForOutput(t, data, " yes ", "get", "gateways")
 	if code, body := get(t, "http://"+ops+"/readyz"); code != 200 {
 		t.Errorf("/readyz = %d, want 200: %s", code, body)
 	}

@@ -31,16 +31,16 @@ func TestStandby_DefaultDenySurvivesFailover(t *testing.T) {
 		return resolve("pay") == codes.PermissionDenied && resolve("absent") == codes.PermissionDenied
 	}
 
-	c.cli("source", "static", "set", "pay", "--endpoint", "127.0.0.1:9")
+	c.cli("set", "pay", "endpoints=127.0.0.1:9")
 	c.await("the service is published", func() bool { return resolve("pay") == codes.OK })
-	c.cli("policy", "default", "report")
+	c.cli("set", "default-access", "mode=report")
 	c.await("the standby shows the leader's report", func() bool {
-		return resolve("pay") == codes.OK && strings.Contains(c.cli("policy", "default"), "policy allow pay caller/batch")
+		return resolve("pay") == codes.OK && strings.Contains(c.cli("status", "default-access"), "set pay policy.allowedCallers+=caller/batch")
 	})
-	c.cli("policy", "default", "deny", "--force")
+	c.cli("set", "default-access", "mode=deny", "--force")
 	c.await("the leader denies the caller", concealed)
 	stopRoles(t, leader)
 	c.await("the new leader denies the caller", concealed)
-	c.cli("policy", "allow", "pay", "caller/batch")
+	c.cli("set", "pay", "policy.allowedCallers+=caller/batch")
 	c.await("the caller is allowed", func() bool { return resolve("pay") == codes.OK })
 }

@@ -29,7 +29,7 @@ func TestStandby_ForwardsPrincipalAndEnforcesRevocation(t *testing.T) {
 		host.open("leader", "Attach", ownHello, `{"leaving": {"stopped": true}}`).wait()
 		return alice.call("standby", "RetireHost", `{"name": "old"}`) == codes.OK
 	})
-	if list := c.cli("identity", "list"); !strings.Contains(list, "alice") {
+	if list := c.cli("get", "identities"); !strings.Contains(list, "alice") {
 		t.Errorf("the retirement is not attributed to alice:\n%s", list)
 	}
 
@@ -43,5 +43,5 @@ func TestStandby_ForwardsPrincipalAndEnforcesRevocation(t *testing.T) {
 			})
 		}
 	}
-	c.cli("hosts") // requests on the standby's local socket are still forwarded
+	c.cli("get", "hosts") // requests on the standby's local socket are still forwarded
 }

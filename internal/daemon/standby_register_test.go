@@ -87,9 +87,9 @@ func TestStandby_ForwardsRegistration(t *testing.T) {
 		return (&net.Dialer{}).DialContext(ctx, "unix", filepath.Join(dataB, options.SocketName))
 	}}}
 	t.Cleanup(operator.CloseIdleConnections)
-	api := fairleadv1connect.NewDiscoveryAPIServiceClient(operator, "http://local")
-	if _, err := api.GetContract(t.Context(), &fairleadv1.GetContractRequest{Service: "batch"}); err != nil {
-		t.Errorf("GetContract on the standby: %v", err)
+	api := fairleadv1connect.NewResourceServiceClient(operator, "http://local")
+	if _, err := api.GetResource(t.Context(), &fairleadv1.GetResourceRequest{Kind: "Service", Name: "batch"}); err != nil {
+		t.Errorf("GetResource on the standby: %v", err)
 	}
 	_, err = atStandby.Register(t.Context(), &fairleadv1.RegisterRequest{Service: "payments", Address: m.GetAddress()})
 	if !errors.Is(errcode.FromGRPC(err), errcode.Forbidden) || !strings.Contains(err.Error(), "caller/batch may register instances of service batch only") {

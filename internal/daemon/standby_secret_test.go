@@ -52,7 +52,7 @@ func TestStandby_SecretsExposuresAndACMESurviveFailover(t *testing.T) {
 	}
 
 	static, _ := serveText(t, "static")
-	c.cli("source", "static", "set", "pay", "--endpoint", static)
+	c.cli("set", "pay", "endpoints="+static)
 	c.cli("expose", "pay")
 
 	c.check(os.WriteFile(filepath.Join(c.data, fileSecretKey), key, 0o600))

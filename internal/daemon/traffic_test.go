@@ -17,7 +17,7 @@ import (
 func TestExplain_ReportsFailingLoadsOfWorkload(t *testing.T) {
 	data := tempDataDir(t)
 	control, api := startControl(t, data, anyPort)
-	if code, _, errs := fairlead(t, data, "source", "static", "set", "pay", "--endpoint", "127.0.0.1:9,z"); code != 0 {
+	if code, _, errs := fairlead(t, data, "set", "pay", "endpoints=[{address: '127.0.0.1:9', zone: z}]"); code != 0 {
 		t.Fatal(errs)
 	}
 	dir, err := credential.Open(issueCaller(t, data, "client"))

@@ -34,7 +34,7 @@ func TestUp_ServesAllRoles(t *testing.T) {
 	if err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("stat socket = %v, %v; want mode 0600", info, err)
 	}
-	for name, args := range map[string][]string{"the socket": {"hosts"}, "TLS and the operator's credential": {"--api", addrs[2], "hosts"}} {
+	for name, args := range map[string][]string{"the socket": {"get", "hosts"}, "TLS and the operator's credential": {"--api", addrs[2], "get", "hosts"}} {
 		code, out, errs := fairlead(t, data, args...)
 		if code != 0 || strings.Count(out, " yes ") != 3 {
 			t.Errorf("hosts over %s: exit %d\n%s%s", name, code, out, errs)
@@ -63,7 +63,7 @@ func TestUp_RestartReusesIdentities(t *testing.T) {
 	if strings.Contains(restarted.out.String(), "joined") {
 		t.Error("roles joined again instead of reusing their identities")
 	}
-	code, out, errs := fairlead(t, data, "gateways")
+	code, out, errs := fairlead(t, data, "get", "gateways")
 	if code != 0 || !strings.Contains(out, "gw ") {
 		t.Errorf("exit %d\n%s%s", code, out, errs)
 	}
@@ -93,7 +93,7 @@ func TestUp_ReplacesCorruptIdentities(t *testing.T) {
 	if code, body := get(t, "http://"+addrs[4]+"/readyz"); code != 200 {
 		t.Errorf("/readyz = %d, want 200: %s", code, body)
 	}
-	if code, out, errs := fairlead(t, data, "hosts"); code != 0 || !strings.Contains(out, " yes ") {
+	if code, out, errs := fairlead(t, data, "get", "hosts"); code != 0 || !strings.Contains(out, " yes ") {
 		t.Errorf("exit %d\n%s%s", code, out, errs)
 	}
 }
@@ -163,7 +163,7 @@ func TestUp_RolesRejoinAfterCAChange(t *testing.T) {
 	}
 	restarted := run(t, upRunner(nil), data)
 	restarted.waitFor(upLine)
-	if code, out, errs := fairlead(t, data, "hosts"); code != 0 || !strings.Contains(out, " yes ") {
+	if code, out, errs := fairlead(t, data, "get", "hosts"); code != 0 || !strings.Contains(out, " yes ") {
 		t.Errorf("exit %d\n%s%s", code, out, errs)
 	}
 }

@@ -61,7 +61,7 @@ func TestWorkloadEnv_ListsRelaysFirst(t *testing.T) {
 	if err := pollUntil(ctx, func() bool { return strings.Contains(persisted(), relayAddr) }); err != nil {
 		t.Fatal("the host did not persist the relay's address")
 	}
-	waitForOutput(t, data, "h1", "hosts")
+	waitForOutput(t, data, "h1", "get", "hosts")
 	envFile := filepath.Join(hostData, "env.txt")
 	script := `env | grep ^FAIRLEAD_SERVERS= >` + envFile + `.new; mv ` + envFile + `.new ` + envFile + `; exec python3 -m http.server "$PORT"`
 	if code, out, errs := fairlead(t, data, "deploy", "web", "--no-wait", "--", "sh", "-c", script); code != 0 {

@@ -33,7 +33,7 @@ type Alert struct {
 	Service string `protobuf:"bytes,3,opt,name=service,proto3" json:"service,omitempty"`
 	// The owner in the service's policy, or "default".
 	Owner string `protobuf:"bytes,4,opt,name=owner,proto3" json:"owner,omitempty"`
-	// One of critical, warning and info. Alerts of severity info are not delivered.
+	// One of critical, warning and info. Alerts of severity info are never delivered.
 	Severity string `protobuf:"bytes,5,opt,name=severity,proto3" json:"severity,omitempty"`
 	// One of pending, which has not lasted long enough to be delivered, and firing.
 	State string                 `protobuf:"bytes,6,opt,name=state,proto3" json:"state,omitempty"`
@@ -45,6 +45,7 @@ type Alert struct {
 	History []string `protobuf:"bytes,10,rep,name=history,proto3" json:"history,omitempty"`
 	// The receivers to which the alert is routed.
 	Deliveries    []*AlertDelivery `protobuf:"bytes,11,rep,name=deliveries,proto3" json:"deliveries,omitempty"`
+	Actions       []*Action        `protobuf:"bytes,12,rep,name=actions,proto3" json:"actions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -156,6 +157,13 @@ func (x *Alert) GetDeliveries() []*AlertDelivery {
 	return nil
 }
 
+func (x *Alert) GetActions() []*Action {
+	if x != nil {
+		return x.Actions
+	}
+	return nil
+}
+
 // AlertDelivery is the state of an alert at one receiver.
 type AlertDelivery struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -224,7 +232,9 @@ type AlertReceiverSpec struct {
 	// PEM certificates that verify the receiver, in place of the system's roots.
 	Ca string `protobuf:"bytes,4,opt,name=ca,proto3" json:"ca,omitempty"`
 	// The address of the runbook page, if you publish your own copy.
-	RunbookUrl    string `protobuf:"bytes,5,opt,name=runbook_url,json=runbookUrl,proto3" json:"runbook_url,omitempty"`
+	RunbookUrl string `protobuf:"bytes,5,opt,name=runbook_url,json=runbookUrl,proto3" json:"runbook_url,omitempty"`
+	// Reasons to deliver besides those that always need a person, or "*" for every warning.
+	Reasons       []string `protobuf:"bytes,6,rep,name=reasons,proto3" json:"reasons,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -303,6 +313,13 @@ func (x *AlertReceiverSpec) GetRunbookUrl() string {
 		return x.RunbookUrl
 	}
 	return ""
+}
+
+func (x *AlertReceiverSpec) GetReasons() []string {
+	if x != nil {
+		return x.Reasons
+	}
+	return nil
 }
 
 type isAlertReceiverSpec_Type interface {
@@ -447,33 +464,30 @@ func (x *WebhookReceiver) GetSecret() string {
 	return ""
 }
 
-// AlertReceiver is a receiver's configuration and state.
-type AlertReceiver struct {
+// AlertReceiverStatus is the state of the deliveries to a receiver.
+type AlertReceiverStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// One of alertmanager and webhook.
-	Type          string           `protobuf:"bytes,2,opt,name=type,proto3" json:"type,omitempty"`
-	Owners        []string         `protobuf:"bytes,3,rep,name=owners,proto3" json:"owners,omitempty"`
-	Endpoints     []*AlertEndpoint `protobuf:"bytes,4,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
-	UpdatedBy     string           `protobuf:"bytes,5,opt,name=updated_by,json=updatedBy,proto3" json:"updated_by,omitempty"`
+	Type          string           `protobuf:"bytes,1,opt,name=type,proto3" json:"type,omitempty"`
+	Endpoints     []*AlertEndpoint `protobuf:"bytes,2,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *AlertReceiver) Reset() {
-	*x = AlertReceiver{}
+func (x *AlertReceiverStatus) Reset() {
+	*x = AlertReceiverStatus{}
 	mi := &file_fairlead_v1_alert_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *AlertReceiver) String() string {
+func (x *AlertReceiverStatus) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*AlertReceiver) ProtoMessage() {}
+func (*AlertReceiverStatus) ProtoMessage() {}
 
-func (x *AlertReceiver) ProtoReflect() protoreflect.Message {
+func (x *AlertReceiverStatus) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_alert_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -485,44 +499,23 @@ func (x *AlertReceiver) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use AlertReceiver.ProtoReflect.Descriptor instead.
-func (*AlertReceiver) Descriptor() ([]byte, []int) {
+// Deprecated: Use AlertReceiverStatus.ProtoReflect.Descriptor instead.
+func (*AlertReceiverStatus) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_alert_proto_rawDescGZIP(), []int{5}
 }
 
-func (x *AlertReceiver) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *AlertReceiver) GetType() string {
+func (x *AlertReceiverStatus) GetType() string {
 	if x != nil {
 		return x.Type
 	}
 	return ""
 }
 
-func (x *AlertReceiver) GetOwners() []string {
-	if x != nil {
-		return x.Owners
-	}
-	return nil
-}
-
-func (x *AlertReceiver) GetEndpoints() []*AlertEndpoint {
+func (x *AlertReceiverStatus) GetEndpoints() []*AlertEndpoint {
 	if x != nil {
 		return x.Endpoints
 	}
 	return nil
-}
-
-func (x *AlertReceiver) GetUpdatedBy() string {
-	if x != nil {
-		return x.UpdatedBy
-	}
-	return ""
 }
 
 // AlertEndpoint is the state of one of a receiver's URLs.
@@ -694,272 +687,6 @@ func (x *ListAlertsResponse) GetAlerts() []*Alert {
 	return nil
 }
 
-type SetAlertReceiverRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Spec  *AlertReceiverSpec     `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	// Validates the receiver without storing it.
-	DryRun        bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetAlertReceiverRequest) Reset() {
-	*x = SetAlertReceiverRequest{}
-	mi := &file_fairlead_v1_alert_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetAlertReceiverRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetAlertReceiverRequest) ProtoMessage() {}
-
-func (x *SetAlertReceiverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_alert_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetAlertReceiverRequest.ProtoReflect.Descriptor instead.
-func (*SetAlertReceiverRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_alert_proto_rawDescGZIP(), []int{9}
-}
-
-func (x *SetAlertReceiverRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *SetAlertReceiverRequest) GetSpec() *AlertReceiverSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *SetAlertReceiverRequest) GetDryRun() bool {
-	if x != nil {
-		return x.DryRun
-	}
-	return false
-}
-
-type SetAlertReceiverResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// One of created, updated and unchanged.
-	Result        string `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetAlertReceiverResponse) Reset() {
-	*x = SetAlertReceiverResponse{}
-	mi := &file_fairlead_v1_alert_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetAlertReceiverResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetAlertReceiverResponse) ProtoMessage() {}
-
-func (x *SetAlertReceiverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_alert_proto_msgTypes[10]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetAlertReceiverResponse.ProtoReflect.Descriptor instead.
-func (*SetAlertReceiverResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_alert_proto_rawDescGZIP(), []int{10}
-}
-
-func (x *SetAlertReceiverResponse) GetResult() string {
-	if x != nil {
-		return x.Result
-	}
-	return ""
-}
-
-type DeleteAlertReceiverRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DeleteAlertReceiverRequest) Reset() {
-	*x = DeleteAlertReceiverRequest{}
-	mi := &file_fairlead_v1_alert_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DeleteAlertReceiverRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DeleteAlertReceiverRequest) ProtoMessage() {}
-
-func (x *DeleteAlertReceiverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_alert_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DeleteAlertReceiverRequest.ProtoReflect.Descriptor instead.
-func (*DeleteAlertReceiverRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_alert_proto_rawDescGZIP(), []int{11}
-}
-
-func (x *DeleteAlertReceiverRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-type DeleteAlertReceiverResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DeleteAlertReceiverResponse) Reset() {
-	*x = DeleteAlertReceiverResponse{}
-	mi := &file_fairlead_v1_alert_proto_msgTypes[12]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DeleteAlertReceiverResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DeleteAlertReceiverResponse) ProtoMessage() {}
-
-func (x *DeleteAlertReceiverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_alert_proto_msgTypes[12]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DeleteAlertReceiverResponse.ProtoReflect.Descriptor instead.
-func (*DeleteAlertReceiverResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_alert_proto_rawDescGZIP(), []int{12}
-}
-
-type ListAlertReceiversRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListAlertReceiversRequest) Reset() {
-	*x = ListAlertReceiversRequest{}
-	mi := &file_fairlead_v1_alert_proto_msgTypes[13]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListAlertReceiversRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListAlertReceiversRequest) ProtoMessage() {}
-
-func (x *ListAlertReceiversRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_alert_proto_msgTypes[13]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListAlertReceiversRequest.ProtoReflect.Descriptor instead.
-func (*ListAlertReceiversRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_alert_proto_rawDescGZIP(), []int{13}
-}
-
-type ListAlertReceiversResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Receivers     []*AlertReceiver       `protobuf:"bytes,1,rep,name=receivers,proto3" json:"receivers,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListAlertReceiversResponse) Reset() {
-	*x = ListAlertReceiversResponse{}
-	mi := &file_fairlead_v1_alert_proto_msgTypes[14]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListAlertReceiversResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListAlertReceiversResponse) ProtoMessage() {}
-
-func (x *ListAlertReceiversResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_alert_proto_msgTypes[14]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListAlertReceiversResponse.ProtoReflect.Descriptor instead.
-func (*ListAlertReceiversResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_alert_proto_rawDescGZIP(), []int{14}
-}
-
-func (x *ListAlertReceiversResponse) GetReceivers() []*AlertReceiver {
-	if x != nil {
-		return x.Receivers
-	}
-	return nil
-}
-
 type TestAlertReceiverRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -969,7 +696,7 @@ type TestAlertReceiverRequest struct {
 
 func (x *TestAlertReceiverRequest) Reset() {
 	*x = TestAlertReceiverRequest{}
-	mi := &file_fairlead_v1_alert_proto_msgTypes[15]
+	mi := &file_fairlead_v1_alert_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -981,7 +708,7 @@ func (x *TestAlertReceiverRequest) String() string {
 func (*TestAlertReceiverRequest) ProtoMessage() {}
 
 func (x *TestAlertReceiverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_alert_proto_msgTypes[15]
+	mi := &file_fairlead_v1_alert_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -994,7 +721,7 @@ func (x *TestAlertReceiverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestAlertReceiverRequest.ProtoReflect.Descriptor instead.
 func (*TestAlertReceiverRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_alert_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_alert_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *TestAlertReceiverRequest) GetName() string {
@@ -1014,7 +741,7 @@ type TestAlertReceiverResponse struct {
 
 func (x *TestAlertReceiverResponse) Reset() {
 	*x = TestAlertReceiverResponse{}
-	mi := &file_fairlead_v1_alert_proto_msgTypes[16]
+	mi := &file_fairlead_v1_alert_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1026,7 +753,7 @@ func (x *TestAlertReceiverResponse) String() string {
 func (*TestAlertReceiverResponse) ProtoMessage() {}
 
 func (x *TestAlertReceiverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_alert_proto_msgTypes[16]
+	mi := &file_fairlead_v1_alert_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1039,7 +766,7 @@ func (x *TestAlertReceiverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestAlertReceiverResponse.ProtoReflect.Descriptor instead.
 func (*TestAlertReceiverResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_alert_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_alert_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *TestAlertReceiverResponse) GetEndpoints() []*AlertEndpoint {
@@ -1053,7 +780,7 @@ var File_fairlead_v1_alert_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_alert_proto_rawDesc = "" +
 	"\n" +
-	"\x17fairlead/v1/alert.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xaa\x03\n" +
+	"\x17fairlead/v1/alert.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd9\x03\n" +
 	"\x05Alert\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -1068,36 +795,34 @@ const file_fairlead_v1_alert_proto_rawDesc = "" +
 	" \x03(\tR\ahistory\x12:\n" +
 	"\n" +
 	"deliveries\x18\v \x03(\v2\x1a.fairlead.v1.AlertDeliveryR\n" +
-	"deliveries\x1a:\n" +
+	"deliveries\x12-\n" +
+	"\aactions\x18\f \x03(\v2\x13.fairlead.v1.ActionR\aactions\x1a:\n" +
 	"\fDetailsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"A\n" +
 	"\rAlertDelivery\x12\x1a\n" +
 	"\breceiver\x18\x01 \x01(\tR\breceiver\x12\x14\n" +
-	"\x05state\x18\x02 \x01(\tR\x05state\"\xec\x01\n" +
+	"\x05state\x18\x02 \x01(\tR\x05state\"\x86\x02\n" +
 	"\x11AlertReceiverSpec\x12G\n" +
 	"\falertmanager\x18\x01 \x01(\v2!.fairlead.v1.AlertmanagerReceiverH\x00R\falertmanager\x128\n" +
 	"\awebhook\x18\x02 \x01(\v2\x1c.fairlead.v1.WebhookReceiverH\x00R\awebhook\x12\x16\n" +
 	"\x06owners\x18\x03 \x03(\tR\x06owners\x12\x13\n" +
 	"\x02ca\x18\x04 \x01(\tB\x03\x80\x01\x01R\x02ca\x12\x1f\n" +
 	"\vrunbook_url\x18\x05 \x01(\tR\n" +
-	"runbookUrlB\x06\n" +
-	"\x04type\"\x94\x01\n" +
+	"runbookUrl\x12\x18\n" +
+	"\areasons\x18\x06 \x03(\tR\areasonsB\x06\n" +
+	"\x04type\"\x9c\x01\n" +
 	"\x14AlertmanagerReceiver\x12\x17\n" +
 	"\x04urls\x18\x01 \x03(\tB\x03\x80\x01\x01R\x04urls\x12\x1a\n" +
-	"\busername\x18\x02 \x01(\tR\busername\x12\x1f\n" +
-	"\bpassword\x18\x03 \x01(\tB\x03\x80\x01\x01R\bpassword\x12&\n" +
-	"\fbearer_token\x18\x04 \x01(\tB\x03\x80\x01\x01R\vbearerToken\"E\n" +
-	"\x0fWebhookReceiver\x12\x15\n" +
-	"\x03url\x18\x01 \x01(\tB\x03\x80\x01\x01R\x03url\x12\x1b\n" +
-	"\x06secret\x18\x02 \x01(\tB\x03\x80\x01\x01R\x06secret\"\xa8\x01\n" +
-	"\rAlertReceiver\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
-	"\x04type\x18\x02 \x01(\tR\x04type\x12\x16\n" +
-	"\x06owners\x18\x03 \x03(\tR\x06owners\x128\n" +
-	"\tendpoints\x18\x04 \x03(\v2\x1a.fairlead.v1.AlertEndpointR\tendpoints\x12\x1d\n" +
-	"\n" +
-	"updated_by\x18\x05 \x01(\tR\tupdatedBy\"\xd7\x01\n" +
+	"\busername\x18\x02 \x01(\tR\busername\x12#\n" +
+	"\bpassword\x18\x03 \x01(\tB\a\xf8\xe0\x18\x01\x80\x01\x01R\bpassword\x12*\n" +
+	"\fbearer_token\x18\x04 \x01(\tB\a\xf8\xe0\x18\x01\x80\x01\x01R\vbearerToken\"M\n" +
+	"\x0fWebhookReceiver\x12\x19\n" +
+	"\x03url\x18\x01 \x01(\tB\a\xf8\xe0\x18\x01\x80\x01\x01R\x03url\x12\x1f\n" +
+	"\x06secret\x18\x02 \x01(\tB\a\xf8\xe0\x18\x01\x80\x01\x01R\x06secret\"c\n" +
+	"\x13AlertReceiverStatus\x12\x12\n" +
+	"\x04type\x18\x01 \x01(\tR\x04type\x128\n" +
+	"\tendpoints\x18\x02 \x03(\v2\x1a.fairlead.v1.AlertEndpointR\tendpoints\"\xd7\x01\n" +
 	"\rAlertEndpoint\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12?\n" +
@@ -1107,33 +832,15 @@ const file_fairlead_v1_alert_proto_rawDesc = "" +
 	"\x11ListAlertsRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\"@\n" +
 	"\x12ListAlertsResponse\x12*\n" +
-	"\x06alerts\x18\x01 \x03(\v2\x12.fairlead.v1.AlertR\x06alerts\"z\n" +
-	"\x17SetAlertReceiverRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x122\n" +
-	"\x04spec\x18\x02 \x01(\v2\x1e.fairlead.v1.AlertReceiverSpecR\x04spec\x12\x17\n" +
-	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"2\n" +
-	"\x18SetAlertReceiverResponse\x12\x16\n" +
-	"\x06result\x18\x01 \x01(\tR\x06result\"0\n" +
-	"\x1aDeleteAlertReceiverRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\x1d\n" +
-	"\x1bDeleteAlertReceiverResponse\"\x1b\n" +
-	"\x19ListAlertReceiversRequest\"V\n" +
-	"\x1aListAlertReceiversResponse\x128\n" +
-	"\treceivers\x18\x01 \x03(\v2\x1a.fairlead.v1.AlertReceiverR\treceivers\".\n" +
+	"\x06alerts\x18\x01 \x03(\v2\x12.fairlead.v1.AlertR\x06alerts\".\n" +
 	"\x18TestAlertReceiverRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"U\n" +
 	"\x19TestAlertReceiverResponse\x128\n" +
-	"\tendpoints\x18\x01 \x03(\v2\x1a.fairlead.v1.AlertEndpointR\tendpoints2\x80\x05\n" +
+	"\tendpoints\x18\x01 \x03(\v2\x1a.fairlead.v1.AlertEndpointR\tendpoints2\xff\x01\n" +
 	"\x0fAlertAPIService\x12o\n" +
 	"\n" +
 	"ListAlerts\x12\x1e.fairlead.v1.ListAlertsRequest\x1a\x1f.fairlead.v1.ListAlertsResponse\" \xea\xe0\x18\x1c\n" +
-	"\rservices.read\x12\aservice\x18\x02(\x01\x12x\n" +
-	"\x10SetAlertReceiver\x12$.fairlead.v1.SetAlertReceiverRequest\x1a%.fairlead.v1.SetAlertReceiverResponse\"\x17\xea\xe0\x18\x13\n" +
-	"\x11cluster.configure\x12\x81\x01\n" +
-	"\x13DeleteAlertReceiver\x12'.fairlead.v1.DeleteAlertReceiverRequest\x1a(.fairlead.v1.DeleteAlertReceiverResponse\"\x17\xea\xe0\x18\x13\n" +
-	"\x11cluster.configure\x12\x80\x01\n" +
-	"\x12ListAlertReceivers\x12&.fairlead.v1.ListAlertReceiversRequest\x1a'.fairlead.v1.ListAlertReceiversResponse\"\x19\xea\xe0\x18\x15\n" +
-	"\x11cluster.configure(\x01\x12{\n" +
+	"\rservices.read\x12\aservice\x18\x02(\x01\x12{\n" +
 	"\x11TestAlertReceiver\x12%.fairlead.v1.TestAlertReceiverRequest\x1a&.fairlead.v1.TestAlertReceiverResponse\"\x17\xea\xe0\x18\x13\n" +
 	"\x11cluster.configureBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
@@ -1149,56 +856,44 @@ func file_fairlead_v1_alert_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_alert_proto_rawDescData
 }
 
-var file_fairlead_v1_alert_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_fairlead_v1_alert_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_fairlead_v1_alert_proto_goTypes = []any{
-	(*Alert)(nil),                       // 0: fairlead.v1.Alert
-	(*AlertDelivery)(nil),               // 1: fairlead.v1.AlertDelivery
-	(*AlertReceiverSpec)(nil),           // 2: fairlead.v1.AlertReceiverSpec
-	(*AlertmanagerReceiver)(nil),        // 3: fairlead.v1.AlertmanagerReceiver
-	(*WebhookReceiver)(nil),             // 4: fairlead.v1.WebhookReceiver
-	(*AlertReceiver)(nil),               // 5: fairlead.v1.AlertReceiver
-	(*AlertEndpoint)(nil),               // 6: fairlead.v1.AlertEndpoint
-	(*ListAlertsRequest)(nil),           // 7: fairlead.v1.ListAlertsRequest
-	(*ListAlertsResponse)(nil),          // 8: fairlead.v1.ListAlertsResponse
-	(*SetAlertReceiverRequest)(nil),     // 9: fairlead.v1.SetAlertReceiverRequest
-	(*SetAlertReceiverResponse)(nil),    // 10: fairlead.v1.SetAlertReceiverResponse
-	(*DeleteAlertReceiverRequest)(nil),  // 11: fairlead.v1.DeleteAlertReceiverRequest
-	(*DeleteAlertReceiverResponse)(nil), // 12: fairlead.v1.DeleteAlertReceiverResponse
-	(*ListAlertReceiversRequest)(nil),   // 13: fairlead.v1.ListAlertReceiversRequest
-	(*ListAlertReceiversResponse)(nil),  // 14: fairlead.v1.ListAlertReceiversResponse
-	(*TestAlertReceiverRequest)(nil),    // 15: fairlead.v1.TestAlertReceiverRequest
-	(*TestAlertReceiverResponse)(nil),   // 16: fairlead.v1.TestAlertReceiverResponse
-	nil,                                 // 17: fairlead.v1.Alert.DetailsEntry
-	(*timestamppb.Timestamp)(nil),       // 18: google.protobuf.Timestamp
+	(*Alert)(nil),                     // 0: fairlead.v1.Alert
+	(*AlertDelivery)(nil),             // 1: fairlead.v1.AlertDelivery
+	(*AlertReceiverSpec)(nil),         // 2: fairlead.v1.AlertReceiverSpec
+	(*AlertmanagerReceiver)(nil),      // 3: fairlead.v1.AlertmanagerReceiver
+	(*WebhookReceiver)(nil),           // 4: fairlead.v1.WebhookReceiver
+	(*AlertReceiverStatus)(nil),       // 5: fairlead.v1.AlertReceiverStatus
+	(*AlertEndpoint)(nil),             // 6: fairlead.v1.AlertEndpoint
+	(*ListAlertsRequest)(nil),         // 7: fairlead.v1.ListAlertsRequest
+	(*ListAlertsResponse)(nil),        // 8: fairlead.v1.ListAlertsResponse
+	(*TestAlertReceiverRequest)(nil),  // 9: fairlead.v1.TestAlertReceiverRequest
+	(*TestAlertReceiverResponse)(nil), // 10: fairlead.v1.TestAlertReceiverResponse
+	nil,                               // 11: fairlead.v1.Alert.DetailsEntry
+	(*timestamppb.Timestamp)(nil),     // 12: google.protobuf.Timestamp
+	(*Action)(nil),                    // 13: fairlead.v1.Action
 }
 var file_fairlead_v1_alert_proto_depIdxs = []int32{
-	18, // 0: fairlead.v1.Alert.since:type_name -> google.protobuf.Timestamp
-	17, // 1: fairlead.v1.Alert.details:type_name -> fairlead.v1.Alert.DetailsEntry
+	12, // 0: fairlead.v1.Alert.since:type_name -> google.protobuf.Timestamp
+	11, // 1: fairlead.v1.Alert.details:type_name -> fairlead.v1.Alert.DetailsEntry
 	1,  // 2: fairlead.v1.Alert.deliveries:type_name -> fairlead.v1.AlertDelivery
-	3,  // 3: fairlead.v1.AlertReceiverSpec.alertmanager:type_name -> fairlead.v1.AlertmanagerReceiver
-	4,  // 4: fairlead.v1.AlertReceiverSpec.webhook:type_name -> fairlead.v1.WebhookReceiver
-	6,  // 5: fairlead.v1.AlertReceiver.endpoints:type_name -> fairlead.v1.AlertEndpoint
-	18, // 6: fairlead.v1.AlertEndpoint.failing_since:type_name -> google.protobuf.Timestamp
-	18, // 7: fairlead.v1.AlertEndpoint.last_success:type_name -> google.protobuf.Timestamp
-	0,  // 8: fairlead.v1.ListAlertsResponse.alerts:type_name -> fairlead.v1.Alert
-	2,  // 9: fairlead.v1.SetAlertReceiverRequest.spec:type_name -> fairlead.v1.AlertReceiverSpec
-	5,  // 10: fairlead.v1.ListAlertReceiversResponse.receivers:type_name -> fairlead.v1.AlertReceiver
-	6,  // 11: fairlead.v1.TestAlertReceiverResponse.endpoints:type_name -> fairlead.v1.AlertEndpoint
-	7,  // 12: fairlead.v1.AlertAPIService.ListAlerts:input_type -> fairlead.v1.ListAlertsRequest
-	9,  // 13: fairlead.v1.AlertAPIService.SetAlertReceiver:input_type -> fairlead.v1.SetAlertReceiverRequest
-	11, // 14: fairlead.v1.AlertAPIService.DeleteAlertReceiver:input_type -> fairlead.v1.DeleteAlertReceiverRequest
-	13, // 15: fairlead.v1.AlertAPIService.ListAlertReceivers:input_type -> fairlead.v1.ListAlertReceiversRequest
-	15, // 16: fairlead.v1.AlertAPIService.TestAlertReceiver:input_type -> fairlead.v1.TestAlertReceiverRequest
-	8,  // 17: fairlead.v1.AlertAPIService.ListAlerts:output_type -> fairlead.v1.ListAlertsResponse
-	10, // 18: fairlead.v1.AlertAPIService.SetAlertReceiver:output_type -> fairlead.v1.SetAlertReceiverResponse
-	12, // 19: fairlead.v1.AlertAPIService.DeleteAlertReceiver:output_type -> fairlead.v1.DeleteAlertReceiverResponse
-	14, // 20: fairlead.v1.AlertAPIService.ListAlertReceivers:output_type -> fairlead.v1.ListAlertReceiversResponse
-	16, // 21: fairlead.v1.AlertAPIService.TestAlertReceiver:output_type -> fairlead.v1.TestAlertReceiverResponse
-	17, // [17:22] is the sub-list for method output_type
-	12, // [12:17] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	13, // 3: fairlead.v1.Alert.actions:type_name -> fairlead.v1.Action
+	3,  // 4: fairlead.v1.AlertReceiverSpec.alertmanager:type_name -> fairlead.v1.AlertmanagerReceiver
+	4,  // 5: fairlead.v1.AlertReceiverSpec.webhook:type_name -> fairlead.v1.WebhookReceiver
+	6,  // 6: fairlead.v1.AlertReceiverStatus.endpoints:type_name -> fairlead.v1.AlertEndpoint
+	12, // 7: fairlead.v1.AlertEndpoint.failing_since:type_name -> google.protobuf.Timestamp
+	12, // 8: fairlead.v1.AlertEndpoint.last_success:type_name -> google.protobuf.Timestamp
+	0,  // 9: fairlead.v1.ListAlertsResponse.alerts:type_name -> fairlead.v1.Alert
+	6,  // 10: fairlead.v1.TestAlertReceiverResponse.endpoints:type_name -> fairlead.v1.AlertEndpoint
+	7,  // 11: fairlead.v1.AlertAPIService.ListAlerts:input_type -> fairlead.v1.ListAlertsRequest
+	9,  // 12: fairlead.v1.AlertAPIService.TestAlertReceiver:input_type -> fairlead.v1.TestAlertReceiverRequest
+	8,  // 13: fairlead.v1.AlertAPIService.ListAlerts:output_type -> fairlead.v1.ListAlertsResponse
+	10, // 14: fairlead.v1.AlertAPIService.TestAlertReceiver:output_type -> fairlead.v1.TestAlertReceiverResponse
+	13, // [13:15] is the sub-list for method output_type
+	11, // [11:13] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_alert_proto_init() }
@@ -1206,6 +901,7 @@ func file_fairlead_v1_alert_proto_init() {
 	if File_fairlead_v1_alert_proto != nil {
 		return
 	}
+	file_fairlead_v1_operator_proto_init()
 	file_fairlead_v1_options_proto_init()
 	file_fairlead_v1_alert_proto_msgTypes[2].OneofWrappers = []any{
 		(*AlertReceiverSpec_Alertmanager)(nil),
@@ -1217,7 +913,7 @@ func file_fairlead_v1_alert_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_alert_proto_rawDesc), len(file_fairlead_v1_alert_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   18,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

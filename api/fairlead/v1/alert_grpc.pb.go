@@ -19,11 +19,8 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	AlertAPIService_ListAlerts_FullMethodName          = "/fairlead.v1.AlertAPIService/ListAlerts"
-	AlertAPIService_SetAlertReceiver_FullMethodName    = "/fairlead.v1.AlertAPIService/SetAlertReceiver"
-	AlertAPIService_DeleteAlertReceiver_FullMethodName = "/fairlead.v1.AlertAPIService/DeleteAlertReceiver"
-	AlertAPIService_ListAlertReceivers_FullMethodName  = "/fairlead.v1.AlertAPIService/ListAlertReceivers"
-	AlertAPIService_TestAlertReceiver_FullMethodName   = "/fairlead.v1.AlertAPIService/TestAlertReceiver"
+	AlertAPIService_ListAlerts_FullMethodName        = "/fairlead.v1.AlertAPIService/ListAlerts"
+	AlertAPIService_TestAlertReceiver_FullMethodName = "/fairlead.v1.AlertAPIService/TestAlertReceiver"
 )
 
 // AlertAPIServiceClient is the client API for AlertAPIService service.
@@ -34,12 +31,6 @@ const (
 type AlertAPIServiceClient interface {
 	// ListAlerts returns the current alerts, most severe first.
 	ListAlerts(ctx context.Context, in *ListAlertsRequest, opts ...grpc.CallOption) (*ListAlertsResponse, error)
-	// SetAlertReceiver creates or updates a receiver.
-	SetAlertReceiver(ctx context.Context, in *SetAlertReceiverRequest, opts ...grpc.CallOption) (*SetAlertReceiverResponse, error)
-	// DeleteAlertReceiver deletes a receiver. It gets no further notifications.
-	DeleteAlertReceiver(ctx context.Context, in *DeleteAlertReceiverRequest, opts ...grpc.CallOption) (*DeleteAlertReceiverResponse, error)
-	// ListAlertReceivers returns all receivers without their credentials, sorted by name.
-	ListAlertReceivers(ctx context.Context, in *ListAlertReceiversRequest, opts ...grpc.CallOption) (*ListAlertReceiversResponse, error)
 	// TestAlertReceiver sends a test alert to each of a receiver's URLs.
 	TestAlertReceiver(ctx context.Context, in *TestAlertReceiverRequest, opts ...grpc.CallOption) (*TestAlertReceiverResponse, error)
 }
@@ -56,36 +47,6 @@ func (c *alertAPIServiceClient) ListAlerts(ctx context.Context, in *ListAlertsRe
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListAlertsResponse)
 	err := c.cc.Invoke(ctx, AlertAPIService_ListAlerts_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *alertAPIServiceClient) SetAlertReceiver(ctx context.Context, in *SetAlertReceiverRequest, opts ...grpc.CallOption) (*SetAlertReceiverResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(SetAlertReceiverResponse)
-	err := c.cc.Invoke(ctx, AlertAPIService_SetAlertReceiver_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *alertAPIServiceClient) DeleteAlertReceiver(ctx context.Context, in *DeleteAlertReceiverRequest, opts ...grpc.CallOption) (*DeleteAlertReceiverResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(DeleteAlertReceiverResponse)
-	err := c.cc.Invoke(ctx, AlertAPIService_DeleteAlertReceiver_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *alertAPIServiceClient) ListAlertReceivers(ctx context.Context, in *ListAlertReceiversRequest, opts ...grpc.CallOption) (*ListAlertReceiversResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ListAlertReceiversResponse)
-	err := c.cc.Invoke(ctx, AlertAPIService_ListAlertReceivers_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -110,12 +71,6 @@ func (c *alertAPIServiceClient) TestAlertReceiver(ctx context.Context, in *TestA
 type AlertAPIServiceServer interface {
 	// ListAlerts returns the current alerts, most severe first.
 	ListAlerts(context.Context, *ListAlertsRequest) (*ListAlertsResponse, error)
-	// SetAlertReceiver creates or updates a receiver.
-	SetAlertReceiver(context.Context, *SetAlertReceiverRequest) (*SetAlertReceiverResponse, error)
-	// DeleteAlertReceiver deletes a receiver. It gets no further notifications.
-	DeleteAlertReceiver(context.Context, *DeleteAlertReceiverRequest) (*DeleteAlertReceiverResponse, error)
-	// ListAlertReceivers returns all receivers without their credentials, sorted by name.
-	ListAlertReceivers(context.Context, *ListAlertReceiversRequest) (*ListAlertReceiversResponse, error)
 	// TestAlertReceiver sends a test alert to each of a receiver's URLs.
 	TestAlertReceiver(context.Context, *TestAlertReceiverRequest) (*TestAlertReceiverResponse, error)
 	mustEmbedUnimplementedAlertAPIServiceServer()
@@ -130,15 +85,6 @@ type UnimplementedAlertAPIServiceServer struct{}
 
 func (UnimplementedAlertAPIServiceServer) ListAlerts(context.Context, *ListAlertsRequest) (*ListAlertsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListAlerts not implemented")
-}
-func (UnimplementedAlertAPIServiceServer) SetAlertReceiver(context.Context, *SetAlertReceiverRequest) (*SetAlertReceiverResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method SetAlertReceiver not implemented")
-}
-func (UnimplementedAlertAPIServiceServer) DeleteAlertReceiver(context.Context, *DeleteAlertReceiverRequest) (*DeleteAlertReceiverResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method DeleteAlertReceiver not implemented")
-}
-func (UnimplementedAlertAPIServiceServer) ListAlertReceivers(context.Context, *ListAlertReceiversRequest) (*ListAlertReceiversResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method ListAlertReceivers not implemented")
 }
 func (UnimplementedAlertAPIServiceServer) TestAlertReceiver(context.Context, *TestAlertReceiverRequest) (*TestAlertReceiverResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method TestAlertReceiver not implemented")
@@ -182,60 +128,6 @@ func _AlertAPIService_ListAlerts_Handler(srv interface{}, ctx context.Context, d
 	return interceptor(ctx, in, info, handler)
 }
 
-func _AlertAPIService_SetAlertReceiver_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(SetAlertReceiverRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(AlertAPIServiceServer).SetAlertReceiver(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: AlertAPIService_SetAlertReceiver_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(AlertAPIServiceServer).SetAlertReceiver(ctx, req.(*SetAlertReceiverRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _AlertAPIService_DeleteAlertReceiver_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(DeleteAlertReceiverRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(AlertAPIServiceServer).DeleteAlertReceiver(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: AlertAPIService_DeleteAlertReceiver_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(AlertAPIServiceServer).DeleteAlertReceiver(ctx, req.(*DeleteAlertReceiverRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _AlertAPIService_ListAlertReceivers_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ListAlertReceiversRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(AlertAPIServiceServer).ListAlertReceivers(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: AlertAPIService_ListAlertReceivers_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(AlertAPIServiceServer).ListAlertReceivers(ctx, req.(*ListAlertReceiversRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 func _AlertAPIService_TestAlertReceiver_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(TestAlertReceiverRequest)
 	if err := dec(in); err != nil {
@@ -264,18 +156,6 @@ var AlertAPIService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListAlerts",
 			Handler:    _AlertAPIService_ListAlerts_Handler,
-		},
-		{
-			MethodName: "SetAlertReceiver",
-			Handler:    _AlertAPIService_SetAlertReceiver_Handler,
-		},
-		{
-			MethodName: "DeleteAlertReceiver",
-			Handler:    _AlertAPIService_DeleteAlertReceiver_Handler,
-		},
-		{
-			MethodName: "ListAlertReceivers",
-			Handler:    _AlertAPIService_ListAlertReceivers_Handler,
 		},
 		{
 			MethodName: "TestAlertReceiver",

@@ -231,341 +231,6 @@ func (x *KubernetesAccount) GetServiceAccount() string {
 	return ""
 }
 
-// Binding is a stored binding.
-type Binding struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Spec          *BindingSpec           `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	Problems      []*IntegrationProblem  `protobuf:"bytes,3,rep,name=problems,proto3" json:"problems,omitempty"`
-	UpdatedBy     string                 `protobuf:"bytes,4,opt,name=updated_by,json=updatedBy,proto3" json:"updated_by,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Binding) Reset() {
-	*x = Binding{}
-	mi := &file_fairlead_v1_attest_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Binding) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Binding) ProtoMessage() {}
-
-func (x *Binding) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_attest_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Binding.ProtoReflect.Descriptor instead.
-func (*Binding) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_attest_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *Binding) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *Binding) GetSpec() *BindingSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *Binding) GetProblems() []*IntegrationProblem {
-	if x != nil {
-		return x.Problems
-	}
-	return nil
-}
-
-func (x *Binding) GetUpdatedBy() string {
-	if x != nil {
-		return x.UpdatedBy
-	}
-	return ""
-}
-
-type SetBindingRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Spec  *BindingSpec           `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	// Validates the request and reports the change without storing it.
-	DryRun        bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetBindingRequest) Reset() {
-	*x = SetBindingRequest{}
-	mi := &file_fairlead_v1_attest_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetBindingRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetBindingRequest) ProtoMessage() {}
-
-func (x *SetBindingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_attest_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetBindingRequest.ProtoReflect.Descriptor instead.
-func (*SetBindingRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_attest_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *SetBindingRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *SetBindingRequest) GetSpec() *BindingSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *SetBindingRequest) GetDryRun() bool {
-	if x != nil {
-		return x.DryRun
-	}
-	return false
-}
-
-type SetBindingResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// One of created, updated and unchanged.
-	Result        string `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetBindingResponse) Reset() {
-	*x = SetBindingResponse{}
-	mi := &file_fairlead_v1_attest_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetBindingResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetBindingResponse) ProtoMessage() {}
-
-func (x *SetBindingResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_attest_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetBindingResponse.ProtoReflect.Descriptor instead.
-func (*SetBindingResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_attest_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *SetBindingResponse) GetResult() string {
-	if x != nil {
-		return x.Result
-	}
-	return ""
-}
-
-type DeleteBindingRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DeleteBindingRequest) Reset() {
-	*x = DeleteBindingRequest{}
-	mi := &file_fairlead_v1_attest_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DeleteBindingRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DeleteBindingRequest) ProtoMessage() {}
-
-func (x *DeleteBindingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_attest_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DeleteBindingRequest.ProtoReflect.Descriptor instead.
-func (*DeleteBindingRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_attest_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *DeleteBindingRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-type DeleteBindingResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DeleteBindingResponse) Reset() {
-	*x = DeleteBindingResponse{}
-	mi := &file_fairlead_v1_attest_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DeleteBindingResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DeleteBindingResponse) ProtoMessage() {}
-
-func (x *DeleteBindingResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_attest_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DeleteBindingResponse.ProtoReflect.Descriptor instead.
-func (*DeleteBindingResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_attest_proto_rawDescGZIP(), []int{6}
-}
-
-type ListBindingsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListBindingsRequest) Reset() {
-	*x = ListBindingsRequest{}
-	mi := &file_fairlead_v1_attest_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListBindingsRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListBindingsRequest) ProtoMessage() {}
-
-func (x *ListBindingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_attest_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListBindingsRequest.ProtoReflect.Descriptor instead.
-func (*ListBindingsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_attest_proto_rawDescGZIP(), []int{7}
-}
-
-type ListBindingsResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Bindings      []*Binding             `protobuf:"bytes,1,rep,name=bindings,proto3" json:"bindings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListBindingsResponse) Reset() {
-	*x = ListBindingsResponse{}
-	mi := &file_fairlead_v1_attest_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListBindingsResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListBindingsResponse) ProtoMessage() {}
-
-func (x *ListBindingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_attest_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListBindingsResponse.ProtoReflect.Descriptor instead.
-func (*ListBindingsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_attest_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *ListBindingsResponse) GetBindings() []*Binding {
-	if x != nil {
-		return x.Bindings
-	}
-	return nil
-}
-
 type AttestRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Proof:
@@ -586,7 +251,7 @@ type AttestRequest struct {
 
 func (x *AttestRequest) Reset() {
 	*x = AttestRequest{}
-	mi := &file_fairlead_v1_attest_proto_msgTypes[9]
+	mi := &file_fairlead_v1_attest_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -598,7 +263,7 @@ func (x *AttestRequest) String() string {
 func (*AttestRequest) ProtoMessage() {}
 
 func (x *AttestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_attest_proto_msgTypes[9]
+	mi := &file_fairlead_v1_attest_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -611,7 +276,7 @@ func (x *AttestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttestRequest.ProtoReflect.Descriptor instead.
 func (*AttestRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_attest_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_attest_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *AttestRequest) GetProof() isAttestRequest_Proof {
@@ -696,7 +361,7 @@ type KubernetesProof struct {
 
 func (x *KubernetesProof) Reset() {
 	*x = KubernetesProof{}
-	mi := &file_fairlead_v1_attest_proto_msgTypes[10]
+	mi := &file_fairlead_v1_attest_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -708,7 +373,7 @@ func (x *KubernetesProof) String() string {
 func (*KubernetesProof) ProtoMessage() {}
 
 func (x *KubernetesProof) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_attest_proto_msgTypes[10]
+	mi := &file_fairlead_v1_attest_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -721,7 +386,7 @@ func (x *KubernetesProof) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KubernetesProof.ProtoReflect.Descriptor instead.
 func (*KubernetesProof) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_attest_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_attest_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *KubernetesProof) GetSource() string {
@@ -754,7 +419,7 @@ type AWSProof struct {
 
 func (x *AWSProof) Reset() {
 	*x = AWSProof{}
-	mi := &file_fairlead_v1_attest_proto_msgTypes[11]
+	mi := &file_fairlead_v1_attest_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -766,7 +431,7 @@ func (x *AWSProof) String() string {
 func (*AWSProof) ProtoMessage() {}
 
 func (x *AWSProof) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_attest_proto_msgTypes[11]
+	mi := &file_fairlead_v1_attest_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -779,7 +444,7 @@ func (x *AWSProof) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AWSProof.ProtoReflect.Descriptor instead.
 func (*AWSProof) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_attest_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_attest_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *AWSProof) GetAuthorization() string {
@@ -813,7 +478,7 @@ type AttestResponse struct {
 
 func (x *AttestResponse) Reset() {
 	*x = AttestResponse{}
-	mi := &file_fairlead_v1_attest_proto_msgTypes[12]
+	mi := &file_fairlead_v1_attest_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -825,7 +490,7 @@ func (x *AttestResponse) String() string {
 func (*AttestResponse) ProtoMessage() {}
 
 func (x *AttestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_attest_proto_msgTypes[12]
+	mi := &file_fairlead_v1_attest_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -838,7 +503,7 @@ func (x *AttestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttestResponse.ProtoReflect.Descriptor instead.
 func (*AttestResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_attest_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_attest_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *AttestResponse) GetCertificatePem() []byte {
@@ -863,7 +528,7 @@ type GetSTSParametersRequest struct {
 
 func (x *GetSTSParametersRequest) Reset() {
 	*x = GetSTSParametersRequest{}
-	mi := &file_fairlead_v1_attest_proto_msgTypes[13]
+	mi := &file_fairlead_v1_attest_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -875,7 +540,7 @@ func (x *GetSTSParametersRequest) String() string {
 func (*GetSTSParametersRequest) ProtoMessage() {}
 
 func (x *GetSTSParametersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_attest_proto_msgTypes[13]
+	mi := &file_fairlead_v1_attest_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -888,7 +553,7 @@ func (x *GetSTSParametersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSTSParametersRequest.ProtoReflect.Descriptor instead.
 func (*GetSTSParametersRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_attest_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_attest_proto_rawDescGZIP(), []int{6}
 }
 
 type GetSTSParametersResponse struct {
@@ -903,7 +568,7 @@ type GetSTSParametersResponse struct {
 
 func (x *GetSTSParametersResponse) Reset() {
 	*x = GetSTSParametersResponse{}
-	mi := &file_fairlead_v1_attest_proto_msgTypes[14]
+	mi := &file_fairlead_v1_attest_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -915,7 +580,7 @@ func (x *GetSTSParametersResponse) String() string {
 func (*GetSTSParametersResponse) ProtoMessage() {}
 
 func (x *GetSTSParametersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_attest_proto_msgTypes[14]
+	mi := &file_fairlead_v1_attest_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -928,7 +593,7 @@ func (x *GetSTSParametersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSTSParametersResponse.ProtoReflect.Descriptor instead.
 func (*GetSTSParametersResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_attest_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_attest_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *GetSTSParametersResponse) GetUrl() string {
@@ -961,7 +626,7 @@ type ReportSelfRequest struct {
 
 func (x *ReportSelfRequest) Reset() {
 	*x = ReportSelfRequest{}
-	mi := &file_fairlead_v1_attest_proto_msgTypes[15]
+	mi := &file_fairlead_v1_attest_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -973,7 +638,7 @@ func (x *ReportSelfRequest) String() string {
 func (*ReportSelfRequest) ProtoMessage() {}
 
 func (x *ReportSelfRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_attest_proto_msgTypes[15]
+	mi := &file_fairlead_v1_attest_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -986,7 +651,7 @@ func (x *ReportSelfRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportSelfRequest.ProtoReflect.Descriptor instead.
 func (*ReportSelfRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_attest_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_attest_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ReportSelfRequest) GetReport() *SelfReport {
@@ -1004,7 +669,7 @@ type ReportSelfResponse struct {
 
 func (x *ReportSelfResponse) Reset() {
 	*x = ReportSelfResponse{}
-	mi := &file_fairlead_v1_attest_proto_msgTypes[16]
+	mi := &file_fairlead_v1_attest_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1016,7 +681,7 @@ func (x *ReportSelfResponse) String() string {
 func (*ReportSelfResponse) ProtoMessage() {}
 
 func (x *ReportSelfResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_attest_proto_msgTypes[16]
+	mi := &file_fairlead_v1_attest_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1029,7 +694,7 @@ func (x *ReportSelfResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportSelfResponse.ProtoReflect.Descriptor instead.
 func (*ReportSelfResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_attest_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_attest_proto_rawDescGZIP(), []int{9}
 }
 
 type WithdrawSelfRequest struct {
@@ -1040,7 +705,7 @@ type WithdrawSelfRequest struct {
 
 func (x *WithdrawSelfRequest) Reset() {
 	*x = WithdrawSelfRequest{}
-	mi := &file_fairlead_v1_attest_proto_msgTypes[17]
+	mi := &file_fairlead_v1_attest_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1052,7 +717,7 @@ func (x *WithdrawSelfRequest) String() string {
 func (*WithdrawSelfRequest) ProtoMessage() {}
 
 func (x *WithdrawSelfRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_attest_proto_msgTypes[17]
+	mi := &file_fairlead_v1_attest_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1065,7 +730,7 @@ func (x *WithdrawSelfRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WithdrawSelfRequest.ProtoReflect.Descriptor instead.
 func (*WithdrawSelfRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_attest_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_attest_proto_rawDescGZIP(), []int{10}
 }
 
 type WithdrawSelfResponse struct {
@@ -1076,7 +741,7 @@ type WithdrawSelfResponse struct {
 
 func (x *WithdrawSelfResponse) Reset() {
 	*x = WithdrawSelfResponse{}
-	mi := &file_fairlead_v1_attest_proto_msgTypes[18]
+	mi := &file_fairlead_v1_attest_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1088,7 +753,7 @@ func (x *WithdrawSelfResponse) String() string {
 func (*WithdrawSelfResponse) ProtoMessage() {}
 
 func (x *WithdrawSelfResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_attest_proto_msgTypes[18]
+	mi := &file_fairlead_v1_attest_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1101,14 +766,14 @@ func (x *WithdrawSelfResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WithdrawSelfResponse.ProtoReflect.Descriptor instead.
 func (*WithdrawSelfResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_attest_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_attest_proto_rawDescGZIP(), []int{11}
 }
 
 var File_fairlead_v1_attest_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_attest_proto_rawDesc = "" +
 	"\n" +
-	"\x18fairlead/v1/attest.proto\x12\vfairlead.v1\x1a\x16fairlead/v1/host.proto\x1a\x19fairlead/v1/options.proto\x1a\x18fairlead/v1/source.proto\"\xcf\x01\n" +
+	"\x18fairlead/v1/attest.proto\x12\vfairlead.v1\x1a\x16fairlead/v1/host.proto\x1a\x19fairlead/v1/options.proto\"\xcf\x01\n" +
 	"\vBindingSpec\x12@\n" +
 	"\n" +
 	"kubernetes\x18\x01 \x01(\v2\x1e.fairlead.v1.KubernetesAccountH\x00R\n" +
@@ -1123,25 +788,7 @@ const file_fairlead_v1_attest_proto_rawDesc = "" +
 	"\x11KubernetesAccount\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\tR\x06source\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12'\n" +
-	"\x0fservice_account\x18\x03 \x01(\tR\x0eserviceAccount\"\xa7\x01\n" +
-	"\aBinding\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12,\n" +
-	"\x04spec\x18\x02 \x01(\v2\x18.fairlead.v1.BindingSpecR\x04spec\x12;\n" +
-	"\bproblems\x18\x03 \x03(\v2\x1f.fairlead.v1.IntegrationProblemR\bproblems\x12\x1d\n" +
-	"\n" +
-	"updated_by\x18\x04 \x01(\tR\tupdatedBy\"n\n" +
-	"\x11SetBindingRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12,\n" +
-	"\x04spec\x18\x02 \x01(\v2\x18.fairlead.v1.BindingSpecR\x04spec\x12\x17\n" +
-	"\adry_run\x18\x03 \x01(\bR\x06dryRun\",\n" +
-	"\x12SetBindingResponse\x12\x16\n" +
-	"\x06result\x18\x01 \x01(\tR\x06result\"*\n" +
-	"\x14DeleteBindingRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\x17\n" +
-	"\x15DeleteBindingResponse\"\x15\n" +
-	"\x13ListBindingsRequest\"H\n" +
-	"\x14ListBindingsResponse\x120\n" +
-	"\bbindings\x18\x01 \x03(\v2\x14.fairlead.v1.BindingR\bbindings\"\xe1\x01\n" +
+	"\x0fservice_account\x18\x03 \x01(\tR\x0eserviceAccount\"\xe1\x01\n" +
 	"\rAttestRequest\x12>\n" +
 	"\n" +
 	"kubernetes\x18\x01 \x01(\v2\x1c.fairlead.v1.KubernetesProofH\x00R\n" +
@@ -1172,15 +819,7 @@ const file_fairlead_v1_attest_proto_rawDesc = "" +
 	"\x06report\x18\x01 \x01(\v2\x17.fairlead.v1.SelfReportR\x06report\"\x14\n" +
 	"\x12ReportSelfResponse\"\x15\n" +
 	"\x13WithdrawSelfRequest\"\x16\n" +
-	"\x14WithdrawSelfResponse2\xdd\x02\n" +
-	"\x11BindingAPIService\x12h\n" +
-	"\n" +
-	"SetBinding\x12\x1e.fairlead.v1.SetBindingRequest\x1a\x1f.fairlead.v1.SetBindingResponse\"\x19\xea\xe0\x18\x15\n" +
-	"\x11identities.manage0\x01\x12q\n" +
-	"\rDeleteBinding\x12!.fairlead.v1.DeleteBindingRequest\x1a\".fairlead.v1.DeleteBindingResponse\"\x19\xea\xe0\x18\x15\n" +
-	"\x11identities.manage0\x01\x12k\n" +
-	"\fListBindings\x12 .fairlead.v1.ListBindingsRequest\x1a!.fairlead.v1.ListBindingsResponse\"\x16\xea\xe0\x18\x12\n" +
-	"\fcluster.read(\x010\x012\xca\x01\n" +
+	"\x14WithdrawSelfResponse2\xca\x01\n" +
 	"\x12AttestationService\x12I\n" +
 	"\x06Attest\x12\x1a.fairlead.v1.AttestRequest\x1a\x1b.fairlead.v1.AttestResponse\"\x06\xea\xe0\x18\x020\x01\x12i\n" +
 	"\x10GetSTSParameters\x12$.fairlead.v1.GetSTSParametersRequest\x1a%.fairlead.v1.GetSTSParametersResponse\"\b\xea\xe0\x18\x04 \x010\x012\xc7\x01\n" +
@@ -1201,58 +840,40 @@ func file_fairlead_v1_attest_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_attest_proto_rawDescData
 }
 
-var file_fairlead_v1_attest_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_fairlead_v1_attest_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_fairlead_v1_attest_proto_goTypes = []any{
 	(*BindingSpec)(nil),              // 0: fairlead.v1.BindingSpec
 	(*KubernetesAccount)(nil),        // 1: fairlead.v1.KubernetesAccount
-	(*Binding)(nil),                  // 2: fairlead.v1.Binding
-	(*SetBindingRequest)(nil),        // 3: fairlead.v1.SetBindingRequest
-	(*SetBindingResponse)(nil),       // 4: fairlead.v1.SetBindingResponse
-	(*DeleteBindingRequest)(nil),     // 5: fairlead.v1.DeleteBindingRequest
-	(*DeleteBindingResponse)(nil),    // 6: fairlead.v1.DeleteBindingResponse
-	(*ListBindingsRequest)(nil),      // 7: fairlead.v1.ListBindingsRequest
-	(*ListBindingsResponse)(nil),     // 8: fairlead.v1.ListBindingsResponse
-	(*AttestRequest)(nil),            // 9: fairlead.v1.AttestRequest
-	(*KubernetesProof)(nil),          // 10: fairlead.v1.KubernetesProof
-	(*AWSProof)(nil),                 // 11: fairlead.v1.AWSProof
-	(*AttestResponse)(nil),           // 12: fairlead.v1.AttestResponse
-	(*GetSTSParametersRequest)(nil),  // 13: fairlead.v1.GetSTSParametersRequest
-	(*GetSTSParametersResponse)(nil), // 14: fairlead.v1.GetSTSParametersResponse
-	(*ReportSelfRequest)(nil),        // 15: fairlead.v1.ReportSelfRequest
-	(*ReportSelfResponse)(nil),       // 16: fairlead.v1.ReportSelfResponse
-	(*WithdrawSelfRequest)(nil),      // 17: fairlead.v1.WithdrawSelfRequest
-	(*WithdrawSelfResponse)(nil),     // 18: fairlead.v1.WithdrawSelfResponse
-	(*IntegrationProblem)(nil),       // 19: fairlead.v1.IntegrationProblem
-	(*SelfReport)(nil),               // 20: fairlead.v1.SelfReport
+	(*AttestRequest)(nil),            // 2: fairlead.v1.AttestRequest
+	(*KubernetesProof)(nil),          // 3: fairlead.v1.KubernetesProof
+	(*AWSProof)(nil),                 // 4: fairlead.v1.AWSProof
+	(*AttestResponse)(nil),           // 5: fairlead.v1.AttestResponse
+	(*GetSTSParametersRequest)(nil),  // 6: fairlead.v1.GetSTSParametersRequest
+	(*GetSTSParametersResponse)(nil), // 7: fairlead.v1.GetSTSParametersResponse
+	(*ReportSelfRequest)(nil),        // 8: fairlead.v1.ReportSelfRequest
+	(*ReportSelfResponse)(nil),       // 9: fairlead.v1.ReportSelfResponse
+	(*WithdrawSelfRequest)(nil),      // 10: fairlead.v1.WithdrawSelfRequest
+	(*WithdrawSelfResponse)(nil),     // 11: fairlead.v1.WithdrawSelfResponse
+	(*SelfReport)(nil),               // 12: fairlead.v1.SelfReport
 }
 var file_fairlead_v1_attest_proto_depIdxs = []int32{
 	1,  // 0: fairlead.v1.BindingSpec.kubernetes:type_name -> fairlead.v1.KubernetesAccount
-	0,  // 1: fairlead.v1.Binding.spec:type_name -> fairlead.v1.BindingSpec
-	19, // 2: fairlead.v1.Binding.problems:type_name -> fairlead.v1.IntegrationProblem
-	0,  // 3: fairlead.v1.SetBindingRequest.spec:type_name -> fairlead.v1.BindingSpec
-	2,  // 4: fairlead.v1.ListBindingsResponse.bindings:type_name -> fairlead.v1.Binding
-	10, // 5: fairlead.v1.AttestRequest.kubernetes:type_name -> fairlead.v1.KubernetesProof
-	11, // 6: fairlead.v1.AttestRequest.aws:type_name -> fairlead.v1.AWSProof
-	20, // 7: fairlead.v1.ReportSelfRequest.report:type_name -> fairlead.v1.SelfReport
-	3,  // 8: fairlead.v1.BindingAPIService.SetBinding:input_type -> fairlead.v1.SetBindingRequest
-	5,  // 9: fairlead.v1.BindingAPIService.DeleteBinding:input_type -> fairlead.v1.DeleteBindingRequest
-	7,  // 10: fairlead.v1.BindingAPIService.ListBindings:input_type -> fairlead.v1.ListBindingsRequest
-	9,  // 11: fairlead.v1.AttestationService.Attest:input_type -> fairlead.v1.AttestRequest
-	13, // 12: fairlead.v1.AttestationService.GetSTSParameters:input_type -> fairlead.v1.GetSTSParametersRequest
-	15, // 13: fairlead.v1.WorkloadService.ReportSelf:input_type -> fairlead.v1.ReportSelfRequest
-	17, // 14: fairlead.v1.WorkloadService.WithdrawSelf:input_type -> fairlead.v1.WithdrawSelfRequest
-	4,  // 15: fairlead.v1.BindingAPIService.SetBinding:output_type -> fairlead.v1.SetBindingResponse
-	6,  // 16: fairlead.v1.BindingAPIService.DeleteBinding:output_type -> fairlead.v1.DeleteBindingResponse
-	8,  // 17: fairlead.v1.BindingAPIService.ListBindings:output_type -> fairlead.v1.ListBindingsResponse
-	12, // 18: fairlead.v1.AttestationService.Attest:output_type -> fairlead.v1.AttestResponse
-	14, // 19: fairlead.v1.AttestationService.GetSTSParameters:output_type -> fairlead.v1.GetSTSParametersResponse
-	16, // 20: fairlead.v1.WorkloadService.ReportSelf:output_type -> fairlead.v1.ReportSelfResponse
-	18, // 21: fairlead.v1.WorkloadService.WithdrawSelf:output_type -> fairlead.v1.WithdrawSelfResponse
-	15, // [15:22] is the sub-list for method output_type
-	8,  // [8:15] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	3,  // 1: fairlead.v1.AttestRequest.kubernetes:type_name -> fairlead.v1.KubernetesProof
+	4,  // 2: fairlead.v1.AttestRequest.aws:type_name -> fairlead.v1.AWSProof
+	12, // 3: fairlead.v1.ReportSelfRequest.report:type_name -> fairlead.v1.SelfReport
+	2,  // 4: fairlead.v1.AttestationService.Attest:input_type -> fairlead.v1.AttestRequest
+	6,  // 5: fairlead.v1.AttestationService.GetSTSParameters:input_type -> fairlead.v1.GetSTSParametersRequest
+	8,  // 6: fairlead.v1.WorkloadService.ReportSelf:input_type -> fairlead.v1.ReportSelfRequest
+	10, // 7: fairlead.v1.WorkloadService.WithdrawSelf:input_type -> fairlead.v1.WithdrawSelfRequest
+	5,  // 8: fairlead.v1.AttestationService.Attest:output_type -> fairlead.v1.AttestResponse
+	7,  // 9: fairlead.v1.AttestationService.GetSTSParameters:output_type -> fairlead.v1.GetSTSParametersResponse
+	9,  // 10: fairlead.v1.WorkloadService.ReportSelf:output_type -> fairlead.v1.ReportSelfResponse
+	11, // 11: fairlead.v1.WorkloadService.WithdrawSelf:output_type -> fairlead.v1.WithdrawSelfResponse
+	8,  // [8:12] is the sub-list for method output_type
+	4,  // [4:8] is the sub-list for method input_type
+	4,  // [4:4] is the sub-list for extension type_name
+	4,  // [4:4] is the sub-list for extension extendee
+	0,  // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_attest_proto_init() }
@@ -1262,7 +883,6 @@ func file_fairlead_v1_attest_proto_init() {
 	}
 	file_fairlead_v1_host_proto_init()
 	file_fairlead_v1_options_proto_init()
-	file_fairlead_v1_source_proto_init()
 	file_fairlead_v1_attest_proto_msgTypes[0].OneofWrappers = []any{
 		(*BindingSpec_Kubernetes)(nil),
 		(*BindingSpec_AwsRole)(nil),
@@ -1270,7 +890,7 @@ func file_fairlead_v1_attest_proto_init() {
 		(*BindingSpec_Caller)(nil),
 		(*BindingSpec_Role)(nil),
 	}
-	file_fairlead_v1_attest_proto_msgTypes[9].OneofWrappers = []any{
+	file_fairlead_v1_attest_proto_msgTypes[2].OneofWrappers = []any{
 		(*AttestRequest_Kubernetes)(nil),
 		(*AttestRequest_Aws)(nil),
 	}
@@ -1280,9 +900,9 @@ func file_fairlead_v1_attest_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_attest_proto_rawDesc), len(file_fairlead_v1_attest_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   19,
+			NumMessages:   12,
 			NumExtensions: 0,
-			NumServices:   3,
+			NumServices:   2,
 		},
 		GoTypes:           file_fairlead_v1_attest_proto_goTypes,
 		DependencyIndexes: file_fairlead_v1_attest_proto_depIdxs,

@@ -22,26 +22,29 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-type GetDefaultAccessRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+// DefaultAccessSpec sets the rule for services whose policy lists no callers.
+type DefaultAccessSpec struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One of allow, report and deny. Unless it is forced, deny must follow report and reject no known caller.
+	Mode          string `protobuf:"bytes,1,opt,name=mode,proto3" json:"mode,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *GetDefaultAccessRequest) Reset() {
-	*x = GetDefaultAccessRequest{}
+func (x *DefaultAccessSpec) Reset() {
+	*x = DefaultAccessSpec{}
 	mi := &file_fairlead_v1_callers_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *GetDefaultAccessRequest) String() string {
+func (x *DefaultAccessSpec) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*GetDefaultAccessRequest) ProtoMessage() {}
+func (*DefaultAccessSpec) ProtoMessage() {}
 
-func (x *GetDefaultAccessRequest) ProtoReflect() protoreflect.Message {
+func (x *DefaultAccessSpec) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_callers_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -53,77 +56,76 @@ func (x *GetDefaultAccessRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use GetDefaultAccessRequest.ProtoReflect.Descriptor instead.
-func (*GetDefaultAccessRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use DefaultAccessSpec.ProtoReflect.Descriptor instead.
+func (*DefaultAccessSpec) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_callers_proto_rawDescGZIP(), []int{0}
 }
 
-type GetDefaultAccessResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Applies to services whose policy lists no callers. One of allow, report and deny.
-	Mode string `protobuf:"bytes,1,opt,name=mode,proto3" json:"mode,omitempty"`
-	// Sorted by name. Unset in allow mode, like the following fields.
-	Services []*AffectedService `protobuf:"bytes,2,rep,name=services,proto3" json:"services,omitempty"`
-	// When the mode last changed from allow or this leader took over, whichever is later.
-	ObservedSince *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=observed_since,json=observedSince,proto3" json:"observed_since,omitempty"`
-	// Set if callers were omitted because there are too many.
-	Truncated     bool `protobuf:"varint,4,opt,name=truncated,proto3" json:"truncated,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetDefaultAccessResponse) Reset() {
-	*x = GetDefaultAccessResponse{}
-	mi := &file_fairlead_v1_callers_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetDefaultAccessResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetDefaultAccessResponse) ProtoMessage() {}
-
-func (x *GetDefaultAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_callers_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetDefaultAccessResponse.ProtoReflect.Descriptor instead.
-func (*GetDefaultAccessResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_callers_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *GetDefaultAccessResponse) GetMode() string {
+func (x *DefaultAccessSpec) GetMode() string {
 	if x != nil {
 		return x.Mode
 	}
 	return ""
 }
 
-func (x *GetDefaultAccessResponse) GetServices() []*AffectedService {
+// DefaultAccessStatus lists the callers that deny rejects or would reject. It is empty in allow mode.
+type DefaultAccessStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Sorted by name.
+	Services []*AffectedService `protobuf:"bytes,1,rep,name=services,proto3" json:"services,omitempty"`
+	// When the mode last changed from allow or this leader took over, whichever is later.
+	ObservedSince *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=observed_since,json=observedSince,proto3" json:"observed_since,omitempty"`
+	// Set if callers were omitted because there are too many.
+	Truncated     bool `protobuf:"varint,3,opt,name=truncated,proto3" json:"truncated,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DefaultAccessStatus) Reset() {
+	*x = DefaultAccessStatus{}
+	mi := &file_fairlead_v1_callers_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DefaultAccessStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DefaultAccessStatus) ProtoMessage() {}
+
+func (x *DefaultAccessStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_callers_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DefaultAccessStatus.ProtoReflect.Descriptor instead.
+func (*DefaultAccessStatus) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_callers_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *DefaultAccessStatus) GetServices() []*AffectedService {
 	if x != nil {
 		return x.Services
 	}
 	return nil
 }
 
-func (x *GetDefaultAccessResponse) GetObservedSince() *timestamppb.Timestamp {
+func (x *DefaultAccessStatus) GetObservedSince() *timestamppb.Timestamp {
 	if x != nil {
 		return x.ObservedSince
 	}
 	return nil
 }
 
-func (x *GetDefaultAccessResponse) GetTruncated() bool {
+func (x *DefaultAccessStatus) GetTruncated() bool {
 	if x != nil {
 		return x.Truncated
 	}
@@ -266,212 +268,17 @@ func (x *UnlistedCaller) GetLastSeen() *timestamppb.Timestamp {
 	return nil
 }
 
-type SetDefaultAccessRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Mode  string                 `protobuf:"bytes,1,opt,name=mode,proto3" json:"mode,omitempty"`
-	// Switches to deny although it would reject callers, or although they have not been observed.
-	Force         bool `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetDefaultAccessRequest) Reset() {
-	*x = SetDefaultAccessRequest{}
-	mi := &file_fairlead_v1_callers_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetDefaultAccessRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetDefaultAccessRequest) ProtoMessage() {}
-
-func (x *SetDefaultAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_callers_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetDefaultAccessRequest.ProtoReflect.Descriptor instead.
-func (*SetDefaultAccessRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_callers_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *SetDefaultAccessRequest) GetMode() string {
-	if x != nil {
-		return x.Mode
-	}
-	return ""
-}
-
-func (x *SetDefaultAccessRequest) GetForce() bool {
-	if x != nil {
-		return x.Force
-	}
-	return false
-}
-
-type SetDefaultAccessResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetDefaultAccessResponse) Reset() {
-	*x = SetDefaultAccessResponse{}
-	mi := &file_fairlead_v1_callers_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetDefaultAccessResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetDefaultAccessResponse) ProtoMessage() {}
-
-func (x *SetDefaultAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_callers_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetDefaultAccessResponse.ProtoReflect.Descriptor instead.
-func (*SetDefaultAccessResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_callers_proto_rawDescGZIP(), []int{5}
-}
-
-type AllowCallersRequest struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Callers []string               `protobuf:"bytes,2,rep,name=callers,proto3" json:"callers,omitempty"`
-	// Applies the change although public listeners then stop serving the service.
-	Force         bool `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *AllowCallersRequest) Reset() {
-	*x = AllowCallersRequest{}
-	mi := &file_fairlead_v1_callers_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *AllowCallersRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*AllowCallersRequest) ProtoMessage() {}
-
-func (x *AllowCallersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_callers_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use AllowCallersRequest.ProtoReflect.Descriptor instead.
-func (*AllowCallersRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_callers_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *AllowCallersRequest) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-func (x *AllowCallersRequest) GetCallers() []string {
-	if x != nil {
-		return x.Callers
-	}
-	return nil
-}
-
-func (x *AllowCallersRequest) GetForce() bool {
-	if x != nil {
-		return x.Force
-	}
-	return false
-}
-
-type AllowCallersResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The complete list.
-	AllowedCallers []string `protobuf:"bytes,1,rep,name=allowed_callers,json=allowedCallers,proto3" json:"allowed_callers,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
-}
-
-func (x *AllowCallersResponse) Reset() {
-	*x = AllowCallersResponse{}
-	mi := &file_fairlead_v1_callers_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *AllowCallersResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*AllowCallersResponse) ProtoMessage() {}
-
-func (x *AllowCallersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_callers_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use AllowCallersResponse.ProtoReflect.Descriptor instead.
-func (*AllowCallersResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_callers_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *AllowCallersResponse) GetAllowedCallers() []string {
-	if x != nil {
-		return x.AllowedCallers
-	}
-	return nil
-}
-
 var File_fairlead_v1_callers_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_callers_proto_rawDesc = "" +
 	"\n" +
-	"\x19fairlead/v1/callers.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x19\n" +
-	"\x17GetDefaultAccessRequest\"\xc9\x01\n" +
-	"\x18GetDefaultAccessResponse\x12\x12\n" +
-	"\x04mode\x18\x01 \x01(\tR\x04mode\x128\n" +
-	"\bservices\x18\x02 \x03(\v2\x1c.fairlead.v1.AffectedServiceR\bservices\x12A\n" +
-	"\x0eobserved_since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\robservedSince\x12\x1c\n" +
-	"\ttruncated\x18\x04 \x01(\bR\ttruncated\"\x90\x01\n" +
+	"\x19fairlead/v1/callers.proto\x12\vfairlead.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"'\n" +
+	"\x11DefaultAccessSpec\x12\x12\n" +
+	"\x04mode\x18\x01 \x01(\tR\x04mode\"\xb0\x01\n" +
+	"\x13DefaultAccessStatus\x128\n" +
+	"\bservices\x18\x01 \x03(\v2\x1c.fairlead.v1.AffectedServiceR\bservices\x12A\n" +
+	"\x0eobserved_since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\robservedSince\x12\x1c\n" +
+	"\ttruncated\x18\x03 \x01(\bR\ttruncated\"\x90\x01\n" +
 	"\x0fAffectedService\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x125\n" +
 	"\acallers\x18\x02 \x03(\v2\x1b.fairlead.v1.UnlistedCallerR\acallers\x12\x14\n" +
@@ -480,24 +287,7 @@ const file_fairlead_v1_callers_proto_rawDesc = "" +
 	"\x0eUnlistedCaller\x12\x16\n" +
 	"\x06caller\x18\x01 \x01(\tR\x06caller\x12\x1c\n" +
 	"\tanonymous\x18\x02 \x01(\bR\tanonymous\x127\n" +
-	"\tlast_seen\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\blastSeen\"C\n" +
-	"\x17SetDefaultAccessRequest\x12\x12\n" +
-	"\x04mode\x18\x01 \x01(\tR\x04mode\x12\x14\n" +
-	"\x05force\x18\x02 \x01(\bR\x05force\"\x1a\n" +
-	"\x18SetDefaultAccessResponse\"_\n" +
-	"\x13AllowCallersRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x12\x18\n" +
-	"\acallers\x18\x02 \x03(\tR\acallers\x12\x14\n" +
-	"\x05force\x18\x03 \x01(\bR\x05force\"?\n" +
-	"\x14AllowCallersResponse\x12'\n" +
-	"\x0fallowed_callers\x18\x01 \x03(\tR\x0eallowedCallers2\xf8\x02\n" +
-	"\x10CallerAPIService\x12u\n" +
-	"\x10GetDefaultAccess\x12$.fairlead.v1.GetDefaultAccessRequest\x1a%.fairlead.v1.GetDefaultAccessResponse\"\x14\xea\xe0\x18\x10\n" +
-	"\fcluster.read(\x01\x12x\n" +
-	"\x10SetDefaultAccess\x12$.fairlead.v1.SetDefaultAccessRequest\x1a%.fairlead.v1.SetDefaultAccessResponse\"\x17\xea\xe0\x18\x13\n" +
-	"\x11cluster.configure\x12s\n" +
-	"\fAllowCallers\x12 .fairlead.v1.AllowCallersRequest\x1a!.fairlead.v1.AllowCallersResponse\"\x1e\xea\xe0\x18\x1a\n" +
-	"\x0fservices.deploy\x12\aserviceBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"\tlast_seen\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\blastSeenBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_callers_proto_rawDescOnce sync.Once
@@ -511,31 +301,21 @@ func file_fairlead_v1_callers_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_callers_proto_rawDescData
 }
 
-var file_fairlead_v1_callers_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_fairlead_v1_callers_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
 var file_fairlead_v1_callers_proto_goTypes = []any{
-	(*GetDefaultAccessRequest)(nil),  // 0: fairlead.v1.GetDefaultAccessRequest
-	(*GetDefaultAccessResponse)(nil), // 1: fairlead.v1.GetDefaultAccessResponse
-	(*AffectedService)(nil),          // 2: fairlead.v1.AffectedService
-	(*UnlistedCaller)(nil),           // 3: fairlead.v1.UnlistedCaller
-	(*SetDefaultAccessRequest)(nil),  // 4: fairlead.v1.SetDefaultAccessRequest
-	(*SetDefaultAccessResponse)(nil), // 5: fairlead.v1.SetDefaultAccessResponse
-	(*AllowCallersRequest)(nil),      // 6: fairlead.v1.AllowCallersRequest
-	(*AllowCallersResponse)(nil),     // 7: fairlead.v1.AllowCallersResponse
-	(*timestamppb.Timestamp)(nil),    // 8: google.protobuf.Timestamp
+	(*DefaultAccessSpec)(nil),     // 0: fairlead.v1.DefaultAccessSpec
+	(*DefaultAccessStatus)(nil),   // 1: fairlead.v1.DefaultAccessStatus
+	(*AffectedService)(nil),       // 2: fairlead.v1.AffectedService
+	(*UnlistedCaller)(nil),        // 3: fairlead.v1.UnlistedCaller
+	(*timestamppb.Timestamp)(nil), // 4: google.protobuf.Timestamp
 }
 var file_fairlead_v1_callers_proto_depIdxs = []int32{
-	2, // 0: fairlead.v1.GetDefaultAccessResponse.services:type_name -> fairlead.v1.AffectedService
-	8, // 1: fairlead.v1.GetDefaultAccessResponse.observed_since:type_name -> google.protobuf.Timestamp
+	2, // 0: fairlead.v1.DefaultAccessStatus.services:type_name -> fairlead.v1.AffectedService
+	4, // 1: fairlead.v1.DefaultAccessStatus.observed_since:type_name -> google.protobuf.Timestamp
 	3, // 2: fairlead.v1.AffectedService.callers:type_name -> fairlead.v1.UnlistedCaller
-	8, // 3: fairlead.v1.UnlistedCaller.last_seen:type_name -> google.protobuf.Timestamp
-	0, // 4: fairlead.v1.CallerAPIService.GetDefaultAccess:input_type -> fairlead.v1.GetDefaultAccessRequest
-	4, // 5: fairlead.v1.CallerAPIService.SetDefaultAccess:input_type -> fairlead.v1.SetDefaultAccessRequest
-	6, // 6: fairlead.v1.CallerAPIService.AllowCallers:input_type -> fairlead.v1.AllowCallersRequest
-	1, // 7: fairlead.v1.CallerAPIService.GetDefaultAccess:output_type -> fairlead.v1.GetDefaultAccessResponse
-	5, // 8: fairlead.v1.CallerAPIService.SetDefaultAccess:output_type -> fairlead.v1.SetDefaultAccessResponse
-	7, // 9: fairlead.v1.CallerAPIService.AllowCallers:output_type -> fairlead.v1.AllowCallersResponse
-	7, // [7:10] is the sub-list for method output_type
-	4, // [4:7] is the sub-list for method input_type
+	4, // 3: fairlead.v1.UnlistedCaller.last_seen:type_name -> google.protobuf.Timestamp
+	4, // [4:4] is the sub-list for method output_type
+	4, // [4:4] is the sub-list for method input_type
 	4, // [4:4] is the sub-list for extension type_name
 	4, // [4:4] is the sub-list for extension extendee
 	0, // [0:4] is the sub-list for field type_name
@@ -546,16 +326,15 @@ func file_fairlead_v1_callers_proto_init() {
 	if File_fairlead_v1_callers_proto != nil {
 		return
 	}
-	file_fairlead_v1_options_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_callers_proto_rawDesc), len(file_fairlead_v1_callers_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   8,
+			NumMessages:   4,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   0,
 		},
 		GoTypes:           file_fairlead_v1_callers_proto_goTypes,
 		DependencyIndexes: file_fairlead_v1_callers_proto_depIdxs,

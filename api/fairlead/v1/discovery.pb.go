@@ -1569,7 +1569,7 @@ type Transition struct {
 	Quarantined bool `protobuf:"varint,9,opt,name=quarantined,proto3" json:"quarantined,omitempty"`
 	// Whether the transition took effect before it was recorded.
 	Late bool `protobuf:"varint,10,opt,name=late,proto3" json:"late,omitempty"`
-	// Recomputed if `fairlead recompute` made the transition. Otherwise empty.
+	// Recomputed if `fairlead discovery recompute` made the transition. Otherwise empty.
 	Cause         string `protobuf:"bytes,200,opt,name=cause,proto3" json:"cause,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1682,208 +1682,6 @@ func (x *Transition) GetCause() string {
 	return ""
 }
 
-type GetContractRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetContractRequest) Reset() {
-	*x = GetContractRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[20]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetContractRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetContractRequest) ProtoMessage() {}
-
-func (x *GetContractRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[20]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetContractRequest.ProtoReflect.Descriptor instead.
-func (*GetContractRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{20}
-}
-
-func (x *GetContractRequest) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-type GetContractResponse struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Contract *HealthContract        `protobuf:"bytes,2,opt,name=contract,proto3" json:"contract,omitempty"`
-	// False if the service uses the default contract.
-	Declared      bool `protobuf:"varint,3,opt,name=declared,proto3" json:"declared,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetContractResponse) Reset() {
-	*x = GetContractResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[21]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetContractResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetContractResponse) ProtoMessage() {}
-
-func (x *GetContractResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[21]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetContractResponse.ProtoReflect.Descriptor instead.
-func (*GetContractResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{21}
-}
-
-func (x *GetContractResponse) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-func (x *GetContractResponse) GetContract() *HealthContract {
-	if x != nil {
-		return x.Contract
-	}
-	return nil
-}
-
-func (x *GetContractResponse) GetDeclared() bool {
-	if x != nil {
-		return x.Declared
-	}
-	return false
-}
-
-type SetContractRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Contract      *HealthContract        `protobuf:"bytes,2,opt,name=contract,proto3" json:"contract,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetContractRequest) Reset() {
-	*x = SetContractRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[22]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetContractRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetContractRequest) ProtoMessage() {}
-
-func (x *SetContractRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[22]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetContractRequest.ProtoReflect.Descriptor instead.
-func (*SetContractRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{22}
-}
-
-func (x *SetContractRequest) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-func (x *SetContractRequest) GetContract() *HealthContract {
-	if x != nil {
-		return x.Contract
-	}
-	return nil
-}
-
-type SetContractResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The contract with defaults filled in.
-	Contract      *HealthContract `protobuf:"bytes,1,opt,name=contract,proto3" json:"contract,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetContractResponse) Reset() {
-	*x = SetContractResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[23]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetContractResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetContractResponse) ProtoMessage() {}
-
-func (x *SetContractResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[23]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetContractResponse.ProtoReflect.Descriptor instead.
-func (*SetContractResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{23}
-}
-
-func (x *SetContractResponse) GetContract() *HealthContract {
-	if x != nil {
-		return x.Contract
-	}
-	return nil
-}
-
 // HealthContract configures how evidence about a service's instances is evaluated. Ratios are
 // between 0 and 1, and durations are in seconds.
 type HealthContract struct {
@@ -1926,7 +1724,7 @@ type HealthContract struct {
 
 func (x *HealthContract) Reset() {
 	*x = HealthContract{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[24]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1938,7 +1736,7 @@ func (x *HealthContract) String() string {
 func (*HealthContract) ProtoMessage() {}
 
 func (x *HealthContract) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[24]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1951,7 +1749,7 @@ func (x *HealthContract) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthContract.ProtoReflect.Descriptor instead.
 func (*HealthContract) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{24}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *HealthContract) GetProfile() *HealthProfile {
@@ -2102,7 +1900,7 @@ type HealthLatency struct {
 
 func (x *HealthLatency) Reset() {
 	*x = HealthLatency{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[25]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2114,7 +1912,7 @@ func (x *HealthLatency) String() string {
 func (*HealthLatency) ProtoMessage() {}
 
 func (x *HealthLatency) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[25]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2127,7 +1925,7 @@ func (x *HealthLatency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthLatency.ProtoReflect.Descriptor instead.
 func (*HealthLatency) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{25}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *HealthLatency) GetDisabled() bool {
@@ -2164,7 +1962,7 @@ type HealthFailureCodes struct {
 
 func (x *HealthFailureCodes) Reset() {
 	*x = HealthFailureCodes{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[26]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2176,7 +1974,7 @@ func (x *HealthFailureCodes) String() string {
 func (*HealthFailureCodes) ProtoMessage() {}
 
 func (x *HealthFailureCodes) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[26]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2189,7 +1987,7 @@ func (x *HealthFailureCodes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthFailureCodes.ProtoReflect.Descriptor instead.
 func (*HealthFailureCodes) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{26}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *HealthFailureCodes) GetHttp() []*structpb.Value {
@@ -2223,7 +2021,7 @@ type HealthCheck struct {
 
 func (x *HealthCheck) Reset() {
 	*x = HealthCheck{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[27]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2235,7 +2033,7 @@ func (x *HealthCheck) String() string {
 func (*HealthCheck) ProtoMessage() {}
 
 func (x *HealthCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[27]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2248,7 +2046,7 @@ func (x *HealthCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthCheck.ProtoReflect.Descriptor instead.
 func (*HealthCheck) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{27}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *HealthCheck) GetKind() string {
@@ -2291,7 +2089,7 @@ type HealthProfile struct {
 
 func (x *HealthProfile) Reset() {
 	*x = HealthProfile{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[28]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2303,7 +2101,7 @@ func (x *HealthProfile) String() string {
 func (*HealthProfile) ProtoMessage() {}
 
 func (x *HealthProfile) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[28]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2316,7 +2114,7 @@ func (x *HealthProfile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthProfile.ProtoReflect.Descriptor instead.
 func (*HealthProfile) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{28}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *HealthProfile) GetProbe() bool {
@@ -2354,7 +2152,7 @@ type HealthDependency struct {
 
 func (x *HealthDependency) Reset() {
 	*x = HealthDependency{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[29]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2366,7 +2164,7 @@ func (x *HealthDependency) String() string {
 func (*HealthDependency) ProtoMessage() {}
 
 func (x *HealthDependency) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[29]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2379,7 +2177,7 @@ func (x *HealthDependency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthDependency.ProtoReflect.Descriptor instead.
 func (*HealthDependency) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{29}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *HealthDependency) GetName() string {
@@ -2411,7 +2209,7 @@ type ListProbersRequest struct {
 
 func (x *ListProbersRequest) Reset() {
 	*x = ListProbersRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[30]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2423,7 +2221,7 @@ func (x *ListProbersRequest) String() string {
 func (*ListProbersRequest) ProtoMessage() {}
 
 func (x *ListProbersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[30]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2436,7 +2234,7 @@ func (x *ListProbersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProbersRequest.ProtoReflect.Descriptor instead.
 func (*ListProbersRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{30}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{26}
 }
 
 type ListProbersResponse struct {
@@ -2452,7 +2250,7 @@ type ListProbersResponse struct {
 
 func (x *ListProbersResponse) Reset() {
 	*x = ListProbersResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[31]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2464,7 +2262,7 @@ func (x *ListProbersResponse) String() string {
 func (*ListProbersResponse) ProtoMessage() {}
 
 func (x *ListProbersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[31]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2477,7 +2275,7 @@ func (x *ListProbersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProbersResponse.ProtoReflect.Descriptor instead.
 func (*ListProbersResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{31}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ListProbersResponse) GetProbers() []*ProberStatus {
@@ -2525,7 +2323,7 @@ type ProberStatus struct {
 
 func (x *ProberStatus) Reset() {
 	*x = ProberStatus{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[32]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2537,7 +2335,7 @@ func (x *ProberStatus) String() string {
 func (*ProberStatus) ProtoMessage() {}
 
 func (x *ProberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[32]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2550,7 +2348,7 @@ func (x *ProberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProberStatus.ProtoReflect.Descriptor instead.
 func (*ProberStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{32}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ProberStatus) GetName() string {
@@ -2647,7 +2445,7 @@ type PrepareDrillRequest struct {
 
 func (x *PrepareDrillRequest) Reset() {
 	*x = PrepareDrillRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[33]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2659,7 +2457,7 @@ func (x *PrepareDrillRequest) String() string {
 func (*PrepareDrillRequest) ProtoMessage() {}
 
 func (x *PrepareDrillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[33]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2672,7 +2470,7 @@ func (x *PrepareDrillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareDrillRequest.ProtoReflect.Descriptor instead.
 func (*PrepareDrillRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{33}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *PrepareDrillRequest) GetDuration() *durationpb.Duration {
@@ -2695,7 +2493,7 @@ type PrepareDrillResponse struct {
 
 func (x *PrepareDrillResponse) Reset() {
 	*x = PrepareDrillResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[34]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2707,7 +2505,7 @@ func (x *PrepareDrillResponse) String() string {
 func (*PrepareDrillResponse) ProtoMessage() {}
 
 func (x *PrepareDrillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[34]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2720,7 +2518,7 @@ func (x *PrepareDrillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareDrillResponse.ProtoReflect.Descriptor instead.
 func (*PrepareDrillResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PrepareDrillResponse) GetDuration() *durationpb.Duration {
@@ -2754,7 +2552,7 @@ type StartDrillRequest struct {
 
 func (x *StartDrillRequest) Reset() {
 	*x = StartDrillRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[35]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2766,7 +2564,7 @@ func (x *StartDrillRequest) String() string {
 func (*StartDrillRequest) ProtoMessage() {}
 
 func (x *StartDrillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[35]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2779,7 +2577,7 @@ func (x *StartDrillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartDrillRequest.ProtoReflect.Descriptor instead.
 func (*StartDrillRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *StartDrillRequest) GetDuration() *durationpb.Duration {
@@ -2798,7 +2596,7 @@ type StartDrillResponse struct {
 
 func (x *StartDrillResponse) Reset() {
 	*x = StartDrillResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[36]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2810,7 +2608,7 @@ func (x *StartDrillResponse) String() string {
 func (*StartDrillResponse) ProtoMessage() {}
 
 func (x *StartDrillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[36]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2823,7 +2621,7 @@ func (x *StartDrillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartDrillResponse.ProtoReflect.Descriptor instead.
 func (*StartDrillResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{36}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *StartDrillResponse) GetDrill() *Drill {
@@ -2841,7 +2639,7 @@ type GetDrillRequest struct {
 
 func (x *GetDrillRequest) Reset() {
 	*x = GetDrillRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[37]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2853,7 +2651,7 @@ func (x *GetDrillRequest) String() string {
 func (*GetDrillRequest) ProtoMessage() {}
 
 func (x *GetDrillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[37]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2866,7 +2664,7 @@ func (x *GetDrillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDrillRequest.ProtoReflect.Descriptor instead.
 func (*GetDrillRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{37}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{33}
 }
 
 type GetDrillResponse struct {
@@ -2878,7 +2676,7 @@ type GetDrillResponse struct {
 
 func (x *GetDrillResponse) Reset() {
 	*x = GetDrillResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[38]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2890,7 +2688,7 @@ func (x *GetDrillResponse) String() string {
 func (*GetDrillResponse) ProtoMessage() {}
 
 func (x *GetDrillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[38]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2903,7 +2701,7 @@ func (x *GetDrillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDrillResponse.ProtoReflect.Descriptor instead.
 func (*GetDrillResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{38}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *GetDrillResponse) GetDrill() *Drill {
@@ -2921,7 +2719,7 @@ type StopDrillRequest struct {
 
 func (x *StopDrillRequest) Reset() {
 	*x = StopDrillRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[39]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2933,7 +2731,7 @@ func (x *StopDrillRequest) String() string {
 func (*StopDrillRequest) ProtoMessage() {}
 
 func (x *StopDrillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[39]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2946,7 +2744,7 @@ func (x *StopDrillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopDrillRequest.ProtoReflect.Descriptor instead.
 func (*StopDrillRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{39}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{35}
 }
 
 type StopDrillResponse struct {
@@ -2957,7 +2755,7 @@ type StopDrillResponse struct {
 
 func (x *StopDrillResponse) Reset() {
 	*x = StopDrillResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[40]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2969,7 +2767,7 @@ func (x *StopDrillResponse) String() string {
 func (*StopDrillResponse) ProtoMessage() {}
 
 func (x *StopDrillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[40]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2982,7 +2780,7 @@ func (x *StopDrillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopDrillResponse.ProtoReflect.Descriptor instead.
 func (*StopDrillResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{40}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{36}
 }
 
 // Drill is the status of a simulated control-plane outage.
@@ -3014,7 +2812,7 @@ type Drill struct {
 
 func (x *Drill) Reset() {
 	*x = Drill{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[41]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3026,7 +2824,7 @@ func (x *Drill) String() string {
 func (*Drill) ProtoMessage() {}
 
 func (x *Drill) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[41]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3039,7 +2837,7 @@ func (x *Drill) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drill.ProtoReflect.Descriptor instead.
 func (*Drill) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{41}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Drill) GetId() string {
@@ -3149,7 +2947,7 @@ type DrillRouter struct {
 
 func (x *DrillRouter) Reset() {
 	*x = DrillRouter{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[42]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3161,7 +2959,7 @@ func (x *DrillRouter) String() string {
 func (*DrillRouter) ProtoMessage() {}
 
 func (x *DrillRouter) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[42]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3174,7 +2972,7 @@ func (x *DrillRouter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrillRouter.ProtoReflect.Descriptor instead.
 func (*DrillRouter) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{42}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DrillRouter) GetRole() string {
@@ -3263,7 +3061,7 @@ type DrillParticipant struct {
 
 func (x *DrillParticipant) Reset() {
 	*x = DrillParticipant{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[43]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3275,7 +3073,7 @@ func (x *DrillParticipant) String() string {
 func (*DrillParticipant) ProtoMessage() {}
 
 func (x *DrillParticipant) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[43]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3288,7 +3086,7 @@ func (x *DrillParticipant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrillParticipant.ProtoReflect.Descriptor instead.
 func (*DrillParticipant) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{43}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DrillParticipant) GetRole() string {
@@ -3386,7 +3184,7 @@ type DrillVerdict struct {
 
 func (x *DrillVerdict) Reset() {
 	*x = DrillVerdict{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[44]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3398,7 +3196,7 @@ func (x *DrillVerdict) String() string {
 func (*DrillVerdict) ProtoMessage() {}
 
 func (x *DrillVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[44]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3411,7 +3209,7 @@ func (x *DrillVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrillVerdict.ProtoReflect.Descriptor instead.
 func (*DrillVerdict) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{44}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DrillVerdict) GetPassed() bool {
@@ -3495,7 +3293,7 @@ type ListSubscribersRequest struct {
 
 func (x *ListSubscribersRequest) Reset() {
 	*x = ListSubscribersRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[45]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3507,7 +3305,7 @@ func (x *ListSubscribersRequest) String() string {
 func (*ListSubscribersRequest) ProtoMessage() {}
 
 func (x *ListSubscribersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[45]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3520,7 +3318,7 @@ func (x *ListSubscribersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSubscribersRequest.ProtoReflect.Descriptor instead.
 func (*ListSubscribersRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{45}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListSubscribersRequest) GetService() string {
@@ -3559,7 +3357,7 @@ type ListSubscribersResponse struct {
 
 func (x *ListSubscribersResponse) Reset() {
 	*x = ListSubscribersResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[46]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3571,7 +3369,7 @@ func (x *ListSubscribersResponse) String() string {
 func (*ListSubscribersResponse) ProtoMessage() {}
 
 func (x *ListSubscribersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[46]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3584,7 +3382,7 @@ func (x *ListSubscribersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSubscribersResponse.ProtoReflect.Descriptor instead.
 func (*ListSubscribersResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{46}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ListSubscribersResponse) GetService() string {
@@ -3656,7 +3454,7 @@ type AcknowledgedVersion struct {
 
 func (x *AcknowledgedVersion) Reset() {
 	*x = AcknowledgedVersion{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[47]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3668,7 +3466,7 @@ func (x *AcknowledgedVersion) String() string {
 func (*AcknowledgedVersion) ProtoMessage() {}
 
 func (x *AcknowledgedVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[47]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3681,7 +3479,7 @@ func (x *AcknowledgedVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcknowledgedVersion.ProtoReflect.Descriptor instead.
 func (*AcknowledgedVersion) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{47}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *AcknowledgedVersion) GetVersion() string {
@@ -3738,7 +3536,7 @@ type SubscriberStatus struct {
 
 func (x *SubscriberStatus) Reset() {
 	*x = SubscriberStatus{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[48]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3750,7 +3548,7 @@ func (x *SubscriberStatus) String() string {
 func (*SubscriberStatus) ProtoMessage() {}
 
 func (x *SubscriberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[48]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3763,7 +3561,7 @@ func (x *SubscriberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriberStatus.ProtoReflect.Descriptor instead.
 func (*SubscriberStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{48}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SubscriberStatus) GetRole() string {
@@ -3882,7 +3680,7 @@ type ListRoutersRequest struct {
 
 func (x *ListRoutersRequest) Reset() {
 	*x = ListRoutersRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[49]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3894,7 +3692,7 @@ func (x *ListRoutersRequest) String() string {
 func (*ListRoutersRequest) ProtoMessage() {}
 
 func (x *ListRoutersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[49]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3907,7 +3705,7 @@ func (x *ListRoutersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRoutersRequest.ProtoReflect.Descriptor instead.
 func (*ListRoutersRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{49}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListRoutersRequest) GetService() string {
@@ -3948,7 +3746,7 @@ type ListRoutersResponse struct {
 
 func (x *ListRoutersResponse) Reset() {
 	*x = ListRoutersResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[50]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3960,7 +3758,7 @@ func (x *ListRoutersResponse) String() string {
 func (*ListRoutersResponse) ProtoMessage() {}
 
 func (x *ListRoutersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[50]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3973,7 +3771,7 @@ func (x *ListRoutersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRoutersResponse.ProtoReflect.Descriptor instead.
 func (*ListRoutersResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{50}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListRoutersResponse) GetService() string {
@@ -4066,7 +3864,7 @@ type Router struct {
 
 func (x *Router) Reset() {
 	*x = Router{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[51]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4078,7 +3876,7 @@ func (x *Router) String() string {
 func (*Router) ProtoMessage() {}
 
 func (x *Router) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[51]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4091,7 +3889,7 @@ func (x *Router) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Router.ProtoReflect.Descriptor instead.
 func (*Router) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{51}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Router) GetRole() string {
@@ -4187,7 +3985,7 @@ type GetPropagationRequest struct {
 
 func (x *GetPropagationRequest) Reset() {
 	*x = GetPropagationRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[52]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4199,7 +3997,7 @@ func (x *GetPropagationRequest) String() string {
 func (*GetPropagationRequest) ProtoMessage() {}
 
 func (x *GetPropagationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[52]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4212,7 +4010,7 @@ func (x *GetPropagationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPropagationRequest.ProtoReflect.Descriptor instead.
 func (*GetPropagationRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{52}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *GetPropagationRequest) GetService() string {
@@ -4244,7 +4042,7 @@ type GetPropagationResponse struct {
 
 func (x *GetPropagationResponse) Reset() {
 	*x = GetPropagationResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[53]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4256,7 +4054,7 @@ func (x *GetPropagationResponse) String() string {
 func (*GetPropagationResponse) ProtoMessage() {}
 
 func (x *GetPropagationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[53]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4269,7 +4067,7 @@ func (x *GetPropagationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPropagationResponse.ProtoReflect.Descriptor instead.
 func (*GetPropagationResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{53}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *GetPropagationResponse) GetService() string {
@@ -4359,7 +4157,7 @@ type PropagationLatency struct {
 
 func (x *PropagationLatency) Reset() {
 	*x = PropagationLatency{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[54]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4371,7 +4169,7 @@ func (x *PropagationLatency) String() string {
 func (*PropagationLatency) ProtoMessage() {}
 
 func (x *PropagationLatency) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[54]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4384,7 +4182,7 @@ func (x *PropagationLatency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PropagationLatency.ProtoReflect.Descriptor instead.
 func (*PropagationLatency) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{54}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *PropagationLatency) GetKind() string {
@@ -4438,7 +4236,7 @@ type PropagationObjective struct {
 
 func (x *PropagationObjective) Reset() {
 	*x = PropagationObjective{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[55]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4450,7 +4248,7 @@ func (x *PropagationObjective) String() string {
 func (*PropagationObjective) ProtoMessage() {}
 
 func (x *PropagationObjective) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[55]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4463,7 +4261,7 @@ func (x *PropagationObjective) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PropagationObjective.ProtoReflect.Descriptor instead.
 func (*PropagationObjective) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{55}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *PropagationObjective) GetKind() string {
@@ -4517,7 +4315,7 @@ type ListFlapsRequest struct {
 
 func (x *ListFlapsRequest) Reset() {
 	*x = ListFlapsRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[56]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4529,7 +4327,7 @@ func (x *ListFlapsRequest) String() string {
 func (*ListFlapsRequest) ProtoMessage() {}
 
 func (x *ListFlapsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[56]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4542,7 +4340,7 @@ func (x *ListFlapsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFlapsRequest.ProtoReflect.Descriptor instead.
 func (*ListFlapsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{56}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ListFlapsRequest) GetService() string {
@@ -4567,7 +4365,7 @@ type ListFlapsResponse struct {
 
 func (x *ListFlapsResponse) Reset() {
 	*x = ListFlapsResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[57]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4579,7 +4377,7 @@ func (x *ListFlapsResponse) String() string {
 func (*ListFlapsResponse) ProtoMessage() {}
 
 func (x *ListFlapsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[57]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4592,7 +4390,7 @@ func (x *ListFlapsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFlapsResponse.ProtoReflect.Descriptor instead.
 func (*ListFlapsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{57}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ListFlapsResponse) GetService() string {
@@ -4638,7 +4436,7 @@ type Quarantine struct {
 
 func (x *Quarantine) Reset() {
 	*x = Quarantine{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[58]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4650,7 +4448,7 @@ func (x *Quarantine) String() string {
 func (*Quarantine) ProtoMessage() {}
 
 func (x *Quarantine) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[58]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4663,7 +4461,7 @@ func (x *Quarantine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quarantine.ProtoReflect.Descriptor instead.
 func (*Quarantine) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{58}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Quarantine) GetInstance() string {
@@ -4709,7 +4507,7 @@ type DiffRuntimeRequest struct {
 
 func (x *DiffRuntimeRequest) Reset() {
 	*x = DiffRuntimeRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[59]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4721,7 +4519,7 @@ func (x *DiffRuntimeRequest) String() string {
 func (*DiffRuntimeRequest) ProtoMessage() {}
 
 func (x *DiffRuntimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[59]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4734,7 +4532,7 @@ func (x *DiffRuntimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRuntimeRequest.ProtoReflect.Descriptor instead.
 func (*DiffRuntimeRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{59}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{55}
 }
 
 type DiffRuntimeResponse struct {
@@ -4749,7 +4547,7 @@ type DiffRuntimeResponse struct {
 
 func (x *DiffRuntimeResponse) Reset() {
 	*x = DiffRuntimeResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[60]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4761,7 +4559,7 @@ func (x *DiffRuntimeResponse) String() string {
 func (*DiffRuntimeResponse) ProtoMessage() {}
 
 func (x *DiffRuntimeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[60]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4774,7 +4572,7 @@ func (x *DiffRuntimeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRuntimeResponse.ProtoReflect.Descriptor instead.
 func (*DiffRuntimeResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{60}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DiffRuntimeResponse) GetSources() []*RuntimeSource {
@@ -4819,7 +4617,7 @@ type RuntimeSource struct {
 
 func (x *RuntimeSource) Reset() {
 	*x = RuntimeSource{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[61]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4831,7 +4629,7 @@ func (x *RuntimeSource) String() string {
 func (*RuntimeSource) ProtoMessage() {}
 
 func (x *RuntimeSource) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[61]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4844,7 +4642,7 @@ func (x *RuntimeSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuntimeSource.ProtoReflect.Descriptor instead.
 func (*RuntimeSource) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{61}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RuntimeSource) GetSource() string {
@@ -4906,7 +4704,7 @@ type RuntimeDifference struct {
 
 func (x *RuntimeDifference) Reset() {
 	*x = RuntimeDifference{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[62]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4918,7 +4716,7 @@ func (x *RuntimeDifference) String() string {
 func (*RuntimeDifference) ProtoMessage() {}
 
 func (x *RuntimeDifference) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[62]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4931,7 +4729,7 @@ func (x *RuntimeDifference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuntimeDifference.ProtoReflect.Descriptor instead.
 func (*RuntimeDifference) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{62}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RuntimeDifference) GetSource() string {
@@ -4995,7 +4793,7 @@ type TestContractRequest struct {
 
 func (x *TestContractRequest) Reset() {
 	*x = TestContractRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[63]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5007,7 +4805,7 @@ func (x *TestContractRequest) String() string {
 func (*TestContractRequest) ProtoMessage() {}
 
 func (x *TestContractRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[63]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5020,7 +4818,7 @@ func (x *TestContractRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestContractRequest.ProtoReflect.Descriptor instead.
 func (*TestContractRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{63}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *TestContractRequest) GetService() string {
@@ -5077,7 +4875,7 @@ type TestContractResponse struct {
 
 func (x *TestContractResponse) Reset() {
 	*x = TestContractResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[64]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5089,7 +4887,7 @@ func (x *TestContractResponse) String() string {
 func (*TestContractResponse) ProtoMessage() {}
 
 func (x *TestContractResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[64]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5102,7 +4900,7 @@ func (x *TestContractResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestContractResponse.ProtoReflect.Descriptor instead.
 func (*TestContractResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{64}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *TestContractResponse) GetService() string {
@@ -5217,7 +5015,7 @@ type ReplayedEjection struct {
 
 func (x *ReplayedEjection) Reset() {
 	*x = ReplayedEjection{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[65]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5229,7 +5027,7 @@ func (x *ReplayedEjection) String() string {
 func (*ReplayedEjection) ProtoMessage() {}
 
 func (x *ReplayedEjection) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[65]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5242,7 +5040,7 @@ func (x *ReplayedEjection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayedEjection.ProtoReflect.Descriptor instead.
 func (*ReplayedEjection) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{65}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ReplayedEjection) GetInstance() string {
@@ -5296,7 +5094,7 @@ type GuardActivation struct {
 
 func (x *GuardActivation) Reset() {
 	*x = GuardActivation{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[66]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5308,7 +5106,7 @@ func (x *GuardActivation) String() string {
 func (*GuardActivation) ProtoMessage() {}
 
 func (x *GuardActivation) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[66]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5321,7 +5119,7 @@ func (x *GuardActivation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GuardActivation.ProtoReflect.Descriptor instead.
 func (*GuardActivation) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{66}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *GuardActivation) GetAt() *timestamppb.Timestamp {
@@ -5366,250 +5164,18 @@ func (x *GuardActivation) GetAlsoUnderCurrent() bool {
 	return false
 }
 
-type SetStaticServiceRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Endpoints     []*StaticEndpoint      `protobuf:"bytes,2,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetStaticServiceRequest) Reset() {
-	*x = SetStaticServiceRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[67]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetStaticServiceRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetStaticServiceRequest) ProtoMessage() {}
-
-func (x *SetStaticServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[67]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetStaticServiceRequest.ProtoReflect.Descriptor instead.
-func (*SetStaticServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{67}
-}
-
-func (x *SetStaticServiceRequest) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-func (x *SetStaticServiceRequest) GetEndpoints() []*StaticEndpoint {
-	if x != nil {
-		return x.Endpoints
-	}
-	return nil
-}
-
-type SetStaticServiceResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Service       *StaticService         `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetStaticServiceResponse) Reset() {
-	*x = SetStaticServiceResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[68]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetStaticServiceResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetStaticServiceResponse) ProtoMessage() {}
-
-func (x *SetStaticServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[68]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetStaticServiceResponse.ProtoReflect.Descriptor instead.
-func (*SetStaticServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{68}
-}
-
-func (x *SetStaticServiceResponse) GetService() *StaticService {
-	if x != nil {
-		return x.Service
-	}
-	return nil
-}
-
-type ListStaticServicesRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListStaticServicesRequest) Reset() {
-	*x = ListStaticServicesRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListStaticServicesRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListStaticServicesRequest) ProtoMessage() {}
-
-func (x *ListStaticServicesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListStaticServicesRequest.ProtoReflect.Descriptor instead.
-func (*ListStaticServicesRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{69}
-}
-
-type ListStaticServicesResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Services      []*StaticService       `protobuf:"bytes,1,rep,name=services,proto3" json:"services,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListStaticServicesResponse) Reset() {
-	*x = ListStaticServicesResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListStaticServicesResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListStaticServicesResponse) ProtoMessage() {}
-
-func (x *ListStaticServicesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListStaticServicesResponse.ProtoReflect.Descriptor instead.
-func (*ListStaticServicesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{70}
-}
-
-func (x *ListStaticServicesResponse) GetServices() []*StaticService {
-	if x != nil {
-		return x.Services
-	}
-	return nil
-}
-
-// StaticService is a third-party service with a fixed list of endpoints. Request outcomes are its
-// only health signal.
-type StaticService struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Endpoints     []*StaticEndpoint      `protobuf:"bytes,2,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *StaticService) Reset() {
-	*x = StaticService{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *StaticService) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*StaticService) ProtoMessage() {}
-
-func (x *StaticService) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use StaticService.ProtoReflect.Descriptor instead.
-func (*StaticService) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{71}
-}
-
-func (x *StaticService) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-func (x *StaticService) GetEndpoints() []*StaticEndpoint {
-	if x != nil {
-		return x.Endpoints
-	}
-	return nil
-}
-
 type StaticEndpoint struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A host:port pair or a URL.
-	Address string `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
-	Zone    string `protobuf:"bytes,2,opt,name=zone,proto3" json:"zone,omitempty"`
-	// Assigned by the server.
-	Id            string `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`
+	Address       string `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	Zone          string `protobuf:"bytes,2,opt,name=zone,proto3" json:"zone,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StaticEndpoint) Reset() {
 	*x = StaticEndpoint{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5621,7 +5187,7 @@ func (x *StaticEndpoint) String() string {
 func (*StaticEndpoint) ProtoMessage() {}
 
 func (x *StaticEndpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5634,7 +5200,7 @@ func (x *StaticEndpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StaticEndpoint.ProtoReflect.Descriptor instead.
 func (*StaticEndpoint) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{72}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *StaticEndpoint) GetAddress() string {
@@ -5649,250 +5215,6 @@ func (x *StaticEndpoint) GetZone() string {
 		return x.Zone
 	}
 	return ""
-}
-
-func (x *StaticEndpoint) GetId() string {
-	if x != nil {
-		return x.Id
-	}
-	return ""
-}
-
-type GetPolicyRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetPolicyRequest) Reset() {
-	*x = GetPolicyRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[73]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetPolicyRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetPolicyRequest) ProtoMessage() {}
-
-func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[73]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetPolicyRequest.ProtoReflect.Descriptor instead.
-func (*GetPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{73}
-}
-
-func (x *GetPolicyRequest) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-type GetPolicyResponse struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Policy  *ServicePolicy         `protobuf:"bytes,2,opt,name=policy,proto3" json:"policy,omitempty"`
-	// False if the service uses the default policy.
-	Declared bool `protobuf:"varint,3,opt,name=declared,proto3" json:"declared,omitempty"`
-	// The region's mode for services that list no callers: allow, report or deny.
-	DefaultAccess string `protobuf:"bytes,120,opt,name=default_access,json=defaultAccess,proto3" json:"default_access,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetPolicyResponse) Reset() {
-	*x = GetPolicyResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[74]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetPolicyResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetPolicyResponse) ProtoMessage() {}
-
-func (x *GetPolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[74]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetPolicyResponse.ProtoReflect.Descriptor instead.
-func (*GetPolicyResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{74}
-}
-
-func (x *GetPolicyResponse) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-func (x *GetPolicyResponse) GetPolicy() *ServicePolicy {
-	if x != nil {
-		return x.Policy
-	}
-	return nil
-}
-
-func (x *GetPolicyResponse) GetDeclared() bool {
-	if x != nil {
-		return x.Declared
-	}
-	return false
-}
-
-func (x *GetPolicyResponse) GetDefaultAccess() string {
-	if x != nil {
-		return x.DefaultAccess
-	}
-	return ""
-}
-
-type SetPolicyRequest struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Policy  *ServicePolicy         `protobuf:"bytes,2,opt,name=policy,proto3" json:"policy,omitempty"`
-	// Accepts an unsafe policy. An invalid policy is still rejected.
-	Force bool `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"`
-	// Changes only the policy's readiness, and keeps its other fields.
-	OnlyReadiness bool `protobuf:"varint,4,opt,name=only_readiness,json=onlyReadiness,proto3" json:"only_readiness,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetPolicyRequest) Reset() {
-	*x = SetPolicyRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[75]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetPolicyRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetPolicyRequest) ProtoMessage() {}
-
-func (x *SetPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[75]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetPolicyRequest.ProtoReflect.Descriptor instead.
-func (*SetPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{75}
-}
-
-func (x *SetPolicyRequest) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-func (x *SetPolicyRequest) GetPolicy() *ServicePolicy {
-	if x != nil {
-		return x.Policy
-	}
-	return nil
-}
-
-func (x *SetPolicyRequest) GetForce() bool {
-	if x != nil {
-		return x.Force
-	}
-	return false
-}
-
-func (x *SetPolicyRequest) GetOnlyReadiness() bool {
-	if x != nil {
-		return x.OnlyReadiness
-	}
-	return false
-}
-
-type SetPolicyResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Policy *ServicePolicy         `protobuf:"bytes,1,opt,name=policy,proto3" json:"policy,omitempty"`
-	// The effect of the policy's failover field.
-	Regions       []*Condition `protobuf:"bytes,160,rep,name=regions,proto3" json:"regions,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetPolicyResponse) Reset() {
-	*x = SetPolicyResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[76]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetPolicyResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetPolicyResponse) ProtoMessage() {}
-
-func (x *SetPolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[76]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetPolicyResponse.ProtoReflect.Descriptor instead.
-func (*SetPolicyResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{76}
-}
-
-func (x *SetPolicyResponse) GetPolicy() *ServicePolicy {
-	if x != nil {
-		return x.Policy
-	}
-	return nil
-}
-
-func (x *SetPolicyResponse) GetRegions() []*Condition {
-	if x != nil {
-		return x.Regions
-	}
-	return nil
 }
 
 // ServicePolicy holds a service's metadata and its routing and access settings. Unset fields use
@@ -5910,8 +5232,7 @@ type ServicePolicy struct {
 	// One of http (the default), http2, grpc and tcp. Gateways do not carry tcp.
 	Protocol string `protobuf:"bytes,6,opt,name=protocol,proto3" json:"protocol,omitempty"`
 	// At most 32 labels, in Kubernetes syntax.
-	Labels           map[string]string `protobuf:"bytes,7,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	DisruptionBudget *DisruptionBudget `protobuf:"bytes,110,opt,name=disruption_budget,json=disruptionBudget,proto3" json:"disruption_budget,omitempty"`
+	Labels map[string]string `protobuf:"bytes,7,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The instances serve mutual TLS with the service's certificate.
 	Mtls     bool            `protobuf:"varint,130,opt,name=mtls,proto3" json:"mtls,omitempty"`
 	Failover *FailoverPolicy `protobuf:"bytes,160,opt,name=failover,proto3" json:"failover,omitempty"`
@@ -5924,7 +5245,7 @@ type ServicePolicy struct {
 
 func (x *ServicePolicy) Reset() {
 	*x = ServicePolicy{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[77]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5936,7 +5257,7 @@ func (x *ServicePolicy) String() string {
 func (*ServicePolicy) ProtoMessage() {}
 
 func (x *ServicePolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[77]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5949,7 +5270,7 @@ func (x *ServicePolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServicePolicy.ProtoReflect.Descriptor instead.
 func (*ServicePolicy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{77}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ServicePolicy) GetOwner() string {
@@ -6001,13 +5322,6 @@ func (x *ServicePolicy) GetLabels() map[string]string {
 	return nil
 }
 
-func (x *ServicePolicy) GetDisruptionBudget() *DisruptionBudget {
-	if x != nil {
-		return x.DisruptionBudget
-	}
-	return nil
-}
-
 func (x *ServicePolicy) GetMtls() bool {
 	if x != nil {
 		return x.Mtls
@@ -6043,7 +5357,7 @@ type FailoverPolicy struct {
 
 func (x *FailoverPolicy) Reset() {
 	*x = FailoverPolicy{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[78]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6055,7 +5369,7 @@ func (x *FailoverPolicy) String() string {
 func (*FailoverPolicy) ProtoMessage() {}
 
 func (x *FailoverPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[78]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6068,7 +5382,7 @@ func (x *FailoverPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailoverPolicy.ProtoReflect.Descriptor instead.
 func (*FailoverPolicy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{78}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *FailoverPolicy) GetRegions() []string {
@@ -6085,121 +5399,6 @@ func (x *FailoverPolicy) GetMaxSpillPercent() int32 {
 	return 0
 }
 
-type SetFailoverRequest struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// If unset, failover is turned off.
-	Failover *FailoverPolicy `protobuf:"bytes,2,opt,name=failover,proto3" json:"failover,omitempty"`
-	// Only validates the request and returns the result.
-	DryRun        bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetFailoverRequest) Reset() {
-	*x = SetFailoverRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[79]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetFailoverRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetFailoverRequest) ProtoMessage() {}
-
-func (x *SetFailoverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[79]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetFailoverRequest.ProtoReflect.Descriptor instead.
-func (*SetFailoverRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{79}
-}
-
-func (x *SetFailoverRequest) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-func (x *SetFailoverRequest) GetFailover() *FailoverPolicy {
-	if x != nil {
-		return x.Failover
-	}
-	return nil
-}
-
-func (x *SetFailoverRequest) GetDryRun() bool {
-	if x != nil {
-		return x.DryRun
-	}
-	return false
-}
-
-type SetFailoverResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Result string                 `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"` // One of created, updated, removed and unchanged.
-	// The resulting division of requests between regions, and anything that prevents failover.
-	Regions       []*Condition `protobuf:"bytes,2,rep,name=regions,proto3" json:"regions,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetFailoverResponse) Reset() {
-	*x = SetFailoverResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[80]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetFailoverResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetFailoverResponse) ProtoMessage() {}
-
-func (x *SetFailoverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[80]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetFailoverResponse.ProtoReflect.Descriptor instead.
-func (*SetFailoverResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{80}
-}
-
-func (x *SetFailoverResponse) GetResult() string {
-	if x != nil {
-		return x.Result
-	}
-	return ""
-}
-
-func (x *SetFailoverResponse) GetRegions() []*Condition {
-	if x != nil {
-		return x.Regions
-	}
-	return nil
-}
-
 // DisruptionBudget limits how many of a service's instances may be unavailable after an override. Set
 // at most one field. The default is 25%.
 type DisruptionBudget struct {
@@ -6213,7 +5412,7 @@ type DisruptionBudget struct {
 
 func (x *DisruptionBudget) Reset() {
 	*x = DisruptionBudget{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[81]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6225,7 +5424,7 @@ func (x *DisruptionBudget) String() string {
 func (*DisruptionBudget) ProtoMessage() {}
 
 func (x *DisruptionBudget) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[81]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6238,7 +5437,7 @@ func (x *DisruptionBudget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisruptionBudget.ProtoReflect.Descriptor instead.
 func (*DisruptionBudget) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{81}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DisruptionBudget) GetMaxUnavailable() int32 {
@@ -6255,111 +5454,6 @@ func (x *DisruptionBudget) GetMaxUnavailablePercent() int32 {
 	return 0
 }
 
-type SetDisruptionBudgetRequest struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Budget  *DisruptionBudget      `protobuf:"bytes,2,opt,name=budget,proto3" json:"budget,omitempty"`
-	// Only validates the budget and returns the result. The service need not exist yet.
-	DryRun        bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetDisruptionBudgetRequest) Reset() {
-	*x = SetDisruptionBudgetRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[82]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetDisruptionBudgetRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetDisruptionBudgetRequest) ProtoMessage() {}
-
-func (x *SetDisruptionBudgetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[82]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetDisruptionBudgetRequest.ProtoReflect.Descriptor instead.
-func (*SetDisruptionBudgetRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{82}
-}
-
-func (x *SetDisruptionBudgetRequest) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-func (x *SetDisruptionBudgetRequest) GetBudget() *DisruptionBudget {
-	if x != nil {
-		return x.Budget
-	}
-	return nil
-}
-
-func (x *SetDisruptionBudgetRequest) GetDryRun() bool {
-	if x != nil {
-		return x.DryRun
-	}
-	return false
-}
-
-type SetDisruptionBudgetResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Result        string                 `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"` // One of created, updated and unchanged.
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetDisruptionBudgetResponse) Reset() {
-	*x = SetDisruptionBudgetResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[83]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetDisruptionBudgetResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetDisruptionBudgetResponse) ProtoMessage() {}
-
-func (x *SetDisruptionBudgetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[83]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetDisruptionBudgetResponse.ProtoReflect.Descriptor instead.
-func (*SetDisruptionBudgetResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{83}
-}
-
-func (x *SetDisruptionBudgetResponse) GetResult() string {
-	if x != nil {
-		return x.Result
-	}
-	return ""
-}
-
 // GuardPolicy configures the fraction guard, which activates when too few instances of a request
 // group are healthy in a zone.
 type GuardPolicy struct {
@@ -6374,7 +5468,7 @@ type GuardPolicy struct {
 
 func (x *GuardPolicy) Reset() {
 	*x = GuardPolicy{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[84]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6386,7 +5480,7 @@ func (x *GuardPolicy) String() string {
 func (*GuardPolicy) ProtoMessage() {}
 
 func (x *GuardPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[84]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6399,7 +5493,7 @@ func (x *GuardPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GuardPolicy.ProtoReflect.Descriptor instead.
 func (*GuardPolicy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{84}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *GuardPolicy) GetFraction() float64 {
@@ -6428,7 +5522,7 @@ type RampPolicy struct {
 
 func (x *RampPolicy) Reset() {
 	*x = RampPolicy{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[85]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6440,7 +5534,7 @@ func (x *RampPolicy) String() string {
 func (*RampPolicy) ProtoMessage() {}
 
 func (x *RampPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[85]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6453,7 +5547,7 @@ func (x *RampPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RampPolicy.ProtoReflect.Descriptor instead.
 func (*RampPolicy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{85}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *RampPolicy) GetSeconds() int32 {
@@ -6485,7 +5579,7 @@ type DecideGuardRequest struct {
 
 func (x *DecideGuardRequest) Reset() {
 	*x = DecideGuardRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[86]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6497,7 +5591,7 @@ func (x *DecideGuardRequest) String() string {
 func (*DecideGuardRequest) ProtoMessage() {}
 
 func (x *DecideGuardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[86]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6510,7 +5604,7 @@ func (x *DecideGuardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideGuardRequest.ProtoReflect.Descriptor instead.
 func (*DecideGuardRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{86}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DecideGuardRequest) GetService() string {
@@ -6550,7 +5644,7 @@ type DecideGuardResponse struct {
 
 func (x *DecideGuardResponse) Reset() {
 	*x = DecideGuardResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[87]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6562,7 +5656,7 @@ func (x *DecideGuardResponse) String() string {
 func (*DecideGuardResponse) ProtoMessage() {}
 
 func (x *DecideGuardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[87]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6575,7 +5669,7 @@ func (x *DecideGuardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideGuardResponse.ProtoReflect.Descriptor instead.
 func (*DecideGuardResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{87}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DecideGuardResponse) GetDecided() []*FractionGuardStatus {
@@ -6598,7 +5692,7 @@ type FieldChange struct {
 
 func (x *FieldChange) Reset() {
 	*x = FieldChange{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[88]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6610,7 +5704,7 @@ func (x *FieldChange) String() string {
 func (*FieldChange) ProtoMessage() {}
 
 func (x *FieldChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[88]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6623,7 +5717,7 @@ func (x *FieldChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldChange.ProtoReflect.Descriptor instead.
 func (*FieldChange) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{88}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *FieldChange) GetField() string {
@@ -6672,7 +5766,7 @@ type EvidenceSummary struct {
 
 func (x *EvidenceSummary) Reset() {
 	*x = EvidenceSummary{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[89]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6684,7 +5778,7 @@ func (x *EvidenceSummary) String() string {
 func (*EvidenceSummary) ProtoMessage() {}
 
 func (x *EvidenceSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[89]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6697,7 +5791,7 @@ func (x *EvidenceSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvidenceSummary.ProtoReflect.Descriptor instead.
 func (*EvidenceSummary) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{89}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *EvidenceSummary) GetProbeAge() *durationpb.Duration {
@@ -6930,18 +6024,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\vquarantined\x18\t \x01(\bR\vquarantined\x12\x12\n" +
 	"\x04late\x18\n" +
 	" \x01(\bR\x04late\x12\x15\n" +
-	"\x05cause\x18\xc8\x01 \x01(\tR\x05cause\".\n" +
-	"\x12GetContractRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\"\x84\x01\n" +
-	"\x13GetContractResponse\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x127\n" +
-	"\bcontract\x18\x02 \x01(\v2\x1b.fairlead.v1.HealthContractR\bcontract\x12\x1a\n" +
-	"\bdeclared\x18\x03 \x01(\bR\bdeclared\"g\n" +
-	"\x12SetContractRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x127\n" +
-	"\bcontract\x18\x02 \x01(\v2\x1b.fairlead.v1.HealthContractR\bcontract\"N\n" +
-	"\x13SetContractResponse\x127\n" +
-	"\bcontract\x18\x01 \x01(\v2\x1b.fairlead.v1.HealthContractR\bcontract\"\xfb\t\n" +
+	"\x05cause\x18\xc8\x01 \x01(\tR\x05cause\"\xfb\t\n" +
 	"\x0eHealthContract\x124\n" +
 	"\aprofile\x18\x01 \x01(\v2\x1a.fairlead.v1.HealthProfileR\aprofile\x12*\n" +
 	"\x0eprobe_interval\x18\x02 \x01(\x05H\x00R\rprobeInterval\x88\x01\x01\x12 \n" +
@@ -7260,37 +6343,10 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\vin_rotation\x18\x04 \x01(\x05R\n" +
 	"inRotation\x12\x18\n" +
 	"\acounted\x18\x05 \x01(\x05R\acounted\x12,\n" +
-	"\x12also_under_current\x18\x06 \x01(\bR\x10alsoUnderCurrent\"n\n" +
-	"\x17SetStaticServiceRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x129\n" +
-	"\tendpoints\x18\x02 \x03(\v2\x1b.fairlead.v1.StaticEndpointR\tendpoints\"P\n" +
-	"\x18SetStaticServiceResponse\x124\n" +
-	"\aservice\x18\x01 \x01(\v2\x1a.fairlead.v1.StaticServiceR\aservice\"\x1b\n" +
-	"\x19ListStaticServicesRequest\"T\n" +
-	"\x1aListStaticServicesResponse\x126\n" +
-	"\bservices\x18\x01 \x03(\v2\x1a.fairlead.v1.StaticServiceR\bservices\"d\n" +
-	"\rStaticService\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x129\n" +
-	"\tendpoints\x18\x02 \x03(\v2\x1b.fairlead.v1.StaticEndpointR\tendpoints\"N\n" +
+	"\x12also_under_current\x18\x06 \x01(\bR\x10alsoUnderCurrent\">\n" +
 	"\x0eStaticEndpoint\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
-	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x0e\n" +
-	"\x02id\x18\x03 \x01(\tR\x02id\",\n" +
-	"\x10GetPolicyRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\"\xa4\x01\n" +
-	"\x11GetPolicyResponse\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x122\n" +
-	"\x06policy\x18\x02 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\x12\x1a\n" +
-	"\bdeclared\x18\x03 \x01(\bR\bdeclared\x12%\n" +
-	"\x0edefault_access\x18x \x01(\tR\rdefaultAccess\"\x9d\x01\n" +
-	"\x10SetPolicyRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x122\n" +
-	"\x06policy\x18\x02 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\x12\x14\n" +
-	"\x05force\x18\x03 \x01(\bR\x05force\x12%\n" +
-	"\x0eonly_readiness\x18\x04 \x01(\bR\ronlyReadiness\"z\n" +
-	"\x11SetPolicyResponse\x122\n" +
-	"\x06policy\x18\x01 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\x121\n" +
-	"\aregions\x18\xa0\x01 \x03(\v2\x16.fairlead.v1.ConditionR\aregions\"\x9d\x04\n" +
+	"\x04zone\x18\x02 \x01(\tR\x04zone\"\xd1\x03\n" +
 	"\rServicePolicy\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x1f\n" +
 	"\vzone_policy\x18\x02 \x01(\tR\n" +
@@ -7299,8 +6355,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x04ramp\x18\x04 \x01(\v2\x17.fairlead.v1.RampPolicyR\x04ramp\x12'\n" +
 	"\x0fallowed_callers\x18\x05 \x03(\tR\x0eallowedCallers\x12\x1a\n" +
 	"\bprotocol\x18\x06 \x01(\tR\bprotocol\x12>\n" +
-	"\x06labels\x18\a \x03(\v2&.fairlead.v1.ServicePolicy.LabelsEntryR\x06labels\x12J\n" +
-	"\x11disruption_budget\x18n \x01(\v2\x1d.fairlead.v1.DisruptionBudgetR\x10disruptionBudget\x12\x13\n" +
+	"\x06labels\x18\a \x03(\v2&.fairlead.v1.ServicePolicy.LabelsEntryR\x06labels\x12\x13\n" +
 	"\x04mtls\x18\x82\x01 \x01(\bR\x04mtls\x128\n" +
 	"\bfailover\x18\xa0\x01 \x01(\v2\x1b.fairlead.v1.FailoverPolicyR\bfailover\x12\x1d\n" +
 	"\treadiness\x18\xaa\x01 \x01(\tR\treadiness\x1a9\n" +
@@ -7310,25 +6365,12 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x0eFailoverPolicy\x12\x18\n" +
 	"\aregions\x18\x01 \x03(\tR\aregions\x12/\n" +
 	"\x11max_spill_percent\x18\x02 \x01(\x05H\x00R\x0fmaxSpillPercent\x88\x01\x01B\x14\n" +
-	"\x12_max_spill_percent\"\x80\x01\n" +
-	"\x12SetFailoverRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x127\n" +
-	"\bfailover\x18\x02 \x01(\v2\x1b.fairlead.v1.FailoverPolicyR\bfailover\x12\x17\n" +
-	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"_\n" +
-	"\x13SetFailoverResponse\x12\x16\n" +
-	"\x06result\x18\x01 \x01(\tR\x06result\x120\n" +
-	"\aregions\x18\x02 \x03(\v2\x16.fairlead.v1.ConditionR\aregions\"\xad\x01\n" +
+	"\x12_max_spill_percent\"\xad\x01\n" +
 	"\x10DisruptionBudget\x12,\n" +
 	"\x0fmax_unavailable\x18\x01 \x01(\x05H\x00R\x0emaxUnavailable\x88\x01\x01\x12;\n" +
 	"\x17max_unavailable_percent\x18\x02 \x01(\x05H\x01R\x15maxUnavailablePercent\x88\x01\x01B\x12\n" +
 	"\x10_max_unavailableB\x1a\n" +
-	"\x18_max_unavailable_percent\"\x86\x01\n" +
-	"\x1aSetDisruptionBudgetRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x125\n" +
-	"\x06budget\x18\x02 \x01(\v2\x1d.fairlead.v1.DisruptionBudgetR\x06budget\x12\x17\n" +
-	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"5\n" +
-	"\x1bSetDisruptionBudgetResponse\x12\x16\n" +
-	"\x06result\x18\x01 \x01(\tR\x06result\"O\n" +
+	"\x18_max_unavailable_percent\"O\n" +
 	"\vGuardPolicy\x12\x1f\n" +
 	"\bfraction\x18\x01 \x01(\x01H\x00R\bfraction\x88\x01\x01\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\tR\x04modeB\v\n" +
@@ -7373,7 +6415,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x17SYNC_STATE_DISCONNECTED\x10\x03\x12\x17\n" +
 	"\x13SYNC_STATE_REJECTED\x10\x04\x12\x15\n" +
 	"\x11SYNC_STATE_DENIED\x10\x05\x12\x16\n" +
-	"\x12SYNC_STATE_DRIFTED\x10\x062\x81\x17\n" +
+	"\x12SYNC_STATE_DRIFTED\x10\x062\xbf\x0f\n" +
 	"\x13DiscoveryAPIService\x12v\n" +
 	"\rListInstances\x12!.fairlead.v1.ListInstancesRequest\x1a\".fairlead.v1.ListInstancesResponse\"\x1e\xea\xe0\x18\x1a\n" +
 	"\rservices.read\x12\aservice(\x01\x12|\n" +
@@ -7384,11 +6426,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x11GetTrafficHistory\x12%.fairlead.v1.GetTrafficHistoryRequest\x1a&.fairlead.v1.GetTrafficHistoryResponse\"\x1e\xea\xe0\x18\x1a\n" +
 	"\rservices.read\x12\aservice(\x01\x12~\n" +
 	"\x0fListTransitions\x12#.fairlead.v1.ListTransitionsRequest\x1a$.fairlead.v1.ListTransitionsResponse\" \xea\xe0\x18\x1c\n" +
-	"\rservices.read\x12\aservice(\x010\x01\x12p\n" +
-	"\vGetContract\x12\x1f.fairlead.v1.GetContractRequest\x1a .fairlead.v1.GetContractResponse\"\x1e\xea\xe0\x18\x1a\n" +
-	"\rservices.read\x12\aservice(\x01\x12p\n" +
-	"\vSetContract\x12\x1f.fairlead.v1.SetContractRequest\x1a .fairlead.v1.SetContractResponse\"\x1e\xea\xe0\x18\x1a\n" +
-	"\x0fservices.deploy\x12\aservice\x12f\n" +
+	"\rservices.read\x12\aservice(\x010\x01\x12f\n" +
 	"\vListProbers\x12\x1f.fairlead.v1.ListProbersRequest\x1a .fairlead.v1.ListProbersResponse\"\x14\xea\xe0\x18\x10\n" +
 	"\fcluster.read(\x01\x12j\n" +
 	"\tListFlaps\x12\x1d.fairlead.v1.ListFlapsRequest\x1a\x1e.fairlead.v1.ListFlapsResponse\"\x1e\xea\xe0\x18\x1a\n" +
@@ -7396,19 +6434,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\vDiffRuntime\x12\x1f.fairlead.v1.DiffRuntimeRequest\x1a .fairlead.v1.DiffRuntimeResponse\"\x14\xea\xe0\x18\x10\n" +
 	"\fcluster.read(\x01\x12s\n" +
 	"\fTestContract\x12 .fairlead.v1.TestContractRequest\x1a!.fairlead.v1.TestContractResponse\"\x1e\xea\xe0\x18\x1a\n" +
-	"\rservices.read\x12\aservice(\x01\x12\x83\x01\n" +
-	"\x10SetStaticService\x12$.fairlead.v1.SetStaticServiceRequest\x1a%.fairlead.v1.SetStaticServiceResponse\"\"\xea\xe0\x18\x1e\n" +
-	"\x0fcluster.operate\x12\aservice\x18\x010\x01\x12\x80\x01\n" +
-	"\x12ListStaticServices\x12&.fairlead.v1.ListStaticServicesRequest\x1a'.fairlead.v1.ListStaticServicesResponse\"\x19\xea\xe0\x18\x15\n" +
-	"\rservices.read\x18\x02(\x010\x01\x12j\n" +
-	"\tGetPolicy\x12\x1d.fairlead.v1.GetPolicyRequest\x1a\x1e.fairlead.v1.GetPolicyResponse\"\x1e\xea\xe0\x18\x1a\n" +
-	"\rservices.read\x12\aservice(\x01\x12j\n" +
-	"\tSetPolicy\x12\x1d.fairlead.v1.SetPolicyRequest\x1a\x1e.fairlead.v1.SetPolicyResponse\"\x1e\xea\xe0\x18\x1a\n" +
-	"\x0fservices.deploy\x12\aservice\x12\x88\x01\n" +
-	"\x13SetDisruptionBudget\x12'.fairlead.v1.SetDisruptionBudgetRequest\x1a(.fairlead.v1.SetDisruptionBudgetResponse\"\x1e\xea\xe0\x18\x1a\n" +
-	"\x0fservices.deploy\x12\aservice\x12p\n" +
-	"\vSetFailover\x12\x1f.fairlead.v1.SetFailoverRequest\x1a .fairlead.v1.SetFailoverResponse\"\x1e\xea\xe0\x18\x1a\n" +
-	"\x0fservices.deploy\x12\aservice\x12q\n" +
+	"\rservices.read\x12\aservice(\x01\x12q\n" +
 	"\vDecideGuard\x12\x1f.fairlead.v1.DecideGuardRequest\x1a .fairlead.v1.DecideGuardResponse\"\x1f\xea\xe0\x18\x1b\n" +
 	"\x10services.operate\x12\aservice\x12|\n" +
 	"\x0fListSubscribers\x12#.fairlead.v1.ListSubscribersRequest\x1a$.fairlead.v1.ListSubscribersResponse\"\x1e\xea\xe0\x18\x1a\n" +
@@ -7440,289 +6466,241 @@ func file_fairlead_v1_discovery_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_discovery_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_discovery_proto_msgTypes = make([]protoimpl.MessageInfo, 92)
+var file_fairlead_v1_discovery_proto_msgTypes = make([]protoimpl.MessageInfo, 75)
 var file_fairlead_v1_discovery_proto_goTypes = []any{
-	(SyncState)(0),                      // 0: fairlead.v1.SyncState
-	(*GetEvidenceHistoryRequest)(nil),   // 1: fairlead.v1.GetEvidenceHistoryRequest
-	(*GetEvidenceHistoryResponse)(nil),  // 2: fairlead.v1.GetEvidenceHistoryResponse
-	(*EvidenceSample)(nil),              // 3: fairlead.v1.EvidenceSample
-	(*GetTrafficHistoryRequest)(nil),    // 4: fairlead.v1.GetTrafficHistoryRequest
-	(*GetTrafficHistoryResponse)(nil),   // 5: fairlead.v1.GetTrafficHistoryResponse
-	(*TrafficSample)(nil),               // 6: fairlead.v1.TrafficSample
-	(*ListInstancesRequest)(nil),        // 7: fairlead.v1.ListInstancesRequest
-	(*ZoneInstances)(nil),               // 8: fairlead.v1.ZoneInstances
-	(*ListInstancesResponse)(nil),       // 9: fairlead.v1.ListInstancesResponse
-	(*RevisionTraffic)(nil),             // 10: fairlead.v1.RevisionTraffic
-	(*FractionGuardStatus)(nil),         // 11: fairlead.v1.FractionGuardStatus
-	(*InstanceHealth)(nil),              // 12: fairlead.v1.InstanceHealth
-	(*Confidence)(nil),                  // 13: fairlead.v1.Confidence
-	(*ExplainInstanceRequest)(nil),      // 14: fairlead.v1.ExplainInstanceRequest
-	(*ExplainInstanceResponse)(nil),     // 15: fairlead.v1.ExplainInstanceResponse
-	(*RequestStats)(nil),                // 16: fairlead.v1.RequestStats
-	(*ListTransitionsRequest)(nil),      // 17: fairlead.v1.ListTransitionsRequest
-	(*ListTransitionsResponse)(nil),     // 18: fairlead.v1.ListTransitionsResponse
-	(*PolicyChange)(nil),                // 19: fairlead.v1.PolicyChange
-	(*Transition)(nil),                  // 20: fairlead.v1.Transition
-	(*GetContractRequest)(nil),          // 21: fairlead.v1.GetContractRequest
-	(*GetContractResponse)(nil),         // 22: fairlead.v1.GetContractResponse
-	(*SetContractRequest)(nil),          // 23: fairlead.v1.SetContractRequest
-	(*SetContractResponse)(nil),         // 24: fairlead.v1.SetContractResponse
-	(*HealthContract)(nil),              // 25: fairlead.v1.HealthContract
-	(*HealthLatency)(nil),               // 26: fairlead.v1.HealthLatency
-	(*HealthFailureCodes)(nil),          // 27: fairlead.v1.HealthFailureCodes
-	(*HealthCheck)(nil),                 // 28: fairlead.v1.HealthCheck
-	(*HealthProfile)(nil),               // 29: fairlead.v1.HealthProfile
-	(*HealthDependency)(nil),            // 30: fairlead.v1.HealthDependency
-	(*ListProbersRequest)(nil),          // 31: fairlead.v1.ListProbersRequest
-	(*ListProbersResponse)(nil),         // 32: fairlead.v1.ListProbersResponse
-	(*ProberStatus)(nil),                // 33: fairlead.v1.ProberStatus
-	(*PrepareDrillRequest)(nil),         // 34: fairlead.v1.PrepareDrillRequest
-	(*PrepareDrillResponse)(nil),        // 35: fairlead.v1.PrepareDrillResponse
-	(*StartDrillRequest)(nil),           // 36: fairlead.v1.StartDrillRequest
-	(*StartDrillResponse)(nil),          // 37: fairlead.v1.StartDrillResponse
-	(*GetDrillRequest)(nil),             // 38: fairlead.v1.GetDrillRequest
-	(*GetDrillResponse)(nil),            // 39: fairlead.v1.GetDrillResponse
-	(*StopDrillRequest)(nil),            // 40: fairlead.v1.StopDrillRequest
-	(*StopDrillResponse)(nil),           // 41: fairlead.v1.StopDrillResponse
-	(*Drill)(nil),                       // 42: fairlead.v1.Drill
-	(*DrillRouter)(nil),                 // 43: fairlead.v1.DrillRouter
-	(*DrillParticipant)(nil),            // 44: fairlead.v1.DrillParticipant
-	(*DrillVerdict)(nil),                // 45: fairlead.v1.DrillVerdict
-	(*ListSubscribersRequest)(nil),      // 46: fairlead.v1.ListSubscribersRequest
-	(*ListSubscribersResponse)(nil),     // 47: fairlead.v1.ListSubscribersResponse
-	(*AcknowledgedVersion)(nil),         // 48: fairlead.v1.AcknowledgedVersion
-	(*SubscriberStatus)(nil),            // 49: fairlead.v1.SubscriberStatus
-	(*ListRoutersRequest)(nil),          // 50: fairlead.v1.ListRoutersRequest
-	(*ListRoutersResponse)(nil),         // 51: fairlead.v1.ListRoutersResponse
-	(*Router)(nil),                      // 52: fairlead.v1.Router
-	(*GetPropagationRequest)(nil),       // 53: fairlead.v1.GetPropagationRequest
-	(*GetPropagationResponse)(nil),      // 54: fairlead.v1.GetPropagationResponse
-	(*PropagationLatency)(nil),          // 55: fairlead.v1.PropagationLatency
-	(*PropagationObjective)(nil),        // 56: fairlead.v1.PropagationObjective
-	(*ListFlapsRequest)(nil),            // 57: fairlead.v1.ListFlapsRequest
-	(*ListFlapsResponse)(nil),           // 58: fairlead.v1.ListFlapsResponse
-	(*Quarantine)(nil),                  // 59: fairlead.v1.Quarantine
-	(*DiffRuntimeRequest)(nil),          // 60: fairlead.v1.DiffRuntimeRequest
-	(*DiffRuntimeResponse)(nil),         // 61: fairlead.v1.DiffRuntimeResponse
-	(*RuntimeSource)(nil),               // 62: fairlead.v1.RuntimeSource
-	(*RuntimeDifference)(nil),           // 63: fairlead.v1.RuntimeDifference
-	(*TestContractRequest)(nil),         // 64: fairlead.v1.TestContractRequest
-	(*TestContractResponse)(nil),        // 65: fairlead.v1.TestContractResponse
-	(*ReplayedEjection)(nil),            // 66: fairlead.v1.ReplayedEjection
-	(*GuardActivation)(nil),             // 67: fairlead.v1.GuardActivation
-	(*SetStaticServiceRequest)(nil),     // 68: fairlead.v1.SetStaticServiceRequest
-	(*SetStaticServiceResponse)(nil),    // 69: fairlead.v1.SetStaticServiceResponse
-	(*ListStaticServicesRequest)(nil),   // 70: fairlead.v1.ListStaticServicesRequest
-	(*ListStaticServicesResponse)(nil),  // 71: fairlead.v1.ListStaticServicesResponse
-	(*StaticService)(nil),               // 72: fairlead.v1.StaticService
-	(*StaticEndpoint)(nil),              // 73: fairlead.v1.StaticEndpoint
-	(*GetPolicyRequest)(nil),            // 74: fairlead.v1.GetPolicyRequest
-	(*GetPolicyResponse)(nil),           // 75: fairlead.v1.GetPolicyResponse
-	(*SetPolicyRequest)(nil),            // 76: fairlead.v1.SetPolicyRequest
-	(*SetPolicyResponse)(nil),           // 77: fairlead.v1.SetPolicyResponse
-	(*ServicePolicy)(nil),               // 78: fairlead.v1.ServicePolicy
-	(*FailoverPolicy)(nil),              // 79: fairlead.v1.FailoverPolicy
-	(*SetFailoverRequest)(nil),          // 80: fairlead.v1.SetFailoverRequest
-	(*SetFailoverResponse)(nil),         // 81: fairlead.v1.SetFailoverResponse
-	(*DisruptionBudget)(nil),            // 82: fairlead.v1.DisruptionBudget
-	(*SetDisruptionBudgetRequest)(nil),  // 83: fairlead.v1.SetDisruptionBudgetRequest
-	(*SetDisruptionBudgetResponse)(nil), // 84: fairlead.v1.SetDisruptionBudgetResponse
-	(*GuardPolicy)(nil),                 // 85: fairlead.v1.GuardPolicy
-	(*RampPolicy)(nil),                  // 86: fairlead.v1.RampPolicy
-	(*DecideGuardRequest)(nil),          // 87: fairlead.v1.DecideGuardRequest
-	(*DecideGuardResponse)(nil),         // 88: fairlead.v1.DecideGuardResponse
-	(*FieldChange)(nil),                 // 89: fairlead.v1.FieldChange
-	(*EvidenceSummary)(nil),             // 90: fairlead.v1.EvidenceSummary
-	nil,                                 // 91: fairlead.v1.ZoneInstances.VerdictsEntry
-	nil,                                 // 92: fairlead.v1.ServicePolicy.LabelsEntry
-	(*durationpb.Duration)(nil),         // 93: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),       // 94: google.protobuf.Timestamp
-	(*RequestRates)(nil),                // 95: fairlead.v1.RequestRates
-	(*ServiceHealth)(nil),               // 96: fairlead.v1.ServiceHealth
-	(*ViewSubscriber)(nil),              // 97: fairlead.v1.ViewSubscriber
-	(*structpb.Value)(nil),              // 98: google.protobuf.Value
-	(*Condition)(nil),                   // 99: fairlead.v1.Condition
-	(*PendingStop)(nil),                 // 100: fairlead.v1.PendingStop
+	(SyncState)(0),                     // 0: fairlead.v1.SyncState
+	(*GetEvidenceHistoryRequest)(nil),  // 1: fairlead.v1.GetEvidenceHistoryRequest
+	(*GetEvidenceHistoryResponse)(nil), // 2: fairlead.v1.GetEvidenceHistoryResponse
+	(*EvidenceSample)(nil),             // 3: fairlead.v1.EvidenceSample
+	(*GetTrafficHistoryRequest)(nil),   // 4: fairlead.v1.GetTrafficHistoryRequest
+	(*GetTrafficHistoryResponse)(nil),  // 5: fairlead.v1.GetTrafficHistoryResponse
+	(*TrafficSample)(nil),              // 6: fairlead.v1.TrafficSample
+	(*ListInstancesRequest)(nil),       // 7: fairlead.v1.ListInstancesRequest
+	(*ZoneInstances)(nil),              // 8: fairlead.v1.ZoneInstances
+	(*ListInstancesResponse)(nil),      // 9: fairlead.v1.ListInstancesResponse
+	(*RevisionTraffic)(nil),            // 10: fairlead.v1.RevisionTraffic
+	(*FractionGuardStatus)(nil),        // 11: fairlead.v1.FractionGuardStatus
+	(*InstanceHealth)(nil),             // 12: fairlead.v1.InstanceHealth
+	(*Confidence)(nil),                 // 13: fairlead.v1.Confidence
+	(*ExplainInstanceRequest)(nil),     // 14: fairlead.v1.ExplainInstanceRequest
+	(*ExplainInstanceResponse)(nil),    // 15: fairlead.v1.ExplainInstanceResponse
+	(*RequestStats)(nil),               // 16: fairlead.v1.RequestStats
+	(*ListTransitionsRequest)(nil),     // 17: fairlead.v1.ListTransitionsRequest
+	(*ListTransitionsResponse)(nil),    // 18: fairlead.v1.ListTransitionsResponse
+	(*PolicyChange)(nil),               // 19: fairlead.v1.PolicyChange
+	(*Transition)(nil),                 // 20: fairlead.v1.Transition
+	(*HealthContract)(nil),             // 21: fairlead.v1.HealthContract
+	(*HealthLatency)(nil),              // 22: fairlead.v1.HealthLatency
+	(*HealthFailureCodes)(nil),         // 23: fairlead.v1.HealthFailureCodes
+	(*HealthCheck)(nil),                // 24: fairlead.v1.HealthCheck
+	(*HealthProfile)(nil),              // 25: fairlead.v1.HealthProfile
+	(*HealthDependency)(nil),           // 26: fairlead.v1.HealthDependency
+	(*ListProbersRequest)(nil),         // 27: fairlead.v1.ListProbersRequest
+	(*ListProbersResponse)(nil),        // 28: fairlead.v1.ListProbersResponse
+	(*ProberStatus)(nil),               // 29: fairlead.v1.ProberStatus
+	(*PrepareDrillRequest)(nil),        // 30: fairlead.v1.PrepareDrillRequest
+	(*PrepareDrillResponse)(nil),       // 31: fairlead.v1.PrepareDrillResponse
+	(*StartDrillRequest)(nil),          // 32: fairlead.v1.StartDrillRequest
+	(*StartDrillResponse)(nil),         // 33: fairlead.v1.StartDrillResponse
+	(*GetDrillRequest)(nil),            // 34: fairlead.v1.GetDrillRequest
+	(*GetDrillResponse)(nil),           // 35: fairlead.v1.GetDrillResponse
+	(*StopDrillRequest)(nil),           // 36: fairlead.v1.StopDrillRequest
+	(*StopDrillResponse)(nil),          // 37: fairlead.v1.StopDrillResponse
+	(*Drill)(nil),                      // 38: fairlead.v1.Drill
+	(*DrillRouter)(nil),                // 39: fairlead.v1.DrillRouter
+	(*DrillParticipant)(nil),           // 40: fairlead.v1.DrillParticipant
+	(*DrillVerdict)(nil),               // 41: fairlead.v1.DrillVerdict
+	(*ListSubscribersRequest)(nil),     // 42: fairlead.v1.ListSubscribersRequest
+	(*ListSubscribersResponse)(nil),    // 43: fairlead.v1.ListSubscribersResponse
+	(*AcknowledgedVersion)(nil),        // 44: fairlead.v1.AcknowledgedVersion
+	(*SubscriberStatus)(nil),           // 45: fairlead.v1.SubscriberStatus
+	(*ListRoutersRequest)(nil),         // 46: fairlead.v1.ListRoutersRequest
+	(*ListRoutersResponse)(nil),        // 47: fairlead.v1.ListRoutersResponse
+	(*Router)(nil),                     // 48: fairlead.v1.Router
+	(*GetPropagationRequest)(nil),      // 49: fairlead.v1.GetPropagationRequest
+	(*GetPropagationResponse)(nil),     // 50: fairlead.v1.GetPropagationResponse
+	(*PropagationLatency)(nil),         // 51: fairlead.v1.PropagationLatency
+	(*PropagationObjective)(nil),       // 52: fairlead.v1.PropagationObjective
+	(*ListFlapsRequest)(nil),           // 53: fairlead.v1.ListFlapsRequest
+	(*ListFlapsResponse)(nil),          // 54: fairlead.v1.ListFlapsResponse
+	(*Quarantine)(nil),                 // 55: fairlead.v1.Quarantine
+	(*DiffRuntimeRequest)(nil),         // 56: fairlead.v1.DiffRuntimeRequest
+	(*DiffRuntimeResponse)(nil),        // 57: fairlead.v1.DiffRuntimeResponse
+	(*RuntimeSource)(nil),              // 58: fairlead.v1.RuntimeSource
+	(*RuntimeDifference)(nil),          // 59: fairlead.v1.RuntimeDifference
+	(*TestContractRequest)(nil),        // 60: fairlead.v1.TestContractRequest
+	(*TestContractResponse)(nil),       // 61: fairlead.v1.TestContractResponse
+	(*ReplayedEjection)(nil),           // 62: fairlead.v1.ReplayedEjection
+	(*GuardActivation)(nil),            // 63: fairlead.v1.GuardActivation
+	(*StaticEndpoint)(nil),             // 64: fairlead.v1.StaticEndpoint
+	(*ServicePolicy)(nil),              // 65: fairlead.v1.ServicePolicy
+	(*FailoverPolicy)(nil),             // 66: fairlead.v1.FailoverPolicy
+	(*DisruptionBudget)(nil),           // 67: fairlead.v1.DisruptionBudget
+	(*GuardPolicy)(nil),                // 68: fairlead.v1.GuardPolicy
+	(*RampPolicy)(nil),                 // 69: fairlead.v1.RampPolicy
+	(*DecideGuardRequest)(nil),         // 70: fairlead.v1.DecideGuardRequest
+	(*DecideGuardResponse)(nil),        // 71: fairlead.v1.DecideGuardResponse
+	(*FieldChange)(nil),                // 72: fairlead.v1.FieldChange
+	(*EvidenceSummary)(nil),            // 73: fairlead.v1.EvidenceSummary
+	nil,                                // 74: fairlead.v1.ZoneInstances.VerdictsEntry
+	nil,                                // 75: fairlead.v1.ServicePolicy.LabelsEntry
+	(*durationpb.Duration)(nil),        // 76: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),      // 77: google.protobuf.Timestamp
+	(*RequestRates)(nil),               // 78: fairlead.v1.RequestRates
+	(*ServiceHealth)(nil),              // 79: fairlead.v1.ServiceHealth
+	(*ViewSubscriber)(nil),             // 80: fairlead.v1.ViewSubscriber
+	(*structpb.Value)(nil),             // 81: google.protobuf.Value
+	(*Condition)(nil),                  // 82: fairlead.v1.Condition
+	(*PendingStop)(nil),                // 83: fairlead.v1.PendingStop
 }
 var file_fairlead_v1_discovery_proto_depIdxs = []int32{
-	93,  // 0: fairlead.v1.GetEvidenceHistoryRequest.since:type_name -> google.protobuf.Duration
+	76,  // 0: fairlead.v1.GetEvidenceHistoryRequest.since:type_name -> google.protobuf.Duration
 	3,   // 1: fairlead.v1.GetEvidenceHistoryResponse.samples:type_name -> fairlead.v1.EvidenceSample
-	94,  // 2: fairlead.v1.EvidenceSample.at:type_name -> google.protobuf.Timestamp
-	90,  // 3: fairlead.v1.EvidenceSample.evidence:type_name -> fairlead.v1.EvidenceSummary
+	77,  // 2: fairlead.v1.EvidenceSample.at:type_name -> google.protobuf.Timestamp
+	73,  // 3: fairlead.v1.EvidenceSample.evidence:type_name -> fairlead.v1.EvidenceSummary
 	6,   // 4: fairlead.v1.GetTrafficHistoryResponse.samples:type_name -> fairlead.v1.TrafficSample
-	94,  // 5: fairlead.v1.TrafficSample.at:type_name -> google.protobuf.Timestamp
-	95,  // 6: fairlead.v1.TrafficSample.requests:type_name -> fairlead.v1.RequestRates
-	91,  // 7: fairlead.v1.ZoneInstances.verdicts:type_name -> fairlead.v1.ZoneInstances.VerdictsEntry
+	77,  // 5: fairlead.v1.TrafficSample.at:type_name -> google.protobuf.Timestamp
+	78,  // 6: fairlead.v1.TrafficSample.requests:type_name -> fairlead.v1.RequestRates
+	74,  // 7: fairlead.v1.ZoneInstances.verdicts:type_name -> fairlead.v1.ZoneInstances.VerdictsEntry
 	12,  // 8: fairlead.v1.ListInstancesResponse.instances:type_name -> fairlead.v1.InstanceHealth
 	11,  // 9: fairlead.v1.ListInstancesResponse.guards:type_name -> fairlead.v1.FractionGuardStatus
-	96,  // 10: fairlead.v1.ListInstancesResponse.health:type_name -> fairlead.v1.ServiceHealth
+	79,  // 10: fairlead.v1.ListInstancesResponse.health:type_name -> fairlead.v1.ServiceHealth
 	10,  // 11: fairlead.v1.ListInstancesResponse.traffic:type_name -> fairlead.v1.RevisionTraffic
 	8,   // 12: fairlead.v1.ListInstancesResponse.zones:type_name -> fairlead.v1.ZoneInstances
-	94,  // 13: fairlead.v1.FractionGuardStatus.since:type_name -> google.protobuf.Timestamp
-	94,  // 14: fairlead.v1.InstanceHealth.since:type_name -> google.protobuf.Timestamp
+	77,  // 13: fairlead.v1.FractionGuardStatus.since:type_name -> google.protobuf.Timestamp
+	77,  // 14: fairlead.v1.InstanceHealth.since:type_name -> google.protobuf.Timestamp
 	13,  // 15: fairlead.v1.InstanceHealth.confidence:type_name -> fairlead.v1.Confidence
-	93,  // 16: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
+	76,  // 16: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
 	12,  // 17: fairlead.v1.ExplainInstanceResponse.instance:type_name -> fairlead.v1.InstanceHealth
-	97,  // 18: fairlead.v1.ExplainInstanceResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
+	80,  // 18: fairlead.v1.ExplainInstanceResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
 	11,  // 19: fairlead.v1.ExplainInstanceResponse.guards:type_name -> fairlead.v1.FractionGuardStatus
 	16,  // 20: fairlead.v1.ExplainInstanceResponse.request_stats:type_name -> fairlead.v1.RequestStats
-	90,  // 21: fairlead.v1.ExplainInstanceResponse.evidence_summary:type_name -> fairlead.v1.EvidenceSummary
-	93,  // 22: fairlead.v1.RequestStats.p50:type_name -> google.protobuf.Duration
-	93,  // 23: fairlead.v1.RequestStats.p99:type_name -> google.protobuf.Duration
-	93,  // 24: fairlead.v1.RequestStats.busy:type_name -> google.protobuf.Duration
+	73,  // 21: fairlead.v1.ExplainInstanceResponse.evidence_summary:type_name -> fairlead.v1.EvidenceSummary
+	76,  // 22: fairlead.v1.RequestStats.p50:type_name -> google.protobuf.Duration
+	76,  // 23: fairlead.v1.RequestStats.p99:type_name -> google.protobuf.Duration
+	76,  // 24: fairlead.v1.RequestStats.busy:type_name -> google.protobuf.Duration
 	20,  // 25: fairlead.v1.ListTransitionsResponse.transitions:type_name -> fairlead.v1.Transition
 	19,  // 26: fairlead.v1.ListTransitionsResponse.policies:type_name -> fairlead.v1.PolicyChange
-	94,  // 27: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
-	89,  // 28: fairlead.v1.PolicyChange.changes:type_name -> fairlead.v1.FieldChange
-	94,  // 29: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
-	25,  // 30: fairlead.v1.GetContractResponse.contract:type_name -> fairlead.v1.HealthContract
-	25,  // 31: fairlead.v1.SetContractRequest.contract:type_name -> fairlead.v1.HealthContract
-	25,  // 32: fairlead.v1.SetContractResponse.contract:type_name -> fairlead.v1.HealthContract
-	29,  // 33: fairlead.v1.HealthContract.profile:type_name -> fairlead.v1.HealthProfile
-	30,  // 34: fairlead.v1.HealthContract.dependencies:type_name -> fairlead.v1.HealthDependency
-	28,  // 35: fairlead.v1.HealthContract.check:type_name -> fairlead.v1.HealthCheck
-	26,  // 36: fairlead.v1.HealthContract.latency:type_name -> fairlead.v1.HealthLatency
-	27,  // 37: fairlead.v1.HealthContract.failure_codes:type_name -> fairlead.v1.HealthFailureCodes
-	98,  // 38: fairlead.v1.HealthFailureCodes.http:type_name -> google.protobuf.Value
-	33,  // 39: fairlead.v1.ListProbersResponse.probers:type_name -> fairlead.v1.ProberStatus
-	93,  // 40: fairlead.v1.ProberStatus.last_seen_age:type_name -> google.protobuf.Duration
-	93,  // 41: fairlead.v1.ProberStatus.last_probe_age:type_name -> google.protobuf.Duration
-	94,  // 42: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
-	93,  // 43: fairlead.v1.PrepareDrillRequest.duration:type_name -> google.protobuf.Duration
-	93,  // 44: fairlead.v1.PrepareDrillResponse.duration:type_name -> google.protobuf.Duration
-	99,  // 45: fairlead.v1.PrepareDrillResponse.warnings:type_name -> fairlead.v1.Condition
-	93,  // 46: fairlead.v1.StartDrillRequest.duration:type_name -> google.protobuf.Duration
-	42,  // 47: fairlead.v1.StartDrillResponse.drill:type_name -> fairlead.v1.Drill
-	42,  // 48: fairlead.v1.GetDrillResponse.drill:type_name -> fairlead.v1.Drill
-	94,  // 49: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
-	93,  // 50: fairlead.v1.Drill.duration:type_name -> google.protobuf.Duration
-	93,  // 51: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
-	44,  // 52: fairlead.v1.Drill.participant_details:type_name -> fairlead.v1.DrillParticipant
-	45,  // 53: fairlead.v1.Drill.verdict:type_name -> fairlead.v1.DrillVerdict
-	99,  // 54: fairlead.v1.Drill.warnings:type_name -> fairlead.v1.Condition
-	43,  // 55: fairlead.v1.Drill.routers:type_name -> fairlead.v1.DrillRouter
-	93,  // 56: fairlead.v1.DrillRouter.last_seen_age:type_name -> google.protobuf.Duration
-	99,  // 57: fairlead.v1.DrillRouter.violations:type_name -> fairlead.v1.Condition
-	93,  // 58: fairlead.v1.DrillParticipant.reconnected_after:type_name -> google.protobuf.Duration
-	93,  // 59: fairlead.v1.DrillParticipant.disconnected_for:type_name -> google.protobuf.Duration
-	99,  // 60: fairlead.v1.DrillVerdict.violations:type_name -> fairlead.v1.Condition
-	99,  // 61: fairlead.v1.DrillVerdict.notes:type_name -> fairlead.v1.Condition
-	93,  // 62: fairlead.v1.DrillVerdict.max_staleness:type_name -> google.protobuf.Duration
-	93,  // 63: fairlead.v1.DrillVerdict.recovery_time:type_name -> google.protobuf.Duration
-	93,  // 64: fairlead.v1.DrillVerdict.max_last_seen_age:type_name -> google.protobuf.Duration
-	48,  // 65: fairlead.v1.ListSubscribersResponse.versions:type_name -> fairlead.v1.AcknowledgedVersion
-	49,  // 66: fairlead.v1.ListSubscribersResponse.subscribers:type_name -> fairlead.v1.SubscriberStatus
-	93,  // 67: fairlead.v1.AcknowledgedVersion.behind:type_name -> google.protobuf.Duration
-	93,  // 68: fairlead.v1.SubscriberStatus.behind:type_name -> google.protobuf.Duration
-	93,  // 69: fairlead.v1.SubscriberStatus.last_seen_age:type_name -> google.protobuf.Duration
-	93,  // 70: fairlead.v1.SubscriberStatus.denied_for:type_name -> google.protobuf.Duration
-	0,   // 71: fairlead.v1.SubscriberStatus.state:type_name -> fairlead.v1.SyncState
-	52,  // 72: fairlead.v1.ListRoutersResponse.routers:type_name -> fairlead.v1.Router
-	100, // 73: fairlead.v1.ListRoutersResponse.stops:type_name -> fairlead.v1.PendingStop
-	93,  // 74: fairlead.v1.Router.last_seen_age:type_name -> google.protobuf.Duration
-	0,   // 75: fairlead.v1.Router.state:type_name -> fairlead.v1.SyncState
-	55,  // 76: fairlead.v1.GetPropagationResponse.latencies:type_name -> fairlead.v1.PropagationLatency
-	56,  // 77: fairlead.v1.GetPropagationResponse.objectives:type_name -> fairlead.v1.PropagationObjective
-	49,  // 78: fairlead.v1.GetPropagationResponse.behind:type_name -> fairlead.v1.SubscriberStatus
-	93,  // 79: fairlead.v1.GetPropagationResponse.shed_delay:type_name -> google.protobuf.Duration
-	93,  // 80: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
-	93,  // 81: fairlead.v1.PropagationLatency.p50:type_name -> google.protobuf.Duration
-	93,  // 82: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
-	93,  // 83: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
-	93,  // 84: fairlead.v1.PropagationObjective.within:type_name -> google.protobuf.Duration
-	59,  // 85: fairlead.v1.ListFlapsResponse.quarantines:type_name -> fairlead.v1.Quarantine
-	94,  // 86: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
-	93,  // 87: fairlead.v1.Quarantine.duration:type_name -> google.protobuf.Duration
-	20,  // 88: fairlead.v1.Quarantine.caused_by:type_name -> fairlead.v1.Transition
-	62,  // 89: fairlead.v1.DiffRuntimeResponse.sources:type_name -> fairlead.v1.RuntimeSource
-	63,  // 90: fairlead.v1.DiffRuntimeResponse.differences:type_name -> fairlead.v1.RuntimeDifference
-	93,  // 91: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
-	25,  // 92: fairlead.v1.TestContractRequest.contract:type_name -> fairlead.v1.HealthContract
-	93,  // 93: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
-	94,  // 94: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
-	94,  // 95: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
-	66,  // 96: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.ReplayedEjection
-	66,  // 97: fairlead.v1.TestContractResponse.avoided_removals:type_name -> fairlead.v1.ReplayedEjection
-	67,  // 98: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.GuardActivation
-	94,  // 99: fairlead.v1.ReplayedEjection.at:type_name -> google.protobuf.Timestamp
-	94,  // 100: fairlead.v1.GuardActivation.at:type_name -> google.protobuf.Timestamp
-	73,  // 101: fairlead.v1.SetStaticServiceRequest.endpoints:type_name -> fairlead.v1.StaticEndpoint
-	72,  // 102: fairlead.v1.SetStaticServiceResponse.service:type_name -> fairlead.v1.StaticService
-	72,  // 103: fairlead.v1.ListStaticServicesResponse.services:type_name -> fairlead.v1.StaticService
-	73,  // 104: fairlead.v1.StaticService.endpoints:type_name -> fairlead.v1.StaticEndpoint
-	78,  // 105: fairlead.v1.GetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
-	78,  // 106: fairlead.v1.SetPolicyRequest.policy:type_name -> fairlead.v1.ServicePolicy
-	78,  // 107: fairlead.v1.SetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
-	99,  // 108: fairlead.v1.SetPolicyResponse.regions:type_name -> fairlead.v1.Condition
-	85,  // 109: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
-	86,  // 110: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
-	92,  // 111: fairlead.v1.ServicePolicy.labels:type_name -> fairlead.v1.ServicePolicy.LabelsEntry
-	82,  // 112: fairlead.v1.ServicePolicy.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
-	79,  // 113: fairlead.v1.ServicePolicy.failover:type_name -> fairlead.v1.FailoverPolicy
-	79,  // 114: fairlead.v1.SetFailoverRequest.failover:type_name -> fairlead.v1.FailoverPolicy
-	99,  // 115: fairlead.v1.SetFailoverResponse.regions:type_name -> fairlead.v1.Condition
-	82,  // 116: fairlead.v1.SetDisruptionBudgetRequest.budget:type_name -> fairlead.v1.DisruptionBudget
-	11,  // 117: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.FractionGuardStatus
-	93,  // 118: fairlead.v1.EvidenceSummary.probe_age:type_name -> google.protobuf.Duration
-	93,  // 119: fairlead.v1.EvidenceSummary.self_report_age:type_name -> google.protobuf.Duration
-	93,  // 120: fairlead.v1.EvidenceSummary.outcome_age:type_name -> google.protobuf.Duration
-	93,  // 121: fairlead.v1.EvidenceSummary.latency:type_name -> google.protobuf.Duration
-	93,  // 122: fairlead.v1.EvidenceSummary.peer_latency:type_name -> google.protobuf.Duration
-	7,   // 123: fairlead.v1.DiscoveryAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
-	14,  // 124: fairlead.v1.DiscoveryAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
-	1,   // 125: fairlead.v1.DiscoveryAPIService.GetEvidenceHistory:input_type -> fairlead.v1.GetEvidenceHistoryRequest
-	4,   // 126: fairlead.v1.DiscoveryAPIService.GetTrafficHistory:input_type -> fairlead.v1.GetTrafficHistoryRequest
-	17,  // 127: fairlead.v1.DiscoveryAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
-	21,  // 128: fairlead.v1.DiscoveryAPIService.GetContract:input_type -> fairlead.v1.GetContractRequest
-	23,  // 129: fairlead.v1.DiscoveryAPIService.SetContract:input_type -> fairlead.v1.SetContractRequest
-	31,  // 130: fairlead.v1.DiscoveryAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
-	57,  // 131: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
-	60,  // 132: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
-	64,  // 133: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
-	68,  // 134: fairlead.v1.DiscoveryAPIService.SetStaticService:input_type -> fairlead.v1.SetStaticServiceRequest
-	70,  // 135: fairlead.v1.DiscoveryAPIService.ListStaticServices:input_type -> fairlead.v1.ListStaticServicesRequest
-	74,  // 136: fairlead.v1.DiscoveryAPIService.GetPolicy:input_type -> fairlead.v1.GetPolicyRequest
-	76,  // 137: fairlead.v1.DiscoveryAPIService.SetPolicy:input_type -> fairlead.v1.SetPolicyRequest
-	83,  // 138: fairlead.v1.DiscoveryAPIService.SetDisruptionBudget:input_type -> fairlead.v1.SetDisruptionBudgetRequest
-	80,  // 139: fairlead.v1.DiscoveryAPIService.SetFailover:input_type -> fairlead.v1.SetFailoverRequest
-	87,  // 140: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
-	46,  // 141: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
-	50,  // 142: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
-	53,  // 143: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
-	34,  // 144: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
-	36,  // 145: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
-	38,  // 146: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
-	40,  // 147: fairlead.v1.DiscoveryAPIService.StopDrill:input_type -> fairlead.v1.StopDrillRequest
-	9,   // 148: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
-	15,  // 149: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
-	2,   // 150: fairlead.v1.DiscoveryAPIService.GetEvidenceHistory:output_type -> fairlead.v1.GetEvidenceHistoryResponse
-	5,   // 151: fairlead.v1.DiscoveryAPIService.GetTrafficHistory:output_type -> fairlead.v1.GetTrafficHistoryResponse
-	18,  // 152: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
-	22,  // 153: fairlead.v1.DiscoveryAPIService.GetContract:output_type -> fairlead.v1.GetContractResponse
-	24,  // 154: fairlead.v1.DiscoveryAPIService.SetContract:output_type -> fairlead.v1.SetContractResponse
-	32,  // 155: fairlead.v1.DiscoveryAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
-	58,  // 156: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
-	61,  // 157: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
-	65,  // 158: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
-	69,  // 159: fairlead.v1.DiscoveryAPIService.SetStaticService:output_type -> fairlead.v1.SetStaticServiceResponse
-	71,  // 160: fairlead.v1.DiscoveryAPIService.ListStaticServices:output_type -> fairlead.v1.ListStaticServicesResponse
-	75,  // 161: fairlead.v1.DiscoveryAPIService.GetPolicy:output_type -> fairlead.v1.GetPolicyResponse
-	77,  // 162: fairlead.v1.DiscoveryAPIService.SetPolicy:output_type -> fairlead.v1.SetPolicyResponse
-	84,  // 163: fairlead.v1.DiscoveryAPIService.SetDisruptionBudget:output_type -> fairlead.v1.SetDisruptionBudgetResponse
-	81,  // 164: fairlead.v1.DiscoveryAPIService.SetFailover:output_type -> fairlead.v1.SetFailoverResponse
-	88,  // 165: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
-	47,  // 166: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
-	51,  // 167: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
-	54,  // 168: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
-	35,  // 169: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
-	37,  // 170: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
-	39,  // 171: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
-	41,  // 172: fairlead.v1.DiscoveryAPIService.StopDrill:output_type -> fairlead.v1.StopDrillResponse
-	148, // [148:173] is the sub-list for method output_type
-	123, // [123:148] is the sub-list for method input_type
-	123, // [123:123] is the sub-list for extension type_name
-	123, // [123:123] is the sub-list for extension extendee
-	0,   // [0:123] is the sub-list for field type_name
+	77,  // 27: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
+	72,  // 28: fairlead.v1.PolicyChange.changes:type_name -> fairlead.v1.FieldChange
+	77,  // 29: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
+	25,  // 30: fairlead.v1.HealthContract.profile:type_name -> fairlead.v1.HealthProfile
+	26,  // 31: fairlead.v1.HealthContract.dependencies:type_name -> fairlead.v1.HealthDependency
+	24,  // 32: fairlead.v1.HealthContract.check:type_name -> fairlead.v1.HealthCheck
+	22,  // 33: fairlead.v1.HealthContract.latency:type_name -> fairlead.v1.HealthLatency
+	23,  // 34: fairlead.v1.HealthContract.failure_codes:type_name -> fairlead.v1.HealthFailureCodes
+	81,  // 35: fairlead.v1.HealthFailureCodes.http:type_name -> google.protobuf.Value
+	29,  // 36: fairlead.v1.ListProbersResponse.probers:type_name -> fairlead.v1.ProberStatus
+	76,  // 37: fairlead.v1.ProberStatus.last_seen_age:type_name -> google.protobuf.Duration
+	76,  // 38: fairlead.v1.ProberStatus.last_probe_age:type_name -> google.protobuf.Duration
+	77,  // 39: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
+	76,  // 40: fairlead.v1.PrepareDrillRequest.duration:type_name -> google.protobuf.Duration
+	76,  // 41: fairlead.v1.PrepareDrillResponse.duration:type_name -> google.protobuf.Duration
+	82,  // 42: fairlead.v1.PrepareDrillResponse.warnings:type_name -> fairlead.v1.Condition
+	76,  // 43: fairlead.v1.StartDrillRequest.duration:type_name -> google.protobuf.Duration
+	38,  // 44: fairlead.v1.StartDrillResponse.drill:type_name -> fairlead.v1.Drill
+	38,  // 45: fairlead.v1.GetDrillResponse.drill:type_name -> fairlead.v1.Drill
+	77,  // 46: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
+	76,  // 47: fairlead.v1.Drill.duration:type_name -> google.protobuf.Duration
+	76,  // 48: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
+	40,  // 49: fairlead.v1.Drill.participant_details:type_name -> fairlead.v1.DrillParticipant
+	41,  // 50: fairlead.v1.Drill.verdict:type_name -> fairlead.v1.DrillVerdict
+	82,  // 51: fairlead.v1.Drill.warnings:type_name -> fairlead.v1.Condition
+	39,  // 52: fairlead.v1.Drill.routers:type_name -> fairlead.v1.DrillRouter
+	76,  // 53: fairlead.v1.DrillRouter.last_seen_age:type_name -> google.protobuf.Duration
+	82,  // 54: fairlead.v1.DrillRouter.violations:type_name -> fairlead.v1.Condition
+	76,  // 55: fairlead.v1.DrillParticipant.reconnected_after:type_name -> google.protobuf.Duration
+	76,  // 56: fairlead.v1.DrillParticipant.disconnected_for:type_name -> google.protobuf.Duration
+	82,  // 57: fairlead.v1.DrillVerdict.violations:type_name -> fairlead.v1.Condition
+	82,  // 58: fairlead.v1.DrillVerdict.notes:type_name -> fairlead.v1.Condition
+	76,  // 59: fairlead.v1.DrillVerdict.max_staleness:type_name -> google.protobuf.Duration
+	76,  // 60: fairlead.v1.DrillVerdict.recovery_time:type_name -> google.protobuf.Duration
+	76,  // 61: fairlead.v1.DrillVerdict.max_last_seen_age:type_name -> google.protobuf.Duration
+	44,  // 62: fairlead.v1.ListSubscribersResponse.versions:type_name -> fairlead.v1.AcknowledgedVersion
+	45,  // 63: fairlead.v1.ListSubscribersResponse.subscribers:type_name -> fairlead.v1.SubscriberStatus
+	76,  // 64: fairlead.v1.AcknowledgedVersion.behind:type_name -> google.protobuf.Duration
+	76,  // 65: fairlead.v1.SubscriberStatus.behind:type_name -> google.protobuf.Duration
+	76,  // 66: fairlead.v1.SubscriberStatus.last_seen_age:type_name -> google.protobuf.Duration
+	76,  // 67: fairlead.v1.SubscriberStatus.denied_for:type_name -> google.protobuf.Duration
+	0,   // 68: fairlead.v1.SubscriberStatus.state:type_name -> fairlead.v1.SyncState
+	48,  // 69: fairlead.v1.ListRoutersResponse.routers:type_name -> fairlead.v1.Router
+	83,  // 70: fairlead.v1.ListRoutersResponse.stops:type_name -> fairlead.v1.PendingStop
+	76,  // 71: fairlead.v1.Router.last_seen_age:type_name -> google.protobuf.Duration
+	0,   // 72: fairlead.v1.Router.state:type_name -> fairlead.v1.SyncState
+	51,  // 73: fairlead.v1.GetPropagationResponse.latencies:type_name -> fairlead.v1.PropagationLatency
+	52,  // 74: fairlead.v1.GetPropagationResponse.objectives:type_name -> fairlead.v1.PropagationObjective
+	45,  // 75: fairlead.v1.GetPropagationResponse.behind:type_name -> fairlead.v1.SubscriberStatus
+	76,  // 76: fairlead.v1.GetPropagationResponse.shed_delay:type_name -> google.protobuf.Duration
+	76,  // 77: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
+	76,  // 78: fairlead.v1.PropagationLatency.p50:type_name -> google.protobuf.Duration
+	76,  // 79: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
+	76,  // 80: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
+	76,  // 81: fairlead.v1.PropagationObjective.within:type_name -> google.protobuf.Duration
+	55,  // 82: fairlead.v1.ListFlapsResponse.quarantines:type_name -> fairlead.v1.Quarantine
+	77,  // 83: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
+	76,  // 84: fairlead.v1.Quarantine.duration:type_name -> google.protobuf.Duration
+	20,  // 85: fairlead.v1.Quarantine.caused_by:type_name -> fairlead.v1.Transition
+	58,  // 86: fairlead.v1.DiffRuntimeResponse.sources:type_name -> fairlead.v1.RuntimeSource
+	59,  // 87: fairlead.v1.DiffRuntimeResponse.differences:type_name -> fairlead.v1.RuntimeDifference
+	76,  // 88: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
+	21,  // 89: fairlead.v1.TestContractRequest.contract:type_name -> fairlead.v1.HealthContract
+	76,  // 90: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
+	77,  // 91: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
+	77,  // 92: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
+	62,  // 93: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.ReplayedEjection
+	62,  // 94: fairlead.v1.TestContractResponse.avoided_removals:type_name -> fairlead.v1.ReplayedEjection
+	63,  // 95: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.GuardActivation
+	77,  // 96: fairlead.v1.ReplayedEjection.at:type_name -> google.protobuf.Timestamp
+	77,  // 97: fairlead.v1.GuardActivation.at:type_name -> google.protobuf.Timestamp
+	68,  // 98: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
+	69,  // 99: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
+	75,  // 100: fairlead.v1.ServicePolicy.labels:type_name -> fairlead.v1.ServicePolicy.LabelsEntry
+	66,  // 101: fairlead.v1.ServicePolicy.failover:type_name -> fairlead.v1.FailoverPolicy
+	11,  // 102: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.FractionGuardStatus
+	76,  // 103: fairlead.v1.EvidenceSummary.probe_age:type_name -> google.protobuf.Duration
+	76,  // 104: fairlead.v1.EvidenceSummary.self_report_age:type_name -> google.protobuf.Duration
+	76,  // 105: fairlead.v1.EvidenceSummary.outcome_age:type_name -> google.protobuf.Duration
+	76,  // 106: fairlead.v1.EvidenceSummary.latency:type_name -> google.protobuf.Duration
+	76,  // 107: fairlead.v1.EvidenceSummary.peer_latency:type_name -> google.protobuf.Duration
+	7,   // 108: fairlead.v1.DiscoveryAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
+	14,  // 109: fairlead.v1.DiscoveryAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
+	1,   // 110: fairlead.v1.DiscoveryAPIService.GetEvidenceHistory:input_type -> fairlead.v1.GetEvidenceHistoryRequest
+	4,   // 111: fairlead.v1.DiscoveryAPIService.GetTrafficHistory:input_type -> fairlead.v1.GetTrafficHistoryRequest
+	17,  // 112: fairlead.v1.DiscoveryAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
+	27,  // 113: fairlead.v1.DiscoveryAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
+	53,  // 114: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
+	56,  // 115: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
+	60,  // 116: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
+	70,  // 117: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
+	42,  // 118: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
+	46,  // 119: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
+	49,  // 120: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
+	30,  // 121: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
+	32,  // 122: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
+	34,  // 123: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
+	36,  // 124: fairlead.v1.DiscoveryAPIService.StopDrill:input_type -> fairlead.v1.StopDrillRequest
+	9,   // 125: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
+	15,  // 126: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
+	2,   // 127: fairlead.v1.DiscoveryAPIService.GetEvidenceHistory:output_type -> fairlead.v1.GetEvidenceHistoryResponse
+	5,   // 128: fairlead.v1.DiscoveryAPIService.GetTrafficHistory:output_type -> fairlead.v1.GetTrafficHistoryResponse
+	18,  // 129: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
+	28,  // 130: fairlead.v1.DiscoveryAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
+	54,  // 131: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
+	57,  // 132: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
+	61,  // 133: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
+	71,  // 134: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
+	43,  // 135: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
+	47,  // 136: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
+	50,  // 137: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
+	31,  // 138: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
+	33,  // 139: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
+	35,  // 140: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
+	37,  // 141: fairlead.v1.DiscoveryAPIService.StopDrill:output_type -> fairlead.v1.StopDrillResponse
+	125, // [125:142] is the sub-list for method output_type
+	108, // [108:125] is the sub-list for method input_type
+	108, // [108:108] is the sub-list for extension type_name
+	108, // [108:108] is the sub-list for extension extendee
+	0,   // [0:108] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_discovery_proto_init() }
@@ -7732,19 +6710,19 @@ func file_fairlead_v1_discovery_proto_init() {
 	}
 	file_fairlead_v1_operator_proto_init()
 	file_fairlead_v1_options_proto_init()
-	file_fairlead_v1_discovery_proto_msgTypes[24].OneofWrappers = []any{}
+	file_fairlead_v1_discovery_proto_msgTypes[20].OneofWrappers = []any{}
+	file_fairlead_v1_discovery_proto_msgTypes[21].OneofWrappers = []any{}
 	file_fairlead_v1_discovery_proto_msgTypes[25].OneofWrappers = []any{}
-	file_fairlead_v1_discovery_proto_msgTypes[29].OneofWrappers = []any{}
-	file_fairlead_v1_discovery_proto_msgTypes[78].OneofWrappers = []any{}
-	file_fairlead_v1_discovery_proto_msgTypes[81].OneofWrappers = []any{}
-	file_fairlead_v1_discovery_proto_msgTypes[84].OneofWrappers = []any{}
+	file_fairlead_v1_discovery_proto_msgTypes[65].OneofWrappers = []any{}
+	file_fairlead_v1_discovery_proto_msgTypes[66].OneofWrappers = []any{}
+	file_fairlead_v1_discovery_proto_msgTypes[67].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_discovery_proto_rawDesc), len(file_fairlead_v1_discovery_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   92,
+			NumMessages:   75,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,31 +19,23 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	DiscoveryAPIService_ListInstances_FullMethodName       = "/fairlead.v1.DiscoveryAPIService/ListInstances"
-	DiscoveryAPIService_ExplainInstance_FullMethodName     = "/fairlead.v1.DiscoveryAPIService/ExplainInstance"
-	DiscoveryAPIService_GetEvidenceHistory_FullMethodName  = "/fairlead.v1.DiscoveryAPIService/GetEvidenceHistory"
-	DiscoveryAPIService_GetTrafficHistory_FullMethodName   = "/fairlead.v1.DiscoveryAPIService/GetTrafficHistory"
-	DiscoveryAPIService_ListTransitions_FullMethodName     = "/fairlead.v1.DiscoveryAPIService/ListTransitions"
-	DiscoveryAPIService_GetContract_FullMethodName         = "/fairlead.v1.DiscoveryAPIService/GetContract"
-	DiscoveryAPIService_SetContract_FullMethodName         = "/fairlead.v1.DiscoveryAPIService/SetContract"
-	DiscoveryAPIService_ListProbers_FullMethodName         = "/fairlead.v1.DiscoveryAPIService/ListProbers"
-	DiscoveryAPIService_ListFlaps_FullMethodName           = "/fairlead.v1.DiscoveryAPIService/ListFlaps"
-	DiscoveryAPIService_DiffRuntime_FullMethodName         = "/fairlead.v1.DiscoveryAPIService/DiffRuntime"
-	DiscoveryAPIService_TestContract_FullMethodName        = "/fairlead.v1.DiscoveryAPIService/TestContract"
-	DiscoveryAPIService_SetStaticService_FullMethodName    = "/fairlead.v1.DiscoveryAPIService/SetStaticService"
-	DiscoveryAPIService_ListStaticServices_FullMethodName  = "/fairlead.v1.DiscoveryAPIService/ListStaticServices"
-	DiscoveryAPIService_GetPolicy_FullMethodName           = "/fairlead.v1.DiscoveryAPIService/GetPolicy"
-	DiscoveryAPIService_SetPolicy_FullMethodName           = "/fairlead.v1.DiscoveryAPIService/SetPolicy"
-	DiscoveryAPIService_SetDisruptionBudget_FullMethodName = "/fairlead.v1.DiscoveryAPIService/SetDisruptionBudget"
-	DiscoveryAPIService_SetFailover_FullMethodName         = "/fairlead.v1.DiscoveryAPIService/SetFailover"
-	DiscoveryAPIService_DecideGuard_FullMethodName         = "/fairlead.v1.DiscoveryAPIService/DecideGuard"
-	DiscoveryAPIService_ListSubscribers_FullMethodName     = "/fairlead.v1.DiscoveryAPIService/ListSubscribers"
-	DiscoveryAPIService_ListRouters_FullMethodName         = "/fairlead.v1.DiscoveryAPIService/ListRouters"
-	DiscoveryAPIService_GetPropagation_FullMethodName      = "/fairlead.v1.DiscoveryAPIService/GetPropagation"
-	DiscoveryAPIService_PrepareDrill_FullMethodName        = "/fairlead.v1.DiscoveryAPIService/PrepareDrill"
-	DiscoveryAPIService_StartDrill_FullMethodName          = "/fairlead.v1.DiscoveryAPIService/StartDrill"
-	DiscoveryAPIService_GetDrill_FullMethodName            = "/fairlead.v1.DiscoveryAPIService/GetDrill"
-	DiscoveryAPIService_StopDrill_FullMethodName           = "/fairlead.v1.DiscoveryAPIService/StopDrill"
+	DiscoveryAPIService_ListInstances_FullMethodName      = "/fairlead.v1.DiscoveryAPIService/ListInstances"
+	DiscoveryAPIService_ExplainInstance_FullMethodName    = "/fairlead.v1.DiscoveryAPIService/ExplainInstance"
+	DiscoveryAPIService_GetEvidenceHistory_FullMethodName = "/fairlead.v1.DiscoveryAPIService/GetEvidenceHistory"
+	DiscoveryAPIService_GetTrafficHistory_FullMethodName  = "/fairlead.v1.DiscoveryAPIService/GetTrafficHistory"
+	DiscoveryAPIService_ListTransitions_FullMethodName    = "/fairlead.v1.DiscoveryAPIService/ListTransitions"
+	DiscoveryAPIService_ListProbers_FullMethodName        = "/fairlead.v1.DiscoveryAPIService/ListProbers"
+	DiscoveryAPIService_ListFlaps_FullMethodName          = "/fairlead.v1.DiscoveryAPIService/ListFlaps"
+	DiscoveryAPIService_DiffRuntime_FullMethodName        = "/fairlead.v1.DiscoveryAPIService/DiffRuntime"
+	DiscoveryAPIService_TestContract_FullMethodName       = "/fairlead.v1.DiscoveryAPIService/TestContract"
+	DiscoveryAPIService_DecideGuard_FullMethodName        = "/fairlead.v1.DiscoveryAPIService/DecideGuard"
+	DiscoveryAPIService_ListSubscribers_FullMethodName    = "/fairlead.v1.DiscoveryAPIService/ListSubscribers"
+	DiscoveryAPIService_ListRouters_FullMethodName        = "/fairlead.v1.DiscoveryAPIService/ListRouters"
+	DiscoveryAPIService_GetPropagation_FullMethodName     = "/fairlead.v1.DiscoveryAPIService/GetPropagation"
+	DiscoveryAPIService_PrepareDrill_FullMethodName       = "/fairlead.v1.DiscoveryAPIService/PrepareDrill"
+	DiscoveryAPIService_StartDrill_FullMethodName         = "/fairlead.v1.DiscoveryAPIService/StartDrill"
+	DiscoveryAPIService_GetDrill_FullMethodName           = "/fairlead.v1.DiscoveryAPIService/GetDrill"
+	DiscoveryAPIService_StopDrill_FullMethodName          = "/fairlead.v1.DiscoveryAPIService/StopDrill"
 )
 
 // DiscoveryAPIServiceClient is the client API for DiscoveryAPIService service.
@@ -64,11 +56,6 @@ type DiscoveryAPIServiceClient interface {
 	GetTrafficHistory(ctx context.Context, in *GetTrafficHistoryRequest, opts ...grpc.CallOption) (*GetTrafficHistoryResponse, error)
 	// ListTransitions returns the history of verdict changes, oldest first.
 	ListTransitions(ctx context.Context, in *ListTransitionsRequest, opts ...grpc.CallOption) (*ListTransitionsResponse, error)
-	// GetContract returns a service's effective health contract.
-	GetContract(ctx context.Context, in *GetContractRequest, opts ...grpc.CallOption) (*GetContractResponse, error)
-	// SetContract replaces a health contract. Unset fields use the defaults. An unsafe contract is
-	// rejected.
-	SetContract(ctx context.Context, in *SetContractRequest, opts ...grpc.CallOption) (*SetContractResponse, error)
 	// ListProbers returns the status of every prober.
 	ListProbers(ctx context.Context, in *ListProbersRequest, opts ...grpc.CallOption) (*ListProbersResponse, error)
 	// ListFlaps returns the instances quarantined for flapping and the transitions that caused it.
@@ -77,19 +64,6 @@ type DiscoveryAPIServiceClient interface {
 	DiffRuntime(ctx context.Context, in *DiffRuntimeRequest, opts ...grpc.CallOption) (*DiffRuntimeResponse, error)
 	// TestContract replays retained evidence against a proposed contract, without applying it.
 	TestContract(ctx context.Context, in *TestContractRequest, opts ...grpc.CallOption) (*TestContractResponse, error)
-	// SetStaticService replaces the endpoints of a static service. An empty list deletes the service.
-	SetStaticService(ctx context.Context, in *SetStaticServiceRequest, opts ...grpc.CallOption) (*SetStaticServiceResponse, error)
-	ListStaticServices(ctx context.Context, in *ListStaticServicesRequest, opts ...grpc.CallOption) (*ListStaticServicesResponse, error)
-	// GetPolicy returns a service's effective policy.
-	GetPolicy(ctx context.Context, in *GetPolicyRequest, opts ...grpc.CallOption) (*GetPolicyResponse, error)
-	// SetPolicy replaces a policy. Unset fields use the defaults. An unsafe policy is rejected unless
-	// force is set.
-	SetPolicy(ctx context.Context, in *SetPolicyRequest, opts ...grpc.CallOption) (*SetPolicyResponse, error)
-	// SetDisruptionBudget changes one field of a service's policy, and keeps the others.
-	SetDisruptionBudget(ctx context.Context, in *SetDisruptionBudgetRequest, opts ...grpc.CallOption) (*SetDisruptionBudgetResponse, error)
-	// SetFailover changes the failover field of a service's policy, and keeps the others. The service
-	// need not run in this region.
-	SetFailover(ctx context.Context, in *SetFailoverRequest, opts ...grpc.CallOption) (*SetFailoverResponse, error)
 	// DecideGuard records an operator's decision on fraction guards that are active in hold mode.
 	DecideGuard(ctx context.Context, in *DecideGuardRequest, opts ...grpc.CallOption) (*DecideGuardResponse, error)
 	// ListSubscribers returns a service's subscribers and the view version that each uses.
@@ -168,26 +142,6 @@ func (c *discoveryAPIServiceClient) ListTransitions(ctx context.Context, in *Lis
 	return out, nil
 }
 
-func (c *discoveryAPIServiceClient) GetContract(ctx context.Context, in *GetContractRequest, opts ...grpc.CallOption) (*GetContractResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(GetContractResponse)
-	err := c.cc.Invoke(ctx, DiscoveryAPIService_GetContract_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *discoveryAPIServiceClient) SetContract(ctx context.Context, in *SetContractRequest, opts ...grpc.CallOption) (*SetContractResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(SetContractResponse)
-	err := c.cc.Invoke(ctx, DiscoveryAPIService_SetContract_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 func (c *discoveryAPIServiceClient) ListProbers(ctx context.Context, in *ListProbersRequest, opts ...grpc.CallOption) (*ListProbersResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListProbersResponse)
@@ -222,66 +176,6 @@ func (c *discoveryAPIServiceClient) TestContract(ctx context.Context, in *TestCo
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(TestContractResponse)
 	err := c.cc.Invoke(ctx, DiscoveryAPIService_TestContract_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *discoveryAPIServiceClient) SetStaticService(ctx context.Context, in *SetStaticServiceRequest, opts ...grpc.CallOption) (*SetStaticServiceResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(SetStaticServiceResponse)
-	err := c.cc.Invoke(ctx, DiscoveryAPIService_SetStaticService_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *discoveryAPIServiceClient) ListStaticServices(ctx context.Context, in *ListStaticServicesRequest, opts ...grpc.CallOption) (*ListStaticServicesResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ListStaticServicesResponse)
-	err := c.cc.Invoke(ctx, DiscoveryAPIService_ListStaticServices_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *discoveryAPIServiceClient) GetPolicy(ctx context.Context, in *GetPolicyRequest, opts ...grpc.CallOption) (*GetPolicyResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(GetPolicyResponse)
-	err := c.cc.Invoke(ctx, DiscoveryAPIService_GetPolicy_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *discoveryAPIServiceClient) SetPolicy(ctx context.Context, in *SetPolicyRequest, opts ...grpc.CallOption) (*SetPolicyResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(SetPolicyResponse)
-	err := c.cc.Invoke(ctx, DiscoveryAPIService_SetPolicy_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *discoveryAPIServiceClient) SetDisruptionBudget(ctx context.Context, in *SetDisruptionBudgetRequest, opts ...grpc.CallOption) (*SetDisruptionBudgetResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(SetDisruptionBudgetResponse)
-	err := c.cc.Invoke(ctx, DiscoveryAPIService_SetDisruptionBudget_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *discoveryAPIServiceClient) SetFailover(ctx context.Context, in *SetFailoverRequest, opts ...grpc.CallOption) (*SetFailoverResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(SetFailoverResponse)
-	err := c.cc.Invoke(ctx, DiscoveryAPIService_SetFailover_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -386,11 +280,6 @@ type DiscoveryAPIServiceServer interface {
 	GetTrafficHistory(context.Context, *GetTrafficHistoryRequest) (*GetTrafficHistoryResponse, error)
 	// ListTransitions returns the history of verdict changes, oldest first.
 	ListTransitions(context.Context, *ListTransitionsRequest) (*ListTransitionsResponse, error)
-	// GetContract returns a service's effective health contract.
-	GetContract(context.Context, *GetContractRequest) (*GetContractResponse, error)
-	// SetContract replaces a health contract. Unset fields use the defaults. An unsafe contract is
-	// rejected.
-	SetContract(context.Context, *SetContractRequest) (*SetContractResponse, error)
 	// ListProbers returns the status of every prober.
 	ListProbers(context.Context, *ListProbersRequest) (*ListProbersResponse, error)
 	// ListFlaps returns the instances quarantined for flapping and the transitions that caused it.
@@ -399,19 +288,6 @@ type DiscoveryAPIServiceServer interface {
 	DiffRuntime(context.Context, *DiffRuntimeRequest) (*DiffRuntimeResponse, error)
 	// TestContract replays retained evidence against a proposed contract, without applying it.
 	TestContract(context.Context, *TestContractRequest) (*TestContractResponse, error)
-	// SetStaticService replaces the endpoints of a static service. An empty list deletes the service.
-	SetStaticService(context.Context, *SetStaticServiceRequest) (*SetStaticServiceResponse, error)
-	ListStaticServices(context.Context, *ListStaticServicesRequest) (*ListStaticServicesResponse, error)
-	// GetPolicy returns a service's effective policy.
-	GetPolicy(context.Context, *GetPolicyRequest) (*GetPolicyResponse, error)
-	// SetPolicy replaces a policy. Unset fields use the defaults. An unsafe policy is rejected unless
-	// force is set.
-	SetPolicy(context.Context, *SetPolicyRequest) (*SetPolicyResponse, error)
-	// SetDisruptionBudget changes one field of a service's policy, and keeps the others.
-	SetDisruptionBudget(context.Context, *SetDisruptionBudgetRequest) (*SetDisruptionBudgetResponse, error)
-	// SetFailover changes the failover field of a service's policy, and keeps the others. The service
-	// need not run in this region.
-	SetFailover(context.Context, *SetFailoverRequest) (*SetFailoverResponse, error)
 	// DecideGuard records an operator's decision on fraction guards that are active in hold mode.
 	DecideGuard(context.Context, *DecideGuardRequest) (*DecideGuardResponse, error)
 	// ListSubscribers returns a service's subscribers and the view version that each uses.
@@ -455,12 +331,6 @@ func (UnimplementedDiscoveryAPIServiceServer) GetTrafficHistory(context.Context,
 func (UnimplementedDiscoveryAPIServiceServer) ListTransitions(context.Context, *ListTransitionsRequest) (*ListTransitionsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListTransitions not implemented")
 }
-func (UnimplementedDiscoveryAPIServiceServer) GetContract(context.Context, *GetContractRequest) (*GetContractResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method GetContract not implemented")
-}
-func (UnimplementedDiscoveryAPIServiceServer) SetContract(context.Context, *SetContractRequest) (*SetContractResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method SetContract not implemented")
-}
 func (UnimplementedDiscoveryAPIServiceServer) ListProbers(context.Context, *ListProbersRequest) (*ListProbersResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListProbers not implemented")
 }
@@ -472,24 +342,6 @@ func (UnimplementedDiscoveryAPIServiceServer) DiffRuntime(context.Context, *Diff
 }
 func (UnimplementedDiscoveryAPIServiceServer) TestContract(context.Context, *TestContractRequest) (*TestContractResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method TestContract not implemented")
-}
-func (UnimplementedDiscoveryAPIServiceServer) SetStaticService(context.Context, *SetStaticServiceRequest) (*SetStaticServiceResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method SetStaticService not implemented")
-}
-func (UnimplementedDiscoveryAPIServiceServer) ListStaticServices(context.Context, *ListStaticServicesRequest) (*ListStaticServicesResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method ListStaticServices not implemented")
-}
-func (UnimplementedDiscoveryAPIServiceServer) GetPolicy(context.Context, *GetPolicyRequest) (*GetPolicyResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method GetPolicy not implemented")
-}
-func (UnimplementedDiscoveryAPIServiceServer) SetPolicy(context.Context, *SetPolicyRequest) (*SetPolicyResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method SetPolicy not implemented")
-}
-func (UnimplementedDiscoveryAPIServiceServer) SetDisruptionBudget(context.Context, *SetDisruptionBudgetRequest) (*SetDisruptionBudgetResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method SetDisruptionBudget not implemented")
-}
-func (UnimplementedDiscoveryAPIServiceServer) SetFailover(context.Context, *SetFailoverRequest) (*SetFailoverResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method SetFailover not implemented")
 }
 func (UnimplementedDiscoveryAPIServiceServer) DecideGuard(context.Context, *DecideGuardRequest) (*DecideGuardResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DecideGuard not implemented")
@@ -626,42 +478,6 @@ func _DiscoveryAPIService_ListTransitions_Handler(srv interface{}, ctx context.C
 	return interceptor(ctx, in, info, handler)
 }
 
-func _DiscoveryAPIService_GetContract_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(GetContractRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(DiscoveryAPIServiceServer).GetContract(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: DiscoveryAPIService_GetContract_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(DiscoveryAPIServiceServer).GetContract(ctx, req.(*GetContractRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _DiscoveryAPIService_SetContract_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(SetContractRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(DiscoveryAPIServiceServer).SetContract(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: DiscoveryAPIService_SetContract_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(DiscoveryAPIServiceServer).SetContract(ctx, req.(*SetContractRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 func _DiscoveryAPIService_ListProbers_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListProbersRequest)
 	if err := dec(in); err != nil {
@@ -730,114 +546,6 @@ func _DiscoveryAPIService_TestContract_Handler(srv interface{}, ctx context.Cont
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(DiscoveryAPIServiceServer).TestContract(ctx, req.(*TestContractRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _DiscoveryAPIService_SetStaticService_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(SetStaticServiceRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(DiscoveryAPIServiceServer).SetStaticService(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: DiscoveryAPIService_SetStaticService_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(DiscoveryAPIServiceServer).SetStaticService(ctx, req.(*SetStaticServiceRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _DiscoveryAPIService_ListStaticServices_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ListStaticServicesRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(DiscoveryAPIServiceServer).ListStaticServices(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: DiscoveryAPIService_ListStaticServices_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(DiscoveryAPIServiceServer).ListStaticServices(ctx, req.(*ListStaticServicesRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _DiscoveryAPIService_GetPolicy_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(GetPolicyRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(DiscoveryAPIServiceServer).GetPolicy(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: DiscoveryAPIService_GetPolicy_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(DiscoveryAPIServiceServer).GetPolicy(ctx, req.(*GetPolicyRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _DiscoveryAPIService_SetPolicy_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(SetPolicyRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(DiscoveryAPIServiceServer).SetPolicy(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: DiscoveryAPIService_SetPolicy_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(DiscoveryAPIServiceServer).SetPolicy(ctx, req.(*SetPolicyRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _DiscoveryAPIService_SetDisruptionBudget_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(SetDisruptionBudgetRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(DiscoveryAPIServiceServer).SetDisruptionBudget(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: DiscoveryAPIService_SetDisruptionBudget_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(DiscoveryAPIServiceServer).SetDisruptionBudget(ctx, req.(*SetDisruptionBudgetRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _DiscoveryAPIService_SetFailover_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(SetFailoverRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(DiscoveryAPIServiceServer).SetFailover(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: DiscoveryAPIService_SetFailover_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(DiscoveryAPIServiceServer).SetFailover(ctx, req.(*SetFailoverRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1014,14 +722,6 @@ var DiscoveryAPIService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _DiscoveryAPIService_ListTransitions_Handler,
 		},
 		{
-			MethodName: "GetContract",
-			Handler:    _DiscoveryAPIService_GetContract_Handler,
-		},
-		{
-			MethodName: "SetContract",
-			Handler:    _DiscoveryAPIService_SetContract_Handler,
-		},
-		{
 			MethodName: "ListProbers",
 			Handler:    _DiscoveryAPIService_ListProbers_Handler,
 		},
@@ -1036,30 +736,6 @@ var DiscoveryAPIService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "TestContract",
 			Handler:    _DiscoveryAPIService_TestContract_Handler,
-		},
-		{
-			MethodName: "SetStaticService",
-			Handler:    _DiscoveryAPIService_SetStaticService_Handler,
-		},
-		{
-			MethodName: "ListStaticServices",
-			Handler:    _DiscoveryAPIService_ListStaticServices_Handler,
-		},
-		{
-			MethodName: "GetPolicy",
-			Handler:    _DiscoveryAPIService_GetPolicy_Handler,
-		},
-		{
-			MethodName: "SetPolicy",
-			Handler:    _DiscoveryAPIService_SetPolicy_Handler,
-		},
-		{
-			MethodName: "SetDisruptionBudget",
-			Handler:    _DiscoveryAPIService_SetDisruptionBudget_Handler,
-		},
-		{
-			MethodName: "SetFailover",
-			Handler:    _DiscoveryAPIService_SetFailover_Handler,
 		},
 		{
 			MethodName: "DecideGuard",

@@ -92,7 +92,9 @@ type Condition struct {
 	// When the condition began, if known.
 	Since *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
 	// For display only. The wording may change.
-	Message       string `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
+	Message string `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
+	// The next steps that the message suggests, in its order.
+	Actions       []*Action `protobuf:"bytes,5,rep,name=actions,proto3" json:"actions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -155,6 +157,68 @@ func (x *Condition) GetMessage() string {
 	return ""
 }
 
+func (x *Condition) GetActions() []*Action {
+	if x != nil {
+		return x.Actions
+	}
+	return nil
+}
+
+// Action is a suggested next step, for a client to offer in its own way.
+type Action struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The operation, which is named like the CLI's command: for example, "retry" or "cluster hosts retire".
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Its operands and flags. One in capitals, such as FILE, is for the user to supply.
+	Arguments     []string `protobuf:"bytes,2,rep,name=arguments,proto3" json:"arguments,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Action) Reset() {
+	*x = Action{}
+	mi := &file_fairlead_v1_operator_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Action) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Action) ProtoMessage() {}
+
+func (x *Action) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_operator_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Action.ProtoReflect.Descriptor instead.
+func (*Action) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Action) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Action) GetArguments() []string {
+	if x != nil {
+		return x.Arguments
+	}
+	return nil
+}
+
 // PendingStop is a planned stop that waits for clients to acknowledge the instances' removal.
 type PendingStop struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -172,7 +236,7 @@ type PendingStop struct {
 
 func (x *PendingStop) Reset() {
 	*x = PendingStop{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[1]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -184,7 +248,7 @@ func (x *PendingStop) String() string {
 func (*PendingStop) ProtoMessage() {}
 
 func (x *PendingStop) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[1]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -197,7 +261,7 @@ func (x *PendingStop) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingStop.ProtoReflect.Descriptor instead.
 func (*PendingStop) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{1}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *PendingStop) GetInstances() []string {
@@ -270,7 +334,7 @@ type DeployRequest struct {
 
 func (x *DeployRequest) Reset() {
 	*x = DeployRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[2]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -282,7 +346,7 @@ func (x *DeployRequest) String() string {
 func (*DeployRequest) ProtoMessage() {}
 
 func (x *DeployRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[2]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -295,7 +359,7 @@ func (x *DeployRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeployRequest.ProtoReflect.Descriptor instead.
 func (*DeployRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{2}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *DeployRequest) GetService() string {
@@ -433,7 +497,7 @@ type DeployResponse struct {
 
 func (x *DeployResponse) Reset() {
 	*x = DeployResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[3]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -445,7 +509,7 @@ func (x *DeployResponse) String() string {
 func (*DeployResponse) ProtoMessage() {}
 
 func (x *DeployResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[3]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -458,7 +522,7 @@ func (x *DeployResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeployResponse.ProtoReflect.Descriptor instead.
 func (*DeployResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{3}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *DeployResponse) GetGeneration() int32 {
@@ -517,7 +581,7 @@ type WatchDeploymentRequest struct {
 
 func (x *WatchDeploymentRequest) Reset() {
 	*x = WatchDeploymentRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[4]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -529,7 +593,7 @@ func (x *WatchDeploymentRequest) String() string {
 func (*WatchDeploymentRequest) ProtoMessage() {}
 
 func (x *WatchDeploymentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[4]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -542,7 +606,7 @@ func (x *WatchDeploymentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchDeploymentRequest.ProtoReflect.Descriptor instead.
 func (*WatchDeploymentRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{4}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *WatchDeploymentRequest) GetService() string {
@@ -578,7 +642,7 @@ type WatchDeploymentResponse struct {
 
 func (x *WatchDeploymentResponse) Reset() {
 	*x = WatchDeploymentResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[5]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -590,7 +654,7 @@ func (x *WatchDeploymentResponse) String() string {
 func (*WatchDeploymentResponse) ProtoMessage() {}
 
 func (x *WatchDeploymentResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[5]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -603,7 +667,7 @@ func (x *WatchDeploymentResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchDeploymentResponse.ProtoReflect.Descriptor instead.
 func (*WatchDeploymentResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *WatchDeploymentResponse) GetSteps() []*StepProgress {
@@ -639,7 +703,7 @@ type StepProgress struct {
 
 func (x *StepProgress) Reset() {
 	*x = StepProgress{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[6]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -651,7 +715,7 @@ func (x *StepProgress) String() string {
 func (*StepProgress) ProtoMessage() {}
 
 func (x *StepProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[6]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -664,7 +728,7 @@ func (x *StepProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepProgress.ProtoReflect.Descriptor instead.
 func (*StepProgress) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *StepProgress) GetStep() string {
@@ -745,7 +809,7 @@ type DeploymentResult struct {
 
 func (x *DeploymentResult) Reset() {
 	*x = DeploymentResult{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[7]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -757,7 +821,7 @@ func (x *DeploymentResult) String() string {
 func (*DeploymentResult) ProtoMessage() {}
 
 func (x *DeploymentResult) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[7]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -770,7 +834,7 @@ func (x *DeploymentResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeploymentResult.ProtoReflect.Descriptor instead.
 func (*DeploymentResult) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DeploymentResult) GetOutcome() string {
@@ -873,7 +937,7 @@ type GetServiceRequest struct {
 
 func (x *GetServiceRequest) Reset() {
 	*x = GetServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[8]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -885,7 +949,7 @@ func (x *GetServiceRequest) String() string {
 func (*GetServiceRequest) ProtoMessage() {}
 
 func (x *GetServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[8]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -898,7 +962,7 @@ func (x *GetServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServiceRequest.ProtoReflect.Descriptor instead.
 func (*GetServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *GetServiceRequest) GetService() string {
@@ -920,7 +984,7 @@ type GetServiceResponse struct {
 
 func (x *GetServiceResponse) Reset() {
 	*x = GetServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[9]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -932,7 +996,7 @@ func (x *GetServiceResponse) String() string {
 func (*GetServiceResponse) ProtoMessage() {}
 
 func (x *GetServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[9]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -945,7 +1009,7 @@ func (x *GetServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServiceResponse.ProtoReflect.Descriptor instead.
 func (*GetServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GetServiceResponse) GetService() *Service {
@@ -973,7 +1037,7 @@ type ListServicesRequest struct {
 
 func (x *ListServicesRequest) Reset() {
 	*x = ListServicesRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[10]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -985,7 +1049,7 @@ func (x *ListServicesRequest) String() string {
 func (*ListServicesRequest) ProtoMessage() {}
 
 func (x *ListServicesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[10]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -998,7 +1062,7 @@ func (x *ListServicesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServicesRequest.ProtoReflect.Descriptor instead.
 func (*ListServicesRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ListServicesRequest) GetAllowStale() bool {
@@ -1019,7 +1083,7 @@ type ListServicesResponse struct {
 
 func (x *ListServicesResponse) Reset() {
 	*x = ListServicesResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[11]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1031,7 +1095,7 @@ func (x *ListServicesResponse) String() string {
 func (*ListServicesResponse) ProtoMessage() {}
 
 func (x *ListServicesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[11]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1044,7 +1108,7 @@ func (x *ListServicesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServicesResponse.ProtoReflect.Descriptor instead.
 func (*ListServicesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListServicesResponse) GetServices() []*ServiceSummary {
@@ -1092,7 +1156,7 @@ type ServiceHealth struct {
 
 func (x *ServiceHealth) Reset() {
 	*x = ServiceHealth{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[12]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1104,7 +1168,7 @@ func (x *ServiceHealth) String() string {
 func (*ServiceHealth) ProtoMessage() {}
 
 func (x *ServiceHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[12]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1117,7 +1181,7 @@ func (x *ServiceHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceHealth.ProtoReflect.Descriptor instead.
 func (*ServiceHealth) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ServiceHealth) GetState() HealthState {
@@ -1224,7 +1288,7 @@ type ServiceSummary struct {
 
 func (x *ServiceSummary) Reset() {
 	*x = ServiceSummary{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[13]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1236,7 +1300,7 @@ func (x *ServiceSummary) String() string {
 func (*ServiceSummary) ProtoMessage() {}
 
 func (x *ServiceSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[13]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1249,7 +1313,7 @@ func (x *ServiceSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceSummary.ProtoReflect.Descriptor instead.
 func (*ServiceSummary) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ServiceSummary) GetService() string {
@@ -1366,7 +1430,7 @@ type RequestRates struct {
 
 func (x *RequestRates) Reset() {
 	*x = RequestRates{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[14]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1378,7 +1442,7 @@ func (x *RequestRates) String() string {
 func (*RequestRates) ProtoMessage() {}
 
 func (x *RequestRates) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[14]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1391,7 +1455,7 @@ func (x *RequestRates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestRates.ProtoReflect.Descriptor instead.
 func (*RequestRates) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RequestRates) GetRequestsPerSecond() float32 {
@@ -1459,7 +1523,7 @@ type Service struct {
 
 func (x *Service) Reset() {
 	*x = Service{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[15]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1471,7 +1535,7 @@ func (x *Service) String() string {
 func (*Service) ProtoMessage() {}
 
 func (x *Service) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[15]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1484,7 +1548,7 @@ func (x *Service) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Service.ProtoReflect.Descriptor instead.
 func (*Service) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Service) GetService() string {
@@ -1611,7 +1675,7 @@ type TrafficTarget struct {
 
 func (x *TrafficTarget) Reset() {
 	*x = TrafficTarget{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[16]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1623,7 +1687,7 @@ func (x *TrafficTarget) String() string {
 func (*TrafficTarget) ProtoMessage() {}
 
 func (x *TrafficTarget) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[16]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1636,7 +1700,7 @@ func (x *TrafficTarget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrafficTarget.ProtoReflect.Descriptor instead.
 func (*TrafficTarget) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *TrafficTarget) GetRevision() string {
@@ -1671,7 +1735,7 @@ type GetStatusRequest struct {
 
 func (x *GetStatusRequest) Reset() {
 	*x = GetStatusRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[17]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1683,7 +1747,7 @@ func (x *GetStatusRequest) String() string {
 func (*GetStatusRequest) ProtoMessage() {}
 
 func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[17]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1696,7 +1760,7 @@ func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStatusRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *GetStatusRequest) GetService() string {
@@ -1769,7 +1833,7 @@ type GetStatusResponse struct {
 
 func (x *GetStatusResponse) Reset() {
 	*x = GetStatusResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[18]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1781,7 +1845,7 @@ func (x *GetStatusResponse) String() string {
 func (*GetStatusResponse) ProtoMessage() {}
 
 func (x *GetStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[18]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1794,7 +1858,7 @@ func (x *GetStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetStatusResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *GetStatusResponse) GetService() string {
@@ -2049,7 +2113,7 @@ type ViewSubscriber struct {
 
 func (x *ViewSubscriber) Reset() {
 	*x = ViewSubscriber{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[19]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2061,7 +2125,7 @@ func (x *ViewSubscriber) String() string {
 func (*ViewSubscriber) ProtoMessage() {}
 
 func (x *ViewSubscriber) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[19]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2074,7 +2138,7 @@ func (x *ViewSubscriber) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewSubscriber.ProtoReflect.Descriptor instead.
 func (*ViewSubscriber) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{19}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ViewSubscriber) GetSubscriber() string {
@@ -2135,7 +2199,7 @@ type StrandedCredits struct {
 
 func (x *StrandedCredits) Reset() {
 	*x = StrandedCredits{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[20]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2147,7 +2211,7 @@ func (x *StrandedCredits) String() string {
 func (*StrandedCredits) ProtoMessage() {}
 
 func (x *StrandedCredits) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[20]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2160,7 +2224,7 @@ func (x *StrandedCredits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StrandedCredits.ProtoReflect.Descriptor instead.
 func (*StrandedCredits) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{20}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *StrandedCredits) GetGateway() string {
@@ -2202,7 +2266,7 @@ type TrafficShare struct {
 
 func (x *TrafficShare) Reset() {
 	*x = TrafficShare{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[21]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2214,7 +2278,7 @@ func (x *TrafficShare) String() string {
 func (*TrafficShare) ProtoMessage() {}
 
 func (x *TrafficShare) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[21]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2227,7 +2291,7 @@ func (x *TrafficShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrafficShare.ProtoReflect.Descriptor instead.
 func (*TrafficShare) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{21}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *TrafficShare) GetRevision() string {
@@ -2275,7 +2339,7 @@ type RoutesStatus struct {
 
 func (x *RoutesStatus) Reset() {
 	*x = RoutesStatus{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[22]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2287,7 +2351,7 @@ func (x *RoutesStatus) String() string {
 func (*RoutesStatus) ProtoMessage() {}
 
 func (x *RoutesStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[22]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2300,7 +2364,7 @@ func (x *RoutesStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoutesStatus.ProtoReflect.Descriptor instead.
 func (*RoutesStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{22}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RoutesStatus) GetVersion() string {
@@ -2377,7 +2441,7 @@ type UnreachableGateway struct {
 
 func (x *UnreachableGateway) Reset() {
 	*x = UnreachableGateway{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[23]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2389,7 +2453,7 @@ func (x *UnreachableGateway) String() string {
 func (*UnreachableGateway) ProtoMessage() {}
 
 func (x *UnreachableGateway) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[23]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2402,7 +2466,7 @@ func (x *UnreachableGateway) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnreachableGateway.ProtoReflect.Descriptor instead.
 func (*UnreachableGateway) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{23}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *UnreachableGateway) GetName() string {
@@ -2431,7 +2495,7 @@ type RouteTraffic struct {
 
 func (x *RouteTraffic) Reset() {
 	*x = RouteTraffic{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[24]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2443,7 +2507,7 @@ func (x *RouteTraffic) String() string {
 func (*RouteTraffic) ProtoMessage() {}
 
 func (x *RouteTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[24]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2456,7 +2520,7 @@ func (x *RouteTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteTraffic.ProtoReflect.Descriptor instead.
 func (*RouteTraffic) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{24}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RouteTraffic) GetRevision() string {
@@ -2507,7 +2571,7 @@ type RevisionStatus struct {
 
 func (x *RevisionStatus) Reset() {
 	*x = RevisionStatus{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[25]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2519,7 +2583,7 @@ func (x *RevisionStatus) String() string {
 func (*RevisionStatus) ProtoMessage() {}
 
 func (x *RevisionStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[25]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2532,7 +2596,7 @@ func (x *RevisionStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevisionStatus.ProtoReflect.Descriptor instead.
 func (*RevisionStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{25}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RevisionStatus) GetName() string {
@@ -2617,7 +2681,7 @@ type InstanceStatus struct {
 
 func (x *InstanceStatus) Reset() {
 	*x = InstanceStatus{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[26]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2629,7 +2693,7 @@ func (x *InstanceStatus) String() string {
 func (*InstanceStatus) ProtoMessage() {}
 
 func (x *InstanceStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[26]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2642,7 +2706,7 @@ func (x *InstanceStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceStatus.ProtoReflect.Descriptor instead.
 func (*InstanceStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{26}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *InstanceStatus) GetId() string {
@@ -2766,7 +2830,7 @@ type DeploymentStatus struct {
 
 func (x *DeploymentStatus) Reset() {
 	*x = DeploymentStatus{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[27]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2778,7 +2842,7 @@ func (x *DeploymentStatus) String() string {
 func (*DeploymentStatus) ProtoMessage() {}
 
 func (x *DeploymentStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[27]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2791,7 +2855,7 @@ func (x *DeploymentStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeploymentStatus.ProtoReflect.Descriptor instead.
 func (*DeploymentStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{27}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DeploymentStatus) GetRevision() string {
@@ -2873,7 +2937,7 @@ type ListRevisionsRequest struct {
 
 func (x *ListRevisionsRequest) Reset() {
 	*x = ListRevisionsRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[28]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2885,7 +2949,7 @@ func (x *ListRevisionsRequest) String() string {
 func (*ListRevisionsRequest) ProtoMessage() {}
 
 func (x *ListRevisionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[28]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2898,7 +2962,7 @@ func (x *ListRevisionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRevisionsRequest.ProtoReflect.Descriptor instead.
 func (*ListRevisionsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{28}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ListRevisionsRequest) GetService() string {
@@ -2917,7 +2981,7 @@ type ListRevisionsResponse struct {
 
 func (x *ListRevisionsResponse) Reset() {
 	*x = ListRevisionsResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[29]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2929,7 +2993,7 @@ func (x *ListRevisionsResponse) String() string {
 func (*ListRevisionsResponse) ProtoMessage() {}
 
 func (x *ListRevisionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[29]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2942,7 +3006,7 @@ func (x *ListRevisionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRevisionsResponse.ProtoReflect.Descriptor instead.
 func (*ListRevisionsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{29}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ListRevisionsResponse) GetRevisions() []*RevisionStatus {
@@ -2967,7 +3031,7 @@ type ScaleServiceRequest struct {
 
 func (x *ScaleServiceRequest) Reset() {
 	*x = ScaleServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[30]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2979,7 +3043,7 @@ func (x *ScaleServiceRequest) String() string {
 func (*ScaleServiceRequest) ProtoMessage() {}
 
 func (x *ScaleServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[30]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2992,7 +3056,7 @@ func (x *ScaleServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScaleServiceRequest.ProtoReflect.Descriptor instead.
 func (*ScaleServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{30}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ScaleServiceRequest) GetService() string {
@@ -3041,7 +3105,7 @@ type Autoscaling struct {
 
 func (x *Autoscaling) Reset() {
 	*x = Autoscaling{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[31]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3053,7 +3117,7 @@ func (x *Autoscaling) String() string {
 func (*Autoscaling) ProtoMessage() {}
 
 func (x *Autoscaling) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[31]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3066,7 +3130,7 @@ func (x *Autoscaling) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Autoscaling.ProtoReflect.Descriptor instead.
 func (*Autoscaling) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{31}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Autoscaling) GetMinInstances() int32 {
@@ -3113,7 +3177,7 @@ type ScaleServiceResponse struct {
 
 func (x *ScaleServiceResponse) Reset() {
 	*x = ScaleServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[32]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3125,7 +3189,7 @@ func (x *ScaleServiceResponse) String() string {
 func (*ScaleServiceResponse) ProtoMessage() {}
 
 func (x *ScaleServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[32]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3138,7 +3202,7 @@ func (x *ScaleServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScaleServiceResponse.ProtoReflect.Descriptor instead.
 func (*ScaleServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{32}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ScaleServiceResponse) GetGeneration() int32 {
@@ -3157,7 +3221,7 @@ type RestartServiceRequest struct {
 
 func (x *RestartServiceRequest) Reset() {
 	*x = RestartServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[33]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3169,7 +3233,7 @@ func (x *RestartServiceRequest) String() string {
 func (*RestartServiceRequest) ProtoMessage() {}
 
 func (x *RestartServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[33]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3182,7 +3246,7 @@ func (x *RestartServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartServiceRequest.ProtoReflect.Descriptor instead.
 func (*RestartServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{33}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RestartServiceRequest) GetService() string {
@@ -3201,7 +3265,7 @@ type RestartServiceResponse struct {
 
 func (x *RestartServiceResponse) Reset() {
 	*x = RestartServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[34]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3213,7 +3277,7 @@ func (x *RestartServiceResponse) String() string {
 func (*RestartServiceResponse) ProtoMessage() {}
 
 func (x *RestartServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[34]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3226,7 +3290,7 @@ func (x *RestartServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartServiceResponse.ProtoReflect.Descriptor instead.
 func (*RestartServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RestartServiceResponse) GetGeneration() int32 {
@@ -3245,7 +3309,7 @@ type DeleteServiceRequest struct {
 
 func (x *DeleteServiceRequest) Reset() {
 	*x = DeleteServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[35]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3257,7 +3321,7 @@ func (x *DeleteServiceRequest) String() string {
 func (*DeleteServiceRequest) ProtoMessage() {}
 
 func (x *DeleteServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[35]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3270,7 +3334,7 @@ func (x *DeleteServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteServiceRequest.ProtoReflect.Descriptor instead.
 func (*DeleteServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DeleteServiceRequest) GetService() string {
@@ -3289,7 +3353,7 @@ type DeleteServiceResponse struct {
 
 func (x *DeleteServiceResponse) Reset() {
 	*x = DeleteServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[36]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3301,7 +3365,7 @@ func (x *DeleteServiceResponse) String() string {
 func (*DeleteServiceResponse) ProtoMessage() {}
 
 func (x *DeleteServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[36]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3314,7 +3378,7 @@ func (x *DeleteServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteServiceResponse.ProtoReflect.Descriptor instead.
 func (*DeleteServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{36}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DeleteServiceResponse) GetGeneration() int32 {
@@ -3339,7 +3403,7 @@ type SetTrafficRequest struct {
 
 func (x *SetTrafficRequest) Reset() {
 	*x = SetTrafficRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[37]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3351,7 +3415,7 @@ func (x *SetTrafficRequest) String() string {
 func (*SetTrafficRequest) ProtoMessage() {}
 
 func (x *SetTrafficRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[37]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3364,7 +3428,7 @@ func (x *SetTrafficRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTrafficRequest.ProtoReflect.Descriptor instead.
 func (*SetTrafficRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{37}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *SetTrafficRequest) GetService() string {
@@ -3404,7 +3468,7 @@ type SetTrafficResponse struct {
 
 func (x *SetTrafficResponse) Reset() {
 	*x = SetTrafficResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[38]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3416,7 +3480,7 @@ func (x *SetTrafficResponse) String() string {
 func (*SetTrafficResponse) ProtoMessage() {}
 
 func (x *SetTrafficResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[38]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3429,7 +3493,7 @@ func (x *SetTrafficResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTrafficResponse.ProtoReflect.Descriptor instead.
 func (*SetTrafficResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{38}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SetTrafficResponse) GetGeneration() int32 {
@@ -3456,7 +3520,7 @@ type RollbackServiceRequest struct {
 
 func (x *RollbackServiceRequest) Reset() {
 	*x = RollbackServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[39]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3468,7 +3532,7 @@ func (x *RollbackServiceRequest) String() string {
 func (*RollbackServiceRequest) ProtoMessage() {}
 
 func (x *RollbackServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[39]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3481,7 +3545,7 @@ func (x *RollbackServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackServiceRequest.ProtoReflect.Descriptor instead.
 func (*RollbackServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{39}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RollbackServiceRequest) GetService() string {
@@ -3536,7 +3600,7 @@ type RollbackServiceResponse struct {
 
 func (x *RollbackServiceResponse) Reset() {
 	*x = RollbackServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[40]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3548,7 +3612,7 @@ func (x *RollbackServiceResponse) String() string {
 func (*RollbackServiceResponse) ProtoMessage() {}
 
 func (x *RollbackServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[40]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3561,7 +3625,7 @@ func (x *RollbackServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackServiceResponse.ProtoReflect.Descriptor instead.
 func (*RollbackServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{40}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RollbackServiceResponse) GetGeneration() int32 {
@@ -3610,7 +3674,7 @@ type AbortServiceRequest struct {
 
 func (x *AbortServiceRequest) Reset() {
 	*x = AbortServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[41]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3622,7 +3686,7 @@ func (x *AbortServiceRequest) String() string {
 func (*AbortServiceRequest) ProtoMessage() {}
 
 func (x *AbortServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[41]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3635,7 +3699,7 @@ func (x *AbortServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbortServiceRequest.ProtoReflect.Descriptor instead.
 func (*AbortServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{41}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *AbortServiceRequest) GetService() string {
@@ -3661,7 +3725,7 @@ type AbortServiceResponse struct {
 
 func (x *AbortServiceResponse) Reset() {
 	*x = AbortServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[42]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3673,7 +3737,7 @@ func (x *AbortServiceResponse) String() string {
 func (*AbortServiceResponse) ProtoMessage() {}
 
 func (x *AbortServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[42]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3686,7 +3750,7 @@ func (x *AbortServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbortServiceResponse.ProtoReflect.Descriptor instead.
 func (*AbortServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{42}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *AbortServiceResponse) GetGeneration() int32 {
@@ -3707,7 +3771,7 @@ type RetryServiceRequest struct {
 
 func (x *RetryServiceRequest) Reset() {
 	*x = RetryServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[43]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3719,7 +3783,7 @@ func (x *RetryServiceRequest) String() string {
 func (*RetryServiceRequest) ProtoMessage() {}
 
 func (x *RetryServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[43]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3732,7 +3796,7 @@ func (x *RetryServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryServiceRequest.ProtoReflect.Descriptor instead.
 func (*RetryServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{43}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RetryServiceRequest) GetService() string {
@@ -3758,7 +3822,7 @@ type RetryServiceResponse struct {
 
 func (x *RetryServiceResponse) Reset() {
 	*x = RetryServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[44]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3770,7 +3834,7 @@ func (x *RetryServiceResponse) String() string {
 func (*RetryServiceResponse) ProtoMessage() {}
 
 func (x *RetryServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[44]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3783,7 +3847,7 @@ func (x *RetryServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryServiceResponse.ProtoReflect.Descriptor instead.
 func (*RetryServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{44}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RetryServiceResponse) GetGeneration() int32 {
@@ -3804,7 +3868,7 @@ type PauseServiceRequest struct {
 
 func (x *PauseServiceRequest) Reset() {
 	*x = PauseServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[45]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3816,7 +3880,7 @@ func (x *PauseServiceRequest) String() string {
 func (*PauseServiceRequest) ProtoMessage() {}
 
 func (x *PauseServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[45]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3829,7 +3893,7 @@ func (x *PauseServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseServiceRequest.ProtoReflect.Descriptor instead.
 func (*PauseServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{45}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *PauseServiceRequest) GetService() string {
@@ -3855,7 +3919,7 @@ type PauseServiceResponse struct {
 
 func (x *PauseServiceResponse) Reset() {
 	*x = PauseServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[46]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3867,7 +3931,7 @@ func (x *PauseServiceResponse) String() string {
 func (*PauseServiceResponse) ProtoMessage() {}
 
 func (x *PauseServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[46]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3880,7 +3944,7 @@ func (x *PauseServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseServiceResponse.ProtoReflect.Descriptor instead.
 func (*PauseServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{46}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *PauseServiceResponse) GetGeneration() int32 {
@@ -3901,7 +3965,7 @@ type ResumeServiceRequest struct {
 
 func (x *ResumeServiceRequest) Reset() {
 	*x = ResumeServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[47]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3913,7 +3977,7 @@ func (x *ResumeServiceRequest) String() string {
 func (*ResumeServiceRequest) ProtoMessage() {}
 
 func (x *ResumeServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[47]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3926,7 +3990,7 @@ func (x *ResumeServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeServiceRequest.ProtoReflect.Descriptor instead.
 func (*ResumeServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{47}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ResumeServiceRequest) GetService() string {
@@ -3952,7 +4016,7 @@ type ResumeServiceResponse struct {
 
 func (x *ResumeServiceResponse) Reset() {
 	*x = ResumeServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[48]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3964,7 +4028,7 @@ func (x *ResumeServiceResponse) String() string {
 func (*ResumeServiceResponse) ProtoMessage() {}
 
 func (x *ResumeServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[48]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3977,7 +4041,7 @@ func (x *ResumeServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeServiceResponse.ProtoReflect.Descriptor instead.
 func (*ResumeServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{48}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ResumeServiceResponse) GetGeneration() int32 {
@@ -3997,7 +4061,7 @@ type DeleteRevisionRequest struct {
 
 func (x *DeleteRevisionRequest) Reset() {
 	*x = DeleteRevisionRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[49]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4009,7 +4073,7 @@ func (x *DeleteRevisionRequest) String() string {
 func (*DeleteRevisionRequest) ProtoMessage() {}
 
 func (x *DeleteRevisionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[49]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4022,7 +4086,7 @@ func (x *DeleteRevisionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRevisionRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRevisionRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{49}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DeleteRevisionRequest) GetService() string {
@@ -4047,7 +4111,7 @@ type DeleteRevisionResponse struct {
 
 func (x *DeleteRevisionResponse) Reset() {
 	*x = DeleteRevisionResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[50]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4059,7 +4123,7 @@ func (x *DeleteRevisionResponse) String() string {
 func (*DeleteRevisionResponse) ProtoMessage() {}
 
 func (x *DeleteRevisionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[50]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4072,7 +4136,7 @@ func (x *DeleteRevisionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRevisionResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRevisionResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{50}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{51}
 }
 
 type ExplainServiceRequest struct {
@@ -4084,7 +4148,7 @@ type ExplainServiceRequest struct {
 
 func (x *ExplainServiceRequest) Reset() {
 	*x = ExplainServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[51]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4096,7 +4160,7 @@ func (x *ExplainServiceRequest) String() string {
 func (*ExplainServiceRequest) ProtoMessage() {}
 
 func (x *ExplainServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[51]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4109,7 +4173,7 @@ func (x *ExplainServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainServiceRequest.ProtoReflect.Descriptor instead.
 func (*ExplainServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{51}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ExplainServiceRequest) GetService() string {
@@ -4132,7 +4196,7 @@ type ExplainServiceResponse struct {
 
 func (x *ExplainServiceResponse) Reset() {
 	*x = ExplainServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[52]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4144,7 +4208,7 @@ func (x *ExplainServiceResponse) String() string {
 func (*ExplainServiceResponse) ProtoMessage() {}
 
 func (x *ExplainServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[52]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4157,7 +4221,7 @@ func (x *ExplainServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainServiceResponse.ProtoReflect.Descriptor instead.
 func (*ExplainServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{52}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ExplainServiceResponse) GetService() string {
@@ -4199,7 +4263,7 @@ type ExplainSection struct {
 
 func (x *ExplainSection) Reset() {
 	*x = ExplainSection{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[53]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4211,7 +4275,7 @@ func (x *ExplainSection) String() string {
 func (*ExplainSection) ProtoMessage() {}
 
 func (x *ExplainSection) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[53]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4224,7 +4288,7 @@ func (x *ExplainSection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainSection.ProtoReflect.Descriptor instead.
 func (*ExplainSection) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{53}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ExplainSection) GetTitle() string {
@@ -4251,7 +4315,7 @@ type ListEventsRequest struct {
 
 func (x *ListEventsRequest) Reset() {
 	*x = ListEventsRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[54]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4263,7 +4327,7 @@ func (x *ListEventsRequest) String() string {
 func (*ListEventsRequest) ProtoMessage() {}
 
 func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[54]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4276,7 +4340,7 @@ func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
 func (*ListEventsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{54}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ListEventsRequest) GetService() string {
@@ -4302,7 +4366,7 @@ type ListEventsResponse struct {
 
 func (x *ListEventsResponse) Reset() {
 	*x = ListEventsResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[55]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4314,7 +4378,7 @@ func (x *ListEventsResponse) String() string {
 func (*ListEventsResponse) ProtoMessage() {}
 
 func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[55]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4327,7 +4391,7 @@ func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsResponse.ProtoReflect.Descriptor instead.
 func (*ListEventsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{55}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ListEventsResponse) GetEvents() []*Event {
@@ -4354,7 +4418,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[56]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4366,7 +4430,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[56]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4379,7 +4443,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{56}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Event) GetAt() *timestamppb.Timestamp {
@@ -4457,7 +4521,7 @@ type StreamLogsRequest struct {
 
 func (x *StreamLogsRequest) Reset() {
 	*x = StreamLogsRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[57]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4469,7 +4533,7 @@ func (x *StreamLogsRequest) String() string {
 func (*StreamLogsRequest) ProtoMessage() {}
 
 func (x *StreamLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[57]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4482,7 +4546,7 @@ func (x *StreamLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamLogsRequest.ProtoReflect.Descriptor instead.
 func (*StreamLogsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{57}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *StreamLogsRequest) GetService() string {
@@ -4545,7 +4609,7 @@ type StreamLogsResponse struct {
 
 func (x *StreamLogsResponse) Reset() {
 	*x = StreamLogsResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[58]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4557,7 +4621,7 @@ func (x *StreamLogsResponse) String() string {
 func (*StreamLogsResponse) ProtoMessage() {}
 
 func (x *StreamLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[58]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4570,7 +4634,7 @@ func (x *StreamLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamLogsResponse.ProtoReflect.Descriptor instead.
 func (*StreamLogsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{58}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *StreamLogsResponse) GetEntries() []*LogEntry {
@@ -4600,7 +4664,7 @@ type LogEntry struct {
 
 func (x *LogEntry) Reset() {
 	*x = LogEntry{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4612,7 +4676,7 @@ func (x *LogEntry) String() string {
 func (*LogEntry) ProtoMessage() {}
 
 func (x *LogEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4625,7 +4689,7 @@ func (x *LogEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogEntry.ProtoReflect.Descriptor instead.
 func (*LogEntry) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{59}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *LogEntry) GetInstance() string {
@@ -4669,7 +4733,7 @@ type UploadArtifactRequest struct {
 
 func (x *UploadArtifactRequest) Reset() {
 	*x = UploadArtifactRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4681,7 +4745,7 @@ func (x *UploadArtifactRequest) String() string {
 func (*UploadArtifactRequest) ProtoMessage() {}
 
 func (x *UploadArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4694,7 +4758,7 @@ func (x *UploadArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadArtifactRequest.ProtoReflect.Descriptor instead.
 func (*UploadArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{60}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *UploadArtifactRequest) GetPart() isUploadArtifactRequest_Part {
@@ -4750,7 +4814,7 @@ type ArtifactHeader struct {
 
 func (x *ArtifactHeader) Reset() {
 	*x = ArtifactHeader{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4762,7 +4826,7 @@ func (x *ArtifactHeader) String() string {
 func (*ArtifactHeader) ProtoMessage() {}
 
 func (x *ArtifactHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4775,7 +4839,7 @@ func (x *ArtifactHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactHeader.ProtoReflect.Descriptor instead.
 func (*ArtifactHeader) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{61}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ArtifactHeader) GetDigest() string {
@@ -4808,7 +4872,7 @@ type UploadArtifactResponse struct {
 
 func (x *UploadArtifactResponse) Reset() {
 	*x = UploadArtifactResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4820,7 +4884,7 @@ func (x *UploadArtifactResponse) String() string {
 func (*UploadArtifactResponse) ProtoMessage() {}
 
 func (x *UploadArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4833,7 +4897,7 @@ func (x *UploadArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadArtifactResponse.ProtoReflect.Descriptor instead.
 func (*UploadArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{62}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *UploadArtifactResponse) GetDigest() string {
@@ -4852,7 +4916,7 @@ type HasArtifactRequest struct {
 
 func (x *HasArtifactRequest) Reset() {
 	*x = HasArtifactRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4864,7 +4928,7 @@ func (x *HasArtifactRequest) String() string {
 func (*HasArtifactRequest) ProtoMessage() {}
 
 func (x *HasArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4877,7 +4941,7 @@ func (x *HasArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HasArtifactRequest.ProtoReflect.Descriptor instead.
 func (*HasArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{63}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *HasArtifactRequest) GetDigest() string {
@@ -4896,7 +4960,7 @@ type HasArtifactResponse struct {
 
 func (x *HasArtifactResponse) Reset() {
 	*x = HasArtifactResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4908,7 +4972,7 @@ func (x *HasArtifactResponse) String() string {
 func (*HasArtifactResponse) ProtoMessage() {}
 
 func (x *HasArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4921,7 +4985,7 @@ func (x *HasArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HasArtifactResponse.ProtoReflect.Descriptor instead.
 func (*HasArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{64}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *HasArtifactResponse) GetPresent() bool {
@@ -4944,7 +5008,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4956,7 +5020,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4969,7 +5033,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{65}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *CreateTokenRequest) GetRole() string {
@@ -5003,7 +5067,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5015,7 +5079,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5028,7 +5092,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{66}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -5053,7 +5117,7 @@ type ListGatewaysRequest struct {
 
 func (x *ListGatewaysRequest) Reset() {
 	*x = ListGatewaysRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5065,7 +5129,7 @@ func (x *ListGatewaysRequest) String() string {
 func (*ListGatewaysRequest) ProtoMessage() {}
 
 func (x *ListGatewaysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5078,7 +5142,7 @@ func (x *ListGatewaysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGatewaysRequest.ProtoReflect.Descriptor instead.
 func (*ListGatewaysRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{67}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{68}
 }
 
 type ListGatewaysResponse struct {
@@ -5090,7 +5154,7 @@ type ListGatewaysResponse struct {
 
 func (x *ListGatewaysResponse) Reset() {
 	*x = ListGatewaysResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5102,7 +5166,7 @@ func (x *ListGatewaysResponse) String() string {
 func (*ListGatewaysResponse) ProtoMessage() {}
 
 func (x *ListGatewaysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5115,7 +5179,7 @@ func (x *ListGatewaysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGatewaysResponse.ProtoReflect.Descriptor instead.
 func (*ListGatewaysResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{68}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ListGatewaysResponse) GetGateways() []*GatewayStatus {
@@ -5148,7 +5212,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5160,7 +5224,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5173,7 +5237,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{69}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *GatewayStatus) GetName() string {
@@ -5269,7 +5333,7 @@ type RetireGatewayRequest struct {
 
 func (x *RetireGatewayRequest) Reset() {
 	*x = RetireGatewayRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5281,7 +5345,7 @@ func (x *RetireGatewayRequest) String() string {
 func (*RetireGatewayRequest) ProtoMessage() {}
 
 func (x *RetireGatewayRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5294,7 +5358,7 @@ func (x *RetireGatewayRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireGatewayRequest.ProtoReflect.Descriptor instead.
 func (*RetireGatewayRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{70}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RetireGatewayRequest) GetName() string {
@@ -5315,7 +5379,7 @@ type RetireGatewayResponse struct {
 
 func (x *RetireGatewayResponse) Reset() {
 	*x = RetireGatewayResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5327,7 +5391,7 @@ func (x *RetireGatewayResponse) String() string {
 func (*RetireGatewayResponse) ProtoMessage() {}
 
 func (x *RetireGatewayResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5340,7 +5404,7 @@ func (x *RetireGatewayResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireGatewayResponse.ProtoReflect.Descriptor instead.
 func (*RetireGatewayResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{71}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RetireGatewayResponse) GetNameReusable() bool {
@@ -5359,7 +5423,7 @@ type RetireHostRequest struct {
 
 func (x *RetireHostRequest) Reset() {
 	*x = RetireHostRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5371,7 +5435,7 @@ func (x *RetireHostRequest) String() string {
 func (*RetireHostRequest) ProtoMessage() {}
 
 func (x *RetireHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5384,7 +5448,7 @@ func (x *RetireHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireHostRequest.ProtoReflect.Descriptor instead.
 func (*RetireHostRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{72}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *RetireHostRequest) GetName() string {
@@ -5402,7 +5466,7 @@ type RetireHostResponse struct {
 
 func (x *RetireHostResponse) Reset() {
 	*x = RetireHostResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5414,7 +5478,7 @@ func (x *RetireHostResponse) String() string {
 func (*RetireHostResponse) ProtoMessage() {}
 
 func (x *RetireHostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5427,7 +5491,7 @@ func (x *RetireHostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireHostResponse.ProtoReflect.Descriptor instead.
 func (*RetireHostResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{73}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{74}
 }
 
 type DrainHostRequest struct {
@@ -5439,7 +5503,7 @@ type DrainHostRequest struct {
 
 func (x *DrainHostRequest) Reset() {
 	*x = DrainHostRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5451,7 +5515,7 @@ func (x *DrainHostRequest) String() string {
 func (*DrainHostRequest) ProtoMessage() {}
 
 func (x *DrainHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5464,7 +5528,7 @@ func (x *DrainHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainHostRequest.ProtoReflect.Descriptor instead.
 func (*DrainHostRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{74}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *DrainHostRequest) GetName() string {
@@ -5484,7 +5548,7 @@ type DrainHostResponse struct {
 
 func (x *DrainHostResponse) Reset() {
 	*x = DrainHostResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5496,7 +5560,7 @@ func (x *DrainHostResponse) String() string {
 func (*DrainHostResponse) ProtoMessage() {}
 
 func (x *DrainHostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5509,7 +5573,7 @@ func (x *DrainHostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainHostResponse.ProtoReflect.Descriptor instead.
 func (*DrainHostResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{75}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *DrainHostResponse) GetDetail() *Condition {
@@ -5528,7 +5592,7 @@ type UndrainHostRequest struct {
 
 func (x *UndrainHostRequest) Reset() {
 	*x = UndrainHostRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5540,7 +5604,7 @@ func (x *UndrainHostRequest) String() string {
 func (*UndrainHostRequest) ProtoMessage() {}
 
 func (x *UndrainHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5553,7 +5617,7 @@ func (x *UndrainHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainHostRequest.ProtoReflect.Descriptor instead.
 func (*UndrainHostRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{76}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *UndrainHostRequest) GetName() string {
@@ -5571,7 +5635,7 @@ type UndrainHostResponse struct {
 
 func (x *UndrainHostResponse) Reset() {
 	*x = UndrainHostResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5583,7 +5647,7 @@ func (x *UndrainHostResponse) String() string {
 func (*UndrainHostResponse) ProtoMessage() {}
 
 func (x *UndrainHostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5596,7 +5660,7 @@ func (x *UndrainHostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainHostResponse.ProtoReflect.Descriptor instead.
 func (*UndrainHostResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{77}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{78}
 }
 
 type ListHostsRequest struct {
@@ -5607,7 +5671,7 @@ type ListHostsRequest struct {
 
 func (x *ListHostsRequest) Reset() {
 	*x = ListHostsRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5619,7 +5683,7 @@ func (x *ListHostsRequest) String() string {
 func (*ListHostsRequest) ProtoMessage() {}
 
 func (x *ListHostsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5632,7 +5696,7 @@ func (x *ListHostsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHostsRequest.ProtoReflect.Descriptor instead.
 func (*ListHostsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{78}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{79}
 }
 
 type ListHostsResponse struct {
@@ -5646,7 +5710,7 @@ type ListHostsResponse struct {
 
 func (x *ListHostsResponse) Reset() {
 	*x = ListHostsResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[79]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5658,7 +5722,7 @@ func (x *ListHostsResponse) String() string {
 func (*ListHostsResponse) ProtoMessage() {}
 
 func (x *ListHostsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[79]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5671,7 +5735,7 @@ func (x *ListHostsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHostsResponse.ProtoReflect.Descriptor instead.
 func (*ListHostsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{79}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ListHostsResponse) GetHosts() []*HostStatus {
@@ -5712,7 +5776,7 @@ type HostStatus struct {
 
 func (x *HostStatus) Reset() {
 	*x = HostStatus{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[80]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5724,7 +5788,7 @@ func (x *HostStatus) String() string {
 func (*HostStatus) ProtoMessage() {}
 
 func (x *HostStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[80]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5737,7 +5801,7 @@ func (x *HostStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostStatus.ProtoReflect.Descriptor instead.
 func (*HostStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{80}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *HostStatus) GetName() string {
@@ -5825,7 +5889,7 @@ type GetInfoRequest struct {
 
 func (x *GetInfoRequest) Reset() {
 	*x = GetInfoRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[81]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5837,7 +5901,7 @@ func (x *GetInfoRequest) String() string {
 func (*GetInfoRequest) ProtoMessage() {}
 
 func (x *GetInfoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[81]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5850,7 +5914,7 @@ func (x *GetInfoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetInfoRequest.ProtoReflect.Descriptor instead.
 func (*GetInfoRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{81}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{82}
 }
 
 type GetInfoResponse struct {
@@ -5870,7 +5934,7 @@ type GetInfoResponse struct {
 
 func (x *GetInfoResponse) Reset() {
 	*x = GetInfoResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[82]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5882,7 +5946,7 @@ func (x *GetInfoResponse) String() string {
 func (*GetInfoResponse) ProtoMessage() {}
 
 func (x *GetInfoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[82]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5895,7 +5959,7 @@ func (x *GetInfoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetInfoResponse.ProtoReflect.Descriptor instead.
 func (*GetInfoResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{82}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *GetInfoResponse) GetVersion() string {
@@ -5965,15 +6029,19 @@ var File_fairlead_v1_operator_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/operator.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x19fairlead/v1/rollout.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xea\x01\n" +
+	"\x1afairlead/v1/operator.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x19fairlead/v1/rollout.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x99\x02\n" +
 	"\tCondition\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12=\n" +
 	"\adetails\x18\x02 \x03(\v2#.fairlead.v1.Condition.DetailsEntryR\adetails\x120\n" +
 	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x18\n" +
-	"\amessage\x18\x04 \x01(\tR\amessage\x1a:\n" +
+	"\amessage\x18\x04 \x01(\tR\amessage\x12-\n" +
+	"\aactions\x18\x05 \x03(\v2\x13.fairlead.v1.ActionR\aactions\x1a:\n" +
 	"\fDetailsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xba\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\":\n" +
+	"\x06Action\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
+	"\targuments\x18\x02 \x03(\tR\targuments\"\xba\x01\n" +
 	"\vPendingStop\x12\x1c\n" +
 	"\tinstances\x18\x01 \x03(\tR\tinstances\x12\x18\n" +
 	"\aclients\x18\x02 \x01(\x05R\aclients\x12!\n" +
@@ -6578,268 +6646,270 @@ func file_fairlead_v1_operator_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_operator_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 91)
+var file_fairlead_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 92)
 var file_fairlead_v1_operator_proto_goTypes = []any{
 	(HealthState)(0),                // 0: fairlead.v1.HealthState
 	(*Condition)(nil),               // 1: fairlead.v1.Condition
-	(*PendingStop)(nil),             // 2: fairlead.v1.PendingStop
-	(*DeployRequest)(nil),           // 3: fairlead.v1.DeployRequest
-	(*DeployResponse)(nil),          // 4: fairlead.v1.DeployResponse
-	(*WatchDeploymentRequest)(nil),  // 5: fairlead.v1.WatchDeploymentRequest
-	(*WatchDeploymentResponse)(nil), // 6: fairlead.v1.WatchDeploymentResponse
-	(*StepProgress)(nil),            // 7: fairlead.v1.StepProgress
-	(*DeploymentResult)(nil),        // 8: fairlead.v1.DeploymentResult
-	(*GetServiceRequest)(nil),       // 9: fairlead.v1.GetServiceRequest
-	(*GetServiceResponse)(nil),      // 10: fairlead.v1.GetServiceResponse
-	(*ListServicesRequest)(nil),     // 11: fairlead.v1.ListServicesRequest
-	(*ListServicesResponse)(nil),    // 12: fairlead.v1.ListServicesResponse
-	(*ServiceHealth)(nil),           // 13: fairlead.v1.ServiceHealth
-	(*ServiceSummary)(nil),          // 14: fairlead.v1.ServiceSummary
-	(*RequestRates)(nil),            // 15: fairlead.v1.RequestRates
-	(*Service)(nil),                 // 16: fairlead.v1.Service
-	(*TrafficTarget)(nil),           // 17: fairlead.v1.TrafficTarget
-	(*GetStatusRequest)(nil),        // 18: fairlead.v1.GetStatusRequest
-	(*GetStatusResponse)(nil),       // 19: fairlead.v1.GetStatusResponse
-	(*ViewSubscriber)(nil),          // 20: fairlead.v1.ViewSubscriber
-	(*StrandedCredits)(nil),         // 21: fairlead.v1.StrandedCredits
-	(*TrafficShare)(nil),            // 22: fairlead.v1.TrafficShare
-	(*RoutesStatus)(nil),            // 23: fairlead.v1.RoutesStatus
-	(*UnreachableGateway)(nil),      // 24: fairlead.v1.UnreachableGateway
-	(*RouteTraffic)(nil),            // 25: fairlead.v1.RouteTraffic
-	(*RevisionStatus)(nil),          // 26: fairlead.v1.RevisionStatus
-	(*InstanceStatus)(nil),          // 27: fairlead.v1.InstanceStatus
-	(*DeploymentStatus)(nil),        // 28: fairlead.v1.DeploymentStatus
-	(*ListRevisionsRequest)(nil),    // 29: fairlead.v1.ListRevisionsRequest
-	(*ListRevisionsResponse)(nil),   // 30: fairlead.v1.ListRevisionsResponse
-	(*ScaleServiceRequest)(nil),     // 31: fairlead.v1.ScaleServiceRequest
-	(*Autoscaling)(nil),             // 32: fairlead.v1.Autoscaling
-	(*ScaleServiceResponse)(nil),    // 33: fairlead.v1.ScaleServiceResponse
-	(*RestartServiceRequest)(nil),   // 34: fairlead.v1.RestartServiceRequest
-	(*RestartServiceResponse)(nil),  // 35: fairlead.v1.RestartServiceResponse
-	(*DeleteServiceRequest)(nil),    // 36: fairlead.v1.DeleteServiceRequest
-	(*DeleteServiceResponse)(nil),   // 37: fairlead.v1.DeleteServiceResponse
-	(*SetTrafficRequest)(nil),       // 38: fairlead.v1.SetTrafficRequest
-	(*SetTrafficResponse)(nil),      // 39: fairlead.v1.SetTrafficResponse
-	(*RollbackServiceRequest)(nil),  // 40: fairlead.v1.RollbackServiceRequest
-	(*RollbackServiceResponse)(nil), // 41: fairlead.v1.RollbackServiceResponse
-	(*AbortServiceRequest)(nil),     // 42: fairlead.v1.AbortServiceRequest
-	(*AbortServiceResponse)(nil),    // 43: fairlead.v1.AbortServiceResponse
-	(*RetryServiceRequest)(nil),     // 44: fairlead.v1.RetryServiceRequest
-	(*RetryServiceResponse)(nil),    // 45: fairlead.v1.RetryServiceResponse
-	(*PauseServiceRequest)(nil),     // 46: fairlead.v1.PauseServiceRequest
-	(*PauseServiceResponse)(nil),    // 47: fairlead.v1.PauseServiceResponse
-	(*ResumeServiceRequest)(nil),    // 48: fairlead.v1.ResumeServiceRequest
-	(*ResumeServiceResponse)(nil),   // 49: fairlead.v1.ResumeServiceResponse
-	(*DeleteRevisionRequest)(nil),   // 50: fairlead.v1.DeleteRevisionRequest
-	(*DeleteRevisionResponse)(nil),  // 51: fairlead.v1.DeleteRevisionResponse
-	(*ExplainServiceRequest)(nil),   // 52: fairlead.v1.ExplainServiceRequest
-	(*ExplainServiceResponse)(nil),  // 53: fairlead.v1.ExplainServiceResponse
-	(*ExplainSection)(nil),          // 54: fairlead.v1.ExplainSection
-	(*ListEventsRequest)(nil),       // 55: fairlead.v1.ListEventsRequest
-	(*ListEventsResponse)(nil),      // 56: fairlead.v1.ListEventsResponse
-	(*Event)(nil),                   // 57: fairlead.v1.Event
-	(*StreamLogsRequest)(nil),       // 58: fairlead.v1.StreamLogsRequest
-	(*StreamLogsResponse)(nil),      // 59: fairlead.v1.StreamLogsResponse
-	(*LogEntry)(nil),                // 60: fairlead.v1.LogEntry
-	(*UploadArtifactRequest)(nil),   // 61: fairlead.v1.UploadArtifactRequest
-	(*ArtifactHeader)(nil),          // 62: fairlead.v1.ArtifactHeader
-	(*UploadArtifactResponse)(nil),  // 63: fairlead.v1.UploadArtifactResponse
-	(*HasArtifactRequest)(nil),      // 64: fairlead.v1.HasArtifactRequest
-	(*HasArtifactResponse)(nil),     // 65: fairlead.v1.HasArtifactResponse
-	(*CreateTokenRequest)(nil),      // 66: fairlead.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),     // 67: fairlead.v1.CreateTokenResponse
-	(*ListGatewaysRequest)(nil),     // 68: fairlead.v1.ListGatewaysRequest
-	(*ListGatewaysResponse)(nil),    // 69: fairlead.v1.ListGatewaysResponse
-	(*GatewayStatus)(nil),           // 70: fairlead.v1.GatewayStatus
-	(*RetireGatewayRequest)(nil),    // 71: fairlead.v1.RetireGatewayRequest
-	(*RetireGatewayResponse)(nil),   // 72: fairlead.v1.RetireGatewayResponse
-	(*RetireHostRequest)(nil),       // 73: fairlead.v1.RetireHostRequest
-	(*RetireHostResponse)(nil),      // 74: fairlead.v1.RetireHostResponse
-	(*DrainHostRequest)(nil),        // 75: fairlead.v1.DrainHostRequest
-	(*DrainHostResponse)(nil),       // 76: fairlead.v1.DrainHostResponse
-	(*UndrainHostRequest)(nil),      // 77: fairlead.v1.UndrainHostRequest
-	(*UndrainHostResponse)(nil),     // 78: fairlead.v1.UndrainHostResponse
-	(*ListHostsRequest)(nil),        // 79: fairlead.v1.ListHostsRequest
-	(*ListHostsResponse)(nil),       // 80: fairlead.v1.ListHostsResponse
-	(*HostStatus)(nil),              // 81: fairlead.v1.HostStatus
-	(*GetInfoRequest)(nil),          // 82: fairlead.v1.GetInfoRequest
-	(*GetInfoResponse)(nil),         // 83: fairlead.v1.GetInfoResponse
-	nil,                             // 84: fairlead.v1.Condition.DetailsEntry
-	nil,                             // 85: fairlead.v1.DeployRequest.LabelsEntry
-	nil,                             // 86: fairlead.v1.DeployRequest.AnnotationsEntry
-	nil,                             // 87: fairlead.v1.ServiceSummary.LabelsEntry
-	nil,                             // 88: fairlead.v1.Service.LabelsEntry
-	nil,                             // 89: fairlead.v1.Service.AnnotationsEntry
-	nil,                             // 90: fairlead.v1.SetTrafficRequest.TagsEntry
-	nil,                             // 91: fairlead.v1.Event.DetailsEntry
-	(*timestamppb.Timestamp)(nil),   // 92: google.protobuf.Timestamp
-	(*Template)(nil),                // 93: fairlead.v1.Template
-	(*RolloutStrategy)(nil),         // 94: fairlead.v1.RolloutStrategy
-	(*durationpb.Duration)(nil),     // 95: google.protobuf.Duration
-	(*Rollout)(nil),                 // 96: fairlead.v1.Rollout
-	(*PromoteServiceRequest)(nil),   // 97: fairlead.v1.PromoteServiceRequest
-	(*GetRolloutRequest)(nil),       // 98: fairlead.v1.GetRolloutRequest
-	(*PromoteServiceResponse)(nil),  // 99: fairlead.v1.PromoteServiceResponse
-	(*GetRolloutResponse)(nil),      // 100: fairlead.v1.GetRolloutResponse
+	(*Action)(nil),                  // 2: fairlead.v1.Action
+	(*PendingStop)(nil),             // 3: fairlead.v1.PendingStop
+	(*DeployRequest)(nil),           // 4: fairlead.v1.DeployRequest
+	(*DeployResponse)(nil),          // 5: fairlead.v1.DeployResponse
+	(*WatchDeploymentRequest)(nil),  // 6: fairlead.v1.WatchDeploymentRequest
+	(*WatchDeploymentResponse)(nil), // 7: fairlead.v1.WatchDeploymentResponse
+	(*StepProgress)(nil),            // 8: fairlead.v1.StepProgress
+	(*DeploymentResult)(nil),        // 9: fairlead.v1.DeploymentResult
+	(*GetServiceRequest)(nil),       // 10: fairlead.v1.GetServiceRequest
+	(*GetServiceResponse)(nil),      // 11: fairlead.v1.GetServiceResponse
+	(*ListServicesRequest)(nil),     // 12: fairlead.v1.ListServicesRequest
+	(*ListServicesResponse)(nil),    // 13: fairlead.v1.ListServicesResponse
+	(*ServiceHealth)(nil),           // 14: fairlead.v1.ServiceHealth
+	(*ServiceSummary)(nil),          // 15: fairlead.v1.ServiceSummary
+	(*RequestRates)(nil),            // 16: fairlead.v1.RequestRates
+	(*Service)(nil),                 // 17: fairlead.v1.Service
+	(*TrafficTarget)(nil),           // 18: fairlead.v1.TrafficTarget
+	(*GetStatusRequest)(nil),        // 19: fairlead.v1.GetStatusRequest
+	(*GetStatusResponse)(nil),       // 20: fairlead.v1.GetStatusResponse
+	(*ViewSubscriber)(nil),          // 21: fairlead.v1.ViewSubscriber
+	(*StrandedCredits)(nil),         // 22: fairlead.v1.StrandedCredits
+	(*TrafficShare)(nil),            // 23: fairlead.v1.TrafficShare
+	(*RoutesStatus)(nil),            // 24: fairlead.v1.RoutesStatus
+	(*UnreachableGateway)(nil),      // 25: fairlead.v1.UnreachableGateway
+	(*RouteTraffic)(nil),            // 26: fairlead.v1.RouteTraffic
+	(*RevisionStatus)(nil),          // 27: fairlead.v1.RevisionStatus
+	(*InstanceStatus)(nil),          // 28: fairlead.v1.InstanceStatus
+	(*DeploymentStatus)(nil),        // 29: fairlead.v1.DeploymentStatus
+	(*ListRevisionsRequest)(nil),    // 30: fairlead.v1.ListRevisionsRequest
+	(*ListRevisionsResponse)(nil),   // 31: fairlead.v1.ListRevisionsResponse
+	(*ScaleServiceRequest)(nil),     // 32: fairlead.v1.ScaleServiceRequest
+	(*Autoscaling)(nil),             // 33: fairlead.v1.Autoscaling
+	(*ScaleServiceResponse)(nil),    // 34: fairlead.v1.ScaleServiceResponse
+	(*RestartServiceRequest)(nil),   // 35: fairlead.v1.RestartServiceRequest
+	(*RestartServiceResponse)(nil),  // 36: fairlead.v1.RestartServiceResponse
+	(*DeleteServiceRequest)(nil),    // 37: fairlead.v1.DeleteServiceRequest
+	(*DeleteServiceResponse)(nil),   // 38: fairlead.v1.DeleteServiceResponse
+	(*SetTrafficRequest)(nil),       // 39: fairlead.v1.SetTrafficRequest
+	(*SetTrafficResponse)(nil),      // 40: fairlead.v1.SetTrafficResponse
+	(*RollbackServiceRequest)(nil),  // 41: fairlead.v1.RollbackServiceRequest
+	(*RollbackServiceResponse)(nil), // 42: fairlead.v1.RollbackServiceResponse
+	(*AbortServiceRequest)(nil),     // 43: fairlead.v1.AbortServiceRequest
+	(*AbortServiceResponse)(nil),    // 44: fairlead.v1.AbortServiceResponse
+	(*RetryServiceRequest)(nil),     // 45: fairlead.v1.RetryServiceRequest
+	(*RetryServiceResponse)(nil),    // 46: fairlead.v1.RetryServiceResponse
+	(*PauseServiceRequest)(nil),     // 47: fairlead.v1.PauseServiceRequest
+	(*PauseServiceResponse)(nil),    // 48: fairlead.v1.PauseServiceResponse
+	(*ResumeServiceRequest)(nil),    // 49: fairlead.v1.ResumeServiceRequest
+	(*ResumeServiceResponse)(nil),   // 50: fairlead.v1.ResumeServiceResponse
+	(*DeleteRevisionRequest)(nil),   // 51: fairlead.v1.DeleteRevisionRequest
+	(*DeleteRevisionResponse)(nil),  // 52: fairlead.v1.DeleteRevisionResponse
+	(*ExplainServiceRequest)(nil),   // 53: fairlead.v1.ExplainServiceRequest
+	(*ExplainServiceResponse)(nil),  // 54: fairlead.v1.ExplainServiceResponse
+	(*ExplainSection)(nil),          // 55: fairlead.v1.ExplainSection
+	(*ListEventsRequest)(nil),       // 56: fairlead.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),      // 57: fairlead.v1.ListEventsResponse
+	(*Event)(nil),                   // 58: fairlead.v1.Event
+	(*StreamLogsRequest)(nil),       // 59: fairlead.v1.StreamLogsRequest
+	(*StreamLogsResponse)(nil),      // 60: fairlead.v1.StreamLogsResponse
+	(*LogEntry)(nil),                // 61: fairlead.v1.LogEntry
+	(*UploadArtifactRequest)(nil),   // 62: fairlead.v1.UploadArtifactRequest
+	(*ArtifactHeader)(nil),          // 63: fairlead.v1.ArtifactHeader
+	(*UploadArtifactResponse)(nil),  // 64: fairlead.v1.UploadArtifactResponse
+	(*HasArtifactRequest)(nil),      // 65: fairlead.v1.HasArtifactRequest
+	(*HasArtifactResponse)(nil),     // 66: fairlead.v1.HasArtifactResponse
+	(*CreateTokenRequest)(nil),      // 67: fairlead.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),     // 68: fairlead.v1.CreateTokenResponse
+	(*ListGatewaysRequest)(nil),     // 69: fairlead.v1.ListGatewaysRequest
+	(*ListGatewaysResponse)(nil),    // 70: fairlead.v1.ListGatewaysResponse
+	(*GatewayStatus)(nil),           // 71: fairlead.v1.GatewayStatus
+	(*RetireGatewayRequest)(nil),    // 72: fairlead.v1.RetireGatewayRequest
+	(*RetireGatewayResponse)(nil),   // 73: fairlead.v1.RetireGatewayResponse
+	(*RetireHostRequest)(nil),       // 74: fairlead.v1.RetireHostRequest
+	(*RetireHostResponse)(nil),      // 75: fairlead.v1.RetireHostResponse
+	(*DrainHostRequest)(nil),        // 76: fairlead.v1.DrainHostRequest
+	(*DrainHostResponse)(nil),       // 77: fairlead.v1.DrainHostResponse
+	(*UndrainHostRequest)(nil),      // 78: fairlead.v1.UndrainHostRequest
+	(*UndrainHostResponse)(nil),     // 79: fairlead.v1.UndrainHostResponse
+	(*ListHostsRequest)(nil),        // 80: fairlead.v1.ListHostsRequest
+	(*ListHostsResponse)(nil),       // 81: fairlead.v1.ListHostsResponse
+	(*HostStatus)(nil),              // 82: fairlead.v1.HostStatus
+	(*GetInfoRequest)(nil),          // 83: fairlead.v1.GetInfoRequest
+	(*GetInfoResponse)(nil),         // 84: fairlead.v1.GetInfoResponse
+	nil,                             // 85: fairlead.v1.Condition.DetailsEntry
+	nil,                             // 86: fairlead.v1.DeployRequest.LabelsEntry
+	nil,                             // 87: fairlead.v1.DeployRequest.AnnotationsEntry
+	nil,                             // 88: fairlead.v1.ServiceSummary.LabelsEntry
+	nil,                             // 89: fairlead.v1.Service.LabelsEntry
+	nil,                             // 90: fairlead.v1.Service.AnnotationsEntry
+	nil,                             // 91: fairlead.v1.SetTrafficRequest.TagsEntry
+	nil,                             // 92: fairlead.v1.Event.DetailsEntry
+	(*timestamppb.Timestamp)(nil),   // 93: google.protobuf.Timestamp
+	(*Template)(nil),                // 94: fairlead.v1.Template
+	(*RolloutStrategy)(nil),         // 95: fairlead.v1.RolloutStrategy
+	(*durationpb.Duration)(nil),     // 96: google.protobuf.Duration
+	(*Rollout)(nil),                 // 97: fairlead.v1.Rollout
+	(*PromoteServiceRequest)(nil),   // 98: fairlead.v1.PromoteServiceRequest
+	(*GetRolloutRequest)(nil),       // 99: fairlead.v1.GetRolloutRequest
+	(*PromoteServiceResponse)(nil),  // 100: fairlead.v1.PromoteServiceResponse
+	(*GetRolloutResponse)(nil),      // 101: fairlead.v1.GetRolloutResponse
 }
 var file_fairlead_v1_operator_proto_depIdxs = []int32{
-	84,  // 0: fairlead.v1.Condition.details:type_name -> fairlead.v1.Condition.DetailsEntry
-	92,  // 1: fairlead.v1.Condition.since:type_name -> google.protobuf.Timestamp
-	92,  // 2: fairlead.v1.PendingStop.deadline:type_name -> google.protobuf.Timestamp
-	93,  // 3: fairlead.v1.DeployRequest.template:type_name -> fairlead.v1.Template
-	32,  // 4: fairlead.v1.DeployRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
-	17,  // 5: fairlead.v1.DeployRequest.traffic:type_name -> fairlead.v1.TrafficTarget
-	85,  // 6: fairlead.v1.DeployRequest.labels:type_name -> fairlead.v1.DeployRequest.LabelsEntry
-	86,  // 7: fairlead.v1.DeployRequest.annotations:type_name -> fairlead.v1.DeployRequest.AnnotationsEntry
-	94,  // 8: fairlead.v1.DeployRequest.strategy:type_name -> fairlead.v1.RolloutStrategy
-	94,  // 9: fairlead.v1.DeployRequest.strategy_override:type_name -> fairlead.v1.RolloutStrategy
-	1,   // 10: fairlead.v1.DeployResponse.access:type_name -> fairlead.v1.Condition
-	7,   // 11: fairlead.v1.WatchDeploymentResponse.steps:type_name -> fairlead.v1.StepProgress
-	8,   // 12: fairlead.v1.WatchDeploymentResponse.result:type_name -> fairlead.v1.DeploymentResult
-	95,  // 13: fairlead.v1.StepProgress.duration:type_name -> google.protobuf.Duration
-	92,  // 14: fairlead.v1.StepProgress.started_at:type_name -> google.protobuf.Timestamp
-	92,  // 15: fairlead.v1.DeploymentResult.retry_at:type_name -> google.protobuf.Timestamp
-	22,  // 16: fairlead.v1.DeploymentResult.traffic:type_name -> fairlead.v1.TrafficShare
-	1,   // 17: fairlead.v1.DeploymentResult.access:type_name -> fairlead.v1.Condition
-	96,  // 18: fairlead.v1.DeploymentResult.rollout:type_name -> fairlead.v1.Rollout
-	16,  // 19: fairlead.v1.GetServiceResponse.service:type_name -> fairlead.v1.Service
-	16,  // 20: fairlead.v1.GetServiceResponse.last_successful:type_name -> fairlead.v1.Service
-	14,  // 21: fairlead.v1.ListServicesResponse.services:type_name -> fairlead.v1.ServiceSummary
-	95,  // 22: fairlead.v1.ListServicesResponse.age:type_name -> google.protobuf.Duration
-	0,   // 23: fairlead.v1.ServiceHealth.state:type_name -> fairlead.v1.HealthState
-	13,  // 24: fairlead.v1.ServiceSummary.health:type_name -> fairlead.v1.ServiceHealth
-	87,  // 25: fairlead.v1.ServiceSummary.labels:type_name -> fairlead.v1.ServiceSummary.LabelsEntry
-	1,   // 26: fairlead.v1.ServiceSummary.access:type_name -> fairlead.v1.Condition
-	15,  // 27: fairlead.v1.ServiceSummary.requests:type_name -> fairlead.v1.RequestRates
-	95,  // 28: fairlead.v1.RequestRates.p50:type_name -> google.protobuf.Duration
-	95,  // 29: fairlead.v1.RequestRates.p99:type_name -> google.protobuf.Duration
-	93,  // 30: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
-	32,  // 31: fairlead.v1.Service.autoscaling:type_name -> fairlead.v1.Autoscaling
-	17,  // 32: fairlead.v1.Service.traffic:type_name -> fairlead.v1.TrafficTarget
-	92,  // 33: fairlead.v1.Service.updated_at:type_name -> google.protobuf.Timestamp
-	88,  // 34: fairlead.v1.Service.labels:type_name -> fairlead.v1.Service.LabelsEntry
-	89,  // 35: fairlead.v1.Service.annotations:type_name -> fairlead.v1.Service.AnnotationsEntry
-	94,  // 36: fairlead.v1.Service.strategy:type_name -> fairlead.v1.RolloutStrategy
-	1,   // 37: fairlead.v1.GetStatusResponse.access:type_name -> fairlead.v1.Condition
-	22,  // 38: fairlead.v1.GetStatusResponse.traffic:type_name -> fairlead.v1.TrafficShare
-	23,  // 39: fairlead.v1.GetStatusResponse.routes:type_name -> fairlead.v1.RoutesStatus
-	26,  // 40: fairlead.v1.GetStatusResponse.revisions:type_name -> fairlead.v1.RevisionStatus
-	27,  // 41: fairlead.v1.GetStatusResponse.instances:type_name -> fairlead.v1.InstanceStatus
-	28,  // 42: fairlead.v1.GetStatusResponse.deployment:type_name -> fairlead.v1.DeploymentStatus
-	28,  // 43: fairlead.v1.GetStatusResponse.failed_release:type_name -> fairlead.v1.DeploymentStatus
-	1,   // 44: fairlead.v1.GetStatusResponse.alerts:type_name -> fairlead.v1.Condition
-	17,  // 45: fairlead.v1.GetStatusResponse.desired_traffic:type_name -> fairlead.v1.TrafficTarget
-	92,  // 46: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
-	21,  // 47: fairlead.v1.GetStatusResponse.missing_credits:type_name -> fairlead.v1.StrandedCredits
-	1,   // 48: fairlead.v1.GetStatusResponse.notes:type_name -> fairlead.v1.Condition
-	20,  // 49: fairlead.v1.GetStatusResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
-	2,   // 50: fairlead.v1.GetStatusResponse.stops:type_name -> fairlead.v1.PendingStop
-	13,  // 51: fairlead.v1.GetStatusResponse.health:type_name -> fairlead.v1.ServiceHealth
-	1,   // 52: fairlead.v1.GetStatusResponse.certificates:type_name -> fairlead.v1.Condition
-	32,  // 53: fairlead.v1.GetStatusResponse.autoscaling:type_name -> fairlead.v1.Autoscaling
-	1,   // 54: fairlead.v1.GetStatusResponse.scaling:type_name -> fairlead.v1.Condition
-	1,   // 55: fairlead.v1.GetStatusResponse.regions:type_name -> fairlead.v1.Condition
-	96,  // 56: fairlead.v1.GetStatusResponse.rollout:type_name -> fairlead.v1.Rollout
-	95,  // 57: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
-	25,  // 58: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
-	24,  // 59: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
-	92,  // 60: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
-	95,  // 61: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
-	92,  // 62: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
-	92,  // 63: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
-	26,  // 64: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
-	32,  // 65: fairlead.v1.ScaleServiceRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
-	95,  // 66: fairlead.v1.Autoscaling.idle_timeout:type_name -> google.protobuf.Duration
-	17,  // 67: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
-	90,  // 68: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
-	1,   // 69: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
-	54,  // 70: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
-	13,  // 71: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
-	1,   // 72: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
-	57,  // 73: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
-	92,  // 74: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
-	91,  // 75: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
-	92,  // 76: fairlead.v1.StreamLogsRequest.since:type_name -> google.protobuf.Timestamp
-	60,  // 77: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
-	92,  // 78: fairlead.v1.LogEntry.time:type_name -> google.protobuf.Timestamp
-	62,  // 79: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
-	95,  // 80: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	92,  // 81: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
-	70,  // 82: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
-	95,  // 83: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,   // 84: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
-	81,  // 85: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
-	1,   // 86: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
-	95,  // 87: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,   // 88: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
-	1,   // 89: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
-	3,   // 90: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
-	5,   // 91: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
-	9,   // 92: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
-	11,  // 93: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
-	18,  // 94: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
-	29,  // 95: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
-	31,  // 96: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
-	34,  // 97: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
-	36,  // 98: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
-	38,  // 99: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
-	40,  // 100: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
-	42,  // 101: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
-	97,  // 102: fairlead.v1.ServiceAPIService.PromoteService:input_type -> fairlead.v1.PromoteServiceRequest
-	98,  // 103: fairlead.v1.ServiceAPIService.GetRollout:input_type -> fairlead.v1.GetRolloutRequest
-	44,  // 104: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
-	46,  // 105: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
-	48,  // 106: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
-	50,  // 107: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
-	52,  // 108: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
-	55,  // 109: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
-	58,  // 110: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
-	61,  // 111: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
-	64,  // 112: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
-	66,  // 113: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
-	68,  // 114: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
-	71,  // 115: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
-	79,  // 116: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
-	73,  // 117: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
-	75,  // 118: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
-	77,  // 119: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
-	82,  // 120: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
-	4,   // 121: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
-	6,   // 122: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
-	10,  // 123: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
-	12,  // 124: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
-	19,  // 125: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
-	30,  // 126: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
-	33,  // 127: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
-	35,  // 128: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
-	37,  // 129: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
-	39,  // 130: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
-	41,  // 131: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
-	43,  // 132: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
-	99,  // 133: fairlead.v1.ServiceAPIService.PromoteService:output_type -> fairlead.v1.PromoteServiceResponse
-	100, // 134: fairlead.v1.ServiceAPIService.GetRollout:output_type -> fairlead.v1.GetRolloutResponse
-	45,  // 135: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
-	47,  // 136: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
-	49,  // 137: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
-	51,  // 138: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
-	53,  // 139: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
-	56,  // 140: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
-	59,  // 141: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
-	63,  // 142: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
-	65,  // 143: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
-	67,  // 144: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
-	69,  // 145: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
-	72,  // 146: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
-	80,  // 147: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
-	74,  // 148: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
-	76,  // 149: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
-	78,  // 150: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
-	83,  // 151: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
-	121, // [121:152] is the sub-list for method output_type
-	90,  // [90:121] is the sub-list for method input_type
-	90,  // [90:90] is the sub-list for extension type_name
-	90,  // [90:90] is the sub-list for extension extendee
-	0,   // [0:90] is the sub-list for field type_name
+	85,  // 0: fairlead.v1.Condition.details:type_name -> fairlead.v1.Condition.DetailsEntry
+	93,  // 1: fairlead.v1.Condition.since:type_name -> google.protobuf.Timestamp
+	2,   // 2: fairlead.v1.Condition.actions:type_name -> fairlead.v1.Action
+	93,  // 3: fairlead.v1.PendingStop.deadline:type_name -> google.protobuf.Timestamp
+	94,  // 4: fairlead.v1.DeployRequest.template:type_name -> fairlead.v1.Template
+	33,  // 5: fairlead.v1.DeployRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
+	18,  // 6: fairlead.v1.DeployRequest.traffic:type_name -> fairlead.v1.TrafficTarget
+	86,  // 7: fairlead.v1.DeployRequest.labels:type_name -> fairlead.v1.DeployRequest.LabelsEntry
+	87,  // 8: fairlead.v1.DeployRequest.annotations:type_name -> fairlead.v1.DeployRequest.AnnotationsEntry
+	95,  // 9: fairlead.v1.DeployRequest.strategy:type_name -> fairlead.v1.RolloutStrategy
+	95,  // 10: fairlead.v1.DeployRequest.strategy_override:type_name -> fairlead.v1.RolloutStrategy
+	1,   // 11: fairlead.v1.DeployResponse.access:type_name -> fairlead.v1.Condition
+	8,   // 12: fairlead.v1.WatchDeploymentResponse.steps:type_name -> fairlead.v1.StepProgress
+	9,   // 13: fairlead.v1.WatchDeploymentResponse.result:type_name -> fairlead.v1.DeploymentResult
+	96,  // 14: fairlead.v1.StepProgress.duration:type_name -> google.protobuf.Duration
+	93,  // 15: fairlead.v1.StepProgress.started_at:type_name -> google.protobuf.Timestamp
+	93,  // 16: fairlead.v1.DeploymentResult.retry_at:type_name -> google.protobuf.Timestamp
+	23,  // 17: fairlead.v1.DeploymentResult.traffic:type_name -> fairlead.v1.TrafficShare
+	1,   // 18: fairlead.v1.DeploymentResult.access:type_name -> fairlead.v1.Condition
+	97,  // 19: fairlead.v1.DeploymentResult.rollout:type_name -> fairlead.v1.Rollout
+	17,  // 20: fairlead.v1.GetServiceResponse.service:type_name -> fairlead.v1.Service
+	17,  // 21: fairlead.v1.GetServiceResponse.last_successful:type_name -> fairlead.v1.Service
+	15,  // 22: fairlead.v1.ListServicesResponse.services:type_name -> fairlead.v1.ServiceSummary
+	96,  // 23: fairlead.v1.ListServicesResponse.age:type_name -> google.protobuf.Duration
+	0,   // 24: fairlead.v1.ServiceHealth.state:type_name -> fairlead.v1.HealthState
+	14,  // 25: fairlead.v1.ServiceSummary.health:type_name -> fairlead.v1.ServiceHealth
+	88,  // 26: fairlead.v1.ServiceSummary.labels:type_name -> fairlead.v1.ServiceSummary.LabelsEntry
+	1,   // 27: fairlead.v1.ServiceSummary.access:type_name -> fairlead.v1.Condition
+	16,  // 28: fairlead.v1.ServiceSummary.requests:type_name -> fairlead.v1.RequestRates
+	96,  // 29: fairlead.v1.RequestRates.p50:type_name -> google.protobuf.Duration
+	96,  // 30: fairlead.v1.RequestRates.p99:type_name -> google.protobuf.Duration
+	94,  // 31: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
+	33,  // 32: fairlead.v1.Service.autoscaling:type_name -> fairlead.v1.Autoscaling
+	18,  // 33: fairlead.v1.Service.traffic:type_name -> fairlead.v1.TrafficTarget
+	93,  // 34: fairlead.v1.Service.updated_at:type_name -> google.protobuf.Timestamp
+	89,  // 35: fairlead.v1.Service.labels:type_name -> fairlead.v1.Service.LabelsEntry
+	90,  // 36: fairlead.v1.Service.annotations:type_name -> fairlead.v1.Service.AnnotationsEntry
+	95,  // 37: fairlead.v1.Service.strategy:type_name -> fairlead.v1.RolloutStrategy
+	1,   // 38: fairlead.v1.GetStatusResponse.access:type_name -> fairlead.v1.Condition
+	23,  // 39: fairlead.v1.GetStatusResponse.traffic:type_name -> fairlead.v1.TrafficShare
+	24,  // 40: fairlead.v1.GetStatusResponse.routes:type_name -> fairlead.v1.RoutesStatus
+	27,  // 41: fairlead.v1.GetStatusResponse.revisions:type_name -> fairlead.v1.RevisionStatus
+	28,  // 42: fairlead.v1.GetStatusResponse.instances:type_name -> fairlead.v1.InstanceStatus
+	29,  // 43: fairlead.v1.GetStatusResponse.deployment:type_name -> fairlead.v1.DeploymentStatus
+	29,  // 44: fairlead.v1.GetStatusResponse.failed_release:type_name -> fairlead.v1.DeploymentStatus
+	1,   // 45: fairlead.v1.GetStatusResponse.alerts:type_name -> fairlead.v1.Condition
+	18,  // 46: fairlead.v1.GetStatusResponse.desired_traffic:type_name -> fairlead.v1.TrafficTarget
+	93,  // 47: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
+	22,  // 48: fairlead.v1.GetStatusResponse.missing_credits:type_name -> fairlead.v1.StrandedCredits
+	1,   // 49: fairlead.v1.GetStatusResponse.notes:type_name -> fairlead.v1.Condition
+	21,  // 50: fairlead.v1.GetStatusResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
+	3,   // 51: fairlead.v1.GetStatusResponse.stops:type_name -> fairlead.v1.PendingStop
+	14,  // 52: fairlead.v1.GetStatusResponse.health:type_name -> fairlead.v1.ServiceHealth
+	1,   // 53: fairlead.v1.GetStatusResponse.certificates:type_name -> fairlead.v1.Condition
+	33,  // 54: fairlead.v1.GetStatusResponse.autoscaling:type_name -> fairlead.v1.Autoscaling
+	1,   // 55: fairlead.v1.GetStatusResponse.scaling:type_name -> fairlead.v1.Condition
+	1,   // 56: fairlead.v1.GetStatusResponse.regions:type_name -> fairlead.v1.Condition
+	97,  // 57: fairlead.v1.GetStatusResponse.rollout:type_name -> fairlead.v1.Rollout
+	96,  // 58: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
+	26,  // 59: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
+	25,  // 60: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
+	93,  // 61: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
+	96,  // 62: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
+	93,  // 63: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
+	93,  // 64: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
+	27,  // 65: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
+	33,  // 66: fairlead.v1.ScaleServiceRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
+	96,  // 67: fairlead.v1.Autoscaling.idle_timeout:type_name -> google.protobuf.Duration
+	18,  // 68: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
+	91,  // 69: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
+	1,   // 70: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
+	55,  // 71: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
+	14,  // 72: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
+	1,   // 73: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
+	58,  // 74: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
+	93,  // 75: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
+	92,  // 76: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
+	93,  // 77: fairlead.v1.StreamLogsRequest.since:type_name -> google.protobuf.Timestamp
+	61,  // 78: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
+	93,  // 79: fairlead.v1.LogEntry.time:type_name -> google.protobuf.Timestamp
+	63,  // 80: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
+	96,  // 81: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	93,  // 82: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
+	71,  // 83: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
+	96,  // 84: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,   // 85: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
+	82,  // 86: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
+	1,   // 87: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
+	96,  // 88: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,   // 89: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
+	1,   // 90: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
+	4,   // 91: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
+	6,   // 92: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
+	10,  // 93: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
+	12,  // 94: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
+	19,  // 95: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
+	30,  // 96: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
+	32,  // 97: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
+	35,  // 98: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
+	37,  // 99: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
+	39,  // 100: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
+	41,  // 101: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
+	43,  // 102: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
+	98,  // 103: fairlead.v1.ServiceAPIService.PromoteService:input_type -> fairlead.v1.PromoteServiceRequest
+	99,  // 104: fairlead.v1.ServiceAPIService.GetRollout:input_type -> fairlead.v1.GetRolloutRequest
+	45,  // 105: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
+	47,  // 106: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
+	49,  // 107: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
+	51,  // 108: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
+	53,  // 109: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
+	56,  // 110: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
+	59,  // 111: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
+	62,  // 112: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
+	65,  // 113: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
+	67,  // 114: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
+	69,  // 115: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
+	72,  // 116: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
+	80,  // 117: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
+	74,  // 118: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
+	76,  // 119: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
+	78,  // 120: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
+	83,  // 121: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
+	5,   // 122: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
+	7,   // 123: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
+	11,  // 124: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
+	13,  // 125: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
+	20,  // 126: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
+	31,  // 127: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
+	34,  // 128: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
+	36,  // 129: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
+	38,  // 130: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
+	40,  // 131: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
+	42,  // 132: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
+	44,  // 133: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
+	100, // 134: fairlead.v1.ServiceAPIService.PromoteService:output_type -> fairlead.v1.PromoteServiceResponse
+	101, // 135: fairlead.v1.ServiceAPIService.GetRollout:output_type -> fairlead.v1.GetRolloutResponse
+	46,  // 136: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
+	48,  // 137: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
+	50,  // 138: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
+	52,  // 139: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
+	54,  // 140: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
+	57,  // 141: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
+	60,  // 142: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
+	64,  // 143: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
+	66,  // 144: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
+	68,  // 145: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
+	70,  // 146: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
+	73,  // 147: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
+	81,  // 148: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
+	75,  // 149: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
+	77,  // 150: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
+	79,  // 151: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
+	84,  // 152: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
+	122, // [122:153] is the sub-list for method output_type
+	91,  // [91:122] is the sub-list for method input_type
+	91,  // [91:91] is the sub-list for extension type_name
+	91,  // [91:91] is the sub-list for extension extendee
+	0,   // [0:91] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_operator_proto_init() }
@@ -6850,7 +6920,7 @@ func file_fairlead_v1_operator_proto_init() {
 	file_fairlead_v1_options_proto_init()
 	file_fairlead_v1_rollout_proto_init()
 	file_fairlead_v1_template_proto_init()
-	file_fairlead_v1_operator_proto_msgTypes[60].OneofWrappers = []any{
+	file_fairlead_v1_operator_proto_msgTypes[61].OneofWrappers = []any{
 		(*UploadArtifactRequest_Header)(nil),
 		(*UploadArtifactRequest_Chunk)(nil),
 	}
@@ -6860,7 +6930,7 @@ func file_fairlead_v1_operator_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_operator_proto_rawDesc), len(file_fairlead_v1_operator_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   91,
+			NumMessages:   92,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -77,7 +77,7 @@ func (x MethodRule_Scope) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MethodRule_Scope.Descriptor instead.
 func (MethodRule_Scope) EnumDescriptor() ([]byte, []int) {
-	return file_fairlead_v1_options_proto_rawDescGZIP(), []int{0, 0}
+	return file_fairlead_v1_options_proto_rawDescGZIP(), []int{1, 0}
 }
 
 // Audit selects the calls that get their own record. Other denials are counted by actor and minute.
@@ -130,7 +130,107 @@ func (x MethodRule_Audit) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MethodRule_Audit.Descriptor instead.
 func (MethodRule_Audit) EnumDescriptor() ([]byte, []int) {
-	return file_fairlead_v1_options_proto_rawDescGZIP(), []int{0, 1}
+	return file_fairlead_v1_options_proto_rawDescGZIP(), []int{1, 1}
+}
+
+// KindRule names a kind of configuration, and says who may use it and how it is listed.
+type KindRule struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The kind in a manifest, such as "Sink".
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Other names on the command line. The name and its plural are accepted in any case.
+	Aliases []string `protobuf:"bytes,2,rep,name=aliases,proto3" json:"aliases,omitempty"`
+	// The permissions to get and to change a resource.
+	Read  string `protobuf:"bytes,3,opt,name=read,proto3" json:"read,omitempty"`
+	Write string `protobuf:"bytes,4,opt,name=write,proto3" json:"write,omitempty"`
+	// A grant for the resource's name is enough. Otherwise the grant must be unscoped.
+	Scoped bool `protobuf:"varint,5,opt,name=scoped,proto3" json:"scoped,omitempty"`
+	// There is at most one resource of the kind, and its name is "default".
+	Singleton bool `protobuf:"varint,6,opt,name=singleton,proto3" json:"singleton,omitempty"`
+	// The columns of a table, as HEADING=spec.PATH or HEADING=status.PATH. A # before the path counts
+	// the elements of a list.
+	Columns       []string `protobuf:"bytes,7,rep,name=columns,proto3" json:"columns,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KindRule) Reset() {
+	*x = KindRule{}
+	mi := &file_fairlead_v1_options_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KindRule) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KindRule) ProtoMessage() {}
+
+func (x *KindRule) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_options_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KindRule.ProtoReflect.Descriptor instead.
+func (*KindRule) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_options_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *KindRule) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *KindRule) GetAliases() []string {
+	if x != nil {
+		return x.Aliases
+	}
+	return nil
+}
+
+func (x *KindRule) GetRead() string {
+	if x != nil {
+		return x.Read
+	}
+	return ""
+}
+
+func (x *KindRule) GetWrite() string {
+	if x != nil {
+		return x.Write
+	}
+	return ""
+}
+
+func (x *KindRule) GetScoped() bool {
+	if x != nil {
+		return x.Scoped
+	}
+	return false
+}
+
+func (x *KindRule) GetSingleton() bool {
+	if x != nil {
+		return x.Singleton
+	}
+	return false
+}
+
+func (x *KindRule) GetColumns() []string {
+	if x != nil {
+		return x.Columns
+	}
+	return nil
 }
 
 // MethodRule says who may call an RPC, which calls are audited and which replica serves them.
@@ -156,7 +256,7 @@ type MethodRule struct {
 
 func (x *MethodRule) Reset() {
 	*x = MethodRule{}
-	mi := &file_fairlead_v1_options_proto_msgTypes[0]
+	mi := &file_fairlead_v1_options_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -168,7 +268,7 @@ func (x *MethodRule) String() string {
 func (*MethodRule) ProtoMessage() {}
 
 func (x *MethodRule) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_options_proto_msgTypes[0]
+	mi := &file_fairlead_v1_options_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -181,7 +281,7 @@ func (x *MethodRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MethodRule.ProtoReflect.Descriptor instead.
 func (*MethodRule) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_options_proto_rawDescGZIP(), []int{0}
+	return file_fairlead_v1_options_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *MethodRule) GetPermission() string {
@@ -242,6 +342,22 @@ var file_fairlead_v1_options_proto_extTypes = []protoimpl.ExtensionInfo{
 		Tag:           "bytes,50701,opt,name=rule",
 		Filename:      "fairlead/v1/options.proto",
 	},
+	{
+		ExtendedType:  (*descriptorpb.FieldOptions)(nil),
+		ExtensionType: (*KindRule)(nil),
+		Field:         50702,
+		Name:          "fairlead.v1.kind",
+		Tag:           "bytes,50702,opt,name=kind",
+		Filename:      "fairlead/v1/options.proto",
+	},
+	{
+		ExtendedType:  (*descriptorpb.FieldOptions)(nil),
+		ExtensionType: (*bool)(nil),
+		Field:         50703,
+		Name:          "fairlead.v1.credential",
+		Tag:           "varint,50703,opt,name=credential",
+		Filename:      "fairlead/v1/options.proto",
+	},
 }
 
 // Extension fields to descriptorpb.MethodOptions.
@@ -250,11 +366,32 @@ var (
 	E_Rule = &file_fairlead_v1_options_proto_extTypes[0]
 )
 
+// Extension fields to descriptorpb.FieldOptions.
+var (
+	// Marks a field of Resource's spec as a kind of configuration.
+	//
+	// optional fairlead.v1.KindRule kind = 50702;
+	E_Kind = &file_fairlead_v1_options_proto_extTypes[1]
+	// Marks a string field of a spec as a credential. It is stored encrypted and returned as "(hidden)".
+	// In a request, that text keeps the stored value. Set debug_redact too.
+	//
+	// optional bool credential = 50703;
+	E_Credential = &file_fairlead_v1_options_proto_extTypes[2]
+)
+
 var File_fairlead_v1_options_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_options_proto_rawDesc = "" +
 	"\n" +
-	"\x19fairlead/v1/options.proto\x12\vfairlead.v1\x1a google/protobuf/descriptor.proto\"\x9a\x03\n" +
+	"\x19fairlead/v1/options.proto\x12\vfairlead.v1\x1a google/protobuf/descriptor.proto\"\xb2\x01\n" +
+	"\bKindRule\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\aaliases\x18\x02 \x03(\tR\aaliases\x12\x12\n" +
+	"\x04read\x18\x03 \x01(\tR\x04read\x12\x14\n" +
+	"\x05write\x18\x04 \x01(\tR\x05write\x12\x16\n" +
+	"\x06scoped\x18\x05 \x01(\bR\x06scoped\x12\x1c\n" +
+	"\tsingleton\x18\x06 \x01(\bR\tsingleton\x12\x18\n" +
+	"\acolumns\x18\a \x03(\tR\acolumns\"\x9a\x03\n" +
 	"\n" +
 	"MethodRule\x12\x1e\n" +
 	"\n" +
@@ -277,7 +414,11 @@ const file_fairlead_v1_options_proto_rawDesc = "" +
 	"\n" +
 	"AUDIT_NONE\x10\x01\x12\x12\n" +
 	"\x0eAUDIT_ATTEMPTS\x10\x02:M\n" +
-	"\x04rule\x12\x1e.google.protobuf.MethodOptions\x18\x8d\x8c\x03 \x01(\v2\x17.fairlead.v1.MethodRuleR\x04ruleBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"\x04rule\x12\x1e.google.protobuf.MethodOptions\x18\x8d\x8c\x03 \x01(\v2\x17.fairlead.v1.MethodRuleR\x04rule:J\n" +
+	"\x04kind\x12\x1d.google.protobuf.FieldOptions\x18\x8e\x8c\x03 \x01(\v2\x15.fairlead.v1.KindRuleR\x04kind:?\n" +
+	"\n" +
+	"credential\x12\x1d.google.protobuf.FieldOptions\x18\x8f\x8c\x03 \x01(\bR\n" +
+	"credentialBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_options_proto_rawDescOnce sync.Once
@@ -292,22 +433,27 @@ func file_fairlead_v1_options_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_options_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fairlead_v1_options_proto_msgTypes = make([]protoimpl.MessageInfo, 1)
+var file_fairlead_v1_options_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
 var file_fairlead_v1_options_proto_goTypes = []any{
 	(MethodRule_Scope)(0),              // 0: fairlead.v1.MethodRule.Scope
 	(MethodRule_Audit)(0),              // 1: fairlead.v1.MethodRule.Audit
-	(*MethodRule)(nil),                 // 2: fairlead.v1.MethodRule
-	(*descriptorpb.MethodOptions)(nil), // 3: google.protobuf.MethodOptions
+	(*KindRule)(nil),                   // 2: fairlead.v1.KindRule
+	(*MethodRule)(nil),                 // 3: fairlead.v1.MethodRule
+	(*descriptorpb.MethodOptions)(nil), // 4: google.protobuf.MethodOptions
+	(*descriptorpb.FieldOptions)(nil),  // 5: google.protobuf.FieldOptions
 }
 var file_fairlead_v1_options_proto_depIdxs = []int32{
 	0, // 0: fairlead.v1.MethodRule.scope:type_name -> fairlead.v1.MethodRule.Scope
 	1, // 1: fairlead.v1.MethodRule.audit:type_name -> fairlead.v1.MethodRule.Audit
-	3, // 2: fairlead.v1.rule:extendee -> google.protobuf.MethodOptions
-	2, // 3: fairlead.v1.rule:type_name -> fairlead.v1.MethodRule
-	4, // [4:4] is the sub-list for method output_type
-	4, // [4:4] is the sub-list for method input_type
-	3, // [3:4] is the sub-list for extension type_name
-	2, // [2:3] is the sub-list for extension extendee
+	4, // 2: fairlead.v1.rule:extendee -> google.protobuf.MethodOptions
+	5, // 3: fairlead.v1.kind:extendee -> google.protobuf.FieldOptions
+	5, // 4: fairlead.v1.credential:extendee -> google.protobuf.FieldOptions
+	3, // 5: fairlead.v1.rule:type_name -> fairlead.v1.MethodRule
+	2, // 6: fairlead.v1.kind:type_name -> fairlead.v1.KindRule
+	7, // [7:7] is the sub-list for method output_type
+	7, // [7:7] is the sub-list for method input_type
+	5, // [5:7] is the sub-list for extension type_name
+	2, // [2:5] is the sub-list for extension extendee
 	0, // [0:2] is the sub-list for field type_name
 }
 
@@ -322,8 +468,8 @@ func file_fairlead_v1_options_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_options_proto_rawDesc), len(file_fairlead_v1_options_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   1,
-			NumExtensions: 1,
+			NumMessages:   2,
+			NumExtensions: 3,
 			NumServices:   0,
 		},
 		GoTypes:           file_fairlead_v1_options_proto_goTypes,

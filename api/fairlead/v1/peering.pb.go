@@ -598,346 +598,6 @@ func (x *ExportSpec) GetMaxRequests() int32 {
 	return 0
 }
 
-type ExportInfo struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	To            []string               `protobuf:"bytes,2,rep,name=to,proto3" json:"to,omitempty"`
-	MaxRequests   int32                  `protobuf:"varint,3,opt,name=max_requests,json=maxRequests,proto3" json:"max_requests,omitempty"`
-	UpdatedBy     string                 `protobuf:"bytes,4,opt,name=updated_by,json=updatedBy,proto3" json:"updated_by,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ExportInfo) Reset() {
-	*x = ExportInfo{}
-	mi := &file_fairlead_v1_peering_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ExportInfo) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ExportInfo) ProtoMessage() {}
-
-func (x *ExportInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_peering_proto_msgTypes[10]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ExportInfo.ProtoReflect.Descriptor instead.
-func (*ExportInfo) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{10}
-}
-
-func (x *ExportInfo) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-func (x *ExportInfo) GetTo() []string {
-	if x != nil {
-		return x.To
-	}
-	return nil
-}
-
-func (x *ExportInfo) GetMaxRequests() int32 {
-	if x != nil {
-		return x.MaxRequests
-	}
-	return 0
-}
-
-func (x *ExportInfo) GetUpdatedBy() string {
-	if x != nil {
-		return x.UpdatedBy
-	}
-	return ""
-}
-
-type SetExportRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Spec          *ExportSpec            `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	DryRun        bool                   `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"` // Only validate. The service need not exist yet.
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetExportRequest) Reset() {
-	*x = SetExportRequest{}
-	mi := &file_fairlead_v1_peering_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetExportRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetExportRequest) ProtoMessage() {}
-
-func (x *SetExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_peering_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetExportRequest.ProtoReflect.Descriptor instead.
-func (*SetExportRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{11}
-}
-
-func (x *SetExportRequest) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-func (x *SetExportRequest) GetSpec() *ExportSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *SetExportRequest) GetDryRun() bool {
-	if x != nil {
-		return x.DryRun
-	}
-	return false
-}
-
-type SetExportResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Export        *ExportInfo            `protobuf:"bytes,1,opt,name=export,proto3" json:"export,omitempty"`
-	Result        string                 `protobuf:"bytes,2,opt,name=result,proto3" json:"result,omitempty"` // One of created, updated and unchanged.
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetExportResponse) Reset() {
-	*x = SetExportResponse{}
-	mi := &file_fairlead_v1_peering_proto_msgTypes[12]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetExportResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetExportResponse) ProtoMessage() {}
-
-func (x *SetExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_peering_proto_msgTypes[12]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetExportResponse.ProtoReflect.Descriptor instead.
-func (*SetExportResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{12}
-}
-
-func (x *SetExportResponse) GetExport() *ExportInfo {
-	if x != nil {
-		return x.Export
-	}
-	return nil
-}
-
-func (x *SetExportResponse) GetResult() string {
-	if x != nil {
-		return x.Result
-	}
-	return ""
-}
-
-type DeleteExportRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DeleteExportRequest) Reset() {
-	*x = DeleteExportRequest{}
-	mi := &file_fairlead_v1_peering_proto_msgTypes[13]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DeleteExportRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DeleteExportRequest) ProtoMessage() {}
-
-func (x *DeleteExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_peering_proto_msgTypes[13]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DeleteExportRequest.ProtoReflect.Descriptor instead.
-func (*DeleteExportRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{13}
-}
-
-func (x *DeleteExportRequest) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-type DeleteExportResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DeleteExportResponse) Reset() {
-	*x = DeleteExportResponse{}
-	mi := &file_fairlead_v1_peering_proto_msgTypes[14]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DeleteExportResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DeleteExportResponse) ProtoMessage() {}
-
-func (x *DeleteExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_peering_proto_msgTypes[14]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DeleteExportResponse.ProtoReflect.Descriptor instead.
-func (*DeleteExportResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{14}
-}
-
-type ListExportsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListExportsRequest) Reset() {
-	*x = ListExportsRequest{}
-	mi := &file_fairlead_v1_peering_proto_msgTypes[15]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListExportsRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListExportsRequest) ProtoMessage() {}
-
-func (x *ListExportsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_peering_proto_msgTypes[15]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListExportsRequest.ProtoReflect.Descriptor instead.
-func (*ListExportsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{15}
-}
-
-type ListExportsResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Exports       []*ExportInfo          `protobuf:"bytes,1,rep,name=exports,proto3" json:"exports,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListExportsResponse) Reset() {
-	*x = ListExportsResponse{}
-	mi := &file_fairlead_v1_peering_proto_msgTypes[16]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListExportsResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListExportsResponse) ProtoMessage() {}
-
-func (x *ListExportsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_peering_proto_msgTypes[16]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListExportsResponse.ProtoReflect.Descriptor instead.
-func (*ListExportsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{16}
-}
-
-func (x *ListExportsResponse) GetExports() []*ExportInfo {
-	if x != nil {
-		return x.Exports
-	}
-	return nil
-}
-
 type ResolvePeerServiceRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
@@ -948,7 +608,7 @@ type ResolvePeerServiceRequest struct {
 
 func (x *ResolvePeerServiceRequest) Reset() {
 	*x = ResolvePeerServiceRequest{}
-	mi := &file_fairlead_v1_peering_proto_msgTypes[17]
+	mi := &file_fairlead_v1_peering_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -960,7 +620,7 @@ func (x *ResolvePeerServiceRequest) String() string {
 func (*ResolvePeerServiceRequest) ProtoMessage() {}
 
 func (x *ResolvePeerServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_peering_proto_msgTypes[17]
+	mi := &file_fairlead_v1_peering_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -973,7 +633,7 @@ func (x *ResolvePeerServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolvePeerServiceRequest.ProtoReflect.Descriptor instead.
 func (*ResolvePeerServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ResolvePeerServiceRequest) GetService() string {
@@ -1000,7 +660,7 @@ type ResolvePeerServiceResponse struct {
 
 func (x *ResolvePeerServiceResponse) Reset() {
 	*x = ResolvePeerServiceResponse{}
-	mi := &file_fairlead_v1_peering_proto_msgTypes[18]
+	mi := &file_fairlead_v1_peering_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1012,7 +672,7 @@ func (x *ResolvePeerServiceResponse) String() string {
 func (*ResolvePeerServiceResponse) ProtoMessage() {}
 
 func (x *ResolvePeerServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_peering_proto_msgTypes[18]
+	mi := &file_fairlead_v1_peering_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1025,7 +685,7 @@ func (x *ResolvePeerServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolvePeerServiceResponse.ProtoReflect.Descriptor instead.
 func (*ResolvePeerServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ResolvePeerServiceResponse) GetView() *ResolveResponse {
@@ -1048,7 +708,7 @@ type PeerIdentity struct {
 
 func (x *PeerIdentity) Reset() {
 	*x = PeerIdentity{}
-	mi := &file_fairlead_v1_peering_proto_msgTypes[19]
+	mi := &file_fairlead_v1_peering_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1060,7 +720,7 @@ func (x *PeerIdentity) String() string {
 func (*PeerIdentity) ProtoMessage() {}
 
 func (x *PeerIdentity) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_peering_proto_msgTypes[19]
+	mi := &file_fairlead_v1_peering_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1073,7 +733,7 @@ func (x *PeerIdentity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerIdentity.ProtoReflect.Descriptor instead.
 func (*PeerIdentity) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{19}
+	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *PeerIdentity) GetRegion() string {
@@ -1116,7 +776,7 @@ type RedeemPeerTokenRequest struct {
 
 func (x *RedeemPeerTokenRequest) Reset() {
 	*x = RedeemPeerTokenRequest{}
-	mi := &file_fairlead_v1_peering_proto_msgTypes[20]
+	mi := &file_fairlead_v1_peering_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1128,7 +788,7 @@ func (x *RedeemPeerTokenRequest) String() string {
 func (*RedeemPeerTokenRequest) ProtoMessage() {}
 
 func (x *RedeemPeerTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_peering_proto_msgTypes[20]
+	mi := &file_fairlead_v1_peering_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1141,7 +801,7 @@ func (x *RedeemPeerTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedeemPeerTokenRequest.ProtoReflect.Descriptor instead.
 func (*RedeemPeerTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{20}
+	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RedeemPeerTokenRequest) GetTokenId() string {
@@ -1181,7 +841,7 @@ type RedeemPeerTokenResponse struct {
 
 func (x *RedeemPeerTokenResponse) Reset() {
 	*x = RedeemPeerTokenResponse{}
-	mi := &file_fairlead_v1_peering_proto_msgTypes[21]
+	mi := &file_fairlead_v1_peering_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1193,7 +853,7 @@ func (x *RedeemPeerTokenResponse) String() string {
 func (*RedeemPeerTokenResponse) ProtoMessage() {}
 
 func (x *RedeemPeerTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_peering_proto_msgTypes[21]
+	mi := &file_fairlead_v1_peering_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1206,7 +866,7 @@ func (x *RedeemPeerTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedeemPeerTokenResponse.ProtoReflect.Descriptor instead.
 func (*RedeemPeerTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{21}
+	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RedeemPeerTokenResponse) GetIdentity() *PeerIdentity {
@@ -1224,7 +884,7 @@ type WatchPeerRequest struct {
 
 func (x *WatchPeerRequest) Reset() {
 	*x = WatchPeerRequest{}
-	mi := &file_fairlead_v1_peering_proto_msgTypes[22]
+	mi := &file_fairlead_v1_peering_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1236,7 +896,7 @@ func (x *WatchPeerRequest) String() string {
 func (*WatchPeerRequest) ProtoMessage() {}
 
 func (x *WatchPeerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_peering_proto_msgTypes[22]
+	mi := &file_fairlead_v1_peering_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1249,7 +909,7 @@ func (x *WatchPeerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPeerRequest.ProtoReflect.Descriptor instead.
 func (*WatchPeerRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{22}
+	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{15}
 }
 
 // WatchPeerResponse holds changes since the previous message. An empty message is a heartbeat.
@@ -1266,7 +926,7 @@ type WatchPeerResponse struct {
 
 func (x *WatchPeerResponse) Reset() {
 	*x = WatchPeerResponse{}
-	mi := &file_fairlead_v1_peering_proto_msgTypes[23]
+	mi := &file_fairlead_v1_peering_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1278,7 +938,7 @@ func (x *WatchPeerResponse) String() string {
 func (*WatchPeerResponse) ProtoMessage() {}
 
 func (x *WatchPeerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_peering_proto_msgTypes[23]
+	mi := &file_fairlead_v1_peering_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1291,7 +951,7 @@ func (x *WatchPeerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPeerResponse.ProtoReflect.Descriptor instead.
 func (*WatchPeerResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{23}
+	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *WatchPeerResponse) GetHello() *PeerHello {
@@ -1340,7 +1000,7 @@ type PeerHello struct {
 
 func (x *PeerHello) Reset() {
 	*x = PeerHello{}
-	mi := &file_fairlead_v1_peering_proto_msgTypes[24]
+	mi := &file_fairlead_v1_peering_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1352,7 +1012,7 @@ func (x *PeerHello) String() string {
 func (*PeerHello) ProtoMessage() {}
 
 func (x *PeerHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_peering_proto_msgTypes[24]
+	mi := &file_fairlead_v1_peering_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1365,7 +1025,7 @@ func (x *PeerHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerHello.ProtoReflect.Descriptor instead.
 func (*PeerHello) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{24}
+	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *PeerHello) GetEpoch() *Epoch {
@@ -1396,7 +1056,7 @@ type PeerSummary struct {
 
 func (x *PeerSummary) Reset() {
 	*x = PeerSummary{}
-	mi := &file_fairlead_v1_peering_proto_msgTypes[25]
+	mi := &file_fairlead_v1_peering_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1408,7 +1068,7 @@ func (x *PeerSummary) String() string {
 func (*PeerSummary) ProtoMessage() {}
 
 func (x *PeerSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_peering_proto_msgTypes[25]
+	mi := &file_fairlead_v1_peering_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1421,7 +1081,7 @@ func (x *PeerSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSummary.ProtoReflect.Descriptor instead.
 func (*PeerSummary) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{25}
+	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PeerSummary) GetIdentity() *PeerIdentity {
@@ -1469,7 +1129,7 @@ type PeerDeclarationSet struct {
 
 func (x *PeerDeclarationSet) Reset() {
 	*x = PeerDeclarationSet{}
-	mi := &file_fairlead_v1_peering_proto_msgTypes[26]
+	mi := &file_fairlead_v1_peering_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1481,7 +1141,7 @@ func (x *PeerDeclarationSet) String() string {
 func (*PeerDeclarationSet) ProtoMessage() {}
 
 func (x *PeerDeclarationSet) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_peering_proto_msgTypes[26]
+	mi := &file_fairlead_v1_peering_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1494,7 +1154,7 @@ func (x *PeerDeclarationSet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerDeclarationSet.ProtoReflect.Descriptor instead.
 func (*PeerDeclarationSet) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{26}
+	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PeerDeclarationSet) GetValues() map[string]string {
@@ -1515,7 +1175,7 @@ type PeerServiceUpdate struct {
 
 func (x *PeerServiceUpdate) Reset() {
 	*x = PeerServiceUpdate{}
-	mi := &file_fairlead_v1_peering_proto_msgTypes[27]
+	mi := &file_fairlead_v1_peering_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1527,7 +1187,7 @@ func (x *PeerServiceUpdate) String() string {
 func (*PeerServiceUpdate) ProtoMessage() {}
 
 func (x *PeerServiceUpdate) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_peering_proto_msgTypes[27]
+	mi := &file_fairlead_v1_peering_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1540,7 +1200,7 @@ func (x *PeerServiceUpdate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceUpdate.ProtoReflect.Descriptor instead.
 func (*PeerServiceUpdate) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{27}
+	return file_fairlead_v1_peering_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PeerServiceUpdate) GetService() string {
@@ -1609,27 +1269,7 @@ const file_fairlead_v1_peering_proto_rawDesc = "" +
 	"ExportSpec\x12\x0e\n" +
 	"\x02to\x18\x01 \x03(\tR\x02to\x12&\n" +
 	"\fmax_requests\x18\x02 \x01(\x05H\x00R\vmaxRequests\x88\x01\x01B\x0f\n" +
-	"\r_max_requests\"x\n" +
-	"\n" +
-	"ExportInfo\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x12\x0e\n" +
-	"\x02to\x18\x02 \x03(\tR\x02to\x12!\n" +
-	"\fmax_requests\x18\x03 \x01(\x05R\vmaxRequests\x12\x1d\n" +
-	"\n" +
-	"updated_by\x18\x04 \x01(\tR\tupdatedBy\"r\n" +
-	"\x10SetExportRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x12+\n" +
-	"\x04spec\x18\x02 \x01(\v2\x17.fairlead.v1.ExportSpecR\x04spec\x12\x17\n" +
-	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"\\\n" +
-	"\x11SetExportResponse\x12/\n" +
-	"\x06export\x18\x01 \x01(\v2\x17.fairlead.v1.ExportInfoR\x06export\x12\x16\n" +
-	"\x06result\x18\x02 \x01(\tR\x06result\"/\n" +
-	"\x13DeleteExportRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\"\x16\n" +
-	"\x14DeleteExportResponse\"\x14\n" +
-	"\x12ListExportsRequest\"H\n" +
-	"\x13ListExportsResponse\x121\n" +
-	"\aexports\x18\x01 \x03(\v2\x17.fairlead.v1.ExportInfoR\aexports\"M\n" +
+	"\r_max_requests\"M\n" +
 	"\x19ResolvePeerServiceRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
 	"\x06region\x18\x02 \x01(\tR\x06region\"N\n" +
@@ -1671,7 +1311,7 @@ const file_fairlead_v1_peering_proto_rawDesc = "" +
 	"\x11PeerServiceUpdate\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12/\n" +
 	"\x06change\x18\x02 \x01(\v2\x17.fairlead.v1.ViewChangeR\x06change\x12'\n" +
-	"\x0fhealthy_percent\x18\x03 \x01(\rR\x0ehealthyPercent2\x89\a\n" +
+	"\x0fhealthy_percent\x18\x03 \x01(\rR\x0ehealthyPercent2\xbd\x04\n" +
 	"\x11PeeringAPIService\x12u\n" +
 	"\x0fCreatePeerToken\x12#.fairlead.v1.CreatePeerTokenRequest\x1a$.fairlead.v1.CreatePeerTokenResponse\"\x17\xea\xe0\x18\x13\n" +
 	"\x11identities.manage\x12_\n" +
@@ -1681,13 +1321,7 @@ const file_fairlead_v1_peering_proto_rawDesc = "" +
 	"\fcluster.read(\x01\x12f\n" +
 	"\n" +
 	"RemovePeer\x12\x1e.fairlead.v1.RemovePeerRequest\x1a\x1f.fairlead.v1.RemovePeerResponse\"\x17\xea\xe0\x18\x13\n" +
-	"\x11identities.manage\x12j\n" +
-	"\tSetExport\x12\x1d.fairlead.v1.SetExportRequest\x1a\x1e.fairlead.v1.SetExportResponse\"\x1e\xea\xe0\x18\x1a\n" +
-	"\x0fservices.deploy\x12\aservice\x12s\n" +
-	"\fDeleteExport\x12 .fairlead.v1.DeleteExportRequest\x1a!.fairlead.v1.DeleteExportResponse\"\x1e\xea\xe0\x18\x1a\n" +
-	"\x0fservices.deploy\x12\aservice\x12i\n" +
-	"\vListExports\x12\x1f.fairlead.v1.ListExportsRequest\x1a .fairlead.v1.ListExportsResponse\"\x17\xea\xe0\x18\x13\n" +
-	"\rservices.read\x18\x02(\x01\x12\x85\x01\n" +
+	"\x11identities.manage\x12\x85\x01\n" +
 	"\x12ResolvePeerService\x12&.fairlead.v1.ResolvePeerServiceRequest\x1a'.fairlead.v1.ResolvePeerServiceResponse\"\x1e\xea\xe0\x18\x1a\n" +
 	"\rservices.read\x12\aservice(\x012\xc4\x01\n" +
 	"\x16PeerReplicationService\x12\\\n" +
@@ -1706,7 +1340,7 @@ func file_fairlead_v1_peering_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_peering_proto_rawDescData
 }
 
-var file_fairlead_v1_peering_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
+var file_fairlead_v1_peering_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_fairlead_v1_peering_proto_goTypes = []any{
 	(*CreatePeerTokenRequest)(nil),     // 0: fairlead.v1.CreatePeerTokenRequest
 	(*CreatePeerTokenResponse)(nil),    // 1: fairlead.v1.CreatePeerTokenResponse
@@ -1718,76 +1352,60 @@ var file_fairlead_v1_peering_proto_goTypes = []any{
 	(*RemovePeerRequest)(nil),          // 7: fairlead.v1.RemovePeerRequest
 	(*RemovePeerResponse)(nil),         // 8: fairlead.v1.RemovePeerResponse
 	(*ExportSpec)(nil),                 // 9: fairlead.v1.ExportSpec
-	(*ExportInfo)(nil),                 // 10: fairlead.v1.ExportInfo
-	(*SetExportRequest)(nil),           // 11: fairlead.v1.SetExportRequest
-	(*SetExportResponse)(nil),          // 12: fairlead.v1.SetExportResponse
-	(*DeleteExportRequest)(nil),        // 13: fairlead.v1.DeleteExportRequest
-	(*DeleteExportResponse)(nil),       // 14: fairlead.v1.DeleteExportResponse
-	(*ListExportsRequest)(nil),         // 15: fairlead.v1.ListExportsRequest
-	(*ListExportsResponse)(nil),        // 16: fairlead.v1.ListExportsResponse
-	(*ResolvePeerServiceRequest)(nil),  // 17: fairlead.v1.ResolvePeerServiceRequest
-	(*ResolvePeerServiceResponse)(nil), // 18: fairlead.v1.ResolvePeerServiceResponse
-	(*PeerIdentity)(nil),               // 19: fairlead.v1.PeerIdentity
-	(*RedeemPeerTokenRequest)(nil),     // 20: fairlead.v1.RedeemPeerTokenRequest
-	(*RedeemPeerTokenResponse)(nil),    // 21: fairlead.v1.RedeemPeerTokenResponse
-	(*WatchPeerRequest)(nil),           // 22: fairlead.v1.WatchPeerRequest
-	(*WatchPeerResponse)(nil),          // 23: fairlead.v1.WatchPeerResponse
-	(*PeerHello)(nil),                  // 24: fairlead.v1.PeerHello
-	(*PeerSummary)(nil),                // 25: fairlead.v1.PeerSummary
-	(*PeerDeclarationSet)(nil),         // 26: fairlead.v1.PeerDeclarationSet
-	(*PeerServiceUpdate)(nil),          // 27: fairlead.v1.PeerServiceUpdate
-	nil,                                // 28: fairlead.v1.PeerDeclarationSet.ValuesEntry
-	(*durationpb.Duration)(nil),        // 29: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),      // 30: google.protobuf.Timestamp
-	(*ResolveResponse)(nil),            // 31: fairlead.v1.ResolveResponse
-	(*Epoch)(nil),                      // 32: fairlead.v1.Epoch
-	(*ViewChange)(nil),                 // 33: fairlead.v1.ViewChange
+	(*ResolvePeerServiceRequest)(nil),  // 10: fairlead.v1.ResolvePeerServiceRequest
+	(*ResolvePeerServiceResponse)(nil), // 11: fairlead.v1.ResolvePeerServiceResponse
+	(*PeerIdentity)(nil),               // 12: fairlead.v1.PeerIdentity
+	(*RedeemPeerTokenRequest)(nil),     // 13: fairlead.v1.RedeemPeerTokenRequest
+	(*RedeemPeerTokenResponse)(nil),    // 14: fairlead.v1.RedeemPeerTokenResponse
+	(*WatchPeerRequest)(nil),           // 15: fairlead.v1.WatchPeerRequest
+	(*WatchPeerResponse)(nil),          // 16: fairlead.v1.WatchPeerResponse
+	(*PeerHello)(nil),                  // 17: fairlead.v1.PeerHello
+	(*PeerSummary)(nil),                // 18: fairlead.v1.PeerSummary
+	(*PeerDeclarationSet)(nil),         // 19: fairlead.v1.PeerDeclarationSet
+	(*PeerServiceUpdate)(nil),          // 20: fairlead.v1.PeerServiceUpdate
+	nil,                                // 21: fairlead.v1.PeerDeclarationSet.ValuesEntry
+	(*durationpb.Duration)(nil),        // 22: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),      // 23: google.protobuf.Timestamp
+	(*ResolveResponse)(nil),            // 24: fairlead.v1.ResolveResponse
+	(*Epoch)(nil),                      // 25: fairlead.v1.Epoch
+	(*ViewChange)(nil),                 // 26: fairlead.v1.ViewChange
 }
 var file_fairlead_v1_peering_proto_depIdxs = []int32{
-	29, // 0: fairlead.v1.CreatePeerTokenRequest.ttl:type_name -> google.protobuf.Duration
-	30, // 1: fairlead.v1.CreatePeerTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
+	22, // 0: fairlead.v1.CreatePeerTokenRequest.ttl:type_name -> google.protobuf.Duration
+	23, // 1: fairlead.v1.CreatePeerTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
 	4,  // 2: fairlead.v1.AddPeerResponse.peer:type_name -> fairlead.v1.PeerInfo
-	29, // 3: fairlead.v1.PeerInfo.age:type_name -> google.protobuf.Duration
+	22, // 3: fairlead.v1.PeerInfo.age:type_name -> google.protobuf.Duration
 	4,  // 4: fairlead.v1.ListPeersResponse.peers:type_name -> fairlead.v1.PeerInfo
-	9,  // 5: fairlead.v1.SetExportRequest.spec:type_name -> fairlead.v1.ExportSpec
-	10, // 6: fairlead.v1.SetExportResponse.export:type_name -> fairlead.v1.ExportInfo
-	10, // 7: fairlead.v1.ListExportsResponse.exports:type_name -> fairlead.v1.ExportInfo
-	31, // 8: fairlead.v1.ResolvePeerServiceResponse.view:type_name -> fairlead.v1.ResolveResponse
-	19, // 9: fairlead.v1.RedeemPeerTokenRequest.identity:type_name -> fairlead.v1.PeerIdentity
-	19, // 10: fairlead.v1.RedeemPeerTokenResponse.identity:type_name -> fairlead.v1.PeerIdentity
-	24, // 11: fairlead.v1.WatchPeerResponse.hello:type_name -> fairlead.v1.PeerHello
-	25, // 12: fairlead.v1.WatchPeerResponse.summary:type_name -> fairlead.v1.PeerSummary
-	26, // 13: fairlead.v1.WatchPeerResponse.declarations:type_name -> fairlead.v1.PeerDeclarationSet
-	27, // 14: fairlead.v1.WatchPeerResponse.services:type_name -> fairlead.v1.PeerServiceUpdate
-	32, // 15: fairlead.v1.PeerHello.epoch:type_name -> fairlead.v1.Epoch
-	19, // 16: fairlead.v1.PeerSummary.identity:type_name -> fairlead.v1.PeerIdentity
-	28, // 17: fairlead.v1.PeerDeclarationSet.values:type_name -> fairlead.v1.PeerDeclarationSet.ValuesEntry
-	33, // 18: fairlead.v1.PeerServiceUpdate.change:type_name -> fairlead.v1.ViewChange
-	0,  // 19: fairlead.v1.PeeringAPIService.CreatePeerToken:input_type -> fairlead.v1.CreatePeerTokenRequest
-	2,  // 20: fairlead.v1.PeeringAPIService.AddPeer:input_type -> fairlead.v1.AddPeerRequest
-	5,  // 21: fairlead.v1.PeeringAPIService.ListPeers:input_type -> fairlead.v1.ListPeersRequest
-	7,  // 22: fairlead.v1.PeeringAPIService.RemovePeer:input_type -> fairlead.v1.RemovePeerRequest
-	11, // 23: fairlead.v1.PeeringAPIService.SetExport:input_type -> fairlead.v1.SetExportRequest
-	13, // 24: fairlead.v1.PeeringAPIService.DeleteExport:input_type -> fairlead.v1.DeleteExportRequest
-	15, // 25: fairlead.v1.PeeringAPIService.ListExports:input_type -> fairlead.v1.ListExportsRequest
-	17, // 26: fairlead.v1.PeeringAPIService.ResolvePeerService:input_type -> fairlead.v1.ResolvePeerServiceRequest
-	20, // 27: fairlead.v1.PeerReplicationService.RedeemPeerToken:input_type -> fairlead.v1.RedeemPeerTokenRequest
-	22, // 28: fairlead.v1.PeerReplicationService.WatchPeer:input_type -> fairlead.v1.WatchPeerRequest
-	1,  // 29: fairlead.v1.PeeringAPIService.CreatePeerToken:output_type -> fairlead.v1.CreatePeerTokenResponse
-	3,  // 30: fairlead.v1.PeeringAPIService.AddPeer:output_type -> fairlead.v1.AddPeerResponse
-	6,  // 31: fairlead.v1.PeeringAPIService.ListPeers:output_type -> fairlead.v1.ListPeersResponse
-	8,  // 32: fairlead.v1.PeeringAPIService.RemovePeer:output_type -> fairlead.v1.RemovePeerResponse
-	12, // 33: fairlead.v1.PeeringAPIService.SetExport:output_type -> fairlead.v1.SetExportResponse
-	14, // 34: fairlead.v1.PeeringAPIService.DeleteExport:output_type -> fairlead.v1.DeleteExportResponse
-	16, // 35: fairlead.v1.PeeringAPIService.ListExports:output_type -> fairlead.v1.ListExportsResponse
-	18, // 36: fairlead.v1.PeeringAPIService.ResolvePeerService:output_type -> fairlead.v1.ResolvePeerServiceResponse
-	21, // 37: fairlead.v1.PeerReplicationService.RedeemPeerToken:output_type -> fairlead.v1.RedeemPeerTokenResponse
-	23, // 38: fairlead.v1.PeerReplicationService.WatchPeer:output_type -> fairlead.v1.WatchPeerResponse
-	29, // [29:39] is the sub-list for method output_type
-	19, // [19:29] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	24, // 5: fairlead.v1.ResolvePeerServiceResponse.view:type_name -> fairlead.v1.ResolveResponse
+	12, // 6: fairlead.v1.RedeemPeerTokenRequest.identity:type_name -> fairlead.v1.PeerIdentity
+	12, // 7: fairlead.v1.RedeemPeerTokenResponse.identity:type_name -> fairlead.v1.PeerIdentity
+	17, // 8: fairlead.v1.WatchPeerResponse.hello:type_name -> fairlead.v1.PeerHello
+	18, // 9: fairlead.v1.WatchPeerResponse.summary:type_name -> fairlead.v1.PeerSummary
+	19, // 10: fairlead.v1.WatchPeerResponse.declarations:type_name -> fairlead.v1.PeerDeclarationSet
+	20, // 11: fairlead.v1.WatchPeerResponse.services:type_name -> fairlead.v1.PeerServiceUpdate
+	25, // 12: fairlead.v1.PeerHello.epoch:type_name -> fairlead.v1.Epoch
+	12, // 13: fairlead.v1.PeerSummary.identity:type_name -> fairlead.v1.PeerIdentity
+	21, // 14: fairlead.v1.PeerDeclarationSet.values:type_name -> fairlead.v1.PeerDeclarationSet.ValuesEntry
+	26, // 15: fairlead.v1.PeerServiceUpdate.change:type_name -> fairlead.v1.ViewChange
+	0,  // 16: fairlead.v1.PeeringAPIService.CreatePeerToken:input_type -> fairlead.v1.CreatePeerTokenRequest
+	2,  // 17: fairlead.v1.PeeringAPIService.AddPeer:input_type -> fairlead.v1.AddPeerRequest
+	5,  // 18: fairlead.v1.PeeringAPIService.ListPeers:input_type -> fairlead.v1.ListPeersRequest
+	7,  // 19: fairlead.v1.PeeringAPIService.RemovePeer:input_type -> fairlead.v1.RemovePeerRequest
+	10, // 20: fairlead.v1.PeeringAPIService.ResolvePeerService:input_type -> fairlead.v1.ResolvePeerServiceRequest
+	13, // 21: fairlead.v1.PeerReplicationService.RedeemPeerToken:input_type -> fairlead.v1.RedeemPeerTokenRequest
+	15, // 22: fairlead.v1.PeerReplicationService.WatchPeer:input_type -> fairlead.v1.WatchPeerRequest
+	1,  // 23: fairlead.v1.PeeringAPIService.CreatePeerToken:output_type -> fairlead.v1.CreatePeerTokenResponse
+	3,  // 24: fairlead.v1.PeeringAPIService.AddPeer:output_type -> fairlead.v1.AddPeerResponse
+	6,  // 25: fairlead.v1.PeeringAPIService.ListPeers:output_type -> fairlead.v1.ListPeersResponse
+	8,  // 26: fairlead.v1.PeeringAPIService.RemovePeer:output_type -> fairlead.v1.RemovePeerResponse
+	11, // 27: fairlead.v1.PeeringAPIService.ResolvePeerService:output_type -> fairlead.v1.ResolvePeerServiceResponse
+	14, // 28: fairlead.v1.PeerReplicationService.RedeemPeerToken:output_type -> fairlead.v1.RedeemPeerTokenResponse
+	16, // 29: fairlead.v1.PeerReplicationService.WatchPeer:output_type -> fairlead.v1.WatchPeerResponse
+	23, // [23:30] is the sub-list for method output_type
+	16, // [16:23] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_peering_proto_init() }
@@ -1806,7 +1424,7 @@ func file_fairlead_v1_peering_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_peering_proto_rawDesc), len(file_fairlead_v1_peering_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   29,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

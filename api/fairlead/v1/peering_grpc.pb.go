@@ -23,9 +23,6 @@ const (
 	PeeringAPIService_AddPeer_FullMethodName            = "/fairlead.v1.PeeringAPIService/AddPeer"
 	PeeringAPIService_ListPeers_FullMethodName          = "/fairlead.v1.PeeringAPIService/ListPeers"
 	PeeringAPIService_RemovePeer_FullMethodName         = "/fairlead.v1.PeeringAPIService/RemovePeer"
-	PeeringAPIService_SetExport_FullMethodName          = "/fairlead.v1.PeeringAPIService/SetExport"
-	PeeringAPIService_DeleteExport_FullMethodName       = "/fairlead.v1.PeeringAPIService/DeleteExport"
-	PeeringAPIService_ListExports_FullMethodName        = "/fairlead.v1.PeeringAPIService/ListExports"
 	PeeringAPIService_ResolvePeerService_FullMethodName = "/fairlead.v1.PeeringAPIService/ResolvePeerService"
 )
 
@@ -43,10 +40,6 @@ type PeeringAPIServiceClient interface {
 	ListPeers(ctx context.Context, in *ListPeersRequest, opts ...grpc.CallOption) (*ListPeersResponse, error)
 	// RemovePeer ends the trust in a region, and deletes its views and the exports to it.
 	RemovePeer(ctx context.Context, in *RemovePeerRequest, opts ...grpc.CallOption) (*RemovePeerResponse, error)
-	// SetExport creates or replaces a service's export.
-	SetExport(ctx context.Context, in *SetExportRequest, opts ...grpc.CallOption) (*SetExportResponse, error)
-	DeleteExport(ctx context.Context, in *DeleteExportRequest, opts ...grpc.CallOption) (*DeleteExportResponse, error)
-	ListExports(ctx context.Context, in *ListExportsRequest, opts ...grpc.CallOption) (*ListExportsResponse, error)
 	// ResolvePeerService returns the last view that was received from a peer. It does not contact the peer.
 	ResolvePeerService(ctx context.Context, in *ResolvePeerServiceRequest, opts ...grpc.CallOption) (*ResolvePeerServiceResponse, error)
 }
@@ -99,36 +92,6 @@ func (c *peeringAPIServiceClient) RemovePeer(ctx context.Context, in *RemovePeer
 	return out, nil
 }
 
-func (c *peeringAPIServiceClient) SetExport(ctx context.Context, in *SetExportRequest, opts ...grpc.CallOption) (*SetExportResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(SetExportResponse)
-	err := c.cc.Invoke(ctx, PeeringAPIService_SetExport_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *peeringAPIServiceClient) DeleteExport(ctx context.Context, in *DeleteExportRequest, opts ...grpc.CallOption) (*DeleteExportResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(DeleteExportResponse)
-	err := c.cc.Invoke(ctx, PeeringAPIService_DeleteExport_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *peeringAPIServiceClient) ListExports(ctx context.Context, in *ListExportsRequest, opts ...grpc.CallOption) (*ListExportsResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ListExportsResponse)
-	err := c.cc.Invoke(ctx, PeeringAPIService_ListExports_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 func (c *peeringAPIServiceClient) ResolvePeerService(ctx context.Context, in *ResolvePeerServiceRequest, opts ...grpc.CallOption) (*ResolvePeerServiceResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ResolvePeerServiceResponse)
@@ -153,10 +116,6 @@ type PeeringAPIServiceServer interface {
 	ListPeers(context.Context, *ListPeersRequest) (*ListPeersResponse, error)
 	// RemovePeer ends the trust in a region, and deletes its views and the exports to it.
 	RemovePeer(context.Context, *RemovePeerRequest) (*RemovePeerResponse, error)
-	// SetExport creates or replaces a service's export.
-	SetExport(context.Context, *SetExportRequest) (*SetExportResponse, error)
-	DeleteExport(context.Context, *DeleteExportRequest) (*DeleteExportResponse, error)
-	ListExports(context.Context, *ListExportsRequest) (*ListExportsResponse, error)
 	// ResolvePeerService returns the last view that was received from a peer. It does not contact the peer.
 	ResolvePeerService(context.Context, *ResolvePeerServiceRequest) (*ResolvePeerServiceResponse, error)
 	mustEmbedUnimplementedPeeringAPIServiceServer()
@@ -180,15 +139,6 @@ func (UnimplementedPeeringAPIServiceServer) ListPeers(context.Context, *ListPeer
 }
 func (UnimplementedPeeringAPIServiceServer) RemovePeer(context.Context, *RemovePeerRequest) (*RemovePeerResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RemovePeer not implemented")
-}
-func (UnimplementedPeeringAPIServiceServer) SetExport(context.Context, *SetExportRequest) (*SetExportResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method SetExport not implemented")
-}
-func (UnimplementedPeeringAPIServiceServer) DeleteExport(context.Context, *DeleteExportRequest) (*DeleteExportResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method DeleteExport not implemented")
-}
-func (UnimplementedPeeringAPIServiceServer) ListExports(context.Context, *ListExportsRequest) (*ListExportsResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method ListExports not implemented")
 }
 func (UnimplementedPeeringAPIServiceServer) ResolvePeerService(context.Context, *ResolvePeerServiceRequest) (*ResolvePeerServiceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ResolvePeerService not implemented")
@@ -286,60 +236,6 @@ func _PeeringAPIService_RemovePeer_Handler(srv interface{}, ctx context.Context,
 	return interceptor(ctx, in, info, handler)
 }
 
-func _PeeringAPIService_SetExport_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(SetExportRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(PeeringAPIServiceServer).SetExport(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: PeeringAPIService_SetExport_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(PeeringAPIServiceServer).SetExport(ctx, req.(*SetExportRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _PeeringAPIService_DeleteExport_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(DeleteExportRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(PeeringAPIServiceServer).DeleteExport(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: PeeringAPIService_DeleteExport_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(PeeringAPIServiceServer).DeleteExport(ctx, req.(*DeleteExportRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _PeeringAPIService_ListExports_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ListExportsRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(PeeringAPIServiceServer).ListExports(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: PeeringAPIService_ListExports_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(PeeringAPIServiceServer).ListExports(ctx, req.(*ListExportsRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 func _PeeringAPIService_ResolvePeerService_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ResolvePeerServiceRequest)
 	if err := dec(in); err != nil {
@@ -380,18 +276,6 @@ var PeeringAPIService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RemovePeer",
 			Handler:    _PeeringAPIService_RemovePeer_Handler,
-		},
-		{
-			MethodName: "SetExport",
-			Handler:    _PeeringAPIService_SetExport_Handler,
-		},
-		{
-			MethodName: "DeleteExport",
-			Handler:    _PeeringAPIService_DeleteExport_Handler,
-		},
-		{
-			MethodName: "ListExports",
-			Handler:    _PeeringAPIService_ListExports_Handler,
 		},
 		{
 			MethodName: "ResolvePeerService",

@@ -102,42 +102,39 @@ func (x *QueueSettings) GetPublishers() []string {
 	return nil
 }
 
-type Queue struct {
+// QueueStatus holds a queue's effective settings and its numbers of tasks.
+type QueueStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The job that owns the queue, if any.
-	Job          string                 `protobuf:"bytes,2,opt,name=job,proto3" json:"job,omitempty"`
-	Settings     *QueueSettings         `protobuf:"bytes,3,opt,name=settings,proto3" json:"settings,omitempty"`
-	CreatedAt    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
-	Ready        int64                  `protobuf:"varint,5,opt,name=ready,proto3" json:"ready,omitempty"`
-	Leased       int64                  `protobuf:"varint,6,opt,name=leased,proto3" json:"leased,omitempty"`
-	Retrying     int64                  `protobuf:"varint,7,opt,name=retrying,proto3" json:"retrying,omitempty"`
-	Failed       int64                  `protobuf:"varint,8,opt,name=failed,proto3" json:"failed,omitempty"`
-	Completed    int64                  `protobuf:"varint,9,opt,name=completed,proto3" json:"completed,omitempty"`
-	Published    int64                  `protobuf:"varint,10,opt,name=published,proto3" json:"published,omitempty"`
-	PayloadBytes int64                  `protobuf:"varint,11,opt,name=payload_bytes,json=payloadBytes,proto3" json:"payload_bytes,omitempty"`
+	Job          string                 `protobuf:"bytes,1,opt,name=job,proto3" json:"job,omitempty"`
+	CreatedAt    *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
+	Ready        int64                  `protobuf:"varint,4,opt,name=ready,proto3" json:"ready,omitempty"`
+	Leased       int64                  `protobuf:"varint,5,opt,name=leased,proto3" json:"leased,omitempty"`
+	Retrying     int64                  `protobuf:"varint,6,opt,name=retrying,proto3" json:"retrying,omitempty"`
+	Failed       int64                  `protobuf:"varint,7,opt,name=failed,proto3" json:"failed,omitempty"`
+	Completed    int64                  `protobuf:"varint,8,opt,name=completed,proto3" json:"completed,omitempty"`
+	Published    int64                  `protobuf:"varint,9,opt,name=published,proto3" json:"published,omitempty"`
+	PayloadBytes int64                  `protobuf:"varint,10,opt,name=payload_bytes,json=payloadBytes,proto3" json:"payload_bytes,omitempty"`
 	// Of the oldest task that has not completed or failed.
-	OldestAge *durationpb.Duration `protobuf:"bytes,12,opt,name=oldest_age,json=oldestAge,proto3" json:"oldest_age,omitempty"`
-	// Why the counts are unknown, if they are.
-	Error         string `protobuf:"bytes,13,opt,name=error,proto3" json:"error,omitempty"`
+	OldestAge     *durationpb.Duration `protobuf:"bytes,11,opt,name=oldest_age,json=oldestAge,proto3" json:"oldest_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Queue) Reset() {
-	*x = Queue{}
+func (x *QueueStatus) Reset() {
+	*x = QueueStatus{}
 	mi := &file_fairlead_v1_queue_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Queue) String() string {
+func (x *QueueStatus) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Queue) ProtoMessage() {}
+func (*QueueStatus) ProtoMessage() {}
 
-func (x *Queue) ProtoReflect() protoreflect.Message {
+func (x *QueueStatus) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_queue_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -149,100 +146,79 @@ func (x *Queue) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Queue.ProtoReflect.Descriptor instead.
-func (*Queue) Descriptor() ([]byte, []int) {
+// Deprecated: Use QueueStatus.ProtoReflect.Descriptor instead.
+func (*QueueStatus) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_queue_proto_rawDescGZIP(), []int{1}
 }
 
-func (x *Queue) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *Queue) GetJob() string {
+func (x *QueueStatus) GetJob() string {
 	if x != nil {
 		return x.Job
 	}
 	return ""
 }
 
-func (x *Queue) GetSettings() *QueueSettings {
-	if x != nil {
-		return x.Settings
-	}
-	return nil
-}
-
-func (x *Queue) GetCreatedAt() *timestamppb.Timestamp {
+func (x *QueueStatus) GetCreatedAt() *timestamppb.Timestamp {
 	if x != nil {
 		return x.CreatedAt
 	}
 	return nil
 }
 
-func (x *Queue) GetReady() int64 {
+func (x *QueueStatus) GetReady() int64 {
 	if x != nil {
 		return x.Ready
 	}
 	return 0
 }
 
-func (x *Queue) GetLeased() int64 {
+func (x *QueueStatus) GetLeased() int64 {
 	if x != nil {
 		return x.Leased
 	}
 	return 0
 }
 
-func (x *Queue) GetRetrying() int64 {
+func (x *QueueStatus) GetRetrying() int64 {
 	if x != nil {
 		return x.Retrying
 	}
 	return 0
 }
 
-func (x *Queue) GetFailed() int64 {
+func (x *QueueStatus) GetFailed() int64 {
 	if x != nil {
 		return x.Failed
 	}
 	return 0
 }
 
-func (x *Queue) GetCompleted() int64 {
+func (x *QueueStatus) GetCompleted() int64 {
 	if x != nil {
 		return x.Completed
 	}
 	return 0
 }
 
-func (x *Queue) GetPublished() int64 {
+func (x *QueueStatus) GetPublished() int64 {
 	if x != nil {
 		return x.Published
 	}
 	return 0
 }
 
-func (x *Queue) GetPayloadBytes() int64 {
+func (x *QueueStatus) GetPayloadBytes() int64 {
 	if x != nil {
 		return x.PayloadBytes
 	}
 	return 0
 }
 
-func (x *Queue) GetOldestAge() *durationpb.Duration {
+func (x *QueueStatus) GetOldestAge() *durationpb.Duration {
 	if x != nil {
 		return x.OldestAge
 	}
 	return nil
-}
-
-func (x *Queue) GetError() string {
-	if x != nil {
-		return x.Error
-	}
-	return ""
 }
 
 type QueueTask struct {
@@ -348,464 +324,6 @@ func (x *QueueTask) GetRetryAt() *timestamppb.Timestamp {
 	return nil
 }
 
-type CreateQueueRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Settings      *QueueSettings         `protobuf:"bytes,2,opt,name=settings,proto3" json:"settings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CreateQueueRequest) Reset() {
-	*x = CreateQueueRequest{}
-	mi := &file_fairlead_v1_queue_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CreateQueueRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CreateQueueRequest) ProtoMessage() {}
-
-func (x *CreateQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_queue_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CreateQueueRequest.ProtoReflect.Descriptor instead.
-func (*CreateQueueRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_queue_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *CreateQueueRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *CreateQueueRequest) GetSettings() *QueueSettings {
-	if x != nil {
-		return x.Settings
-	}
-	return nil
-}
-
-type CreateQueueResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Queue         *Queue                 `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CreateQueueResponse) Reset() {
-	*x = CreateQueueResponse{}
-	mi := &file_fairlead_v1_queue_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CreateQueueResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CreateQueueResponse) ProtoMessage() {}
-
-func (x *CreateQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_queue_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CreateQueueResponse.ProtoReflect.Descriptor instead.
-func (*CreateQueueResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_queue_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *CreateQueueResponse) GetQueue() *Queue {
-	if x != nil {
-		return x.Queue
-	}
-	return nil
-}
-
-type UpdateQueueRequest struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Name     string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Settings *QueueSettings         `protobuf:"bytes,2,opt,name=settings,proto3" json:"settings,omitempty"`
-	// Removes the list of publishers.
-	AnyPublisher  bool `protobuf:"varint,3,opt,name=any_publisher,json=anyPublisher,proto3" json:"any_publisher,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *UpdateQueueRequest) Reset() {
-	*x = UpdateQueueRequest{}
-	mi := &file_fairlead_v1_queue_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *UpdateQueueRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*UpdateQueueRequest) ProtoMessage() {}
-
-func (x *UpdateQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_queue_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use UpdateQueueRequest.ProtoReflect.Descriptor instead.
-func (*UpdateQueueRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_queue_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *UpdateQueueRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *UpdateQueueRequest) GetSettings() *QueueSettings {
-	if x != nil {
-		return x.Settings
-	}
-	return nil
-}
-
-func (x *UpdateQueueRequest) GetAnyPublisher() bool {
-	if x != nil {
-		return x.AnyPublisher
-	}
-	return false
-}
-
-type UpdateQueueResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Queue         *Queue                 `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *UpdateQueueResponse) Reset() {
-	*x = UpdateQueueResponse{}
-	mi := &file_fairlead_v1_queue_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *UpdateQueueResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*UpdateQueueResponse) ProtoMessage() {}
-
-func (x *UpdateQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_queue_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use UpdateQueueResponse.ProtoReflect.Descriptor instead.
-func (*UpdateQueueResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_queue_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *UpdateQueueResponse) GetQueue() *Queue {
-	if x != nil {
-		return x.Queue
-	}
-	return nil
-}
-
-type GetQueueRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetQueueRequest) Reset() {
-	*x = GetQueueRequest{}
-	mi := &file_fairlead_v1_queue_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetQueueRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetQueueRequest) ProtoMessage() {}
-
-func (x *GetQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_queue_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetQueueRequest.ProtoReflect.Descriptor instead.
-func (*GetQueueRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_queue_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *GetQueueRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-type GetQueueResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Queue         *Queue                 `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetQueueResponse) Reset() {
-	*x = GetQueueResponse{}
-	mi := &file_fairlead_v1_queue_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetQueueResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetQueueResponse) ProtoMessage() {}
-
-func (x *GetQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_queue_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetQueueResponse.ProtoReflect.Descriptor instead.
-func (*GetQueueResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_queue_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *GetQueueResponse) GetQueue() *Queue {
-	if x != nil {
-		return x.Queue
-	}
-	return nil
-}
-
-type ListQueuesRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListQueuesRequest) Reset() {
-	*x = ListQueuesRequest{}
-	mi := &file_fairlead_v1_queue_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListQueuesRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListQueuesRequest) ProtoMessage() {}
-
-func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_queue_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListQueuesRequest.ProtoReflect.Descriptor instead.
-func (*ListQueuesRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_queue_proto_rawDescGZIP(), []int{9}
-}
-
-type ListQueuesResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Queues        []*Queue               `protobuf:"bytes,1,rep,name=queues,proto3" json:"queues,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListQueuesResponse) Reset() {
-	*x = ListQueuesResponse{}
-	mi := &file_fairlead_v1_queue_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListQueuesResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListQueuesResponse) ProtoMessage() {}
-
-func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_queue_proto_msgTypes[10]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListQueuesResponse.ProtoReflect.Descriptor instead.
-func (*ListQueuesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_queue_proto_rawDescGZIP(), []int{10}
-}
-
-func (x *ListQueuesResponse) GetQueues() []*Queue {
-	if x != nil {
-		return x.Queues
-	}
-	return nil
-}
-
-type DeleteQueueRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Deletes the queue even if it has tasks or is corrupt.
-	Force         bool `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DeleteQueueRequest) Reset() {
-	*x = DeleteQueueRequest{}
-	mi := &file_fairlead_v1_queue_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DeleteQueueRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DeleteQueueRequest) ProtoMessage() {}
-
-func (x *DeleteQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_queue_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DeleteQueueRequest.ProtoReflect.Descriptor instead.
-func (*DeleteQueueRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_queue_proto_rawDescGZIP(), []int{11}
-}
-
-func (x *DeleteQueueRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *DeleteQueueRequest) GetForce() bool {
-	if x != nil {
-		return x.Force
-	}
-	return false
-}
-
-type DeleteQueueResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DeleteQueueResponse) Reset() {
-	*x = DeleteQueueResponse{}
-	mi := &file_fairlead_v1_queue_proto_msgTypes[12]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DeleteQueueResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DeleteQueueResponse) ProtoMessage() {}
-
-func (x *DeleteQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_queue_proto_msgTypes[12]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DeleteQueueResponse.ProtoReflect.Descriptor instead.
-func (*DeleteQueueResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_queue_proto_rawDescGZIP(), []int{12}
-}
-
 type PublishTasksRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Queue string                 `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
@@ -819,7 +337,7 @@ type PublishTasksRequest struct {
 
 func (x *PublishTasksRequest) Reset() {
 	*x = PublishTasksRequest{}
-	mi := &file_fairlead_v1_queue_proto_msgTypes[13]
+	mi := &file_fairlead_v1_queue_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -831,7 +349,7 @@ func (x *PublishTasksRequest) String() string {
 func (*PublishTasksRequest) ProtoMessage() {}
 
 func (x *PublishTasksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_queue_proto_msgTypes[13]
+	mi := &file_fairlead_v1_queue_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -844,7 +362,7 @@ func (x *PublishTasksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishTasksRequest.ProtoReflect.Descriptor instead.
 func (*PublishTasksRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_queue_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_queue_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *PublishTasksRequest) GetQueue() string {
@@ -880,7 +398,7 @@ type PublishTasksResponse struct {
 
 func (x *PublishTasksResponse) Reset() {
 	*x = PublishTasksResponse{}
-	mi := &file_fairlead_v1_queue_proto_msgTypes[14]
+	mi := &file_fairlead_v1_queue_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -892,7 +410,7 @@ func (x *PublishTasksResponse) String() string {
 func (*PublishTasksResponse) ProtoMessage() {}
 
 func (x *PublishTasksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_queue_proto_msgTypes[14]
+	mi := &file_fairlead_v1_queue_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -905,7 +423,7 @@ func (x *PublishTasksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishTasksResponse.ProtoReflect.Descriptor instead.
 func (*PublishTasksResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_queue_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_queue_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *PublishTasksResponse) GetFirstId() int64 {
@@ -943,7 +461,7 @@ type ListQueueTasksRequest struct {
 
 func (x *ListQueueTasksRequest) Reset() {
 	*x = ListQueueTasksRequest{}
-	mi := &file_fairlead_v1_queue_proto_msgTypes[15]
+	mi := &file_fairlead_v1_queue_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -955,7 +473,7 @@ func (x *ListQueueTasksRequest) String() string {
 func (*ListQueueTasksRequest) ProtoMessage() {}
 
 func (x *ListQueueTasksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_queue_proto_msgTypes[15]
+	mi := &file_fairlead_v1_queue_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -968,7 +486,7 @@ func (x *ListQueueTasksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueueTasksRequest.ProtoReflect.Descriptor instead.
 func (*ListQueueTasksRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_queue_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_queue_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ListQueueTasksRequest) GetQueue() string {
@@ -1010,7 +528,7 @@ type ListQueueTasksResponse struct {
 
 func (x *ListQueueTasksResponse) Reset() {
 	*x = ListQueueTasksResponse{}
-	mi := &file_fairlead_v1_queue_proto_msgTypes[16]
+	mi := &file_fairlead_v1_queue_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1022,7 +540,7 @@ func (x *ListQueueTasksResponse) String() string {
 func (*ListQueueTasksResponse) ProtoMessage() {}
 
 func (x *ListQueueTasksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_queue_proto_msgTypes[16]
+	mi := &file_fairlead_v1_queue_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1035,7 +553,7 @@ func (x *ListQueueTasksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueueTasksResponse.ProtoReflect.Descriptor instead.
 func (*ListQueueTasksResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_queue_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_queue_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ListQueueTasksResponse) GetTasks() []*QueueTask {
@@ -1063,7 +581,7 @@ type RequeueTasksRequest struct {
 
 func (x *RequeueTasksRequest) Reset() {
 	*x = RequeueTasksRequest{}
-	mi := &file_fairlead_v1_queue_proto_msgTypes[17]
+	mi := &file_fairlead_v1_queue_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1075,7 +593,7 @@ func (x *RequeueTasksRequest) String() string {
 func (*RequeueTasksRequest) ProtoMessage() {}
 
 func (x *RequeueTasksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_queue_proto_msgTypes[17]
+	mi := &file_fairlead_v1_queue_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1088,7 +606,7 @@ func (x *RequeueTasksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequeueTasksRequest.ProtoReflect.Descriptor instead.
 func (*RequeueTasksRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_queue_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_queue_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *RequeueTasksRequest) GetQueue() string {
@@ -1114,7 +632,7 @@ type RequeueTasksResponse struct {
 
 func (x *RequeueTasksResponse) Reset() {
 	*x = RequeueTasksResponse{}
-	mi := &file_fairlead_v1_queue_proto_msgTypes[18]
+	mi := &file_fairlead_v1_queue_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1126,7 +644,7 @@ func (x *RequeueTasksResponse) String() string {
 func (*RequeueTasksResponse) ProtoMessage() {}
 
 func (x *RequeueTasksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_queue_proto_msgTypes[18]
+	mi := &file_fairlead_v1_queue_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1139,7 +657,7 @@ func (x *RequeueTasksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequeueTasksResponse.ProtoReflect.Descriptor instead.
 func (*RequeueTasksResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_queue_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_queue_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *RequeueTasksResponse) GetCount() int32 {
@@ -1162,7 +680,7 @@ type PurgeQueueRequest struct {
 
 func (x *PurgeQueueRequest) Reset() {
 	*x = PurgeQueueRequest{}
-	mi := &file_fairlead_v1_queue_proto_msgTypes[19]
+	mi := &file_fairlead_v1_queue_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1174,7 +692,7 @@ func (x *PurgeQueueRequest) String() string {
 func (*PurgeQueueRequest) ProtoMessage() {}
 
 func (x *PurgeQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_queue_proto_msgTypes[19]
+	mi := &file_fairlead_v1_queue_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1187,7 +705,7 @@ func (x *PurgeQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeQueueRequest.ProtoReflect.Descriptor instead.
 func (*PurgeQueueRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_queue_proto_rawDescGZIP(), []int{19}
+	return file_fairlead_v1_queue_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *PurgeQueueRequest) GetQueue() string {
@@ -1220,7 +738,7 @@ type PurgeQueueResponse struct {
 
 func (x *PurgeQueueResponse) Reset() {
 	*x = PurgeQueueResponse{}
-	mi := &file_fairlead_v1_queue_proto_msgTypes[20]
+	mi := &file_fairlead_v1_queue_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1232,7 +750,7 @@ func (x *PurgeQueueResponse) String() string {
 func (*PurgeQueueResponse) ProtoMessage() {}
 
 func (x *PurgeQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_queue_proto_msgTypes[20]
+	mi := &file_fairlead_v1_queue_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1245,7 +763,7 @@ func (x *PurgeQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeQueueResponse.ProtoReflect.Descriptor instead.
 func (*PurgeQueueResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_queue_proto_rawDescGZIP(), []int{20}
+	return file_fairlead_v1_queue_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *PurgeQueueResponse) GetCount() int32 {
@@ -1272,24 +790,21 @@ const file_fairlead_v1_queue_proto_rawDesc = "" +
 	"\n" +
 	"_max_tasksB\f\n" +
 	"\n" +
-	"_max_bytes\"\xb3\x03\n" +
-	"\x05Queue\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
-	"\x03job\x18\x02 \x01(\tR\x03job\x126\n" +
-	"\bsettings\x18\x03 \x01(\v2\x1a.fairlead.v1.QueueSettingsR\bsettings\x129\n" +
+	"_max_bytes\"\xd7\x02\n" +
+	"\vQueueStatus\x12\x10\n" +
+	"\x03job\x18\x01 \x01(\tR\x03job\x129\n" +
 	"\n" +
-	"created_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\x12\x14\n" +
-	"\x05ready\x18\x05 \x01(\x03R\x05ready\x12\x16\n" +
-	"\x06leased\x18\x06 \x01(\x03R\x06leased\x12\x1a\n" +
-	"\bretrying\x18\a \x01(\x03R\bretrying\x12\x16\n" +
-	"\x06failed\x18\b \x01(\x03R\x06failed\x12\x1c\n" +
-	"\tcompleted\x18\t \x01(\x03R\tcompleted\x12\x1c\n" +
-	"\tpublished\x18\n" +
-	" \x01(\x03R\tpublished\x12#\n" +
-	"\rpayload_bytes\x18\v \x01(\x03R\fpayloadBytes\x128\n" +
+	"created_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\x12\x14\n" +
+	"\x05ready\x18\x04 \x01(\x03R\x05ready\x12\x16\n" +
+	"\x06leased\x18\x05 \x01(\x03R\x06leased\x12\x1a\n" +
+	"\bretrying\x18\x06 \x01(\x03R\bretrying\x12\x16\n" +
+	"\x06failed\x18\a \x01(\x03R\x06failed\x12\x1c\n" +
+	"\tcompleted\x18\b \x01(\x03R\tcompleted\x12\x1c\n" +
+	"\tpublished\x18\t \x01(\x03R\tpublished\x12#\n" +
+	"\rpayload_bytes\x18\n" +
+	" \x01(\x03R\fpayloadBytes\x128\n" +
 	"\n" +
-	"oldest_age\x18\f \x01(\v2\x19.google.protobuf.DurationR\toldestAge\x12\x14\n" +
-	"\x05error\x18\r \x01(\tR\x05error\"\x94\x02\n" +
+	"oldest_age\x18\v \x01(\v2\x19.google.protobuf.DurationR\toldestAge\"\x94\x02\n" +
 	"\tQueueTask\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x1a\n" +
@@ -1299,29 +814,7 @@ const file_fairlead_v1_queue_proto_rawDesc = "" +
 	"last_error\x18\x05 \x01(\tR\tlastError\x12\x16\n" +
 	"\x06worker\x18\x06 \x01(\tR\x06worker\x12=\n" +
 	"\fpublished_at\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\vpublishedAt\x125\n" +
-	"\bretry_at\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\aretryAt\"`\n" +
-	"\x12CreateQueueRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x126\n" +
-	"\bsettings\x18\x02 \x01(\v2\x1a.fairlead.v1.QueueSettingsR\bsettings\"?\n" +
-	"\x13CreateQueueResponse\x12(\n" +
-	"\x05queue\x18\x01 \x01(\v2\x12.fairlead.v1.QueueR\x05queue\"\x85\x01\n" +
-	"\x12UpdateQueueRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x126\n" +
-	"\bsettings\x18\x02 \x01(\v2\x1a.fairlead.v1.QueueSettingsR\bsettings\x12#\n" +
-	"\rany_publisher\x18\x03 \x01(\bR\fanyPublisher\"?\n" +
-	"\x13UpdateQueueResponse\x12(\n" +
-	"\x05queue\x18\x01 \x01(\v2\x12.fairlead.v1.QueueR\x05queue\"%\n" +
-	"\x0fGetQueueRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"<\n" +
-	"\x10GetQueueResponse\x12(\n" +
-	"\x05queue\x18\x01 \x01(\v2\x12.fairlead.v1.QueueR\x05queue\"\x13\n" +
-	"\x11ListQueuesRequest\"@\n" +
-	"\x12ListQueuesResponse\x12*\n" +
-	"\x06queues\x18\x01 \x03(\v2\x12.fairlead.v1.QueueR\x06queues\">\n" +
-	"\x12DeleteQueueRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05force\x18\x02 \x01(\bR\x05force\"\x15\n" +
-	"\x13DeleteQueueResponse\"u\n" +
+	"\bretry_at\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\aretryAt\"u\n" +
 	"\x13PublishTasksRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x1f\n" +
 	"\bpayloads\x18\x02 \x03(\tB\x03\x80\x01\x01R\bpayloads\x12'\n" +
@@ -1348,19 +841,8 @@ const file_fairlead_v1_queue_proto_rawDesc = "" +
 	"\x03all\x18\x02 \x01(\bR\x03all\x12\x10\n" +
 	"\x03ids\x18\x03 \x03(\x03R\x03ids\"*\n" +
 	"\x12PurgeQueueResponse\x12\x14\n" +
-	"\x05count\x18\x01 \x01(\x05R\x05count2\xe1\a\n" +
-	"\x0fQueueAPIService\x12j\n" +
-	"\vCreateQueue\x12\x1f.fairlead.v1.CreateQueueRequest\x1a .fairlead.v1.CreateQueueResponse\"\x18\xea\xe0\x18\x14\n" +
-	"\fqueues.write\x12\x04name\x12j\n" +
-	"\vUpdateQueue\x12\x1f.fairlead.v1.UpdateQueueRequest\x1a .fairlead.v1.UpdateQueueResponse\"\x18\xea\xe0\x18\x14\n" +
-	"\fqueues.write\x12\x04name\x12b\n" +
-	"\bGetQueue\x12\x1c.fairlead.v1.GetQueueRequest\x1a\x1d.fairlead.v1.GetQueueResponse\"\x19\xea\xe0\x18\x15\n" +
-	"\vqueues.read\x12\x04name(\x01\x12d\n" +
-	"\n" +
-	"ListQueues\x12\x1e.fairlead.v1.ListQueuesRequest\x1a\x1f.fairlead.v1.ListQueuesResponse\"\x15\xea\xe0\x18\x11\n" +
-	"\vqueues.read\x18\x02(\x01\x12j\n" +
-	"\vDeleteQueue\x12\x1f.fairlead.v1.DeleteQueueRequest\x1a .fairlead.v1.DeleteQueueResponse\"\x18\xea\xe0\x18\x14\n" +
-	"\fqueues.write\x12\x04name\x12n\n" +
+	"\x05count\x18\x01 \x01(\x05R\x05count2\xd3\x03\n" +
+	"\x0fQueueAPIService\x12n\n" +
 	"\fPublishTasks\x12 .fairlead.v1.PublishTasksRequest\x1a!.fairlead.v1.PublishTasksResponse\"\x19\xea\xe0\x18\x15\n" +
 	"\fqueues.write\x12\x05queue\x12v\n" +
 	"\x0eListQueueTasks\x12\".fairlead.v1.ListQueueTasksRequest\x1a#.fairlead.v1.ListQueueTasksResponse\"\x1b\xea\xe0\x18\x17\n" +
@@ -1383,69 +865,42 @@ func file_fairlead_v1_queue_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_queue_proto_rawDescData
 }
 
-var file_fairlead_v1_queue_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_fairlead_v1_queue_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_fairlead_v1_queue_proto_goTypes = []any{
 	(*QueueSettings)(nil),          // 0: fairlead.v1.QueueSettings
-	(*Queue)(nil),                  // 1: fairlead.v1.Queue
+	(*QueueStatus)(nil),            // 1: fairlead.v1.QueueStatus
 	(*QueueTask)(nil),              // 2: fairlead.v1.QueueTask
-	(*CreateQueueRequest)(nil),     // 3: fairlead.v1.CreateQueueRequest
-	(*CreateQueueResponse)(nil),    // 4: fairlead.v1.CreateQueueResponse
-	(*UpdateQueueRequest)(nil),     // 5: fairlead.v1.UpdateQueueRequest
-	(*UpdateQueueResponse)(nil),    // 6: fairlead.v1.UpdateQueueResponse
-	(*GetQueueRequest)(nil),        // 7: fairlead.v1.GetQueueRequest
-	(*GetQueueResponse)(nil),       // 8: fairlead.v1.GetQueueResponse
-	(*ListQueuesRequest)(nil),      // 9: fairlead.v1.ListQueuesRequest
-	(*ListQueuesResponse)(nil),     // 10: fairlead.v1.ListQueuesResponse
-	(*DeleteQueueRequest)(nil),     // 11: fairlead.v1.DeleteQueueRequest
-	(*DeleteQueueResponse)(nil),    // 12: fairlead.v1.DeleteQueueResponse
-	(*PublishTasksRequest)(nil),    // 13: fairlead.v1.PublishTasksRequest
-	(*PublishTasksResponse)(nil),   // 14: fairlead.v1.PublishTasksResponse
-	(*ListQueueTasksRequest)(nil),  // 15: fairlead.v1.ListQueueTasksRequest
-	(*ListQueueTasksResponse)(nil), // 16: fairlead.v1.ListQueueTasksResponse
-	(*RequeueTasksRequest)(nil),    // 17: fairlead.v1.RequeueTasksRequest
-	(*RequeueTasksResponse)(nil),   // 18: fairlead.v1.RequeueTasksResponse
-	(*PurgeQueueRequest)(nil),      // 19: fairlead.v1.PurgeQueueRequest
-	(*PurgeQueueResponse)(nil),     // 20: fairlead.v1.PurgeQueueResponse
-	(*durationpb.Duration)(nil),    // 21: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),  // 22: google.protobuf.Timestamp
+	(*PublishTasksRequest)(nil),    // 3: fairlead.v1.PublishTasksRequest
+	(*PublishTasksResponse)(nil),   // 4: fairlead.v1.PublishTasksResponse
+	(*ListQueueTasksRequest)(nil),  // 5: fairlead.v1.ListQueueTasksRequest
+	(*ListQueueTasksResponse)(nil), // 6: fairlead.v1.ListQueueTasksResponse
+	(*RequeueTasksRequest)(nil),    // 7: fairlead.v1.RequeueTasksRequest
+	(*RequeueTasksResponse)(nil),   // 8: fairlead.v1.RequeueTasksResponse
+	(*PurgeQueueRequest)(nil),      // 9: fairlead.v1.PurgeQueueRequest
+	(*PurgeQueueResponse)(nil),     // 10: fairlead.v1.PurgeQueueResponse
+	(*durationpb.Duration)(nil),    // 11: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),  // 12: google.protobuf.Timestamp
 }
 var file_fairlead_v1_queue_proto_depIdxs = []int32{
-	21, // 0: fairlead.v1.QueueSettings.lease_duration:type_name -> google.protobuf.Duration
-	0,  // 1: fairlead.v1.Queue.settings:type_name -> fairlead.v1.QueueSettings
-	22, // 2: fairlead.v1.Queue.created_at:type_name -> google.protobuf.Timestamp
-	21, // 3: fairlead.v1.Queue.oldest_age:type_name -> google.protobuf.Duration
-	22, // 4: fairlead.v1.QueueTask.published_at:type_name -> google.protobuf.Timestamp
-	22, // 5: fairlead.v1.QueueTask.retry_at:type_name -> google.protobuf.Timestamp
-	0,  // 6: fairlead.v1.CreateQueueRequest.settings:type_name -> fairlead.v1.QueueSettings
-	1,  // 7: fairlead.v1.CreateQueueResponse.queue:type_name -> fairlead.v1.Queue
-	0,  // 8: fairlead.v1.UpdateQueueRequest.settings:type_name -> fairlead.v1.QueueSettings
-	1,  // 9: fairlead.v1.UpdateQueueResponse.queue:type_name -> fairlead.v1.Queue
-	1,  // 10: fairlead.v1.GetQueueResponse.queue:type_name -> fairlead.v1.Queue
-	1,  // 11: fairlead.v1.ListQueuesResponse.queues:type_name -> fairlead.v1.Queue
-	2,  // 12: fairlead.v1.ListQueueTasksResponse.tasks:type_name -> fairlead.v1.QueueTask
-	3,  // 13: fairlead.v1.QueueAPIService.CreateQueue:input_type -> fairlead.v1.CreateQueueRequest
-	5,  // 14: fairlead.v1.QueueAPIService.UpdateQueue:input_type -> fairlead.v1.UpdateQueueRequest
-	7,  // 15: fairlead.v1.QueueAPIService.GetQueue:input_type -> fairlead.v1.GetQueueRequest
-	9,  // 16: fairlead.v1.QueueAPIService.ListQueues:input_type -> fairlead.v1.ListQueuesRequest
-	11, // 17: fairlead.v1.QueueAPIService.DeleteQueue:input_type -> fairlead.v1.DeleteQueueRequest
-	13, // 18: fairlead.v1.QueueAPIService.PublishTasks:input_type -> fairlead.v1.PublishTasksRequest
-	15, // 19: fairlead.v1.QueueAPIService.ListQueueTasks:input_type -> fairlead.v1.ListQueueTasksRequest
-	17, // 20: fairlead.v1.QueueAPIService.RequeueTasks:input_type -> fairlead.v1.RequeueTasksRequest
-	19, // 21: fairlead.v1.QueueAPIService.PurgeQueue:input_type -> fairlead.v1.PurgeQueueRequest
-	4,  // 22: fairlead.v1.QueueAPIService.CreateQueue:output_type -> fairlead.v1.CreateQueueResponse
-	6,  // 23: fairlead.v1.QueueAPIService.UpdateQueue:output_type -> fairlead.v1.UpdateQueueResponse
-	8,  // 24: fairlead.v1.QueueAPIService.GetQueue:output_type -> fairlead.v1.GetQueueResponse
-	10, // 25: fairlead.v1.QueueAPIService.ListQueues:output_type -> fairlead.v1.ListQueuesResponse
-	12, // 26: fairlead.v1.QueueAPIService.DeleteQueue:output_type -> fairlead.v1.DeleteQueueResponse
-	14, // 27: fairlead.v1.QueueAPIService.PublishTasks:output_type -> fairlead.v1.PublishTasksResponse
-	16, // 28: fairlead.v1.QueueAPIService.ListQueueTasks:output_type -> fairlead.v1.ListQueueTasksResponse
-	18, // 29: fairlead.v1.QueueAPIService.RequeueTasks:output_type -> fairlead.v1.RequeueTasksResponse
-	20, // 30: fairlead.v1.QueueAPIService.PurgeQueue:output_type -> fairlead.v1.PurgeQueueResponse
-	22, // [22:31] is the sub-list for method output_type
-	13, // [13:22] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	11, // 0: fairlead.v1.QueueSettings.lease_duration:type_name -> google.protobuf.Duration
+	12, // 1: fairlead.v1.QueueStatus.created_at:type_name -> google.protobuf.Timestamp
+	11, // 2: fairlead.v1.QueueStatus.oldest_age:type_name -> google.protobuf.Duration
+	12, // 3: fairlead.v1.QueueTask.published_at:type_name -> google.protobuf.Timestamp
+	12, // 4: fairlead.v1.QueueTask.retry_at:type_name -> google.protobuf.Timestamp
+	2,  // 5: fairlead.v1.ListQueueTasksResponse.tasks:type_name -> fairlead.v1.QueueTask
+	3,  // 6: fairlead.v1.QueueAPIService.PublishTasks:input_type -> fairlead.v1.PublishTasksRequest
+	5,  // 7: fairlead.v1.QueueAPIService.ListQueueTasks:input_type -> fairlead.v1.ListQueueTasksRequest
+	7,  // 8: fairlead.v1.QueueAPIService.RequeueTasks:input_type -> fairlead.v1.RequeueTasksRequest
+	9,  // 9: fairlead.v1.QueueAPIService.PurgeQueue:input_type -> fairlead.v1.PurgeQueueRequest
+	4,  // 10: fairlead.v1.QueueAPIService.PublishTasks:output_type -> fairlead.v1.PublishTasksResponse
+	6,  // 11: fairlead.v1.QueueAPIService.ListQueueTasks:output_type -> fairlead.v1.ListQueueTasksResponse
+	8,  // 12: fairlead.v1.QueueAPIService.RequeueTasks:output_type -> fairlead.v1.RequeueTasksResponse
+	10, // 13: fairlead.v1.QueueAPIService.PurgeQueue:output_type -> fairlead.v1.PurgeQueueResponse
+	10, // [10:14] is the sub-list for method output_type
+	6,  // [6:10] is the sub-list for method input_type
+	6,  // [6:6] is the sub-list for extension type_name
+	6,  // [6:6] is the sub-list for extension extendee
+	0,  // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_queue_proto_init() }
@@ -1461,7 +916,7 @@ func file_fairlead_v1_queue_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_queue_proto_rawDesc), len(file_fairlead_v1_queue_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   21,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,11 +19,6 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	QueueAPIService_CreateQueue_FullMethodName    = "/fairlead.v1.QueueAPIService/CreateQueue"
-	QueueAPIService_UpdateQueue_FullMethodName    = "/fairlead.v1.QueueAPIService/UpdateQueue"
-	QueueAPIService_GetQueue_FullMethodName       = "/fairlead.v1.QueueAPIService/GetQueue"
-	QueueAPIService_ListQueues_FullMethodName     = "/fairlead.v1.QueueAPIService/ListQueues"
-	QueueAPIService_DeleteQueue_FullMethodName    = "/fairlead.v1.QueueAPIService/DeleteQueue"
 	QueueAPIService_PublishTasks_FullMethodName   = "/fairlead.v1.QueueAPIService/PublishTasks"
 	QueueAPIService_ListQueueTasks_FullMethodName = "/fairlead.v1.QueueAPIService/ListQueueTasks"
 	QueueAPIService_RequeueTasks_FullMethodName   = "/fairlead.v1.QueueAPIService/RequeueTasks"
@@ -36,11 +31,6 @@ const (
 //
 // QueueAPIService lets operators manage task queues. The queues of jobs can only be read.
 type QueueAPIServiceClient interface {
-	CreateQueue(ctx context.Context, in *CreateQueueRequest, opts ...grpc.CallOption) (*CreateQueueResponse, error)
-	UpdateQueue(ctx context.Context, in *UpdateQueueRequest, opts ...grpc.CallOption) (*UpdateQueueResponse, error)
-	GetQueue(ctx context.Context, in *GetQueueRequest, opts ...grpc.CallOption) (*GetQueueResponse, error)
-	ListQueues(ctx context.Context, in *ListQueuesRequest, opts ...grpc.CallOption) (*ListQueuesResponse, error)
-	DeleteQueue(ctx context.Context, in *DeleteQueueRequest, opts ...grpc.CallOption) (*DeleteQueueResponse, error)
 	// PublishTasks stores all of the tasks or none.
 	PublishTasks(ctx context.Context, in *PublishTasksRequest, opts ...grpc.CallOption) (*PublishTasksResponse, error)
 	// ListQueueTasks lists the tasks that have not completed, in order.
@@ -56,56 +46,6 @@ type queueAPIServiceClient struct {
 
 func NewQueueAPIServiceClient(cc grpc.ClientConnInterface) QueueAPIServiceClient {
 	return &queueAPIServiceClient{cc}
-}
-
-func (c *queueAPIServiceClient) CreateQueue(ctx context.Context, in *CreateQueueRequest, opts ...grpc.CallOption) (*CreateQueueResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(CreateQueueResponse)
-	err := c.cc.Invoke(ctx, QueueAPIService_CreateQueue_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *queueAPIServiceClient) UpdateQueue(ctx context.Context, in *UpdateQueueRequest, opts ...grpc.CallOption) (*UpdateQueueResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(UpdateQueueResponse)
-	err := c.cc.Invoke(ctx, QueueAPIService_UpdateQueue_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *queueAPIServiceClient) GetQueue(ctx context.Context, in *GetQueueRequest, opts ...grpc.CallOption) (*GetQueueResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(GetQueueResponse)
-	err := c.cc.Invoke(ctx, QueueAPIService_GetQueue_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *queueAPIServiceClient) ListQueues(ctx context.Context, in *ListQueuesRequest, opts ...grpc.CallOption) (*ListQueuesResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ListQueuesResponse)
-	err := c.cc.Invoke(ctx, QueueAPIService_ListQueues_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *queueAPIServiceClient) DeleteQueue(ctx context.Context, in *DeleteQueueRequest, opts ...grpc.CallOption) (*DeleteQueueResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(DeleteQueueResponse)
-	err := c.cc.Invoke(ctx, QueueAPIService_DeleteQueue_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
 }
 
 func (c *queueAPIServiceClient) PublishTasks(ctx context.Context, in *PublishTasksRequest, opts ...grpc.CallOption) (*PublishTasksResponse, error) {
@@ -154,11 +94,6 @@ func (c *queueAPIServiceClient) PurgeQueue(ctx context.Context, in *PurgeQueueRe
 //
 // QueueAPIService lets operators manage task queues. The queues of jobs can only be read.
 type QueueAPIServiceServer interface {
-	CreateQueue(context.Context, *CreateQueueRequest) (*CreateQueueResponse, error)
-	UpdateQueue(context.Context, *UpdateQueueRequest) (*UpdateQueueResponse, error)
-	GetQueue(context.Context, *GetQueueRequest) (*GetQueueResponse, error)
-	ListQueues(context.Context, *ListQueuesRequest) (*ListQueuesResponse, error)
-	DeleteQueue(context.Context, *DeleteQueueRequest) (*DeleteQueueResponse, error)
 	// PublishTasks stores all of the tasks or none.
 	PublishTasks(context.Context, *PublishTasksRequest) (*PublishTasksResponse, error)
 	// ListQueueTasks lists the tasks that have not completed, in order.
@@ -176,21 +111,6 @@ type QueueAPIServiceServer interface {
 // pointer dereference when methods are called.
 type UnimplementedQueueAPIServiceServer struct{}
 
-func (UnimplementedQueueAPIServiceServer) CreateQueue(context.Context, *CreateQueueRequest) (*CreateQueueResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method CreateQueue not implemented")
-}
-func (UnimplementedQueueAPIServiceServer) UpdateQueue(context.Context, *UpdateQueueRequest) (*UpdateQueueResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method UpdateQueue not implemented")
-}
-func (UnimplementedQueueAPIServiceServer) GetQueue(context.Context, *GetQueueRequest) (*GetQueueResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method GetQueue not implemented")
-}
-func (UnimplementedQueueAPIServiceServer) ListQueues(context.Context, *ListQueuesRequest) (*ListQueuesResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method ListQueues not implemented")
-}
-func (UnimplementedQueueAPIServiceServer) DeleteQueue(context.Context, *DeleteQueueRequest) (*DeleteQueueResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method DeleteQueue not implemented")
-}
 func (UnimplementedQueueAPIServiceServer) PublishTasks(context.Context, *PublishTasksRequest) (*PublishTasksResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method PublishTasks not implemented")
 }
@@ -222,96 +142,6 @@ func RegisterQueueAPIServiceServer(s grpc.ServiceRegistrar, srv QueueAPIServiceS
 		t.testEmbeddedByValue()
 	}
 	s.RegisterService(&QueueAPIService_ServiceDesc, srv)
-}
-
-func _QueueAPIService_CreateQueue_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(CreateQueueRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(QueueAPIServiceServer).CreateQueue(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: QueueAPIService_CreateQueue_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(QueueAPIServiceServer).CreateQueue(ctx, req.(*CreateQueueRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _QueueAPIService_UpdateQueue_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(UpdateQueueRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(QueueAPIServiceServer).UpdateQueue(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: QueueAPIService_UpdateQueue_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(QueueAPIServiceServer).UpdateQueue(ctx, req.(*UpdateQueueRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _QueueAPIService_GetQueue_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(GetQueueRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(QueueAPIServiceServer).GetQueue(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: QueueAPIService_GetQueue_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(QueueAPIServiceServer).GetQueue(ctx, req.(*GetQueueRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _QueueAPIService_ListQueues_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ListQueuesRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(QueueAPIServiceServer).ListQueues(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: QueueAPIService_ListQueues_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(QueueAPIServiceServer).ListQueues(ctx, req.(*ListQueuesRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _QueueAPIService_DeleteQueue_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(DeleteQueueRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(QueueAPIServiceServer).DeleteQueue(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: QueueAPIService_DeleteQueue_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(QueueAPIServiceServer).DeleteQueue(ctx, req.(*DeleteQueueRequest))
-	}
-	return interceptor(ctx, in, info, handler)
 }
 
 func _QueueAPIService_PublishTasks_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
@@ -393,26 +223,6 @@ var QueueAPIService_ServiceDesc = grpc.ServiceDesc{
 	ServiceName: "fairlead.v1.QueueAPIService",
 	HandlerType: (*QueueAPIServiceServer)(nil),
 	Methods: []grpc.MethodDesc{
-		{
-			MethodName: "CreateQueue",
-			Handler:    _QueueAPIService_CreateQueue_Handler,
-		},
-		{
-			MethodName: "UpdateQueue",
-			Handler:    _QueueAPIService_UpdateQueue_Handler,
-		},
-		{
-			MethodName: "GetQueue",
-			Handler:    _QueueAPIService_GetQueue_Handler,
-		},
-		{
-			MethodName: "ListQueues",
-			Handler:    _QueueAPIService_ListQueues_Handler,
-		},
-		{
-			MethodName: "DeleteQueue",
-			Handler:    _QueueAPIService_DeleteQueue_Handler,
-		},
 		{
 			MethodName: "PublishTasks",
 			Handler:    _QueueAPIService_PublishTasks_Handler,

@@ -916,28 +916,31 @@ func (x *ListRebuildDrillsResponse) GetReports() []*RebuildDrillReport {
 	return nil
 }
 
-type SetRebuildDrillScheduleRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Interval      *durationpb.Duration   `protobuf:"bytes,1,opt,name=interval,proto3" json:"interval,omitempty"` // From 10 minutes to 90 days. Required unless off is set.
-	Off           bool                   `protobuf:"varint,2,opt,name=off,proto3" json:"off,omitempty"`
+// DrillScheduleSpec sets when the leader runs rebuild drills. Without one, it runs them daily.
+type DrillScheduleSpec struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The time between drills, from 10 minutes to 90 days.
+	Interval *durationpb.Duration `protobuf:"bytes,1,opt,name=interval,proto3" json:"interval,omitempty"`
+	// Turns scheduled drills off. It excludes interval.
+	Off           bool `protobuf:"varint,2,opt,name=off,proto3" json:"off,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *SetRebuildDrillScheduleRequest) Reset() {
-	*x = SetRebuildDrillScheduleRequest{}
+func (x *DrillScheduleSpec) Reset() {
+	*x = DrillScheduleSpec{}
 	mi := &file_fairlead_v1_rebuild_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *SetRebuildDrillScheduleRequest) String() string {
+func (x *DrillScheduleSpec) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*SetRebuildDrillScheduleRequest) ProtoMessage() {}
+func (*DrillScheduleSpec) ProtoMessage() {}
 
-func (x *SetRebuildDrillScheduleRequest) ProtoReflect() protoreflect.Message {
+func (x *DrillScheduleSpec) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_rebuild_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -949,67 +952,23 @@ func (x *SetRebuildDrillScheduleRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use SetRebuildDrillScheduleRequest.ProtoReflect.Descriptor instead.
-func (*SetRebuildDrillScheduleRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use DrillScheduleSpec.ProtoReflect.Descriptor instead.
+func (*DrillScheduleSpec) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_rebuild_proto_rawDescGZIP(), []int{14}
 }
 
-func (x *SetRebuildDrillScheduleRequest) GetInterval() *durationpb.Duration {
+func (x *DrillScheduleSpec) GetInterval() *durationpb.Duration {
 	if x != nil {
 		return x.Interval
 	}
 	return nil
 }
 
-func (x *SetRebuildDrillScheduleRequest) GetOff() bool {
+func (x *DrillScheduleSpec) GetOff() bool {
 	if x != nil {
 		return x.Off
 	}
 	return false
-}
-
-type SetRebuildDrillScheduleResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Schedule      *RebuildDrillSchedule  `protobuf:"bytes,1,opt,name=schedule,proto3" json:"schedule,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetRebuildDrillScheduleResponse) Reset() {
-	*x = SetRebuildDrillScheduleResponse{}
-	mi := &file_fairlead_v1_rebuild_proto_msgTypes[15]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetRebuildDrillScheduleResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetRebuildDrillScheduleResponse) ProtoMessage() {}
-
-func (x *SetRebuildDrillScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_rebuild_proto_msgTypes[15]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetRebuildDrillScheduleResponse.ProtoReflect.Descriptor instead.
-func (*SetRebuildDrillScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_rebuild_proto_rawDescGZIP(), []int{15}
-}
-
-func (x *SetRebuildDrillScheduleResponse) GetSchedule() *RebuildDrillSchedule {
-	if x != nil {
-		return x.Schedule
-	}
-	return nil
 }
 
 var File_fairlead_v1_rebuild_proto protoreflect.FileDescriptor
@@ -1085,12 +1044,10 @@ const file_fairlead_v1_rebuild_proto_rawDesc = "" +
 	"\x18ListRebuildDrillsRequest\"\x95\x01\n" +
 	"\x19ListRebuildDrillsResponse\x12=\n" +
 	"\bschedule\x18\x01 \x01(\v2!.fairlead.v1.RebuildDrillScheduleR\bschedule\x129\n" +
-	"\areports\x18\x02 \x03(\v2\x1f.fairlead.v1.RebuildDrillReportR\areports\"i\n" +
-	"\x1eSetRebuildDrillScheduleRequest\x125\n" +
+	"\areports\x18\x02 \x03(\v2\x1f.fairlead.v1.RebuildDrillReportR\areports\"\\\n" +
+	"\x11DrillScheduleSpec\x125\n" +
 	"\binterval\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\binterval\x12\x10\n" +
-	"\x03off\x18\x02 \x01(\bR\x03off\"`\n" +
-	"\x1fSetRebuildDrillScheduleResponse\x12=\n" +
-	"\bschedule\x18\x01 \x01(\v2!.fairlead.v1.RebuildDrillScheduleR\bschedule2\x8a\x05\n" +
+	"\x03off\x18\x02 \x01(\bR\x03off2\xfa\x03\n" +
 	"\x11RebuildAPIService\x12\x84\x01\n" +
 	"\x10PrepareRecompute\x12$.fairlead.v1.PrepareRecomputeRequest\x1a%.fairlead.v1.PrepareRecomputeResponse\"#\xea\xe0\x18\x1f\n" +
 	"\x10services.operate\x12\aservice(\x018\x01\x12m\n" +
@@ -1099,9 +1056,7 @@ const file_fairlead_v1_rebuild_proto_rawDesc = "" +
 	"\x0fRunRebuildDrill\x12#.fairlead.v1.RunRebuildDrillRequest\x1a$.fairlead.v1.RunRebuildDrillResponse\"\x17\xea\xe0\x18\x13\n" +
 	"\x0fcluster.operate8\x01\x12x\n" +
 	"\x11ListRebuildDrills\x12%.fairlead.v1.ListRebuildDrillsRequest\x1a&.fairlead.v1.ListRebuildDrillsResponse\"\x14\xea\xe0\x18\x10\n" +
-	"\fcluster.read(\x01\x12\x8d\x01\n" +
-	"\x17SetRebuildDrillSchedule\x12+.fairlead.v1.SetRebuildDrillScheduleRequest\x1a,.fairlead.v1.SetRebuildDrillScheduleResponse\"\x17\xea\xe0\x18\x13\n" +
-	"\x11cluster.configureBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"\fcluster.read(\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_rebuild_proto_rawDescOnce sync.Once
@@ -1115,66 +1070,62 @@ func file_fairlead_v1_rebuild_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_rebuild_proto_rawDescData
 }
 
-var file_fairlead_v1_rebuild_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_fairlead_v1_rebuild_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_fairlead_v1_rebuild_proto_goTypes = []any{
-	(*EvidenceCoverage)(nil),                // 0: fairlead.v1.EvidenceCoverage
-	(*VerdictDifference)(nil),               // 1: fairlead.v1.VerdictDifference
-	(*Recomputation)(nil),                   // 2: fairlead.v1.Recomputation
-	(*RecomputedService)(nil),               // 3: fairlead.v1.RecomputedService
-	(*PrepareRecomputeRequest)(nil),         // 4: fairlead.v1.PrepareRecomputeRequest
-	(*PrepareRecomputeResponse)(nil),        // 5: fairlead.v1.PrepareRecomputeResponse
-	(*RecomputeRequest)(nil),                // 6: fairlead.v1.RecomputeRequest
-	(*RecomputeResponse)(nil),               // 7: fairlead.v1.RecomputeResponse
-	(*RebuildDrillReport)(nil),              // 8: fairlead.v1.RebuildDrillReport
-	(*RunRebuildDrillRequest)(nil),          // 9: fairlead.v1.RunRebuildDrillRequest
-	(*RunRebuildDrillResponse)(nil),         // 10: fairlead.v1.RunRebuildDrillResponse
-	(*RebuildDrillSchedule)(nil),            // 11: fairlead.v1.RebuildDrillSchedule
-	(*ListRebuildDrillsRequest)(nil),        // 12: fairlead.v1.ListRebuildDrillsRequest
-	(*ListRebuildDrillsResponse)(nil),       // 13: fairlead.v1.ListRebuildDrillsResponse
-	(*SetRebuildDrillScheduleRequest)(nil),  // 14: fairlead.v1.SetRebuildDrillScheduleRequest
-	(*SetRebuildDrillScheduleResponse)(nil), // 15: fairlead.v1.SetRebuildDrillScheduleResponse
-	nil,                                     // 16: fairlead.v1.Recomputation.SkippedEntry
-	nil,                                     // 17: fairlead.v1.RebuildDrillReport.SkippedEntry
-	(*durationpb.Duration)(nil),             // 18: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),           // 19: google.protobuf.Timestamp
+	(*EvidenceCoverage)(nil),          // 0: fairlead.v1.EvidenceCoverage
+	(*VerdictDifference)(nil),         // 1: fairlead.v1.VerdictDifference
+	(*Recomputation)(nil),             // 2: fairlead.v1.Recomputation
+	(*RecomputedService)(nil),         // 3: fairlead.v1.RecomputedService
+	(*PrepareRecomputeRequest)(nil),   // 4: fairlead.v1.PrepareRecomputeRequest
+	(*PrepareRecomputeResponse)(nil),  // 5: fairlead.v1.PrepareRecomputeResponse
+	(*RecomputeRequest)(nil),          // 6: fairlead.v1.RecomputeRequest
+	(*RecomputeResponse)(nil),         // 7: fairlead.v1.RecomputeResponse
+	(*RebuildDrillReport)(nil),        // 8: fairlead.v1.RebuildDrillReport
+	(*RunRebuildDrillRequest)(nil),    // 9: fairlead.v1.RunRebuildDrillRequest
+	(*RunRebuildDrillResponse)(nil),   // 10: fairlead.v1.RunRebuildDrillResponse
+	(*RebuildDrillSchedule)(nil),      // 11: fairlead.v1.RebuildDrillSchedule
+	(*ListRebuildDrillsRequest)(nil),  // 12: fairlead.v1.ListRebuildDrillsRequest
+	(*ListRebuildDrillsResponse)(nil), // 13: fairlead.v1.ListRebuildDrillsResponse
+	(*DrillScheduleSpec)(nil),         // 14: fairlead.v1.DrillScheduleSpec
+	nil,                               // 15: fairlead.v1.Recomputation.SkippedEntry
+	nil,                               // 16: fairlead.v1.RebuildDrillReport.SkippedEntry
+	(*durationpb.Duration)(nil),       // 17: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),     // 18: google.protobuf.Timestamp
 }
 var file_fairlead_v1_rebuild_proto_depIdxs = []int32{
 	0,  // 0: fairlead.v1.Recomputation.coverage:type_name -> fairlead.v1.EvidenceCoverage
 	1,  // 1: fairlead.v1.Recomputation.changes:type_name -> fairlead.v1.VerdictDifference
-	16, // 2: fairlead.v1.Recomputation.skipped:type_name -> fairlead.v1.Recomputation.SkippedEntry
+	15, // 2: fairlead.v1.Recomputation.skipped:type_name -> fairlead.v1.Recomputation.SkippedEntry
 	3,  // 3: fairlead.v1.Recomputation.services:type_name -> fairlead.v1.RecomputedService
-	18, // 4: fairlead.v1.PrepareRecomputeRequest.window:type_name -> google.protobuf.Duration
+	17, // 4: fairlead.v1.PrepareRecomputeRequest.window:type_name -> google.protobuf.Duration
 	2,  // 5: fairlead.v1.PrepareRecomputeResponse.preview:type_name -> fairlead.v1.Recomputation
-	18, // 6: fairlead.v1.RecomputeRequest.window:type_name -> google.protobuf.Duration
+	17, // 6: fairlead.v1.RecomputeRequest.window:type_name -> google.protobuf.Duration
 	2,  // 7: fairlead.v1.RecomputeResponse.applied:type_name -> fairlead.v1.Recomputation
-	19, // 8: fairlead.v1.RebuildDrillReport.started_at:type_name -> google.protobuf.Timestamp
-	18, // 9: fairlead.v1.RebuildDrillReport.duration:type_name -> google.protobuf.Duration
-	18, // 10: fairlead.v1.RebuildDrillReport.objective:type_name -> google.protobuf.Duration
-	17, // 11: fairlead.v1.RebuildDrillReport.skipped:type_name -> fairlead.v1.RebuildDrillReport.SkippedEntry
+	18, // 8: fairlead.v1.RebuildDrillReport.started_at:type_name -> google.protobuf.Timestamp
+	17, // 9: fairlead.v1.RebuildDrillReport.duration:type_name -> google.protobuf.Duration
+	17, // 10: fairlead.v1.RebuildDrillReport.objective:type_name -> google.protobuf.Duration
+	16, // 11: fairlead.v1.RebuildDrillReport.skipped:type_name -> fairlead.v1.RebuildDrillReport.SkippedEntry
 	1,  // 12: fairlead.v1.RebuildDrillReport.differences:type_name -> fairlead.v1.VerdictDifference
 	0,  // 13: fairlead.v1.RebuildDrillReport.coverage:type_name -> fairlead.v1.EvidenceCoverage
 	8,  // 14: fairlead.v1.RunRebuildDrillResponse.report:type_name -> fairlead.v1.RebuildDrillReport
-	18, // 15: fairlead.v1.RebuildDrillSchedule.interval:type_name -> google.protobuf.Duration
-	19, // 16: fairlead.v1.RebuildDrillSchedule.next_at:type_name -> google.protobuf.Timestamp
+	17, // 15: fairlead.v1.RebuildDrillSchedule.interval:type_name -> google.protobuf.Duration
+	18, // 16: fairlead.v1.RebuildDrillSchedule.next_at:type_name -> google.protobuf.Timestamp
 	11, // 17: fairlead.v1.ListRebuildDrillsResponse.schedule:type_name -> fairlead.v1.RebuildDrillSchedule
 	8,  // 18: fairlead.v1.ListRebuildDrillsResponse.reports:type_name -> fairlead.v1.RebuildDrillReport
-	18, // 19: fairlead.v1.SetRebuildDrillScheduleRequest.interval:type_name -> google.protobuf.Duration
-	11, // 20: fairlead.v1.SetRebuildDrillScheduleResponse.schedule:type_name -> fairlead.v1.RebuildDrillSchedule
-	4,  // 21: fairlead.v1.RebuildAPIService.PrepareRecompute:input_type -> fairlead.v1.PrepareRecomputeRequest
-	6,  // 22: fairlead.v1.RebuildAPIService.Recompute:input_type -> fairlead.v1.RecomputeRequest
-	9,  // 23: fairlead.v1.RebuildAPIService.RunRebuildDrill:input_type -> fairlead.v1.RunRebuildDrillRequest
-	12, // 24: fairlead.v1.RebuildAPIService.ListRebuildDrills:input_type -> fairlead.v1.ListRebuildDrillsRequest
-	14, // 25: fairlead.v1.RebuildAPIService.SetRebuildDrillSchedule:input_type -> fairlead.v1.SetRebuildDrillScheduleRequest
-	5,  // 26: fairlead.v1.RebuildAPIService.PrepareRecompute:output_type -> fairlead.v1.PrepareRecomputeResponse
-	7,  // 27: fairlead.v1.RebuildAPIService.Recompute:output_type -> fairlead.v1.RecomputeResponse
-	10, // 28: fairlead.v1.RebuildAPIService.RunRebuildDrill:output_type -> fairlead.v1.RunRebuildDrillResponse
-	13, // 29: fairlead.v1.RebuildAPIService.ListRebuildDrills:output_type -> fairlead.v1.ListRebuildDrillsResponse
-	15, // 30: fairlead.v1.RebuildAPIService.SetRebuildDrillSchedule:output_type -> fairlead.v1.SetRebuildDrillScheduleResponse
-	26, // [26:31] is the sub-list for method output_type
-	21, // [21:26] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	17, // 19: fairlead.v1.DrillScheduleSpec.interval:type_name -> google.protobuf.Duration
+	4,  // 20: fairlead.v1.RebuildAPIService.PrepareRecompute:input_type -> fairlead.v1.PrepareRecomputeRequest
+	6,  // 21: fairlead.v1.RebuildAPIService.Recompute:input_type -> fairlead.v1.RecomputeRequest
+	9,  // 22: fairlead.v1.RebuildAPIService.RunRebuildDrill:input_type -> fairlead.v1.RunRebuildDrillRequest
+	12, // 23: fairlead.v1.RebuildAPIService.ListRebuildDrills:input_type -> fairlead.v1.ListRebuildDrillsRequest
+	5,  // 24: fairlead.v1.RebuildAPIService.PrepareRecompute:output_type -> fairlead.v1.PrepareRecomputeResponse
+	7,  // 25: fairlead.v1.RebuildAPIService.Recompute:output_type -> fairlead.v1.RecomputeResponse
+	10, // 26: fairlead.v1.RebuildAPIService.RunRebuildDrill:output_type -> fairlead.v1.RunRebuildDrillResponse
+	13, // 27: fairlead.v1.RebuildAPIService.ListRebuildDrills:output_type -> fairlead.v1.ListRebuildDrillsResponse
+	24, // [24:28] is the sub-list for method output_type
+	20, // [20:24] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_rebuild_proto_init() }
@@ -1189,7 +1140,7 @@ func file_fairlead_v1_rebuild_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_rebuild_proto_rawDesc), len(file_fairlead_v1_rebuild_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   18,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,11 +19,10 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	RebuildAPIService_PrepareRecompute_FullMethodName        = "/fairlead.v1.RebuildAPIService/PrepareRecompute"
-	RebuildAPIService_Recompute_FullMethodName               = "/fairlead.v1.RebuildAPIService/Recompute"
-	RebuildAPIService_RunRebuildDrill_FullMethodName         = "/fairlead.v1.RebuildAPIService/RunRebuildDrill"
-	RebuildAPIService_ListRebuildDrills_FullMethodName       = "/fairlead.v1.RebuildAPIService/ListRebuildDrills"
-	RebuildAPIService_SetRebuildDrillSchedule_FullMethodName = "/fairlead.v1.RebuildAPIService/SetRebuildDrillSchedule"
+	RebuildAPIService_PrepareRecompute_FullMethodName  = "/fairlead.v1.RebuildAPIService/PrepareRecompute"
+	RebuildAPIService_Recompute_FullMethodName         = "/fairlead.v1.RebuildAPIService/Recompute"
+	RebuildAPIService_RunRebuildDrill_FullMethodName   = "/fairlead.v1.RebuildAPIService/RunRebuildDrill"
+	RebuildAPIService_ListRebuildDrills_FullMethodName = "/fairlead.v1.RebuildAPIService/ListRebuildDrills"
 )
 
 // RebuildAPIServiceClient is the client API for RebuildAPIService service.
@@ -41,7 +40,6 @@ type RebuildAPIServiceClient interface {
 	RunRebuildDrill(ctx context.Context, in *RunRebuildDrillRequest, opts ...grpc.CallOption) (*RunRebuildDrillResponse, error)
 	// ListRebuildDrills returns the schedule and the latest reports.
 	ListRebuildDrills(ctx context.Context, in *ListRebuildDrillsRequest, opts ...grpc.CallOption) (*ListRebuildDrillsResponse, error)
-	SetRebuildDrillSchedule(ctx context.Context, in *SetRebuildDrillScheduleRequest, opts ...grpc.CallOption) (*SetRebuildDrillScheduleResponse, error)
 }
 
 type rebuildAPIServiceClient struct {
@@ -92,16 +90,6 @@ func (c *rebuildAPIServiceClient) ListRebuildDrills(ctx context.Context, in *Lis
 	return out, nil
 }
 
-func (c *rebuildAPIServiceClient) SetRebuildDrillSchedule(ctx context.Context, in *SetRebuildDrillScheduleRequest, opts ...grpc.CallOption) (*SetRebuildDrillScheduleResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(SetRebuildDrillScheduleResponse)
-	err := c.cc.Invoke(ctx, RebuildAPIService_SetRebuildDrillSchedule_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 // RebuildAPIServiceServer is the server API for RebuildAPIService service.
 // All implementations must embed UnimplementedRebuildAPIServiceServer
 // for forward compatibility.
@@ -117,7 +105,6 @@ type RebuildAPIServiceServer interface {
 	RunRebuildDrill(context.Context, *RunRebuildDrillRequest) (*RunRebuildDrillResponse, error)
 	// ListRebuildDrills returns the schedule and the latest reports.
 	ListRebuildDrills(context.Context, *ListRebuildDrillsRequest) (*ListRebuildDrillsResponse, error)
-	SetRebuildDrillSchedule(context.Context, *SetRebuildDrillScheduleRequest) (*SetRebuildDrillScheduleResponse, error)
 	mustEmbedUnimplementedRebuildAPIServiceServer()
 }
 
@@ -139,9 +126,6 @@ func (UnimplementedRebuildAPIServiceServer) RunRebuildDrill(context.Context, *Ru
 }
 func (UnimplementedRebuildAPIServiceServer) ListRebuildDrills(context.Context, *ListRebuildDrillsRequest) (*ListRebuildDrillsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListRebuildDrills not implemented")
-}
-func (UnimplementedRebuildAPIServiceServer) SetRebuildDrillSchedule(context.Context, *SetRebuildDrillScheduleRequest) (*SetRebuildDrillScheduleResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method SetRebuildDrillSchedule not implemented")
 }
 func (UnimplementedRebuildAPIServiceServer) mustEmbedUnimplementedRebuildAPIServiceServer() {}
 func (UnimplementedRebuildAPIServiceServer) testEmbeddedByValue()                           {}
@@ -236,24 +220,6 @@ func _RebuildAPIService_ListRebuildDrills_Handler(srv interface{}, ctx context.C
 	return interceptor(ctx, in, info, handler)
 }
 
-func _RebuildAPIService_SetRebuildDrillSchedule_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(SetRebuildDrillScheduleRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(RebuildAPIServiceServer).SetRebuildDrillSchedule(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: RebuildAPIService_SetRebuildDrillSchedule_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(RebuildAPIServiceServer).SetRebuildDrillSchedule(ctx, req.(*SetRebuildDrillScheduleRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 // RebuildAPIService_ServiceDesc is the grpc.ServiceDesc for RebuildAPIService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -276,10 +242,6 @@ var RebuildAPIService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListRebuildDrills",
 			Handler:    _RebuildAPIService_ListRebuildDrills_Handler,
-		},
-		{
-			MethodName: "SetRebuildDrillSchedule",
-			Handler:    _RebuildAPIService_SetRebuildDrillSchedule_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

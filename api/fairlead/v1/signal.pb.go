@@ -166,129 +166,6 @@ func (x *RoutingControls) GetAutomatic() bool {
 	return false
 }
 
-type SetSignalSourcesRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Unset if and only if remove is set.
-	Spec   *SignalSourcesSpec `protobuf:"bytes,1,opt,name=spec,proto3" json:"spec,omitempty"`
-	Remove bool               `protobuf:"varint,2,opt,name=remove,proto3" json:"remove,omitempty"`
-	// Stores sources that provide no usable signal, or removes them although a region is off.
-	Force         bool `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"`
-	DryRun        bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetSignalSourcesRequest) Reset() {
-	*x = SetSignalSourcesRequest{}
-	mi := &file_fairlead_v1_signal_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetSignalSourcesRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetSignalSourcesRequest) ProtoMessage() {}
-
-func (x *SetSignalSourcesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_signal_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetSignalSourcesRequest.ProtoReflect.Descriptor instead.
-func (*SetSignalSourcesRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_signal_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *SetSignalSourcesRequest) GetSpec() *SignalSourcesSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *SetSignalSourcesRequest) GetRemove() bool {
-	if x != nil {
-		return x.Remove
-	}
-	return false
-}
-
-func (x *SetSignalSourcesRequest) GetForce() bool {
-	if x != nil {
-		return x.Force
-	}
-	return false
-}
-
-func (x *SetSignalSourcesRequest) GetDryRun() bool {
-	if x != nil {
-		return x.DryRun
-	}
-	return false
-}
-
-type SetSignalSourcesResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// One of created, updated, unchanged and removed.
-	Result        string            `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
-	Locations     []*SignalLocation `protobuf:"bytes,2,rep,name=locations,proto3" json:"locations,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetSignalSourcesResponse) Reset() {
-	*x = SetSignalSourcesResponse{}
-	mi := &file_fairlead_v1_signal_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetSignalSourcesResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetSignalSourcesResponse) ProtoMessage() {}
-
-func (x *SetSignalSourcesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_signal_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetSignalSourcesResponse.ProtoReflect.Descriptor instead.
-func (*SetSignalSourcesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_signal_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *SetSignalSourcesResponse) GetResult() string {
-	if x != nil {
-		return x.Result
-	}
-	return ""
-}
-
-func (x *SetSignalSourcesResponse) GetLocations() []*SignalLocation {
-	if x != nil {
-		return x.Locations
-	}
-	return nil
-}
-
 type GetRegionSignalRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -297,7 +174,7 @@ type GetRegionSignalRequest struct {
 
 func (x *GetRegionSignalRequest) Reset() {
 	*x = GetRegionSignalRequest{}
-	mi := &file_fairlead_v1_signal_proto_msgTypes[4]
+	mi := &file_fairlead_v1_signal_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -309,7 +186,7 @@ func (x *GetRegionSignalRequest) String() string {
 func (*GetRegionSignalRequest) ProtoMessage() {}
 
 func (x *GetRegionSignalRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_signal_proto_msgTypes[4]
+	mi := &file_fairlead_v1_signal_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -322,7 +199,7 @@ func (x *GetRegionSignalRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRegionSignalRequest.ProtoReflect.Descriptor instead.
 func (*GetRegionSignalRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_signal_proto_rawDescGZIP(), []int{4}
+	return file_fairlead_v1_signal_proto_rawDescGZIP(), []int{2}
 }
 
 type GetRegionSignalResponse struct {
@@ -342,7 +219,7 @@ type GetRegionSignalResponse struct {
 
 func (x *GetRegionSignalResponse) Reset() {
 	*x = GetRegionSignalResponse{}
-	mi := &file_fairlead_v1_signal_proto_msgTypes[5]
+	mi := &file_fairlead_v1_signal_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -354,7 +231,7 @@ func (x *GetRegionSignalResponse) String() string {
 func (*GetRegionSignalResponse) ProtoMessage() {}
 
 func (x *GetRegionSignalResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_signal_proto_msgTypes[5]
+	mi := &file_fairlead_v1_signal_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -367,7 +244,7 @@ func (x *GetRegionSignalResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRegionSignalResponse.ProtoReflect.Descriptor instead.
 func (*GetRegionSignalResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_signal_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_signal_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *GetRegionSignalResponse) GetSpec() *SignalSourcesSpec {
@@ -421,7 +298,7 @@ type SignalRegion struct {
 
 func (x *SignalRegion) Reset() {
 	*x = SignalRegion{}
-	mi := &file_fairlead_v1_signal_proto_msgTypes[6]
+	mi := &file_fairlead_v1_signal_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -433,7 +310,7 @@ func (x *SignalRegion) String() string {
 func (*SignalRegion) ProtoMessage() {}
 
 func (x *SignalRegion) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_signal_proto_msgTypes[6]
+	mi := &file_fairlead_v1_signal_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -446,7 +323,7 @@ func (x *SignalRegion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SignalRegion.ProtoReflect.Descriptor instead.
 func (*SignalRegion) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_signal_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_signal_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *SignalRegion) GetName() string {
@@ -507,7 +384,7 @@ type SignalLocation struct {
 
 func (x *SignalLocation) Reset() {
 	*x = SignalLocation{}
-	mi := &file_fairlead_v1_signal_proto_msgTypes[7]
+	mi := &file_fairlead_v1_signal_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -519,7 +396,7 @@ func (x *SignalLocation) String() string {
 func (*SignalLocation) ProtoMessage() {}
 
 func (x *SignalLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_signal_proto_msgTypes[7]
+	mi := &file_fairlead_v1_signal_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -532,7 +409,7 @@ func (x *SignalLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SignalLocation.ProtoReflect.Descriptor instead.
 func (*SignalLocation) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_signal_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_signal_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *SignalLocation) GetLocation() string {
@@ -586,15 +463,7 @@ const file_fairlead_v1_signal_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a<\n" +
 	"\x0eEndpointsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x94\x01\n" +
-	"\x17SetSignalSourcesRequest\x122\n" +
-	"\x04spec\x18\x01 \x01(\v2\x1e.fairlead.v1.SignalSourcesSpecR\x04spec\x12\x16\n" +
-	"\x06remove\x18\x02 \x01(\bR\x06remove\x12\x14\n" +
-	"\x05force\x18\x03 \x01(\bR\x05force\x12\x17\n" +
-	"\adry_run\x18\x04 \x01(\bR\x06dryRun\"m\n" +
-	"\x18SetSignalSourcesResponse\x12\x16\n" +
-	"\x06result\x18\x01 \x01(\tR\x06result\x129\n" +
-	"\tlocations\x18\x02 \x03(\v2\x1b.fairlead.v1.SignalLocationR\tlocations\"\x18\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x18\n" +
 	"\x16GetRegionSignalRequest\"\xf5\x01\n" +
 	"\x17GetRegionSignalResponse\x122\n" +
 	"\x04spec\x18\x01 \x01(\v2\x1e.fairlead.v1.SignalSourcesSpecR\x04spec\x12\x1a\n" +
@@ -613,10 +482,8 @@ const file_fairlead_v1_signal_proto_rawDesc = "" +
 	"\blocation\x18\x01 \x01(\tR\blocation\x12\x1a\n" +
 	"\bsequence\x18\x02 \x01(\x04R\bsequence\x12\x18\n" +
 	"\aproblem\x18\x03 \x01(\tR\aproblem\x12\x18\n" +
-	"\amessage\x18\x04 \x01(\tR\amessage2\x80\x02\n" +
-	"\x10SignalAPIService\x12x\n" +
-	"\x10SetSignalSources\x12$.fairlead.v1.SetSignalSourcesRequest\x1a%.fairlead.v1.SetSignalSourcesResponse\"\x17\xea\xe0\x18\x13\n" +
-	"\x11cluster.configure\x12r\n" +
+	"\amessage\x18\x04 \x01(\tR\amessage2\x86\x01\n" +
+	"\x10SignalAPIService\x12r\n" +
 	"\x0fGetRegionSignal\x12#.fairlead.v1.GetRegionSignalRequest\x1a$.fairlead.v1.GetRegionSignalResponse\"\x14\xea\xe0\x18\x10\n" +
 	"\fcluster.read(\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
@@ -632,37 +499,31 @@ func file_fairlead_v1_signal_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_signal_proto_rawDescData
 }
 
-var file_fairlead_v1_signal_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_fairlead_v1_signal_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_fairlead_v1_signal_proto_goTypes = []any{
-	(*SignalSourcesSpec)(nil),        // 0: fairlead.v1.SignalSourcesSpec
-	(*RoutingControls)(nil),          // 1: fairlead.v1.RoutingControls
-	(*SetSignalSourcesRequest)(nil),  // 2: fairlead.v1.SetSignalSourcesRequest
-	(*SetSignalSourcesResponse)(nil), // 3: fairlead.v1.SetSignalSourcesResponse
-	(*GetRegionSignalRequest)(nil),   // 4: fairlead.v1.GetRegionSignalRequest
-	(*GetRegionSignalResponse)(nil),  // 5: fairlead.v1.GetRegionSignalResponse
-	(*SignalRegion)(nil),             // 6: fairlead.v1.SignalRegion
-	(*SignalLocation)(nil),           // 7: fairlead.v1.SignalLocation
-	nil,                              // 8: fairlead.v1.RoutingControls.ControlsEntry
-	nil,                              // 9: fairlead.v1.RoutingControls.EndpointsEntry
+	(*SignalSourcesSpec)(nil),       // 0: fairlead.v1.SignalSourcesSpec
+	(*RoutingControls)(nil),         // 1: fairlead.v1.RoutingControls
+	(*GetRegionSignalRequest)(nil),  // 2: fairlead.v1.GetRegionSignalRequest
+	(*GetRegionSignalResponse)(nil), // 3: fairlead.v1.GetRegionSignalResponse
+	(*SignalRegion)(nil),            // 4: fairlead.v1.SignalRegion
+	(*SignalLocation)(nil),          // 5: fairlead.v1.SignalLocation
+	nil,                             // 6: fairlead.v1.RoutingControls.ControlsEntry
+	nil,                             // 7: fairlead.v1.RoutingControls.EndpointsEntry
 }
 var file_fairlead_v1_signal_proto_depIdxs = []int32{
-	1,  // 0: fairlead.v1.SignalSourcesSpec.arc:type_name -> fairlead.v1.RoutingControls
-	8,  // 1: fairlead.v1.RoutingControls.controls:type_name -> fairlead.v1.RoutingControls.ControlsEntry
-	9,  // 2: fairlead.v1.RoutingControls.endpoints:type_name -> fairlead.v1.RoutingControls.EndpointsEntry
-	0,  // 3: fairlead.v1.SetSignalSourcesRequest.spec:type_name -> fairlead.v1.SignalSourcesSpec
-	7,  // 4: fairlead.v1.SetSignalSourcesResponse.locations:type_name -> fairlead.v1.SignalLocation
-	0,  // 5: fairlead.v1.GetRegionSignalResponse.spec:type_name -> fairlead.v1.SignalSourcesSpec
-	6,  // 6: fairlead.v1.GetRegionSignalResponse.regions:type_name -> fairlead.v1.SignalRegion
-	7,  // 7: fairlead.v1.GetRegionSignalResponse.locations:type_name -> fairlead.v1.SignalLocation
-	2,  // 8: fairlead.v1.SignalAPIService.SetSignalSources:input_type -> fairlead.v1.SetSignalSourcesRequest
-	4,  // 9: fairlead.v1.SignalAPIService.GetRegionSignal:input_type -> fairlead.v1.GetRegionSignalRequest
-	3,  // 10: fairlead.v1.SignalAPIService.SetSignalSources:output_type -> fairlead.v1.SetSignalSourcesResponse
-	5,  // 11: fairlead.v1.SignalAPIService.GetRegionSignal:output_type -> fairlead.v1.GetRegionSignalResponse
-	10, // [10:12] is the sub-list for method output_type
-	8,  // [8:10] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	1, // 0: fairlead.v1.SignalSourcesSpec.arc:type_name -> fairlead.v1.RoutingControls
+	6, // 1: fairlead.v1.RoutingControls.controls:type_name -> fairlead.v1.RoutingControls.ControlsEntry
+	7, // 2: fairlead.v1.RoutingControls.endpoints:type_name -> fairlead.v1.RoutingControls.EndpointsEntry
+	0, // 3: fairlead.v1.GetRegionSignalResponse.spec:type_name -> fairlead.v1.SignalSourcesSpec
+	4, // 4: fairlead.v1.GetRegionSignalResponse.regions:type_name -> fairlead.v1.SignalRegion
+	5, // 5: fairlead.v1.GetRegionSignalResponse.locations:type_name -> fairlead.v1.SignalLocation
+	2, // 6: fairlead.v1.SignalAPIService.GetRegionSignal:input_type -> fairlead.v1.GetRegionSignalRequest
+	3, // 7: fairlead.v1.SignalAPIService.GetRegionSignal:output_type -> fairlead.v1.GetRegionSignalResponse
+	7, // [7:8] is the sub-list for method output_type
+	6, // [6:7] is the sub-list for method input_type
+	6, // [6:6] is the sub-list for extension type_name
+	6, // [6:6] is the sub-list for extension extendee
+	0, // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_signal_proto_init() }
@@ -677,7 +538,7 @@ func file_fairlead_v1_signal_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_signal_proto_rawDesc), len(file_fairlead_v1_signal_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   10,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,8 +19,7 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	SignalAPIService_SetSignalSources_FullMethodName = "/fairlead.v1.SignalAPIService/SetSignalSources"
-	SignalAPIService_GetRegionSignal_FullMethodName  = "/fairlead.v1.SignalAPIService/GetRegionSignal"
+	SignalAPIService_GetRegionSignal_FullMethodName = "/fairlead.v1.SignalAPIService/GetRegionSignal"
 )
 
 // SignalAPIServiceClient is the client API for SignalAPIService service.
@@ -29,8 +28,6 @@ const (
 //
 // SignalAPIService configures where this region reads the out-of-band region signal.
 type SignalAPIServiceClient interface {
-	// SetSignalSources checks and stores the sources, or removes them.
-	SetSignalSources(ctx context.Context, in *SetSignalSourcesRequest, opts ...grpc.CallOption) (*SetSignalSourcesResponse, error)
 	// GetRegionSignal returns the sources, the leader's latest reads and the signal that it has accepted.
 	GetRegionSignal(ctx context.Context, in *GetRegionSignalRequest, opts ...grpc.CallOption) (*GetRegionSignalResponse, error)
 }
@@ -41,16 +38,6 @@ type signalAPIServiceClient struct {
 
 func NewSignalAPIServiceClient(cc grpc.ClientConnInterface) SignalAPIServiceClient {
 	return &signalAPIServiceClient{cc}
-}
-
-func (c *signalAPIServiceClient) SetSignalSources(ctx context.Context, in *SetSignalSourcesRequest, opts ...grpc.CallOption) (*SetSignalSourcesResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(SetSignalSourcesResponse)
-	err := c.cc.Invoke(ctx, SignalAPIService_SetSignalSources_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
 }
 
 func (c *signalAPIServiceClient) GetRegionSignal(ctx context.Context, in *GetRegionSignalRequest, opts ...grpc.CallOption) (*GetRegionSignalResponse, error) {
@@ -69,8 +56,6 @@ func (c *signalAPIServiceClient) GetRegionSignal(ctx context.Context, in *GetReg
 //
 // SignalAPIService configures where this region reads the out-of-band region signal.
 type SignalAPIServiceServer interface {
-	// SetSignalSources checks and stores the sources, or removes them.
-	SetSignalSources(context.Context, *SetSignalSourcesRequest) (*SetSignalSourcesResponse, error)
 	// GetRegionSignal returns the sources, the leader's latest reads and the signal that it has accepted.
 	GetRegionSignal(context.Context, *GetRegionSignalRequest) (*GetRegionSignalResponse, error)
 	mustEmbedUnimplementedSignalAPIServiceServer()
@@ -83,9 +68,6 @@ type SignalAPIServiceServer interface {
 // pointer dereference when methods are called.
 type UnimplementedSignalAPIServiceServer struct{}
 
-func (UnimplementedSignalAPIServiceServer) SetSignalSources(context.Context, *SetSignalSourcesRequest) (*SetSignalSourcesResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method SetSignalSources not implemented")
-}
 func (UnimplementedSignalAPIServiceServer) GetRegionSignal(context.Context, *GetRegionSignalRequest) (*GetRegionSignalResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetRegionSignal not implemented")
 }
@@ -108,24 +90,6 @@ func RegisterSignalAPIServiceServer(s grpc.ServiceRegistrar, srv SignalAPIServic
 		t.testEmbeddedByValue()
 	}
 	s.RegisterService(&SignalAPIService_ServiceDesc, srv)
-}
-
-func _SignalAPIService_SetSignalSources_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(SetSignalSourcesRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(SignalAPIServiceServer).SetSignalSources(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: SignalAPIService_SetSignalSources_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(SignalAPIServiceServer).SetSignalSources(ctx, req.(*SetSignalSourcesRequest))
-	}
-	return interceptor(ctx, in, info, handler)
 }
 
 func _SignalAPIService_GetRegionSignal_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
@@ -153,10 +117,6 @@ var SignalAPIService_ServiceDesc = grpc.ServiceDesc{
 	ServiceName: "fairlead.v1.SignalAPIService",
 	HandlerType: (*SignalAPIServiceServer)(nil),
 	Methods: []grpc.MethodDesc{
-		{
-			MethodName: "SetSignalSources",
-			Handler:    _SignalAPIService_SetSignalSources_Handler,
-		},
 		{
 			MethodName: "GetRegionSignal",
 			Handler:    _SignalAPIService_GetRegionSignal_Handler,

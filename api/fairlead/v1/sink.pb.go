@@ -478,41 +478,37 @@ func (x *Route53Sink) GetTtl() *durationpb.Duration {
 	return nil
 }
 
-// Sink is a sink's configuration and state.
-type Sink struct {
+// SinkStatus is the state of a sink's destination.
+type SinkStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Spec  *SinkSpec              `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
 	// One of haproxy, target-group, cloud-map and route53.
-	Type string `protobuf:"bytes,3,opt,name=type,proto3" json:"type,omitempty"`
+	Type string `protobuf:"bytes,1,opt,name=type,proto3" json:"type,omitempty"`
 	// Identifies the destination, for display.
-	Destination string    `protobuf:"bytes,4,opt,name=destination,proto3" json:"destination,omitempty"`
-	State       SinkState `protobuf:"varint,5,opt,name=state,proto3,enum=fairlead.v1.SinkState" json:"state,omitempty"`
+	Destination string    `protobuf:"bytes,2,opt,name=destination,proto3" json:"destination,omitempty"`
+	State       SinkState `protobuf:"varint,3,opt,name=state,proto3,enum=fairlead.v1.SinkState" json:"state,omitempty"`
 	// How long the destination has not been known to match the service's endpoints.
-	Lag *durationpb.Duration `protobuf:"bytes,6,opt,name=lag,proto3" json:"lag,omitempty"`
+	Lag *durationpb.Duration `protobuf:"bytes,4,opt,name=lag,proto3" json:"lag,omitempty"`
 	// The number of the sink's entries that receive traffic, and the number that should.
-	Entries        int32                 `protobuf:"varint,7,opt,name=entries,proto3" json:"entries,omitempty"`
-	DesiredEntries int32                 `protobuf:"varint,8,opt,name=desired_entries,json=desiredEntries,proto3" json:"desired_entries,omitempty"`
-	Problems       []*IntegrationProblem `protobuf:"bytes,9,rep,name=problems,proto3" json:"problems,omitempty"`
-	UpdatedBy      string                `protobuf:"bytes,10,opt,name=updated_by,json=updatedBy,proto3" json:"updated_by,omitempty"`
+	Entries        int32 `protobuf:"varint,5,opt,name=entries,proto3" json:"entries,omitempty"`
+	DesiredEntries int32 `protobuf:"varint,6,opt,name=desired_entries,json=desiredEntries,proto3" json:"desired_entries,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
 
-func (x *Sink) Reset() {
-	*x = Sink{}
+func (x *SinkStatus) Reset() {
+	*x = SinkStatus{}
 	mi := &file_fairlead_v1_sink_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Sink) String() string {
+func (x *SinkStatus) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Sink) ProtoMessage() {}
+func (*SinkStatus) ProtoMessage() {}
 
-func (x *Sink) ProtoReflect() protoreflect.Message {
+func (x *SinkStatus) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_sink_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -524,485 +520,58 @@ func (x *Sink) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Sink.ProtoReflect.Descriptor instead.
-func (*Sink) Descriptor() ([]byte, []int) {
+// Deprecated: Use SinkStatus.ProtoReflect.Descriptor instead.
+func (*SinkStatus) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_sink_proto_rawDescGZIP(), []int{5}
 }
 
-func (x *Sink) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *Sink) GetSpec() *SinkSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *Sink) GetType() string {
+func (x *SinkStatus) GetType() string {
 	if x != nil {
 		return x.Type
 	}
 	return ""
 }
 
-func (x *Sink) GetDestination() string {
+func (x *SinkStatus) GetDestination() string {
 	if x != nil {
 		return x.Destination
 	}
 	return ""
 }
 
-func (x *Sink) GetState() SinkState {
+func (x *SinkStatus) GetState() SinkState {
 	if x != nil {
 		return x.State
 	}
 	return SinkState_SINK_STATE_UNSPECIFIED
 }
 
-func (x *Sink) GetLag() *durationpb.Duration {
+func (x *SinkStatus) GetLag() *durationpb.Duration {
 	if x != nil {
 		return x.Lag
 	}
 	return nil
 }
 
-func (x *Sink) GetEntries() int32 {
+func (x *SinkStatus) GetEntries() int32 {
 	if x != nil {
 		return x.Entries
 	}
 	return 0
 }
 
-func (x *Sink) GetDesiredEntries() int32 {
+func (x *SinkStatus) GetDesiredEntries() int32 {
 	if x != nil {
 		return x.DesiredEntries
 	}
 	return 0
 }
 
-func (x *Sink) GetProblems() []*IntegrationProblem {
-	if x != nil {
-		return x.Problems
-	}
-	return nil
-}
-
-func (x *Sink) GetUpdatedBy() string {
-	if x != nil {
-		return x.UpdatedBy
-	}
-	return ""
-}
-
-// SinkChange is a change to one entry of a destination.
-type SinkChange struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// One of add, update and remove.
-	Action  string `protobuf:"bytes,1,opt,name=action,proto3" json:"action,omitempty"`
-	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
-	// Zero if the entry is removed, or the destination has no weights.
-	Weight        int32 `protobuf:"varint,3,opt,name=weight,proto3" json:"weight,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SinkChange) Reset() {
-	*x = SinkChange{}
-	mi := &file_fairlead_v1_sink_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SinkChange) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SinkChange) ProtoMessage() {}
-
-func (x *SinkChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_sink_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SinkChange.ProtoReflect.Descriptor instead.
-func (*SinkChange) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_sink_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *SinkChange) GetAction() string {
-	if x != nil {
-		return x.Action
-	}
-	return ""
-}
-
-func (x *SinkChange) GetAddress() string {
-	if x != nil {
-		return x.Address
-	}
-	return ""
-}
-
-func (x *SinkChange) GetWeight() int32 {
-	if x != nil {
-		return x.Weight
-	}
-	return 0
-}
-
-type SetSinkRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Spec  *SinkSpec              `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	// Reports the changes without storing the sink or writing to the destination.
-	DryRun        bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetSinkRequest) Reset() {
-	*x = SetSinkRequest{}
-	mi := &file_fairlead_v1_sink_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetSinkRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetSinkRequest) ProtoMessage() {}
-
-func (x *SetSinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_sink_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetSinkRequest.ProtoReflect.Descriptor instead.
-func (*SetSinkRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_sink_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *SetSinkRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *SetSinkRequest) GetSpec() *SinkSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *SetSinkRequest) GetDryRun() bool {
-	if x != nil {
-		return x.DryRun
-	}
-	return false
-}
-
-type SetSinkResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// One of created, updated and unchanged.
-	Result string `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
-	// The changes that the destination needs, in order.
-	Changes  []*SinkChange         `protobuf:"bytes,2,rep,name=changes,proto3" json:"changes,omitempty"`
-	Problems []*IntegrationProblem `protobuf:"bytes,3,rep,name=problems,proto3" json:"problems,omitempty"`
-	// Whether the destination could be read. If not, problems gives the cause.
-	Reachable     bool `protobuf:"varint,4,opt,name=reachable,proto3" json:"reachable,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetSinkResponse) Reset() {
-	*x = SetSinkResponse{}
-	mi := &file_fairlead_v1_sink_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetSinkResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetSinkResponse) ProtoMessage() {}
-
-func (x *SetSinkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_sink_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetSinkResponse.ProtoReflect.Descriptor instead.
-func (*SetSinkResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_sink_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *SetSinkResponse) GetResult() string {
-	if x != nil {
-		return x.Result
-	}
-	return ""
-}
-
-func (x *SetSinkResponse) GetChanges() []*SinkChange {
-	if x != nil {
-		return x.Changes
-	}
-	return nil
-}
-
-func (x *SetSinkResponse) GetProblems() []*IntegrationProblem {
-	if x != nil {
-		return x.Problems
-	}
-	return nil
-}
-
-func (x *SetSinkResponse) GetReachable() bool {
-	if x != nil {
-		return x.Reachable
-	}
-	return false
-}
-
-type DeleteSinkRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Deletes the sink at once, and leaves its entries in the destination.
-	KeepEntries bool `protobuf:"varint,2,opt,name=keep_entries,json=keepEntries,proto3" json:"keep_entries,omitempty"`
-	// Removes the entries even if the destination has no others, or cannot be read at present.
-	Force         bool `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"`
-	DryRun        bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DeleteSinkRequest) Reset() {
-	*x = DeleteSinkRequest{}
-	mi := &file_fairlead_v1_sink_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DeleteSinkRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DeleteSinkRequest) ProtoMessage() {}
-
-func (x *DeleteSinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_sink_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DeleteSinkRequest.ProtoReflect.Descriptor instead.
-func (*DeleteSinkRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_sink_proto_rawDescGZIP(), []int{9}
-}
-
-func (x *DeleteSinkRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *DeleteSinkRequest) GetKeepEntries() bool {
-	if x != nil {
-		return x.KeepEntries
-	}
-	return false
-}
-
-func (x *DeleteSinkRequest) GetForce() bool {
-	if x != nil {
-		return x.Force
-	}
-	return false
-}
-
-func (x *DeleteSinkRequest) GetDryRun() bool {
-	if x != nil {
-		return x.DryRun
-	}
-	return false
-}
-
-type DeleteSinkResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The entries to be removed.
-	Changes []*SinkChange `protobuf:"bytes,1,rep,name=changes,proto3" json:"changes,omitempty"`
-	// False if the removal continues in the background.
-	Deleted       bool `protobuf:"varint,2,opt,name=deleted,proto3" json:"deleted,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DeleteSinkResponse) Reset() {
-	*x = DeleteSinkResponse{}
-	mi := &file_fairlead_v1_sink_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DeleteSinkResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DeleteSinkResponse) ProtoMessage() {}
-
-func (x *DeleteSinkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_sink_proto_msgTypes[10]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DeleteSinkResponse.ProtoReflect.Descriptor instead.
-func (*DeleteSinkResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_sink_proto_rawDescGZIP(), []int{10}
-}
-
-func (x *DeleteSinkResponse) GetChanges() []*SinkChange {
-	if x != nil {
-		return x.Changes
-	}
-	return nil
-}
-
-func (x *DeleteSinkResponse) GetDeleted() bool {
-	if x != nil {
-		return x.Deleted
-	}
-	return false
-}
-
-type ListSinksRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListSinksRequest) Reset() {
-	*x = ListSinksRequest{}
-	mi := &file_fairlead_v1_sink_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListSinksRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListSinksRequest) ProtoMessage() {}
-
-func (x *ListSinksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_sink_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListSinksRequest.ProtoReflect.Descriptor instead.
-func (*ListSinksRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_sink_proto_rawDescGZIP(), []int{11}
-}
-
-type ListSinksResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Sinks         []*Sink                `protobuf:"bytes,1,rep,name=sinks,proto3" json:"sinks,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListSinksResponse) Reset() {
-	*x = ListSinksResponse{}
-	mi := &file_fairlead_v1_sink_proto_msgTypes[12]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListSinksResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListSinksResponse) ProtoMessage() {}
-
-func (x *ListSinksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_sink_proto_msgTypes[12]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListSinksResponse.ProtoReflect.Descriptor instead.
-func (*ListSinksResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_sink_proto_rawDescGZIP(), []int{12}
-}
-
-func (x *ListSinksResponse) GetSinks() []*Sink {
-	if x != nil {
-		return x.Sinks
-	}
-	return nil
-}
-
 var File_fairlead_v1_sink_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_sink_proto_rawDesc = "" +
 	"\n" +
-	"\x16fairlead/v1/sink.proto\x12\vfairlead.v1\x1a\x15fairlead/v1/aws.proto\x1a\x19fairlead/v1/options.proto\x1a\x18fairlead/v1/source.proto\x1a\x1egoogle/protobuf/duration.proto\"\xfd\x02\n" +
+	"\x16fairlead/v1/sink.proto\x12\vfairlead.v1\x1a\x15fairlead/v1/aws.proto\x1a\x1egoogle/protobuf/duration.proto\"\xfd\x02\n" +
 	"\bSinkSpec\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x124\n" +
 	"\ahaproxy\x18\x02 \x01(\v2\x18.fairlead.v1.HAProxySinkH\x00R\ahaproxy\x12A\n" +
@@ -1028,60 +597,22 @@ const file_fairlead_v1_sink_proto_rawDesc = "" +
 	"\x03aws\x18\x01 \x01(\v2\x16.fairlead.v1.AWSAccessR\x03aws\x12\x17\n" +
 	"\azone_id\x18\x02 \x01(\tR\x06zoneId\x12\x16\n" +
 	"\x06record\x18\x03 \x01(\tR\x06record\x12+\n" +
-	"\x03ttl\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"\xf5\x02\n" +
-	"\x04Sink\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
-	"\x04spec\x18\x02 \x01(\v2\x15.fairlead.v1.SinkSpecR\x04spec\x12\x12\n" +
-	"\x04type\x18\x03 \x01(\tR\x04type\x12 \n" +
-	"\vdestination\x18\x04 \x01(\tR\vdestination\x12,\n" +
-	"\x05state\x18\x05 \x01(\x0e2\x16.fairlead.v1.SinkStateR\x05state\x12+\n" +
-	"\x03lag\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x03lag\x12\x18\n" +
-	"\aentries\x18\a \x01(\x05R\aentries\x12'\n" +
-	"\x0fdesired_entries\x18\b \x01(\x05R\x0edesiredEntries\x12;\n" +
-	"\bproblems\x18\t \x03(\v2\x1f.fairlead.v1.IntegrationProblemR\bproblems\x12\x1d\n" +
+	"\x03ttl\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"\xe0\x01\n" +
 	"\n" +
-	"updated_by\x18\n" +
-	" \x01(\tR\tupdatedBy\"V\n" +
-	"\n" +
-	"SinkChange\x12\x16\n" +
-	"\x06action\x18\x01 \x01(\tR\x06action\x12\x18\n" +
-	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x16\n" +
-	"\x06weight\x18\x03 \x01(\x05R\x06weight\"h\n" +
-	"\x0eSetSinkRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
-	"\x04spec\x18\x02 \x01(\v2\x15.fairlead.v1.SinkSpecR\x04spec\x12\x17\n" +
-	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"\xb7\x01\n" +
-	"\x0fSetSinkResponse\x12\x16\n" +
-	"\x06result\x18\x01 \x01(\tR\x06result\x121\n" +
-	"\achanges\x18\x02 \x03(\v2\x17.fairlead.v1.SinkChangeR\achanges\x12;\n" +
-	"\bproblems\x18\x03 \x03(\v2\x1f.fairlead.v1.IntegrationProblemR\bproblems\x12\x1c\n" +
-	"\treachable\x18\x04 \x01(\bR\treachable\"y\n" +
-	"\x11DeleteSinkRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
-	"\fkeep_entries\x18\x02 \x01(\bR\vkeepEntries\x12\x14\n" +
-	"\x05force\x18\x03 \x01(\bR\x05force\x12\x17\n" +
-	"\adry_run\x18\x04 \x01(\bR\x06dryRun\"a\n" +
-	"\x12DeleteSinkResponse\x121\n" +
-	"\achanges\x18\x01 \x03(\v2\x17.fairlead.v1.SinkChangeR\achanges\x12\x18\n" +
-	"\adeleted\x18\x02 \x01(\bR\adeleted\"\x12\n" +
-	"\x10ListSinksRequest\"<\n" +
-	"\x11ListSinksResponse\x12'\n" +
-	"\x05sinks\x18\x01 \x03(\v2\x11.fairlead.v1.SinkR\x05sinks*\x9f\x01\n" +
+	"SinkStatus\x12\x12\n" +
+	"\x04type\x18\x01 \x01(\tR\x04type\x12 \n" +
+	"\vdestination\x18\x02 \x01(\tR\vdestination\x12,\n" +
+	"\x05state\x18\x03 \x01(\x0e2\x16.fairlead.v1.SinkStateR\x05state\x12+\n" +
+	"\x03lag\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03lag\x12\x18\n" +
+	"\aentries\x18\x05 \x01(\x05R\aentries\x12'\n" +
+	"\x0fdesired_entries\x18\x06 \x01(\x05R\x0edesiredEntries*\x9f\x01\n" +
 	"\tSinkState\x12\x1a\n" +
 	"\x16SINK_STATE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11SINK_STATE_SYNCED\x10\x01\x12\x16\n" +
 	"\x12SINK_STATE_SYNCING\x10\x02\x12\x16\n" +
 	"\x12SINK_STATE_WAITING\x10\x03\x12\x16\n" +
 	"\x12SINK_STATE_FAILING\x10\x04\x12\x17\n" +
-	"\x13SINK_STATE_REMOVING\x10\x052\xb9\x02\n" +
-	"\x0eSinkAPIService\x12]\n" +
-	"\aSetSink\x12\x1b.fairlead.v1.SetSinkRequest\x1a\x1c.fairlead.v1.SetSinkResponse\"\x17\xea\xe0\x18\x13\n" +
-	"\x11cluster.configure\x12f\n" +
-	"\n" +
-	"DeleteSink\x12\x1e.fairlead.v1.DeleteSinkRequest\x1a\x1f.fairlead.v1.DeleteSinkResponse\"\x17\xea\xe0\x18\x13\n" +
-	"\x11cluster.configure\x12`\n" +
-	"\tListSinks\x12\x1d.fairlead.v1.ListSinksRequest\x1a\x1e.fairlead.v1.ListSinksResponse\"\x14\xea\xe0\x18\x10\n" +
-	"\fcluster.read(\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"\x13SINK_STATE_REMOVING\x10\x05BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_sink_proto_rawDescOnce sync.Once
@@ -1096,7 +627,7 @@ func file_fairlead_v1_sink_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_sink_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_sink_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_fairlead_v1_sink_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_fairlead_v1_sink_proto_goTypes = []any{
 	(SinkState)(0),              // 0: fairlead.v1.SinkState
 	(*SinkSpec)(nil),            // 1: fairlead.v1.SinkSpec
@@ -1104,49 +635,28 @@ var file_fairlead_v1_sink_proto_goTypes = []any{
 	(*TargetGroupSink)(nil),     // 3: fairlead.v1.TargetGroupSink
 	(*CloudMapSink)(nil),        // 4: fairlead.v1.CloudMapSink
 	(*Route53Sink)(nil),         // 5: fairlead.v1.Route53Sink
-	(*Sink)(nil),                // 6: fairlead.v1.Sink
-	(*SinkChange)(nil),          // 7: fairlead.v1.SinkChange
-	(*SetSinkRequest)(nil),      // 8: fairlead.v1.SetSinkRequest
-	(*SetSinkResponse)(nil),     // 9: fairlead.v1.SetSinkResponse
-	(*DeleteSinkRequest)(nil),   // 10: fairlead.v1.DeleteSinkRequest
-	(*DeleteSinkResponse)(nil),  // 11: fairlead.v1.DeleteSinkResponse
-	(*ListSinksRequest)(nil),    // 12: fairlead.v1.ListSinksRequest
-	(*ListSinksResponse)(nil),   // 13: fairlead.v1.ListSinksResponse
-	(*durationpb.Duration)(nil), // 14: google.protobuf.Duration
-	(*AWSAccess)(nil),           // 15: fairlead.v1.AWSAccess
-	(*IntegrationProblem)(nil),  // 16: fairlead.v1.IntegrationProblem
+	(*SinkStatus)(nil),          // 6: fairlead.v1.SinkStatus
+	(*durationpb.Duration)(nil), // 7: google.protobuf.Duration
+	(*AWSAccess)(nil),           // 8: fairlead.v1.AWSAccess
 }
 var file_fairlead_v1_sink_proto_depIdxs = []int32{
 	2,  // 0: fairlead.v1.SinkSpec.haproxy:type_name -> fairlead.v1.HAProxySink
 	3,  // 1: fairlead.v1.SinkSpec.target_group:type_name -> fairlead.v1.TargetGroupSink
 	4,  // 2: fairlead.v1.SinkSpec.cloud_map:type_name -> fairlead.v1.CloudMapSink
 	5,  // 3: fairlead.v1.SinkSpec.route53:type_name -> fairlead.v1.Route53Sink
-	14, // 4: fairlead.v1.SinkSpec.delay:type_name -> google.protobuf.Duration
-	14, // 5: fairlead.v1.SinkSpec.interval:type_name -> google.protobuf.Duration
-	15, // 6: fairlead.v1.TargetGroupSink.aws:type_name -> fairlead.v1.AWSAccess
-	15, // 7: fairlead.v1.CloudMapSink.aws:type_name -> fairlead.v1.AWSAccess
-	15, // 8: fairlead.v1.Route53Sink.aws:type_name -> fairlead.v1.AWSAccess
-	14, // 9: fairlead.v1.Route53Sink.ttl:type_name -> google.protobuf.Duration
-	1,  // 10: fairlead.v1.Sink.spec:type_name -> fairlead.v1.SinkSpec
-	0,  // 11: fairlead.v1.Sink.state:type_name -> fairlead.v1.SinkState
-	14, // 12: fairlead.v1.Sink.lag:type_name -> google.protobuf.Duration
-	16, // 13: fairlead.v1.Sink.problems:type_name -> fairlead.v1.IntegrationProblem
-	1,  // 14: fairlead.v1.SetSinkRequest.spec:type_name -> fairlead.v1.SinkSpec
-	7,  // 15: fairlead.v1.SetSinkResponse.changes:type_name -> fairlead.v1.SinkChange
-	16, // 16: fairlead.v1.SetSinkResponse.problems:type_name -> fairlead.v1.IntegrationProblem
-	7,  // 17: fairlead.v1.DeleteSinkResponse.changes:type_name -> fairlead.v1.SinkChange
-	6,  // 18: fairlead.v1.ListSinksResponse.sinks:type_name -> fairlead.v1.Sink
-	8,  // 19: fairlead.v1.SinkAPIService.SetSink:input_type -> fairlead.v1.SetSinkRequest
-	10, // 20: fairlead.v1.SinkAPIService.DeleteSink:input_type -> fairlead.v1.DeleteSinkRequest
-	12, // 21: fairlead.v1.SinkAPIService.ListSinks:input_type -> fairlead.v1.ListSinksRequest
-	9,  // 22: fairlead.v1.SinkAPIService.SetSink:output_type -> fairlead.v1.SetSinkResponse
-	11, // 23: fairlead.v1.SinkAPIService.DeleteSink:output_type -> fairlead.v1.DeleteSinkResponse
-	13, // 24: fairlead.v1.SinkAPIService.ListSinks:output_type -> fairlead.v1.ListSinksResponse
-	22, // [22:25] is the sub-list for method output_type
-	19, // [19:22] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	7,  // 4: fairlead.v1.SinkSpec.delay:type_name -> google.protobuf.Duration
+	7,  // 5: fairlead.v1.SinkSpec.interval:type_name -> google.protobuf.Duration
+	8,  // 6: fairlead.v1.TargetGroupSink.aws:type_name -> fairlead.v1.AWSAccess
+	8,  // 7: fairlead.v1.CloudMapSink.aws:type_name -> fairlead.v1.AWSAccess
+	8,  // 8: fairlead.v1.Route53Sink.aws:type_name -> fairlead.v1.AWSAccess
+	7,  // 9: fairlead.v1.Route53Sink.ttl:type_name -> google.protobuf.Duration
+	0,  // 10: fairlead.v1.SinkStatus.state:type_name -> fairlead.v1.SinkState
+	7,  // 11: fairlead.v1.SinkStatus.lag:type_name -> google.protobuf.Duration
+	12, // [12:12] is the sub-list for method output_type
+	12, // [12:12] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_sink_proto_init() }
@@ -1155,8 +665,6 @@ func file_fairlead_v1_sink_proto_init() {
 		return
 	}
 	file_fairlead_v1_aws_proto_init()
-	file_fairlead_v1_options_proto_init()
-	file_fairlead_v1_source_proto_init()
 	file_fairlead_v1_sink_proto_msgTypes[0].OneofWrappers = []any{
 		(*SinkSpec_Haproxy)(nil),
 		(*SinkSpec_TargetGroup)(nil),
@@ -1169,9 +677,9 @@ func file_fairlead_v1_sink_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_sink_proto_rawDesc), len(file_fairlead_v1_sink_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   13,
+			NumMessages:   6,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   0,
 		},
 		GoTypes:           file_fairlead_v1_sink_proto_goTypes,
 		DependencyIndexes: file_fairlead_v1_sink_proto_depIdxs,

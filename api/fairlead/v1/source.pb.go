@@ -340,38 +340,36 @@ func (x *AutoScalingSource) GetInterval() *durationpb.Duration {
 	return nil
 }
 
-// Source is a source's configuration and state.
-type Source struct {
+// SourceStatus is the state of a source.
+type SourceStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Spec  *SourceSpec            `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
 	// Whether the source has been listed completely since the leader started, and is not failing.
-	Synced bool `protobuf:"varint,3,opt,name=synced,proto3" json:"synced,omitempty"`
+	Synced bool `protobuf:"varint,1,opt,name=synced,proto3" json:"synced,omitempty"`
 	// The time since the source's data was last known to be current. Unset if it never was.
-	Lag *durationpb.Duration `protobuf:"bytes,4,opt,name=lag,proto3" json:"lag,omitempty"`
+	Lag *durationpb.Duration `protobuf:"bytes,2,opt,name=lag,proto3" json:"lag,omitempty"`
 	// The services whose instances the source provides, sorted.
-	Services      []string              `protobuf:"bytes,5,rep,name=services,proto3" json:"services,omitempty"`
-	Instances     int32                 `protobuf:"varint,6,opt,name=instances,proto3" json:"instances,omitempty"`
-	Problems      []*IntegrationProblem `protobuf:"bytes,7,rep,name=problems,proto3" json:"problems,omitempty"`
-	UpdatedBy     string                `protobuf:"bytes,8,opt,name=updated_by,json=updatedBy,proto3" json:"updated_by,omitempty"`
+	Services  []string `protobuf:"bytes,3,rep,name=services,proto3" json:"services,omitempty"`
+	Instances int32    `protobuf:"varint,4,opt,name=instances,proto3" json:"instances,omitempty"`
+	// One of kubernetes, ecs and autoscaling.
+	Type          string `protobuf:"bytes,5,opt,name=type,proto3" json:"type,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Source) Reset() {
-	*x = Source{}
+func (x *SourceStatus) Reset() {
+	*x = SourceStatus{}
 	mi := &file_fairlead_v1_source_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Source) String() string {
+func (x *SourceStatus) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Source) ProtoMessage() {}
+func (*SourceStatus) ProtoMessage() {}
 
-func (x *Source) ProtoReflect() protoreflect.Message {
+func (x *SourceStatus) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_source_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -383,63 +381,42 @@ func (x *Source) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Source.ProtoReflect.Descriptor instead.
-func (*Source) Descriptor() ([]byte, []int) {
+// Deprecated: Use SourceStatus.ProtoReflect.Descriptor instead.
+func (*SourceStatus) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{4}
 }
 
-func (x *Source) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *Source) GetSpec() *SourceSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *Source) GetSynced() bool {
+func (x *SourceStatus) GetSynced() bool {
 	if x != nil {
 		return x.Synced
 	}
 	return false
 }
 
-func (x *Source) GetLag() *durationpb.Duration {
+func (x *SourceStatus) GetLag() *durationpb.Duration {
 	if x != nil {
 		return x.Lag
 	}
 	return nil
 }
 
-func (x *Source) GetServices() []string {
+func (x *SourceStatus) GetServices() []string {
 	if x != nil {
 		return x.Services
 	}
 	return nil
 }
 
-func (x *Source) GetInstances() int32 {
+func (x *SourceStatus) GetInstances() int32 {
 	if x != nil {
 		return x.Instances
 	}
 	return 0
 }
 
-func (x *Source) GetProblems() []*IntegrationProblem {
+func (x *SourceStatus) GetType() string {
 	if x != nil {
-		return x.Problems
-	}
-	return nil
-}
-
-func (x *Source) GetUpdatedBy() string {
-	if x != nil {
-		return x.UpdatedBy
+		return x.Type
 	}
 	return ""
 }
@@ -525,505 +502,6 @@ func (x *IntegrationProblem) GetSince() *timestamppb.Timestamp {
 	return nil
 }
 
-// ServiceSources lists the sources that may provide a service's instances.
-type ServiceSources struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// Each is SOURCE or SOURCE/NAMESPACE.
-	Sources       []string `protobuf:"bytes,2,rep,name=sources,proto3" json:"sources,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ServiceSources) Reset() {
-	*x = ServiceSources{}
-	mi := &file_fairlead_v1_source_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ServiceSources) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ServiceSources) ProtoMessage() {}
-
-func (x *ServiceSources) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_source_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ServiceSources.ProtoReflect.Descriptor instead.
-func (*ServiceSources) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *ServiceSources) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-func (x *ServiceSources) GetSources() []string {
-	if x != nil {
-		return x.Sources
-	}
-	return nil
-}
-
-// ExternalServiceSpec is the spec of an ExternalService manifest. See SetServiceSources.
-type ExternalServiceSpec struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Sources       []string               `protobuf:"bytes,1,rep,name=sources,proto3" json:"sources,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ExternalServiceSpec) Reset() {
-	*x = ExternalServiceSpec{}
-	mi := &file_fairlead_v1_source_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ExternalServiceSpec) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ExternalServiceSpec) ProtoMessage() {}
-
-func (x *ExternalServiceSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_source_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ExternalServiceSpec.ProtoReflect.Descriptor instead.
-func (*ExternalServiceSpec) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *ExternalServiceSpec) GetSources() []string {
-	if x != nil {
-		return x.Sources
-	}
-	return nil
-}
-
-type SetSourceRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Spec  *SourceSpec            `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	// Validates the request and reports the change without storing it.
-	DryRun bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	// Allows an update whose settings cannot list the source's current instances.
-	Force         bool `protobuf:"varint,4,opt,name=force,proto3" json:"force,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetSourceRequest) Reset() {
-	*x = SetSourceRequest{}
-	mi := &file_fairlead_v1_source_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetSourceRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetSourceRequest) ProtoMessage() {}
-
-func (x *SetSourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_source_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetSourceRequest.ProtoReflect.Descriptor instead.
-func (*SetSourceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *SetSourceRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *SetSourceRequest) GetSpec() *SourceSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *SetSourceRequest) GetDryRun() bool {
-	if x != nil {
-		return x.DryRun
-	}
-	return false
-}
-
-func (x *SetSourceRequest) GetForce() bool {
-	if x != nil {
-		return x.Force
-	}
-	return false
-}
-
-type SetSourceResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// One of created, updated and unchanged.
-	Result        string `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetSourceResponse) Reset() {
-	*x = SetSourceResponse{}
-	mi := &file_fairlead_v1_source_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetSourceResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetSourceResponse) ProtoMessage() {}
-
-func (x *SetSourceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_source_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetSourceResponse.ProtoReflect.Descriptor instead.
-func (*SetSourceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{9}
-}
-
-func (x *SetSourceResponse) GetResult() string {
-	if x != nil {
-		return x.Result
-	}
-	return ""
-}
-
-type DeleteSourceRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Allows the deletion to remove the last instances of a service.
-	Force         bool `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DeleteSourceRequest) Reset() {
-	*x = DeleteSourceRequest{}
-	mi := &file_fairlead_v1_source_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DeleteSourceRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DeleteSourceRequest) ProtoMessage() {}
-
-func (x *DeleteSourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_source_proto_msgTypes[10]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DeleteSourceRequest.ProtoReflect.Descriptor instead.
-func (*DeleteSourceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{10}
-}
-
-func (x *DeleteSourceRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *DeleteSourceRequest) GetForce() bool {
-	if x != nil {
-		return x.Force
-	}
-	return false
-}
-
-type DeleteSourceResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DeleteSourceResponse) Reset() {
-	*x = DeleteSourceResponse{}
-	mi := &file_fairlead_v1_source_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DeleteSourceResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DeleteSourceResponse) ProtoMessage() {}
-
-func (x *DeleteSourceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_source_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DeleteSourceResponse.ProtoReflect.Descriptor instead.
-func (*DeleteSourceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{11}
-}
-
-type ListSourcesRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListSourcesRequest) Reset() {
-	*x = ListSourcesRequest{}
-	mi := &file_fairlead_v1_source_proto_msgTypes[12]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListSourcesRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListSourcesRequest) ProtoMessage() {}
-
-func (x *ListSourcesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_source_proto_msgTypes[12]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListSourcesRequest.ProtoReflect.Descriptor instead.
-func (*ListSourcesRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{12}
-}
-
-type ListSourcesResponse struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Sources []*Source              `protobuf:"bytes,1,rep,name=sources,proto3" json:"sources,omitempty"`
-	// The declarations made with SetServiceSources, and the bound names that their sources no longer report.
-	Declarations  []*ServiceSources `protobuf:"bytes,2,rep,name=declarations,proto3" json:"declarations,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListSourcesResponse) Reset() {
-	*x = ListSourcesResponse{}
-	mi := &file_fairlead_v1_source_proto_msgTypes[13]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListSourcesResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListSourcesResponse) ProtoMessage() {}
-
-func (x *ListSourcesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_source_proto_msgTypes[13]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListSourcesResponse.ProtoReflect.Descriptor instead.
-func (*ListSourcesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{13}
-}
-
-func (x *ListSourcesResponse) GetSources() []*Source {
-	if x != nil {
-		return x.Sources
-	}
-	return nil
-}
-
-func (x *ListSourcesResponse) GetDeclarations() []*ServiceSources {
-	if x != nil {
-		return x.Declarations
-	}
-	return nil
-}
-
-type SetServiceSourcesRequest struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// Each is SOURCE or SOURCE/NAMESPACE. Empty deletes the declaration, and frees a name without instances.
-	Sources []string `protobuf:"bytes,2,rep,name=sources,proto3" json:"sources,omitempty"`
-	// Validates the request, except that the sources need not exist yet, and stores nothing.
-	DryRun        bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetServiceSourcesRequest) Reset() {
-	*x = SetServiceSourcesRequest{}
-	mi := &file_fairlead_v1_source_proto_msgTypes[14]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetServiceSourcesRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetServiceSourcesRequest) ProtoMessage() {}
-
-func (x *SetServiceSourcesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_source_proto_msgTypes[14]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetServiceSourcesRequest.ProtoReflect.Descriptor instead.
-func (*SetServiceSourcesRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{14}
-}
-
-func (x *SetServiceSourcesRequest) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-func (x *SetServiceSourcesRequest) GetSources() []string {
-	if x != nil {
-		return x.Sources
-	}
-	return nil
-}
-
-func (x *SetServiceSourcesRequest) GetDryRun() bool {
-	if x != nil {
-		return x.DryRun
-	}
-	return false
-}
-
-type SetServiceSourcesResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// One of created, updated, unchanged and deleted.
-	Result        string `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetServiceSourcesResponse) Reset() {
-	*x = SetServiceSourcesResponse{}
-	mi := &file_fairlead_v1_source_proto_msgTypes[15]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetServiceSourcesResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetServiceSourcesResponse) ProtoMessage() {}
-
-func (x *SetServiceSourcesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_source_proto_msgTypes[15]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetServiceSourcesResponse.ProtoReflect.Descriptor instead.
-func (*SetServiceSourcesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{15}
-}
-
-func (x *SetServiceSourcesResponse) GetResult() string {
-	if x != nil {
-		return x.Result
-	}
-	return ""
-}
-
 var File_fairlead_v1_source_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_source_proto_rawDesc = "" +
@@ -1036,10 +514,10 @@ const file_fairlead_v1_source_proto_rawDesc = "" +
 	"kubernetes\x12*\n" +
 	"\x03ecs\x18\x02 \x01(\v2\x16.fairlead.v1.ECSSourceH\x00R\x03ecs\x12B\n" +
 	"\vautoscaling\x18\x03 \x01(\v2\x1e.fairlead.v1.AutoScalingSourceH\x00R\vautoscalingB\x06\n" +
-	"\x04type\"\x9a\x01\n" +
-	"\x10KubernetesSource\x12#\n" +
+	"\x04type\"\x9e\x01\n" +
+	"\x10KubernetesSource\x12'\n" +
 	"\n" +
-	"kubeconfig\x18\x01 \x01(\tB\x03\x80\x01\x01R\n" +
+	"kubeconfig\x18\x01 \x01(\tB\a\xf8\xe0\x18\x01\x80\x01\x01R\n" +
 	"kubeconfig\x12'\n" +
 	"\x0fkubeconfig_path\x18\x02 \x01(\tR\x0ekubeconfigPath\x12\x18\n" +
 	"\acontext\x18\x03 \x01(\tR\acontext\x12\x1e\n" +
@@ -1055,58 +533,19 @@ const file_fairlead_v1_source_proto_rawDesc = "" +
 	"\x03aws\x18\x01 \x01(\v2\x16.fairlead.v1.AWSAccessR\x03aws\x12\x16\n" +
 	"\x06groups\x18\x02 \x03(\tR\x06groups\x12\x1b\n" +
 	"\tqueue_url\x18\x03 \x01(\tR\bqueueUrl\x125\n" +
-	"\binterval\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\binterval\"\xa4\x02\n" +
-	"\x06Source\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12+\n" +
-	"\x04spec\x18\x02 \x01(\v2\x17.fairlead.v1.SourceSpecR\x04spec\x12\x16\n" +
-	"\x06synced\x18\x03 \x01(\bR\x06synced\x12+\n" +
-	"\x03lag\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03lag\x12\x1a\n" +
-	"\bservices\x18\x05 \x03(\tR\bservices\x12\x1c\n" +
-	"\tinstances\x18\x06 \x01(\x05R\tinstances\x12;\n" +
-	"\bproblems\x18\a \x03(\v2\x1f.fairlead.v1.IntegrationProblemR\bproblems\x12\x1d\n" +
-	"\n" +
-	"updated_by\x18\b \x01(\tR\tupdatedBy\"\xaa\x01\n" +
+	"\binterval\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\binterval\"\xa1\x01\n" +
+	"\fSourceStatus\x12\x16\n" +
+	"\x06synced\x18\x01 \x01(\bR\x06synced\x12+\n" +
+	"\x03lag\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03lag\x12\x1a\n" +
+	"\bservices\x18\x03 \x03(\tR\bservices\x12\x1c\n" +
+	"\tinstances\x18\x04 \x01(\x05R\tinstances\x12\x12\n" +
+	"\x04type\x18\x05 \x01(\tR\x04type\"\xaa\x01\n" +
 	"\x12IntegrationProblem\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x18\n" +
 	"\asubject\x18\x02 \x01(\tR\asubject\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x16\n" +
 	"\x06remedy\x18\x04 \x01(\tR\x06remedy\x120\n" +
-	"\x05since\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"D\n" +
-	"\x0eServiceSources\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x12\x18\n" +
-	"\asources\x18\x02 \x03(\tR\asources\"/\n" +
-	"\x13ExternalServiceSpec\x12\x18\n" +
-	"\asources\x18\x01 \x03(\tR\asources\"\x82\x01\n" +
-	"\x10SetSourceRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12+\n" +
-	"\x04spec\x18\x02 \x01(\v2\x17.fairlead.v1.SourceSpecR\x04spec\x12\x17\n" +
-	"\adry_run\x18\x03 \x01(\bR\x06dryRun\x12\x14\n" +
-	"\x05force\x18\x04 \x01(\bR\x05force\"+\n" +
-	"\x11SetSourceResponse\x12\x16\n" +
-	"\x06result\x18\x01 \x01(\tR\x06result\"?\n" +
-	"\x13DeleteSourceRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05force\x18\x02 \x01(\bR\x05force\"\x16\n" +
-	"\x14DeleteSourceResponse\"\x14\n" +
-	"\x12ListSourcesRequest\"\x85\x01\n" +
-	"\x13ListSourcesResponse\x12-\n" +
-	"\asources\x18\x01 \x03(\v2\x13.fairlead.v1.SourceR\asources\x12?\n" +
-	"\fdeclarations\x18\x02 \x03(\v2\x1b.fairlead.v1.ServiceSourcesR\fdeclarations\"g\n" +
-	"\x18SetServiceSourcesRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x12\x18\n" +
-	"\asources\x18\x02 \x03(\tR\asources\x12\x17\n" +
-	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"3\n" +
-	"\x19SetServiceSourcesResponse\x12\x16\n" +
-	"\x06result\x18\x01 \x01(\tR\x06result2\xca\x03\n" +
-	"\x10SourceAPIService\x12c\n" +
-	"\tSetSource\x12\x1d.fairlead.v1.SetSourceRequest\x1a\x1e.fairlead.v1.SetSourceResponse\"\x17\xea\xe0\x18\x13\n" +
-	"\x11cluster.configure\x12l\n" +
-	"\fDeleteSource\x12 .fairlead.v1.DeleteSourceRequest\x1a!.fairlead.v1.DeleteSourceResponse\"\x17\xea\xe0\x18\x13\n" +
-	"\x11cluster.configure\x12f\n" +
-	"\vListSources\x12\x1f.fairlead.v1.ListSourcesRequest\x1a .fairlead.v1.ListSourcesResponse\"\x14\xea\xe0\x18\x10\n" +
-	"\fcluster.read(\x01\x12{\n" +
-	"\x11SetServiceSources\x12%.fairlead.v1.SetServiceSourcesRequest\x1a&.fairlead.v1.SetServiceSourcesResponse\"\x17\xea\xe0\x18\x13\n" +
-	"\x11cluster.configureBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"\x05since\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x05sinceBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_source_proto_rawDescOnce sync.Once
@@ -1120,56 +559,33 @@ func file_fairlead_v1_source_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_source_proto_rawDescData
 }
 
-var file_fairlead_v1_source_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_fairlead_v1_source_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_fairlead_v1_source_proto_goTypes = []any{
-	(*SourceSpec)(nil),                // 0: fairlead.v1.SourceSpec
-	(*KubernetesSource)(nil),          // 1: fairlead.v1.KubernetesSource
-	(*ECSSource)(nil),                 // 2: fairlead.v1.ECSSource
-	(*AutoScalingSource)(nil),         // 3: fairlead.v1.AutoScalingSource
-	(*Source)(nil),                    // 4: fairlead.v1.Source
-	(*IntegrationProblem)(nil),        // 5: fairlead.v1.IntegrationProblem
-	(*ServiceSources)(nil),            // 6: fairlead.v1.ServiceSources
-	(*ExternalServiceSpec)(nil),       // 7: fairlead.v1.ExternalServiceSpec
-	(*SetSourceRequest)(nil),          // 8: fairlead.v1.SetSourceRequest
-	(*SetSourceResponse)(nil),         // 9: fairlead.v1.SetSourceResponse
-	(*DeleteSourceRequest)(nil),       // 10: fairlead.v1.DeleteSourceRequest
-	(*DeleteSourceResponse)(nil),      // 11: fairlead.v1.DeleteSourceResponse
-	(*ListSourcesRequest)(nil),        // 12: fairlead.v1.ListSourcesRequest
-	(*ListSourcesResponse)(nil),       // 13: fairlead.v1.ListSourcesResponse
-	(*SetServiceSourcesRequest)(nil),  // 14: fairlead.v1.SetServiceSourcesRequest
-	(*SetServiceSourcesResponse)(nil), // 15: fairlead.v1.SetServiceSourcesResponse
-	(*AWSAccess)(nil),                 // 16: fairlead.v1.AWSAccess
-	(*durationpb.Duration)(nil),       // 17: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),     // 18: google.protobuf.Timestamp
+	(*SourceSpec)(nil),            // 0: fairlead.v1.SourceSpec
+	(*KubernetesSource)(nil),      // 1: fairlead.v1.KubernetesSource
+	(*ECSSource)(nil),             // 2: fairlead.v1.ECSSource
+	(*AutoScalingSource)(nil),     // 3: fairlead.v1.AutoScalingSource
+	(*SourceStatus)(nil),          // 4: fairlead.v1.SourceStatus
+	(*IntegrationProblem)(nil),    // 5: fairlead.v1.IntegrationProblem
+	(*AWSAccess)(nil),             // 6: fairlead.v1.AWSAccess
+	(*durationpb.Duration)(nil),   // 7: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
 }
 var file_fairlead_v1_source_proto_depIdxs = []int32{
-	1,  // 0: fairlead.v1.SourceSpec.kubernetes:type_name -> fairlead.v1.KubernetesSource
-	2,  // 1: fairlead.v1.SourceSpec.ecs:type_name -> fairlead.v1.ECSSource
-	3,  // 2: fairlead.v1.SourceSpec.autoscaling:type_name -> fairlead.v1.AutoScalingSource
-	16, // 3: fairlead.v1.ECSSource.aws:type_name -> fairlead.v1.AWSAccess
-	17, // 4: fairlead.v1.ECSSource.interval:type_name -> google.protobuf.Duration
-	16, // 5: fairlead.v1.AutoScalingSource.aws:type_name -> fairlead.v1.AWSAccess
-	17, // 6: fairlead.v1.AutoScalingSource.interval:type_name -> google.protobuf.Duration
-	0,  // 7: fairlead.v1.Source.spec:type_name -> fairlead.v1.SourceSpec
-	17, // 8: fairlead.v1.Source.lag:type_name -> google.protobuf.Duration
-	5,  // 9: fairlead.v1.Source.problems:type_name -> fairlead.v1.IntegrationProblem
-	18, // 10: fairlead.v1.IntegrationProblem.since:type_name -> google.protobuf.Timestamp
-	0,  // 11: fairlead.v1.SetSourceRequest.spec:type_name -> fairlead.v1.SourceSpec
-	4,  // 12: fairlead.v1.ListSourcesResponse.sources:type_name -> fairlead.v1.Source
-	6,  // 13: fairlead.v1.ListSourcesResponse.declarations:type_name -> fairlead.v1.ServiceSources
-	8,  // 14: fairlead.v1.SourceAPIService.SetSource:input_type -> fairlead.v1.SetSourceRequest
-	10, // 15: fairlead.v1.SourceAPIService.DeleteSource:input_type -> fairlead.v1.DeleteSourceRequest
-	12, // 16: fairlead.v1.SourceAPIService.ListSources:input_type -> fairlead.v1.ListSourcesRequest
-	14, // 17: fairlead.v1.SourceAPIService.SetServiceSources:input_type -> fairlead.v1.SetServiceSourcesRequest
-	9,  // 18: fairlead.v1.SourceAPIService.SetSource:output_type -> fairlead.v1.SetSourceResponse
-	11, // 19: fairlead.v1.SourceAPIService.DeleteSource:output_type -> fairlead.v1.DeleteSourceResponse
-	13, // 20: fairlead.v1.SourceAPIService.ListSources:output_type -> fairlead.v1.ListSourcesResponse
-	15, // 21: fairlead.v1.SourceAPIService.SetServiceSources:output_type -> fairlead.v1.SetServiceSourcesResponse
-	18, // [18:22] is the sub-list for method output_type
-	14, // [14:18] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	1, // 0: fairlead.v1.SourceSpec.kubernetes:type_name -> fairlead.v1.KubernetesSource
+	2, // 1: fairlead.v1.SourceSpec.ecs:type_name -> fairlead.v1.ECSSource
+	3, // 2: fairlead.v1.SourceSpec.autoscaling:type_name -> fairlead.v1.AutoScalingSource
+	6, // 3: fairlead.v1.ECSSource.aws:type_name -> fairlead.v1.AWSAccess
+	7, // 4: fairlead.v1.ECSSource.interval:type_name -> google.protobuf.Duration
+	6, // 5: fairlead.v1.AutoScalingSource.aws:type_name -> fairlead.v1.AWSAccess
+	7, // 6: fairlead.v1.AutoScalingSource.interval:type_name -> google.protobuf.Duration
+	7, // 7: fairlead.v1.SourceStatus.lag:type_name -> google.protobuf.Duration
+	8, // 8: fairlead.v1.IntegrationProblem.since:type_name -> google.protobuf.Timestamp
+	9, // [9:9] is the sub-list for method output_type
+	9, // [9:9] is the sub-list for method input_type
+	9, // [9:9] is the sub-list for extension type_name
+	9, // [9:9] is the sub-list for extension extendee
+	0, // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_source_proto_init() }
@@ -1190,9 +606,9 @@ func file_fairlead_v1_source_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_source_proto_rawDesc), len(file_fairlead_v1_source_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   16,
+			NumMessages:   6,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   0,
 		},
 		GoTypes:           file_fairlead_v1_source_proto_goTypes,
 		DependencyIndexes: file_fairlead_v1_source_proto_depIdxs,

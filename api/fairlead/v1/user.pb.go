@@ -72,7 +72,7 @@ func (x UserToken_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use UserToken_State.Descriptor instead.
 func (UserToken_State) EnumDescriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{2, 0}
+	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{3, 0}
 }
 
 type WhoAmIResponse_Method int32
@@ -127,7 +127,7 @@ func (x WhoAmIResponse_Method) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use WhoAmIResponse_Method.Descriptor instead.
 func (WhoAmIResponse_Method) EnumDescriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{27, 0}
+	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{13, 0}
 }
 
 // RoleGrant gives a role for the services that match a pattern or belong to an owner. With neither,
@@ -203,33 +203,29 @@ func (x *RoleGrant) GetDomains() []string {
 	return nil
 }
 
-// User is a person or an automated system.
-type User struct {
+// UserSpec declares a local user, who needs a token in order to log in.
+type UserSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The names of OIDC users begin with "oidc:".
-	Name   string       `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Grants []*RoleGrant `protobuf:"bytes,2,rep,name=grants,proto3" json:"grants,omitempty"`
-	Tokens []*UserToken `protobuf:"bytes,3,rep,name=tokens,proto3" json:"tokens,omitempty"`
-	// An OIDC user's groups at the latest login.
-	Groups        []string `protobuf:"bytes,4,rep,name=groups,proto3" json:"groups,omitempty"`
+	// At least one.
+	Grants        []*RoleGrant `protobuf:"bytes,1,rep,name=grants,proto3" json:"grants,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *User) Reset() {
-	*x = User{}
+func (x *UserSpec) Reset() {
+	*x = UserSpec{}
 	mi := &file_fairlead_v1_user_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *User) String() string {
+func (x *UserSpec) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*User) ProtoMessage() {}
+func (*UserSpec) ProtoMessage() {}
 
-func (x *User) ProtoReflect() protoreflect.Message {
+func (x *UserSpec) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_user_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -241,35 +237,85 @@ func (x *User) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use User.ProtoReflect.Descriptor instead.
-func (*User) Descriptor() ([]byte, []int) {
+// Deprecated: Use UserSpec.ProtoReflect.Descriptor instead.
+func (*UserSpec) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{1}
 }
 
-func (x *User) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *User) GetGrants() []*RoleGrant {
+func (x *UserSpec) GetGrants() []*RoleGrant {
 	if x != nil {
 		return x.Grants
 	}
 	return nil
 }
 
-func (x *User) GetTokens() []*UserToken {
+type UserStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Oldest first.
+	Tokens []*UserToken `protobuf:"bytes,1,rep,name=tokens,proto3" json:"tokens,omitempty"`
+	// For an OIDC user, the groups at the last login.
+	Groups       []string `protobuf:"bytes,2,rep,name=groups,proto3" json:"groups,omitempty"`
+	ActiveTokens int32    `protobuf:"varint,3,opt,name=active_tokens,json=activeTokens,proto3" json:"active_tokens,omitempty"`
+	// When the last active token expires.
+	AccessUntil   *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=access_until,json=accessUntil,proto3" json:"access_until,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UserStatus) Reset() {
+	*x = UserStatus{}
+	mi := &file_fairlead_v1_user_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UserStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UserStatus) ProtoMessage() {}
+
+func (x *UserStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_user_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UserStatus.ProtoReflect.Descriptor instead.
+func (*UserStatus) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *UserStatus) GetTokens() []*UserToken {
 	if x != nil {
 		return x.Tokens
 	}
 	return nil
 }
 
-func (x *User) GetGroups() []string {
+func (x *UserStatus) GetGroups() []string {
 	if x != nil {
 		return x.Groups
+	}
+	return nil
+}
+
+func (x *UserStatus) GetActiveTokens() int32 {
+	if x != nil {
+		return x.ActiveTokens
+	}
+	return 0
+}
+
+func (x *UserStatus) GetAccessUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.AccessUntil
 	}
 	return nil
 }
@@ -290,7 +336,7 @@ type UserToken struct {
 
 func (x *UserToken) Reset() {
 	*x = UserToken{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[2]
+	mi := &file_fairlead_v1_user_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -302,7 +348,7 @@ func (x *UserToken) String() string {
 func (*UserToken) ProtoMessage() {}
 
 func (x *UserToken) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[2]
+	mi := &file_fairlead_v1_user_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -315,7 +361,7 @@ func (x *UserToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserToken.ProtoReflect.Descriptor instead.
 func (*UserToken) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{2}
+	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *UserToken) GetId() string {
@@ -381,7 +427,7 @@ type IssuedToken struct {
 
 func (x *IssuedToken) Reset() {
 	*x = IssuedToken{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[3]
+	mi := &file_fairlead_v1_user_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -393,7 +439,7 @@ func (x *IssuedToken) String() string {
 func (*IssuedToken) ProtoMessage() {}
 
 func (x *IssuedToken) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[3]
+	mi := &file_fairlead_v1_user_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -406,7 +452,7 @@ func (x *IssuedToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssuedToken.ProtoReflect.Descriptor instead.
 func (*IssuedToken) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{3}
+	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *IssuedToken) GetToken() string {
@@ -430,385 +476,6 @@ func (x *IssuedToken) GetApiUrl() string {
 	return ""
 }
 
-type CreateUserRequest struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Name   string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Grants []*RoleGrant           `protobuf:"bytes,2,rep,name=grants,proto3" json:"grants,omitempty"`
-	// The lifetime of the first token. The default is 30 days, and the maximum 366 days.
-	Ttl           *durationpb.Duration `protobuf:"bytes,3,opt,name=ttl,proto3" json:"ttl,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CreateUserRequest) Reset() {
-	*x = CreateUserRequest{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CreateUserRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CreateUserRequest) ProtoMessage() {}
-
-func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CreateUserRequest.ProtoReflect.Descriptor instead.
-func (*CreateUserRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *CreateUserRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *CreateUserRequest) GetGrants() []*RoleGrant {
-	if x != nil {
-		return x.Grants
-	}
-	return nil
-}
-
-func (x *CreateUserRequest) GetTtl() *durationpb.Duration {
-	if x != nil {
-		return x.Ttl
-	}
-	return nil
-}
-
-type CreateUserResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Issued        *IssuedToken           `protobuf:"bytes,1,opt,name=issued,proto3" json:"issued,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CreateUserResponse) Reset() {
-	*x = CreateUserResponse{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CreateUserResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CreateUserResponse) ProtoMessage() {}
-
-func (x *CreateUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CreateUserResponse.ProtoReflect.Descriptor instead.
-func (*CreateUserResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *CreateUserResponse) GetIssued() *IssuedToken {
-	if x != nil {
-		return x.Issued
-	}
-	return nil
-}
-
-type UpdateUserRequest struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Name   string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Grants []*RoleGrant           `protobuf:"bytes,2,rep,name=grants,proto3" json:"grants,omitempty"`
-	// Adds to the existing grants instead of replacing them.
-	Add           bool `protobuf:"varint,3,opt,name=add,proto3" json:"add,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *UpdateUserRequest) Reset() {
-	*x = UpdateUserRequest{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *UpdateUserRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*UpdateUserRequest) ProtoMessage() {}
-
-func (x *UpdateUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use UpdateUserRequest.ProtoReflect.Descriptor instead.
-func (*UpdateUserRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *UpdateUserRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *UpdateUserRequest) GetGrants() []*RoleGrant {
-	if x != nil {
-		return x.Grants
-	}
-	return nil
-}
-
-func (x *UpdateUserRequest) GetAdd() bool {
-	if x != nil {
-		return x.Add
-	}
-	return false
-}
-
-type UpdateUserResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Grants        []*RoleGrant           `protobuf:"bytes,1,rep,name=grants,proto3" json:"grants,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *UpdateUserResponse) Reset() {
-	*x = UpdateUserResponse{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *UpdateUserResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*UpdateUserResponse) ProtoMessage() {}
-
-func (x *UpdateUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use UpdateUserResponse.ProtoReflect.Descriptor instead.
-func (*UpdateUserResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *UpdateUserResponse) GetGrants() []*RoleGrant {
-	if x != nil {
-		return x.Grants
-	}
-	return nil
-}
-
-type DeleteUserRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DeleteUserRequest) Reset() {
-	*x = DeleteUserRequest{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DeleteUserRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DeleteUserRequest) ProtoMessage() {}
-
-func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DeleteUserRequest.ProtoReflect.Descriptor instead.
-func (*DeleteUserRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *DeleteUserRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-type DeleteUserResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DeleteUserResponse) Reset() {
-	*x = DeleteUserResponse{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DeleteUserResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DeleteUserResponse) ProtoMessage() {}
-
-func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DeleteUserResponse.ProtoReflect.Descriptor instead.
-func (*DeleteUserResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{9}
-}
-
-type ListUsersRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// If set, only this user is returned.
-	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListUsersRequest) Reset() {
-	*x = ListUsersRequest{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListUsersRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListUsersRequest) ProtoMessage() {}
-
-func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[10]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
-func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{10}
-}
-
-func (x *ListUsersRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-type ListUsersResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Users         []*User                `protobuf:"bytes,1,rep,name=users,proto3" json:"users,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListUsersResponse) Reset() {
-	*x = ListUsersResponse{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListUsersResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListUsersResponse) ProtoMessage() {}
-
-func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListUsersResponse.ProtoReflect.Descriptor instead.
-func (*ListUsersResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{11}
-}
-
-func (x *ListUsersResponse) GetUsers() []*User {
-	if x != nil {
-		return x.Users
-	}
-	return nil
-}
-
 type CreateUserTokenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	User  string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
@@ -821,7 +488,7 @@ type CreateUserTokenRequest struct {
 
 func (x *CreateUserTokenRequest) Reset() {
 	*x = CreateUserTokenRequest{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[12]
+	mi := &file_fairlead_v1_user_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -833,7 +500,7 @@ func (x *CreateUserTokenRequest) String() string {
 func (*CreateUserTokenRequest) ProtoMessage() {}
 
 func (x *CreateUserTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[12]
+	mi := &file_fairlead_v1_user_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -846,7 +513,7 @@ func (x *CreateUserTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateUserTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *CreateUserTokenRequest) GetUser() string {
@@ -879,7 +546,7 @@ type CreateUserTokenResponse struct {
 
 func (x *CreateUserTokenResponse) Reset() {
 	*x = CreateUserTokenResponse{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[13]
+	mi := &file_fairlead_v1_user_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -891,7 +558,7 @@ func (x *CreateUserTokenResponse) String() string {
 func (*CreateUserTokenResponse) ProtoMessage() {}
 
 func (x *CreateUserTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[13]
+	mi := &file_fairlead_v1_user_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -904,7 +571,7 @@ func (x *CreateUserTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateUserTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *CreateUserTokenResponse) GetIssued() *IssuedToken {
@@ -924,7 +591,7 @@ type RevokeUserTokenRequest struct {
 
 func (x *RevokeUserTokenRequest) Reset() {
 	*x = RevokeUserTokenRequest{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[14]
+	mi := &file_fairlead_v1_user_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -936,7 +603,7 @@ func (x *RevokeUserTokenRequest) String() string {
 func (*RevokeUserTokenRequest) ProtoMessage() {}
 
 func (x *RevokeUserTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[14]
+	mi := &file_fairlead_v1_user_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -949,7 +616,7 @@ func (x *RevokeUserTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeUserTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeUserTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *RevokeUserTokenRequest) GetUser() string {
@@ -974,7 +641,7 @@ type RevokeUserTokenResponse struct {
 
 func (x *RevokeUserTokenResponse) Reset() {
 	*x = RevokeUserTokenResponse{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[15]
+	mi := &file_fairlead_v1_user_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -986,7 +653,7 @@ func (x *RevokeUserTokenResponse) String() string {
 func (*RevokeUserTokenResponse) ProtoMessage() {}
 
 func (x *RevokeUserTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[15]
+	mi := &file_fairlead_v1_user_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -999,7 +666,7 @@ func (x *RevokeUserTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeUserTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeUserTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{8}
 }
 
 // OIDCProvider is an OpenID Connect provider at which Fairlead is registered as a public client.
@@ -1024,7 +691,7 @@ type OIDCProvider struct {
 
 func (x *OIDCProvider) Reset() {
 	*x = OIDCProvider{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[16]
+	mi := &file_fairlead_v1_user_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1036,7 +703,7 @@ func (x *OIDCProvider) String() string {
 func (*OIDCProvider) ProtoMessage() {}
 
 func (x *OIDCProvider) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[16]
+	mi := &file_fairlead_v1_user_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1049,7 +716,7 @@ func (x *OIDCProvider) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OIDCProvider.ProtoReflect.Descriptor instead.
 func (*OIDCProvider) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *OIDCProvider) GetIssuer() string {
@@ -1101,30 +768,30 @@ func (x *OIDCProvider) GetSessionTtl() *durationpb.Duration {
 	return nil
 }
 
-// OIDCGroup maps one of the provider's groups to grants.
-type OIDCGroup struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Group         string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	Grants        []*RoleGrant           `protobuf:"bytes,2,rep,name=grants,proto3" json:"grants,omitempty"`
+// OIDCGroupSpec gives roles to the members of a group. Its name is a value of the groups claim.
+type OIDCGroupSpec struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// At least one.
+	Grants        []*RoleGrant `protobuf:"bytes,1,rep,name=grants,proto3" json:"grants,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *OIDCGroup) Reset() {
-	*x = OIDCGroup{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[17]
+func (x *OIDCGroupSpec) Reset() {
+	*x = OIDCGroupSpec{}
+	mi := &file_fairlead_v1_user_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *OIDCGroup) String() string {
+func (x *OIDCGroupSpec) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*OIDCGroup) ProtoMessage() {}
+func (*OIDCGroupSpec) ProtoMessage() {}
 
-func (x *OIDCGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[17]
+func (x *OIDCGroupSpec) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_user_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1135,47 +802,42 @@ func (x *OIDCGroup) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use OIDCGroup.ProtoReflect.Descriptor instead.
-func (*OIDCGroup) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{17}
+// Deprecated: Use OIDCGroupSpec.ProtoReflect.Descriptor instead.
+func (*OIDCGroupSpec) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{10}
 }
 
-func (x *OIDCGroup) GetGroup() string {
-	if x != nil {
-		return x.Group
-	}
-	return ""
-}
-
-func (x *OIDCGroup) GetGrants() []*RoleGrant {
+func (x *OIDCGroupSpec) GetGrants() []*RoleGrant {
 	if x != nil {
 		return x.Grants
 	}
 	return nil
 }
 
-type SetOIDCProviderRequest struct {
+// OIDCProviderStatus holds the arguments with which users log in.
+type OIDCProviderStatus struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Provider      *OIDCProvider          `protobuf:"bytes,1,opt,name=provider,proto3" json:"provider,omitempty"`
+	ApiUrl        string                 `protobuf:"bytes,1,opt,name=api_url,json=apiUrl,proto3" json:"api_url,omitempty"`
+	CaFingerprint string                 `protobuf:"bytes,2,opt,name=ca_fingerprint,json=caFingerprint,proto3" json:"ca_fingerprint,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *SetOIDCProviderRequest) Reset() {
-	*x = SetOIDCProviderRequest{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[18]
+func (x *OIDCProviderStatus) Reset() {
+	*x = OIDCProviderStatus{}
+	mi := &file_fairlead_v1_user_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *SetOIDCProviderRequest) String() string {
+func (x *OIDCProviderStatus) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*SetOIDCProviderRequest) ProtoMessage() {}
+func (*OIDCProviderStatus) ProtoMessage() {}
 
-func (x *SetOIDCProviderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[18]
+func (x *OIDCProviderStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_user_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1186,351 +848,23 @@ func (x *SetOIDCProviderRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use SetOIDCProviderRequest.ProtoReflect.Descriptor instead.
-func (*SetOIDCProviderRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{18}
+// Deprecated: Use OIDCProviderStatus.ProtoReflect.Descriptor instead.
+func (*OIDCProviderStatus) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{11}
 }
 
-func (x *SetOIDCProviderRequest) GetProvider() *OIDCProvider {
-	if x != nil {
-		return x.Provider
-	}
-	return nil
-}
-
-type SetOIDCProviderResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The fingerprint of the cluster's CA, by which users verify the control plane.
-	CaFingerprint string `protobuf:"bytes,1,opt,name=ca_fingerprint,json=caFingerprint,proto3" json:"ca_fingerprint,omitempty"`
-	ApiUrl        string `protobuf:"bytes,2,opt,name=api_url,json=apiUrl,proto3" json:"api_url,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetOIDCProviderResponse) Reset() {
-	*x = SetOIDCProviderResponse{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[19]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetOIDCProviderResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetOIDCProviderResponse) ProtoMessage() {}
-
-func (x *SetOIDCProviderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[19]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetOIDCProviderResponse.ProtoReflect.Descriptor instead.
-func (*SetOIDCProviderResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{19}
-}
-
-func (x *SetOIDCProviderResponse) GetCaFingerprint() string {
-	if x != nil {
-		return x.CaFingerprint
-	}
-	return ""
-}
-
-func (x *SetOIDCProviderResponse) GetApiUrl() string {
+func (x *OIDCProviderStatus) GetApiUrl() string {
 	if x != nil {
 		return x.ApiUrl
 	}
 	return ""
 }
 
-type GetOIDCProviderRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetOIDCProviderRequest) Reset() {
-	*x = GetOIDCProviderRequest{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[20]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetOIDCProviderRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetOIDCProviderRequest) ProtoMessage() {}
-
-func (x *GetOIDCProviderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[20]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetOIDCProviderRequest.ProtoReflect.Descriptor instead.
-func (*GetOIDCProviderRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{20}
-}
-
-type GetOIDCProviderResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Provider      *OIDCProvider          `protobuf:"bytes,1,opt,name=provider,proto3" json:"provider,omitempty"`
-	Groups        []*OIDCGroup           `protobuf:"bytes,2,rep,name=groups,proto3" json:"groups,omitempty"`
-	CaFingerprint string                 `protobuf:"bytes,3,opt,name=ca_fingerprint,json=caFingerprint,proto3" json:"ca_fingerprint,omitempty"`
-	ApiUrl        string                 `protobuf:"bytes,4,opt,name=api_url,json=apiUrl,proto3" json:"api_url,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetOIDCProviderResponse) Reset() {
-	*x = GetOIDCProviderResponse{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[21]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetOIDCProviderResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetOIDCProviderResponse) ProtoMessage() {}
-
-func (x *GetOIDCProviderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[21]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetOIDCProviderResponse.ProtoReflect.Descriptor instead.
-func (*GetOIDCProviderResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{21}
-}
-
-func (x *GetOIDCProviderResponse) GetProvider() *OIDCProvider {
-	if x != nil {
-		return x.Provider
-	}
-	return nil
-}
-
-func (x *GetOIDCProviderResponse) GetGroups() []*OIDCGroup {
-	if x != nil {
-		return x.Groups
-	}
-	return nil
-}
-
-func (x *GetOIDCProviderResponse) GetCaFingerprint() string {
+func (x *OIDCProviderStatus) GetCaFingerprint() string {
 	if x != nil {
 		return x.CaFingerprint
 	}
 	return ""
-}
-
-func (x *GetOIDCProviderResponse) GetApiUrl() string {
-	if x != nil {
-		return x.ApiUrl
-	}
-	return ""
-}
-
-type DeleteOIDCProviderRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DeleteOIDCProviderRequest) Reset() {
-	*x = DeleteOIDCProviderRequest{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[22]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DeleteOIDCProviderRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DeleteOIDCProviderRequest) ProtoMessage() {}
-
-func (x *DeleteOIDCProviderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[22]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DeleteOIDCProviderRequest.ProtoReflect.Descriptor instead.
-func (*DeleteOIDCProviderRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{22}
-}
-
-type DeleteOIDCProviderResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DeleteOIDCProviderResponse) Reset() {
-	*x = DeleteOIDCProviderResponse{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[23]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DeleteOIDCProviderResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DeleteOIDCProviderResponse) ProtoMessage() {}
-
-func (x *DeleteOIDCProviderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[23]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DeleteOIDCProviderResponse.ProtoReflect.Descriptor instead.
-func (*DeleteOIDCProviderResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{23}
-}
-
-type SetOIDCGroupRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	// Empty deletes the mapping.
-	Grants []*RoleGrant `protobuf:"bytes,2,rep,name=grants,proto3" json:"grants,omitempty"`
-	// Adds to the existing grants instead of replacing them.
-	Add           bool `protobuf:"varint,3,opt,name=add,proto3" json:"add,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetOIDCGroupRequest) Reset() {
-	*x = SetOIDCGroupRequest{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[24]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetOIDCGroupRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetOIDCGroupRequest) ProtoMessage() {}
-
-func (x *SetOIDCGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[24]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetOIDCGroupRequest.ProtoReflect.Descriptor instead.
-func (*SetOIDCGroupRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{24}
-}
-
-func (x *SetOIDCGroupRequest) GetGroup() string {
-	if x != nil {
-		return x.Group
-	}
-	return ""
-}
-
-func (x *SetOIDCGroupRequest) GetGrants() []*RoleGrant {
-	if x != nil {
-		return x.Grants
-	}
-	return nil
-}
-
-func (x *SetOIDCGroupRequest) GetAdd() bool {
-	if x != nil {
-		return x.Add
-	}
-	return false
-}
-
-type SetOIDCGroupResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Grants        []*RoleGrant           `protobuf:"bytes,1,rep,name=grants,proto3" json:"grants,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetOIDCGroupResponse) Reset() {
-	*x = SetOIDCGroupResponse{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[25]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetOIDCGroupResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetOIDCGroupResponse) ProtoMessage() {}
-
-func (x *SetOIDCGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[25]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetOIDCGroupResponse.ProtoReflect.Descriptor instead.
-func (*SetOIDCGroupResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{25}
-}
-
-func (x *SetOIDCGroupResponse) GetGrants() []*RoleGrant {
-	if x != nil {
-		return x.Grants
-	}
-	return nil
 }
 
 type WhoAmIRequest struct {
@@ -1541,7 +875,7 @@ type WhoAmIRequest struct {
 
 func (x *WhoAmIRequest) Reset() {
 	*x = WhoAmIRequest{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[26]
+	mi := &file_fairlead_v1_user_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1553,7 +887,7 @@ func (x *WhoAmIRequest) String() string {
 func (*WhoAmIRequest) ProtoMessage() {}
 
 func (x *WhoAmIRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[26]
+	mi := &file_fairlead_v1_user_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1566,7 +900,7 @@ func (x *WhoAmIRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoAmIRequest.ProtoReflect.Descriptor instead.
 func (*WhoAmIRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{26}
+	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{12}
 }
 
 type WhoAmIResponse struct {
@@ -1582,7 +916,7 @@ type WhoAmIResponse struct {
 
 func (x *WhoAmIResponse) Reset() {
 	*x = WhoAmIResponse{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[27]
+	mi := &file_fairlead_v1_user_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1594,7 +928,7 @@ func (x *WhoAmIResponse) String() string {
 func (*WhoAmIResponse) ProtoMessage() {}
 
 func (x *WhoAmIResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[27]
+	mi := &file_fairlead_v1_user_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1607,7 +941,7 @@ func (x *WhoAmIResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoAmIResponse.ProtoReflect.Descriptor instead.
 func (*WhoAmIResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{27}
+	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *WhoAmIResponse) GetName() string {
@@ -1653,7 +987,7 @@ type LogoutRequest struct {
 
 func (x *LogoutRequest) Reset() {
 	*x = LogoutRequest{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[28]
+	mi := &file_fairlead_v1_user_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1665,7 +999,7 @@ func (x *LogoutRequest) String() string {
 func (*LogoutRequest) ProtoMessage() {}
 
 func (x *LogoutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[28]
+	mi := &file_fairlead_v1_user_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1678,7 +1012,7 @@ func (x *LogoutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogoutRequest.ProtoReflect.Descriptor instead.
 func (*LogoutRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{28}
+	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{14}
 }
 
 type LogoutResponse struct {
@@ -1689,7 +1023,7 @@ type LogoutResponse struct {
 
 func (x *LogoutResponse) Reset() {
 	*x = LogoutResponse{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[29]
+	mi := &file_fairlead_v1_user_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1701,7 +1035,7 @@ func (x *LogoutResponse) String() string {
 func (*LogoutResponse) ProtoMessage() {}
 
 func (x *LogoutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[29]
+	mi := &file_fairlead_v1_user_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1714,7 +1048,7 @@ func (x *LogoutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogoutResponse.ProtoReflect.Descriptor instead.
 func (*LogoutResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{29}
+	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{15}
 }
 
 type CreateConsoleLinkRequest struct {
@@ -1725,7 +1059,7 @@ type CreateConsoleLinkRequest struct {
 
 func (x *CreateConsoleLinkRequest) Reset() {
 	*x = CreateConsoleLinkRequest{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[30]
+	mi := &file_fairlead_v1_user_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1737,7 +1071,7 @@ func (x *CreateConsoleLinkRequest) String() string {
 func (*CreateConsoleLinkRequest) ProtoMessage() {}
 
 func (x *CreateConsoleLinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[30]
+	mi := &file_fairlead_v1_user_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1750,7 +1084,7 @@ func (x *CreateConsoleLinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateConsoleLinkRequest.ProtoReflect.Descriptor instead.
 func (*CreateConsoleLinkRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{30}
+	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{16}
 }
 
 type CreateConsoleLinkResponse struct {
@@ -1763,7 +1097,7 @@ type CreateConsoleLinkResponse struct {
 
 func (x *CreateConsoleLinkResponse) Reset() {
 	*x = CreateConsoleLinkResponse{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[31]
+	mi := &file_fairlead_v1_user_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1775,7 +1109,7 @@ func (x *CreateConsoleLinkResponse) String() string {
 func (*CreateConsoleLinkResponse) ProtoMessage() {}
 
 func (x *CreateConsoleLinkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[31]
+	mi := &file_fairlead_v1_user_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1788,7 +1122,7 @@ func (x *CreateConsoleLinkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateConsoleLinkResponse.ProtoReflect.Descriptor instead.
 func (*CreateConsoleLinkResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{31}
+	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *CreateConsoleLinkResponse) GetUrl() string {
@@ -1806,7 +1140,7 @@ type GetLoginParametersRequest struct {
 
 func (x *GetLoginParametersRequest) Reset() {
 	*x = GetLoginParametersRequest{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[32]
+	mi := &file_fairlead_v1_user_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1818,7 +1152,7 @@ func (x *GetLoginParametersRequest) String() string {
 func (*GetLoginParametersRequest) ProtoMessage() {}
 
 func (x *GetLoginParametersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[32]
+	mi := &file_fairlead_v1_user_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1831,7 +1165,7 @@ func (x *GetLoginParametersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetLoginParametersRequest.ProtoReflect.Descriptor instead.
 func (*GetLoginParametersRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{32}
+	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{18}
 }
 
 type GetLoginParametersResponse struct {
@@ -1846,7 +1180,7 @@ type GetLoginParametersResponse struct {
 
 func (x *GetLoginParametersResponse) Reset() {
 	*x = GetLoginParametersResponse{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[33]
+	mi := &file_fairlead_v1_user_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1858,7 +1192,7 @@ func (x *GetLoginParametersResponse) String() string {
 func (*GetLoginParametersResponse) ProtoMessage() {}
 
 func (x *GetLoginParametersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[33]
+	mi := &file_fairlead_v1_user_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1871,7 +1205,7 @@ func (x *GetLoginParametersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetLoginParametersResponse.ProtoReflect.Descriptor instead.
 func (*GetLoginParametersResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{33}
+	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *GetLoginParametersResponse) GetIssuer() string {
@@ -1911,7 +1245,7 @@ type LoginRequest struct {
 
 func (x *LoginRequest) Reset() {
 	*x = LoginRequest{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[34]
+	mi := &file_fairlead_v1_user_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1923,7 +1257,7 @@ func (x *LoginRequest) String() string {
 func (*LoginRequest) ProtoMessage() {}
 
 func (x *LoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[34]
+	mi := &file_fairlead_v1_user_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1936,7 +1270,7 @@ func (x *LoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginRequest.ProtoReflect.Descriptor instead.
 func (*LoginRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *LoginRequest) GetIdToken() string {
@@ -1955,7 +1289,7 @@ type LoginResponse struct {
 
 func (x *LoginResponse) Reset() {
 	*x = LoginResponse{}
-	mi := &file_fairlead_v1_user_proto_msgTypes[35]
+	mi := &file_fairlead_v1_user_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1967,7 +1301,7 @@ func (x *LoginResponse) String() string {
 func (*LoginResponse) ProtoMessage() {}
 
 func (x *LoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_user_proto_msgTypes[35]
+	mi := &file_fairlead_v1_user_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1980,7 +1314,7 @@ func (x *LoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginResponse.ProtoReflect.Descriptor instead.
 func (*LoginResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_user_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *LoginResponse) GetIssued() *IssuedToken {
@@ -1999,12 +1333,15 @@ const file_fairlead_v1_user_proto_rawDesc = "" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x1a\n" +
 	"\bservices\x18\x02 \x03(\tR\bservices\x12\x16\n" +
 	"\x06owners\x18\x03 \x03(\tR\x06owners\x12\x18\n" +
-	"\adomains\x18\x04 \x03(\tR\adomains\"\x92\x01\n" +
-	"\x04User\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
-	"\x06grants\x18\x02 \x03(\v2\x16.fairlead.v1.RoleGrantR\x06grants\x12.\n" +
-	"\x06tokens\x18\x03 \x03(\v2\x16.fairlead.v1.UserTokenR\x06tokens\x12\x16\n" +
-	"\x06groups\x18\x04 \x03(\tR\x06groups\"\xf6\x02\n" +
+	"\adomains\x18\x04 \x03(\tR\adomains\":\n" +
+	"\bUserSpec\x12.\n" +
+	"\x06grants\x18\x01 \x03(\v2\x16.fairlead.v1.RoleGrantR\x06grants\"\xb8\x01\n" +
+	"\n" +
+	"UserStatus\x12.\n" +
+	"\x06tokens\x18\x01 \x03(\v2\x16.fairlead.v1.UserTokenR\x06tokens\x12\x16\n" +
+	"\x06groups\x18\x02 \x03(\tR\x06groups\x12#\n" +
+	"\ractive_tokens\x18\x03 \x01(\x05R\factiveTokens\x12=\n" +
+	"\faccess_until\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\vaccessUntil\"\xf6\x02\n" +
 	"\tUserToken\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12 \n" +
@@ -2024,26 +1361,7 @@ const file_fairlead_v1_user_proto_rawDesc = "" +
 	"\vIssuedToken\x12\x19\n" +
 	"\x05token\x18\x01 \x01(\tB\x03\x80\x01\x01R\x05token\x12*\n" +
 	"\x04info\x18\x02 \x01(\v2\x16.fairlead.v1.UserTokenR\x04info\x12\x17\n" +
-	"\aapi_url\x18\x03 \x01(\tR\x06apiUrl\"\x84\x01\n" +
-	"\x11CreateUserRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
-	"\x06grants\x18\x02 \x03(\v2\x16.fairlead.v1.RoleGrantR\x06grants\x12+\n" +
-	"\x03ttl\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"F\n" +
-	"\x12CreateUserResponse\x120\n" +
-	"\x06issued\x18\x01 \x01(\v2\x18.fairlead.v1.IssuedTokenR\x06issued\"i\n" +
-	"\x11UpdateUserRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
-	"\x06grants\x18\x02 \x03(\v2\x16.fairlead.v1.RoleGrantR\x06grants\x12\x10\n" +
-	"\x03add\x18\x03 \x01(\bR\x03add\"D\n" +
-	"\x12UpdateUserResponse\x12.\n" +
-	"\x06grants\x18\x01 \x03(\v2\x16.fairlead.v1.RoleGrantR\x06grants\"'\n" +
-	"\x11DeleteUserRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\x14\n" +
-	"\x12DeleteUserResponse\"&\n" +
-	"\x10ListUsersRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"<\n" +
-	"\x11ListUsersResponse\x12'\n" +
-	"\x05users\x18\x01 \x03(\v2\x11.fairlead.v1.UserR\x05users\"{\n" +
+	"\aapi_url\x18\x03 \x01(\tR\x06apiUrl\"{\n" +
 	"\x16CreateUserTokenRequest\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12+\n" +
 	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12 \n" +
@@ -2062,29 +1380,12 @@ const file_fairlead_v1_user_proto_rawDesc = "" +
 	"\x06scopes\x18\x05 \x03(\tR\x06scopes\x12\x1a\n" +
 	"\x06ca_pem\x18\x06 \x01(\tB\x03\x80\x01\x01R\x05caPem\x12:\n" +
 	"\vsession_ttl\x18\a \x01(\v2\x19.google.protobuf.DurationR\n" +
-	"sessionTtl\"Q\n" +
-	"\tOIDCGroup\x12\x14\n" +
-	"\x05group\x18\x01 \x01(\tR\x05group\x12.\n" +
-	"\x06grants\x18\x02 \x03(\v2\x16.fairlead.v1.RoleGrantR\x06grants\"O\n" +
-	"\x16SetOIDCProviderRequest\x125\n" +
-	"\bprovider\x18\x01 \x01(\v2\x19.fairlead.v1.OIDCProviderR\bprovider\"Y\n" +
-	"\x17SetOIDCProviderResponse\x12%\n" +
-	"\x0eca_fingerprint\x18\x01 \x01(\tR\rcaFingerprint\x12\x17\n" +
-	"\aapi_url\x18\x02 \x01(\tR\x06apiUrl\"\x18\n" +
-	"\x16GetOIDCProviderRequest\"\xc0\x01\n" +
-	"\x17GetOIDCProviderResponse\x125\n" +
-	"\bprovider\x18\x01 \x01(\v2\x19.fairlead.v1.OIDCProviderR\bprovider\x12.\n" +
-	"\x06groups\x18\x02 \x03(\v2\x16.fairlead.v1.OIDCGroupR\x06groups\x12%\n" +
-	"\x0eca_fingerprint\x18\x03 \x01(\tR\rcaFingerprint\x12\x17\n" +
-	"\aapi_url\x18\x04 \x01(\tR\x06apiUrl\"\x1b\n" +
-	"\x19DeleteOIDCProviderRequest\"\x1c\n" +
-	"\x1aDeleteOIDCProviderResponse\"m\n" +
-	"\x13SetOIDCGroupRequest\x12\x14\n" +
-	"\x05group\x18\x01 \x01(\tR\x05group\x12.\n" +
-	"\x06grants\x18\x02 \x03(\v2\x16.fairlead.v1.RoleGrantR\x06grants\x12\x10\n" +
-	"\x03add\x18\x03 \x01(\bR\x03add\"F\n" +
-	"\x14SetOIDCGroupResponse\x12.\n" +
-	"\x06grants\x18\x01 \x03(\v2\x16.fairlead.v1.RoleGrantR\x06grants\"\x0f\n" +
+	"sessionTtl\"?\n" +
+	"\rOIDCGroupSpec\x12.\n" +
+	"\x06grants\x18\x01 \x03(\v2\x16.fairlead.v1.RoleGrantR\x06grants\"T\n" +
+	"\x12OIDCProviderStatus\x12\x17\n" +
+	"\aapi_url\x18\x01 \x01(\tR\x06apiUrl\x12%\n" +
+	"\x0eca_fingerprint\x18\x02 \x01(\tR\rcaFingerprint\"\x0f\n" +
 	"\rWhoAmIRequest\"\xde\x02\n" +
 	"\x0eWhoAmIResponse\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12:\n" +
@@ -2113,30 +1414,11 @@ const file_fairlead_v1_user_proto_rawDesc = "" +
 	"\fLoginRequest\x12\x1e\n" +
 	"\bid_token\x18\x01 \x01(\tB\x03\x80\x01\x01R\aidToken\"A\n" +
 	"\rLoginResponse\x120\n" +
-	"\x06issued\x18\x01 \x01(\v2\x18.fairlead.v1.IssuedTokenR\x06issued2\x91\v\n" +
-	"\x0eUserAPIService\x12c\n" +
-	"\n" +
-	"CreateUser\x12\x1e.fairlead.v1.CreateUserRequest\x1a\x1f.fairlead.v1.CreateUserResponse\"\x14\xea\xe0\x18\x10\n" +
-	"\fusers.manage0\x01\x12c\n" +
-	"\n" +
-	"UpdateUser\x12\x1e.fairlead.v1.UpdateUserRequest\x1a\x1f.fairlead.v1.UpdateUserResponse\"\x14\xea\xe0\x18\x10\n" +
-	"\fusers.manage0\x01\x12c\n" +
-	"\n" +
-	"DeleteUser\x12\x1e.fairlead.v1.DeleteUserRequest\x1a\x1f.fairlead.v1.DeleteUserResponse\"\x14\xea\xe0\x18\x10\n" +
-	"\fusers.manage0\x01\x12b\n" +
-	"\tListUsers\x12\x1d.fairlead.v1.ListUsersRequest\x1a\x1e.fairlead.v1.ListUsersResponse\"\x16\xea\xe0\x18\x12\n" +
-	"\fusers.manage(\x010\x01\x12r\n" +
+	"\x06issued\x18\x01 \x01(\v2\x18.fairlead.v1.IssuedTokenR\x06issued2\xac\x04\n" +
+	"\x0eUserAPIService\x12r\n" +
 	"\x0fCreateUserToken\x12#.fairlead.v1.CreateUserTokenRequest\x1a$.fairlead.v1.CreateUserTokenResponse\"\x14\xea\xe0\x18\x10\n" +
 	"\fusers.manage0\x01\x12r\n" +
 	"\x0fRevokeUserToken\x12#.fairlead.v1.RevokeUserTokenRequest\x1a$.fairlead.v1.RevokeUserTokenResponse\"\x14\xea\xe0\x18\x10\n" +
-	"\fusers.manage0\x01\x12r\n" +
-	"\x0fSetOIDCProvider\x12#.fairlead.v1.SetOIDCProviderRequest\x1a$.fairlead.v1.SetOIDCProviderResponse\"\x14\xea\xe0\x18\x10\n" +
-	"\fusers.manage0\x01\x12t\n" +
-	"\x0fGetOIDCProvider\x12#.fairlead.v1.GetOIDCProviderRequest\x1a$.fairlead.v1.GetOIDCProviderResponse\"\x16\xea\xe0\x18\x12\n" +
-	"\fusers.manage(\x010\x01\x12{\n" +
-	"\x12DeleteOIDCProvider\x12&.fairlead.v1.DeleteOIDCProviderRequest\x1a'.fairlead.v1.DeleteOIDCProviderResponse\"\x14\xea\xe0\x18\x10\n" +
-	"\fusers.manage0\x01\x12i\n" +
-	"\fSetOIDCGroup\x12 .fairlead.v1.SetOIDCGroupRequest\x1a!.fairlead.v1.SetOIDCGroupResponse\"\x14\xea\xe0\x18\x10\n" +
 	"\fusers.manage0\x01\x12[\n" +
 	"\x06WhoAmI\x12\x1a.fairlead.v1.WhoAmIRequest\x1a\x1b.fairlead.v1.WhoAmIResponse\"\x18\xea\xe0\x18\x14\n" +
 	"\fcluster.read\x18\x03(\x010\x01\x12Y\n" +
@@ -2161,110 +1443,70 @@ func file_fairlead_v1_user_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_user_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fairlead_v1_user_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
+var file_fairlead_v1_user_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_fairlead_v1_user_proto_goTypes = []any{
 	(UserToken_State)(0),               // 0: fairlead.v1.UserToken.State
 	(WhoAmIResponse_Method)(0),         // 1: fairlead.v1.WhoAmIResponse.Method
 	(*RoleGrant)(nil),                  // 2: fairlead.v1.RoleGrant
-	(*User)(nil),                       // 3: fairlead.v1.User
-	(*UserToken)(nil),                  // 4: fairlead.v1.UserToken
-	(*IssuedToken)(nil),                // 5: fairlead.v1.IssuedToken
-	(*CreateUserRequest)(nil),          // 6: fairlead.v1.CreateUserRequest
-	(*CreateUserResponse)(nil),         // 7: fairlead.v1.CreateUserResponse
-	(*UpdateUserRequest)(nil),          // 8: fairlead.v1.UpdateUserRequest
-	(*UpdateUserResponse)(nil),         // 9: fairlead.v1.UpdateUserResponse
-	(*DeleteUserRequest)(nil),          // 10: fairlead.v1.DeleteUserRequest
-	(*DeleteUserResponse)(nil),         // 11: fairlead.v1.DeleteUserResponse
-	(*ListUsersRequest)(nil),           // 12: fairlead.v1.ListUsersRequest
-	(*ListUsersResponse)(nil),          // 13: fairlead.v1.ListUsersResponse
-	(*CreateUserTokenRequest)(nil),     // 14: fairlead.v1.CreateUserTokenRequest
-	(*CreateUserTokenResponse)(nil),    // 15: fairlead.v1.CreateUserTokenResponse
-	(*RevokeUserTokenRequest)(nil),     // 16: fairlead.v1.RevokeUserTokenRequest
-	(*RevokeUserTokenResponse)(nil),    // 17: fairlead.v1.RevokeUserTokenResponse
-	(*OIDCProvider)(nil),               // 18: fairlead.v1.OIDCProvider
-	(*OIDCGroup)(nil),                  // 19: fairlead.v1.OIDCGroup
-	(*SetOIDCProviderRequest)(nil),     // 20: fairlead.v1.SetOIDCProviderRequest
-	(*SetOIDCProviderResponse)(nil),    // 21: fairlead.v1.SetOIDCProviderResponse
-	(*GetOIDCProviderRequest)(nil),     // 22: fairlead.v1.GetOIDCProviderRequest
-	(*GetOIDCProviderResponse)(nil),    // 23: fairlead.v1.GetOIDCProviderResponse
-	(*DeleteOIDCProviderRequest)(nil),  // 24: fairlead.v1.DeleteOIDCProviderRequest
-	(*DeleteOIDCProviderResponse)(nil), // 25: fairlead.v1.DeleteOIDCProviderResponse
-	(*SetOIDCGroupRequest)(nil),        // 26: fairlead.v1.SetOIDCGroupRequest
-	(*SetOIDCGroupResponse)(nil),       // 27: fairlead.v1.SetOIDCGroupResponse
-	(*WhoAmIRequest)(nil),              // 28: fairlead.v1.WhoAmIRequest
-	(*WhoAmIResponse)(nil),             // 29: fairlead.v1.WhoAmIResponse
-	(*LogoutRequest)(nil),              // 30: fairlead.v1.LogoutRequest
-	(*LogoutResponse)(nil),             // 31: fairlead.v1.LogoutResponse
-	(*CreateConsoleLinkRequest)(nil),   // 32: fairlead.v1.CreateConsoleLinkRequest
-	(*CreateConsoleLinkResponse)(nil),  // 33: fairlead.v1.CreateConsoleLinkResponse
-	(*GetLoginParametersRequest)(nil),  // 34: fairlead.v1.GetLoginParametersRequest
-	(*GetLoginParametersResponse)(nil), // 35: fairlead.v1.GetLoginParametersResponse
-	(*LoginRequest)(nil),               // 36: fairlead.v1.LoginRequest
-	(*LoginResponse)(nil),              // 37: fairlead.v1.LoginResponse
-	(*timestamppb.Timestamp)(nil),      // 38: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),        // 39: google.protobuf.Duration
+	(*UserSpec)(nil),                   // 3: fairlead.v1.UserSpec
+	(*UserStatus)(nil),                 // 4: fairlead.v1.UserStatus
+	(*UserToken)(nil),                  // 5: fairlead.v1.UserToken
+	(*IssuedToken)(nil),                // 6: fairlead.v1.IssuedToken
+	(*CreateUserTokenRequest)(nil),     // 7: fairlead.v1.CreateUserTokenRequest
+	(*CreateUserTokenResponse)(nil),    // 8: fairlead.v1.CreateUserTokenResponse
+	(*RevokeUserTokenRequest)(nil),     // 9: fairlead.v1.RevokeUserTokenRequest
+	(*RevokeUserTokenResponse)(nil),    // 10: fairlead.v1.RevokeUserTokenResponse
+	(*OIDCProvider)(nil),               // 11: fairlead.v1.OIDCProvider
+	(*OIDCGroupSpec)(nil),              // 12: fairlead.v1.OIDCGroupSpec
+	(*OIDCProviderStatus)(nil),         // 13: fairlead.v1.OIDCProviderStatus
+	(*WhoAmIRequest)(nil),              // 14: fairlead.v1.WhoAmIRequest
+	(*WhoAmIResponse)(nil),             // 15: fairlead.v1.WhoAmIResponse
+	(*LogoutRequest)(nil),              // 16: fairlead.v1.LogoutRequest
+	(*LogoutResponse)(nil),             // 17: fairlead.v1.LogoutResponse
+	(*CreateConsoleLinkRequest)(nil),   // 18: fairlead.v1.CreateConsoleLinkRequest
+	(*CreateConsoleLinkResponse)(nil),  // 19: fairlead.v1.CreateConsoleLinkResponse
+	(*GetLoginParametersRequest)(nil),  // 20: fairlead.v1.GetLoginParametersRequest
+	(*GetLoginParametersResponse)(nil), // 21: fairlead.v1.GetLoginParametersResponse
+	(*LoginRequest)(nil),               // 22: fairlead.v1.LoginRequest
+	(*LoginResponse)(nil),              // 23: fairlead.v1.LoginResponse
+	(*timestamppb.Timestamp)(nil),      // 24: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),        // 25: google.protobuf.Duration
 }
 var file_fairlead_v1_user_proto_depIdxs = []int32{
-	2,  // 0: fairlead.v1.User.grants:type_name -> fairlead.v1.RoleGrant
-	4,  // 1: fairlead.v1.User.tokens:type_name -> fairlead.v1.UserToken
-	0,  // 2: fairlead.v1.UserToken.state:type_name -> fairlead.v1.UserToken.State
-	38, // 3: fairlead.v1.UserToken.create_time:type_name -> google.protobuf.Timestamp
-	38, // 4: fairlead.v1.UserToken.expire_time:type_name -> google.protobuf.Timestamp
-	4,  // 5: fairlead.v1.IssuedToken.info:type_name -> fairlead.v1.UserToken
-	2,  // 6: fairlead.v1.CreateUserRequest.grants:type_name -> fairlead.v1.RoleGrant
-	39, // 7: fairlead.v1.CreateUserRequest.ttl:type_name -> google.protobuf.Duration
-	5,  // 8: fairlead.v1.CreateUserResponse.issued:type_name -> fairlead.v1.IssuedToken
-	2,  // 9: fairlead.v1.UpdateUserRequest.grants:type_name -> fairlead.v1.RoleGrant
-	2,  // 10: fairlead.v1.UpdateUserResponse.grants:type_name -> fairlead.v1.RoleGrant
-	3,  // 11: fairlead.v1.ListUsersResponse.users:type_name -> fairlead.v1.User
-	39, // 12: fairlead.v1.CreateUserTokenRequest.ttl:type_name -> google.protobuf.Duration
-	5,  // 13: fairlead.v1.CreateUserTokenResponse.issued:type_name -> fairlead.v1.IssuedToken
-	39, // 14: fairlead.v1.OIDCProvider.session_ttl:type_name -> google.protobuf.Duration
-	2,  // 15: fairlead.v1.OIDCGroup.grants:type_name -> fairlead.v1.RoleGrant
-	18, // 16: fairlead.v1.SetOIDCProviderRequest.provider:type_name -> fairlead.v1.OIDCProvider
-	18, // 17: fairlead.v1.GetOIDCProviderResponse.provider:type_name -> fairlead.v1.OIDCProvider
-	19, // 18: fairlead.v1.GetOIDCProviderResponse.groups:type_name -> fairlead.v1.OIDCGroup
-	2,  // 19: fairlead.v1.SetOIDCGroupRequest.grants:type_name -> fairlead.v1.RoleGrant
-	2,  // 20: fairlead.v1.SetOIDCGroupResponse.grants:type_name -> fairlead.v1.RoleGrant
-	1,  // 21: fairlead.v1.WhoAmIResponse.method:type_name -> fairlead.v1.WhoAmIResponse.Method
-	2,  // 22: fairlead.v1.WhoAmIResponse.grants:type_name -> fairlead.v1.RoleGrant
-	38, // 23: fairlead.v1.WhoAmIResponse.expire_time:type_name -> google.protobuf.Timestamp
-	5,  // 24: fairlead.v1.LoginResponse.issued:type_name -> fairlead.v1.IssuedToken
-	6,  // 25: fairlead.v1.UserAPIService.CreateUser:input_type -> fairlead.v1.CreateUserRequest
-	8,  // 26: fairlead.v1.UserAPIService.UpdateUser:input_type -> fairlead.v1.UpdateUserRequest
-	10, // 27: fairlead.v1.UserAPIService.DeleteUser:input_type -> fairlead.v1.DeleteUserRequest
-	12, // 28: fairlead.v1.UserAPIService.ListUsers:input_type -> fairlead.v1.ListUsersRequest
-	14, // 29: fairlead.v1.UserAPIService.CreateUserToken:input_type -> fairlead.v1.CreateUserTokenRequest
-	16, // 30: fairlead.v1.UserAPIService.RevokeUserToken:input_type -> fairlead.v1.RevokeUserTokenRequest
-	20, // 31: fairlead.v1.UserAPIService.SetOIDCProvider:input_type -> fairlead.v1.SetOIDCProviderRequest
-	22, // 32: fairlead.v1.UserAPIService.GetOIDCProvider:input_type -> fairlead.v1.GetOIDCProviderRequest
-	24, // 33: fairlead.v1.UserAPIService.DeleteOIDCProvider:input_type -> fairlead.v1.DeleteOIDCProviderRequest
-	26, // 34: fairlead.v1.UserAPIService.SetOIDCGroup:input_type -> fairlead.v1.SetOIDCGroupRequest
-	28, // 35: fairlead.v1.UserAPIService.WhoAmI:input_type -> fairlead.v1.WhoAmIRequest
-	30, // 36: fairlead.v1.UserAPIService.Logout:input_type -> fairlead.v1.LogoutRequest
-	32, // 37: fairlead.v1.UserAPIService.CreateConsoleLink:input_type -> fairlead.v1.CreateConsoleLinkRequest
-	34, // 38: fairlead.v1.LoginService.GetLoginParameters:input_type -> fairlead.v1.GetLoginParametersRequest
-	36, // 39: fairlead.v1.LoginService.Login:input_type -> fairlead.v1.LoginRequest
-	7,  // 40: fairlead.v1.UserAPIService.CreateUser:output_type -> fairlead.v1.CreateUserResponse
-	9,  // 41: fairlead.v1.UserAPIService.UpdateUser:output_type -> fairlead.v1.UpdateUserResponse
-	11, // 42: fairlead.v1.UserAPIService.DeleteUser:output_type -> fairlead.v1.DeleteUserResponse
-	13, // 43: fairlead.v1.UserAPIService.ListUsers:output_type -> fairlead.v1.ListUsersResponse
-	15, // 44: fairlead.v1.UserAPIService.CreateUserToken:output_type -> fairlead.v1.CreateUserTokenResponse
-	17, // 45: fairlead.v1.UserAPIService.RevokeUserToken:output_type -> fairlead.v1.RevokeUserTokenResponse
-	21, // 46: fairlead.v1.UserAPIService.SetOIDCProvider:output_type -> fairlead.v1.SetOIDCProviderResponse
-	23, // 47: fairlead.v1.UserAPIService.GetOIDCProvider:output_type -> fairlead.v1.GetOIDCProviderResponse
-	25, // 48: fairlead.v1.UserAPIService.DeleteOIDCProvider:output_type -> fairlead.v1.DeleteOIDCProviderResponse
-	27, // 49: fairlead.v1.UserAPIService.SetOIDCGroup:output_type -> fairlead.v1.SetOIDCGroupResponse
-	29, // 50: fairlead.v1.UserAPIService.WhoAmI:output_type -> fairlead.v1.WhoAmIResponse
-	31, // 51: fairlead.v1.UserAPIService.Logout:output_type -> fairlead.v1.LogoutResponse
-	33, // 52: fairlead.v1.UserAPIService.CreateConsoleLink:output_type -> fairlead.v1.CreateConsoleLinkResponse
-	35, // 53: fairlead.v1.LoginService.GetLoginParameters:output_type -> fairlead.v1.GetLoginParametersResponse
-	37, // 54: fairlead.v1.LoginService.Login:output_type -> fairlead.v1.LoginResponse
-	40, // [40:55] is the sub-list for method output_type
-	25, // [25:40] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	2,  // 0: fairlead.v1.UserSpec.grants:type_name -> fairlead.v1.RoleGrant
+	5,  // 1: fairlead.v1.UserStatus.tokens:type_name -> fairlead.v1.UserToken
+	24, // 2: fairlead.v1.UserStatus.access_until:type_name -> google.protobuf.Timestamp
+	0,  // 3: fairlead.v1.UserToken.state:type_name -> fairlead.v1.UserToken.State
+	24, // 4: fairlead.v1.UserToken.create_time:type_name -> google.protobuf.Timestamp
+	24, // 5: fairlead.v1.UserToken.expire_time:type_name -> google.protobuf.Timestamp
+	5,  // 6: fairlead.v1.IssuedToken.info:type_name -> fairlead.v1.UserToken
+	25, // 7: fairlead.v1.CreateUserTokenRequest.ttl:type_name -> google.protobuf.Duration
+	6,  // 8: fairlead.v1.CreateUserTokenResponse.issued:type_name -> fairlead.v1.IssuedToken
+	25, // 9: fairlead.v1.OIDCProvider.session_ttl:type_name -> google.protobuf.Duration
+	2,  // 10: fairlead.v1.OIDCGroupSpec.grants:type_name -> fairlead.v1.RoleGrant
+	1,  // 11: fairlead.v1.WhoAmIResponse.method:type_name -> fairlead.v1.WhoAmIResponse.Method
+	2,  // 12: fairlead.v1.WhoAmIResponse.grants:type_name -> fairlead.v1.RoleGrant
+	24, // 13: fairlead.v1.WhoAmIResponse.expire_time:type_name -> google.protobuf.Timestamp
+	6,  // 14: fairlead.v1.LoginResponse.issued:type_name -> fairlead.v1.IssuedToken
+	7,  // 15: fairlead.v1.UserAPIService.CreateUserToken:input_type -> fairlead.v1.CreateUserTokenRequest
+	9,  // 16: fairlead.v1.UserAPIService.RevokeUserToken:input_type -> fairlead.v1.RevokeUserTokenRequest
+	14, // 17: fairlead.v1.UserAPIService.WhoAmI:input_type -> fairlead.v1.WhoAmIRequest
+	16, // 18: fairlead.v1.UserAPIService.Logout:input_type -> fairlead.v1.LogoutRequest
+	18, // 19: fairlead.v1.UserAPIService.CreateConsoleLink:input_type -> fairlead.v1.CreateConsoleLinkRequest
+	20, // 20: fairlead.v1.LoginService.GetLoginParameters:input_type -> fairlead.v1.GetLoginParametersRequest
+	22, // 21: fairlead.v1.LoginService.Login:input_type -> fairlead.v1.LoginRequest
+	8,  // 22: fairlead.v1.UserAPIService.CreateUserToken:output_type -> fairlead.v1.CreateUserTokenResponse
+	10, // 23: fairlead.v1.UserAPIService.RevokeUserToken:output_type -> fairlead.v1.RevokeUserTokenResponse
+	15, // 24: fairlead.v1.UserAPIService.WhoAmI:output_type -> fairlead.v1.WhoAmIResponse
+	17, // 25: fairlead.v1.UserAPIService.Logout:output_type -> fairlead.v1.LogoutResponse
+	19, // 26: fairlead.v1.UserAPIService.CreateConsoleLink:output_type -> fairlead.v1.CreateConsoleLinkResponse
+	21, // 27: fairlead.v1.LoginService.GetLoginParameters:output_type -> fairlead.v1.GetLoginParametersResponse
+	23, // 28: fairlead.v1.LoginService.Login:output_type -> fairlead.v1.LoginResponse
+	22, // [22:29] is the sub-list for method output_type
+	15, // [15:22] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_user_proto_init() }
@@ -2279,7 +1521,7 @@ func file_fairlead_v1_user_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_user_proto_rawDesc), len(file_fairlead_v1_user_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   36,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

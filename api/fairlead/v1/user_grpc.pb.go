@@ -19,19 +19,11 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	UserAPIService_CreateUser_FullMethodName         = "/fairlead.v1.UserAPIService/CreateUser"
-	UserAPIService_UpdateUser_FullMethodName         = "/fairlead.v1.UserAPIService/UpdateUser"
-	UserAPIService_DeleteUser_FullMethodName         = "/fairlead.v1.UserAPIService/DeleteUser"
-	UserAPIService_ListUsers_FullMethodName          = "/fairlead.v1.UserAPIService/ListUsers"
-	UserAPIService_CreateUserToken_FullMethodName    = "/fairlead.v1.UserAPIService/CreateUserToken"
-	UserAPIService_RevokeUserToken_FullMethodName    = "/fairlead.v1.UserAPIService/RevokeUserToken"
-	UserAPIService_SetOIDCProvider_FullMethodName    = "/fairlead.v1.UserAPIService/SetOIDCProvider"
-	UserAPIService_GetOIDCProvider_FullMethodName    = "/fairlead.v1.UserAPIService/GetOIDCProvider"
-	UserAPIService_DeleteOIDCProvider_FullMethodName = "/fairlead.v1.UserAPIService/DeleteOIDCProvider"
-	UserAPIService_SetOIDCGroup_FullMethodName       = "/fairlead.v1.UserAPIService/SetOIDCGroup"
-	UserAPIService_WhoAmI_FullMethodName             = "/fairlead.v1.UserAPIService/WhoAmI"
-	UserAPIService_Logout_FullMethodName             = "/fairlead.v1.UserAPIService/Logout"
-	UserAPIService_CreateConsoleLink_FullMethodName  = "/fairlead.v1.UserAPIService/CreateConsoleLink"
+	UserAPIService_CreateUserToken_FullMethodName   = "/fairlead.v1.UserAPIService/CreateUserToken"
+	UserAPIService_RevokeUserToken_FullMethodName   = "/fairlead.v1.UserAPIService/RevokeUserToken"
+	UserAPIService_WhoAmI_FullMethodName            = "/fairlead.v1.UserAPIService/WhoAmI"
+	UserAPIService_Logout_FullMethodName            = "/fairlead.v1.UserAPIService/Logout"
+	UserAPIService_CreateConsoleLink_FullMethodName = "/fairlead.v1.UserAPIService/CreateConsoleLink"
 )
 
 // UserAPIServiceClient is the client API for UserAPIService service.
@@ -40,27 +32,10 @@ const (
 //
 // UserAPIService manages users, their bearer tokens and the OIDC provider.
 type UserAPIServiceClient interface {
-	// CreateUser creates a user and its first token.
-	CreateUser(ctx context.Context, in *CreateUserRequest, opts ...grpc.CallOption) (*CreateUserResponse, error)
-	// UpdateUser changes a user's grants and closes the user's open streams.
-	UpdateUser(ctx context.Context, in *UpdateUserRequest, opts ...grpc.CallOption) (*UpdateUserResponse, error)
-	// DeleteUser deletes a user and its tokens. For an OIDC user, it revokes all sessions.
-	DeleteUser(ctx context.Context, in *DeleteUserRequest, opts ...grpc.CallOption) (*DeleteUserResponse, error)
-	// ListUsers returns local users and recently logged-in OIDC users, sorted by name.
-	ListUsers(ctx context.Context, in *ListUsersRequest, opts ...grpc.CallOption) (*ListUsersResponse, error)
 	// CreateUserToken creates another token for a local user.
 	CreateUserToken(ctx context.Context, in *CreateUserTokenRequest, opts ...grpc.CallOption) (*CreateUserTokenResponse, error)
 	// RevokeUserToken revokes a token or an OIDC session.
 	RevokeUserToken(ctx context.Context, in *RevokeUserTokenRequest, opts ...grpc.CallOption) (*RevokeUserTokenResponse, error)
-	// SetOIDCProvider sets the provider and keeps the group mappings. Changing the issuer, the client
-	// ID or a claim ends all sessions.
-	SetOIDCProvider(ctx context.Context, in *SetOIDCProviderRequest, opts ...grpc.CallOption) (*SetOIDCProviderResponse, error)
-	// GetOIDCProvider returns the provider and the group mappings.
-	GetOIDCProvider(ctx context.Context, in *GetOIDCProviderRequest, opts ...grpc.CallOption) (*GetOIDCProviderResponse, error)
-	// DeleteOIDCProvider deletes the provider and the group mappings, and ends all sessions.
-	DeleteOIDCProvider(ctx context.Context, in *DeleteOIDCProviderRequest, opts ...grpc.CallOption) (*DeleteOIDCProviderResponse, error)
-	// SetOIDCGroup sets the grants of a group's members, including those who are logged in.
-	SetOIDCGroup(ctx context.Context, in *SetOIDCGroupRequest, opts ...grpc.CallOption) (*SetOIDCGroupResponse, error)
 	// WhoAmI describes the caller.
 	WhoAmI(ctx context.Context, in *WhoAmIRequest, opts ...grpc.CallOption) (*WhoAmIResponse, error)
 	// Logout revokes the token with which it is called.
@@ -78,46 +53,6 @@ func NewUserAPIServiceClient(cc grpc.ClientConnInterface) UserAPIServiceClient {
 	return &userAPIServiceClient{cc}
 }
 
-func (c *userAPIServiceClient) CreateUser(ctx context.Context, in *CreateUserRequest, opts ...grpc.CallOption) (*CreateUserResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(CreateUserResponse)
-	err := c.cc.Invoke(ctx, UserAPIService_CreateUser_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *userAPIServiceClient) UpdateUser(ctx context.Context, in *UpdateUserRequest, opts ...grpc.CallOption) (*UpdateUserResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(UpdateUserResponse)
-	err := c.cc.Invoke(ctx, UserAPIService_UpdateUser_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *userAPIServiceClient) DeleteUser(ctx context.Context, in *DeleteUserRequest, opts ...grpc.CallOption) (*DeleteUserResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(DeleteUserResponse)
-	err := c.cc.Invoke(ctx, UserAPIService_DeleteUser_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *userAPIServiceClient) ListUsers(ctx context.Context, in *ListUsersRequest, opts ...grpc.CallOption) (*ListUsersResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ListUsersResponse)
-	err := c.cc.Invoke(ctx, UserAPIService_ListUsers_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 func (c *userAPIServiceClient) CreateUserToken(ctx context.Context, in *CreateUserTokenRequest, opts ...grpc.CallOption) (*CreateUserTokenResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(CreateUserTokenResponse)
@@ -132,46 +67,6 @@ func (c *userAPIServiceClient) RevokeUserToken(ctx context.Context, in *RevokeUs
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RevokeUserTokenResponse)
 	err := c.cc.Invoke(ctx, UserAPIService_RevokeUserToken_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *userAPIServiceClient) SetOIDCProvider(ctx context.Context, in *SetOIDCProviderRequest, opts ...grpc.CallOption) (*SetOIDCProviderResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(SetOIDCProviderResponse)
-	err := c.cc.Invoke(ctx, UserAPIService_SetOIDCProvider_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *userAPIServiceClient) GetOIDCProvider(ctx context.Context, in *GetOIDCProviderRequest, opts ...grpc.CallOption) (*GetOIDCProviderResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(GetOIDCProviderResponse)
-	err := c.cc.Invoke(ctx, UserAPIService_GetOIDCProvider_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *userAPIServiceClient) DeleteOIDCProvider(ctx context.Context, in *DeleteOIDCProviderRequest, opts ...grpc.CallOption) (*DeleteOIDCProviderResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(DeleteOIDCProviderResponse)
-	err := c.cc.Invoke(ctx, UserAPIService_DeleteOIDCProvider_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *userAPIServiceClient) SetOIDCGroup(ctx context.Context, in *SetOIDCGroupRequest, opts ...grpc.CallOption) (*SetOIDCGroupResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(SetOIDCGroupResponse)
-	err := c.cc.Invoke(ctx, UserAPIService_SetOIDCGroup_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -214,27 +109,10 @@ func (c *userAPIServiceClient) CreateConsoleLink(ctx context.Context, in *Create
 //
 // UserAPIService manages users, their bearer tokens and the OIDC provider.
 type UserAPIServiceServer interface {
-	// CreateUser creates a user and its first token.
-	CreateUser(context.Context, *CreateUserRequest) (*CreateUserResponse, error)
-	// UpdateUser changes a user's grants and closes the user's open streams.
-	UpdateUser(context.Context, *UpdateUserRequest) (*UpdateUserResponse, error)
-	// DeleteUser deletes a user and its tokens. For an OIDC user, it revokes all sessions.
-	DeleteUser(context.Context, *DeleteUserRequest) (*DeleteUserResponse, error)
-	// ListUsers returns local users and recently logged-in OIDC users, sorted by name.
-	ListUsers(context.Context, *ListUsersRequest) (*ListUsersResponse, error)
 	// CreateUserToken creates another token for a local user.
 	CreateUserToken(context.Context, *CreateUserTokenRequest) (*CreateUserTokenResponse, error)
 	// RevokeUserToken revokes a token or an OIDC session.
 	RevokeUserToken(context.Context, *RevokeUserTokenRequest) (*RevokeUserTokenResponse, error)
-	// SetOIDCProvider sets the provider and keeps the group mappings. Changing the issuer, the client
-	// ID or a claim ends all sessions.
-	SetOIDCProvider(context.Context, *SetOIDCProviderRequest) (*SetOIDCProviderResponse, error)
-	// GetOIDCProvider returns the provider and the group mappings.
-	GetOIDCProvider(context.Context, *GetOIDCProviderRequest) (*GetOIDCProviderResponse, error)
-	// DeleteOIDCProvider deletes the provider and the group mappings, and ends all sessions.
-	DeleteOIDCProvider(context.Context, *DeleteOIDCProviderRequest) (*DeleteOIDCProviderResponse, error)
-	// SetOIDCGroup sets the grants of a group's members, including those who are logged in.
-	SetOIDCGroup(context.Context, *SetOIDCGroupRequest) (*SetOIDCGroupResponse, error)
 	// WhoAmI describes the caller.
 	WhoAmI(context.Context, *WhoAmIRequest) (*WhoAmIResponse, error)
 	// Logout revokes the token with which it is called.
@@ -252,35 +130,11 @@ type UserAPIServiceServer interface {
 // pointer dereference when methods are called.
 type UnimplementedUserAPIServiceServer struct{}
 
-func (UnimplementedUserAPIServiceServer) CreateUser(context.Context, *CreateUserRequest) (*CreateUserResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method CreateUser not implemented")
-}
-func (UnimplementedUserAPIServiceServer) UpdateUser(context.Context, *UpdateUserRequest) (*UpdateUserResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method UpdateUser not implemented")
-}
-func (UnimplementedUserAPIServiceServer) DeleteUser(context.Context, *DeleteUserRequest) (*DeleteUserResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method DeleteUser not implemented")
-}
-func (UnimplementedUserAPIServiceServer) ListUsers(context.Context, *ListUsersRequest) (*ListUsersResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method ListUsers not implemented")
-}
 func (UnimplementedUserAPIServiceServer) CreateUserToken(context.Context, *CreateUserTokenRequest) (*CreateUserTokenResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CreateUserToken not implemented")
 }
 func (UnimplementedUserAPIServiceServer) RevokeUserToken(context.Context, *RevokeUserTokenRequest) (*RevokeUserTokenResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RevokeUserToken not implemented")
-}
-func (UnimplementedUserAPIServiceServer) SetOIDCProvider(context.Context, *SetOIDCProviderRequest) (*SetOIDCProviderResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method SetOIDCProvider not implemented")
-}
-func (UnimplementedUserAPIServiceServer) GetOIDCProvider(context.Context, *GetOIDCProviderRequest) (*GetOIDCProviderResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method GetOIDCProvider not implemented")
-}
-func (UnimplementedUserAPIServiceServer) DeleteOIDCProvider(context.Context, *DeleteOIDCProviderRequest) (*DeleteOIDCProviderResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method DeleteOIDCProvider not implemented")
-}
-func (UnimplementedUserAPIServiceServer) SetOIDCGroup(context.Context, *SetOIDCGroupRequest) (*SetOIDCGroupResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method SetOIDCGroup not implemented")
 }
 func (UnimplementedUserAPIServiceServer) WhoAmI(context.Context, *WhoAmIRequest) (*WhoAmIResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method WhoAmI not implemented")
@@ -310,78 +164,6 @@ func RegisterUserAPIServiceServer(s grpc.ServiceRegistrar, srv UserAPIServiceSer
 		t.testEmbeddedByValue()
 	}
 	s.RegisterService(&UserAPIService_ServiceDesc, srv)
-}
-
-func _UserAPIService_CreateUser_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(CreateUserRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(UserAPIServiceServer).CreateUser(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: UserAPIService_CreateUser_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(UserAPIServiceServer).CreateUser(ctx, req.(*CreateUserRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _UserAPIService_UpdateUser_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(UpdateUserRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(UserAPIServiceServer).UpdateUser(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: UserAPIService_UpdateUser_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(UserAPIServiceServer).UpdateUser(ctx, req.(*UpdateUserRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _UserAPIService_DeleteUser_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(DeleteUserRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(UserAPIServiceServer).DeleteUser(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: UserAPIService_DeleteUser_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(UserAPIServiceServer).DeleteUser(ctx, req.(*DeleteUserRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _UserAPIService_ListUsers_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ListUsersRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(UserAPIServiceServer).ListUsers(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: UserAPIService_ListUsers_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(UserAPIServiceServer).ListUsers(ctx, req.(*ListUsersRequest))
-	}
-	return interceptor(ctx, in, info, handler)
 }
 
 func _UserAPIService_CreateUserToken_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
@@ -416,78 +198,6 @@ func _UserAPIService_RevokeUserToken_Handler(srv interface{}, ctx context.Contex
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(UserAPIServiceServer).RevokeUserToken(ctx, req.(*RevokeUserTokenRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _UserAPIService_SetOIDCProvider_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(SetOIDCProviderRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(UserAPIServiceServer).SetOIDCProvider(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: UserAPIService_SetOIDCProvider_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(UserAPIServiceServer).SetOIDCProvider(ctx, req.(*SetOIDCProviderRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _UserAPIService_GetOIDCProvider_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(GetOIDCProviderRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(UserAPIServiceServer).GetOIDCProvider(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: UserAPIService_GetOIDCProvider_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(UserAPIServiceServer).GetOIDCProvider(ctx, req.(*GetOIDCProviderRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _UserAPIService_DeleteOIDCProvider_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(DeleteOIDCProviderRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(UserAPIServiceServer).DeleteOIDCProvider(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: UserAPIService_DeleteOIDCProvider_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(UserAPIServiceServer).DeleteOIDCProvider(ctx, req.(*DeleteOIDCProviderRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _UserAPIService_SetOIDCGroup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(SetOIDCGroupRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(UserAPIServiceServer).SetOIDCGroup(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: UserAPIService_SetOIDCGroup_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(UserAPIServiceServer).SetOIDCGroup(ctx, req.(*SetOIDCGroupRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -554,44 +264,12 @@ var UserAPIService_ServiceDesc = grpc.ServiceDesc{
 	HandlerType: (*UserAPIServiceServer)(nil),
 	Methods: []grpc.MethodDesc{
 		{
-			MethodName: "CreateUser",
-			Handler:    _UserAPIService_CreateUser_Handler,
-		},
-		{
-			MethodName: "UpdateUser",
-			Handler:    _UserAPIService_UpdateUser_Handler,
-		},
-		{
-			MethodName: "DeleteUser",
-			Handler:    _UserAPIService_DeleteUser_Handler,
-		},
-		{
-			MethodName: "ListUsers",
-			Handler:    _UserAPIService_ListUsers_Handler,
-		},
-		{
 			MethodName: "CreateUserToken",
 			Handler:    _UserAPIService_CreateUserToken_Handler,
 		},
 		{
 			MethodName: "RevokeUserToken",
 			Handler:    _UserAPIService_RevokeUserToken_Handler,
-		},
-		{
-			MethodName: "SetOIDCProvider",
-			Handler:    _UserAPIService_SetOIDCProvider_Handler,
-		},
-		{
-			MethodName: "GetOIDCProvider",
-			Handler:    _UserAPIService_GetOIDCProvider_Handler,
-		},
-		{
-			MethodName: "DeleteOIDCProvider",
-			Handler:    _UserAPIService_DeleteOIDCProvider_Handler,
-		},
-		{
-			MethodName: "SetOIDCGroup",
-			Handler:    _UserAPIService_SetOIDCGroup_Handler,
 		},
 		{
 			MethodName: "WhoAmI",

@@ -24,7 +24,7 @@ keys:
   # install. Set this if your tool renders the chart without access to the cluster, as Argo CD does.
   existingSecret: ""
   # The roots with which pods verify the control plane: the ca.crt of existingSecret or, after a CA
-  # rotation, the output of `fairlead ca bundle`. By default, ca.crt is read from the cluster.
+  # rotation, the output of `fairlead cluster ca bundle`. By default, ca.crt is read from the cluster.
   caCertificate: ""
 
 # Fairlead's region, such as eu-west. It cannot be changed after the first start.

@@ -10,5 +10,5 @@ isolate: true
 #https-redirect: true
 #acme-email: ops@example.com
 
-# Accept `fairlead login` from other machines.
+# Accept `fairlead auth login` from other machines.
 #api: 10.0.0.5:7700

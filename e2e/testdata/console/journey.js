@@ -71,7 +71,7 @@ async function act(page, button, verb, fill = async () => {}) {
   await dialog.getByRole("button", { name: verb }).click();
   await dialog.waitFor({ state: "detached" });
   // The CLI must accept the command's flags. With --help, it does nothing else.
-  execFileSync("sh", ["-c", command.replace(/^fairlead (.*?)( <<'EOF')?$/m, '"$0" $1 --help$2'), binary]);
+  execFileSync("sh", ["-c", command.replace(/^fairlead (.*)/, '"$0" $1 --help'), binary]);
   return command;
 }
 
@@ -93,8 +93,8 @@ async function healthyCluster(page) {
   sendRequests("shop");
   await Promise.all([
     fairlead("deploy", "shop", "--env", "BANNER=" + markup, "--no-auto-rollback"),
-    fairlead("pool", "deploy", "mailer", "--", "sleep", "10000"),
-    fairlead("source", "static", "set", "billing", "--endpoint", "127.0.0.1:9"),
+    fairlead("deploy", "mailer", "--pool", "--", "sleep", "10000"),
+    fairlead("set", "billing", "endpoints=127.0.0.1:9"),
     fairlead("job", "deploy", "report", "--tasks", "3", "--max-retries", "0", "--schedule", "0 0 29 2 *", "--", "sh", "-c", "echo done; test $FAIRLEAD_TASK_INDEX != 1"),
   ]);
   await fairlead("job", "run", "report");
@@ -110,6 +110,9 @@ async function healthyCluster(page) {
   await visit(page, "infrastructure", "hosts", "host-b");
   await visit(page, "infrastructure/gateways", "gateways", gateway);
   await visit(page, "infrastructure/probers", "probers", "prober-b");
+  await fairlead("set", "sink/edge", "service=billing", "haproxy.address=127.0.0.1:9", "haproxy.backend=billing", "--no-wait");
+  await visit(page, "infrastructure/sinks", "sinks", "edge", "billing", "failing");
+  await fairlead("delete", "sink/edge", "--orphan");
   await visit(page, "jobs", "jobs", "failed");
   await visit(page, "jobs/report", "job", "2 / 3");
   await page.locator("tbody a").first().click();
@@ -144,12 +147,12 @@ async function incident(page) {
   await page.getByRole("button", { name: "Reset" }).click();
   await page.getByLabel("Healthy for").fill("40");
   await act(page, "Apply", "Apply");
-  assert.equal((await json("contract", "get", "shop")).contract.recoveryPeriod, 40);
+  assert.equal((await json("get", "shop", "--settings")).serviceStatus.health.recoveryPeriod, 40);
 
   await page.goto(instancePage);
   await act(page, "Take out of rotation", "Take out", (dialog) => dialog.getByLabel("Reason").fill(markup));
   await page.locator("[data-rule=operator-ejected]").waitFor();
-  assert.equal((await json("override", "list")).overrides[0].reason, markup);
+  assert.equal((await json("get", "overrides")).overrides[0].reason, markup);
   await act(page, "End", "End override");
 
   await page.getByRole("link", { name: "shop", exact: true }).click();
@@ -181,16 +184,16 @@ async function otherActions(page) {
   assert.equal(await act(page, "Discard release", "Discard"), "fairlead abort shop");
   await page.getByText("deploy a fix").waitFor({ state: "detached" });
 
-  await fairlead("failover", "start", "--zone", "a", "--reason", markup);
-  await fairlead("failover", "restore", "--zone", "a", "--steps", "50", "--step-interval", "1s", "--force");
+  await fairlead("region", "failover", "start", "--zone", "a", "--reason", markup);
+  await fairlead("region", "failover", "restore", "--zone", "a", "--steps", "50", "--step-interval", "1s", "--force");
   await visit(page, "regions", "regions", "Confirm shift-back", markup);
   await act(page, "Confirm shift-back to zone a", "Confirm");
   await page.getByText("Nothing is evacuated").waitFor();
 }
 
 async function viewer(browser) {
-  const env = { FAIRLEAD_API: api, FAIRLEAD_TOKEN: await fairlead("user", "add", "guest", "--role", "viewer", "--service", "shop", "--quiet") };
-  const page = await newPage(browser, await run(env, "console", "--print-url"));
+  const env = { FAIRLEAD_API: api, FAIRLEAD_TOKEN: await fairlead("auth", "add-user", "guest", "--role", "viewer", "--service", "shop", "--quiet") };
+  const page = await newPage(browser, await run(env, "cluster", "console", "--print-url"));
   await page.getByRole("link", { name: "shop" }).first().waitFor();
   assert.equal(await page.getByRole("link", { name: "mailer" }).count(), 0);
   await visit(page, "services/shop", "viewer-service", "Revisions");
@@ -199,7 +202,7 @@ async function viewer(browser) {
   await scale.evaluate((button) => ((button.disabled = false), button.click()));
   await page.getByRole("dialog").getByRole("button", { name: "Scale" }).click();
   await page.getByRole("dialog").locator("[data-reason=PermissionDenied]").waitFor();
-  await fairlead("user", "remove", "guest");
+  await fairlead("delete", "user/guest");
   await page.getByRole("heading", { name: "Sign in" }).waitFor();
   await page.close();
 }
@@ -220,7 +223,7 @@ async function outage(page) {
 async function main() {
   const browser = await chromium.launch({ executablePath: execFileSync("sh", ["-c", "command -v chromium"]).toString().trim() });
   try {
-    const link = await fairlead("console", "--print-url");
+    const link = await fairlead("cluster", "console", "--print-url");
     const page = await newPage(browser, link);
     await page.getByRole("heading", { name: "Services", exact: true }).waitFor();
     assert.doesNotMatch(page.url(), /code=/);

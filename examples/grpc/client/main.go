@@ -2,7 +2,7 @@
 
 // Command client calls the example server until it is interrupted, and exits with status 1 if a call
 // fails. Its argument is a target such as xds:///orders, and $GRPC_XDS_BOOTSTRAP names the output of
-// "fairlead bootstrap grpc".
+// "fairlead discovery bootstrap grpc".
 //
 // The build tag only keeps gRPC's large xds package out of "go build ./...".
 package main

@@ -6,7 +6,9 @@ _fairlead() {
   if (( $#candidates )); then
     candidates=("${(@)candidates//:/\\:}")
     candidates=("${(@)candidates/$'\t'/:}")
-    _describe fairlead candidates
+    local -a kinds=(${(M)candidates:#*/}) # a name follows KIND/ without a space
+    candidates=(${candidates:#*/})
+    _describe fairlead candidates -- kinds -S ''
   else
     compset -P '--*='
     _files

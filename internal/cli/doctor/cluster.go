@@ -114,7 +114,7 @@ func findCondition(all []*pb.Condition, reason string) *pb.Condition {
 var storeHints = map[string]string{
 	"StoreUnreachable": "Check the database and the network between it and the control plane. Gateways and clients keep routing.",
 	"StoreFull":        "Free disk space for the store.",
-	"StoreUnhealthy":   "Read the control plane's log. If the store is damaged, restore a backup with `fairlead restore`.",
+	"StoreUnhealthy":   "Read the control plane's log. If the store is damaged, restore a backup with `fairlead cluster restore`.",
 }
 
 func checkStore(r *report, info *pb.GetInfoResponse) {
@@ -156,7 +156,7 @@ func checkGateways(r *report, gateways []*pb.GatewayStatus) {
 	}
 	if len(unsaved) > 0 {
 		r.fail("gateways", "GatewayPersistFailed", "These gateways cannot save their routes: "+listSome(unsaved)+".",
-			"Run `fairlead gateways` for the errors, and `fairlead doctor` on their machines.")
+			"Run `fairlead get gateways` for the errors, and `fairlead cluster doctor` on their machines.")
 	}
 	checkConnected(r, "gateways", "GatewayUnreachable", len(gateways), unreachable)
 }
@@ -173,7 +173,7 @@ func checkHosts(r *report, hosts []*pb.HostStatus) {
 	}
 	if len(unschedulable) > 0 {
 		r.warn("hosts", "HostUnschedulable", "These hosts accept no new instances: "+listSome(unschedulable)+".",
-			"Run `fairlead hosts` for the reasons.")
+			"Run `fairlead get hosts` for the reasons.")
 	}
 	checkConnected(r, "hosts", "HostUnreachable", len(hosts), unreachable)
 }
@@ -187,7 +187,7 @@ func checkConnected(r *report, kind, reason string, total int, unreachable []str
 		r.ok(kind, "Connected", fmt.Sprintf("All %s are connected to the leader (%d).", kind, total))
 	default:
 		r.fail(kind, reason, fmt.Sprintf("%d of %d %s are not connected to the leader: %s.", len(unreachable), total, kind, listSome(unreachable)),
-			"Run `fairlead doctor --control ADDR` on their machines. If one is gone, run `fairlead "+kind+" retire NAME`.")
+			"Run `fairlead cluster doctor --control ADDR` on their machines. If one is gone, run `fairlead "+kind+" retire NAME`.")
 	}
 }
 

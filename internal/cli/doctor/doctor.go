@@ -1,4 +1,4 @@
-// Package doctor checks this machine and its connection to a cluster, for `fairlead doctor`. Each
+// Package doctor checks this machine and its connection to a cluster, for `fairlead cluster doctor`. Each
 // check works without the others where it can, and none changes anything.
 package doctor
 

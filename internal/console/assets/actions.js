@@ -1,7 +1,7 @@
 // Changes to the cluster. Each asks for confirmation, and shows the equivalent command.
 import { useEffect, useRef, useState } from "./lib/hooks.js";
 import { call, refreshAll } from "./api.js";
-import { shared } from "./state.js";
+import { href, shared } from "./state.js";
 import { Failure, Prose, html } from "./ui.js";
 import { command, plural, sentence } from "./format.js";
 
@@ -69,7 +69,6 @@ export function ActionDialog({ action: { title, text, verb, fields = [], ...acti
 // has changed the service in the meantime.
 
 export const unpinCommand = (service) => command("traffic", service, "LATEST=100");
-const subcommand = (kind, name) => (kind === "pool" ? ["pool", name] : [name]);
 
 export async function rollback({ service, kind }) {
   const procedure = "ServiceAPIService/RollbackService";
@@ -78,7 +77,7 @@ export async function rollback({ service, kind }) {
     title: `Roll back ${service}`, verb: "Roll back",
     text: `All traffic moves to ${plan.revision}. ${sentence(plan.reason)} ${plan.warm ? "It is still running." : "Its instances start first."}` +
       (kind === "pool" ? "" : ` Traffic stays pinned to it, even after a deploy, until you run \`${unpinCommand(service)}\`.`),
-    command: () => command(...subcommand(kind, "rollback"), service, "--to", plan.revision),
+    command: () => command("rollback", service, "--to", plan.revision),
     run: () => call(procedure, { service, expectedGeneration: plan.generation, expectedRevision: plan.revision })
       .then(() => `Rolling back ${service} to ${plan.revision}.`),
   };
@@ -127,13 +126,13 @@ export async function scale({ service, kind }) {
     return {
       ...dialog, text: "The number of instances follows demand within this range.",
       fields: [number("min", "Minimum instances", autoscaling.minInstances, 0), number("max", "Maximum instances", autoscaling.maxInstances, 1)],
-      command: ({ min, max }) => command(...subcommand(kind, "scale"), service, "--min-instances", min, "--max-instances", max),
+      command: ({ min, max }) => command("scale", service, "--min-instances", min, "--max-instances", max),
       run: ({ min, max }) => change({ autoscaling: { ...autoscaling, minInstances: +min, maxInstances: +max } }).then(() => `${service} scales from ${min} to ${max} instances.`),
     };
   }
   return {
     ...dialog, fields: [number("instances", "Instances", current, kind === "pool" ? 0 : 1)],
-    command: ({ instances }) => command(...subcommand(kind, "scale"), service, instances),
+    command: ({ instances }) => command("scale", service, instances),
     run: ({ instances }) => change({ instances: +instances }).then(() => `Scaling ${service} to ${plural(instances, "instance")}.`),
   };
 }
@@ -145,7 +144,7 @@ export const addOverride = (service, instance) => ({
     { name: "minutes", label: "Minutes", type: "number", min: 1, max: 1440, initial: 30, required: true },
     { name: "reason", label: "Reason", type: "text", maxlength: 500, initial: "", required: true },
   ],
-  command: ({ minutes, reason }) => command("override", "add", `${service}/${instance}`, "--for", minutes + "m", "--reason", reason),
+  command: ({ minutes, reason }) => command("discovery", "override", "add", `${service}/${instance}`, "--for", minutes + "m", "--reason", reason),
   run: ({ minutes, reason }) => call("OverrideAPIService/AddOverride", { service, instance, reason, duration: minutes * 60 + "s" })
     .then(() => `${instance} is out of rotation.`),
 });
@@ -153,20 +152,43 @@ export const addOverride = (service, instance) => ({
 export const removeOverride = ({ service, id, instance }) => ({
   title: "End the override", verb: "End override",
   text: `${instance} gets requests again if it is healthy.`,
-  command: () => command("override", "remove", `${service}/${id}`),
+  command: () => command("discovery", "override", "remove", `${service}/${id}`),
   run: () => call("OverrideAPIService/RemoveOverride", { service, override: id }).then(() => "The override has ended."),
 });
 
 export const confirmShiftBack = ({ zone, region }) => ({
   title: `Return all traffic to ${zone ?? region}`, verb: "Confirm",
   text: "This takes the last step of the shift-back, to 100%.",
-  command: () => command("failover", "confirm", zone ? "--zone" : "--region", zone ?? region),
+  command: () => command("region", "failover", "confirm", zone ? "--zone" : "--region", zone ?? region),
   run: () => call("FailoverAPIService/ConfirmFailover", { zone, region }).then(() => `${zone ?? region} gets all of its traffic again.`),
 });
 
-export const setContract = (service, contract) => ({
+export const setContract = (service, contract, equivalent) => ({
   title: `Change the health contract of ${service}`, verb: "Apply",
   text: "The new thresholds apply to all instances from the next second.",
-  command: () => `${command("contract", "set", service, "-f", "-")} <<'EOF'\n${JSON.stringify(contract, null, 2)}\nEOF`,
-  run: () => call("DiscoveryAPIService/SetContract", { service, contract }).then(() => "The health contract has changed."),
+  command: () => equivalent,
+  run: () => call("Console/SetContract", { service, contract }).then(() => "The health contract has changed."),
 });
+
+// The suggested actions that the console can take for a service, and those that lead to a page.
+const serviceActions = { retry: ["Retry", retry], abort: ["Abort", abort], rollback: ["Roll back", rollback], promote: ["Promote", promote], scale: ["Scale", scale] };
+const serviceTabs = { logs: "Logs", instances: "Instances", events: "Events" };
+const pages = {
+  "get hosts": ["Hosts", "infrastructure", "hosts"], "get gateways": ["Gateways", "infrastructure", "gateways"],
+  "get probers": ["Probers", "infrastructure", "probers"], "get sources": ["Sources", "infrastructure", "sources"],
+  "get sinks": ["Sinks", "infrastructure", "sinks"], "get peers": ["Regions", "regions"], "region failover status": ["Regions", "regions"],
+};
+
+// Suggestions shows an alert's actions as buttons. The message has the commands for the others.
+export function Suggestions({ alert: { service, actions = [] } }) {
+  const link = (label, ...path) => html`<a class="button" href=${href(...path)}>${label}</a>`;
+  const buttons = actions.flatMap(({ name, arguments: [target] = [] }) => {
+    if (Object.hasOwn(pages, name)) return link(...pages[name]);
+    if (!service || target !== service) return [];
+    if (Object.hasOwn(serviceTabs, name)) return link(serviceTabs[name], "services", service, name);
+    if (!Object.hasOwn(serviceActions, name)) return [];
+    const [label, dialog] = serviceActions[name];
+    return html`<${Action} action=${() => call("ServiceAPIService/GetStatus", { service, omitInstances: true }).then(dialog)}>${label}<//>`;
+  });
+  return buttons.length > 0 && html`<div class="row suggestions">${buttons}</div>`;
+}

@@ -34,6 +34,14 @@ export async function call(procedure, request = {}, signal = AbortSignal.timeout
   return response.json().catch(() => Promise.reject(unreachable()));
 }
 
+// callAll is like call, but joins the pages of a list of resources.
+async function callAll(procedure, request, signal) {
+  const page = await call(procedure, request, signal);
+  if (!page.resources || !page.nextPageToken) return page;
+  const { resources = [] } = await callAll(procedure, { ...request, pageToken: page.nextPageToken }, signal);
+  return { resources: [...page.resources, ...resources] };
+}
+
 // stream yields the messages of a server stream. Each has a prefix of one byte of flags and four of length.
 export async function* stream(procedure, request, signal) {
   const payload = new TextEncoder().encode(JSON.stringify(request));
@@ -116,7 +124,7 @@ export function useQuery(procedure, request = {}, { interval = 2, maxInterval = 
     async function poll() {
       if (document.hidden && results.has(key)) return;
       const start = performance.now();
-      const outcome = await call(procedure, request, AbortSignal.any([stop.signal, AbortSignal.timeout(timeout * 1000)])).then(
+      const outcome = await callAll(procedure, request, AbortSignal.any([stop.signal, AbortSignal.timeout(timeout * 1000)])).then(
         (data) => ({ data, at: Date.now() - 1000 * parseFloat(data.age ?? 0) }),
         (error) => (error.code === "unavailable" ? { ...results.get(key), error } : { error }),
       );

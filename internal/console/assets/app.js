@@ -143,7 +143,7 @@ function SignIn() {
       <${Page} title="Sign in">
         ${reason && html`<${Notice} tone="warn">${fmt.sentence(reason)}<//>`}
         <p>Run this command. It opens the console with your own identity and roles.</p>
-        <pre class="command">fairlead console</pre>
+        <pre class="command">fairlead cluster console</pre>
         <p class="muted">To use another browser, add <code>--print-url</code> and open the link, which works once.</p>
       <//>
     </main>`;

@@ -1,15 +1,17 @@
 // Package component runs the parts of a control-plane replica. A component is any value that implements
-// some of the interfaces that [Set.Add] lists, so a feature's work, alerts and metrics are added in one
-// place.
+// some of the interfaces that [Set.Add] lists, so a feature's work, RPCs, alerts and metrics are added in
+// one place.
 package component
 
 import (
 	"context"
 	"fmt"
 	"log/slog"
+	"net/http"
 	"slices"
 	"time"
 
+	"connectrpc.com/connect"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
@@ -29,6 +31,12 @@ type Maintainer interface {
 	Maintain(context.Context) error
 }
 
+// RPCServer is a component that serves a Connect service. Routes must pass opts to the generated
+// handler, because they apply authorization, auditing and limits.
+type RPCServer interface {
+	Routes(opts ...connect.HandlerOption) (path string, _ http.Handler)
+}
+
 const maintenanceInterval = 5 * time.Minute
 
 // Set is an ordered list of components. It is safe for concurrent use once all have been added.
@@ -37,18 +45,19 @@ type Set struct {
 	Log     *slog.Logger
 
 	leaders     []leader.Component
+	servers     []RPCServer
 	alerters    []Alerter
 	maintainers []Maintainer
 }
 
-// Add appends components. Each must implement at least one of [leader.Component], [Alerter],
-// [Maintainer], [Instrumented] and [prometheus.Collector].
+// Add appends components. Each must implement at least one of [leader.Component], [RPCServer],
+// [Alerter], [Maintainer], [Instrumented] and [prometheus.Collector].
 func (s *Set) Add(components ...any) {
 	for _, c := range components {
 		var instrumented []Instrumented
 		var collectors []prometheus.Collector
 		roles := []bool{
-			collect(&s.leaders, c), collect(&s.alerters, c), collect(&s.maintainers, c),
+			collect(&s.leaders, c), collect(&s.servers, c), collect(&s.alerters, c), collect(&s.maintainers, c),
 			collect(&instrumented, c), collect(&collectors, c),
 		}
 		if !slices.Contains(roles, true) {
@@ -73,6 +82,9 @@ func collect[T any](list *[]T, component any) bool {
 func (s *Set) Leaders() []leader.Component {
 	return append(slices.Clip(s.leaders), leader.Func(s.maintain))
 }
+
+// RPCServers returns the components whose services the API must serve.
+func (s *Set) RPCServers() []RPCServer { return s.servers }
 
 func (s *Set) maintain(ctx context.Context, _ *leader.Term) {
 	for retry.Sleep(ctx, maintenanceInterval) {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/model/override"
 	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -25,7 +26,7 @@ const (
 // Every new service, pool and job gets its name here, so this decides what it finds under that name:
 //   - A registered service that has settings keeps them, and its name, while it has no instances.
 //   - A name that is still exposed for an earlier service is refused.
-//   - A policy with failover that was set while the name had no service stays, with its contract.
+//   - Settings that were declared while the name had no service stay.
 //   - Any other policy, contract or override is deleted.
 func Claim(ctx context.Context, st store.Store, tx *records.Tx, service, source string) error {
 	r, version, found, err := records.Get(ctx, st, Kind, service)
@@ -54,6 +55,7 @@ func Reclaim(ctx context.Context, st store.Store, tx *records.Tx, service string
 	s, err := readSettings(ctx, st, service)
 	if err == nil {
 		s.policy.Failover = nil // it is the deleted service's
+		tx.Add(resource.Forget(resource.WorkloadMember, service))
 		s.handOver(tx, Host)
 	}
 	return err
@@ -83,7 +85,7 @@ func IsVacant(ctx context.Context, st store.Store, service string) (vacant, fail
 		return false, false, err
 	}
 	s, err := readSettings(ctx, st, service)
-	return s.formerOwner() != Lease, s.policy.Failover != nil, err
+	return s.formerOwner() != Lease, s.policy.Failover != nil || s.policyCorrupt, err
 }
 
 func takenError(service, owner, source string) error {
@@ -95,7 +97,7 @@ func takenError(service, owner, source string) error {
 		return errcode.New(errcode.Invalid, "choose another name", "%s %w as a service or worker pool", service, ErrTaken)
 	case owner == Orchestrator:
 		return errcode.New(errcode.Invalid,
-			"choose another name; or, once it has no instances, free the name with: fairlead source unshare "+service,
+			"choose another name; or, once it has no instances, free the name with: fairlead delete service/"+service,
 			"%s %w as a discovered service", service, ErrTaken)
 	}
 	return errcode.New(errcode.Invalid, "choose another name; to list the names in use, run: fairlead get",
@@ -108,7 +110,8 @@ type settings struct {
 	service                        string
 	policy                         policy.Policy
 	exposure                       policy.Exposure
-	policyVersion, exposureVersion uint64          // zero if there is no such record
+	policyVersion, exposureVersion uint64 // zero if there is no such record
+	policyCorrupt                  bool
 	has                            map[string]bool // by the name of each other kind
 }
 
@@ -116,14 +119,26 @@ func readSettings(ctx context.Context, st store.Store, service string) (s settin
 	var policyErr, exposureErr error
 	s.service, s.has = service, map[string]bool{}
 	s.policy, s.policyVersion, _, policyErr = records.Get(ctx, st, policy.Kind, service)
+	s.policyCorrupt = policyErr != nil
 	s.exposure, s.exposureVersion, _, exposureErr = records.Get(ctx, st, policy.KindExposure, service)
-	for _, name := range []string{ContractKind, ExportKind, override.Kind.Name, kindRegisteredSettings.Name} {
+	for _, name := range []string{ContractKind, ExportKind, override.Kind.Name, kindRegisteredSettings.Name, KindDeclared.Name, KindSettings.Name} {
 		_, err := st.Get(ctx, store.Key{Kind: name, Name: service})
 		if s.has[name] = err == nil; err != nil && !errors.Is(err, store.ErrNotFound) {
 			return s, err
 		}
 	}
 	return s, cmp.Or(records.IgnoreCorrupt(policyErr), records.IgnoreCorrupt(exposureErr))
+}
+
+// awaitsService reports whether the settings were made for whichever service takes the name.
+func (s settings) awaitsService() bool {
+	return s.has[KindDeclared.Name] || s.policy.Failover != nil && !s.policy.Leftover
+}
+
+// HasSettings reports whether a name that has no owner has settings that are still in use.
+func HasSettings(ctx context.Context, st store.Store, service string) (bool, error) {
+	s, err := readSettings(ctx, st, service)
+	return s.awaitsService() || s.formerOwner() != "" || s.exposureVersion != 0 || s.policy.Failover != nil, err
 }
 
 func (s settings) configured() bool { return s.policyVersion != 0 || s.has[ContractKind] }
@@ -154,7 +169,7 @@ func (s settings) checkAvailable(source string) error {
 		return errcode.New(errcode.Invalid, "choose another name, or first delete its settings with: fairlead delete "+s.service,
 			"%s %w as a registered service that has no instances now", s.service, ErrTaken)
 	case former != "", s.exposure.External && (source == Host || source == Job):
-		return errcode.New(errcode.Invalid, "choose another name, or first run: fairlead unexpose "+s.service,
+		return errcode.New(errcode.Invalid, "choose another name, or first run: fairlead set "+s.service+" exposure-",
 			"%s %w as the exposed name of another service", s.service, ErrTaken)
 	}
 	return nil
@@ -162,10 +177,11 @@ func (s settings) checkAvailable(source string) error {
 
 // handOver adds to tx the writes that give the name's new owner only the settings that are meant for it.
 func (s settings) handOver(tx *records.Tx, source string) {
-	keep := s.policy.Failover != nil && !s.policy.Leftover || source == Lease && s.formerOwner() == Lease
+	keep := s.awaitsService() || source == Lease && s.formerOwner() == Lease
+	s.remove(tx, KindDeclared.Name)
 	switch {
 	case !keep:
-		if s.remove(tx, ContractKind); s.policyVersion != 0 {
+		if s.remove(tx, ContractKind, KindSettings.Name); s.policyVersion != 0 {
 			tx.Add(records.Removal(policy.Kind, s.service))
 		}
 	case (source == Host || source == Job) && s.policy.Owner != "":
@@ -188,8 +204,8 @@ func (s settings) handOver(tx *records.Tx, source string) {
 	}
 }
 
-// DropPolicyOwner returns the store write, if one is needed, that removes the owner from a service's policy, and
-// keeps that from the name's next service. Commit it with the deletion of the service: the policy outlives it for
+// DropPolicyOwner returns the store writes that remove a service from its set and the owner from its policy, and
+// keep that from the name's next service. Commit it with the deletion of the service: the policy outlives it for
 // a while, or for good if it has failover, and that owner's users would keep their access to the name.
 func DropPolicyOwner(ctx context.Context, st store.Store, service string) ([]store.Write, error) {
 	var tx records.Tx
@@ -198,5 +214,6 @@ func DropPolicyOwner(ctx context.Context, st store.Store, service string) ([]sto
 		p.Owner, p.Leftover = "", p.Failover != nil
 		records.Put(&tx, policy.Kind, service, version, p)
 	}
+	tx.Add(records.Removal(KindSettings, service), resource.Forget(resource.WorkloadMember, service))
 	return tx.Writes, cmp.Or(records.IgnoreCorrupt(err), tx.Err())
 }

@@ -9,6 +9,8 @@ import (
 	"context"
 	"errors"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/model/override"
 	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -17,6 +19,10 @@ import (
 
 // Kinds of stored records.
 var (
+	// KindSettings holds the metadata of the resource that has a service's settings.
+	KindSettings = resource.NewKind[*pb.ServiceSettings]()
+	// KindDeclared marks a name whose settings were declared for a service that has no source yet.
+	KindDeclared           = kind.New[struct{}]("declared")
 	Kind                   = kind.New[Record]("owner")                 // by service
 	kindRegisteredSettings = kind.New[struct{}]("registered-settings") // see RegisteredSettingsKey
 )

@@ -37,6 +37,7 @@ type DB struct {
 	written  atomic.Uint64 // the newest commit that readers must see
 	current  atomic.Pointer[Snapshot]
 	advanced notify.Broadcast
+	effects  sync.Mutex // held by a Txn from its first BeforeCommit function until its commit
 
 	mu      sync.Mutex // held while the tables and indexes change
 	indexes []Index
@@ -72,12 +73,14 @@ func (db *DB) Run(ctx context.Context) error {
 	var throttle logthrottle.Throttle
 	for delay := time.Duration(0); retry.Sleep(ctx, delay); {
 		watcher, err := db.load(ctx)
-		if delay = reloadDelay; err == nil {
-			delay, err = 0, db.follow(ctx, watcher)
-		}
-		if errors.Is(err, store.ErrClosed) && delay > 0 {
+		if errors.Is(err, store.ErrClosed) {
 			return err
 		}
+		loadedAt := time.Now()
+		if err == nil {
+			err = db.follow(ctx, watcher)
+		}
+		delay = reloadDelay - time.Since(loadedAt)
 		if ctx.Err() == nil && throttle.RecordFailure(time.Now()) {
 			db.log.Warn("lost the watch on the state store; reloading the cache", "error", err)
 		}

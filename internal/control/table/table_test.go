@@ -56,6 +56,7 @@ func (s *faultyStore) loseWatch() {
 	s.mu.Lock()
 	s.lose()
 	s.mu.Unlock()
+	time.Sleep(time.Second) // reloads are spaced out
 	synctest.Wait()
 }
 
@@ -343,4 +344,22 @@ func TestTxn_ConflictWritesNothing(t *testing.T) {
 			f.expect(f.Context(), f.store, allPlain, want)
 		})
 	}
+}
+
+func TestTxn_HasNoEffectOnceItConflicts(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		ctx, txn := f.Begin(f.Context())
+		var tx records.Tx
+		records.Put(&tx, plain, "a", 0, 1)
+		if err := errors.Join(tx.Commit(ctx, f.DB), f.BeforeCommit(ctx, func(context.Context) error {
+			f.Error("the effect took place")
+			return nil
+		})); err != nil {
+			f.Fatal(err)
+		}
+		f.put(plain, "a", 2)
+		if _, err := txn.Commit(f.Context()); store.AsConflict(err) == nil {
+			f.Errorf("Commit = %v, want a conflict", err)
+		}
+	})
 }

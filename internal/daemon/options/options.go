@@ -221,7 +221,7 @@ type Relay struct {
 // SocketName is the name of the API socket in the data directory.
 const SocketName = "api.sock"
 
-// XDSTokensFile is the file in the data directory that holds the tokens from `fairlead bootstrap`.
+// XDSTokensFile is the file in the data directory that holds the tokens from `fairlead discovery bootstrap`.
 const XDSTokensFile = "xds-tokens"
 
 // AddressFile is the file in the data directory that records the control plane's TLS address.

@@ -2,7 +2,7 @@ package options
 
 import "github.com/fairlead-platform/fairlead/internal/platform/backupfile"
 
-// Restore configures `fairlead restore`. Of ControlPlane, it uses the region and the locations of the
+// Restore configures `fairlead cluster restore`. Of ControlPlane, it uses the region and the locations of the
 // store, the bucket and the keys.
 type Restore struct {
 	Process

@@ -120,7 +120,7 @@ func (t *Tracker) describeStaleLocked(svc *serviceState, uptime time.Duration) s
 		text += fmt.Sprintf(" %s (%s)", l.name, l.since.Round(time.Second))
 	}
 	if len(all) > maxListedStale {
-		text += " and more (run `fairlead clients list`)"
+		text += " and more (run `fairlead discovery clients`)"
 	}
 	return text
 }

@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"context"
+	"log/slog"
 	"math/rand/v2"
 	"net/http"
 	"time"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/crossregion"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/headers"
 )
 
 // exchange is the state of one client request across all its attempts.
@@ -97,7 +99,8 @@ func (x *exchange) finish() {
 func (x *exchange) serve() {
 	if x.g.router.table.Load() == nil {
 		x.result.unroutable = true
-		x.fail(http.StatusServiceUnavailable, "no-table", "the gateway has no route table: none was received from the control plane and no cached copy could be read")
+		x.fail(http.StatusServiceUnavailable, "no-table",
+			"the gateway has no route table: none was received from the control plane and no cached copy could be read")
 		return
 	}
 	if !x.route(x.g.router.index) || !x.prepareRequest() {
@@ -162,23 +165,31 @@ func (x *exchange) acquireInstance(retry bool) bool {
 	}
 }
 
-// chooseQueue selects the queue for the request, by the service's current traffic split. On failure,
-// it sends an error response and returns nil.
+// chooseQueue is like selectQueue, but sends an error response if there is no queue.
 func (x *exchange) chooseQueue() *groupQueue {
+	gq, deleted := x.selectQueue()
+	if deleted {
+		x.fail(http.StatusNotFound, "deleted", "service "+x.svc.name+" was deleted")
+	} else if gq == nil {
+		x.result.unroutable = true
+		x.fail(http.StatusServiceUnavailable, "no-traffic", "service "+x.svc.name+" does not route traffic to any revision")
+	}
+	return gq
+}
+
+// selectQueue selects the request's queue by the service's current traffic split, if there is one.
+func (x *exchange) selectQueue() (gq *groupQueue, deleted bool) {
 	svc := x.g.router.index.liveService(x.svc.name)
 	if svc == nil {
-		x.fail(http.StatusNotFound, "deleted", "service "+x.svc.name+" was deleted")
-		return nil
+		return nil, true
 	}
 	x.svc = svc
 	i := svc.chooser.Choose(x.entry.Tag, rand.Uint32())
 	if i < 0 {
-		x.result.unroutable = true
-		x.fail(http.StatusServiceUnavailable, "no-traffic", "service "+svc.name+" does not route traffic to any revision")
-		return nil
+		return nil, false
 	}
 	x.group = svc.splits[i].Group
-	return svc.queues[i]
+	return svc.queues[i], false
 }
 
 // waitInQueue adds the request to gq and waits for a decision. It returns false if the request is
@@ -253,4 +264,51 @@ func (x *exchange) failRejected(reason dispatch.Reason) {
 // describeTarget names the service and request group for error messages.
 func (x *exchange) describeTarget() string {
 	return "service " + x.svc.name + ", group " + x.group
+}
+
+// logAccess logs a finished request. It omits the query, which often contains credentials.
+func (x *exchange) logAccess(log *slog.Logger, elapsed time.Duration) {
+	r := x.r
+	attrs := append(make([]slog.Attr, 0, 20),
+		slog.Int("status", x.result.status),
+		slog.Int64("bytes", x.result.bytes),
+		slog.Float64("duration_ms", float64(elapsed.Microseconds())/1000),
+		slog.Int("failed_attempts", x.failedAttempts()),
+	)
+	add := func(key, value string) {
+		if value != "" {
+			attrs = append(attrs, slog.String(key, value))
+		}
+	}
+	add("client", headers.TrustedProxies(x.g.cfg.TrustedProxies).ClientIP(r))
+	add("protocol", r.Proto)
+	add("method", r.Method)
+	add("host", r.Host)
+	add("path", r.URL.Path)
+	add("user_agent", r.UserAgent())
+	add("id", x.info.id[0])
+	if t := x.trace; t != nil {
+		add("trace_id", t.server.SpanContext().TraceID().String())
+	} else {
+		add("trace_id", headers.TraceID(r.Header))
+	}
+	add("error", x.result.errorCode)
+	if x.info.grpc {
+		add("grpc_code", x.result.grpcCode.String())
+	}
+	if x.svc != nil {
+		add("service", x.svc.name)
+		add("group", x.group)
+	}
+	if c := x.crossing; c != nil && c.guest != nil {
+		add("from_region", c.guest.Region)
+	} else if c != nil {
+		add("region", c.region)
+	}
+	if inst := x.entry.inst; inst != nil {
+		add("revision", inst.Revision)
+		add("instance", inst.ID)
+		add("table", x.entry.table)
+	}
+	log.LogAttrs(x.ctx, slog.LevelInfo, "request", attrs...)
 }

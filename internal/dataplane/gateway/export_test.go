@@ -4,6 +4,7 @@ import (
 	"math/rand/v2"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // UseRepeatablePicks sends each group's first request to the instance with the lowest ID, and
@@ -34,3 +35,11 @@ func (g *Gateway) SkipStartup() {
 
 // PruneMetrics runs the periodic removal of obsolete series.
 func (g *Gateway) PruneMetrics() { g.pruneMetrics() }
+
+// TableVersion returns the version of the route table in use, or zero if there is none.
+func (g *Gateway) TableVersion() view.Version {
+	if t := g.router.table.Load(); t != nil {
+		return t.Version
+	}
+	return view.Version{}
+}

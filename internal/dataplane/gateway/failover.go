@@ -3,7 +3,6 @@ package gateway
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"net/http"
 	"time"
 
@@ -44,7 +43,7 @@ type crossing struct {
 func (c *crossing) serve() {
 	x := c.x
 	for {
-		gq := x.peekQueue()
+		gq, _ := x.selectQueue()
 		supply := gq.supply()
 		if c.guest != nil && supply != dispatch.Available {
 			c.refuseUnavailable(supply)
@@ -148,7 +147,7 @@ func (c *crossing) failStranded() {
 		text += "region " + region + " refused the request: " + reason.Explain()
 	case capped:
 		code = "spill-limit"
-		text += fmt.Sprintf("only %d%% of its requests may leave the region; raise --max-spill-percent with `fairlead policy failover`", percent)
+		text += fmt.Sprintf("only %d%% of its requests may leave the region; raise policy.failover.maxSpillPercent with `fairlead set`", percent)
 	default:
 		text += "no other region can take the request"
 	}
@@ -170,21 +169,6 @@ func (c *crossing) observe(a *attempt) {
 	case delivery != upstream.Unreachable && until.Load() != 0:
 		until.Store(0)
 	}
-}
-
-// peekQueue selects a queue by the service's current traffic split, or returns nil if there is none.
-func (x *exchange) peekQueue() *groupQueue {
-	svc := x.g.router.index.liveService(x.svc.name)
-	if svc == nil {
-		return nil
-	}
-	x.svc = svc
-	i := svc.chooser.Choose("", rand.Uint32())
-	if i < 0 {
-		return nil
-	}
-	x.group = svc.splits[i].Group
-	return svc.queues[i]
 }
 
 // supply reports whether gq, which may be nil, can serve requests. A request wakes a sleeping service.

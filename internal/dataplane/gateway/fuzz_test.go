@@ -21,7 +21,7 @@ func FuzzCleanHost(f *testing.F) {
 		if len(h) > len(s)*3 {
 			t.Errorf("%q became %q", s, h)
 		}
-		if validateHostname(h) == nil {
+		if (routetable.Route{Service: "a", Hosts: []string{h}}).Validate() == nil {
 			if normalizeHostname(h) != h || normalizeHostname(strings.ToUpper(h)+".:8080") != h {
 				t.Errorf("normalizeHostname(%q) = %q is not stable", s, h)
 			}

@@ -185,10 +185,10 @@ func TestValidateRoute_RejectsInvalidRoutes(t *testing.T) {
 		return routetable.Split{Revision: "r", Percent: p, Group: group, Allowed: allowed}
 	}
 	good := routetable.Route{Service: "hello", Hosts: []string{"www.example.com"}, Splits: []routetable.Split{split(100, "g", "r")}}
-	if err := gateway.ValidateRoute(good); err != nil {
+	if err := routetable.Route.Validate(good); err != nil {
 		t.Errorf("valid route rejected: %v", err)
 	}
-	if err := gateway.ValidateRoute(routetable.Route{Service: "hello"}); err != nil {
+	if err := routetable.Route.Validate(routetable.Route{Service: "hello"}); err != nil {
 		t.Errorf("route without splits rejected: %v", err)
 	}
 	for want, change := range map[string]func(*routetable.Route){
@@ -210,7 +210,7 @@ func TestValidateRoute_RejectsInvalidRoutes(t *testing.T) {
 		r := good
 		r.Splits = []routetable.Split{split(100, "g", "r")}
 		change(&r)
-		if err := gateway.ValidateRoute(r); err == nil || !strings.Contains(err.Error(), want) {
+		if err := routetable.Route.Validate(r); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("ValidateRoute(%+v) = %v, want %q", r, err, want)
 		}
 	}

@@ -245,3 +245,36 @@ func (ix *hostIndex) find(host string) (target, bool) {
 	}
 	return target{svc: svc, tag: tag}, true
 }
+
+// PublicHosts maps each host name that the public listeners serve to its service. It omits
+// NAME.fairlead.internal and the aliases for traffic tags.
+func (g *Gateway) PublicHosts() map[string]string {
+	ix := g.router.index
+	ix.mu.RLock()
+	defer ix.mu.RUnlock()
+	hosts := make(map[string]string, len(ix.public.names))
+	for _, host := range ix.public.names {
+		table, key := ix.public.table(host)
+		hosts[host] = table[key][0].svc.name
+	}
+	return hosts
+}
+
+// normalizeHostname lowercases a Host header and removes its port and trailing dot. It allocates only
+// to change case.
+func normalizeHostname(h string) string {
+	if strings.HasPrefix(h, "[") { // an IPv6 literal
+		if i := strings.IndexByte(h, ']'); i > 0 {
+			h = h[:i+1]
+		}
+	} else if i := strings.LastIndexByte(h, ':'); i >= 0 {
+		h = h[:i]
+	}
+	h = strings.TrimSuffix(h, ".")
+	for i := range len(h) {
+		if c := h[i]; 'A' <= c && c <= 'Z' {
+			return strings.ToLower(h)
+		}
+	}
+	return h
+}

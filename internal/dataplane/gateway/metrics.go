@@ -32,7 +32,8 @@ func newMetrics() *metrics {
 			Name: "fairlead_gateway_retries_total", Help: "Request attempts that failed and were retried.",
 		}),
 		droppedOutcomes: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "fairlead_gateway_dropped_outcomes_total", Help: "Request result summaries (one per instance per second) that could not be sent to the control plane.",
+			Name: "fairlead_gateway_dropped_outcomes_total",
+			Help: "Request result summaries (one per instance per second) that could not be sent to the control plane.",
 		}),
 		ejections: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "fairlead_gateway_ejections_total", Help: "Instances ejected by this gateway while the control plane was unreachable.",
@@ -44,7 +45,8 @@ func newMetrics() *metrics {
 			Name: "fairlead_gateway_traces_limited_total", Help: "Sampled requests that were not traced because of --trace-limit.",
 		}),
 		rejectedOffers: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "fairlead_gateway_rejected_offers_total", Help: "Instances announced by a host and rejected, usually because they are not assigned to that host.",
+			Name: "fairlead_gateway_rejected_offers_total",
+			Help: "Instances announced by a host and rejected, usually because they are not assigned to that host.",
 		}, []string{"host"}),
 		handshakeFailures: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "fairlead_gateway_mtls_failures_total", Help: "Request attempts for which mutual TLS with the instance could not be established.",
@@ -95,7 +97,8 @@ func newGauges(rt *requestRouter) prometheus.Collector {
 	permits := c.Desc("permits", "Requests currently dispatched to instances.", "service", "group")
 	credits := c.Desc("credits", "Concurrent requests that hosts allow this gateway to send, including those in flight.", "service", "group")
 	upgrades := c.Desc("upgrades", "Open WebSockets and other upgraded connections.", "service", "group")
-	penalized := c.Desc("penalized_instances", "Instances that receive only a trickle of requests from this gateway. The reason is slow or failing.", "service", "group", "reason")
+	penalized := c.Desc("penalized_instances",
+		"Instances that receive only a trickle of requests from this gateway. The reason is slow or failing.", "service", "group", "reason")
 	penalties := c.Desc("penalties_total", "Times that this gateway started to avoid a slow or failing instance.", "service", "group")
 	views := c.Desc("view", "Version of the service's endpoint list that this gateway uses.", "service", "incarnation", "epoch")
 	served := c.Desc("table", "Version counter of the route table in use.", "incarnation", "epoch")

@@ -3,6 +3,7 @@ package gateway
 import (
 	"errors"
 	"net/http"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -12,6 +13,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // outcomeCounters accumulates one instance's request results between flushes.
@@ -133,4 +135,86 @@ func (rt *requestRouter) flushOutcomes(disconnected bool, uptime time.Duration) 
 		ejections = append(ejections, out...)
 	}
 	return rows, ejections
+}
+
+var defaultAttributes view.Attributes
+
+// attributes returns the settings in the service's view, or the defaults if there is no view.
+func (gq *groupQueue) attributes() *view.Attributes {
+	if v := gq.view.Load(); v != nil {
+		return &v.Attributes
+	}
+	return &defaultAttributes
+}
+
+// updatePenalties runs once a second to count overdue requests, and to start and end penalties.
+func (rt *requestRouter) updatePenalties(now time.Time) {
+	queues := rt.allQueues()
+	for _, gq := range queues {
+		gq.detector.Tick()
+	}
+	for _, b := range rt.active.list() {
+		b.queue.detector.RecordOverdue(&b.inst.History, &b.waits, &b.outcomes.timing, now)
+	}
+	for _, gq := range queues {
+		gq.mu.Lock()
+		gq.q.EvaluatePenalties(&gq.detector, gq.attributes().Slow, now.Sub(rt.start))
+		gq.mu.Unlock()
+	}
+}
+
+// evaluatePenaltiesIfDue reacts to a result without waiting for the next call to updatePenalties.
+func (gq *groupQueue) evaluatePenaltiesIfDue() {
+	uptime := time.Since(gq.router.start)
+	if !gq.detector.Due(uptime) {
+		return
+	}
+	gq.mu.Lock()
+	defer gq.mu.Unlock()
+	if gq.detector.Due(uptime) {
+		gq.q.EvaluatePenalties(&gq.detector, gq.attributes().Slow, uptime)
+	}
+}
+
+// DefaultAbandonedAfter is how long an instance may be unresponsive before requests that clients
+// abandon count as its failures. It equals the default probe interval and exceeds typical GC pauses,
+// cold starts and disk stalls.
+const DefaultAbandonedAfter = 5 * time.Second
+
+// stallTracker measures how long clients waited for an instance before disconnecting. Any data from
+// the instance resets it.
+type stallTracker struct {
+	mu            sync.Mutex
+	reads         uint64        // number of reads from the instance before the stall
+	waited        time.Duration // total client wait; overlapping waits count once
+	lastAbandoned time.Time     // time of the latest disconnect
+}
+
+// recordAbandoned adds the wait of a client that gave up, and returns the total wait in this stall.
+// readCount is the number of reads from the instance so far. A changed count starts a new stall.
+func (s *stallTracker) recordAbandoned(readCount uint64, sentAt, now time.Time) time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.reads != readCount {
+		s.reads, s.waited, s.lastAbandoned = readCount, 0, time.Time{}
+	}
+	own := now.Sub(sentAt)
+	s.waited = max(s.waited+min(own, now.Sub(s.lastAbandoned)), own)
+	s.lastAbandoned = now
+	return s.waited
+}
+
+// abandonedDuringStall reports whether the client gave up because the instance is stalled. An
+// instance is stalled if it keeps clients waiting for AbandonedAfter without sending any data, while
+// its peers respond.
+func (a *attempt) abandonedDuringStall(now time.Time) bool {
+	if a.exchange.g.aborted.Err() != nil {
+		return false
+	}
+	sentAt, sent := a.call.SentAt()
+	if !sent || a.backend.pool.Reads() != a.readsBefore {
+		return false
+	}
+	waited := a.backend.stall.recordAbandoned(a.readsBefore, sentAt, now)
+	return waited >= a.exchange.g.cfg.AbandonedAfter && a.backend.queue.responses.Load() != a.responsesBefore
 }

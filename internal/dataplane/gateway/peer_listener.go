@@ -66,7 +66,8 @@ func (c *crossing) routeGuest(ix *routeIndex) bool {
 		return false
 	}
 	c.x.svc = svc
-	supply := c.x.peekQueue().supply()
+	gq, _ := c.x.selectQueue()
+	supply := gq.supply()
 	if supply != dispatch.Available {
 		c.refuseUnavailable(supply)
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/headers"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/upstream"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
 // beginUpgrade counts an upgraded connection to the instance, unless it already has limit of them.
@@ -101,10 +102,7 @@ type progressReader struct {
 
 func (p progressReader) Read(b []byte) (int, error) {
 	n, err := p.r.Read(b)
-	select {
-	case p.progress <- struct{}{}:
-	default:
-	}
+	notify.Signal(p.progress)
 	return n, err
 }
 

@@ -59,10 +59,39 @@ func (c Counts) WorseThan(peers Counts, consecutiveFailures, earlierEjections in
 		(relapsed || peers.Failed < 0.25 || failsSignificantlyMore(c, peers) || failsSignificantlyMore(Counts{Failed: float64(consecutiveFailures)}, peers))
 }
 
-// EjectionTime returns how long to avoid an instance: base, doubled for each earlier ejection, up to
-// limit.
-func EjectionTime(earlierEjections int, base, limit time.Duration) time.Duration {
-	for ; earlierEjections > 0 && base < limit; earlierEjections-- {
+// The thresholds and durations for ejecting a failing instance. A resolver can override them.
+const (
+	EjectConsecutiveFailures = 5
+	EjectMinRequests         = 20
+	EjectFailureRate         = 0.5
+	EjectMaxFraction         = 0.5
+	BaseEjectionTime         = 5 * time.Second
+	MaxEjectionTime          = 5 * time.Minute
+)
+
+// Ejections is one instance's history of ejections. Times are the caller's uptime.
+type Ejections struct {
+	Count      int           // consecutive ejections; each doubles the duration
+	Until      time.Duration // when the latest one expires
+	RestoredAt time.Duration // when the instance was last put back into use
+}
+
+// Begin records an ejection that lasts for base, doubled for each earlier one, up to limit.
+func (e *Ejections) Begin(uptime, base, limit time.Duration) {
+	if e.Forgiven(uptime, base, limit) {
+		e.Count = 0
+	}
+	e.Until = uptime + e.nextDuration(base, limit)
+	e.Count++
+}
+
+// Forgiven reports whether the instance has been in use for longer than its next ejection would last.
+func (e *Ejections) Forgiven(uptime, base, limit time.Duration) bool {
+	return uptime-e.RestoredAt > e.nextDuration(base, limit)
+}
+
+func (e *Ejections) nextDuration(base, limit time.Duration) time.Duration {
+	for n := e.Count; n > 0 && base < limit; n-- {
 		base *= 2
 	}
 	return min(base, limit)

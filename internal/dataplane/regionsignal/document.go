@@ -141,7 +141,7 @@ func verify(content []byte, trust federation.SignalSources) (Document, error) {
 func parsePublicKey(text string) (ed25519.PublicKey, error) {
 	key, err := base64.StdEncoding.DecodeString(text)
 	if err != nil || len(key) != ed25519.PublicKeySize {
-		return nil, errcode.New(errcode.Invalid, "use the keys that `fairlead signal keygen` writes", "a public key must be 32 bytes in base64")
+		return nil, errcode.New(errcode.Invalid, "use the keys that `fairlead region signal keygen` writes", "a public key must be 32 bytes in base64")
 	}
 	return key, nil
 }

@@ -29,7 +29,7 @@ type KeyFile struct {
 
 // LoadKeyFile reads a key file or its public copy.
 func LoadKeyFile(path string) (*KeyFile, error) {
-	const hint = "use a file that `fairlead signal keygen` wrote"
+	const hint = "use a file that `fairlead region signal keygen` wrote"
 	content, err := os.ReadFile(path)
 	if err != nil {
 		return nil, errcode.New(errcode.Invalid, hint, "cannot read the signal key: %w", err)
@@ -54,7 +54,7 @@ func (k *KeyFile) validate() error {
 		}
 	}
 	if k.PrivateKey != nil && (len(k.PrivateKey) != ed25519.SeedSize || !slices.Contains(k.PublicKeys, k.publicKey())) {
-		return errcode.New(errcode.Invalid, "restore the file, or run `fairlead signal keygen --from` with its public copy", "the private key matches none of the public keys")
+		return errcode.New(errcode.Invalid, "restore the file, or run `fairlead region signal keygen --from` with its public copy", "the private key matches none of the public keys")
 	}
 	if err := Validate(k.SignalSources); err != nil {
 		return err

@@ -87,7 +87,7 @@ func (w *Writer) changeRegion(ctx context.Context, region string, change func(fe
 		}
 		next := s.successor()
 		if !slices.Contains(next.Regions, region) {
-			return next, errcode.New(errcode.Invalid, "to add a region, list it in the key file and run `fairlead signal publish`",
+			return next, errcode.New(errcode.Invalid, "to add a region, list it in the key file and run `fairlead region signal publish`",
 				"unknown region %q: the signal covers %s", region, strings.Join(next.Regions, ", "))
 		}
 		current := next.Signal.Regions[region]
@@ -174,7 +174,7 @@ func (s *survey) checkBase() error {
 	if slices.ContainsFunc(s.readings, func(r Reading) bool { return ProblemOf(r.Err) != Unreadable }) {
 		code = errcode.Conflict
 	}
-	return errcode.New(code, "check the key file and the locations; to replace lost documents, run `fairlead signal publish` with --adopt or --after",
+	return errcode.New(code, "check the key file and the locations; to replace lost documents, run `fairlead region signal publish` with --adopt or --after",
 		"no location has a valid document: %s", Describe(s.readings))
 }
 
@@ -236,7 +236,7 @@ func (w *Writer) update(ctx context.Context, change func(survey) (Document, erro
 		}
 		if err != nil {
 			if result.Changed { // not a refusal that changed nothing
-				err = errcode.New(errcode.NeedsOperator, "run `fairlead signal show`, and restore the region that should be on",
+				err = errcode.New(errcode.NeedsOperator, "run `fairlead region signal show`, and restore the region that should be on",
 					"another writer changed the signal at the same time: %v", err)
 			}
 			return result, err
@@ -253,7 +253,7 @@ func (w *Writer) update(ctx context.Context, change func(survey) (Document, erro
 		case written:
 			return result, nil
 		default:
-			return result, errcode.New(errcode.Unavailable, "check with `fairlead signal show`, and repeat the command", "no location confirmed the write")
+			return result, errcode.New(errcode.Unavailable, "check with `fairlead region signal show`, and repeat the command", "no location confirmed the write")
 		}
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/peer"
 
@@ -26,9 +27,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
+	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
 )
 
 // Config configures a Relay. Name, Dir, Servers and Peer are required.
@@ -50,12 +53,8 @@ type Config struct {
 	// ReporterID returns the ID to which a client's outcomes are attributed. The default is
 	// "role/name".
 	ReporterID func(ctx context.Context) (string, error)
-	// OnDenied, if set, is called when a client subscribes to a service that it may not call.
-	OnDenied func(err error)
 	// OldRootClients, if set, lists the xDS clients that retiring the CA's old root would disconnect.
 	OldRootClients func() []string
-	// IdleTTL is how long a view stays cached after its last subscriber leaves. The default is 1h.
-	IdleTTL time.Duration
 	// Clock must be monotonic; nil means time.Now.
 	Clock func() time.Time
 	// Log may be nil.
@@ -93,10 +92,13 @@ func Open(cfg Config) (*Relay, error) {
 		return nil, errors.New("cannot open a relay: Name, Dir, Servers and Peer are required")
 	}
 	cfg.setDefaults()
-	r := &Relay{cfg: cfg, sendReady: make(chan struct{}, 1), resync: make(chan struct{}, 1), lastUsed: map[string]time.Time{}, abandoned: map[string]bool{}, retained: map[string]bool{}}
+	r := &Relay{
+		cfg: cfg, sendReady: make(chan struct{}, 1), resync: make(chan struct{}, 1),
+		lastUsed: map[string]time.Time{}, abandoned: map[string]bool{}, retained: map[string]bool{},
+	}
 	r.outcomes = newAggregator(cfg.Log)
 	r.server = viewstream.New(viewstream.Config{
-		Peer: cfg.Peer, Reserve: r.reserveService, Release: r.releaseService, OnDenied: cfg.OnDenied, Clock: cfg.Clock, Log: cfg.Log, Relay: true,
+		Peer: cfg.Peer, Reserve: r.reserveService, Release: r.releaseService, Clock: cfg.Clock, Log: cfg.Log, Relay: true,
 		OnUnlisted:      func(u authz.Use) { r.client.RecordUnlisted(u) },
 		DisconnectedFor: func() time.Duration { return r.client.DisconnectedFor() },
 	})
@@ -114,7 +116,6 @@ func Open(cfg Config) (*Relay, error) {
 }
 
 func (c *Config) setDefaults() {
-	c.IdleTTL = cmp.Or(c.IdleTTL, time.Hour)
 	if c.ReporterID == nil {
 		peer := c.Peer
 		c.ReporterID = func(ctx context.Context) (string, error) {
@@ -169,14 +170,12 @@ func (r *Relay) Connected() bool { return r.client.Connected() }
 // CanServe reports whether the relay has state from disk or from the control plane.
 func (r *Relay) CanServe() bool { return !r.client.Epoch().IsZero() }
 
-// CacheStatus returns the status of the cached views and the upstream connection.
-func (r *Relay) CacheStatus() viewclient.Status { return r.client.Status() }
-
 // Server returns the server that subscribers connect to.
 func (r *Relay) Server() *viewstream.Server { return r.server }
 
 const (
 	reportInterval = 200 * time.Millisecond // between subscriber reports to the control plane
+	idleTTL        = time.Hour              // how long a view stays cached after its last subscriber leaves
 	evictInterval  = time.Minute            // between scans for cached views that have no subscriber
 )
 
@@ -273,18 +272,18 @@ func (r *Relay) dropAbandoned() {
 		}
 	}
 	for _, s := range left {
-		delete(r.abandoned, s) // if a view arrived after all, IdleTTL applies
+		delete(r.abandoned, s) // if a view arrived after all, idleTTL applies
 	}
 }
 
-// evictIdle drops views that have had no subscriber for Config.IdleTTL.
+// evictIdle drops views that have had no subscriber for idleTTL.
 func (r *Relay) evictIdle() {
 	r.syncSubscriptions()
 	now := r.cfg.Clock()
 	var gone []string
 	r.mu.Lock()
 	for s, at := range r.lastUsed {
-		if now.Sub(at) > r.cfg.IdleTTL {
+		if now.Sub(at) > idleTTL {
 			delete(r.lastUsed, s)
 			gone = append(gone, s)
 		}
@@ -336,4 +335,40 @@ func timeLeft(ctx context.Context) time.Duration {
 		return time.Until(end)
 	}
 	return math.MaxInt64
+}
+
+// NewMetrics returns a collector of the relay's metrics.
+func NewMetrics(r *Relay) prometheus.Collector {
+	c := &telemetry.Collector{Prefix: "fairlead_relay_"}
+	subscribersDesc := c.Desc("subscribers", "Clients connected to this relay.")
+	admittedDesc := c.Desc("admissions_total", "Client connection attempts, by priority class and result.", "class", "result")
+	shareDesc := c.Desc("admission_share", "Maximum new client connections accepted per 10 seconds.")
+	ageDesc := c.Desc("views_age_seconds", "Seconds since the last contact with the control plane, or 0 while connected.")
+	viewsDesc := c.Desc("views", "Services whose endpoints this relay watches.")
+	acceptedDesc := c.Desc("outcome_rows_total", "Request result summaries from clients that were accepted.")
+	droppedDesc := c.Desc("outcome_rows_dropped_total", "Request result summaries that could not be sent to the control plane.")
+	discardedDesc := c.Desc("outcome_rows_discarded_total", "Request result summaries from clients that were discarded, by reason.", "reason")
+	c.Scrape = func(out telemetry.Samples) {
+		out.Gauge(subscribersDesc, float64(r.server.SubscriberCount()))
+		out.Gauge(shareDesc, float64(r.server.Admission.Params().Share))
+		out.Gauge(ageDesc, r.client.DisconnectedFor().Seconds())
+		r.mu.Lock()
+		subscribed := len(r.lastUsed)
+		r.mu.Unlock()
+		out.Gauge(viewsDesc, float64(subscribed))
+		in, refused := r.server.Admission.StreamCounts()
+		for i, class := range []string{"high", "low"} {
+			out.Counter(admittedDesc, in[i], class, "admitted")
+			out.Counter(admittedDesc, refused[i], class, "rejected")
+		}
+		r.outcomes.mu.Lock()
+		defer r.outcomes.mu.Unlock()
+		out.Counter(acceptedDesc, r.outcomes.merger.Accepted())
+		out.Counter(droppedDesc, r.outcomes.dropped)
+		out.Counter(discardedDesc, r.outcomes.forbidden, string(outcome.NotAllowed))
+		for reason, n := range r.outcomes.merger.Discarded() {
+			out.Counter(discardedDesc, n, string(reason))
+		}
+	}
+	return c
 }

@@ -83,6 +83,7 @@ type Client struct {
 	deregister    chan *deregistration
 	running       atomic.Bool
 	federation    *federationCache
+	warnings      reconnect.Warnings
 	storage       tableStorage // used only by Open and flush
 
 	mu                  sync.Mutex
@@ -93,7 +94,6 @@ type Client struct {
 	diskFull            bool // the storage has less than its reserve
 	writes              int  // successful writes
 	writeAttempted      notify.Broadcast
-	statusChanged       notify.Broadcast
 	hooks               []*func(*routetable.Table) // registered by OnChange
 	needFullTable       bool                       // a delta did not match the cached table
 	rejectedIncarnation string                     // the last server's incarnation, if its epoch was rejected
@@ -101,37 +101,30 @@ type Client struct {
 	lastSeen            time.Time
 	outageLog           logthrottle.Throttle
 	fromDisk            *routetable.Table // the table loaded by Open
-	warnings            []string
 }
 
 // Open loads the persisted table without connecting. It fails only if cfg is invalid. A corrupt file
-// is renamed and reported in Status.
+// is renamed and logged.
 func Open(cfg Config) (*Client, error) {
 	if cfg.Name == "" || cfg.Path == "" || len(cfg.Servers) == 0 {
 		return nil, errors.New("cannot open the route client: Name, Path and Servers are required")
 	}
 	cfg.setDefaults()
 	c := &Client{
-		cfg: cfg, storage: tableStorage{path: cfg.Path},
+		cfg: cfg, storage: tableStorage{path: cfg.Path}, warnings: reconnect.Warnings{Log: cfg.Log.With("gateway", cfg.Name)},
 		persistNeeded: make(chan struct{}, 1), ackNeeded: make(chan struct{}, 1), deregister: make(chan *deregistration),
 	}
 	if err := os.MkdirAll(filepath.Dir(cfg.Path), 0o700); err != nil {
-		c.warnLocked("cannot create the route cache directory: " + err.Error())
+		c.warnings.Add("cannot create the route cache directory: " + err.Error())
 	}
 	snapshot, loaded := c.storage.load()
-	for _, n := range loaded.Warnings {
-		c.warnLocked(n)
-	}
+	c.warnings.Add(loaded.Warnings...)
 	if loaded.Found {
 		c.latest = routetable.Restore(snapshot, cfg.Validate)
 		c.persisted, c.lastSeen, c.fromDisk = c.latest, loaded.ModTime, c.latest.Received()
 		c.table.Store(c.latest.Serving())
 	}
-	c.federation = openFederationCache(cmp.Or(cfg.Federation, &federation.Holder{}), cfg.Path+"-federation", func(text string) {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.warnLocked(text)
-	})
+	c.federation = openFederationCache(cmp.Or(cfg.Federation, &federation.Holder{}), cfg.Path+"-federation", &c.warnings)
 	return c, nil
 }
 
@@ -150,15 +143,28 @@ func (c *Config) setDefaults() {
 func (c *Client) Table() *routetable.Table { return c.table.Load() }
 
 // Connected reports whether a leader has accepted the client's stream.
-func (c *Client) Connected() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.serverAddr != ""
+func (c *Client) Connected() bool { return c.Status().Connected }
+
+// Status describes the connection.
+type Status struct {
+	// Connected reports whether Server has accepted the stream.
+	Connected bool
+	Server    string
+	// Age is the time since the last server message. Until one arrives, it is the age of the cache
+	// file, or zero without a file.
+	Age time.Duration
 }
 
-// Changed returns a channel that is closed when the table or status next changes. The growth of
-// Status.Age does not count.
-func (c *Client) Changed() <-chan struct{} { return c.statusChanged.Wait() }
+// Status returns the client's current status.
+func (c *Client) Status() Status {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	s := Status{Connected: c.serverAddr != "", Server: c.serverAddr}
+	if !c.lastSeen.IsZero() {
+		s.Age = max(0, time.Since(c.lastSeen))
+	}
+	return s
+}
 
 // Run receives and persists tables until ctx is done or Deregister succeeds, and then returns nil. It
 // can be called only once.
@@ -205,7 +211,6 @@ func (c *Client) activate(cache *routetable.Cache) {
 	c.table.Store(t) // first, so that code calling OnChange concurrently can read the table
 	c.mu.Lock()
 	hooks, fresh := c.hooks, c.applied.Serving() != t
-	c.statusChanged.Notify()
 	c.mu.Unlock()
 	for _, f := range hooks {
 		if fresh {
@@ -214,7 +219,6 @@ func (c *Client) activate(cache *routetable.Cache) {
 	}
 	c.mu.Lock()
 	c.applied = cache
-	c.statusChanged.Notify()
 	c.mu.Unlock()
 	notify.Signal(c.persistNeeded)
 	notify.Signal(c.ackNeeded)
@@ -225,10 +229,7 @@ func (c *Client) activate(cache *routetable.Cache) {
 func (c *Client) onDisconnect(ctx context.Context, address string, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.serverAddr != "" {
-		c.serverAddr = ""
-		c.statusChanged.Notify()
-	}
+	c.serverAddr = ""
 	if ctx.Err() != nil {
 		return
 	}
@@ -243,7 +244,7 @@ func (c *Client) onDisconnect(ctx context.Context, address string, err error) {
 		fence.ErrOlderVersion, fence.ErrEpochConflict, fence.ErrUnauthenticated,
 	} {
 		if errors.Is(err, rule) {
-			c.warnLocked(fmt.Sprintf("rejected a route update from %s: %v", address, err))
+			c.warnings.Add(fmt.Sprintf("rejected a route update from %s: %v", address, err))
 		}
 	}
 }
@@ -264,7 +265,7 @@ func (c *Client) observeEpoch(ctx context.Context, e view.Epoch, opts routetable
 	if c.applied == before {
 		c.applied = next
 	}
-	c.warnIfSuspiciousUpdateLocked(result, e)
+	c.warnIfSuspiciousUpdate(result, e)
 	c.mu.Unlock()
 	if next != before {
 		c.awaitPersisted(ctx, next)
@@ -281,21 +282,21 @@ func (c *Client) applyDelta(d routetable.Delta, opts routetable.ApplyOptions) er
 		return err
 	}
 	c.latest, c.needFullTable = next, false
-	c.warnIfSuspiciousUpdateLocked(result, d.Epoch)
+	c.warnIfSuspiciousUpdate(result, d.Epoch)
 	c.mu.Unlock()
 	c.activate(next)
 	return nil
 }
 
-// warnIfSuspiciousUpdateLocked warns if the control plane's database was replaced, or if routes
+// warnIfSuspiciousUpdate warns if the control plane's database was replaced, or if routes
 // vanished without being deleted. epoch is used only in the message.
-func (c *Client) warnIfSuspiciousUpdateLocked(result routetable.ApplyResult, epoch view.Epoch) {
+func (c *Client) warnIfSuspiciousUpdate(result routetable.ApplyResult, epoch view.Epoch) {
 	if result.NewIncarnation {
-		c.warnLocked(fmt.Sprintf("the control plane's database was replaced (epoch %s)", epoch))
+		c.warnings.Add(fmt.Sprintf("the control plane's database was replaced (epoch %s)", epoch))
 	}
 	if n := len(result.Orphaned); n > 0 {
 		some := result.Orphaned[:min(n, 10)]
-		c.warnLocked(fmt.Sprintf("still serving %d services that are missing from the route table but were not deleted: %v", n, some))
+		c.warnings.Add(fmt.Sprintf("still serving %d services that are missing from the route table but were not deleted: %v", n, some))
 	}
 }
 
@@ -327,24 +328,18 @@ func (c *Client) persist() bool {
 		return true
 	}
 	err := c.storage.save(cache)
-	c.recordCacheWriteResult(cache, err)
-	return err == nil
-}
-
-func (c *Client) recordCacheWriteResult(cache *routetable.Cache, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if err == nil {
 		c.persisted = cache
 		c.writes++
-	}
-	if err != nil && (c.persistErr == nil || c.persistErr.Error() != err.Error()) {
-		c.warnLocked(err.Error())
+	} else if c.persistErr == nil || c.persistErr.Error() != err.Error() {
+		c.warnings.Add(err.Error())
 	}
 	c.persistErr = err
 	c.writeAttempted.Notify()
-	c.statusChanged.Notify()
 	notify.Signal(c.ackNeeded)
+	return err == nil
 }
 
 // awaitPersisted waits until cache is on disk or a write fails. It gives up after

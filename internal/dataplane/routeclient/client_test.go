@@ -32,7 +32,7 @@ func TestClient_ServesFromDiskBeforeConnecting(t *testing.T) {
 	if revision(c.Table(), "a") != "a-1" {
 		t.Fatalf("serves %+v", c.Table().Routes())
 	}
-	s := c.Status()
+	s := c.State()
 	if s.Version != one.Version || s.PersistedVersion != one.Version || s.Source != cachefile.SourceDisk || s.Connected || s.Age <= 0 || s.Epoch != leader {
 		t.Errorf("status: %+v", s)
 	}
@@ -41,8 +41,8 @@ func TestClient_ServesFromDiskBeforeConnecting(t *testing.T) {
 func TestClient_StartsWithoutFileOrServer(t *testing.T) {
 	c := open(t, config(file(t), deadAddress))
 	stop := run(t, c)
-	if c.Table() != nil || c.Status().Source != cachefile.SourceNone {
-		t.Errorf("status = %+v, want no table", c.Status())
+	if c.Table() != nil || c.State().Source != cachefile.SourceNone {
+		t.Errorf("status = %+v, want no table", c.State())
 	}
 	stop()
 }
@@ -107,7 +107,7 @@ func TestClient_CallsListenersBeforeAcknowledging(t *testing.T) {
 	}
 	two, three := table(leader, 2, "a-2", "b-1"), table(leader, 3, "a-3", "b-1")
 	c.Offer(two)
-	awaitStatus(t, h, "the table is received", func(s routeclient.Status) bool { return s.Version == two.Version })
+	awaitStatus(t, h, "the table is received", func(s routeclient.State) bool { return s.Version == two.Version })
 	if g := c.States()[0]; g.Serving == two.Version {
 		t.Errorf("acknowledged before the listener returned: %+v", g)
 	}
@@ -145,12 +145,12 @@ func TestClient_KeepsTableAndReconnects(t *testing.T) {
 	run(t, h)
 	awaitStatus(t, h, "the table is persisted", persisted(one.Version))
 	c.stop()
-	s := awaitStatus(t, h, "the client is disconnected", func(s routeclient.Status) bool { return !s.Connected })
+	s := awaitStatus(t, h, "the client is disconnected", func(s routeclient.State) bool { return !s.Connected })
 	if s.Version != one.Version || revision(h.Table(), "a") != "a-1" || s.Source != cachefile.SourceStream {
 		t.Errorf("status after disconnecting: %+v", s)
 	}
 	serve(t, c.address, admitAll)
-	awaitStatus(t, h, "the client reconnects", func(s routeclient.Status) bool { return s.Connected })
+	awaitStatus(t, h, "the client reconnects", func(s routeclient.State) bool { return s.Connected })
 }
 
 func TestClient_FailsOverFromUnresponsiveServer(t *testing.T) {
@@ -162,7 +162,7 @@ func TestClient_FailsOverFromUnresponsiveServer(t *testing.T) {
 	c := serve(t, "", admitAll)
 	h := open(t, config(file(t), mute.Addr().String(), c.address))
 	run(t, h)
-	awaitStatus(t, h, "the client uses the second server", func(s routeclient.Status) bool { return s.Server == c.address })
+	awaitStatus(t, h, "the client uses the second server", func(s routeclient.State) bool { return s.Server == c.address })
 }
 
 func TestClient_WaitsForSlowAdmission(t *testing.T) {
@@ -174,7 +174,7 @@ func TestClient_WaitsForSlowAdmission(t *testing.T) {
 	})
 	h := open(t, config(file(t), c.address))
 	run(t, h)
-	awaitStatus(t, h, "the client is admitted", func(s routeclient.Status) bool { return s.Connected })
+	awaitStatus(t, h, "the client is admitted", func(s routeclient.State) bool { return s.Connected })
 	if n := c.hellos.Load(); n != 1 {
 		t.Errorf("%d hello messages, want 1", n)
 	}
@@ -185,7 +185,7 @@ func TestClient_FollowsRedirectToLeader(t *testing.T) {
 	other := serve(t, "", func(routing.GatewayState) (view.Epoch, error) { return view.Epoch{}, standby(leader.address) })
 	c := open(t, config(file(t), other.address))
 	run(t, c)
-	awaitStatus(t, c, "the client is connected to the leader", func(s routeclient.Status) bool { return s.Server == leader.address })
+	awaitStatus(t, c, "the client is connected to the leader", func(s routeclient.State) bool { return s.Server == leader.address })
 }
 
 type standby string
@@ -203,7 +203,7 @@ func TestClient_RejectsUnauthenticatedIncarnation(t *testing.T) {
 	cfg.Authenticated = nil // the default requires transport integrity
 	h := open(t, cfg)
 	run(t, h)
-	s := awaitStatus(t, h, "there is a warning", func(s routeclient.Status) bool { return len(s.Warnings) > 0 })
+	s := awaitStatus(t, h, "there is a warning", func(s routeclient.State) bool { return len(s.Warnings) > 0 })
 	if revision(h.Table(), "a") != "a-1" || !strings.Contains(s.Warnings[0], "authenticated") {
 		t.Errorf("status: %+v", s)
 	}
@@ -277,7 +277,7 @@ func TestClient_RejectsOlderEpochAfterRestart(t *testing.T) {
 	c := serve(t, "", func(routing.GatewayState) (view.Epoch, error) { return higher, nil })
 	h := open(t, config(path, c.address))
 	stop := run(t, h)
-	awaitStatus(t, h, "the client has the epoch", func(s routeclient.Status) bool { return s.Connected })
+	awaitStatus(t, h, "the client has the epoch", func(s routeclient.State) bool { return s.Connected })
 	stop()
 	c.stop()
 
@@ -285,7 +285,7 @@ func TestClient_RejectsOlderEpochAfterRestart(t *testing.T) {
 	old.Offer(table(leader, 99, "a-99"))
 	h = open(t, config(path, old.address))
 	run(t, h)
-	s := awaitStatus(t, h, "there is a warning", func(s routeclient.Status) bool { return len(s.Warnings) > 0 })
+	s := awaitStatus(t, h, "there is a warning", func(s routeclient.State) bool { return len(s.Warnings) > 0 })
 	if h.Table() != nil || s.Epoch != higher {
 		t.Errorf("the older epoch was accepted: %+v", s)
 	}
@@ -301,7 +301,7 @@ func TestClient_ReportsEpochOfServersIncarnation(t *testing.T) {
 	c := serve(t, "", func(routing.GatewayState) (view.Epoch, error) { return foreign, nil })
 	h := open(t, config(path, c.address))
 	stop := run(t, h)
-	awaitStatus(t, h, "the client is connected", func(s routeclient.Status) bool { return s.Connected })
+	awaitStatus(t, h, "the client is connected", func(s routeclient.State) bool { return s.Connected })
 	stop()
 	c.stop()
 	rival := view.Epoch{Incarnation: "i", Number: 1, Nonce: "another"}
@@ -340,7 +340,7 @@ func TestClient_BlockedListenerDoesNotBlockReaders(t *testing.T) {
 	run(t, h)
 	c.Offer(table(leader, 1, "a-1"))
 	<-entered
-	if revision(h.Table(), "a") != "a-1" || h.Status().Version.Counter != 1 {
+	if revision(h.Table(), "a") != "a-1" || h.State().Version.Counter != 1 {
 		t.Error("the table is not readable while the listener blocks")
 	}
 	close(release)
@@ -351,11 +351,11 @@ func TestClient_CoalescesWritesAndAcksOnlyPersisted(t *testing.T) {
 	path := file(t)
 	h := open(t, config(path, c.address))
 	run(t, h)
-	awaitStatus(t, h, "the client is connected", func(s routeclient.Status) bool { return s.Connected })
+	awaitStatus(t, h, "the client is connected", func(s routeclient.State) bool { return s.Connected })
 	for i := range uint64(300) {
 		c.Offer(table(leader, i+1, "a-1"))
 		if g := c.States()[0]; !g.Persisted.IsZero() && i%10 == 0 {
-			onDisk := open(t, config(path, deadAddress)).Status().Version
+			onDisk := open(t, config(path, deadAddress)).State().Version
 			if onDisk.Compare(g.Persisted) == view.Older {
 				t.Fatalf("acknowledged %s as persisted, but the file has %s", g.Persisted, onDisk)
 			}
@@ -441,11 +441,11 @@ func TestStatus_AgeIsTimeSinceLastContact(t *testing.T) {
 	}
 	c := serve(t, "", admitAll)
 	h := open(t, config(path, c.address))
-	if age := h.Status().Age; age < 3*time.Hour || age > 4*time.Hour {
+	if age := h.State().Age; age < 3*time.Hour || age > 4*time.Hour {
 		t.Errorf("from disk: %s", age)
 	}
 	run(t, h)
-	s := awaitStatus(t, h, "the client is connected", func(s routeclient.Status) bool { return s.Connected })
+	s := awaitStatus(t, h, "the client is connected", func(s routeclient.State) bool { return s.Connected })
 	if s.Age > time.Minute {
 		t.Errorf("from the stream: %s", s.Age)
 	}

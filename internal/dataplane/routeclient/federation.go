@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/cachefile"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/reconnect"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
@@ -17,10 +18,10 @@ var federationFile = cachefile.Format{Magic: "fairlead-federation", Description:
 // federationCache passes the leader's multi-region state to the gateway, and keeps it on disk. It is
 // safe for concurrent use.
 type federationCache struct {
-	holder *federation.Holder
-	path   string
-	warn   func(string)
-	dirty  chan struct{}
+	holder   *federation.Holder
+	path     string
+	warnings *reconnect.Warnings
+	dirty    chan struct{}
 
 	persisted json.RawMessage // used only by run
 
@@ -29,14 +30,12 @@ type federationCache struct {
 }
 
 // openFederationCache loads the file at path into holder.
-func openFederationCache(holder *federation.Holder, path string, warn func(string)) *federationCache {
-	f := &federationCache{holder: holder, path: path, warn: warn, dirty: make(chan struct{}, 1)}
+func openFederationCache(holder *federation.Holder, path string, warnings *reconnect.Warnings) *federationCache {
+	f := &federationCache{holder: holder, path: path, warnings: warnings, dirty: make(chan struct{}, 1)}
 	f.persisted = json.RawMessage("{}") // a region without peers needs no file
-	for _, w := range federationFile.Load(path, &f.persisted).Warnings {
-		warn(w)
-	}
+	warnings.Add(federationFile.Load(path, &f.persisted).Warnings...)
 	if err := f.apply(f.persisted); err != nil {
-		warn(err.Error())
+		warnings.Add(err.Error())
 	}
 	return f
 }
@@ -60,7 +59,7 @@ func (f *federationCache) run(ctx context.Context) {
 	cachefile.FlushLoop(ctx, f.dirty, func() bool {
 		err := f.persist()
 		if err != nil && !failing {
-			f.warn(err.Error())
+			f.warnings.Add(err.Error())
 		}
 		failing = err != nil
 		return !failing

@@ -94,6 +94,6 @@ func FuzzServerMessages(f *testing.F) {
 		}
 		c.hello()
 		c.ackMessage()
-		c.Status()
+		c.State()
 	})
 }

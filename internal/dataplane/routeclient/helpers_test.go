@@ -151,25 +151,24 @@ func run(t *testing.T, c *routeclient.Client) (stop func()) {
 }
 
 // awaitStatus waits until the client's status satisfies ok.
-func awaitStatus(t *testing.T, c *routeclient.Client, desc string, ok func(routeclient.Status) bool) routeclient.Status {
+func awaitStatus(t *testing.T, c *routeclient.Client, desc string, ok func(routeclient.State) bool) routeclient.State {
 	t.Helper()
 	deadline := time.NewTimer(waitTimeout)
 	defer deadline.Stop()
 	for {
-		changed := c.Changed()
-		if s := c.Status(); ok(s) {
+		if s := c.State(); ok(s) {
 			return s
 		}
 		select {
-		case <-changed:
+		case <-time.After(time.Millisecond):
 		case <-deadline.C:
-			t.Fatalf("timed out waiting until %s: %+v", desc, c.Status())
+			t.Fatalf("timed out waiting until %s: %+v", desc, c.State())
 		}
 	}
 }
 
-func persisted(v view.Version) func(routeclient.Status) bool {
-	return func(s routeclient.Status) bool { return s.Version == v && s.PersistedVersion == v }
+func persisted(v view.Version) func(routeclient.State) bool {
+	return func(s routeclient.State) bool { return s.Version == v && s.PersistedVersion == v }
 }
 
 func revision(t *routetable.Table, service string) string {

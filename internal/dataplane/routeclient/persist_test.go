@@ -100,7 +100,7 @@ func TestTableFile_CorruptFileIsMovedWithWarning(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			warnings := h.Status().Warnings
+			warnings := h.State().Warnings
 			if h.Table() != nil || len(warnings) != 1 || !strings.Contains(warnings[0], "moved to routes"+c.suffix) {
 				t.Errorf("table %v, warnings %q; want no table and one warning", h.Table(), warnings)
 			}
@@ -136,7 +136,7 @@ func TestTableFile_DirectoryAtPathIsNotFatal(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if warnings := c.Status().Warnings; len(warnings) != 1 {
+	if warnings := c.State().Warnings; len(warnings) != 1 {
 		t.Errorf("warnings = %q, want one", warnings)
 	}
 }
@@ -169,7 +169,7 @@ func TestTableFile_FullDiskKeepsPreviousFile(t *testing.T) {
 	if c.persist() {
 		t.Fatal("persist succeeded on a full disk")
 	}
-	if s := c.Status(); s.PersistedVersion.Counter != 1 || !strings.Contains(s.PersistError, "no space left") || s.Version.Counter != 2 {
+	if s := c.State(); s.PersistedVersion.Counter != 1 || !strings.Contains(s.PersistError, "no space left") || s.Version.Counter != 2 {
 		t.Errorf("status: %+v", s)
 	}
 	if got := load(path); got.snapshot.Version.Counter != 1 {
@@ -178,7 +178,7 @@ func TestTableFile_FullDiskKeepsPreviousFile(t *testing.T) {
 	if !c.persist() { // the failed write removed the symlink
 		t.Fatal(c.persistErr)
 	}
-	if s := c.Status(); s.PersistedVersion.Counter != 2 || s.PersistError != "" {
+	if s := c.State(); s.PersistedVersion.Counter != 2 || s.PersistError != "" {
 		t.Errorf("status: %+v", s)
 	}
 }

@@ -177,7 +177,7 @@ func (s *session) receiveLoop(ctx context.Context) error {
 				return errors.New("protocol error: received peers before the welcome message")
 			}
 			if err := s.client.federation.apply(m.Federation); err != nil {
-				s.client.federation.warn(err.Error()) // routes must keep arriving
+				s.client.warnings.Add(err.Error()) // routes must keep arriving
 			}
 		case *pb.WatchRoutesResponse_Rejection:
 			return reconnect.Rejection{Reason: m.Rejection.GetReason(), Leader: m.Rejection.GetLeader()}
@@ -225,7 +225,6 @@ func (c *Client) onConnect(address string) {
 	defer c.mu.Unlock()
 	c.serverAddr = address
 	c.cfg.Log.Info("connected for route updates", "server", address, "downtime", c.outageLog.RecordSuccess(time.Now()).Round(time.Millisecond))
-	c.statusChanged.Notify()
 }
 
 // hello returns the stream's first message, which identifies the gateway and its cached table. If a

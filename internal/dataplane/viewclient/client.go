@@ -11,6 +11,7 @@ import (
 	"maps"
 	mathrand "math/rand/v2"
 	"os"
+	"path/filepath"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -92,6 +93,9 @@ type Client struct {
 	// Panics records the panics recovered in the client and its callbacks.
 	Panics panics.Recorder
 
+	statusChanged  notify.Broadcast
+	warnings       reconnect.Warnings
+	leader         leaderState
 	servers        serverList
 	conn           connection
 	regions        regionRouter
@@ -104,19 +108,22 @@ type Client struct {
 	// Watch publishes the views to route by. A view is acknowledged once all consumers have processed
 	// it. Views cached on disk appear after PublishCached or PublishAllCached.
 	Watch      viewwatch.Watch
-	deliveryMu sync.Mutex // orders updates to Watch; taken before mu
+	deliveryMu sync.Mutex // orders updates to Watch; taken before table.mu
 
-	mu                 sync.Mutex
-	desired            map[string]bool // service names; nil until subscriptions are first set
-	entries            map[string]*serviceState
-	leader             leaderRecord    // highest epochs seen, and the region
-	persistedLeaderSeq int             // the value of leaderSeq that is on disk
-	leaderSeq          int             // incremented when the epoch changes
-	pendingDelete      map[string]bool // services whose files must be deleted
-	persistErr         error
-	rejectedViews      uint64
-	statusChanged      notify.Broadcast
-	warnings           []string
+	table serviceTable
+}
+
+// serviceTable holds a client's subscriptions and views, and how far each is acknowledged and persisted.
+type serviceTable struct {
+	dir      string // the cache directory
+	warnings *reconnect.Warnings
+
+	mu            sync.Mutex
+	desired       map[string]bool // service names; nil until subscriptions are first set
+	entries       map[string]*serviceState
+	pendingDelete map[string]bool // services whose files must be deleted
+	persistErr    error
+	rejectedViews uint64
 }
 
 // serviceState tracks the delivery, acknowledgement and persistence of one service's view.
@@ -141,14 +148,18 @@ func Open(cfg Config) (*Client, error) {
 	}
 	cfg.setDefaults()
 	h := &Client{
-		cfg: cfg, startedAt: cfg.Clock(), persistNeeded: make(chan struct{}, 1), subscriptionsChanged: make(chan struct{}, 1), ackNeeded: make(chan struct{}, 1),
-		entries: map[string]*serviceState{}, pendingDelete: map[string]bool{}, refused: make(chan struct{}, 1),
+		cfg: cfg, startedAt: cfg.Clock(),
+		persistNeeded: make(chan struct{}, 1), subscriptionsChanged: make(chan struct{}, 1),
+		ackNeeded: make(chan struct{}, 1), refused: make(chan struct{}, 1),
 	}
 	h.servers = serverList{cfg: &h.cfg, persistNeeded: h.persistNeeded, failed: map[string]bool{}}
 	h.conn = connection{cfg: &h.cfg, statusChanged: &h.statusChanged, staleChanged: make(chan struct{}, 1)}
+	h.warnings = reconnect.Warnings{Log: cfg.Log.With("subscriber", cfg.Name), OnChange: h.statusChanged.Notify}
+	h.leader = leaderState{path: filepath.Join(cfg.Dir, leaderFileName), warnings: &h.warnings, persistNeeded: h.persistNeeded}
+	h.table = serviceTable{dir: cfg.Dir, warnings: &h.warnings, entries: map[string]*serviceState{}, pendingDelete: map[string]bool{}}
 	h.regions = regionRouter{wake: make(chan struct{}, 1), views: map[string]routedView{}}
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
-		h.recordWarningLocked("cannot create the endpoint cache directory: " + err.Error())
+		h.warnings.Add("cannot create the endpoint cache directory: " + err.Error())
 	}
 	h.loadCacheFiles()
 	return h, nil
@@ -182,8 +193,8 @@ func (c *Config) setDefaults() {
 
 // View returns the cached view to route by, or nil. It never waits for the control plane.
 func (c *Client) View(service string) *view.Service {
-	x, cached := c.lookupService(service)
-	v := c.trusted(x, cached.Serving())
+	x, cached := c.table.lookupService(service)
+	v := c.table.trusted(x, cached.Serving())
 	if c.cfg.Failover {
 		return c.regions.peek(service, v)
 	}
@@ -192,9 +203,9 @@ func (c *Client) View(service string) *view.Service {
 
 // Has reports whether the service has a cached view.
 func (c *Client) Has(service string) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	x := c.entries[service]
+	c.table.mu.Lock()
+	defer c.table.mu.Unlock()
+	x := c.table.entries[service]
 	return x != nil && !x.hasNoView()
 }
 
@@ -205,16 +216,16 @@ func (s *serviceState) hasNoView() bool { return s.current == nil && s.undecoded
 func (c *Client) SetSubscriptions(services []string) {
 	var dropped []string
 	defer func() { c.PublishCached(dropped...) }() // after unlocking
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	c.table.mu.Lock()
+	defer c.table.mu.Unlock()
 	desired := make(map[string]bool, len(services))
 	for _, s := range services {
 		desired[s] = true
 	}
-	for s := range c.entries {
+	for s := range c.table.entries {
 		if !desired[s] {
 			dropped = append(dropped, s)
-			c.unsubscribeLocked(s)
+			c.table.unsubscribeLocked(s)
 		}
 	}
 	c.subscribeLocked(services)
@@ -222,18 +233,18 @@ func (c *Client) SetSubscriptions(services []string) {
 
 // Subscribe adds subscriptions.
 func (c *Client) Subscribe(services ...string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	c.table.mu.Lock()
+	defer c.table.mu.Unlock()
 	c.subscribeLocked(services)
 }
 
 // Unsubscribe removes subscriptions and deletes their views from memory and disk.
 func (c *Client) Unsubscribe(services ...string) {
 	defer c.PublishCached(services...) // after unlocking
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	c.table.mu.Lock()
+	defer c.table.mu.Unlock()
 	for _, s := range services {
-		c.unsubscribeLocked(s)
+		c.table.unsubscribeLocked(s)
 	}
 	notify.Signal(c.subscriptionsChanged)
 	notify.Signal(c.persistNeeded)
@@ -241,11 +252,11 @@ func (c *Client) Unsubscribe(services ...string) {
 
 // UnsubscribeUncached unsubscribes from the given services that have no cached view, and lists them.
 func (c *Client) UnsubscribeUncached(services ...string) (dropped []string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	c.table.mu.Lock()
+	defer c.table.mu.Unlock()
 	for _, s := range services {
-		if x := c.entries[s]; x == nil || x.hasNoView() {
-			c.unsubscribeLocked(s)
+		if x := c.table.entries[s]; x == nil || x.hasNoView() {
+			c.table.unsubscribeLocked(s)
 			dropped = append(dropped, s)
 		}
 	}
@@ -255,23 +266,23 @@ func (c *Client) UnsubscribeUncached(services ...string) (dropped []string) {
 }
 
 func (c *Client) subscribeLocked(services []string) {
-	if c.desired == nil {
-		c.desired = make(map[string]bool, len(services))
+	if c.table.desired == nil {
+		c.table.desired = make(map[string]bool, len(services))
 	}
 	for _, s := range services {
-		if c.desired[s] = true; c.entries[s] == nil {
-			c.entries[s] = &serviceState{}
-			delete(c.pendingDelete, s)
+		if c.table.desired[s] = true; c.table.entries[s] == nil {
+			c.table.entries[s] = &serviceState{}
+			delete(c.table.pendingDelete, s)
 		}
 	}
 	notify.Signal(c.subscriptionsChanged)
 	notify.Signal(c.persistNeeded)
 }
 
-func (c *Client) unsubscribeLocked(service string) {
-	if delete(c.desired, service); c.entries[service] != nil {
-		delete(c.entries, service)
-		c.pendingDelete[service] = true
+func (t *serviceTable) unsubscribeLocked(service string) {
+	if delete(t.desired, service); t.entries[service] != nil {
+		delete(t.entries, service)
+		t.pendingDelete[service] = true
 	}
 }
 
@@ -288,9 +299,9 @@ func (c *Client) OnChange(f func(*view.Service)) (cancel func()) {
 
 // PublishAllCached publishes every cached view to the consumers of c.Watch.
 func (c *Client) PublishAllCached() {
-	c.mu.Lock()
-	services := slices.Sorted(maps.Keys(c.entries))
-	c.mu.Unlock()
+	c.table.mu.Lock()
+	services := slices.Sorted(maps.Keys(c.table.entries))
+	c.table.mu.Unlock()
 	c.PublishCached(services...)
 }
 
@@ -306,8 +317,11 @@ func (c *Client) PublishCached(services ...string) {
 func (c *Client) deliver(service string, kind viewdiff.ChangeKind) {
 	c.deliveryMu.Lock()
 	defer c.deliveryMu.Unlock()
-	x, cached := c.lookupService(service)
-	v := c.routed(service, c.trusted(x, cached.Serving()))
+	x, cached := c.table.lookupService(service)
+	v := c.table.trusted(x, cached.Serving())
+	if c.cfg.Failover {
+		v = c.regions.route(service, v)
+	}
 	if v == nil {
 		c.Watch.Forget(service)
 		return
@@ -316,8 +330,8 @@ func (c *Client) deliver(service string, kind viewdiff.ChangeKind) {
 	notify.Signal(c.persistNeeded)
 	defer c.statusChanged.Notify()
 	c.Watch.Deliver(v, kind, func() {
-		c.mu.Lock()
-		defer c.mu.Unlock()
+		c.table.mu.Lock()
+		defer c.table.mu.Unlock()
 		x.applied = cached
 		c.statusChanged.Notify()
 		notify.Signal(c.ackNeeded)
@@ -325,14 +339,14 @@ func (c *Client) deliver(service string, kind viewdiff.ChangeKind) {
 }
 
 // lookupService returns a service's delivery state and its current cache entry. Either may be nil.
-func (c *Client) lookupService(service string) (*serviceState, *viewcache.Entry) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	x := c.entries[service]
+func (t *serviceTable) lookupService(service string) (*serviceState, *viewcache.Entry) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	x := t.entries[service]
 	if x == nil {
 		return nil, nil
 	}
-	c.decodeLocked(service, x)
+	t.decodeLocked(service, x)
 	return x, x.current
 }
 
@@ -349,39 +363,18 @@ func (c *Client) Run(ctx context.Context) error {
 		c.cacheDirLock.release()
 		c.running.Store(false)
 	}()
-	flusher.Go(func() {
-		c.Panics.RunWithRestart(flushCtx, "persisting views", func() { c.persistLoop(flushCtx) })
-	})
-	flusher.Go(func() {
-		c.Panics.RunWithRestart(flushCtx, "following refused connections", func() { c.followRefusals(flushCtx) })
-	})
+	start := func(activity string, run func(context.Context)) {
+		flusher.Go(func() { c.Panics.RunWithRestart(flushCtx, activity, func() { run(flushCtx) }) })
+	}
+	start("persisting views", c.persistLoop)
+	start("following refused connections", c.followRefusals)
 	if c.cfg.Failover {
-		flusher.Go(func() {
-			c.Panics.RunWithRestart(flushCtx, "following the region signal", func() { c.followSignal(flushCtx) })
-		})
+		start("following the region signal", signalFollower{&c.regions, &c.conn, c.deliver, &c.Panics, c.cfg.Log}.run)
 	}
-	l := reconnect.Loop{Addresses: c.servers.addresses, Jitter: c.cfg.Jitter, MaxBackoff: c.cfg.MaxBackoff, RunStream: c.runStreamSafely, OnDisconnect: c.onDisconnect, JitterWindow: c.servers.reconnectJitter}
-	l.Run(ctx)
-	return nil
-}
-
-// observeEpoch records the server's epoch and region, and fails if the server is an outdated leader.
-// authenticated means that the connection to the server is trusted.
-func (c *Client) observeEpoch(e view.Epoch, region string, authenticated bool) error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	marks, foreign, err := c.leader.ObserveEpoch(e, authenticated)
-	if err != nil {
-		return err
-	}
-	if foreign {
-		c.recordWarningLocked("the control plane's database was replaced: epoch " + e.String())
-	}
-	if c.leader.Last() != e {
-		c.leaderSeq++
-		notify.Signal(c.persistNeeded)
-	}
-	c.leader = leaderRecord{marks, region}
+	reconnect.Loop{
+		Addresses: c.servers.addresses, Jitter: c.cfg.Jitter, MaxBackoff: c.cfg.MaxBackoff,
+		RunStream: c.runStreamSafely, OnDisconnect: c.onDisconnect, JitterWindow: c.servers.reconnectJitter,
+	}.Run(ctx)
 	return nil
 }
 
@@ -400,22 +393,22 @@ func (c *Client) apply(change viewdiff.Change) error {
 
 // updateCache applies change and returns the received view, or nil if change was not applied.
 func (c *Client) updateCache(change viewdiff.Change) (received *view.Service, err error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	x := c.entries[change.Service]
+	c.table.mu.Lock()
+	defer c.table.mu.Unlock()
+	x := c.table.entries[change.Service]
 	if x == nil {
 		return nil, nil
 	}
-	c.decodeLocked(change.Service, x)
+	c.table.decodeLocked(change.Service, x)
 	next, err := x.current.Apply(change, c.cfg.Clock().Sub(c.startedAt))
 	if err != nil {
-		c.rejectedViews++
+		c.table.rejectedViews++
 		c.cfg.OnEvent(Event{Kind: ViewRejected, Service: change.Service, Version: change.To, Reason: err.Error()})
 		return nil, err
 	}
 	c.cfg.OnEvent(Event{Kind: ViewApplied, Service: change.Service, Version: change.To})
 	if text := next.NackReason(); text != "" && text != x.current.NackReason() {
-		c.recordWarningLocked("service " + change.Service + ": " + text)
+		c.warnings.Add("service " + change.Service + ": " + text)
 		c.cfg.OnEvent(Event{Kind: ViewGuarded, Service: change.Service, Version: change.To, Reason: text})
 	}
 	if old := x.current.Received(); old != nil && !slices.Equal(old.Callers, next.Received().Callers) {
@@ -442,4 +435,30 @@ type Forwarder interface {
 	BeforeAcks() *pb.SubscribeRequest
 	// OnConnect runs once a server accepts the stream, and must return when ctx is done.
 	OnConnect(ctx context.Context, conn grpc.ClientConnInterface)
+}
+
+// Internals holds the parts of a resolver that the agent uses but that are not public API.
+type Internals struct {
+	Client *Client
+	// Report sends a batch of request outcomes to the control plane, or drops it. It does not block.
+	Report func(*pb.ReportOutcomesRequest)
+}
+
+// ResolverInternals returns the internals of a *resolver.Resolver. Package resolver sets it.
+var ResolverInternals func(resolver any) Internals
+
+// SetDownstream makes the client report an agent's xDS and DNS clients along with its own
+// acknowledgements. take returns their changes, or all of them if all is set.
+func (c *Client) SetDownstream(take func(all bool, incarnation string) []*pb.DownstreamClient) {
+	c.takeDownstream.Store(&take)
+}
+
+// DownstreamChanged schedules a call to the function given to SetDownstream. It does not block.
+func (c *Client) DownstreamChanged() { notify.Signal(c.ackNeeded) }
+
+// RecordUnlisted reports a client's lookup that default deny affects to the server. It does not block.
+func (c *Client) RecordUnlisted(u authz.Use) {
+	if c.unlisted.Add(u) {
+		notify.Signal(c.ackNeeded)
+	}
 }

@@ -18,21 +18,20 @@ type connection struct {
 	statusChanged *notify.Broadcast
 	staleChanged  chan struct{} // signaled when the result of stale may have changed
 
-	mu            sync.Mutex
-	serverAddr    string    // empty while disconnected
-	lastSeen      time.Time // last contact with the control plane, directly or through a relay
-	outageLog     logthrottle.Throttle
-	revoked       bool          // a server has refused the client's identity as revoked
-	outage        *outageStart  // set from the loss of a connection until the next one
-	overloadDelay time.Duration // how long the overloaded server delays non-urgent changes
-	relayStale    bool          // the server is a relay that has lost the control plane
+	mu         sync.Mutex
+	serverAddr string    // empty while disconnected
+	lastSeen   time.Time // last contact with the control plane, directly or through a relay
+	outageLog  logthrottle.Throttle
+	revoked    bool         // a server has refused the client's identity as revoked
+	outage     *outageStart // set from the loss of a connection until the next one
+	relayStale bool         // the server is a relay that has lost the control plane
 }
 
 // status returns the fields of Status that describe the connection.
 func (c *connection) status() Status {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	s := Status{Connected: c.serverAddr != "", Server: c.serverAddr, Shed: c.overloadDelay, Revoked: c.revoked}
+	s := Status{Connected: c.serverAddr != "", Server: c.serverAddr, Revoked: c.revoked}
 	if !c.lastSeen.IsZero() {
 		s.Age = max(0, c.cfg.Clock().Sub(c.lastSeen))
 	}
@@ -57,16 +56,6 @@ func (c *connection) outageReport() *pb.OutageReport {
 	all, failed, unroutable := c.cfg.RequestCounts()
 	out.Calls, out.Failed, out.Unroutable = all-c.outage.total, failed-c.outage.failed, unroutable-c.outage.unroutable
 	return out
-}
-
-// setOverloadDelay records how long the overloaded server delays non-urgent changes.
-func (c *connection) setOverloadDelay(delay time.Duration) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.overloadDelay != delay {
-		c.overloadDelay = delay
-		c.statusChanged.Notify()
-	}
 }
 
 // recordContact sets the time of the last contact with the control plane to now minus age. age is
@@ -125,6 +114,7 @@ func (c *connection) onDisconnect(ctx context.Context, address string, err error
 		c.statusChanged.Notify()
 	}
 	if now := c.cfg.Clock(); c.outageLog.RecordFailure(now) {
-		c.cfg.Log.Info("not receiving endpoint updates; reconnecting", "server", address, "error", err, "downtime", c.outageLog.Downtime(now).Round(time.Second))
+		c.cfg.Log.Info("not receiving endpoint updates; reconnecting",
+			"server", address, "error", err, "downtime", c.outageLog.Downtime(now).Round(time.Second))
 	}
 }

@@ -2,6 +2,7 @@ package viewclient
 
 import (
 	"context"
+	"log/slog"
 	"maps"
 	"slices"
 	"sync"
@@ -11,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
+	"github.com/fairlead-platform/fairlead/internal/platform/panics"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -92,58 +94,59 @@ func (r *regionRouter) gateways() (addresses []string) {
 	return slices.Compact(addresses)
 }
 
-// routed returns the view to route by in place of v, the service's cached view.
-func (c *Client) routed(service string, v *view.Service) *view.Service {
-	if !c.cfg.Failover {
-		return v
-	}
-	return c.regions.route(service, v)
+// signalFollower gives a regionRouter the gateways' region signal whenever the views are stale.
+type signalFollower struct {
+	regions *regionRouter
+	conn    *connection
+	deliver func(service string, kind viewdiff.ChangeKind)
+	panics  *panics.Recorder
+	log     *slog.Logger
 }
 
-func (c *Client) applySignal(s federation.Signal) {
-	for _, service := range c.regions.setSignal(s) {
-		c.deliver(service, viewdiff.Withdraws)
+func (f signalFollower) applySignal(s federation.Signal) {
+	for _, service := range f.regions.setSignal(s) {
+		f.deliver(service, viewdiff.Withdraws)
 	}
 }
 
-// followSignal takes the region signal from gateways whenever the views are stale, until ctx is done.
-func (c *Client) followSignal(ctx context.Context) {
+// run follows the signal until ctx is done.
+func (f signalFollower) run(ctx context.Context) {
 	for ctx.Err() == nil {
-		if inUse, _ := c.regions.status(); inUse && c.conn.stale() {
-			c.pollWhileStale(ctx)
+		if inUse, _ := f.regions.status(); inUse && f.conn.stale() {
+			f.pollWhileStale(ctx)
 			continue
 		}
 		select {
 		case <-ctx.Done():
-		case <-c.regions.wake:
-		case <-c.conn.staleChanged:
+		case <-f.regions.wake:
+		case <-f.conn.staleChanged:
 		}
 	}
 }
 
-func (c *Client) pollWhileStale(ctx context.Context) {
+func (f signalFollower) pollWhileStale(ctx context.Context) {
 	pollCtx, cancel := context.WithCancel(ctx)
 	var poller sync.WaitGroup
 	poller.Go(func() {
-		c.Panics.RunWithRestart(pollCtx, "polling the region signal", func() {
-			signalpoll.Poller{Gateways: c.regions.gateways, OnSignal: c.applySignal, Log: c.cfg.Log}.Run(pollCtx)
+		f.panics.RunWithRestart(pollCtx, "polling the region signal", func() {
+			signalpoll.Poller{Gateways: f.regions.gateways, OnSignal: f.applySignal, Log: f.log}.Run(pollCtx)
 		})
 	})
-	c.awaitCurrentViews(ctx)
+	f.awaitCurrentViews(ctx)
 	cancel()
 	if poller.Wait(); ctx.Err() == nil { // a closed resolver keeps routing as it did
-		c.applySignal(federation.Signal{})
+		f.applySignal(federation.Signal{})
 	}
 }
 
 // awaitCurrentViews returns when a gateway's signal is no longer needed, or ctx is done.
-func (c *Client) awaitCurrentViews(ctx context.Context) {
+func (f signalFollower) awaitCurrentViews(ctx context.Context) {
 	var graceOver <-chan time.Time
 	for {
-		switch inUse, hasSignal := c.regions.status(); {
+		switch inUse, hasSignal := f.regions.status(); {
 		case !inUse:
 			return
-		case c.conn.stale():
+		case f.conn.stale():
 			graceOver = nil
 		case !hasSignal:
 			return
@@ -155,8 +158,8 @@ func (c *Client) awaitCurrentViews(ctx context.Context) {
 			return
 		case <-graceOver:
 			return
-		case <-c.regions.wake:
-		case <-c.conn.staleChanged:
+		case <-f.regions.wake:
+		case <-f.conn.staleChanged:
 		}
 	}
 }

@@ -2,6 +2,8 @@ package viewclient
 
 import (
 	"context"
+	"encoding/binary"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -16,11 +18,16 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/cachefile"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
-	"github.com/fairlead-platform/fairlead/internal/model/fence"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 const (
@@ -37,13 +44,6 @@ var (
 	}
 )
 
-// leaderRecord is what the client persists about the control plane. The highest epochs seen let it
-// reject old leaders. The region lets a relay serve from its cache.
-type leaderRecord struct {
-	fence.HighestEpochs `json:"marks"`
-	Region              string `json:"region,omitempty"`
-}
-
 func viewFilePath(dir, service string) string {
 	return filepath.Join(dir, url.PathEscape(service)+viewFileSuffix)
 }
@@ -51,7 +51,7 @@ func viewFilePath(dir, service string) string {
 func (c *Client) loadCacheFiles() {
 	entries, err := os.ReadDir(c.cfg.Dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		c.recordWarningLocked("cannot read the endpoint cache directory: " + err.Error())
+		c.warnings.Add("cannot read the endpoint cache directory: " + err.Error())
 	}
 	var services []string
 	for _, e := range entries {
@@ -63,11 +63,8 @@ func (c *Client) loadCacheFiles() {
 	for i, f := range readViews(c.cfg.Dir, services) {
 		c.addViewFromDisk(services[i], f)
 	}
-	got := leaderFile.Load(filepath.Join(c.cfg.Dir, leaderFileName), &c.leader)
-	notes := append(got.Warnings, relaysFile.Load(filepath.Join(c.cfg.Dir, relaysFileName), &c.servers.announced).Warnings...)
-	for _, n := range notes {
-		c.recordWarningLocked(n)
-	}
+	c.warnings.Add(leaderFile.Load(c.leader.path, &c.leader.record).Warnings...)
+	c.warnings.Add(relaysFile.Load(filepath.Join(c.cfg.Dir, relaysFileName), &c.servers.announced).Warnings...)
 	c.servers.persisted = c.servers.announced
 }
 
@@ -95,30 +92,32 @@ func readViews(dir string, services []string) []loadedView {
 
 func (c *Client) addViewFromDisk(service string, f loadedView) {
 	for _, n := range f.Warnings {
-		c.recordWarningLocked("service " + service + ": " + n)
+		c.warnings.Add("service " + service + ": " + n)
 	}
 	if !f.Found {
 		return
 	}
 	if f.Received.Name != service || f.Received.Version.IsZero() {
-		c.recordWarningLocked(cachefile.MoveCorrupt(viewFilePath(c.cfg.Dir, service), fmt.Errorf("found the view of %q in the cache file for %q", f.Received.Name, service)))
+		err := fmt.Errorf("found the view of %q in the cache file for %q", f.Received.Name, service)
+		c.warnings.Add(cachefile.MoveCorrupt(viewFilePath(c.cfg.Dir, service), err))
 		return
 	}
-	c.entries[service] = &serviceState{undecoded: &f.lazyView}
+	c.table.entries[service] = &serviceState{undecoded: &f.lazyView}
 	if f.ModTime.After(c.conn.lastSeen) {
 		c.conn.lastSeen = f.ModTime
 	}
 }
 
 // decodeLocked decodes a persisted view on first use.
-func (c *Client) decodeLocked(service string, x *serviceState) {
+func (t *serviceTable) decodeLocked(service string, x *serviceState) {
 	d := x.undecoded
 	if d == nil {
 		return
 	}
 	x.undecoded = nil
 	if err := d.decode(); err != nil {
-		c.recordWarningLocked("service " + service + ": " + cachefile.MoveCorrupt(viewFilePath(c.cfg.Dir, service), fmt.Errorf("cannot read the cached endpoints: %w", err)))
+		err = fmt.Errorf("cannot read the cached endpoints: %w", err)
+		t.warnings.Add("service " + service + ": " + cachefile.MoveCorrupt(viewFilePath(t.dir, service), err))
 		return
 	}
 	x.current = viewcache.RestoreService(d.ServiceSnapshot, 0) // 0 is the client's start time
@@ -146,12 +145,12 @@ func (c *Client) persistLoop(ctx context.Context) {
 // persist writes all pending changes and reports whether it succeeded.
 func (c *Client) persist() bool {
 	err := c.writeCacheFiles()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if err != nil && (c.persistErr == nil || c.persistErr.Error() != err.Error()) {
-		c.recordWarningLocked(err.Error())
+	c.table.mu.Lock()
+	defer c.table.mu.Unlock()
+	if err != nil && (c.table.persistErr == nil || c.table.persistErr.Error() != err.Error()) {
+		c.warnings.Add(err.Error())
 	}
-	c.persistErr = err
+	c.table.persistErr = err
 	c.statusChanged.Notify()
 	return err == nil
 }
@@ -161,23 +160,23 @@ func (c *Client) writeCacheFiles() error {
 		return err
 	}
 	var errs []error
-	for service, cached := range c.unpersistedViews() {
+	for service, cached := range c.table.unpersistedViews() {
 		err := viewFile.Save(viewFilePath(c.cfg.Dir, service), cached.Snapshot())
 		if err == nil {
-			c.markPersisted(service, cached)
+			c.table.markPersisted(service, cached)
 			c.persistPause += pausePerFile + time.Duration(len(cached.Received().Endpoints))*pausePerEndpoint
 		}
 		errs = append(errs, err)
 	}
-	errs = append(errs, c.persistHighestEpochs(), c.servers.persist(), c.deleteUnsubscribedFiles())
+	errs = append(errs, c.leader.persist(), c.servers.persist(), c.table.deleteUnsubscribedFiles())
 	return errors.Join(errs...)
 }
 
-func (c *Client) unpersistedViews() map[string]*viewcache.Entry {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (t *serviceTable) unpersistedViews() map[string]*viewcache.Entry {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	out := map[string]*viewcache.Entry{} // keyed by service
-	for service, x := range c.entries {
+	for service, x := range t.entries {
 		if x.current != nil && x.current != x.persisted && !x.concealed {
 			out[service] = x.current
 		}
@@ -185,48 +184,32 @@ func (c *Client) unpersistedViews() map[string]*viewcache.Entry {
 	return out
 }
 
-func (c *Client) markPersisted(service string, cached *viewcache.Entry) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if x := c.entries[service]; x != nil {
+func (t *serviceTable) markPersisted(service string, cached *viewcache.Entry) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if x := t.entries[service]; x != nil {
 		x.persisted = cached
 	} else {
-		c.pendingDelete[service] = true // unsubscribed during the write
+		t.pendingDelete[service] = true // unsubscribed during the write
 	}
 }
 
-func (c *Client) persistHighestEpochs() error {
-	c.mu.Lock()
-	marks, gen, persisted := c.leader, c.leaderSeq, c.persistedLeaderSeq
-	c.mu.Unlock()
-	if gen == persisted {
-		return nil
-	}
-	err := leaderFile.Save(filepath.Join(c.cfg.Dir, leaderFileName), marks)
-	if err == nil {
-		c.mu.Lock()
-		c.persistedLeaderSeq = gen
-		c.mu.Unlock()
-	}
-	return err
-}
-
-func (c *Client) deleteUnsubscribedFiles() error {
-	c.mu.Lock()
-	services := slices.Collect(maps.Keys(c.pendingDelete))
-	c.mu.Unlock()
+func (t *serviceTable) deleteUnsubscribedFiles() error {
+	t.mu.Lock()
+	services := slices.Collect(maps.Keys(t.pendingDelete))
+	t.mu.Unlock()
 	var errs []error
 	for _, s := range services {
-		if err := os.Remove(viewFilePath(c.cfg.Dir, s)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := os.Remove(viewFilePath(t.dir, s)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			errs = append(errs, fmt.Errorf("cannot remove the cached endpoints of %s: %w", s, err))
 			continue
 		}
-		c.mu.Lock()
-		if x := c.entries[s]; x != nil {
+		t.mu.Lock()
+		if x := t.entries[s]; x != nil {
 			x.persisted = nil // resubscribed during the removal, so rewrite the file
 		}
-		delete(c.pendingDelete, s)
-		c.mu.Unlock()
+		delete(t.pendingDelete, s)
+		t.mu.Unlock()
 	}
 	return errors.Join(errs...)
 }
@@ -261,4 +244,54 @@ func (l *dirLock) release() {
 		_ = l.file.Close() // closing releases the lock
 		l.file = nil
 	}
+}
+
+// marshalView encodes a viewcache.ServiceSnapshot as a length-prefixed JSON header followed by the
+// view as a full ViewChange. Because the view is stored in its wire format, an upgraded program
+// can read fields that the writer did not recognize.
+func marshalView(x any) ([]byte, error) {
+	s := x.(viewcache.ServiceSnapshot)
+	v := s.Received
+	s.Received = view.Service{Name: v.Name, Version: v.Version, Epoch: v.Epoch}
+	header, err := json.Marshal(s)
+	if err != nil {
+		return nil, err
+	}
+	b := append(binary.AppendUvarint(nil, uint64(len(header))), header...)
+	return proto.MarshalOptions{}.MarshalAppend(b, wire.ChangeProto(viewdiff.NewChange(nil, &v), v.Epoch))
+}
+
+// lazyView is a view file of which only the header is decoded. The rest is decoded on first use,
+// because a starting client may load hundreds of files before its first request.
+type lazyView struct {
+	viewcache.ServiceSnapshot
+	content []byte
+}
+
+func unmarshalView(body []byte, into any) error {
+	length, n := binary.Uvarint(body)
+	if n <= 0 || length > uint64(len(body)-n) {
+		return errors.New("the header is truncated")
+	}
+	d := into.(*lazyView)
+	d.content = body[n+int(length):]
+	return json.Unmarshal(body[n:n+int(length)], &d.ServiceSnapshot)
+}
+
+// decode decodes the view and verifies its digest.
+func (lv *lazyView) decode() error {
+	var p pb.ViewChange
+	if err := proto.Unmarshal(lv.content, &p); err != nil {
+		return err
+	}
+	c, err := wire.Change(&p, lv.Received.Version.Region, lv.Received.Epoch)
+	if err != nil {
+		return err
+	}
+	v, err := viewdiff.Apply(nil, c)
+	if err != nil {
+		return err
+	}
+	lv.Received = *v
+	return nil
 }

@@ -23,13 +23,13 @@ func TestOpen_DecodesViewsLazily(t *testing.T) {
 			t.Errorf("status of a persisted view: %+v", s)
 		}
 	}
-	if h.hello().CacheEmpty || h.entries["a"].undecoded == nil || h.entries["b"].undecoded == nil {
+	if h.hello().CacheEmpty || h.table.entries["a"].undecoded == nil || h.table.entries["b"].undecoded == nil {
 		t.Error("the cache is empty or was decoded before use")
 	}
 	if v := h.View("a"); v == nil || len(v.Endpoints) != 100 {
 		t.Errorf("the view of a is %+v", v)
 	}
-	if h.entries["a"].undecoded != nil || h.entries["b"].undecoded == nil {
+	if h.table.entries["a"].undecoded != nil || h.table.entries["b"].undecoded == nil {
 		t.Error("View(a) did not decode exactly that view")
 	}
 	if s := h.Status().Views; s[0].Source != cachefile.SourceDisk || s[0].Version != s[0].PersistedVersion {

@@ -24,9 +24,9 @@ type distrust struct {
 // ReportRefused notes that an instance refused a connection. If its address is ephemeral, views omit it
 // while its source cannot confirm it; see [viewcache.Refusals]. It does not block.
 func (c *Client) ReportRefused(service, instance string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	x := c.entries[service]
+	c.table.mu.Lock()
+	defer c.table.mu.Unlock()
+	x := c.table.entries[service]
 	if x == nil || x.current == nil {
 		return
 	}
@@ -36,9 +36,9 @@ func (c *Client) ReportRefused(service, instance string) {
 }
 
 // trusted returns v, the cached view of the service with state x, without its distrusted endpoints.
-func (c *Client) trusted(x *serviceState, v *view.Service) *view.Service {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (t *serviceTable) trusted(x *serviceState, v *view.Service) *view.Service {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	if x == nil || len(x.distrust.ids) == 0 {
 		return v
 	}
@@ -71,9 +71,9 @@ func (c *Client) followRefusals(ctx context.Context) {
 
 func (c *Client) updateDistrust() (changed []string, pending bool) {
 	stale := c.conn.stale()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for service, x := range c.entries {
+	c.table.mu.Lock()
+	defer c.table.mu.Unlock()
+	for service, x := range c.table.entries {
 		d := &x.distrust
 		if !d.refusals.Pending() {
 			continue

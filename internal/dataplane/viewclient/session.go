@@ -62,7 +62,8 @@ func (c *Client) runStream(parent context.Context, address string) (applied bool
 	ctx, cancel := context.WithCancel(context.WithoutCancel(parent))
 	defer cancel()
 	s := &viewSession{
-		client: c, address: address, idleTimer: time.AfterFunc(reconnect.IdleTimeout, cancel), ready: make(chan struct{}), interval: make(chan time.Duration, 1),
+		client: c, address: address, idleTimer: time.AfterFunc(reconnect.IdleTimeout, cancel),
+		ready: make(chan struct{}), interval: make(chan time.Duration, 1),
 		resync: make(chan []string), subscribed: map[string]bool{}, idleTimeout: reconnect.IdleTimeout, closing: parent.Done(),
 	}
 	defer context.AfterFunc(parent, func() {
@@ -159,7 +160,7 @@ func (s *viewSession) sendLoop(ctx context.Context, conn Conn) {
 	}
 	s.client.resetAcks()
 	firstAcks := true
-	m := s.client.takeSubscriptionEdits(s.subscribed)
+	m := s.client.table.takeSubscriptionEdits(s.subscribed)
 	var forwarderReady <-chan struct{}
 	if f := s.client.cfg.Forwarder; f != nil {
 		if m != nil && s.stream.Send(m) != nil {
@@ -176,9 +177,9 @@ func (s *viewSession) sendLoop(ctx context.Context, conn Conn) {
 		}
 		select {
 		case <-s.client.subscriptionsChanged:
-			m = s.client.takeSubscriptionEdits(s.subscribed)
+			m = s.client.table.takeSubscriptionEdits(s.subscribed)
 		case <-s.client.ackNeeded:
-			m, firstAcks = s.client.nextAcks(*s.epoch.Load(), firstAcks), false
+			m, firstAcks = s.nextAcks(firstAcks), false
 			if f := s.client.cfg.Forwarder; f != nil && m != nil {
 				if first := f.BeforeAcks(); first != nil && s.stream.Send(first) != nil {
 					return
@@ -261,7 +262,6 @@ func (s *viewSession) receiveLoop(ctx context.Context) error {
 
 // handleHeartbeat adopts the server's heartbeat interval and returns the new idle timeout.
 func (s *viewSession) handleHeartbeat(b *pb.Heartbeat) (idleTimeout time.Duration) {
-	s.client.conn.setOverloadDelay(time.Duration(b.GetShedMs()) * time.Millisecond)
 	next := max(reconnect.HeartbeatInterval, min(time.Duration(b.GetNextMs())*time.Millisecond, maxHeartbeatInterval))
 	select {
 	case <-s.interval: // replace an unread value
@@ -280,7 +280,7 @@ func (s *viewSession) handleWelcome(w *pb.SubscribeWelcome) error {
 	if repeated && e.Incarnation == "" {
 		e.Incarnation, w.Region = s.epoch.Load().Incarnation, s.region
 	}
-	if err := s.client.observeEpoch(e, w.GetRegion(), ok && s.client.cfg.Authenticated(p)); err != nil {
+	if err := s.client.leader.observe(e, w.GetRegion(), ok && s.client.cfg.Authenticated(p)); err != nil {
 		return err
 	}
 	s.epoch.Store(&e)
@@ -368,35 +368,53 @@ func (s *viewSession) fullViewRequest(services []string) *pb.SubscribeRequest {
 	return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: e}}
 }
 
+// nextAcks returns a message with new acknowledgements, or nil. newStream is set on a stream's first call.
+func (s *viewSession) nextAcks(newStream bool) *pb.SubscribeRequest {
+	c, serverEpoch := s.client, *s.epoch.Load()
+	// Downstream clients are read last, so that the server learns of every client that has an older view
+	// no later than it receives this client's acknowledgement of a newer one.
+	m := &pb.ViewsApplied{Views: c.table.takeAcks(serverEpoch)}
+	if take := c.takeDownstream.Load(); take != nil {
+		m.Clients = (*take)(newStream, serverEpoch.Incarnation)
+	}
+	for _, u := range c.unlisted.TakeUnsent(newStream) {
+		m.Unlisted = append(m.Unlisted, &pb.ServiceUse{Service: u.Service, Caller: u.Caller, Anonymous: u.Anonymous})
+	}
+	if len(m.Views)+len(m.Clients)+len(m.Unlisted) == 0 {
+		return nil
+	}
+	return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Applied{Applied: m}}
+}
+
 // takeSubscriptionEdits returns a request that turns activeServices into the desired subscriptions,
 // or nil if they already match. It also updates activeServices.
-func (c *Client) takeSubscriptionEdits(activeServices map[string]bool) *pb.SubscribeRequest {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.desired == nil {
+func (t *serviceTable) takeSubscriptionEdits(activeServices map[string]bool) *pb.SubscribeRequest {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.desired == nil {
 		return nil
 	}
 	e := &pb.SubscriptionEdit{}
 	for service := range activeServices {
-		if !c.desired[service] {
+		if !t.desired[service] {
 			delete(activeServices, service)
 			e.Drop = append(e.Drop, service)
 		}
 	}
-	for service := range c.desired {
+	for service := range t.desired {
 		if activeServices[service] {
 			continue
 		}
 		activeServices[service] = true
 		sub := &pb.Subscription{Service: service}
-		x := c.entries[service]
-		c.decodeLocked(service, x)
+		x := t.entries[service]
+		t.decodeLocked(service, x)
 		// The server counts this version as acknowledged. If a consumer is behind, name its version
 		// instead, without a digest so that the server sends a full view.
-		if t := x.current.Received(); t != nil && (x.current == x.applied || x.fromDisk) {
-			sub.Cached = wire.SnapshotRefProto(t.Version, viewdiff.DigestOf(t).String())
-		} else if t := x.applied.Received(); t != nil {
-			sub.Cached = wire.SnapshotRefProto(t.Version, "")
+		if v := x.current.Received(); v != nil && (x.current == x.applied || x.fromDisk) {
+			sub.Cached = wire.SnapshotRefProto(v.Version, viewdiff.DigestOf(v).String())
+		} else if v := x.applied.Received(); v != nil {
+			sub.Cached = wire.SnapshotRefProto(v.Version, "")
 		}
 		e.Add = append(e.Add, sub)
 	}
@@ -410,9 +428,9 @@ func (c *Client) takeSubscriptionEdits(activeServices map[string]bool) *pb.Subsc
 
 // resetAcks schedules all views to be acknowledged again on a new stream.
 func (c *Client) resetAcks() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, x := range c.entries {
+	c.table.mu.Lock()
+	defer c.table.mu.Unlock()
+	for _, x := range c.table.entries {
 		x.acked = nil
 	}
 	notify.Signal(c.ackNeeded)
@@ -420,34 +438,34 @@ func (c *Client) resetAcks() {
 
 // takeAcks returns the newly applied views, and records them as acknowledged. It skips views whose
 // incarnation is not serverEpoch.Incarnation.
-func (c *Client) takeAcks(serverEpoch view.Epoch) (applied []*pb.AppliedView) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for service, x := range c.entries {
-		t := x.applied.Received()
-		if t == nil || x.applied == x.acked || t.Version.Incarnation != serverEpoch.Incarnation {
+func (t *serviceTable) takeAcks(serverEpoch view.Epoch) (applied []*pb.AppliedView) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for service, x := range t.entries {
+		v := x.applied.Received()
+		if v == nil || x.applied == x.acked || v.Version.Incarnation != serverEpoch.Incarnation {
 			continue
 		}
 		x.acked = x.applied
 		applied = append(applied, &pb.AppliedView{
-			Service: service, Epoch: t.Version.Epoch, Counter: t.Version.Counter, NackReason: x.applied.NackReason(),
+			Service: service, Epoch: v.Version.Epoch, Counter: v.Version.Counter, NackReason: x.applied.NackReason(),
 		})
 	}
 	return applied
 }
 
 func (c *Client) recordRejections(services []*pb.ServiceRejection) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	c.table.mu.Lock()
+	defer c.table.mu.Unlock()
 	for _, r := range services {
-		if x := c.entries[r.GetService()]; x != nil && (x.rejectReason != r.GetReason() || x.limitExceeded != isLimitExceeded(r)) {
+		if x := c.table.entries[r.GetService()]; x != nil && (x.rejectReason != r.GetReason() || x.limitExceeded != isLimitExceeded(r)) {
 			x.rejectReason, x.limitExceeded = r.GetReason(), isLimitExceeded(r)
 			if x.concealed = r.GetConcealed(); x.concealed { // a restart must not restore the access
-				c.pendingDelete[r.GetService()] = true
+				c.table.pendingDelete[r.GetService()] = true
 				notify.Signal(c.persistNeeded)
 			}
 			c.cfg.OnEvent(Event{Kind: SubscriptionRejected, Service: r.GetService(), Reason: r.GetReason()})
-			c.recordWarningLocked("the subscription to " + r.GetService() + " was rejected: " + r.GetReason())
+			c.warnings.Add("the subscription to " + r.GetService() + " was rejected: " + r.GetReason())
 		}
 	}
 }
@@ -458,7 +476,10 @@ func (c *Client) onDisconnect(ctx context.Context, address string, err error) {
 	if c.conn.onDisconnect(ctx, address, err); ctx.Err() != nil {
 		return
 	}
-	for _, rule := range []error{fence.ErrOlderEpoch, fence.ErrFormerIncarnation, fence.ErrEpochConflict, fence.ErrUnauthenticated, viewdiff.ErrMalformed, fence.ErrOlderVersion, viewdiff.ErrDigest, fence.ErrOtherRegion} {
+	for _, rule := range []error{
+		fence.ErrOlderEpoch, fence.ErrFormerIncarnation, fence.ErrEpochConflict, fence.ErrUnauthenticated,
+		viewdiff.ErrMalformed, fence.ErrOlderVersion, viewdiff.ErrDigest, fence.ErrOtherRegion,
+	} {
 		if errors.Is(err, rule) {
 			c.Warn(err.Error())
 		}
@@ -469,10 +490,13 @@ func (c *Client) onDisconnect(ctx context.Context, address string, err error) {
 // empty cache has priority under the server's connection rate limit.
 func (c *Client) hello() *pb.SubscribeHello {
 	outage := c.conn.outageReport()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	m := &pb.SubscribeHello{Outage: outage, Name: c.cfg.NameFunc(), Session: c.cfg.Session, Library: c.cfg.Library, CacheEmpty: true, RelaysFailed: c.servers.relaysFailed()}
-	for _, x := range c.entries {
+	c.table.mu.Lock()
+	defer c.table.mu.Unlock()
+	m := &pb.SubscribeHello{
+		Outage: outage, Name: c.cfg.NameFunc(), Session: c.cfg.Session, Library: c.cfg.Library,
+		CacheEmpty: true, RelaysFailed: c.servers.relaysFailed(),
+	}
+	for _, x := range c.table.entries {
 		m.CacheEmpty = m.CacheEmpty && x.hasNoView()
 	}
 	return m

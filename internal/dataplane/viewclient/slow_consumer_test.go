@@ -38,7 +38,7 @@ func TestSlowConsumer_ResubscribingClaimsOnlyProcessedViews(t *testing.T) {
 		h, step := openWithSlowConsumer(t)
 		expect := func(counter uint64, digest bool) {
 			t.Helper()
-			got := h.takeSubscriptionEdits(map[string]bool{}).GetEdit().GetAdd()[0].GetCached()
+			got := h.table.takeSubscriptionEdits(map[string]bool{}).GetEdit().GetAdd()[0].GetCached()
 			if got.GetVersion().GetCounter() != counter || (got.GetDigest() != "") != digest {
 				t.Errorf("claimed %v, want version %d (with digest: %t)", got, counter, digest)
 			}

@@ -23,8 +23,6 @@ type Status struct {
 	Views []ViewStatus
 	// RejectedViews counts updates that were outdated or inconsistent with the cache.
 	RejectedViews uint64
-	// Shed is the delay that an overloaded server applies to non-urgent changes, or zero.
-	Shed time.Duration
 	// PersistError is set if the last write failed.
 	PersistError string
 	// Warnings lists recent messages for the operator, oldest first.
@@ -51,14 +49,14 @@ type ViewStatus struct {
 
 // Status returns the client's current status.
 func (c *Client) Status() Status {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	c.table.mu.Lock()
+	defer c.table.mu.Unlock()
 	s := c.conn.status()
-	s.Warnings, s.RejectedViews = slices.Clone(c.warnings), c.rejectedViews
-	if c.persistErr != nil {
-		s.PersistError = c.persistErr.Error()
+	s.Warnings, s.RejectedViews = c.warnings.Recent(), c.table.rejectedViews
+	if c.table.persistErr != nil {
+		s.PersistError = c.table.persistErr.Error()
 	}
-	for service, x := range c.entries {
+	for service, x := range c.table.entries {
 		s.Views = append(s.Views, x.status(service))
 	}
 	slices.SortFunc(s.Views, func(a, b ViewStatus) int { return cmp.Compare(a.Service, b.Service) })
@@ -68,9 +66,9 @@ func (c *Client) Status() Status {
 // ServiceStatus returns the status of service's cached endpoints, the time since the last contact
 // with the control plane, and whether a server is connected.
 func (c *Client) ServiceStatus(service string) (v ViewStatus, age time.Duration, connected bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if x := c.entries[service]; x != nil {
+	c.table.mu.Lock()
+	defer c.table.mu.Unlock()
+	if x := c.table.entries[service]; x != nil {
 		v = x.status(service)
 	}
 	s := c.conn.status()
@@ -79,9 +77,9 @@ func (c *Client) ServiceStatus(service string) (v ViewStatus, age time.Duration,
 
 // KeptEndpoints returns the IDs of the endpoints that the server removed but that are still in use.
 func (c *Client) KeptEndpoints(service string) (ids []string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if x := c.entries[service]; x != nil && x.current != nil {
+	c.table.mu.Lock()
+	defer c.table.mu.Unlock()
+	if x := c.table.entries[service]; x != nil && x.current != nil {
 		for _, e := range x.current.Kept() {
 			ids = append(ids, e.ID)
 		}
@@ -108,26 +106,10 @@ func (s *serviceState) status(service string) ViewStatus {
 }
 
 // Warn logs a warning and adds it to Status, unless it repeats the previous one.
-func (c *Client) Warn(text string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.recordWarningLocked(text)
-}
+func (c *Client) Warn(text string) { c.warnings.Add(text) }
 
 // Changed returns a channel that is closed when any Status field other than Age next changes.
 func (c *Client) Changed() <-chan struct{} { return c.statusChanged.Wait() }
-
-func (c *Client) recordWarningLocked(text string) {
-	if n := len(c.warnings); n > 0 && c.warnings[n-1] == text {
-		return
-	}
-	c.cfg.Log.Warn(text, "subscriber", c.cfg.Name)
-	c.warnings = append(c.warnings, text)
-	c.warnings = c.warnings[max(0, len(c.warnings)-maxWarnings):]
-	c.statusChanged.Notify()
-}
-
-const maxWarnings = 16
 
 // Kinds of [Event]. ViewGuarded means that an update removed too many endpoints, so the client kept
 // using some of them.
@@ -147,22 +129,14 @@ type Event struct {
 }
 
 // Epoch returns the leader's epoch as last received, or as read from disk at startup.
-func (c *Client) Epoch() view.Epoch {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.leader.Last()
-}
+func (c *Client) Epoch() view.Epoch { return c.leader.current().Last() }
 
 // Region returns the region name that a server last reported, or that was read from disk.
-func (c *Client) Region() string {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.leader.Region
-}
+func (c *Client) Region() string { return c.leader.current().Region }
 
 // Received returns a service's view as the server sent it, or nil.
 func (c *Client) Received(service string) *view.Service {
-	_, cached := c.lookupService(service)
+	_, cached := c.table.lookupService(service)
 	return cached.Received()
 }
 

@@ -3,6 +3,7 @@ package controller
 import (
 	"maps"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
@@ -13,16 +14,15 @@ import (
 // tombstone returns the route that withdraws a service. It keeps the service's visibility, because
 // gateways can report that a service was deleted.
 func (sc *storeCache) tombstone(s *service.Snapshot) routetable.Route {
-	sc.mu.Lock()
-	defer sc.mu.Unlock()
-	visibility := max(s.Routes.Value.Current.Visibility, sc.access.Access(s).Visibility)
+	visibility := max(s.Routes.Value.Current.Visibility, sc.accessOf(s).Visibility)
 	return routetable.Route{Service: s.Service, Deleted: true, Visibility: visibility}
 }
 
-func (sc *storeCache) visibility(s *service.Snapshot) routetable.Visibility {
+// accessOf returns who can reach the service through gateways.
+func (sc *storeCache) accessOf(s *service.Snapshot) exposure.Access {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
-	return sc.access.Access(s).Visibility
+	return sc.access.Access(s)
 }
 
 func (sc *storeCache) exposureRecord(name string) service.Doc[policy.Exposure] {
@@ -65,11 +65,48 @@ func (s State) ViewAttributes(service string, a view.Attributes, gateways routin
 	}
 	a.Deployed, a.Protocol, a.Labels = true, snapshot.Protocol(), snapshot.EffectiveDesired().Labels
 	a.ScaledToZero = snapshot.Catalog.Value.Sleep.Asleep()
-	switch s.cache.visibility(snapshot) {
+	switch s.cache.accessOf(snapshot).Visibility {
 	case routetable.Public:
 		a.Gateways = gateways.Public
 	case routetable.Internal:
 		a.Gateways = gateways.Internal
 	}
 	return a
+}
+
+// FailoverGateways returns the listeners through which the service's direct clients may reach other
+// regions. They follow the rules for activators. If there are none, cause explains why.
+func (s State) FailoverGateways(service string, gateways routing.GatewayListeners) (addresses []string, cause string) {
+	access := s.cache.accessOf(s.cache.snapshot(service))
+	addresses = activators(access.Visibility, gateways)
+	switch {
+	case s.cache.snapshot(service).UsesMTLS():
+		return nil, "The service requires mTLS, and clients would call gateways in plaintext."
+	case access.Visibility == routetable.Hidden:
+		return nil, access.Condition().Message
+	case len(addresses) > 0:
+		return addresses, ""
+	case access.Visibility == routetable.Internal:
+		return nil, "The service is cluster-local, and no gateway has an --internal-listen address."
+	}
+	return nil, "No gateway has an HTTP listener that clients can reach."
+}
+
+// InstanceCounts returns how many instances a revision should have, and how many it is known to have
+// had ready after the last successful deploy or scale. ok is false unless Fairlead deploys it.
+func (s State) InstanceCounts(service, revision string) (desired, reached int, ok bool) {
+	snapshot := s.cache.snapshot(service)
+	r, c := snapshot.Revision(revision), snapshot.Catalog.Value
+	if !r.Exists() {
+		return 0, 0, false
+	}
+	if reached = c.Instances; c.Autoscaling.Enabled() || snapshot.Scaling().Autoscaled() {
+		reached = 0 // the autoscaler does not wait for the instances that it adds
+	}
+	return min(snapshot.Scaling().InstanceCount(r.Value), len(r.Value.Slots)+len(r.Value.Leaving)), reached, true
+}
+
+// IsHidden reports whether gateways refuse the service's requests on every listener.
+func (s State) IsHidden(service string) bool {
+	return s.cache.accessOf(s.cache.snapshot(service)).Visibility == routetable.Hidden
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -13,6 +12,9 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 // Reasons for the alerts that the controller raises.
@@ -94,12 +96,6 @@ func (c *Controller) AllServiceAlerts(only string) (map[string][]alert.Alert, []
 // details holds the machine-readable fields of an alert or step result, such as "host".
 type details = map[string]string
 
-// newAlert builds an alert from template, replacing each $key with fields[key].
-func newAlert(reason alert.Reason, fields details, template string) alert.Alert {
-	message := os.Expand(template, func(key string) string { return fields[key] })
-	return alert.Alert{Reason: reason, Details: fields, Message: message}
-}
-
 // alertSet holds the active alerts of one component and logs changes to them.
 type alertSet struct {
 	log *slog.Logger
@@ -156,31 +152,30 @@ func (s *alertSet) list() []alert.Alert {
 }
 
 // gatewayAlerts returns alerts for unreachable gateways and for problems with their routes.
-func gatewayAlerts(cache *storeCache, w *service.ClusterState) (out []alert.Alert) {
+func gatewayAlerts(cache *storeCache, w *service.ClusterState) (out alert.List) {
 	orphans := map[string][]string{} // gateways by service
 	for _, g := range w.Gateways {
 		if g.Stale() {
-			out = append(out, newAlert(ReasonGatewayUnreachable, details{"gateway": g.Name},
-				"Gateway $gateway is unreachable, so instances that it may route to keep running. "+
-					"Restart it, or run `fairlead gateways retire $gateway`."))
+			out.Add(ReasonGatewayUnreachable,
+				"Gateway {gateway} is unreachable, so instances that it may route to keep running. "+
+					"Restart it, or run `fairlead cluster gateways retire {gateway}`.", g.Name)
 		}
 		if g.State == nil {
 			continue
 		}
 		if err := g.State.PersistError; err != "" {
-			out = append(out, newAlert(ReasonGatewayPersistFailed, details{"gateway": g.Name, "error": err},
-				"Gateway $gateway cannot save its routes: $error. Instances in its last saved routes "+
-					"keep running. Check its data directory."))
+			out.Add(ReasonGatewayPersistFailed,
+				"Gateway {gateway} cannot save its routes: {error}. Instances in its last saved routes "+
+					"keep running. Check its data directory.", g.Name, err)
 		} else if g.State.DiskFull {
-			out = append(out, newAlert(ReasonGatewayDiskFull, details{"gateway": g.Name},
-				"The disk of gateway $gateway is full, so it is using up a small reserve to save its routes. "+
-					"Free space in its data directory."))
+			out.Add(ReasonGatewayDiskFull,
+				"The disk of gateway {gateway} is full, so it is using up a small reserve to save its routes. "+
+					"Free space in its data directory.", g.Name)
 		}
 		if g.State.Drifted {
-			d := details{"gateway": g.Name, "count": fmt.Sprint(g.State.Drifts)}
-			out = append(out, newAlert(ReasonGatewayRouteDrift, d,
-				"Gateway $gateway has routes that differ from the published ones (occurrence $count). "+
-					"No instances are stopped until it has reloaded the route table."))
+			out.Add(ReasonGatewayRouteDrift,
+				"Gateway {gateway} has routes that differ from the published ones (occurrence {count}). "+
+					"No instances are stopped until it has reloaded the route table.", g.Name, fmt.Sprint(g.State.Drifts))
 		}
 		for name := range g.State.Rejected {
 			if g.HasOrphanedRoute(name) && !cache.snapshot(name).Desired.Exists() {
@@ -189,35 +184,34 @@ func gatewayAlerts(cache *storeCache, w *service.ClusterState) (out []alert.Aler
 		}
 	}
 	for name, gateways := range orphans {
-		d := details{"service": name, "gateways": strings.Join(gateways, ", ")}
-		out = append(out, newAlert(ReasonOrphanedService, d,
-			"Service $service is not in the store, but gateway $gateways still routes to it. "+
-				"Deploy it again, or run `fairlead delete $service`."))
+		out.Add(ReasonOrphanedService,
+			"Service {service} is not in the store, but gateway {gateways} still routes to it. "+
+				"Deploy it again, or run `fairlead delete {service}`.", name, strings.Join(gateways, ", "))
 	}
 	return out
 }
 
 // hostAlerts returns alerts for revoked, unreachable and partitioned hosts, and the number that are
 // unreachable. termAge is the time since this replica became the leader.
-func hostAlerts(cache *storeCache, w *service.ClusterState, termAge time.Duration) (out []alert.Alert, unreachable int) {
+func hostAlerts(cache *storeCache, w *service.ClusterState, termAge time.Duration) (out alert.List, unreachable int) {
 	for _, name := range cache.hostNames() {
 		absent := termAge
 		if h, seen := w.Hosts[name]; seen {
 			absent = min(absent, h.SinceLastSeen)
 		}
 		if w.Revoked[name] && !w.IsRetired(name) {
-			out = append(out, newAlert(ReasonHostRevoked, details{"host": name}, service.RevokedHostAdvice(name)))
+			out.Add(ReasonHostRevoked, service.RevokedHostAdvice("{host}"), name)
 		} else if absent >= reportTimeout && w.HostUnreachable(name) {
 			unreachable++
-			out = append(out, newAlert(ReasonHostUnreachable, details{"host": name},
-				"Host $host is unreachable. Restart it, or run `fairlead hosts retire $host`."))
+			out.Add(ReasonHostUnreachable, "Host {host} is unreachable. Restart it, or run `fairlead cluster hosts retire {host}`.", name)
 		}
 	}
 	for name := range w.GatewayByHost {
 		if g := w.ReachableOnlyVia(name); g != "" && termAge >= reportTimeout {
-			out = append(out, newAlert(ReasonHostPartitioned, details{"host": name, "gateway": g},
-				"Host $host is disconnected from the control plane, but gateway $gateway last reported it as connected. Its instances "+
-					"may still be serving, but cannot be stopped or replaced. Check that `fairlead host` is running there, then its network."))
+			out.Add(ReasonHostPartitioned,
+				"Host {host} is disconnected from the control plane, but gateway {gateway} last reported it as connected. Its instances "+
+					"may still be serving, but cannot be stopped or replaced. Check that `fairlead host` is running there, then its network.",
+				name, g)
 		}
 	}
 	return out, unreachable
@@ -229,22 +223,63 @@ func unschedulableAlerts(w *service.ClusterState) (out alert.List) {
 	for name, h := range w.Hosts {
 		if h.Connected && h.UnschedulableReason != "" {
 			out.Add(ReasonHostUnschedulable, "Host {host} accepts no new instances, and may fail to restart its own: {cause}. "+
-				"Free disk space there, or run `fairlead hosts drain {host}`.", name, h.UnschedulableReason)
+				"Free disk space there, or run `fairlead cluster hosts drain {host}`.", name, h.UnschedulableReason)
 		}
 	}
 	return out
 }
 
-func corruptRecordAlerts(cache *storeCache) (out []alert.Alert) {
+func corruptRecordAlerts(cache *storeCache) (out alert.List) {
 	for k, problem := range cache.corruptRecords() {
-		out = append(out, newAlert(ReasonUnreadableRecord, details{"record": k.String(), "error": problem},
-			"Store record $record cannot be read: $error."))
+		out.Add(ReasonUnreadableRecord, "Store record {record} cannot be read: {error}.", k.String(), problem)
 	}
 	for _, s := range cache.serviceSnapshots() {
-		if message := s.CorruptRoutesMessage(); message != "" {
-			d := details{"record": key(service.KindRoutes.Name, s.Service).String(), "service": s.Service}
+		if message := s.Routing().CorruptRoutesMessage(); message != "" {
+			d := details{"record": records.Key(service.KindRoutes, s.Service).String(), "service": s.Service}
 			out = append(out, alert.Alert{Reason: ReasonUnreadableRecord, Message: message, Details: d})
 		}
 	}
 	return out
+}
+
+// Reasons for the alerts about clocks.
+const (
+	ReasonControlClockSkew alert.Reason = "ControlClockSkew"
+	ReasonHostClockSkew    alert.Reason = "HostClockSkew"
+)
+
+// clockAlerts compares the clocks of the leader and the connected hosts. If most hosts, and at least two,
+// differ from the leader in the same direction, it is the leader's clock that is reported. A wrong clock can
+// disconnect a host, so its alert stays until the host has shut down or is retired.
+func clockAlerts(hosts map[string]fleet.HostState, isRetired func(string) bool) (out alert.List) {
+	var offsets []time.Duration
+	for _, h := range hosts {
+		if h.Connected {
+			offsets = append(offsets, h.ClockOffset)
+		}
+	}
+	if n := len(offsets); n >= 2 {
+		slices.Sort(offsets)
+		if low, high := offsets[(n-1)/2], offsets[n/2]; low > 0 || high < 0 {
+			return []alert.Alert{alert.New(ReasonControlClockSkew,
+				"The control plane's clock is {offset} those of most hosts. Certificates may be rejected as expired or "+
+					"not yet valid, and times, ages and schedules may be wrong. Correct the clock of the leader's machine.",
+				describeOffset(-low))}
+		}
+	}
+	for name, h := range hosts {
+		if h.ClockOffset != 0 && !h.Left && !isRetired(name) {
+			out.Add(ReasonHostClockSkew,
+				"The clock of host {host} is {offset} the control plane's, so certificates may be rejected as expired or "+
+					"not yet valid. Check the clocks of both machines.", name, describeOffset(h.ClockOffset))
+		}
+	}
+	return out
+}
+
+func describeOffset(ahead time.Duration) string {
+	if ahead < 0 {
+		return credential.FormatAge(-ahead) + " behind"
+	}
+	return credential.FormatAge(ahead) + " ahead of"
 }

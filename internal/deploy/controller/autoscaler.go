@@ -1,9 +1,9 @@
 package controller
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"log/slog"
 	"maps"
 	"slices"
 	"sync"
@@ -22,11 +22,7 @@ const autoscaleInterval = 500 * time.Millisecond
 // services' workers, so that a rollout cannot delay it. Each change is one conditional write of a
 // revision, which needs no saga: whoever finds a slot missing or leaving completes the change.
 type autoscaler struct {
-	cache      *storeCache
-	cluster    *cluster
-	newResizer func(service string) *resizer
-	running    *sync.WaitGroup
-	log        *slog.Logger
+	*shared
 
 	mu        sync.Mutex
 	revisions map[string]*revisionScaling // by revision UID
@@ -63,7 +59,7 @@ func (a *autoscaler) scaleAll(ctx context.Context) {
 	cluster := sync.OnceValue(a.cluster.clusterState) // not needed while counts are steady
 	active := map[string]bool{}
 	for _, s := range a.cache.serviceSnapshots() {
-		if !s.Autoscaled() {
+		if !s.Scaling().Autoscaled() {
 			continue
 		}
 		demand := a.cluster.demand.measure(s)
@@ -89,17 +85,19 @@ func (a *autoscaler) decide(s *service.Snapshot, rev service.Revision, demand se
 	}
 	st := scalingStatus{
 		service: s.Service, revision: rev.Name, settings: s.EffectiveDesired().Autoscaling, queue: rev.Template.Queue,
-		spec: s.ScalingSpec(rev), current: s.InstanceCount(rev), missing: demand.Missing, asleep: s.Catalog.Value.Sleep.Asleep(),
+		spec: s.Scaling().ScalingSpec(rev), current: s.Scaling().InstanceCount(rev), missing: demand.Missing, asleep: s.Catalog.Value.Sleep.Asleep(),
 	}
 	st.Decision = state.scaler.Decide(st.spec, st.current, autoscale.Sample{
 		At: time.Since(a.cluster.termStart), Demand: demand.ByRevision[rev.Name],
 		Unconfirmed: demand.Unconfirmed[rev.Name], Incomplete: len(demand.Missing) > 0,
-		Starting: demand.ByRevision[rev.Name] > st.spec.Capacity(st.current) && rev.AwaitsFirstInstance(cluster()),
+		Starting: demand.ByRevision[rev.Name] > st.spec.Capacity(st.current) && rev.In(cluster()).AwaitsFirstInstance(),
 	})
 	if st.Count != st.current {
 		st.applyLimits(s, rev, cluster())
 	}
-	st.trackShortfall(state.status)
+	if st.Count < st.Needed {
+		st.shortSince = cmp.Or(state.status.shortSince, time.Now())
+	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	state.status, a.revisions[rev.UID] = st, state
@@ -109,14 +107,15 @@ func (a *autoscaler) decide(s *service.Snapshot, rev service.Revision, demand se
 // applyLimits reduces a change of rev's count to what is safe and possible now.
 func (st *scalingStatus) applyLimits(s *service.Snapshot, rev service.Revision, cs *service.ClusterState) {
 	switch {
-	case s.AutoscalingSuspended(cs), st.Count < st.current && s.InstancesInUseBySaga(), !s.AutoscalerPlaces(rev) && s.RolloutRunning():
+	case s.Scaling().AutoscalingSuspended(cs), st.Count < st.current && s.Operations().InstancesInUseBySaga(),
+		!s.Scaling().AutoscalerPlaces(rev) && s.Operations().RolloutRunning():
 		st.Count, st.Reason = st.current, reasonOperationInProgress
 	case st.Count < st.current && s.IsPool(): // unlike a request, a task gets no time to finish
-		if busy := min(len(rev.BusySlots(cs)), st.current, st.spec.Max); st.Count < busy {
+		if busy := min(len(rev.In(cs).BusySlots()), st.current, st.spec.Max); st.Count < busy {
 			st.Count, st.Reason = busy, reasonWorkersBusy
 		}
 	case st.Count > st.current:
-		if limit := max(rev.GrowthLimit(cs), st.current); st.Count > limit {
+		if limit := max(rev.In(cs).GrowthLimit(), st.current); st.Count > limit {
 			st.Count, st.Reason = limit, reasonInstancesCrashing
 		}
 		if _, n, err := rev.ResizeToFit(st.Count, cs); err != nil {
@@ -128,7 +127,7 @@ func (st *scalingStatus) applyLimits(s *service.Snapshot, rev service.Revision, 
 // act starts the tasks that bring rev's instances to the decided count.
 func (a *autoscaler) act(ctx context.Context, s *service.Snapshot, doc service.Doc[service.Revision], st scalingStatus, cluster func() *service.ClusterState) {
 	rev := doc.Value
-	repair := s.RolloutRunning() && s.AutoscalerPlaces(rev) && !s.AutoscalingSuspended(cluster())
+	repair := s.Operations().RolloutRunning() && s.Scaling().AutoscalerPlaces(rev) && !s.Scaling().AutoscalingSuspended(cluster())
 	if st.Count != st.current || repair && needsResize(rev, st.Count, cluster()) {
 		a.start(ctx, rev, "resize", func(r *resizer) error {
 			placed, err := r.resize(ctx, s, doc, st)
@@ -138,10 +137,11 @@ func (a *autoscaler) act(ctx context.Context, s *service.Snapshot, doc service.D
 			return err
 		})
 	}
-	if repair && !a.cluster.timers.recentlyScaled(rev.Name) && len(rev.MissingSlots(cluster())) > 0 {
+	if repair && !a.timers.RecentlyScaled(rev.Name) && len(rev.In(cluster()).MissingSlots()) > 0 {
 		a.start(ctx, rev, "repair", func(r *resizer) error { return r.startMissing(ctx, rev) })
 	}
-	if s.AutoscalerStops(rev) && !s.InstancesInUseBySaga() && !s.AutoscalingSuspended(cluster()) && rev.HasStoppableSlots(cluster()) && !awaitsReplacement(rev, cluster()) {
+	if s.Scaling().AutoscalerStops(rev) && !s.Operations().InstancesInUseBySaga() &&
+		!s.Scaling().AutoscalingSuspended(cluster()) && rev.HasStoppableSlots(cluster()) && !awaitsReplacement(rev, cluster()) {
 		a.start(ctx, rev, "stop", func(r *resizer) error { return r.stopLeaving(ctx, rev) })
 	}
 }
@@ -177,7 +177,7 @@ func (a *autoscaler) start(ctx context.Context, rev service.Revision, kind strin
 	}
 	a.tasks[task] = true
 	a.running.Go(func() {
-		if failed := a.report(ctx, rev, kind, run(a.newResizer(rev.Service))); failed {
+		if failed := a.report(ctx, rev, kind, run(&resizer{newActions(a.shared, rev.Service)})); failed {
 			retry.Sleep(ctx, initialBackoff)
 		}
 		a.mu.Lock()
@@ -196,49 +196,44 @@ func (a *autoscaler) report(ctx context.Context, rev service.Revision, kind stri
 }
 
 // resizer carries out the autoscaler's decisions for one service.
-type resizer struct {
-	op      *operation
-	starter *starter
-	stopper *stopper
-	metrics *metrics
-}
+type resizer struct{ *actions }
 
 // resize stores a revision's new count and slots, and returns the revision to assign. It fails with
 // [saga.ErrStale] if the records that the decision was based on have changed.
 func (r *resizer) resize(ctx context.Context, s *service.Snapshot, doc service.Doc[service.Revision], st scalingStatus) (service.Revision, error) {
 	cs := r.op.clusterState()
 	doc.Value.AutoscaledCount = st.Count
-	if s.AutoscalerPlaces(doc.Value) || st.Count == 0 { // otherwise a scale saga applies the count
+	if s.Scaling().AutoscalerPlaces(doc.Value) || st.Count == 0 { // otherwise a scale saga applies the count
 		doc.Value, _, _ = doc.Value.ResizeToFit(st.Count, cs)
 	}
 	staged := []any{
-		putRevision(doc), requireUnchanged(service.KindDesired.Name, s.Service, s.Desired),
-		requireUnchanged(service.KindCatalog.Name, s.Service, s.Catalog),
+		putRevision(doc), requireUnchanged(service.KindDesired, s.Service, s.Desired),
+		requireUnchanged(service.KindCatalog, s.Service, s.Catalog),
 	}
 	release, err := r.op.cluster.reserveMemory(ctx, s, staged)
 	if err != nil {
 		return doc.Value, err
 	}
 	defer release()
-	r.op.cluster.timers.markScaled(doc.Value.Name)
-	if _, err := r.op.commit(ctx, staged...); err != nil {
+	r.op.timers.markScaled(doc.Value.Name)
+	if err := r.op.commit(ctx, staged...); err != nil {
 		return doc.Value, err
 	}
 	if st.Count != st.current {
-		r.metrics.autoscales.WithLabelValues(st.direction()).Inc()
+		r.op.metrics.autoscales.WithLabelValues(st.direction()).Inc()
 		r.op.log.Info("autoscaled", "service", s.Service, "revision", doc.Value.Name,
 			"from", st.current, "to", st.Count, "reason", st.Reason, "demand", st.Demand)
 	}
 	// A restart in progress does not have to replace the processes that start now.
-	doc.Value.RestartGeneration = max(doc.Value.RestartGeneration, s.PendingRestart())
+	doc.Value.RestartGeneration = max(doc.Value.RestartGeneration, s.Operations().PendingRestart())
 	return doc.Value, nil
 }
 
 // startMissing assigns the slots that their hosts do not report.
 func (r *resizer) startMissing(ctx context.Context, rev service.Revision) error {
-	missing := rev.MissingSlots(r.op.clusterState())
-	r.op.cluster.timers.markScaled(rev.Name)
-	r.metrics.repairs.WithLabelValues("slots").Add(float64(len(missing)))
+	missing := rev.In(r.op.clusterState()).MissingSlots()
+	r.op.timers.markScaled(rev.Name)
+	r.op.metrics.repairs.WithLabelValues("slots").Add(float64(len(missing)))
 	return r.starter.assign(ctx, nil, rev, missing)
 }
 
@@ -253,6 +248,5 @@ func (r *resizer) stopLeaving(ctx context.Context, rev service.Revision) error {
 		return err
 	}
 	doc.Value = doc.Value.RemoveLeaving(service.SlotsExcept(rev.Leaving, left.Leaving))
-	_, saveErr := r.op.commit(ctx, putRevision(doc))
-	return errors.Join(err, saveErr)
+	return errors.Join(err, r.op.commit(ctx, putRevision(doc)))
 }

@@ -42,12 +42,6 @@ type scalingStatus struct {
 	shortSince        time.Time // since when Count has been below Needed, if it is
 }
 
-func (st *scalingStatus) trackShortfall(previous scalingStatus) {
-	if st.Count < st.Needed {
-		st.shortSince = cmp.Or(previous.shortSince, time.Now())
-	}
-}
-
 func (st *scalingStatus) direction() string {
 	if st.Count > st.current {
 		return "up"
@@ -60,11 +54,12 @@ func (st *scalingStatus) describe() alert.Alert {
 	if st.asleep && st.Needed == 0 {
 		return alert.New(service.ReasonAsleep, "{revision} is scaled to 0 (range {range}) until the next request.", st.revision, st.settings)
 	}
-	unit, command := "concurrent requests", "fairlead scale"
+	unit := "concurrent requests"
 	if st.queue != "" {
-		unit, command = "unfinished tasks in queue "+st.queue, "fairlead pool scale"
+		unit = "unfinished tasks in queue " + st.queue
 	}
-	a := alert.New(alert.Reason(st.Reason), "{revision} is scaled to {count} (range {range}). Demand is {demand} "+unit+", which needs {needed} at {target} per instance.",
+	a := alert.New(alert.Reason(st.Reason), "{revision} is scaled to {count} (range {range}). "+
+		"Demand is {demand} "+unit+", which needs {needed} at {target} per instance.",
 		st.revision, st.Count, st.settings, strconv.FormatFloat(float64(int64(st.Demand*10))/10, 'f', -1, 64), st.Needed, st.spec.Target)
 	switch st.Reason {
 	case autoscale.Burst:
@@ -76,7 +71,7 @@ func (st *scalingStatus) describe() alert.Alert {
 	case autoscale.AtMinimum:
 		return a.AppendIf(st.settings.Min > 0, " The minimum for this revision is {min}.", st.spec.Min)
 	case autoscale.AtMaximum:
-		return a.Append(" To allow more, run `"+command+" {service} --max-instances N`.", st.service)
+		return a.Append(" To allow more, run `fairlead scale {service} --max-instances N`.", st.service)
 	case autoscale.ScaleDownDelayed:
 		return a.Append(" Scaling down in {wait} if demand stays low.", st.Wait)
 	case autoscale.ReportsMissing:

@@ -58,7 +58,7 @@ func (s staticGateways) Changed() <-chan struct{}       { return s.never }
 func steadyTerm(tb testing.TB, n int) *leaderTerm {
 	tb.Helper()
 	w := &staticCluster{never: make(chan struct{}), hosts: []fleet.HostState{{Host: fleet.Host{Name: "a", Zone: "z"}, Connected: true, Reported: true}}}
-	c := New(nil, Config{Store: memory.Open(memory.Options{}), Hosts: staticHosts{w}, Gateways: staticGateways{w}, Logger: slog.New(slog.DiscardHandler)})
+	c := NewForTest(nil, Config{Store: memory.Open(memory.Options{}), Hosts: staticHosts{w}, Gateways: staticGateways{w}, Logger: slog.New(slog.DiscardHandler)})
 	t := idleTerm(tb, c)
 	var docs []store.Document
 	add := func(kind, name string, v any) {
@@ -72,7 +72,7 @@ func steadyTerm(tb testing.TB, n int) *leaderTerm {
 	for i := range n {
 		name := fmt.Sprintf("s%d", i)
 		rev := service.Revision{
-			Name: service.RevisionName(name, 1), Service: name, Number: 1, Digest: template.Digest(c.cfg.DigestKey),
+			Name: service.RevisionName(name, 1), Service: name, Number: 1, Digest: template.Digest(c.cfg.Store.Incarnation()),
 			State: service.RevisionServing, Template: template, Generation: 1, NextIndex: 1,
 			Slots: []service.Slot{{ID: fleet.SlotID(service.RevisionName(name, 1), 0), Host: "a", Zone: "z"}},
 		}
@@ -85,7 +85,7 @@ func steadyTerm(tb testing.TB, n int) *leaderTerm {
 		add(service.KindDesired.Name, name, d)
 		add(service.KindRevision.Name, rev.Name, rev)
 		add(service.KindCatalog.Name, name, cat)
-		add(service.KindRoutes.Name, name, service.Routes{Service: name, Current: s.BuildRoute(cat.Traffic, cat.HostNames)})
+		add(service.KindRoutes.Name, name, service.Routes{Service: name, Current: s.Routing().BuildRoute(cat.Traffic, cat.HostNames)})
 		for k := range 20 {
 			id := saga.Identity{Owner: name, Kind: service.WorkCollect, Subject: rev.Name, UID: fmt.Sprint(k)}
 			add(service.KindSaga.Name, id.String(), saga.Record{ID: id.String(), Kind: id.Kind, Owner: name, State: saga.Done})

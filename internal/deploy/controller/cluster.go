@@ -10,27 +10,22 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 )
 
 // cluster combines the stored lists of hosts and gateways with their live state and instance health.
 type cluster struct {
-	leadership     *leader.Term
-	cache          *storeCache
-	timers         *timers
-	hosts          *hostTracker
-	gateways       Gateways
-	callers        Callers
-	verdicts       Verdicts
-	demand         demandMeter
-	rollouts       *rolloutObserver
-	federation     *federation.Holder
-	rollbackWindow time.Duration
-	minReady       time.Duration
-	failures       service.FailureLog
+	*shared
+	tracker    *hostTracker
+	demand     demandMeter
+	rollouts   *rolloutObserver
+	federation *federation.Holder
+	failures   service.FailureLog
 
 	termStart time.Time           // when this replica had loaded the store as the leader
 	placing   *semaphore.Weighted // held while committing a placement that reserves memory
@@ -46,78 +41,111 @@ type cluster struct {
 
 // clusterState returns the current runtime state of the cluster. It is cheap, because it shares the
 // table of hosts with other callers, and reads a service's instances only when they are needed.
-func (c *cluster) clusterState() *service.ClusterState {
-	w, _ := c.stateAndTable()
-	return w
-}
+func (c *cluster) clusterState() *service.ClusterState { return &c.newObserver().state }
 
 // unhealthyHosts returns [service.ClusterState.UnhealthyHosts].
 func (c *cluster) unhealthyHosts() map[string]string {
-	w, table := c.stateAndTable()
-	return c.hosts.unhealthyHosts(table, w)
+	o := c.newObserver()
+	return c.tracker.unhealthyHosts(o.table, &o.state)
 }
 
-func (c *cluster) stateAndTable() (*service.ClusterState, *hostTable) {
-	sequence, table := c.cache.lastSequence(), c.hosts.current()
-	w := &service.ClusterState{
-		Now:           time.Now(),
-		Hosts:         table.hosts,
-		Reports:       c.hosts.index.stableReports(),
-		LatestReport:  c.hosts.index.host,
-		Expired:       table.expired,
-		MassOutage:    table.massOutage,
-		GatewayByHost: table.gatewayByHost,
-		AssignedSlots: sync.OnceValue(c.cache.usage.assignedSlots),
-		Gateways:      c.knownGateways(),
-		Incarnation:   c.leadership.Epoch().Incarnation,
-		Sequence:      sequence,
-		LostPeriod:    c.cache.lastRestore(),
-		RetryDue: func(r saga.Record) bool {
-			s, unreachable := c.cache.snapshot(saga.OwnerOf(r.ID)), 0
-			for _, rev := range s.Revisions {
-				for _, slot := range slices.Concat(rev.Value.Slots, rev.Value.Leaving) {
-					if !table.hosts[slot.Host].Reachable() && !table.retired[slot.Host] {
-						unreachable++
-					}
-				}
+func (c *cluster) newObserver() *observer {
+	sequence, table := c.cache.lastSequence(), c.tracker.current()
+	o := &observer{cluster: c, timers: c.timers, table: table, reports: c.tracker.index.stableReports()}
+	o.state = service.ClusterState{
+		Observer: o, Now: time.Now(), Hosts: table.hosts, Expired: table.expired, Retired: table.retired, Draining: table.draining,
+		Revoked: table.revoked, MassOutage: table.massOutage, Gateways: c.knownGateways(), GatewayByHost: table.gatewayByHost,
+		ZoneLimits: c.zoneLimits(), Incarnation: c.leadership.Epoch().Incarnation, Sequence: sequence,
+		LostPeriod: c.cache.lastRestore(), Failures: &c.failures,
+	}
+	o.assignedSlots, o.reservations = sync.OnceValue(c.cache.usage.assignedSlots), sync.OnceValue(c.cache.usage.copyReservations)
+	o.reconciled = sync.OnceValue(func() error { return c.checkReconciled(&o.state) })
+	o.doubtfulVolumes = sync.OnceValue(func() map[string]string { return c.volumesOfRetiredHosts(table.retired) })
+	o.activatorProblem = c.activatorCheck(o.state.Gateways)
+	return o
+}
+
+// observer implements [service.Observer] for one state. Its functions remember their results.
+type observer struct {
+	*timers
+	cluster *cluster
+	table   *hostTable
+	state   service.ClusterState
+
+	reports          func(service string) *service.Reports
+	assignedSlots    func() map[string]int
+	reservations     func() *service.Reservations
+	reconciled       func() error
+	doubtfulVolumes  func() map[string]string
+	activatorProblem func(service string) (alert.Alert, bool)
+}
+
+func (o *observer) Reports(name string) *service.Reports { return o.reports(name) }
+func (o *observer) LatestReport(host string) fleet.HostState {
+	return o.cluster.tracker.index.host(host)
+}
+func (o *observer) AssignedSlots() map[string]int             { return o.assignedSlots() }
+func (o *observer) Reservations() *service.Reservations       { return o.reservations() }
+func (o *observer) CheckReconciled() error                    { return o.reconciled() }
+func (o *observer) DoubtfulVolumes() map[string]string        { return o.doubtfulVolumes() }
+func (o *observer) Demand(s *service.Snapshot) service.Demand { return o.cluster.demand.measure(s) }
+
+func (o *observer) Busy(r service.Revision) []string { return o.cluster.demand.busy(r) }
+
+func (o *observer) IdleFor(name string) time.Duration { return o.cluster.idleFor(name) }
+
+func (o *observer) ActivatorProblem(name string) (alert.Alert, bool) { return o.activatorProblem(name) }
+
+func (o *observer) CannotResumeReason(r saga.Record) string { return cannotResumeReason(r) }
+
+func (o *observer) Ejected(name, instance string) bool {
+	v := o.cluster.verdicts.Lookup(name, instance)
+	return v.WasReady && !v.Ready && !v.Standby || v.Overridden
+}
+
+func (o *observer) Overridden(name, instance string) bool {
+	return o.cluster.verdicts.Lookup(name, instance).Overridden
+}
+
+func (o *observer) Unverified(name, instance string) bool {
+	v := o.cluster.verdicts.Lookup(name, instance)
+	return !v.Ready || v.NoEvidence
+}
+
+func (o *observer) UnhealthyReason(host string) string {
+	return o.cluster.tracker.unhealthyHosts(o.table, &o.state)[host]
+}
+
+func (o *observer) Shortage(name string) error {
+	return o.cluster.cache.snapshot(name).Scaling().Shortage(&o.state)
+}
+
+func (o *observer) HostOfVolume(name string) string {
+	return cmp.Or(o.cluster.cache.volume(name).Value.Host, o.table.writtenOn[name])
+}
+
+func (o *observer) StaleCallers(name string, instances []string) routing.StaleCallers {
+	return o.cluster.callers.StaleCallers(name, instances)
+}
+
+func (o *observer) RetryDue(r saga.Record) bool {
+	s, unreachable := o.cluster.cache.snapshot(saga.OwnerOf(r.ID)), 0
+	for _, rev := range s.Revisions {
+		for _, slot := range slices.Concat(rev.Value.Slots, rev.Value.Leaving) {
+			if !o.table.hosts[slot.Host].Reachable() && !o.table.retired[slot.Host] {
+				unreachable++
 			}
-			return c.timers.retryDue(r, s.Desired.Value.Generation, unreachable)
-		},
-		Reservations:       sync.OnceValue(c.cache.usage.copyReservations),
-		VolumeHost:         func(name string) string { return cmp.Or(c.cache.volume(name).Value.Host, table.writtenOn[name]) },
-		Failures:           &c.failures,
-		Demand:             c.demand.measure,
-		Busy:               c.demand.busy,
-		RecentlyScaled:     c.timers.recentlyScaled,
-		CannotResumeReason: cannotResumeReason,
-		UnusedDuration:     c.timers.unusedFor,
-		StrayDuration:      c.timers.strayFor,
-		Retired:            func(host string) bool { return table.retired[host] },
-		Revoked:            table.revoked,
-		StaleCallers:       c.callers.StaleCallers,
-		Draining:           table.draining,
-		ZoneLimits:         c.zoneLimits(),
-		RecentExitEvents:   c.timers.recentExitEvents,
-		ExitsToRecord: func(key string, all int) int {
-			return c.timers.unrecordedExits(key, all, c.hosts.arrivalTimeLeft() > 0)
-		},
-		WarmExpired: func(revision string) bool { return c.timers.warmFor(revision) >= c.rollbackWindow },
+		}
 	}
-	w.Ejected = func(service, instance string) bool {
-		v := c.verdicts.Lookup(service, instance)
-		return v.WasReady && !v.Ready && !v.Standby || v.Overridden
-	}
-	w.Overridden = func(service, instance string) bool { return c.verdicts.Lookup(service, instance).Overridden }
-	w.Unverified = func(service, instance string) bool {
-		v := c.verdicts.Lookup(service, instance)
-		return !v.Ready || v.NoEvidence
-	}
-	w.CheckReconciled = sync.OnceValue(func() error { return c.checkReconciled(w) })
-	w.DoubtfulVolumes = sync.OnceValue(func() map[string]string { return c.volumesOfRetiredHosts(table.retired) })
-	w.Shortage = func(name string) error { return c.cache.snapshot(name).Shortage(w) }
-	w.IdleFor, w.ActivatorProblem = c.idleFor, c.activatorCheck(w.Gateways)
-	w.UnhealthyReason = func(host string) string { return c.hosts.unhealthyHosts(table, w)[host] }
-	return w, table
+	return o.retryDue(r, s.Desired.Value.Generation, unreachable)
+}
+
+func (o *observer) WarmExpired(revision string) bool {
+	return o.UnusedDuration(warmKeyPrefix+revision) >= o.cluster.rollbackWindow
+}
+
+func (o *observer) ExitsToRecord(slotKey string, total int) int {
+	return o.unrecordedExits(slotKey, total, o.cluster.tracker.arrivalTimeLeft() > 0)
 }
 
 // zoneLimits returns the zones that are evacuated or in a shift-back.
@@ -149,6 +177,6 @@ func (c *cluster) unreportedHosts(w *service.ClusterState) []string {
 
 // hostsReconnecting reports whether a new leader still expects over a tenth of the hosts to report.
 func (c *cluster) hostsReconnecting() bool {
-	t := c.hosts.current()
-	return t.reported < t.stored*9/10 && c.hosts.arrivalTimeLeft() > 0
+	t := c.tracker.current()
+	return t.reported < t.stored*9/10 && c.tracker.arrivalTimeLeft() > 0
 }

@@ -12,10 +12,7 @@ import (
 
 // revisionCleanupSaga garbage-collects a revision's unneeded instances. If the whole revision is
 // unused, the saga also marks it as retired.
-type revisionCleanupSaga struct {
-	op      *operation
-	stopper *stopper
-}
+type revisionCleanupSaga struct{ *actions }
 
 func (c *revisionCleanupSaga) definition() saga.Definition {
 	return saga.Definition{
@@ -36,7 +33,7 @@ func (c *revisionCleanupSaga) stopUnusedInstances(ctx context.Context, r *saga.R
 		return nil
 	}
 	if !s.Catalog.Value.KeepsRunning(name) {
-		if reason, reached := s.Reachability(c.op.clusterState()).MayRouteToRevision(name); reached {
+		if reason, reached := s.Routing().Reachability(c.op.clusterState()).MayRouteToRevision(name); reached {
 			return fmt.Errorf("cannot stop %s: %s", name, reason)
 		}
 		c.stopper.extensionUsed = routing.MaxGraceExtension // the planner has already waited for disconnected callers
@@ -67,7 +64,7 @@ func (c *revisionCleanupSaga) stopUnusedInstances(ctx context.Context, r *saga.R
 func (c *revisionCleanupSaga) retire(_ context.Context, r *saga.Run) error {
 	s := c.op.snapshot()
 	rev := s.Revision(r.Record.Subject)
-	if !rev.Exists() || s.Catalog.Value.KeepsRunning(r.Record.Subject) || s.IsFailedRelease(r.Record.Subject) {
+	if !rev.Exists() || s.Catalog.Value.KeepsRunning(r.Record.Subject) || s.Operations().IsFailedRelease(r.Record.Subject) {
 		r.SetText("nothing to retire")
 		r.SetDetails(nil) // an earlier try of this step may have set them
 		return nil
@@ -77,7 +74,7 @@ func (c *revisionCleanupSaga) retire(_ context.Context, r *saga.Run) error {
 	}
 	rev.Value.Reason = cmp.Or(rev.Value.Reason, "no longer in use")
 	rev.Value.State = service.RevisionRetired
-	r.Stage(putRevision(rev), requireUnchanged(service.KindCatalog.Name, c.op.service, s.Catalog))
+	r.Stage(putRevision(rev), requireUnchanged(service.KindCatalog, c.op.service, s.Catalog))
 	r.SetText("%s is retired", rev.Value.Name)
 	r.SetDetails(details{"collected": rev.Value.Name})
 	return nil

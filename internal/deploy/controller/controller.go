@@ -18,47 +18,45 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga/sagatrace"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Config configures a Controller. Store, Hosts and Gateways are required.
+// Config configures a Controller. Fields are required unless they are optional or have a default.
 type Config struct {
 	Store    store.Store
 	Hosts    Hosts
 	Gateways Gateways
-	// Callers tracks clients that bypass gateways. If nil, rollouts wait only for gateways.
+	// Callers tracks clients that bypass gateways.
 	Callers Callers
-	// Verdicts supplies the health of new instances. If nil, every live one counts as healthy.
+	// Verdicts supplies the health of new instances.
 	Verdicts Verdicts
-	// Requests supplies the demand by which services scale. If nil, they keep their counts.
+	// Requests supplies the demand by which services scale.
 	Requests Requests
-	// Analyzer compares revisions during rollouts. If nil, only crashes are considered.
+	// Analyzer compares revisions during rollouts.
 	Analyzer Analyzer
 	// Backlog returns the number of unfinished tasks in a queue, by which worker pools scale. It must not
-	// block. ok is false if the number is unknown. If nil, pools keep their counts.
+	// block. ok is false if the number is unknown.
 	Backlog func(queue string) (unfinished int, ok bool)
 	// BusyInstances returns the IDs of a service's instances that have requests in flight, and BusyWorkers
-	// those that hold a lease from a queue. A scale-down stops them last. Neither may block; both may be nil.
+	// those that hold a lease from a queue. A scale-down stops them last. Neither may block.
 	BusyInstances func(service string) []string
 	BusyWorkers   func(queue string) []string
-	// Federation supplies the evacuated zones, which placement avoids. If nil, there are none.
+	// Federation supplies the evacuated zones, which placement avoids.
 	Federation *federation.Holder
 	// MinReady is how long an instance must stay up before it counts as ready. The default is 3s.
 	MinReady time.Duration
 	// RollbackWindow is how long a replaced revision keeps running, to allow a fast rollback, and how
 	// long its successor is watched. The default is 10m; a negative value disables both.
 	RollbackWindow time.Duration
-	// DigestKey is the HMAC key for hashing revision settings. It defaults to Store.Incarnation().
-	DigestKey string
-	// SetGateways, if set, receives the gateways that hosts must dial. It is called when that list or
+	// SetGateways receives the gateways that hosts must dial. It is called when that list or
 	// the leader changes, and must not block.
 	SetGateways func(view.Epoch, []service.Gateway)
-	// Logger is optional.
-	Logger *slog.Logger
-	// Metrics is optional.
-	Metrics *prometheus.Registry
+	Logger      *slog.Logger
+	Metrics     *prometheus.Registry
 	// Tracer is optional.
 	Tracer *sagatrace.Tracer
 	// Rand supplies the randomness for IDs. It defaults to crypto/rand.
@@ -106,27 +104,13 @@ type Controller struct {
 func New(elector *leader.Elector, cfg Config) *Controller {
 	cfg.MinReady = cmp.Or(cfg.MinReady, defaultMinReady)
 	cfg.RollbackWindow = cmp.Or(cfg.RollbackWindow, defaultRollbackWindow)
-	cfg.Verdicts = cmp.Or[Verdicts](cfg.Verdicts, noopVerdicts{})
-	cfg.Callers = cmp.Or[Callers](cfg.Callers, noopCallers{})
-	cfg.Requests = cmp.Or[Requests](cfg.Requests, noRequests{})
-	cfg.Analyzer = cmp.Or[Analyzer](cfg.Analyzer, noAnalyzer{})
-	cfg.Federation = cmp.Or(cfg.Federation, &federation.Holder{})
-	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	cfg.Rand = cmp.Or(cfg.Rand, rand.Reader)
-	if cfg.DigestKey == "" {
-		cfg.DigestKey = cfg.Store.Incarnation()
-	}
-	if cfg.SetGateways == nil {
-		cfg.SetGateways = func(view.Epoch, []service.Gateway) {}
-	}
 	c := &Controller{
 		cfg: cfg, elector: elector, metrics: newMetrics(cfg.Metrics),
 		ids:          &idGenerator{rand: cfg.Rand, monotonicRand: ulid.Monotonic(cfg.Rand, 0)},
 		restoreAlert: &alertSet{log: cfg.Logger},
 	}
-	if cfg.Metrics != nil {
-		cfg.Metrics.MustRegister(c.newScalingCollector())
-	}
+	cfg.Metrics.MustRegister(c.newScalingCollector())
 	return c
 }
 
@@ -155,21 +139,16 @@ func (c *Controller) RetryAt(sagaID string) time.Time {
 	return time.Time{}
 }
 
-// AssessHosts fills in the fields of w that describe hosts, their instances, health and load, and the
-// demand for services. It does nothing and returns false unless this replica is the leader.
-func (c *Controller) AssessHosts(w *service.ClusterState) bool {
+// ClusterState returns what the planner would see now, or nil unless this replica is the leader. Planning
+// with it starts no timers.
+func (c *Controller) ClusterState() *service.ClusterState {
 	t := c.term.Load()
 	if t == nil {
-		return false
+		return nil
 	}
-	own := t.cluster.clusterState()
-	w.Now, w.Hosts, w.Reports, w.LatestReport = own.Now, own.Hosts, own.Reports, own.LatestReport
-	w.Expired, w.Retired, w.Revoked, w.Draining = own.Expired, own.Retired, own.Revoked, own.Draining
-	w.AssignedSlots, w.UnhealthyReason, w.MassOutage = own.AssignedSlots, own.UnhealthyReason, own.MassOutage
-	w.Reservations, w.Shortage, w.ZoneLimits = own.Reservations, own.Shortage, own.ZoneLimits
-	w.VolumeHost, w.Failures = own.VolumeHost, own.Failures
-	w.Demand, w.IdleFor, w.ActivatorProblem = own.Demand, own.IdleFor, own.ActivatorProblem
-	return true
+	o := t.cluster.newObserver()
+	o.state.Observer = passiveObserver{o}
+	return &o.state
 }
 
 // Place calls place with the current state of the cluster, so that another controller can choose hosts
@@ -215,7 +194,39 @@ func (c *Controller) RoutingStatuses(extraServices []string, subscribers func(se
 	w := t.cluster.clusterState()
 	out := make([]routing.Status, 0, len(all))
 	for _, name := range slices.Sorted(maps.Keys(all)) {
-		out = append(out, all[name].RoutingStatus(w, subscribers(name)))
+		out = append(out, all[name].Routing().RoutingStatus(w, subscribers(name)))
 	}
 	return out
+}
+
+// PoolWorker returns the queue of the worker with the verified assignment p, and whether the worker
+// may lease new tasks. One that may not can still extend, complete and fail the tasks that it holds.
+// The error is Forbidden if the worker has no queue. It reads only the leader's cache.
+func (c *Controller) PoolWorker(p fleet.Placement) (queue string, mayLease bool, err error) {
+	t := c.term.Load()
+	if t == nil {
+		return "", false, errcode.New(errcode.Unavailable, "retry in a few seconds", "this replica is not the leader")
+	}
+	queue, mayLease, err = t.cache.snapshot(p.Service).PoolWorker(p)
+	switch {
+	case err != nil:
+		return "", false, errcode.Wrap(errcode.Forbidden, "", err)
+	case queue == "":
+		return "", false, errcode.New(errcode.Forbidden, "run: fairlead deploy --pool "+p.Service+" --queue QUEUE", "%s has no queue", p.Revision)
+	}
+	return queue, mayLease && !t.cache.isHostExcluded(p.Host), nil
+}
+
+// PoolSpansHosts reports whether the revision of worker p has workers on hosts other than p's.
+func (c *Controller) PoolSpansHosts(p fleet.Placement) bool {
+	t := c.term.Load()
+	return t != nil && slices.ContainsFunc(t.cache.snapshot(p.Service).Revision(p.Revision).Value.Slots, func(s service.Slot) bool { return s.Host != p.Host })
+}
+
+// RecordPoolTask notes that worker p has completed or failed a task, to find hosts on which tasks fail.
+func (c *Controller) RecordPoolTask(p fleet.Placement, failed bool) {
+	if t := c.term.Load(); t != nil {
+		// Without a digest, these results are kept apart from those of starting the workers.
+		t.cluster.failures.RecordTask(service.Revision{Service: p.Service}, p.Host, failed, time.Now())
+	}
 }

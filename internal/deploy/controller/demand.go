@@ -2,7 +2,9 @@ package controller
 
 import (
 	"context"
+	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
@@ -20,29 +22,19 @@ type Requests interface {
 	LastRequest(service string) time.Time
 }
 
-// noRequests implements Requests for a cluster in which nothing reports.
-type noRequests struct{}
-
-func (noRequests) Concurrency(string) (_, _ map[string]float64) { return nil, nil }
-func (noRequests) LastRequest(string) time.Time                 { return time.Time{} }
-func (noRequests) GatewayReporting(string) bool                 { return false }
-
 // demandMeter measures the demand for services and worker pools.
 type demandMeter struct {
-	cache    *storeCache
-	requests Requests
-	backlog  func(queue string) (unfinished int, ok bool) // may be nil
-
-	busyInstances, busyWorkers func(name string) []string // may be nil
+	cache *storeCache
+	cfg   *Config
 }
 
-// busy implements [service.ClusterState.Busy].
+// busy implements [service.TrafficObserver.Busy].
 func (m demandMeter) busy(r service.Revision) []string {
 	switch {
-	case r.Template.HasPort() && m.busyInstances != nil:
-		return m.busyInstances(r.Service)
-	case r.Template.Queue != "" && m.busyWorkers != nil:
-		return m.busyWorkers(r.Template.Queue)
+	case r.Template.HasPort():
+		return m.cfg.BusyInstances(r.Service)
+	case r.Template.Queue != "":
+		return m.cfg.BusyWorkers(r.Template.Queue)
 	}
 	return nil
 }
@@ -51,9 +43,9 @@ func (m demandMeter) measure(s *service.Snapshot) (d service.Demand) {
 	if !s.Desired.Value.Template.HasPort() {
 		return m.measureBacklog(s)
 	}
-	d.ByRevision, d.Unconfirmed = m.requests.Concurrency(s.Service)
+	d.ByRevision, d.Unconfirmed = m.cfg.Requests.Concurrency(s.Service)
 	for _, g := range m.cache.gatewayRecords() {
-		if !m.requests.GatewayReporting(g.Name) {
+		if !m.cfg.Requests.GatewayReporting(g.Name) {
 			d.Missing = append(d.Missing, "gateway "+g.Name)
 		}
 	}
@@ -65,10 +57,7 @@ func (m demandMeter) measureBacklog(s *service.Snapshot) service.Demand {
 	d := service.Demand{ByRevision: map[string]float64{}}
 	for _, share := range s.Catalog.Value.Traffic {
 		queue := s.Revision(share.Revision).Value.Template.Queue
-		n, ok := 0, false
-		if m.backlog != nil {
-			n, ok = m.backlog(queue)
-		}
+		n, ok := m.cfg.Backlog(queue)
 		if !ok {
 			d.Missing = append(d.Missing, "queue "+queue)
 		}
@@ -80,8 +69,8 @@ func (m demandMeter) measureBacklog(s *service.Snapshot) service.Demand {
 // deployCount returns how many instances a deploy must start for rev.
 func (ds *deploySaga) deployCount(rev service.Revision, cs *service.ClusterState) int {
 	s := ds.op.snapshot()
-	shares, _ := s.DesiredShares(rev.Name) // the install step reports an invalid split
-	return s.StartingCount(s.Desired.Value, rev, service.PercentOf(shares, rev.Name), cs)
+	shares, _ := s.Routing().DesiredShares(rev.Name) // the install step reports an invalid split
+	return s.Scaling().StartingCount(s.Desired.Value, rev, service.PercentOf(shares, rev.Name), cs)
 }
 
 // hasDeployCount reports whether rev has a number of slots that the desired state allows.
@@ -122,14 +111,50 @@ func (o *operation) countForTraffic(rev service.Revision, percent int) int {
 	s := o.snapshot()
 	d, applied := s.EffectiveDesired(), service.PercentOf(s.Catalog.Value.Traffic, rev.Name)
 	if !d.Autoscaling.Enabled() {
-		return s.FixedCount(rev.Name, percent)
+		return s.Scaling().FixedCount(rev.Name, percent)
 	}
 	if applied > 0 && percent <= applied {
-		return s.InstanceCount(rev)
+		return s.Scaling().InstanceCount(rev)
 	}
-	n := s.StartingCount(d, rev, percent, o.clusterState())
+	n := s.Scaling().StartingCount(d, rev, percent, o.clusterState())
 	if applied > 0 {
-		n = max(n, s.InstanceCount(rev)) // only the autoscaler removes instances that serve
+		n = max(n, s.Scaling().InstanceCount(rev)) // only the autoscaler removes instances that serve
 	}
 	return n
+}
+
+// idleClocks tracks how long services have had no demand while all reports were arriving. The zero
+// value is ready to use, so a new leader starts every clock again.
+type idleClocks struct {
+	mu     sync.Mutex
+	clocks map[string]idleClock // by service
+}
+
+type idleClock struct{ started, observed time.Time }
+
+// observe restarts the service's clock unless d shows that it is idle.
+func (c *idleClocks) observe(name string, d service.Demand) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	clock, known := c.clocks[name]
+	if clock.observed = time.Now(); !known || d.Total() > 0 || len(d.Unconfirmed)+len(d.Missing) > 0 {
+		clock.started = clock.observed
+	}
+	c.clocks[name] = clock
+}
+
+// prune forgets the services that are no longer observed.
+func (c *idleClocks) prune() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	maps.DeleteFunc(c.clocks, func(_ string, clock idleClock) bool { return time.Since(clock.observed) > resyncInterval })
+}
+
+// idleFor returns how long the service is known to have had no requests. Samples of demand show long
+// requests, and the time of the last request covers those that ended between two samples.
+func (c *cluster) idleFor(name string) time.Duration {
+	c.idle.mu.Lock()
+	clock := c.idle.clocks[name]
+	c.idle.mu.Unlock()
+	return min(clock.observed.Sub(clock.started), time.Since(c.demand.cfg.Requests.LastRequest(name)))
 }

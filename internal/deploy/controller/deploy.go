@@ -15,18 +15,7 @@ import (
 )
 
 // deploySaga creates a revision, starts its instances and routes traffic to it.
-type deploySaga struct {
-	op             *operation
-	readiness      *readiness
-	publisher      *publisher
-	stopper        *stopper
-	starter        *starter
-	handover       *handover
-	provisioner    *provisioner
-	analyzer       Analyzer
-	minReady       time.Duration
-	rollbackWindow time.Duration
-}
+type deploySaga struct{ *actions }
 
 func (ds *deploySaga) definition() saga.Definition {
 	return saga.Definition{
@@ -54,7 +43,7 @@ func (ds *deploySaga) createRevision(_ context.Context, r *saga.Run) error {
 		Name: r.Record.Subject, Service: s.Service, Number: s.NextRevisionNumber(ds.op.clusterState()), Digest: s.DesiredDigest, Force: d.Force,
 		State: service.RevisionPending, UID: ds.op.uid, CreatedAt: time.Now(), Generation: d.Generation,
 		Template: d.Template, UserNumber: d.UserNumber, RestartGeneration: d.RestartGeneration,
-		Strategy: d.RevisionStrategy(func() ([]int, time.Duration) { return ds.analyzer.SlowStart(s.Service) }),
+		Strategy: d.RevisionStrategy(func() ([]int, time.Duration) { return ds.op.cluster.rollouts.SlowStart(s.Service) }),
 	}
 	r.SetText("created revision %s for generation %d", rev.Name, d.Generation)
 	if old := ds.op.targetRevision(r); old.Exists() {
@@ -70,7 +59,7 @@ func (ds *deploySaga) createRevision(_ context.Context, r *saga.Run) error {
 	c.Value.Service, c.Value.LastRevision = s.Service, rev.Number
 	r.Stage(
 		putRevision(service.Doc[service.Revision]{Value: rev}), putCatalog(c),
-		requireUnchanged(service.KindDesired.Name, s.Service, s.Desired),
+		requireUnchanged(service.KindDesired, s.Service, s.Desired),
 	)
 	return nil
 }
@@ -136,7 +125,8 @@ func (ds *deploySaga) placeAndPrepare(ctx context.Context, r *saga.Run, rev serv
 		if cause := r.Interrupted(); cause != nil {
 			return placed, cause
 		}
-		if !isRetryable(err) && !ds.starter.usesFullHost(placed) && !ds.starter.canAvoidFailedHosts(placed) || time.Since(ds.op.started) >= rev.Template.EffectiveReadyTimeout() {
+		if !isRetryable(err) && !ds.starter.usesFullHost(placed) && !ds.starter.canAvoidFailedHosts(placed) ||
+			time.Since(ds.op.started) >= rev.Template.EffectiveReadyTimeout() {
 			return placed, err
 		}
 	}
@@ -167,11 +157,7 @@ func evictDisconnected(rev service.Revision, w *service.ClusterState) service.Re
 
 // placementText returns a summary such as "3 instances on 2 hosts".
 func placementText(slots []service.Slot) string {
-	hosts := map[string]bool{}
-	for _, s := range slots {
-		hosts[s.Host] = true
-	}
-	return fmt.Sprintf("%s on %s", plural(len(slots), "instance"), plural(len(hosts), "host"))
+	return fmt.Sprintf("%s on %s", plural(len(slots), "instance"), plural(len(distinctHosts(slots)), "host"))
 }
 
 // plural formats a count with its noun, as in "1 host" or "2 hosts".
@@ -212,7 +198,7 @@ func (ds *deploySaga) verifyInstances(_ context.Context, r *saga.Run) (bool, err
 	if ds.op.isExclusive(r.Record.Subject) && len(ds.op.snapshot().OtherProcesses(r.Record.Subject, ds.op.clusterState())) > 0 {
 		return false, nil
 	}
-	return len(ds.op.targetRevision(r).Value.MissingSlots(ds.op.clusterState())) == 0, nil
+	return len(ds.op.targetRevision(r).Value.In(ds.op.clusterState()).MissingSlots()) == 0, nil
 }
 
 func (ds *deploySaga) awaitReady(ctx context.Context, r *saga.Run) error {
@@ -227,7 +213,7 @@ func (ds *deploySaga) awaitReady(ctx context.Context, r *saga.Run) error {
 		return err
 	}
 	rev := ds.op.targetRevision(r).Value
-	text := fmt.Sprintf("%s ready (healthy and live for %s)", plural(len(rev.Slots), "instance"), ds.minReady)
+	text := fmt.Sprintf("%s ready (healthy and live for %s)", plural(len(rev.Slots), "instance"), ds.op.minReady)
 	if skipped != "" {
 		text += "; skipping the gradual steps, because " + skipped
 	}
@@ -260,12 +246,12 @@ func (ds *deploySaga) verifyReady(_ context.Context, r *saga.Run) (bool, error) 
 // desiredRoutes returns the requested traffic split and the route that implements it. The traffic
 // target "latest" resolves to latestRevision.
 func desiredRoutes(s *service.Snapshot, latestRevision string) ([]service.TrafficShare, routetable.Route, error) {
-	shares, err := s.DesiredShares(latestRevision)
+	shares, err := s.Routing().DesiredShares(latestRevision)
 	if err != nil {
 		return nil, routetable.Route{}, err
 	}
 	d := s.DesiredFor(latestRevision)
-	return shares, service.WithClusterLocal(s.BuildRoute(shares, d.AllHostNames()), d.ClusterLocal), nil
+	return shares, service.WithClusterLocal(s.Routing().BuildRoute(shares, d.AllHostNames()), d.ClusterLocal), nil
 }
 
 // publishRoutes publishes the new routes and waits until gateways and discovery reflect them.
@@ -302,7 +288,7 @@ func (ds *deploySaga) publishRoutes(ctx context.Context, r *saga.Run) error {
 func (ds *deploySaga) verifyRoutes(_ context.Context, r *saga.Run) (bool, error) {
 	s := ds.op.snapshot()
 	_, route, err := desiredRoutes(s, r.Record.Subject)
-	return err == nil && s.Publishes(route), err
+	return err == nil && s.Routing().Publishes(route), err
 }
 
 // finalize completes a deploy by recording the new revision and its traffic split in the catalog. It
@@ -313,7 +299,7 @@ func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 	if err != nil {
 		return err
 	}
-	if !s.Publishes(route) {
+	if !s.Routing().Publishes(route) {
 		if err := ds.publisher.publish(ctx, r, route); err != nil {
 			return err
 		}
@@ -324,20 +310,20 @@ func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 	}
 	rev, c := s.Revision(r.Record.Subject), s.Catalog
 	rev.Value.State, rev.Value.Reason, rev.Value.Code = service.RevisionServing, "", ""
-	c.Value = s.UpdatedCatalog(shares, rev.Value.Name, time.Now(), ds.rollbackWindow)
+	c.Value = s.UpdatedCatalog(shares, rev.Value.Name, time.Now(), ds.op.rollbackWindow)
 	c.Value.HostNames = s.Desired.Value.AllHostNames()
 	c.Value.ObservedGeneration = max(c.Value.ObservedGeneration, r.Record.Generation)
 	c.Value.Instances, c.Value.Autoscaling = len(rev.Value.Slots), s.Desired.Value.Autoscaling
-	c.Value = rollout.Start(s, c.Value, rev.Value.Name, ds.op.clusterState(), ds.rollbackWindow, time.Now())
+	c.Value = rollout.Start(s, c.Value, rev.Value.Name, ds.op.clusterState(), ds.op.rollbackWindow, time.Now())
 	if c.Value.Autoscaling.Enabled() || c.Value.Rollout.Phase == service.PhaseProgressing {
 		c.Value.Instances = s.Desired.Value.Instances
 	}
 	c.Value.RestartGeneration = max(c.Value.RestartGeneration, rev.Value.RestartGeneration)
 	reportServing(r, c.Value, s.Desired.Value.Template.Kind)
-	r.Stage(putRevision(rev), putCatalog(c), requireUnchanged(service.KindRoutes.Name, ds.op.service, s.Routes))
-	if failed, ok := s.FailedTrafficChange(); ok { // the desired split has now been applied
+	r.Stage(putRevision(rev), putCatalog(c), requireUnchanged(service.KindRoutes, ds.op.service, s.Routes))
+	if failed, ok := s.Operations().FailedTrafficChange(); ok { // the desired split has now been applied
 		failed.Value.State = saga.Superseded
-		r.Stage(put(key(service.KindSaga.Name, failed.Value.ID), failed.Version, failed.Value))
+		r.Stage(put(service.KindSaga, failed.Value.ID, failed.Version, failed.Value))
 	}
 	return nil
 }
@@ -351,7 +337,7 @@ func (ds *deploySaga) resumeDeploy(ctx context.Context, r *saga.Run) error {
 	}
 	if rev.Value.State != service.RevisionPending && rev.Value.State != service.RevisionServing {
 		rev.Value.State, rev.Value.Reason, rev.Value.Code = service.RevisionPending, "", ""
-		if _, err := ds.op.commit(ctx, putRevision(rev)); err != nil {
+		if err := ds.op.commit(ctx, putRevision(rev)); err != nil {
 			return err
 		}
 	}
@@ -362,7 +348,7 @@ func (ds *deploySaga) resumeDeploy(ctx context.Context, r *saga.Run) error {
 		return ds.handover.awaitHosts(ctx, r, r.Record.Subject) // only the handover may start an exclusive revision
 	}
 	rev = ds.op.targetRevision(r)
-	if lost := rev.Value.MissingSlots(ds.op.clusterState()); len(lost) > 0 {
+	if lost := rev.Value.In(ds.op.clusterState()).MissingSlots(); len(lost) > 0 {
 		return ds.starter.assign(ctx, r, rev.Value, lost)
 	}
 	return nil
@@ -381,7 +367,7 @@ func (ds *deploySaga) restorePreviousRoutes(ctx context.Context, r *saga.Run) er
 		return ds.handover.revert(ctx, r, reason)
 	}
 	if s.Routes.Exists() && s.Routes.Value.Saga != r.Record.ID && !service.RoutesTo(s.Routes.Value.Current, r.Record.Subject) {
-		if _, reached := s.Reachability(ds.op.clusterState()).MayRouteToRevision(r.Record.Subject); reached {
+		if _, reached := s.Routing().Reachability(ds.op.clusterState()).MayRouteToRevision(r.Record.Subject); reached {
 			return ds.publisher.awaitReachableAcks(ctx)
 		}
 		return nil

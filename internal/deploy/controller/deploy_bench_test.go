@@ -39,7 +39,7 @@ func BenchmarkDeployOverSQLite(b *testing.B) {
 	}})
 	defer port.Close()
 	elector := leader.New(leader.Config{Store: s, ExclusiveStore: true})
-	c = controller.New(elector, controller.Config{
+	c = controller.NewForTest(elector, controller.Config{
 		Store: s, Hosts: hosttest.NewSim(fleet.Host{Name: "a", Zone: "z"}), Gateways: port, MinReady: minReady,
 	})
 	close(created)

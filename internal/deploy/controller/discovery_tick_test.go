@@ -188,7 +188,7 @@ func (f *tickFleet) must(err error) {
 
 // populate creates the hosts, instances and clients, and returns their store records.
 func (f *tickFleet) populate(instances int) (writes []store.Write) {
-	add := func(kind, name string, v any) { writes = append(writes, put(key(kind, name), 0, v)) }
+	add := func(kind, name string, v any) { writes = append(writes, putKey(key(kind, name), 0, v)) }
 	for i := range instances / instancesPerHost {
 		h := fleet.Host{Name: fmt.Sprint("h", i), Zone: fmt.Sprint("z", i%3)}
 		ctx := context.WithValue(f.tb.Context(), tickHostKey{}, h.Name)
@@ -227,7 +227,7 @@ func (f *tickFleet) populate(instances int) (writes []store.Write) {
 func (f *tickFleet) startCache(st store.Store, records []store.Write) {
 	_, err := st.Apply(f.tb.Context(), store.Transaction{ID: "populate", Writes: records})
 	f.must(err)
-	c := New(nil, Config{Store: st, Hosts: staticHosts{&staticCluster{}}, Gateways: staticGateways{&staticCluster{}}})
+	c := NewForTest(nil, Config{Store: st, Hosts: staticHosts{&staticCluster{}}, Gateways: staticGateways{&staticCluster{}}})
 	f.leadership = idleTerm(f.tb, c).leadership
 	f.state = c.State()
 }

@@ -29,7 +29,6 @@ type handover struct {
 	publisher *publisher
 	stopper   *stopper
 	starter   *starter
-	store     store.Store
 }
 
 // checkConflicts fails if the named revision must run alone, but the traffic split in shares also
@@ -60,7 +59,7 @@ func (h *handover) evictOldRevisions(ctx context.Context, r *saga.Run, newRevisi
 	}
 	r.SetEffect(service.EffectQueueUntil, time.Now().Add(h.stopper.stopTimeout(newRevision)).UTC().Format(time.RFC3339))
 	for _, old := range h.stopper.otherRevisions(newRevision) {
-		if err := h.op.snapshot().CheckRoutesSaved(old, h.op.clusterState()); err != nil {
+		if err := h.op.snapshot().Routing().CheckRoutesSaved(old, h.op.clusterState()); err != nil {
 			return reportFailure(ctx, r, fmt.Errorf("cannot start the exclusive handover: %w", err))
 		}
 	}
@@ -90,7 +89,7 @@ func (h *handover) queueRequests(ctx context.Context, r *saga.Run, keepRevision 
 	if err := h.stopper.checkStoppable(keepRevision); err != nil {
 		return err
 	}
-	if err := h.publisher.publish(ctx, r, h.op.snapshot().HandoverRoute(route)); err != nil {
+	if err := h.publisher.publish(ctx, r, h.op.snapshot().Routing().HandoverRoute(route)); err != nil {
 		return err
 	}
 	acks, err := h.publisher.awaitAcks(ctx, r)
@@ -98,7 +97,8 @@ func (h *handover) queueRequests(ctx context.Context, r *saga.Run, keepRevision 
 		return err
 	}
 	if len(acks.Stale) > 0 {
-		return fmt.Errorf("cannot continue the exclusive handover: gateway %s is unreachable and may still route to the old instances", strings.Join(acks.Stale, ", "))
+		return fmt.Errorf("cannot continue the exclusive handover: "+
+			"gateway %s is unreachable and may still route to the old instances", strings.Join(acks.Stale, ", "))
 	}
 	return nil
 }
@@ -160,7 +160,7 @@ func (h *handover) revert(ctx context.Context, r *saga.Run, reason string) error
 		return h.publisher.revert(ctx, reason)
 	}
 	// Nothing was stopped if the routes are unchanged or the serving revision still runs.
-	changed := s.IsPool() || !routetable.SameRouting(s.Routes.Value.Current, s.AppliedRoute())
+	changed := s.IsPool() || !routetable.SameRouting(s.Routes.Value.Current, s.Routing().AppliedRoute())
 	if changed && !h.readiness.hasCapacity(service.TrafficShare{Revision: primary, Percent: 100}) {
 		placed, err := h.restartPrimary(ctx, r, primary, reason)
 		if f, ok := errors.AsType[*saga.Failure](err); ok && f.Code == service.FailureVolumeMoved {
@@ -197,7 +197,7 @@ func (h *handover) revert(ctx context.Context, r *saga.Run, reason string) error
 // hasSuccessor reports whether a newer deploy, rollback or deletion is waiting for the saga to end.
 func (h *handover) hasSuccessor(r saga.Record) bool {
 	s := h.op.snapshot()
-	return s.AbortReason(r) == "" && s.SupersededReason(r) != ""
+	return s.Operations().AbortReason(r) == "" && s.Operations().SupersededReason(r) != ""
 }
 
 // awaitRestartedPrimary waits until the previous revision, which saga r has restarted, is ready. If r has a
@@ -221,8 +221,8 @@ func (h *handover) awaitRestartedPrimary(ctx context.Context, r saga.Record, rev
 func (h *handover) restartPrimary(ctx context.Context, r *saga.Run, primaryRevision, reason string) (service.Revision, error) {
 	var none service.Revision
 	s := h.op.snapshot()
-	if queued := s.HandoverRoute(s.AppliedRoute()); !s.Publishes(queued) {
-		if _, err := h.op.commit(ctx, h.publisher.routesWrite(s, queued, "", reason), requireUnchanged(service.KindCatalog.Name, h.op.service, s.Catalog)); err != nil {
+	if queued := s.Routing().HandoverRoute(s.Routing().AppliedRoute()); !s.Routing().Publishes(queued) {
+		if err := h.op.commit(ctx, h.publisher.routesWrite(s, queued, "", reason), requireUnchanged(service.KindCatalog, h.op.service, s.Catalog)); err != nil {
 			return none, fmt.Errorf("cannot make gateways queue requests: %w", err)
 		}
 	}
@@ -245,11 +245,11 @@ func (h *handover) restartPrimary(ctx context.Context, r *saga.Run, primaryRevis
 			r.Record.Code, r.Record.Error = f.Code, f.Reason
 		}
 	}
-	placed, err := h.starter.place(rev.Value, s.InstanceCount(rev.Value), true)
+	placed, err := h.starter.place(rev.Value, s.Scaling().InstanceCount(rev.Value), true)
 	if err != nil {
 		return none, err
 	}
-	if _, err := h.op.commit(ctx, putRevision(service.Doc[service.Revision]{Value: placed, Version: rev.Version})); err != nil {
+	if err := h.op.commit(ctx, putRevision(service.Doc[service.Revision]{Value: placed, Version: rev.Version})); err != nil {
 		return none, err
 	}
 	missing := withoutSlot(placed.Slots, service.Slot{ID: restored.Slot, Host: restored.Host})
@@ -269,7 +269,7 @@ func (h *handover) beginReplacement(ctx context.Context, r *saga.Run, rev servic
 	if err := h.starter.prepare(ctx, r, rev.Value); err != nil {
 		return err
 	}
-	if err := h.queueRequests(ctx, r, "", h.op.snapshot().AppliedRoute()); err != nil {
+	if err := h.queueRequests(ctx, r, "", h.op.snapshot().Routing().AppliedRoute()); err != nil {
 		return err
 	}
 	r.Stage(append(extraWrites, putRevision(rev))...)
@@ -280,17 +280,18 @@ func (h *handover) beginReplacement(ctx context.Context, r *saga.Run, rev servic
 // this is still so. Replacing exclusive instances interrupts the whole service, and so needs its whole
 // disruption budget. Other drains and restarts need none, because they start the replacement first.
 func (h *handover) requireNoOverrides(ctx context.Context, r *saga.Run, slots []service.Slot) (store.Check, error) {
-	record, version, _, err := records.Get(ctx, h.store, override.Kind, h.op.service)
+	record, version, _, err := records.Get(ctx, h.op.store, override.Kind, h.op.service)
 	if err != nil {
 		return store.Check{}, err
 	}
 	active := record.Active(time.Now())
 	for _, slot := range slots {
 		if o, found := active[slot.ID]; found {
-			failure := newFailure(service.FailureOverridden, "the handover is exclusive and %s is overridden until %s; wait, or run `fairlead override remove %s/%[1]s`",
+			failure := newFailure(service.FailureOverridden,
+				"the handover is exclusive and %s is overridden until %s; wait, or run `fairlead discovery override remove %s/%[1]s`",
 				slot.ID, o.ExpiresAt.UTC().Format(time.RFC3339), h.op.service)
 			return store.Check{}, cmp.Or[error](r.Checkpoint(ctx), failure) // only a saved saga shows in status
 		}
 	}
-	return store.Check{Key: key(override.Kind.Name, h.op.service), Version: version}, nil
+	return store.Check{Key: records.Key(override.Kind, h.op.service), Version: version}, nil
 }

@@ -7,123 +7,81 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/saga/sagatrace"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 )
 
-// executor dispatches one operation to the type that implements its kind of work.
-type executor struct {
+// actions holds the building blocks of one operation, from which each kind of work is composed.
+type actions struct {
 	op          *operation
-	ids         *idGenerator
-	journal     *journal
-	deploy      *deploySaga
-	traffic     *trafficSaga
-	scale       *scaleSaga
-	restart     *restartSaga
-	teardown    *teardownSaga
-	collect     *revisionCleanupSaga
-	repair      *repairer
-	housekeeper *housekeeper
-	sleeper     *sleeper
-	resizer     *resizer
-	metrics     *metrics
-	tracer      *sagatrace.Tracer
+	readiness   *readiness
+	publisher   *publisher
+	stopper     *stopper
+	starter     *starter
+	handover    *handover
+	provisioner *provisioner
 }
 
-func (c *Controller) newExecutor(t *leaderTerm, serviceName string, work service.Work) *executor {
-	cfg := &c.cfg
-	op := &operation{
-		cache: t.cache, writer: t.writer, cluster: t.cluster, hosts: cfg.Hosts,
-		gateways: cfg.Gateways, callers: cfg.Callers, verdicts: cfg.Verdicts, log: cfg.Logger,
-		service: serviceName, started: time.Now(),
-	}
-	journal := &journal{op: op, leadership: t.leadership, store: cfg.Store}
-	readiness := &readiness{op: op, verdicts: cfg.Verdicts, minReady: cfg.MinReady}
-	publisher := &publisher{op: op, leadership: t.leadership, callers: cfg.Callers}
-	stopper := &stopper{
-		op: op, leadership: t.leadership, cache: t.cache, stops: &t.stops, hosts: cfg.Hosts, callers: cfg.Callers,
-		metrics: c.metrics,
-	}
-	starter := &starter{op: op, leadership: t.leadership, stopper: stopper, hosts: cfg.Hosts, minReady: cfg.MinReady}
-	handover := &handover{
-		op: op, readiness: readiness, publisher: publisher, stopper: stopper, starter: starter, store: cfg.Store,
-	}
-	provisioner := &provisioner{op: op, readiness: readiness, starter: starter, handover: handover}
-	return &executor{
-		op: op, ids: c.ids, journal: journal, metrics: c.metrics, tracer: cfg.Tracer,
-		deploy: &deploySaga{
-			op: op, readiness: readiness, publisher: publisher, stopper: stopper, starter: starter,
-			handover: handover, provisioner: provisioner, analyzer: cfg.Analyzer, minReady: cfg.MinReady, rollbackWindow: cfg.RollbackWindow,
-		},
-		traffic: &trafficSaga{
-			op: op, readiness: readiness, publisher: publisher, handover: handover,
-			provisioner: provisioner, rollbackWindow: cfg.RollbackWindow,
-		},
-		scale: &scaleSaga{
-			op: op, readiness: readiness, publisher: publisher, stopper: stopper, starter: starter,
-			handover: handover, minReady: cfg.MinReady,
-		},
-		restart: &restartSaga{
-			op: op, readiness: readiness, publisher: publisher, stopper: stopper, starter: starter,
-			handover: handover,
-		},
-		teardown: &teardownSaga{op: op, publisher: publisher, stopper: stopper, store: cfg.Store},
-		collect:  &revisionCleanupSaga{op: op, stopper: stopper},
-		repair: &repairer{
-			op: op, recovery: t.recovery, publisher: publisher, stopper: stopper, starter: starter,
-			handover: handover, metrics: c.metrics,
-		},
-		sleeper:     &sleeper{op: op, starter: starter, metrics: c.metrics},
-		resizer:     &resizer{op: op, starter: starter, stopper: stopper, metrics: c.metrics},
-		housekeeper: &housekeeper{op: op, timers: &t.timers},
-	}
+func newActions(sh *shared, serviceName string) *actions {
+	op := &operation{shared: sh, service: serviceName, started: time.Now()}
+	a := &actions{op: op, readiness: &readiness{op}, publisher: &publisher{op}, stopper: &stopper{op: op}}
+	a.starter = &starter{op: op, stopper: a.stopper, fullHosts: map[string]string{}}
+	a.handover = &handover{op: op, readiness: a.readiness, publisher: a.publisher, stopper: a.stopper, starter: a.starter}
+	a.provisioner = &provisioner{op: op, readiness: a.readiness, starter: a.starter, handover: a.handover}
+	return a
+}
+
+// executor dispatches one operation to the type that implements its kind of work.
+type executor struct {
+	*actions
+	recovery *recovery
 }
 
 // execute performs one unit of planned work.
 func (e *executor) execute(ctx context.Context, s *service.Snapshot, work service.Work) error {
 	e.op.log.Debug("starting work", "service", s.Service, "work", work.Kind, "revision", work.Revision, "reason", work.Reason)
+	repair, chores := &repairer{e.actions, e.recovery}, &housekeeper{e.op}
 	switch work.Kind {
 	case service.WorkRepairRoutes:
-		return e.repair.repairRoutes(ctx, work)
+		return repair.repairRoutes(ctx, work)
 	case service.WorkRepairSlots:
-		return e.repair.repairSlots(ctx, work)
+		return repair.repairSlots(ctx, work)
 	case service.WorkRenumberSlots:
-		return e.repair.renumberSlots(ctx, work)
+		return repair.renumberSlots(ctx, work)
 	case service.WorkEndRestart:
-		return e.restart.endInterrupted(ctx, work.Revision)
+		return (&restartSaga{e.actions}).endInterrupted(ctx, work.Revision)
 	case service.WorkMarkApplied:
-		return e.housekeeper.markGenerationApplied(ctx)
+		return chores.markGenerationApplied(ctx)
 	case service.WorkExpireWarm:
-		return e.housekeeper.endRollbackWindow(ctx)
+		return chores.endRollbackWindow(ctx)
 	case service.WorkTrimHistory:
-		return e.housekeeper.trimHistory(ctx)
+		return chores.trimHistory(ctx)
 	case service.WorkReleaseHostNames:
-		return e.housekeeper.releaseHostNames(ctx)
+		return chores.releaseHostNames(ctx)
 	case service.WorkAdopt:
-		return e.housekeeper.advanceSagaGeneration(ctx, work)
+		return chores.advanceSagaGeneration(ctx, work)
 	case service.WorkReplaceLost:
-		return e.repair.replaceLost(ctx, work)
+		return repair.replaceLost(ctx, work)
 	case service.WorkMoveFailing:
-		return e.repair.moveFailing(ctx, work)
+		return repair.moveFailing(ctx, work)
 	case service.WorkMoveWarm:
-		return e.repair.moveRollbackRevision(ctx, work)
+		return repair.moveRollbackRevision(ctx, work)
 	case service.WorkNeedsOperator:
-		if s := e.op.snapshot(); s.UsesOldVolume(s.Catalog.Value.Latest, e.op.clusterState()) {
-			if err := e.repair.recovery.withholdRestoredRoutes(ctx, s); err != nil {
+		if s := e.op.snapshot(); s.Restoration().UsesOldVolume(s.Catalog.Value.Latest, e.op.clusterState()) {
+			if err := e.recovery.withholdRestoredRoutes(ctx, s); err != nil {
 				return err
 			}
 		}
-		return e.housekeeper.recordNeedsOperator(ctx, work)
+		return chores.recordNeedsOperator(ctx, work)
 	case service.WorkRecordExits:
-		return e.housekeeper.recordExits(ctx)
+		return chores.recordExits(ctx)
 	case service.WorkStopStrays:
-		return e.repair.stopStrays(ctx, work)
+		return repair.stopStrays(ctx, work)
 	case service.WorkSleep:
-		return e.sleeper.sleep(ctx)
+		return (&sleeper{e.actions}).sleep(ctx)
 	case service.WorkWake:
-		return e.sleeper.wake(ctx, work.Cause)
+		return (&sleeper{e.actions}).wake(ctx, work.Cause)
 	case service.WorkDropRoutes:
-		return e.housekeeper.deleteRoutes(ctx)
+		return chores.deleteRoutes(ctx)
 	}
 	return e.runSaga(ctx, s, work)
 }
@@ -133,17 +91,17 @@ func (e *executor) execute(ctx context.Context, s *service.Snapshot, work servic
 func (e *executor) definition(kind string) (saga.Definition, bool) {
 	switch kind {
 	case service.WorkDeploy:
-		return e.deploy.definition(), true
+		return (&deploySaga{e.actions}).definition(), true
 	case service.WorkScale:
-		return e.scale.definition(), true
+		return (&scaleSaga{e.actions}).definition(), true
 	case service.WorkRestart:
-		return e.restart.definition(), true
+		return (&restartSaga{e.actions}).definition(), true
 	case service.WorkTraffic:
-		return e.traffic.definition(), true
+		return (&trafficSaga{e.actions}).definition(), true
 	case service.WorkDelete:
-		return e.teardown.definition(), true
+		return (&teardownSaga{e.actions}).definition(), true
 	case service.WorkCollect:
-		return e.collect.definition(), true
+		return (&revisionCleanupSaga{e.actions}).definition(), true
 	}
 	return saga.Definition{}, false
 }
@@ -156,18 +114,19 @@ func (e *executor) runSaga(ctx context.Context, s *service.Snapshot, work servic
 	}
 	rec := work.Saga
 	if work.SagaVersion == 0 {
-		e.op.uid = e.ids.next()
+		e.op.uid = e.op.writer.ids.next()
 		rec = d.NewRecord(saga.Identity{Owner: s.Service, Kind: work.Kind, Subject: work.Revision, UID: e.op.uid}, s.Desired.Value.Generation)
-	} else if rec.State == saga.Waiting && s.Desired.Value.Generation > rec.Generation && s.SupersededReason(rec) == "" && s.AbortReason(rec) == "" {
+	} else if rec.State == saga.Waiting && s.Desired.Value.Generation > rec.Generation &&
+		s.Operations().SupersededReason(rec) == "" && s.Operations().AbortReason(rec) == "" {
 		rec.Generation, rec.Backoff = s.Desired.Value.Generation, 0 // a new generation resets the backoff
 	}
 	engine := saga.Engine{
-		Journal: e.journal, Now: time.Now, Interrupt: e.checkInterrupted,
-		PauseReason: func(r saga.Record) string { return e.op.snapshot().PauseReason(r) },
+		Journal: &journal{e.op}, Now: time.Now, Interrupt: e.checkInterrupted,
+		PauseReason: func(r saga.Record) string { return e.op.snapshot().Operations().PauseReason(r) },
 	}
 	ctx, stop := e.op.yieldToRollout(ctx, rec)
 	defer stop()
-	end, err := e.tracer.Drive(ctx, &engine, d, rec, work.SagaVersion)
+	end, err := e.op.tracer.Drive(ctx, &engine, d, rec, work.SagaVersion)
 	if errors.Is(context.Cause(ctx), errYielded) {
 		return nil
 	}
@@ -177,19 +136,19 @@ func (e *executor) runSaga(ctx context.Context, s *service.Snapshot, work servic
 	if end.State == saga.Compensating {
 		e.op.clusterState().RetryDue(end) // notes the unreachable hosts now, so that their return is not missed
 	}
-	e.metrics.sagaAttempts.WithLabelValues(end.Kind, string(end.State)).Inc()
+	e.op.metrics.sagaAttempts.WithLabelValues(end.Kind, string(end.State)).Inc()
 	if end.Code != "" && (end.State == saga.Waiting || end.State == saga.Failed) {
-		e.metrics.sagaFailures.WithLabelValues(end.Kind, string(end.Code)).Inc()
+		e.op.metrics.sagaFailures.WithLabelValues(end.Kind, string(end.Code)).Inc()
 	}
 	return err
 }
 
 // checkInterrupted returns an error if the saga was aborted, replaced by a newer request or undone by a host.
 func (e *executor) checkInterrupted(r saga.Record) error {
-	if reason := e.op.snapshot().AbortReason(r); reason != "" {
+	if reason := e.op.snapshot().Operations().AbortReason(r); reason != "" {
 		return fmt.Errorf("%w: %s", saga.ErrAborted, reason)
 	}
-	if reason := e.op.snapshot().SupersededReason(r); reason != "" {
+	if reason := e.op.snapshot().Operations().SupersededReason(r); reason != "" {
 		return fmt.Errorf("%w: %s", saga.ErrSuperseded, reason)
 	}
 	if r.Kind == service.WorkDeploy || r.Kind == service.WorkTraffic {
@@ -199,7 +158,7 @@ func (e *executor) checkInterrupted(r saga.Record) error {
 	}
 	// These sagas may wait for minutes on the very instances that a rollback removes. They are planned again.
 	yields := r.Kind == service.WorkScale || r.Kind == service.WorkRestart
-	if s := e.op.snapshot(); yields && s.Catalog.Value.Rollout.Active() && s.RolloutMustMoveTraffic(e.op.clusterState()) {
+	if s := e.op.snapshot(); yields && s.Catalog.Value.Rollout.Active() && s.Releases().RolloutMustMoveTraffic(e.op.clusterState()) {
 		return fmt.Errorf("%w: %s", saga.ErrSuperseded, s.Catalog.Value.Rollout.Message)
 	}
 	return nil

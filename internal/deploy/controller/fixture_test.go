@@ -122,7 +122,7 @@ func (r *fixture) start(o options) *replica {
 		o.elect(&election)
 	}
 	c.Elector = leader.New(election)
-	c.Controller = controller.New(c.Elector, cfg)
+	c.Controller = controller.NewForTest(c.Elector, cfg)
 	tasks := []leader.Component{c}
 	if o.peer != nil {
 		tasks = append(tasks, leader.Func(func(ctx context.Context, t *leader.Term) { o.peer(ctx, t, c.State()) }))

@@ -2,7 +2,6 @@ package controller
 
 import (
 	"context"
-	"log/slog"
 	"maps"
 	"sync"
 	"sync/atomic"
@@ -51,10 +50,8 @@ func (k *killCounters) add(name string) {
 
 // killRecorder writes the events of [Controller.RecordForcedKill].
 type killRecorder struct {
-	queue  chan fleet.Instance
-	cache  *storeCache
-	writer *writer
-	log    *slog.Logger
+	*shared
+	queue chan fleet.Instance
 }
 
 func (k *killRecorder) run(ctx context.Context) {
@@ -79,16 +76,15 @@ func (k *killRecorder) record(ctx context.Context, i fleet.Instance) {
 	if !rev.Exists() || rev.Value.UID != i.RevisionUID {
 		return // the service and its events have been deleted
 	}
-	message := newAlert(ReasonGracePeriodExpired,
-		details{"slot": i.Slot, "host": i.Host, "grace_period": rev.Value.Template.GracePeriodOrDefault().String()},
-		"instance $slot on host $host was killed because it was still running $grace_period after SIGTERM; "+
-			"handle SIGTERM, or raise --grace-period")
+	message := alert.New(ReasonGracePeriodExpired,
+		"instance {slot} on host {host} was killed because it was still running {grace_period} after SIGTERM; "+
+			"handle SIGTERM, or raise --grace-period", i.Slot, i.Host, rev.Value.Template.GracePeriodOrDefault().String())
 	if s.Desired.Value.Deleted { // an event could outlive the service
 		k.log.Warn("forced kill while deleting a service", "service", i.Service, "message", message.Message)
 		return
 	}
 	write := k.writer.eventWrite(i.Service, saga.Record{Generation: s.Desired.Value.Generation, Subject: i.Revision}, "instance", message)
-	if _, err := k.writer.commit(ctx, write, requireUnchanged(service.KindDesired.Name, i.Service, s.Desired)); err != nil {
+	if err := k.writer.commit(ctx, write, requireUnchanged(service.KindDesired, i.Service, s.Desired)); err != nil {
 		k.log.Warn("cannot record a forced kill", "service", i.Service, "slot", i.Slot, "error", err)
 	}
 }

@@ -221,7 +221,7 @@ func TestExclusive_BlockedByUnreachableHost(t *testing.T) {
 				t.Errorf("the handover started: %s", e.Text)
 			}
 		}
-		if s := r.deploySaga("hello"); s.Code != service.FailureHostUnreachable || !strings.Contains(s.Error, "fairlead hosts retire "+offline) {
+		if s := r.deploySaga("hello"); s.Code != service.FailureHostUnreachable || !strings.Contains(s.Error, "fairlead cluster hosts retire "+offline) {
 			t.Errorf("error = %q, want a hint to retire the host", s.Error)
 		}
 		stopOverlapCheck()

@@ -186,14 +186,9 @@ func (rp *repairer) moveFailing(ctx context.Context, work service.Work) error {
 	if rev.Value, moved = rev.Value.MoveFailing(rp.op.clusterState()); len(moved) == 0 {
 		return nil
 	}
-	staged := []any{putRevision(rev), rp.op.serviceEventWrite("repair", movedEvent(work.Reason))}
-	release, err := rp.op.cluster.reserveMemory(ctx, s, staged)
-	if err != nil {
-		return err
-	}
-	defer release()
-	if _, err = rp.op.commit(ctx, staged...); err == nil {
-		rp.metrics.repairs.WithLabelValues("failing").Add(float64(len(moved)))
+	err := rp.op.commitPlacement(ctx, s, putRevision(rev), rp.op.serviceEventWrite("repair", movedEvent(work.Reason)))
+	if err == nil {
+		rp.op.metrics.repairs.WithLabelValues("failing").Add(float64(len(moved)))
 	}
 	return err
 }

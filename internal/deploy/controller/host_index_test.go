@@ -64,8 +64,8 @@ func TestHostUsage_MatchesFullScan(t *testing.T) {
 				r.Slots = append(r.Slots, service.Slot{Host: host})
 			}
 			w := rapid.SampledFrom([]store.Write{
-				putRevision(service.Doc[service.Revision]{Value: r}), deleteDoc(key(service.KindRevision.Name, r.Name), 0),
-				put(key(service.KindCatalog.Name, name), 0, service.Catalog{Latest: r.Name}), put(key(service.KindCatalog.Name, name), 0, service.Catalog{Warm: r.Name}),
+				putRevision(service.Doc[service.Revision]{Value: r}), deleteDoc(service.KindRevision, r.Name, 0),
+				putKey(key(service.KindCatalog.Name, name), 0, service.Catalog{Latest: r.Name}), putKey(key(service.KindCatalog.Name, name), 0, service.Catalog{Warm: r.Name}),
 			}).Draw(t, "write")
 			change := store.Change{Document: store.Document{Key: w.Key, Version: version, Body: w.Body}, Deleted: w.Delete}
 			if stored[w.Key] = change.Document; w.Delete {
@@ -123,8 +123,7 @@ func TestUnhealthyHosts_LargeFleetDoesNotWaitForVerdicts(t *testing.T) {
 		assess := func(ejected string) (time.Duration, int) {
 			start := time.Now()
 			got := tr.unhealthyHosts(&hostTable{hosts: hosts}, &service.ClusterState{
-				Hosts: hosts, Reports: func(string) *service.Reports { return service.NewReports(all) },
-				Ejected: func(_, id string) bool { time.Sleep(time.Millisecond); return id == ejected },
+				Observer: fakeInstances{all: all, ejected: ejected}, Hosts: hosts,
 			})
 			return time.Since(start), len(got)
 		}
@@ -167,8 +166,8 @@ func TestRestingServices_EndRestWhenPlanMayChange(t *testing.T) {
 		"crash loop":    {change: editFirst(func(i *fleet.Instance) { i.EarlyExits = 5 })},
 		"other slot":    {change: editFirst(func(i *fleet.Instance) { i.Slot = "s0-00001.999" })},
 		"other service": {change: editFirst(func(i *fleet.Instance) { i.Service = "other" })},
-		"new records":   {change: commit(put(key(service.KindDesired.Name, "s0"), 0, service.Desired{Service: "s0"}))},
-		"drain":         {change: commit(put(key(service.KindHost.Name, "host-0000"), 0, fleet.Host{Draining: true}))},
+		"new records":   {change: commit(putKey(key(service.KindDesired.Name, "s0"), 0, service.Desired{Service: "s0"}))},
+		"drain":         {change: commit(putKey(key(service.KindHost.Name, "host-0000"), 0, fleet.Host{Draining: true}))},
 		"time limit":    {change: func(*leaderTerm, *changingHosts) { time.Sleep(maxRest) }},
 		"silent host": {change: func(_ *leaderTerm, h *changingHosts) {
 			h.states[0].SinceLastSeen = fleet.UnreachableAfter
@@ -188,4 +187,18 @@ func TestRestingServices_EndRestWhenPlanMayChange(t *testing.T) {
 			})
 		})
 	}
+}
+
+// fakeInstances reports all for every service. Each verdict takes a millisecond.
+type fakeInstances struct {
+	service.ReportsOnly
+	all     []fleet.Instance
+	ejected string
+}
+
+func (o fakeInstances) Reports(string) *service.Reports { return service.NewReports(o.all) }
+
+func (o fakeInstances) Ejected(_, id string) bool {
+	time.Sleep(time.Millisecond)
+	return id == o.ejected
 }

@@ -136,15 +136,14 @@ func TestRetireHost_RejectsPartitionedHost(t *testing.T) {
 	})
 }
 
-func TestAssessHosts_ReportsLoadAndExpiredHosts(t *testing.T) {
+func TestClusterState_ReportsLoadAndExpiredHosts(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
 		c := r.start(options{})
 		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		r.hosts.Disconnect("b")
 		time.Sleep(time.Minute)
-		var w service.ClusterState
-		c.AssessHosts(&w)
+		w := c.ClusterState()
 		if w.Expired["a"] || !w.Expired["b"] || w.AssignedSlots()["a"] == 0 || w.UnhealthyReason("a") != "" {
 			t.Errorf("expired = %v, load = %v, unhealthy = %q; want b expired, and a healthy with load", w.Expired, w.AssignedSlots(), w.UnhealthyReason("a"))
 		}

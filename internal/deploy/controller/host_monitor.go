@@ -4,12 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
@@ -18,12 +16,8 @@ import (
 
 // hostMonitor lets hosts finish shutting down, and stops instances that have no assignment.
 type hostMonitor struct {
-	leadership *leader.Term
-	cache      *storeCache
-	cluster    *cluster
-	hosts      Hosts
-	alerts     *alertSet
-	log        *slog.Logger
+	*shared
+	alerts *alertSet
 }
 
 // watchHosts triggers reconciliation as soon as a host shuts down or stops accepting instances. It
@@ -34,7 +28,7 @@ func (m *hostMonitor) watchHosts(ctx context.Context) {
 	seen := ""
 	for ctx.Err() == nil {
 		changed := m.hosts.Changed()
-		if current := m.cluster.hosts.current(); current != table {
+		if current := m.cluster.tracker.current(); current != table {
 			table = current
 			var fingerprint string
 			if leaving, fingerprint = unschedulableHosts(table.hosts); fingerprint != seen {
@@ -78,7 +72,7 @@ func unschedulableHosts(hosts map[string]fleet.HostState) (leaving []string, fin
 // host can take them.
 func (m *hostMonitor) permitExits(ctx context.Context, leaving []string) {
 	for _, name := range leaving {
-		h := m.cluster.hosts.index.host(name)
+		h := m.cluster.tracker.index.host(name)
 		r, ok := m.mayExit(h)
 		if !ok {
 			continue
@@ -131,12 +125,14 @@ func (m *hostMonitor) watchUnauthorized(ctx context.Context) {
 	for retry.Sleep(ctx, reportTimeout) {
 		var alerts []alert.Alert
 		rejected := map[string][]fleet.Instance{}
-		for _, h := range m.cluster.hosts.current().hosts {
+		for _, h := range m.cluster.tracker.current().hosts {
 			if !h.Connected || len(h.Rejected) == 0 {
 				continue
 			}
-			alerts = append(alerts, newAlert(ReasonInvalidAssignment, details{"host": h.Name},
-				"Host $host reports instances without a valid assignment from the control plane, so they are ignored. See the control plane's log for the reason."))
+			alerts = append(alerts, alert.New(ReasonInvalidAssignment,
+				"Host {host} reports instances without a valid assignment from the control plane, "+
+					"so they are ignored. See the control plane's log for the reason.",
+				h.Name))
 			for _, i := range h.Rejected {
 				rejected[i.Service] = append(rejected[i.Service], i)
 			}
@@ -154,7 +150,7 @@ func (m *hostMonitor) stopUnauthorized(ctx context.Context, byService map[string
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
 	w := m.cluster.clusterState()
-	w.Reports = func(name string) *service.Reports { return service.NewReports(byService[name]) }
+	w.Observer = rejectedReports{w.Observer, byService}
 	w.LostPeriod = service.LostPeriod{} // these instances cannot prove when they were created
 	var strays []fleet.Instance
 	for name := range byService {
@@ -167,4 +163,14 @@ func (m *hostMonitor) stopUnauthorized(ctx context.Context, byService map[string
 	if err != nil {
 		m.log.Warn("cannot stop unassigned instances", "error", err)
 	}
+}
+
+// rejectedReports presents the instances that hosts cannot prove to be assigned as the only ones.
+type rejectedReports struct {
+	service.Observer
+	byService map[string][]fleet.Instance
+}
+
+func (o rejectedReports) Reports(name string) *service.Reports {
+	return service.NewReports(o.byService[name])
 }

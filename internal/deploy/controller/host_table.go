@@ -87,7 +87,6 @@ func (tr *hostTracker) assessHosts(w *service.ClusterState) *hostAssessment {
 // hostTracker maintains the hostTable, and decides when a host counts as lost.
 type hostTracker struct {
 	index   *hostIndex
-	cache   *storeCache
 	cluster *cluster
 
 	unhealthy atomic.Pointer[hostAssessment] // nil in a small fleet
@@ -102,14 +101,14 @@ type hostTracker struct {
 }
 
 func newHostTracker(hosts Hosts, c *cluster) *hostTracker {
-	return &hostTracker{index: newHostIndex(hosts), cache: c.cache, cluster: c, table: &hostTable{}, arrived: map[string]bool{}}
+	return &hostTracker{index: newHostIndex(hosts), cluster: c, table: &hostTable{}, arrived: map[string]bool{}}
 }
 
 // current applies the hosts' latest reports and returns the table.
 func (tr *hostTracker) current() *hostTable {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
-	if version := tr.cache.hostRecordVersion(); tr.index.refresh() || version != tr.table.recordVersion {
+	if version := tr.cluster.cache.hostRecordVersion(); tr.index.refresh() || version != tr.table.recordVersion {
 		next := tr.buildLocked(version)
 		if version != tr.table.recordVersion || next.massOutage != tr.table.massOutage || !maps.Equal(next.expired, tr.table.expired) {
 			tr.index.markAllChanged()
@@ -135,7 +134,7 @@ func (tr *hostTracker) arrivalTimeLeftLocked() time.Duration {
 func (tr *hostTracker) buildLocked(recordVersion uint64) *hostTable {
 	t := &hostTable{
 		hosts: tr.index.copyHosts(), gatewayByHost: tr.cluster.timers.refreshHostContacts(tr.cluster.knownGateways()),
-		revoked: tr.cache.copyRevokedHosts(), draining: map[string]bool{}, retired: map[string]bool{},
+		revoked: tr.cluster.cache.copyRevokedHosts(), draining: map[string]bool{}, retired: map[string]bool{},
 		writtenOn: map[string]string{}, builtAt: time.Now(), recordVersion: recordVersion,
 	}
 	if last := tr.table.builtAt; !last.IsZero() && t.builtAt.Sub(last) >= fleet.UnreachableAfter {
@@ -159,7 +158,7 @@ func (tr *hostTracker) buildLocked(recordVersion uint64) *hostTable {
 	}
 	t.reported = len(tr.arrived)
 	expected, reachable := 0, 0
-	for name, h := range tr.cache.hostRecords() {
+	for name, h := range tr.cluster.cache.hostRecords() {
 		if _, seen := t.hosts[name]; !seen {
 			noteSilence(name, termAge)
 		}
@@ -173,7 +172,7 @@ func (tr *hostTracker) buildLocked(recordVersion uint64) *hostTable {
 		// An idle host that this leader has never seen may have left long ago.
 		if state, seen := t.hosts[name]; state.Reachable() {
 			expected, reachable = expected+1, reachable+1
-		} else if !state.Left && !tr.table.expired[name] && (seen || tr.cache.usage.storedSlotsOn(name) > 0) {
+		} else if !state.Left && !tr.table.expired[name] && (seen || tr.cluster.cache.usage.storedSlotsOn(name) > 0) {
 			expected++
 		}
 	}

@@ -12,10 +12,7 @@ import (
 )
 
 // housekeeper performs a service's single-commit maintenance tasks, such as trimming its history.
-type housekeeper struct {
-	op     *operation
-	timers *timers
-}
+type housekeeper struct{ op *operation }
 
 // markGenerationApplied records in the catalog that the desired generation has taken effect.
 func (h *housekeeper) markGenerationApplied(ctx context.Context) error {
@@ -23,8 +20,7 @@ func (h *housekeeper) markGenerationApplied(ctx context.Context) error {
 	c := s.Catalog
 	c.Value.ObservedGeneration = s.Desired.Value.Generation
 	c.Value.Instances, c.Value.Autoscaling = s.EffectiveDesired().Instances, s.EffectiveDesired().Autoscaling
-	_, err := h.op.commit(ctx, putCatalog(c), requireUnchanged(service.KindDesired.Name, h.op.service, s.Desired))
-	return err
+	return h.op.commit(ctx, putCatalog(c), requireUnchanged(service.KindDesired, h.op.service, s.Desired))
 }
 
 // recordNeedsOperator stores or clears the message that says why the service needs manual action, so
@@ -36,9 +32,8 @@ func (h *housekeeper) recordNeedsOperator(ctx context.Context, work service.Work
 		a = alert.New("NeedsOperatorResolved", "resolved: {cause}", c.Value.NeedsOperator)
 	}
 	c.Value.NeedsOperator = work.NeedsOperator
-	c.Value.VolumeMove = h.op.snapshot().VolumeMoveToRecord(h.op.clusterState())
-	_, err := h.op.commit(ctx, putCatalog(c), h.op.serviceEventWrite("needs-operator", a))
-	return err
+	c.Value.VolumeMove = h.op.snapshot().Restoration().VolumeMoveToRecord(h.op.clusterState())
+	return h.op.commit(ctx, putCatalog(c), h.op.serviceEventWrite("needs-operator", a))
 }
 
 // advanceSagaGeneration assigns the service's current generation to a saga that awaits a retry. The
@@ -46,16 +41,14 @@ func (h *housekeeper) recordNeedsOperator(ctx context.Context, work service.Work
 func (h *housekeeper) advanceSagaGeneration(ctx context.Context, work service.Work) error {
 	r := work.Saga
 	r.Generation = h.op.snapshot().Desired.Value.Generation
-	_, err := h.op.commit(ctx, put(key(service.KindSaga.Name, r.ID), work.SagaVersion, r))
-	return err
+	return h.op.commit(ctx, put(service.KindSaga, r.ID, work.SagaVersion, r))
 }
 
 // endRollbackWindow ends the period in which the previous revision runs for a fast rollback.
 func (h *housekeeper) endRollbackWindow(ctx context.Context) error {
 	c := h.op.snapshot().Catalog
 	c.Value.Warm, c.Value.WarmUntil = "", time.Time{}
-	_, err := h.op.commit(ctx, putCatalog(c))
-	return err
+	return h.op.commit(ctx, putCatalog(c))
 }
 
 // trimHistory deletes one batch of the revisions, sagas and events beyond the retention limits.
@@ -63,34 +56,31 @@ func (h *housekeeper) trimHistory(ctx context.Context) error {
 	e := h.op.snapshot().ExcessHistory()
 	var deletes []any
 	for _, d := range e.Revisions {
-		deletes = append(deletes, deleteDoc(key(service.KindRevision.Name, d.Value.Name), d.Version))
+		deletes = append(deletes, deleteDoc(service.KindRevision, d.Value.Name, d.Version))
 	}
 	for _, d := range e.Sagas {
-		deletes = append(deletes, deleteDoc(key(service.KindSaga.Name, d.Value.ID), d.Version))
+		deletes = append(deletes, deleteDoc(service.KindSaga, d.Value.ID, d.Version))
 	}
 	for _, d := range e.Events {
-		deletes = append(deletes, deleteDoc(key(event.KindEvent.Name, d.Value), d.Version))
+		deletes = append(deletes, deleteDoc(event.KindEvent, d.Value, d.Version))
 	}
-	_, err := h.op.commit(ctx, deletes[:min(len(deletes), maxBatchSize)]...)
-	return err
+	return h.op.commit(ctx, deletes[:min(len(deletes), maxBatchSize)]...)
 }
 
 // releaseHostNames frees the HTTP host names that the service reserved but no longer uses.
 func (h *housekeeper) releaseHostNames(ctx context.Context) error {
 	s := h.op.snapshot()
-	staged := []any{requireUnchanged(service.KindDesired.Name, h.op.service, s.Desired), requireUnchanged(service.KindRoutes.Name, h.op.service, s.Routes)}
+	staged := []any{requireUnchanged(service.KindDesired, h.op.service, s.Desired), requireUnchanged(service.KindRoutes, h.op.service, s.Routes)}
 	for _, c := range s.UnusedClaims() {
-		staged = append(staged, deleteDoc(key(service.KindHostName.Name, c.Value), c.Version))
+		staged = append(staged, deleteDoc(service.KindHostName, c.Value, c.Version))
 	}
-	_, err := h.op.commit(ctx, staged...)
-	return err
+	return h.op.commit(ctx, staged...)
 }
 
 // deleteRoutes removes a deleted service's routes record, which was kept to notify gateways.
 func (h *housekeeper) deleteRoutes(ctx context.Context) error {
 	s := h.op.snapshot()
-	_, err := h.op.commit(ctx, deleteDoc(key(service.KindRoutes.Name, h.op.service), s.Routes.Version), requireUnchanged(service.KindDesired.Name, h.op.service, s.Desired))
-	return err
+	return h.op.commit(ctx, deleteDoc(service.KindRoutes, h.op.service, s.Routes.Version), requireUnchanged(service.KindDesired, h.op.service, s.Desired))
 }
 
 // maxExitEvents limits the exits that one commit describes, so that they cannot displace a service's history.
@@ -104,14 +94,17 @@ func (h *housekeeper) recordExits(ctx context.Context) error {
 	var staged []any
 	for _, e := range list[:min(len(list), maxExitEvents)] {
 		staged = append(staged, h.op.eventWrite(saga.Record{Generation: s.Desired.Value.Generation, Subject: e.Revision.Name}, "instance",
-			alert.Alert{Reason: alert.Reason(cmp.Or(e.LastReason, "InstanceExited")), Message: e.Text(), Details: details{"slot": e.Slot.ID, "host": e.Slot.Host}}))
+			alert.Alert{
+				Reason:  alert.Reason(cmp.Or(e.LastReason, "InstanceExited")),
+				Message: e.Text(), Details: details{"slot": e.Slot.ID, "host": e.Slot.Host},
+			}))
 	}
 	if more := len(list) - maxExitEvents; more > 0 {
 		staged = append(staged, h.op.serviceEventWrite("instance", alert.New("InstancesExited", "{instances} more instances exited unexpectedly", more)))
 	}
-	if _, err := h.op.commit(ctx, staged...); err != nil {
+	if err := h.op.commit(ctx, staged...); err != nil {
 		h.op.log.Warn("cannot record instance exit events", "service", h.op.service, "error", err)
 	}
-	h.timers.markExitsRecorded(h.op.service, list)
+	h.op.timers.markExitsRecorded(h.op.service, list)
 	return nil
 }

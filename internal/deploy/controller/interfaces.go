@@ -69,15 +69,6 @@ type Verdict struct {
 	Reason  string // why the instance is not known to be ready
 }
 
-// noopVerdicts treats every instance as ready.
-type noopVerdicts struct{}
-
-func (noopVerdicts) Lookup(service, instance string) Verdict {
-	return Verdict{Ready: true, WasReady: true}
-}
-
-func (noopVerdicts) Changed() <-chan struct{} { return nil }
-
 // Callers tracks the clients that bypass gateways and pick instances from a service's view.
 type Callers interface {
 	// ViewReflects reports whether the service's published view includes the routes of the given commit
@@ -93,21 +84,3 @@ type Callers interface {
 	// Changed returns a channel that is closed when the result of ViewReflects may have changed.
 	Changed() <-chan struct{}
 }
-
-// noopCallers implements Callers for a cluster in which all requests go through gateways.
-type noopCallers struct{}
-
-// ViewReflects always reports that the service's view includes the given store commit.
-func (noopCallers) ViewReflects(service string, commit uint64) (reason string, ok bool) {
-	return "", true
-}
-
-// Withdraw does nothing, since there is no view to remove the instances from.
-func (noopCallers) Withdraw(service string, instances []string) {}
-
-func (noopCallers) Reinstate(service, instance string) {}
-
-// StaleCallers returns no callers, since none caches a view.
-func (noopCallers) StaleCallers(string, []string) routing.StaleCallers { return routing.StaleCallers{} }
-
-func (noopCallers) Changed() <-chan struct{} { return nil }

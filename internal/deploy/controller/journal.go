@@ -5,7 +5,6 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
@@ -15,11 +14,7 @@ import (
 )
 
 // journal stores saga records together with the events that describe their progress.
-type journal struct {
-	op         *operation
-	leadership *leader.Term
-	store      store.Store
-}
+type journal struct{ op *operation }
 
 // Save atomically commits the saga record, its progress events and the staged writes. It fails unless
 // the stored record is at expectedVersion. It returns the record's new version.
@@ -28,11 +23,10 @@ func (j *journal) Save(ctx context.Context, r saga.Record, expectedVersion uint6
 	for _, a := range progressEvents(before.Value, r) {
 		staged = append(staged, j.op.eventWrite(r, "step", a))
 	}
-	k := key(service.KindSaga.Name, r.ID)
 	if r.Kind == service.WorkDelete && r.State == saga.Done {
-		staged = append(staged, deleteDoc(k, expectedVersion)) // a finished deletion removes its own record
+		staged = append(staged, deleteDoc(service.KindSaga, r.ID, expectedVersion)) // a finished deletion removes its own record
 	} else {
-		staged = append(staged, put(k, expectedVersion, r))
+		staged = append(staged, put(service.KindSaga, r.ID, expectedVersion, r))
 	}
 	if r.Kind == service.WorkDelete {
 		// A teardown erases the history, so it must not add to it.
@@ -46,16 +40,16 @@ func (j *journal) Save(ctx context.Context, r saga.Record, expectedVersion uint6
 		return 0, err
 	}
 	defer release()
-	return j.op.commit(ctx, staged...)
+	return j.op.writer.apply(ctx, staged...)
 }
 
 // Load reads a saga's record and its store version. The version is zero if there is no record.
 func (j *journal) Load(ctx context.Context, id string) (saga.Record, uint64, error) {
-	r, version, found, err := records.Get(ctx, j.store, service.KindSaga, id)
+	r, version, found, err := records.Get(ctx, j.op.store, service.KindSaga, id)
 	if !found {
 		return r, 0, err
 	}
-	return r, version, j.leadership.WaitIndexed(ctx, version)
+	return r, version, j.op.leadership.WaitIndexed(ctx, version)
 }
 
 // progressEvents returns the events that describe a saga's progress from oldRecord to newRecord.

@@ -219,7 +219,7 @@ func TestLeader_AdvancesPastHigherPeerEpoch(t *testing.T) {
 func TestStandby_RejectsMembershipChanges(t *testing.T) {
 	s := newStore(t)
 	e := leader.New(leader.Config{Store: s})
-	c := controller.New(e, controller.Config{Store: s})
+	c := controller.NewForTest(e, controller.Config{Store: s})
 	if e.Leading() || !e.Epoch().IsZero() || c.NeedsOperator("x") != "" {
 		t.Error("a replica that never ran has leader state")
 	}

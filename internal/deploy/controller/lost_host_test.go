@@ -44,7 +44,7 @@ func TestExclusive_HandoverWaitsUntilTheLostHostIsRetired(t *testing.T) {
 		if took := time.Since(queued); took < 29*time.Second {
 			t.Errorf("the host was declared lost after %s, before its lease expired", took)
 		}
-		if s := r.deploySaga("hello"); s.State != saga.Compensating || len(r.hosts.Running()) > 0 || !strings.Contains(s.Error, "fairlead hosts retire "+at) {
+		if s := r.deploySaga("hello"); s.State != saga.Compensating || len(r.hosts.Running()) > 0 || !strings.Contains(s.Error, "fairlead cluster hosts retire "+at) {
 			t.Errorf("%s: %s", s.State, s.Error)
 		}
 		if err := c.RetireHost(r.t.Context(), at); err != nil {
@@ -71,7 +71,7 @@ func TestExclusive_UndoResumesWhenHostIsRetired(t *testing.T) {
 		r.admit(c, at)
 		r.hosts.Disconnect(at)
 		r.within(40*time.Second, "the undo fails", func() bool { return r.deploySaga("hello").Effects["undo"] != "" })
-		if s := r.deploySaga("hello"); !strings.Contains(s.Error, "lost contact with host "+at+", which runs instance hello-00002.0") || !strings.Contains(s.Effects["undo"], "fairlead hosts retire "+at) {
+		if s := r.deploySaga("hello"); !strings.Contains(s.Error, "lost contact with host "+at+", which runs instance hello-00002.0") || !strings.Contains(s.Effects["undo"], "fairlead cluster hosts retire "+at) {
 			t.Errorf("%s; %s", s.Error, s.Effects["undo"])
 		}
 		time.Sleep(20 * time.Minute) // let the backoff grow

@@ -5,11 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
@@ -18,22 +16,15 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // membership maintains the stored lists of gateways and hosts.
 type membership struct {
-	leadership *leader.Term
-	cache      *storeCache
-	writer     *writer
-	timers     *timers
-	cluster    *cluster
-	recovery   *recovery
-	hosts      Hosts
-	gateways   Gateways
-	alerts     *alertSet
-	metrics    *metrics
-	log        *slog.Logger
+	*shared
+	recovery *recovery
+	alerts   *alertSet
 
 	// Used only by runPeriodicChecks.
 	unreachableFor map[string]time.Duration // how long each gateway has been unreachable
@@ -65,7 +56,7 @@ func (m *membership) admitGateway(ctx context.Context, g routing.GatewayState) (
 			return view.Epoch{}, err
 		}
 	}
-	for {
+	err := retryStale(func() error {
 		old := m.cache.gatewayRecord(g.Name)
 		next := service.Gateway{
 			Name: g.Name, Session: g.Session, HostAddress: g.HostAddress, Public: g.PublicAddress,
@@ -73,16 +64,14 @@ func (m *membership) admitGateway(ctx context.Context, g routing.GatewayState) (
 			Serving: g.Serving, Persisted: g.Persisted, Joined: cmp.Or(old.Value.Joined, time.Now()),
 		}
 		if old.Version != 0 && next == old.Value {
-			return m.leadership.Epoch(), nil
+			return nil
 		}
-		_, err := m.writer.commit(ctx, put(key(service.KindGateway.Name, g.Name), old.Version, next))
-		if err == nil {
-			return m.leadership.Epoch(), nil
-		}
-		if !errors.Is(err, saga.ErrStale) {
-			return view.Epoch{}, fmt.Errorf("cannot register gateway %s: %w", g.Name, err)
-		}
+		return m.writer.commit(ctx, put(service.KindGateway, g.Name, old.Version, next))
+	})
+	if err != nil {
+		return view.Epoch{}, fmt.Errorf("cannot register gateway %s: %w", g.Name, err)
 	}
+	return m.leadership.Epoch(), nil
 }
 
 // AdmitHost registers a connecting host and returns the leader's epoch. peerEpoch is the highest
@@ -99,23 +88,21 @@ func (c *Controller) AdmitHost(ctx context.Context, h fleet.Host, peerEpoch view
 		return view.Epoch{}, err
 	}
 	h.IPConfirmed = false
-	for {
+	err = retryStale(func() error {
 		old := t.cache.hostRecord(h.Name)
 		h.Draining = old.Value.Draining
 		h.UndrainedAt = old.Value.UndrainedAt
 		h.Reconciled, h.DeclaredVolumes = old.Value.Reconciled, old.Value.DeclaredVolumes
 		h.Joined = cmp.Or(old.Value.Joined, time.Now())
 		if old.Version != 0 && h == old.Value {
-			return t.leadership.Epoch(), nil
+			return nil
 		}
-		_, err := t.writer.commit(ctx, put(key(service.KindHost.Name, h.Name), old.Version, h))
-		if err == nil {
-			return t.leadership.Epoch(), nil
-		}
-		if !errors.Is(err, saga.ErrStale) {
-			return view.Epoch{}, fmt.Errorf("cannot register host %s: %w", h.Name, err)
-		}
+		return t.writer.commit(ctx, put(service.KindHost, h.Name, old.Version, h))
+	})
+	if err != nil {
+		return view.Epoch{}, fmt.Errorf("cannot register host %s: %w", h.Name, err)
 	}
+	return t.leadership.Epoch(), nil
 }
 
 // AdmitProber returns an error if this replica cannot accept a connecting prober. peerEpoch is the
@@ -134,7 +121,8 @@ func (m *membership) trackLostHosts(w *service.ClusterState) {
 	now := map[string]bool{} // true for hosts that are lost and not retired
 	for name := range w.Expired {
 		if now[name] = w.Expired[name] && !w.IsRetired(name); now[name] && !m.lostHosts[name] && !w.Hosts[name].Left && !w.Revoked[name] {
-			m.log.Warn("host lost; replacing its instances where possible. If it will not return, run: fairlead hosts retire "+name, "host", name, "unreachable_for", hostLeaseTTL)
+			m.log.Warn("host lost; replacing its instances where possible. If it will not return, run: "+
+				"fairlead cluster hosts retire "+name, "host", name, "unreachable_for", hostLeaseTTL)
 		}
 	}
 	for name := range m.lostHosts {
@@ -162,10 +150,11 @@ func (c *Controller) RetireGateway(ctx context.Context, name string, extraWrites
 		return c.elector.NotLeaderError()
 	}
 	if t.cache.gatewayRecord(name).Version == 0 {
-		return errcode.New(errcode.NotFound, "to list gateways, run: fairlead gateways", "gateway %q not found", name)
+		return errcode.New(errcode.NotFound, "to list gateways, run: fairlead get gateways", "gateway %q not found", name)
 	}
 	if slices.ContainsFunc(c.cfg.Gateways.States(), func(s routing.GatewayState) bool { return s.Name == name && gatewayReachable(s) }) {
-		return errcode.New(errcode.Conflict, "stop its `fairlead gateway` process first", "cannot retire gateway %s: it is connected and routing requests", name)
+		return errcode.New(errcode.Conflict, "stop its `fairlead gateway` process first",
+			"cannot retire gateway %s: it is connected and routing requests", name)
 	}
 	return t.members.removeGateway(ctx, name, "retired", extraWrites...)
 }
@@ -200,7 +189,7 @@ func (m *membership) removeGateway(ctx context.Context, name, reason string, ext
 		if old.Version == 0 {
 			return nil
 		}
-		_, err := m.writer.commit(ctx, deleteDoc(key(service.KindGateway.Name, name), old.Version), extraWrites)
+		err := m.writer.commit(ctx, deleteDoc(service.KindGateway, name, old.Version), extraWrites)
 		if err == nil {
 			m.log.Info("gateway removed", "gateway", name, "reason", reason)
 			m.alerts.resolveGateway(name)
@@ -279,7 +268,7 @@ func (m *membership) persistAcks(ctx context.Context) {
 		if next == old.Value {
 			continue
 		}
-		if _, err := m.writer.commit(ctx, put(key(service.KindGateway.Name, g.Name), old.Version, next)); err != nil && ctx.Err() == nil {
+		if err := m.writer.commit(ctx, put(service.KindGateway, g.Name, old.Version, next)); err != nil && ctx.Err() == nil {
 			m.log.Warn("cannot store the gateway's acknowledged route table version", "gateway", g.Name, "error", err)
 		}
 	}
@@ -293,7 +282,7 @@ func (m *membership) checkAddressChange(recorded, connecting fleet.Host) error {
 	}
 	return errcode.New(errcode.Forbidden, "",
 		"host %s has instances at %s and cannot change to the unverified address %s; start it with --advertise %[2]s and run "+
-			"`fairlead hosts drain %[1]s` before changing its address", connecting.Name, recorded.IP, connecting.IP)
+			"`fairlead cluster hosts drain %[1]s` before changing its address", connecting.Name, recorded.IP, connecting.IP)
 }
 
 // updateClusterAlerts recomputes the alerts about hosts, gateways and corrupt store records.
@@ -319,7 +308,7 @@ func (c *Controller) RetireHost(ctx context.Context, name string, extraWrites ..
 		return err
 	}
 	// Read the store, because the cache may not have a revocation that was just acknowledged.
-	_, err = c.cfg.Store.Get(ctx, key(identity.KindRevocation.Name, revokedHostPrefix+name))
+	_, err = c.cfg.Store.Get(ctx, records.Key(identity.KindRevocation, revokedHostPrefix+name))
 	if err != nil && !errors.Is(err, store.ErrNotFound) {
 		return fmt.Errorf("cannot retire host %s: %w", name, err)
 	}
@@ -327,7 +316,7 @@ func (c *Controller) RetireHost(ctx context.Context, name string, extraWrites ..
 	for {
 		old := t.cache.hostRecord(name)
 		if old.Version == 0 || old.Value.Retired {
-			return errcode.New(errcode.NotFound, "to list hosts, run: fairlead hosts", "host %q not found", name)
+			return errcode.New(errcode.NotFound, "to list hosts, run: fairlead get hosts", "host %q not found", name)
 		}
 		if err := t.members.checkRetirable(name); err != nil && !revoked {
 			return err
@@ -337,7 +326,7 @@ func (c *Controller) RetireHost(ctx context.Context, name string, extraWrites ..
 		if w := t.cluster.clusterState(); w.Hosts[name].Reported || !t.cluster.mayHaveLostVolumesOf(name, w) {
 			next.DeclaredVolumes = ""
 		}
-		_, err := t.writer.commit(ctx, put(key(service.KindHost.Name, name), old.Version, next), extraWrites)
+		err := t.writer.commit(ctx, put(service.KindHost, name, old.Version, next), extraWrites)
 		if err == nil {
 			c.cfg.Logger.Info("host retired", "host", name)
 			return nil
@@ -358,7 +347,7 @@ func (c *Controller) DrainHost(ctx context.Context, name string, drain bool) err
 	for {
 		old := t.cache.hostRecord(name)
 		if old.Version == 0 || old.Value.Retired {
-			return errcode.New(errcode.NotFound, "to list hosts, run: fairlead hosts", "host %q not found", name)
+			return errcode.New(errcode.NotFound, "to list hosts, run: fairlead get hosts", "host %q not found", name)
 		}
 		next := old.Value
 		if next.Draining = drain; !drain {
@@ -367,7 +356,7 @@ func (c *Controller) DrainHost(ctx context.Context, name string, drain bool) err
 		} else if old.Value.Draining {
 			return nil
 		}
-		_, err := t.writer.commit(ctx, put(key(service.KindHost.Name, name), old.Version, next))
+		err := t.writer.commit(ctx, put(service.KindHost, name, old.Version, next))
 		if err == nil {
 			c.cfg.Logger.Info("host drain state changed", "host", name, "drain", drain)
 			return nil
@@ -399,7 +388,8 @@ func (m *membership) checkRetirable(name string) error {
 			"cannot retire host %s yet: it has been unreachable for less than %s, so its instances may still be serving", name, hostLeaseTTL)
 	}
 	if g := m.timers.refreshHostContacts(m.cluster.knownGateways())[name]; g != "" {
-		return errcode.New(errcode.Unavailable, "stop its `fairlead host` process first", "cannot retire host %s: it is still serving requests through gateway %s", name, g)
+		return errcode.New(errcode.Unavailable, "stop its `fairlead host` process first",
+			"cannot retire host %s: it is still serving requests through gateway %s", name, g)
 	}
 	return nil
 }

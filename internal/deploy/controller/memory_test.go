@@ -110,8 +110,7 @@ func TestPlacement_ReplacesLostInstancesThatFit(t *testing.T) {
 				r.write("hello", func(d *service.Desired) { d.Instances = instances })
 				r.hosts.PowerOff("b")
 				r.within(time.Minute, "one is replaced", func() bool { return r.liveOn("a", "hello-00001") == 3 })
-				var w service.ClusterState
-				c.AssessHosts(&w)
+				w := c.ClusterState()
 				if got := w.ShortageAlerts("hello"); len(got) != 1 || got[0].Reason != "PlacementBlocked" {
 					t.Errorf("alerts = %v, want PlacementBlocked", got)
 				}
@@ -126,8 +125,7 @@ func TestPlacement_BlockedDrainIsReportedAndAllowsRepairs(t *testing.T) {
 	withThreeGibibyteHosts(t, func(r *fixture, c *controller.Controller) {
 		r.hosts.StartShutdown("b")
 		time.Sleep(promptly)
-		var w service.ClusterState
-		c.AssessHosts(&w)
+		w := c.ClusterState()
 		if got := w.DrainStatus("b"); got.Reason != "DrainBlocked" {
 			t.Errorf("drain status = %v, want DrainBlocked", got)
 		}

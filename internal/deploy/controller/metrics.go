@@ -2,9 +2,10 @@ package controller
 
 import (
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// metrics holds the controller's Prometheus metrics. They work even if they are not registered.
+// metrics holds the controller's Prometheus metrics.
 type metrics struct {
 	reconcileDuration prometheus.Histogram
 	services          prometheus.Gauge
@@ -29,13 +30,13 @@ type metrics struct {
 
 func newMetrics(r *prometheus.Registry) *metrics {
 	gauge := func(name, help string) prometheus.Gauge {
-		return prometheus.NewGauge(prometheus.GaugeOpts{Namespace: "fairlead", Subsystem: "control", Name: name, Help: help})
+		return promauto.With(r).NewGauge(prometheus.GaugeOpts{Namespace: "fairlead", Subsystem: "control", Name: name, Help: help})
 	}
 	counter := func(name, help string, labels ...string) *prometheus.CounterVec {
-		return prometheus.NewCounterVec(prometheus.CounterOpts{Namespace: "fairlead", Subsystem: "control", Name: name, Help: help}, labels)
+		return promauto.With(r).NewCounterVec(prometheus.CounterOpts{Namespace: "fairlead", Subsystem: "control", Name: name, Help: help}, labels)
 	}
-	m := &metrics{
-		reconcileDuration: prometheus.NewHistogram(prometheus.HistogramOpts{
+	return &metrics{
+		reconcileDuration: promauto.With(r).NewHistogram(prometheus.HistogramOpts{
 			Namespace: "fairlead", Subsystem: "control", Name: "pass_seconds",
 			Help: "Duration of a reconciliation pass.", Buckets: prometheus.ExponentialBuckets(0.0001, 4, 8),
 		}),
@@ -47,10 +48,12 @@ func newMetrics(r *prometheus.Registry) *metrics {
 		isLeader:          gauge("leading", "1 if this replica is the leader, 0 otherwise."),
 		sagaAttempts:      counter("saga_attempts_total", "Attempts at rollouts and other service changes, by kind and resulting state.", "kind", "state"),
 		repairs:           counter("repairs_total", "Repairs of drift between stored and actual state, by kind.", "kind"),
-		rollouts:          counter("rollouts_total", "Finished rollouts, by final phase (Complete, RolledBack or Canceled) and reason code.", "phase", "reason"),
-		autoscales:        counter("autoscaler_changes_total", "Changes of instance counts by the autoscaler, by direction: up or down.", "direction"),
+		rollouts: counter("rollouts_total",
+			"Finished rollouts, by final phase (Complete, RolledBack or Canceled) and reason code.", "phase", "reason"),
+		autoscales: counter("autoscaler_changes_total", "Changes of instance counts by the autoscaler, by direction: up or down.", "direction"),
 
-		sagaFailures:     counter("operation_failures_total", "Failed attempts at rollouts and other service changes, by kind and reason code.", "kind", "reason"),
+		sagaFailures: counter("operation_failures_total",
+			"Failed attempts at rollouts and other service changes, by kind and reason code.", "kind", "reason"),
 		failedReleases:   gauge("failed_releases", "Services with a failed release that is not retried automatically."),
 		unreachableHosts: gauge("unreachable_hosts", "Hosts that are unreachable and not retired."),
 		crashingPools:    gauge("crash_looping_pools", "Worker pools with an instance that keeps exiting."),
@@ -59,12 +62,6 @@ func newMetrics(r *prometheus.Registry) *metrics {
 		wakeUps:          counter("wakeups_total", "Times that a service stopped being scaled to zero, by reason code.", "reason"),
 		sleepingServices: gauge("sleeping_services", "Services that are scaled to zero."),
 	}
-	if r != nil {
-		r.MustRegister(m.reconcileDuration, m.services, m.workers, m.failingServices, m.needsOperator, m.restoringServices, m.isLeader, m.sagaAttempts, m.repairs)
-		r.MustRegister(m.sagaFailures, m.failedReleases, m.unreachableHosts, m.crashingPools, m.autoscales)
-		r.MustRegister(m.sleeps, m.wakeUps, m.sleepingServices, m.rollouts)
-	}
-	return m
 }
 
 func (m *metrics) setLeader(isLeader bool) {

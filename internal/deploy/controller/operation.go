@@ -3,7 +3,6 @@ package controller
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"slices"
 	"time"
 
@@ -16,14 +15,7 @@ import (
 // operation is one unit of work on one service, such as a deploy attempt or a route repair. It
 // provides what all such work needs: access to the service's records, and waiting for a condition.
 type operation struct {
-	cache    *storeCache
-	writer   *writer
-	cluster  *cluster
-	hosts    Hosts
-	gateways Gateways
-	callers  Callers
-	verdicts Verdicts
-	log      *slog.Logger
+	*shared
 
 	service string
 	started time.Time
@@ -101,9 +93,9 @@ func countSlots(s *service.Snapshot) (n int) {
 
 func (o *operation) snapshot() *service.Snapshot { return o.cache.snapshot(o.service) }
 
-// commit applies store writes and precondition checks in one transaction, and returns its sequence
-// number. Each item is a store.Write, []store.Write or store.Check.
-func (o *operation) commit(ctx context.Context, items ...any) (uint64, error) {
+// commit applies store writes and precondition checks in one transaction. Each item is
+// a store.Write, []store.Write or store.Check.
+func (o *operation) commit(ctx context.Context, items ...any) error {
 	return o.writer.commit(ctx, items...)
 }
 
@@ -139,29 +131,32 @@ func (o *operation) place(rev service.Revision, n int, exclusive bool, w *servic
 	return rev.Grow(n, w)
 }
 
+// awaitAtMost is like await, but a timeout is not an error.
+func (o *operation) awaitAtMost(ctx context.Context, r *saga.Run, timeout time.Duration, cond condition) error {
+	return ignoreError(o.await(ctx, r, timeout, cond), errWaitTimeout)
+}
+
 // awaitReportsAfterElection gives the slots' hosts time to reconnect to a new leader and list their
 // instances. A timeout is not an error.
 func (o *operation) awaitReportsAfterElection(ctx context.Context, r *saga.Run, slots []service.Slot) error {
-	err := o.await(ctx, r, maxArrivalPeriod, func() (bool, time.Duration, error) {
+	return o.awaitAtMost(ctx, r, maxArrivalPeriod, func() (bool, time.Duration, error) {
 		w := o.clusterState()
-		left := o.cluster.hosts.arrivalTimeLeft()
+		left := o.cluster.tracker.arrivalTimeLeft()
 		return left == 0 || !slices.ContainsFunc(slots, func(s service.Slot) bool {
 			h := w.Hosts[s.Host]
 			return !h.Connected || !h.Reported
 		}), left, nil
 	})
-	return ignoreError(err, errWaitTimeout)
 }
 
 // awaitFirstReports waits briefly for newly connected hosts to list their instances. Until then, the
 // controller cannot tell which of the slots already run and which must be started.
 func (o *operation) awaitFirstReports(ctx context.Context, r *saga.Run, slots []service.Slot) error {
 	deadline := time.Now().Add(reportTimeout)
-	err := o.await(ctx, r, maxArrivalPeriod, func() (bool, time.Duration, error) {
+	return o.awaitAtMost(ctx, r, maxArrivalPeriod, func() (bool, time.Duration, error) {
 		hosts := o.clusterState().Hosts
 		pending := func(s service.Slot) bool { return hosts[s.Host].Connected && !hosts[s.Host].Reported }
-		left := max(time.Until(deadline), o.cluster.hosts.arrivalTimeLeft())
+		left := max(time.Until(deadline), o.cluster.tracker.arrivalTimeLeft())
 		return left <= 0 || !slices.ContainsFunc(slots, pending), left, nil
 	})
-	return ignoreError(err, errWaitTimeout)
 }

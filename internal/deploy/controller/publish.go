@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
@@ -19,11 +18,7 @@ import (
 
 // publisher stores a service's routes and waits for gateways and discovery to apply them. For a
 // pool, which has no routes, its methods do nothing.
-type publisher struct {
-	op         *operation
-	leadership *leader.Term
-	callers    Callers
-}
+type publisher struct{ op *operation }
 
 // routesWrite builds the store write that publishes route. The write fails if the stored routes have
 // changed since the snapshot s was taken.
@@ -32,22 +27,22 @@ func (p *publisher) routesWrite(s *service.Snapshot, route routetable.Route, sag
 	if !s.Routes.Exists() {
 		version = corruptRoutesVersion(s)
 	}
-	next := s.NextRoutesRecord(route, sagaID, reason, p.op.clusterState())
+	next := s.Routing().NextRoutesRecord(route, sagaID, reason, p.op.clusterState())
 	if next.At = time.Now(); next.Queueing() && next.QueuedAt.IsZero() {
 		next.QueuedAt = next.At
 	}
-	return put(key(service.KindRoutes.Name, s.Service), version, next)
+	return put(service.KindRoutes, s.Service, version, next)
 }
 
 // publish commits route together with the saga's record, unless it is already published. It fails if
 // route would send more requests to a revision with no live instance.
 func (p *publisher) publish(ctx context.Context, r *saga.Run, route routetable.Route) error {
 	s := p.op.snapshot()
-	if !s.Routes.Value.Withheld && s.Publishes(route) {
+	if !s.Routes.Value.Withheld && s.Routing().Publishes(route) {
 		return nil
 	}
-	gains := func(revision string) bool { return s.GainsTraffic(route, revision) }
-	if rev := s.UnavailableRevision(route, p.op.clusterState(), gains); rev != "" {
+	gains := func(revision string) bool { return s.Routing().GainsTraffic(route, revision) }
+	if rev := s.Routing().UnavailableRevision(route, p.op.clusterState(), gains); rev != "" {
 		return fmt.Errorf("cannot publish the routes: %s has no live instances", rev)
 	}
 	r.SetEffect("published", service.RouteText(route))
@@ -78,9 +73,11 @@ func (p *publisher) awaitAcks(ctx context.Context, r *saga.Run) (service.AckStat
 	if errors.Is(err, errWaitTimeout) {
 		if len(last.Acknowledged)+len(last.Waiting) == 0 {
 			if len(last.Stale) == 0 {
-				return last, fmt.Errorf("the routes were not acknowledged within %s: no gateways are registered; start one with `fairlead gateway`", publishTimeout)
+				return last, fmt.Errorf("the routes were not acknowledged within %s: "+
+					"no gateways are registered; start one with `fairlead gateway`", publishTimeout)
 			}
-			return last, fmt.Errorf("all gateways are unreachable (%s), so the routes were not acknowledged within %s; run `fairlead gateways`", strings.Join(last.Stale, ", "), publishTimeout)
+			return last, fmt.Errorf("all gateways are unreachable (%s), so the routes were not acknowledged within %s; "+
+				"run `fairlead get gateways`", strings.Join(last.Stale, ", "), publishTimeout)
 		}
 		return last, fmt.Errorf("timed out after %s waiting for gateways to apply the routes: %s", publishTimeout, last.Text())
 	}
@@ -96,7 +93,7 @@ func (p *publisher) awaitPropagation(ctx context.Context, r *saga.Run) (service.
 	reason := ""
 	err = p.op.await(ctx, r, publishTimeout, func() (bool, time.Duration, error) {
 		var ok bool
-		reason, ok = p.callers.ViewReflects(p.op.service, p.op.snapshot().Routes.Version)
+		reason, ok = p.op.callers.ViewReflects(p.op.service, p.op.snapshot().Routes.Version)
 		return ok, pollInterval, nil
 	})
 	if errors.Is(err, errWaitTimeout) {
@@ -121,7 +118,7 @@ func (p *publisher) revert(ctx context.Context, reason string) error {
 	if s.IsPool() {
 		return nil
 	}
-	want := s.AppliedRoute()
+	want := s.Routing().AppliedRoute()
 	published := s.Routes.Value.Current
 	if !s.Routes.Exists() {
 		if corruptRoutesVersion(s) == 0 && len(want.Splits) == 0 {
@@ -132,9 +129,9 @@ func (p *publisher) revert(ctx context.Context, reason string) error {
 	}
 	staged := []any{p.routesWrite(s, want, "", reason)}
 	if s.Catalog.Exists() {
-		staged = append(staged, requireUnchanged(service.KindCatalog.Name, p.op.service, s.Catalog))
+		staged = append(staged, requireUnchanged(service.KindCatalog, p.op.service, s.Catalog))
 	}
-	if _, err := p.op.commit(ctx, staged...); err != nil {
+	if err := p.op.commit(ctx, staged...); err != nil {
 		return fmt.Errorf("cannot restore the previous routes: %w", err)
 	}
 	return p.awaitReachableAcks(ctx)
@@ -160,14 +157,14 @@ func (p *publisher) awaitReachableAcks(ctx context.Context) error {
 
 // currentVersion returns the first route table version that contains the service's current routes.
 func (p *publisher) currentVersion() view.Version {
-	e := p.leadership.Epoch()
+	e := p.op.leadership.Epoch()
 	return view.Version{Incarnation: e.Incarnation, Epoch: e.Number, Counter: p.op.snapshot().Routes.Version}
 }
 
 // stopQueueing restores the service's normal routes if this saga made gateways queue requests.
 func (p *publisher) stopQueueing(ctx context.Context, r *saga.Run) error {
 	s := p.op.snapshot()
-	want := s.AppliedRoute()
+	want := s.Routing().AppliedRoute()
 	if s.Routes.Value.Saga != r.Record.ID || routetable.SameRouting(s.Routes.Value.Current, want) {
 		return nil
 	}

@@ -15,11 +15,7 @@ import (
 )
 
 // readiness decides whether instances are ready for traffic.
-type readiness struct {
-	op       *operation
-	verdicts Verdicts
-	minReady time.Duration
-}
+type readiness struct{ op *operation }
 
 // readyTracker tracks which of a revision's slots are ready. A slot is ready once its process has
 // been live for minReady without interruption, or is a standby beside a primary.
@@ -65,7 +61,7 @@ type liveInstance struct {
 // request number minRestartGen, because they are being replaced.
 func (rd *readiness) newReadyTracker(minReady time.Duration, rev service.Revision, minRestartGen int32) *readyTracker {
 	return &readyTracker{
-		verdicts: rd.verdicts, minReady: minReady, rev: rev, restartGeneration: minRestartGen,
+		verdicts: rd.op.verdicts, minReady: minReady, rev: rev, restartGeneration: minRestartGen,
 		liveInstances: map[string]liveInstance{}, lastOutput: map[string][]string{}, unreachableHosts: map[string]bool{},
 		initialRestarts: map[string]int{}, exitedAt: map[string]time.Time{}, firstProcess: map[string]string{},
 	}
@@ -75,17 +71,17 @@ func (rd *readiness) newReadyTracker(minReady time.Duration, rev service.Revisio
 // passes its health checks. With acceptWasReady, having passed them earlier is enough. Processes that
 // predate restart request number minRestartGen are ignored.
 func (rd *readiness) newHealthTracker(rev service.Revision, minRestartGen int32, acceptWasReady bool) *readyTracker {
-	w := rd.newReadyTracker(rd.minReady, rev, minRestartGen)
+	w := rd.newReadyTracker(rd.op.minReady, rev, minRestartGen)
 	if !rev.Template.HasPort() {
 		return w // discovery does not track it, so its host's checks decide
 	}
 	w.unhealthyReasons = map[string]string{}
 	w.isHealthUnknown = func(instance string) bool {
-		v := rd.verdicts.Lookup(rev.Service, instance)
+		v := rd.op.verdicts.Lookup(rev.Service, instance)
 		return !v.Ready && v.NoEvidence
 	}
 	w.isHealthy = func(instance string) (bool, string) {
-		v := rd.verdicts.Lookup(rev.Service, instance)
+		v := rd.op.verdicts.Lookup(rev.Service, instance)
 		return v.Ready || v.Overridden || acceptWasReady && v.WasReady, v.Reason
 	}
 	return w
@@ -395,12 +391,12 @@ func (rd *readiness) hasCapacity(share service.TrafficShare) bool {
 	if n == 0 || share.Percent == 0 && share.Tag == "" {
 		return true
 	}
-	rule := s.CapacityFor(share.Revision, share.Percent, n)
+	rule := s.Scaling().CapacityFor(share.Revision, share.Percent, n)
 	if rule == service.NeedsNone {
 		return true
 	}
 	if s.Catalog.Value.Serves(share.Revision) && rule == service.NeedsOne {
-		if n > s.InstanceCount(rev) {
+		if n > s.Scaling().InstanceCount(rev) {
 			return false // it is autoscaled, and its share grows
 		}
 		n = 1

@@ -12,13 +12,11 @@ import (
 
 func TestReadyTracker_KeepsOutputAcrossRestarts(t *testing.T) {
 	slots := []service.Slot{{ID: "s.0", Host: "a"}}
-	w := (&readiness{verdicts: noopVerdicts{}}).newReadyTracker(defaultMinReady, service.Revision{}, 0)
+	w := (&readiness{&operation{shared: &shared{verdicts: noopVerdicts{}}}}).newReadyTracker(defaultMinReady, service.Revision{}, 0)
 	seen := func(state fleet.InstanceState, lines ...string) *service.ClusterState {
 		return &service.ClusterState{
-			Hosts: map[string]fleet.HostState{"a": {Connected: true}},
-			Reports: func(string) *service.Reports {
-				return service.NewReports([]fleet.Instance{{ID: "i", Slot: "s.0", Host: "a", State: state, LastLines: lines}})
-			},
+			Observer: fakeInstances{all: []fleet.Instance{{ID: "i", Slot: "s.0", Host: "a", State: state, LastLines: lines}}},
+			Hosts:    map[string]fleet.HostState{"a": {Connected: true}},
 		}
 	}
 	w.countReady(slots, seen(fleet.InstanceExited, "fatal error"))

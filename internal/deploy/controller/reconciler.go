@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -14,20 +14,16 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 // reconciler plans the work of every service and runs at most one worker for each.
 type reconciler struct {
-	cache       *storeCache
-	timers      *timers
-	cluster     *cluster
-	feed        *routeFeed
-	resting     *restingServices
-	rollouts    *rolloutWriter
-	newExecutor func(name string, work service.Work) *executor
-	running     *sync.WaitGroup
-	metrics     *metrics
-	log         *slog.Logger
+	*shared
+	feed     *routeFeed
+	resting  *restingServices
+	rollouts *rolloutWriter
+	recovery *recovery
 
 	mu       sync.Mutex        // guards the maps, which are keyed by service
 	workers  map[string]bool   // true while the service's worker runs
@@ -58,8 +54,7 @@ func (r *reconciler) run(ctx context.Context) {
 			r.reconcileAll(ctx, r.allServices())
 			r.feed.retryDeferredSend()
 			r.reportFailures()
-			r.updateFailedReleasesGauge()
-			r.updatePoolsGauge()
+			r.updateWorkloadGauges()
 		case <-ctx.Done():
 			return
 		}
@@ -100,8 +95,8 @@ func (r *reconciler) allServices() []*service.Snapshot {
 	for _, s := range list {
 		known[s.Service] = true
 	}
-	r.cluster.hosts.current()
-	for _, name := range r.cluster.hosts.index.serviceNames() {
+	r.cluster.tracker.current()
+	for _, name := range r.cluster.tracker.index.serviceNames() {
 		if !known[name] {
 			list = append(list, r.cache.snapshot(name))
 		}
@@ -158,7 +153,6 @@ func (r *reconciler) startWorker(ctx context.Context, name string) {
 		r.mu.Unlock()
 		if s := r.cache.snapshot(name); s != seen { // changed since the worker last planned
 			r.cache.markDirty(name)
-			r.cache.wakeReconciler()
 		}
 	})
 }
@@ -180,7 +174,7 @@ func (r *reconciler) runWorker(ctx context.Context, name string) *service.Snapsh
 			return s
 		}
 		last = work
-		err := r.newExecutor(name, work).execute(ctx, s, work)
+		err := (&executor{newActions(r.shared, name), r.recovery}).execute(ctx, s, work)
 		if errors.Is(err, saga.ErrStale) && conflicts < maxConflicts {
 			// Another writer, such as the rollout's, came first. That is no reason to delay the work.
 			conflicts, last = conflicts+1, service.Work{}
@@ -235,14 +229,20 @@ func (r *reconciler) reportFailures() {
 	r.metrics.needsOperator.Set(float64(len(r.problems)))
 }
 
-func (r *reconciler) updateFailedReleasesGauge() {
-	n := 0
+// updateWorkloadGauges counts the failed releases and the pools whose instances keep exiting.
+func (r *reconciler) updateWorkloadGauges() {
+	cs := sync.OnceValue(r.cluster.clusterState) // not needed without pools
+	failed, crashing := 0, 0
 	for _, s := range r.cache.serviceSnapshots() {
-		if _, failed := s.FailedRelease(); failed {
-			n++
+		if _, ok := s.Operations().FailedRelease(); ok {
+			failed++
+		}
+		if s.IsPool() {
+			crashing += len(s.PoolAlerts(cs()))
 		}
 	}
-	r.metrics.failedReleases.Set(float64(n))
+	r.metrics.failedReleases.Set(float64(failed))
+	r.metrics.crashingPools.Set(float64(crashing))
 }
 
 // prune drops the state of deleted services, revisions and sagas.
@@ -251,7 +251,7 @@ func (r *reconciler) prune() {
 	r.resting.prune()
 	r.timers.prune(
 		func(revision string) bool {
-			return r.cache.snapshot(state.OwnerOf(key(service.KindRevision.Name, revision))).Revision(revision).Exists()
+			return r.cache.snapshot(state.OwnerOf(records.Key(service.KindRevision, revision))).Revision(revision).Exists()
 		},
 		func(id string) bool { return r.cache.snapshot(saga.OwnerOf(id)).Saga(id).Exists() },
 	)
@@ -266,4 +266,69 @@ func (r *reconciler) needsOperator(name string) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.problems[name]
+}
+
+// A resting service is checked again after restPerInstance for each of its instances, so that every
+// service costs about the same. The check finds process exits, which do not end a rest.
+const (
+	restPerInstance = 500 * time.Millisecond
+	maxRest         = time.Minute
+)
+
+// observation is a state of the cluster, and a time on the [hostIndex] clock that is no later.
+type observation struct {
+	*service.ClusterState
+	clock uint64
+}
+
+func (c *cluster) observe() observation {
+	clock := c.tracker.index.now()
+	return observation{c.clusterState(), clock}
+}
+
+// restingServices lets a periodic check skip the services in which it found nothing to do, until their
+// records, their hosts or the occupancy of their slots change. It is safe for concurrent use.
+type restingServices struct {
+	index *hostIndex
+
+	mu    sync.Mutex
+	rests map[string]rest // by service
+}
+
+type rest struct {
+	snapshot *service.Snapshot
+	clock    uint64
+	until    time.Time
+}
+
+func newRestingServices(index *hostIndex) *restingServices {
+	return &restingServices{index: index, rests: map[string]rest{}}
+}
+
+// add notes that the check found nothing in s. It has no effect unless s is [service.Snapshot.AtRest].
+func (r *restingServices) add(s *service.Snapshot, o observation) {
+	period := min(time.Duration(countSlots(s))*restPerInstance, maxRest)
+	if period <= resyncInterval || !s.AtRest(o.ClusterState) {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.rests[s.Service] = rest{snapshot: s, clock: o.clock, until: time.Now().Add(period)}
+}
+
+// has reports whether the check may skip s.
+func (r *restingServices) has(s *service.Snapshot, o observation) bool {
+	r.mu.Lock()
+	last := r.rests[s.Service]
+	r.mu.Unlock()
+	rejectsRoute := func(g service.KnownGateway) bool { return g.State != nil && g.State.Rejected[s.Service] != "" }
+	return last.snapshot == s && time.Now().Before(last.until) && !r.index.changedAfter(s.Service, last.clock) &&
+		!slices.ContainsFunc(o.Gateways, rejectsRoute)
+}
+
+// prune forgets the rests that have ended.
+func (r *restingServices) prune() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	maps.DeleteFunc(r.rests, func(_ string, last rest) bool { return !time.Now().Before(last.until) })
 }

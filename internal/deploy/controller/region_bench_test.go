@@ -57,7 +57,7 @@ func regionTerm(tb testing.TB, sizes ...int) (*leaderTerm, *changingHosts) {
 		total += n
 	}
 	hosts := &changingHosts{states: make([]fleet.HostState, max(total/50, 1))}
-	c := New(nil, Config{Store: memory.Open(memory.Options{}), Hosts: hosts, Gateways: staticGateways{&staticCluster{}}})
+	c := NewForTest(nil, Config{Store: memory.Open(memory.Options{}), Hosts: hosts, Gateways: staticGateways{&staticCluster{}}})
 	t := idleTerm(tb, c)
 	var docs []store.Document
 	add := func(kind, name string, v any) {
@@ -77,7 +77,7 @@ func regionTerm(tb testing.TB, sizes ...int) (*leaderTerm, *changingHosts) {
 		name := fmt.Sprint("s", i)
 		rev := service.Revision{
 			Name: service.RevisionName(name, 1), Service: name, Number: 1, UID: fmt.Sprintf("%026d", i), Generation: 1,
-			Digest: template.Digest(c.cfg.DigestKey), State: service.RevisionServing, Template: template, NextIndex: n,
+			Digest: template.Digest(c.cfg.Store.Incarnation()), State: service.RevisionServing, Template: template, NextIndex: n,
 		}
 		for k := range n {
 			h := &hosts.states[placed%len(hosts.states)]
@@ -97,10 +97,10 @@ func regionTerm(tb testing.TB, sizes ...int) (*leaderTerm, *changingHosts) {
 		add(service.KindDesired.Name, name, d)
 		add(service.KindRevision.Name, rev.Name, rev)
 		add(service.KindCatalog.Name, name, catalog)
-		add(service.KindRoutes.Name, name, service.Routes{Service: name, Current: s.BuildRoute(catalog.Traffic, catalog.HostNames)})
+		add(service.KindRoutes.Name, name, service.Routes{Service: name, Current: s.Routing().BuildRoute(catalog.Traffic, catalog.HostNames)})
 	}
 	t.cache.load(docs, uint64(len(docs)))
-	t.cluster.hosts.index.polledAt = time.Time{} // the term began before the hosts had instances
+	t.cluster.tracker.index.polledAt = time.Time{} // the term began before the hosts had instances
 	t.cluster.clusterState()
 	return t, hosts
 }
@@ -140,7 +140,7 @@ func BenchmarkRegion(b *testing.B) {
 			b.Fatal(err)
 		}
 	})
-	run("poll hosts", func() { t.cluster.hosts.index.polledAt = time.Time{}; t.cluster.clusterState() })
+	run("poll hosts", func() { t.cluster.tracker.index.polledAt = time.Time{}; t.cluster.clusterState() })
 	if len(t.reconciler.workers) > 0 {
 		b.Fatalf("%d services had work", len(t.reconciler.workers))
 	}

@@ -13,25 +13,20 @@ import (
 
 // repairer corrects routes and instances that differ from the last successfully applied state.
 type repairer struct {
-	op        *operation
-	recovery  *recovery
-	publisher *publisher
-	stopper   *stopper
-	starter   *starter
-	handover  *handover
-	metrics   *metrics
+	*actions
+	recovery *recovery
 }
 
 // repairRoutes republishes the service's last successfully applied routes.
 func (rp *repairer) repairRoutes(ctx context.Context, work service.Work) error {
 	s := rp.op.snapshot()
-	_, err := rp.op.commit(ctx,
-		rp.publisher.routesWrite(s, s.RepairedRoutes(rp.op.clusterState()), "", work.Reason),
-		requireUnchanged(service.KindCatalog.Name, rp.op.service, s.Catalog),
+	err := rp.op.commit(ctx,
+		rp.publisher.routesWrite(s, s.Routing().RepairedRoutes(rp.op.clusterState()), "", work.Reason),
+		requireUnchanged(service.KindCatalog, rp.op.service, s.Catalog),
 		rp.op.serviceEventWrite("repair", alert.New("RoutesRepaired", "republished the routes because {cause}", work.Reason)),
 	)
 	if err == nil {
-		rp.metrics.repairs.WithLabelValues("routes").Inc()
+		rp.op.metrics.repairs.WithLabelValues("routes").Inc()
 	}
 	return err
 }
@@ -43,7 +38,7 @@ func (rp *repairer) repairSlots(ctx context.Context, work service.Work) error {
 	if wait := reportTimeout - time.Since(rp.op.cluster.termStart); exclusive && wait > 0 {
 		retry.Sleep(ctx, wait) // gateways and hosts that have yet to connect may reveal a restore
 	}
-	if s := rp.op.snapshot(); len(s.UnrecordedInstances(rp.op.clusterState())) > 0 {
+	if s := rp.op.snapshot(); len(s.Restoration().UnrecordedInstances(rp.op.clusterState())) > 0 {
 		if err := rp.recovery.withholdRestoredRoutes(ctx, s); err != nil {
 			return err
 		}
@@ -52,19 +47,19 @@ func (rp *repairer) repairSlots(ctx context.Context, work service.Work) error {
 	if exclusive && rp.op.snapshot().Routes.Value.Withheld {
 		return nil // planned again when the routes are published
 	}
-	missing := rev.MissingSlots(rp.op.clusterState())
+	missing := rev.In(rp.op.clusterState()).MissingSlots()
 	if err := rp.restartMissing(ctx, rev, missing, work.Reason); err != nil {
 		return err
 	}
-	rp.metrics.repairs.WithLabelValues("slots").Add(float64(len(missing)))
-	if _, err := rp.op.commit(ctx, rp.op.serviceEventWrite("repair", alert.New("SlotsReassigned", "starting instances because {cause}", work.Reason))); err != nil {
+	rp.op.metrics.repairs.WithLabelValues("slots").Add(float64(len(missing)))
+	reassigned := alert.New("SlotsReassigned", "starting instances because {cause}", work.Reason)
+	if err := rp.op.commit(ctx, rp.op.serviceEventWrite("repair", reassigned)); err != nil {
 		return err
 	}
-	err := rp.op.await(ctx, nil, reportTimeout, func() (bool, time.Duration, error) {
+	return rp.op.awaitAtMost(ctx, nil, reportTimeout, func() (bool, time.Duration, error) {
 		w := rp.op.clusterState()
 		return !slices.ContainsFunc(missing, func(s service.Slot) bool { return len(rev.Processes(s.ID, w)) == 0 }), 0, nil
 	})
-	return ignoreError(err, errWaitTimeout)
 }
 
 // renumberSlots stores slot IDs for work.Revision that no running instance uses, so that it can start
@@ -77,8 +72,7 @@ func (rp *repairer) renumberSlots(ctx context.Context, work service.Work) error 
 	if rev.Value, changed = rev.Value.RenumberSlots(rp.op.clusterState()); !changed {
 		return nil
 	}
-	_, err := rp.op.commit(ctx, putRevision(rev), rp.op.serviceEventWrite("repair", alert.New("SlotsMoved", "{cause}; chose other slot IDs", work.Reason)))
-	return err
+	return rp.op.commit(ctx, putRevision(rev), rp.op.serviceEventWrite("repair", alert.New("SlotsMoved", "{cause}; chose other slot IDs", work.Reason)))
 }
 
 // restartMissing restarts instances that are missing on their hosts. If the service forbids
@@ -104,10 +98,11 @@ func (rp *repairer) moveRollbackRevision(ctx context.Context, work service.Work)
 		return err
 	}
 	rev.Value = placed
-	if _, err := rp.op.commit(ctx, putRevision(rev), requireUnchanged(service.KindCatalog.Name, rp.op.service, s.Catalog), rp.op.serviceEventWrite("repair", alert.New("SlotsMoved", "{cause}; moved to another host", work.Reason))); err != nil {
+	if err := rp.op.commit(ctx, putRevision(rev), requireUnchanged(service.KindCatalog, rp.op.service, s.Catalog),
+		rp.op.serviceEventWrite("repair", alert.New("SlotsMoved", "{cause}; moved to another host", work.Reason))); err != nil {
 		return err
 	}
-	rp.metrics.repairs.WithLabelValues("warm").Inc()
+	rp.op.metrics.repairs.WithLabelValues("warm").Inc()
 	return nil
 }
 
@@ -119,8 +114,20 @@ func (rp *repairer) stopStrays(ctx context.Context, work service.Work) error {
 		return err
 	}
 	rp.op.log.Warn("stopped unassigned instances", "service", rp.op.service, "reason", work.Reason)
-	err := rp.op.await(ctx, nil, reportTimeout, func() (bool, time.Duration, error) {
+	return rp.op.awaitAtMost(ctx, nil, reportTimeout, func() (bool, time.Duration, error) {
 		return len(rp.op.snapshot().StraysToStop(rp.op.clusterState())) == 0, 0, nil
 	})
-	return ignoreError(err, errWaitTimeout)
+}
+
+// replaceLost stores new slots for the lost instances that fit on other hosts. The next repair finds
+// them missing and starts them.
+func (rp *repairer) replaceLost(ctx context.Context, work service.Work) error {
+	s := rp.op.snapshot()
+	rev := s.Revision(work.Revision)
+	var n int
+	if rev.Value, n = rev.Value.ReplaceLost(rp.op.clusterState()); n == 0 {
+		return nil
+	}
+	replaced := alert.New("LostInstancesReplaced", "replacing instances because {cause}", work.Reason)
+	return rp.op.commitPlacement(ctx, s, putRevision(rev), rp.op.serviceEventWrite("repair", replaced))
 }

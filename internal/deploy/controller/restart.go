@@ -14,14 +14,7 @@ import (
 
 // restartSaga replaces the processes of the serving revisions one at a time, least healthy first, and
 // rebalances them across hosts. Revisions that forbid overlap are stopped completely first.
-type restartSaga struct {
-	op        *operation
-	readiness *readiness
-	publisher *publisher
-	stopper   *stopper
-	starter   *starter
-	handover  *handover
-}
+type restartSaga struct{ *actions }
 
 func (rs *restartSaga) definition() saga.Definition {
 	return saga.Definition{
@@ -62,7 +55,7 @@ func (rs *restartSaga) replaceAllProcesses(ctx context.Context, r *saga.Run) err
 		rev = rs.op.snapshot().Revision(rev.Value.Name)
 		rev.Value.RestartGeneration = restartGen
 		for left := rev.Value.Slots; len(left) > 0; n++ {
-			left = rev.Value.WorstFirst(left, rs.op.clusterState())
+			left = rev.Value.In(rs.op.clusterState()).WorstFirst(left)
 			if err := rs.replaceOrMoveSlot(ctx, r, rev.Value, left[0]); err != nil {
 				return fmt.Errorf("cannot restart instance %s: %w", left[0].ID, err)
 			}
@@ -185,7 +178,7 @@ func (rs *restartSaga) replaceSlot(ctx context.Context, r *saga.Run, rev service
 	if n, _ := w.countReady(one, rs.op.clusterState()); n == 1 && rs.atMostOneLive(rev, slot) {
 		return nil
 	}
-	if _, next, ok := rev.RestartingProcesses(slot, rs.op.clusterState()); ok && next.RestartGeneration < rev.RestartGeneration {
+	if _, next, ok := rev.In(rs.op.clusterState()).RestartingProcesses(slot); ok && next.RestartGeneration < rev.RestartGeneration {
 		if err := rs.keepOneProcess(ctx, r, rev, slot); err != nil {
 			return err
 		}
@@ -198,13 +191,13 @@ func (rs *restartSaga) replaceSlot(ctx context.Context, r *saga.Run, rev service
 	if err := rs.readiness.awaitReady(ctx, r, one, w, rev.Template.EffectiveReadyTimeout()); err != nil {
 		return err
 	}
-	if _, next, ok := rev.RestartingProcesses(slot, rs.op.clusterState()); ok && next.AwaitsReadiness {
+	if _, next, ok := rev.In(rs.op.clusterState()).RestartingProcesses(slot); ok && next.AwaitsReadiness {
 		return rs.keepOneProcess(ctx, r, rev, slot) // the host would wait for the standby to become live
 	}
 	outdated := outdatedProcesses(rev, slot, rs.op.clusterState())
 	if err := rs.stopper.withdraw(ctx, r, outdated, "restart requested"); err != nil {
 		for _, i := range outdated { // the host has not been told to stop them
-			rs.stopper.callers.Reinstate(rev.Service, i.ID)
+			rs.op.callers.Reinstate(rev.Service, i.ID)
 		}
 		return err
 	}
@@ -228,7 +221,7 @@ func (rs *restartSaga) endInterrupted(ctx context.Context, revision string) (err
 // ready, or is running while the old process cannot serve. Otherwise it keeps the old process. r may be nil.
 func (rs *restartSaga) keepOneProcess(ctx context.Context, r *saga.Run, rev service.Revision, slot service.Slot) error {
 	one, w := []service.Slot{slot}, rs.op.clusterState()
-	keep, stop, ok := rev.RestartingProcesses(slot, w)
+	keep, stop, ok := rev.In(w).RestartingProcesses(slot)
 	if !ok {
 		return nil
 	}
@@ -244,14 +237,14 @@ func (rs *restartSaga) keepOneProcess(ctx context.Context, r *saga.Run, rev serv
 		return err
 	}
 	err := rs.op.await(ctx, r, reportTimeout, func() (bool, time.Duration, error) {
-		_, _, restarting := rev.RestartingProcesses(slot, rs.op.clusterState())
+		_, _, restarting := rev.In(rs.op.clusterState()).RestartingProcesses(slot)
 		return !restarting, 0, nil
 	})
 	// The restart may have withdrawn the kept process and told the host to stop it. Only the host's report
 	// shows which command came first.
 	stays := func(i fleet.Instance) bool { return i.ID == keep.ID && i.State != fleet.InstanceDraining }
 	if err == nil && slices.ContainsFunc(rev.Processes(slot.ID, rs.op.clusterState()), stays) {
-		rs.stopper.callers.Reinstate(rev.Service, keep.ID)
+		rs.op.callers.Reinstate(rev.Service, keep.ID)
 	}
 	return ignoreError(err, errWaitTimeout)
 }
@@ -305,7 +298,7 @@ func (rs *restartSaga) markRestartComplete(_ context.Context, r *saga.Run) error
 		}
 	}
 	c.Value.RestartGeneration, c.Value.FinishedRestart = s.Desired.Value.RestartGeneration, s.Desired.Value.RestartGeneration
-	r.Stage(putCatalog(c), requireUnchanged(service.KindDesired.Name, rs.op.service, s.Desired))
+	r.Stage(putCatalog(c), requireUnchanged(service.KindDesired, rs.op.service, s.Desired))
 	r.SetText("restart complete")
 	return nil
 }

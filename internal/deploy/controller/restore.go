@@ -4,11 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
@@ -21,18 +19,10 @@ import (
 // recovery detects that the store was restored from a backup. It then holds the restored routes back
 // from gateways until the revisions that they point to are running again.
 type recovery struct {
-	leadership   *leader.Term
-	cache        *storeCache
-	writer       *writer
-	cluster      *cluster
+	*shared
 	feed         *routeFeed
-	gateways     Gateways
-	verdicts     Verdicts
-	minReady     time.Duration
 	alerts       *alertSet
 	restoreAlert *alertSet
-	metrics      *metrics
-	log          *slog.Logger
 }
 
 // withholdRestoredRoutes stops publishing routes that came from a backup, because they may lead to
@@ -41,11 +31,7 @@ func (r *recovery) withholdRestoredRoutes(ctx context.Context, services ...*serv
 	w := r.cluster.clusterState()
 	progress := r.restoreProgress(w)
 	for batch := range slices.Chunk(services, maxBatchSize) {
-		err := saga.ErrStale
-		for errors.Is(err, saga.ErrStale) {
-			err = r.withholdBatch(ctx, batch, w, progress)
-		}
-		if err != nil {
+		if err := retryStale(func() error { return r.withholdBatch(ctx, batch, w, progress) }); err != nil {
 			return fmt.Errorf("cannot suspend publication of routes restored from a backup: %w", err)
 		}
 	}
@@ -59,17 +45,13 @@ func (r *recovery) withholdBatch(ctx context.Context, batch []*service.Snapshot,
 	for _, s := range batch {
 		s = r.cache.snapshot(s.Service)
 		routes := s.Routes.Value
-		if routes.Withheld || s.Routes.Version > r.leadership.FirstCommit || !s.RestorePending(w, p) {
+		if routes.Withheld || s.Routes.Version > r.leadership.FirstCommit || !s.Restoration().RestorePending(w, p) {
 			continue
 		}
 		routes.Withheld = true
-		writes = append(writes, put(key(service.KindRoutes.Name, s.Service), s.Routes.Version, routes))
+		writes = append(writes, put(service.KindRoutes, s.Service, s.Routes.Version, routes))
 	}
-	if len(writes) == 0 {
-		return nil
-	}
-	_, err := r.writer.commit(ctx, writes...)
-	return err
+	return r.writer.commit(ctx, writes...)
 }
 
 // releaseRestoredRoutes publishes routes from a restored backup once their revisions are ready. It
@@ -87,7 +69,7 @@ func (r *recovery) releaseRestoredRoutes(ctx context.Context) {
 	var pending []string
 	blocked, d := "", details{}
 	for _, s := range withheld {
-		if s.RestorePending(w, progress) {
+		if s.Restoration().RestorePending(w, progress) {
 			pending = append(pending, s.Service)
 			if s.Revision(service.Primary(s.Catalog.Value.Traffic)).Value.Exclusive() && len(progress.Unreported) > 0 {
 				d["host"] = progress.Unreported[0]
@@ -95,11 +77,12 @@ func (r *recovery) releaseRestoredRoutes(ctx context.Context) {
 			}
 			continue
 		}
-		routes := s.NextRoutesRecord(s.Routes.Value.Current, s.Routes.Value.Saga, "restored from a backup", w)
+		routes := s.Routing().NextRoutesRecord(s.Routes.Value.Current, s.Routes.Value.Saga, "restored from a backup", w)
 		routes.Withheld, routes.At = false, time.Now()
-		_, err := r.writer.commit(ctx,
-			put(key(service.KindRoutes.Name, s.Service), s.Routes.Version, routes),
-			r.writer.serviceEventWrite(s.Service, "repair", alert.New("RoutesRestored", "published the restored routes: {routes}", service.RouteText(routes.Current))),
+		err := r.writer.commit(ctx,
+			put(service.KindRoutes, s.Service, s.Routes.Version, routes),
+			r.writer.serviceEventWrite(s.Service, "repair", alert.New("RoutesRestored",
+				"published the restored routes: {routes}", service.RouteText(routes.Current))),
 		)
 		if err != nil && ctx.Err() == nil {
 			r.log.Warn("cannot publish restored routes", "service", s.Service, "error", err)
@@ -107,9 +90,9 @@ func (r *recovery) releaseRestoredRoutes(ctx context.Context) {
 	}
 	if slices.Sort(pending); len(pending) > 0 {
 		d["services"], d["service"] = fmt.Sprint(len(pending)), pending[0]
-		r.alerts.replace(newAlert(ReasonRestorePending, d,
-			"Waiting for the restored revisions of "+plural(len(pending), "service")+". Clients use cached "+
-				"routes and endpoints meanwhile. Run `fairlead explain $service`."+blocked))
+		r.alerts.replace(alert.Alert{Reason: ReasonRestorePending, Details: d}.Append(
+			"Waiting for the restored revisions of " + plural(len(pending), "service") + ". Clients use cached " +
+				"routes and endpoints meanwhile. Run `fairlead explain {service}`." + blocked))
 	}
 }
 
@@ -120,12 +103,14 @@ func (r *recovery) addOrphanAlerts(alerts alert.List) alert.List {
 	if w.LostPeriod.To == "" {
 		return alerts
 	}
-	for _, name := range r.cluster.hosts.index.serviceNames() {
+	for _, name := range r.cluster.tracker.index.serviceNames() {
 		s := r.cache.snapshot(name)
-		if s.Desired.Exists() || slices.ContainsFunc(alerts, func(a alert.Alert) bool { return a.Reason == ReasonOrphanedService && a.Details["service"] == name }) {
+		if s.Desired.Exists() || slices.ContainsFunc(alerts, func(a alert.Alert) bool {
+			return a.Reason == ReasonOrphanedService && a.Details["service"] == name
+		}) {
 			continue
 		}
-		if slices.ContainsFunc(w.InstancesOf(name), func(i fleet.Instance) bool { return s.Orphaned(i, w) }) {
+		if slices.ContainsFunc(w.InstancesOf(name), func(i fleet.Instance) bool { return s.Restoration().Orphaned(i, w) }) {
 			alerts.Add(ReasonOrphanedService, "The service or pool {service} was created after the restored backup, so it is not in the store. "+
 				"It keeps running, but is not managed and leases no tasks. Deploy it again, or run `fairlead delete {service}`.", name)
 		}
@@ -134,7 +119,7 @@ func (r *recovery) addOrphanAlerts(alerts alert.List) alert.List {
 }
 
 // ObsoleteSlots returns the IDs of the slots that a host must give up, of those that it found on its
-// disk; see [service.Snapshot.ObsoleteSlot]. hostEpoch is the highest epoch that the host has seen.
+// disk; see [service.Restoration.ObsoleteSlot]. hostEpoch is the highest epoch that the host has seen.
 func (c *Controller) ObsoleteSlots(hostEpoch view.Epoch, stored []fleet.Instance) (ids []string) {
 	t := c.term.Load()
 	if t == nil || len(stored) == 0 {
@@ -148,7 +133,7 @@ func (c *Controller) ObsoleteSlots(hostEpoch view.Epoch, stored []fleet.Instance
 	settled := time.Since(t.cluster.termStart) >= reportTimeout // gateways have had time to reveal a restore
 	for _, i := range stored {
 		mayBeRouted := i.State.HasProcess() || w.LostPeriod.Created(i.RevisionUID)
-		if (settled || !mayBeRouted) && t.cache.snapshot(i.Service).ObsoleteSlot(i, w) {
+		if (settled || !mayBeRouted) && t.cache.snapshot(i.Service).Restoration().ObsoleteSlot(i, w) {
 			ids = append(ids, i.Slot)
 		}
 	}
@@ -158,7 +143,7 @@ func (c *Controller) ObsoleteSlots(hostEpoch view.Epoch, stored []fleet.Instance
 // unreportedHostAdvice returns advice about a host that has not reported since a store restore.
 func unreportedHostAdvice(host string) string {
 	return fmt.Sprintf("host %s has not reported since the store was restored and may run an instance; "+
-		"reconnect it, or shut it down and run `fairlead hosts retire %[1]s`. "+
+		"reconnect it, or shut it down and run `fairlead cluster hosts retire %[1]s`. "+
 		"A volume that was added to it after the backup then starts without its data on another host", host)
 }
 
@@ -170,7 +155,7 @@ func (r *recovery) recordHosts(ctx context.Context, names []string) {
 			continue
 		}
 		host := fleet.Host{Name: name, Joined: time.Now()}
-		_, err := r.writer.commit(ctx, put(key(service.KindHost.Name, name), 0, host))
+		err := r.writer.commit(ctx, put(service.KindHost, name, 0, host))
 		if err != nil && !errors.Is(err, saga.ErrStale) && ctx.Err() == nil {
 			r.log.Warn("cannot record a host that joined after the backup", "host", name, "error", err)
 		}
@@ -206,10 +191,10 @@ func (r *recovery) detectRestoreByEpoch(ctx context.Context, peer string, peerEp
 			"%s reports an implausible leader term %d, more than %d above this leader's initial term %d",
 			peer, peerEpoch.Number, maxEpochGap, r.leadership.FirstEpoch)
 	}
-	r.restoreAlert.replace(newAlert(ReasonStoreRestored,
-		details{"peer": peer, "peer_epoch": fmt.Sprint(peerEpoch.Number), "epoch": fmt.Sprint(r.leadership.Epoch().Number)},
-		"The store appears to be restored from a backup: $peer has seen epoch $peer_epoch, but the store "+
-			"was at epoch $epoch. Recent changes may be lost. Run `fairlead get`."))
+	r.restoreAlert.replace(alert.New(ReasonStoreRestored,
+		"The store appears to be restored from a backup: {peer} has seen epoch {peer_epoch}, but the store "+
+			"was at epoch {epoch}. Recent changes may be lost. Run `fairlead get`.",
+		peer, fmt.Sprint(peerEpoch.Number), fmt.Sprint(r.leadership.Epoch().Number)))
 	r.cluster.restoreDetected.Store(true)
 	if err := r.withholdRestoredRoutes(ctx, r.cache.serviceSnapshots()...); err != nil {
 		return err
@@ -229,10 +214,10 @@ func (r *recovery) detectRestoreByTable(g routing.GatewayState) {
 	if g.Serving.Incarnation != r.leadership.Epoch().Incarnation || g.Serving.Counter <= at {
 		return
 	}
-	r.restoreAlert.replace(newAlert(ReasonStoreRestored,
-		details{"peer": "gateway " + g.Name, "peer_commit": fmt.Sprint(g.Serving.Counter), "commit": fmt.Sprint(at)},
-		"The store appears to be restored from a backup: $peer has routes from commit $peer_commit, but the "+
-			"store is at commit $commit. Later changes are lost. Run `fairlead get`."))
+	r.restoreAlert.replace(alert.New(ReasonStoreRestored,
+		"The store appears to be restored from a backup: {peer} has routes from commit {peer_commit}, but the "+
+			"store is at commit {commit}. Later changes are lost. Run `fairlead get`.",
+		"gateway "+g.Name, fmt.Sprint(g.Serving.Counter), fmt.Sprint(at)))
 }
 
 // checkGatewayEpochs starts recovery if any gateway has seen a newer epoch than the leader's, which
@@ -261,11 +246,12 @@ func (r *recovery) resolveRestoreAlert(ctx context.Context) {
 	var staged []any
 	for _, s := range r.cache.serviceSnapshots() {
 		if s.Desired.Exists() {
-			staged = append(staged, r.writer.serviceEventWrite(s.Service, "store", alert.New(ReasonStoreRestored, "All gateways are in sync again. {cause}", active[0].Message)))
+			staged = append(staged, r.writer.serviceEventWrite(s.Service, "store",
+				alert.New(ReasonStoreRestored, "All gateways are in sync again. {cause}", active[0].Message)))
 		}
 	}
 	for part := range slices.Chunk(staged, maxBatchSize) {
-		if _, err := r.writer.commit(ctx, part...); err != nil {
+		if err := r.writer.commit(ctx, part...); err != nil {
 			if ctx.Err() == nil {
 				r.log.Warn("cannot record store restore events", "error", err)
 			}

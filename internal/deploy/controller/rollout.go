@@ -3,7 +3,6 @@ package controller
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"maps"
 	"strconv"
 	"sync"
@@ -25,17 +24,6 @@ type Analyzer interface {
 	// SlowStart returns the steps below 100% and the length of the service's slow start.
 	SlowStart(service string) (percents []int, total time.Duration)
 }
-
-// noAnalyzer implements Analyzer for a cluster in which no client reports its requests.
-type noAnalyzer struct{}
-
-func (noAnalyzer) Compare(canary.Key, canary.Options) canary.Result { return canary.Result{} }
-
-func (noAnalyzer) Suspect(_, _, _ string, _ canary.Options) canary.Suspicion {
-	return canary.Suspicion{}
-}
-
-func (noAnalyzer) SlowStart(string) ([]int, time.Duration) { return nil, 0 }
 
 // rolloutObserver implements rollout.Observer for one leadership term.
 type rolloutObserver struct {
@@ -110,13 +98,14 @@ func (o *rolloutObserver) alerts(s *service.Snapshot, cluster func() *service.Cl
 		return nil
 	}
 	out := alert.List(o.status(s, cluster).Alerts(s))
-	if failed, ok := s.FailedTrafficCommand(); ok {
-		out.Add("TrafficChangeFailed", "A rollback or traffic change failed, so {traffic}: {error}. Run `fairlead retry {service}` or `fairlead abort {service}`.",
+	if failed, ok := s.Operations().FailedTrafficCommand(); ok {
+		out.Add("TrafficChangeFailed", "A rollback or traffic change failed, so {traffic}: "+
+			"{error}. Run `fairlead retry {service}` or `fairlead abort {service}`.",
 			s.Catalog.Value.Summary(s.Desired.Value.Template.Kind), failed.Error, s.Service)
 	}
 	traffic := s.Catalog.Value.Traffic
 	for _, p := range traffic {
-		if p.Percent > 0 && (p.Percent < 100 || s.MaySleep()) && rollout.Overdue(s, p.Revision, cluster(), o) {
+		if p.Percent > 0 && (p.Percent < 100 || s.Scaling().MaySleep()) && rollout.Overdue(s, p.Revision, cluster(), o) {
 			out.Add("NoHealthyInstances", "No instance of {revision} has become ready since it was started. Run `fairlead instances {service}`.",
 				p.Revision, s.Service)
 			break
@@ -135,18 +124,13 @@ func (o *rolloutObserver) alerts(s *service.Snapshot, cluster func() *service.Cl
 // rolloutWriter evaluates rollouts and stores the decisions, which traffic sagas then apply. It runs beside the
 // services' workers, so that no operation suspends a watch.
 type rolloutWriter struct {
-	cache   *storeCache
-	cluster *cluster
-	writer  *writer
-	running *sync.WaitGroup
-	metrics *metrics
-	log     *slog.Logger
+	*shared
 	writing sync.Map // has the services whose decision is being stored
 }
 
 // check evaluates the service's rollout, and stores a new decision in the background.
 func (w *rolloutWriter) check(ctx context.Context, s *service.Snapshot, cs *service.ClusterState) {
-	if !rollout.Unsettled(s) || !rollout.Evaluate(s, cs, w.cluster.rollouts).Changed || s.RolloutFrozen() || ctx.Err() != nil {
+	if !rollout.Unsettled(s) || !rollout.Evaluate(s, cs, w.cluster.rollouts).Changed || s.Releases().RolloutFrozen() || ctx.Err() != nil {
 		return
 	}
 	if _, busy := w.writing.LoadOrStore(s.Service, true); busy {
@@ -161,7 +145,6 @@ func (w *rolloutWriter) check(ctx context.Context, s *service.Snapshot, cs *serv
 		}
 		if w.cache.snapshot(s.Service) != s { // the check that the change caused may have found this one busy
 			w.cache.markDirty(s.Service)
-			w.cache.wakeReconciler()
 		}
 	})
 }
@@ -169,7 +152,7 @@ func (w *rolloutWriter) check(ctx context.Context, s *service.Snapshot, cs *serv
 // advance stores the rollout's next state in one commit.
 func (w *rolloutWriter) advance(ctx context.Context, s *service.Snapshot) error {
 	d := rollout.Evaluate(s, w.cluster.clusterState(), w.cluster.rollouts)
-	if !d.Changed || s.RolloutFrozen() {
+	if !d.Changed || s.Releases().RolloutFrozen() {
 		return nil
 	}
 	if d.Withdraw {
@@ -196,26 +179,26 @@ func (w *rolloutWriter) advance(ctx context.Context, s *service.Snapshot) error 
 		addEvent(d.Verified, alert.New("FallbackChanged", "{revision} is now the revision that automatic rollbacks return to", d.Verified))
 	}
 	c.Value.Verified, c.Value.Working = d.Verified, d.Working
-	desired := any(requireUnchanged(service.KindDesired.Name, s.Service, s.Desired))
-	_, byOperator := s.FailedTrafficCommand()
-	if failed, obsolete := s.ObsoleteTrafficFailure(); !byOperator && (obsolete || failed.Exists() && (d.Retry || moved && old.SetsTraffic())) {
+	desired := any(requireUnchanged(service.KindDesired, s.Service, s.Desired))
+	_, byOperator := s.Operations().FailedTrafficCommand()
+	if failed, obsolete := s.Operations().ObsoleteTrafficFailure(); !byOperator && (obsolete || failed.Exists() && (d.Retry || moved && old.SetsTraffic())) {
 		failed.Value.State = saga.Superseded // or it would block the next change
-		staged = append(staged, put(key(service.KindSaga.Name, failed.Value.ID), failed.Version, failed.Value))
+		staged = append(staged, put(service.KindSaga, failed.Value.ID, failed.Version, failed.Value))
 	}
 	if moved && r.Phase == service.PhaseRolledBack {
-		records := s.FinishRollback(r, r.Since)
+		records := s.Releases().FinishRollback(r, r.Since)
 		c.Value = records.Catalog
 		staged = append(staged, putRevision(records.Revision))
 		if d := records.Deploy; d.Exists() {
-			staged = append(staged, put(key(service.KindSaga.Name, d.Value.ID), d.Version, d.Value))
+			staged = append(staged, put(service.KindSaga, d.Value.ID, d.Version, d.Value))
 		}
 		if d := records.Desired; d.Exists() {
-			desired = put(key(service.KindDesired.Name, s.Service), d.Version, d.Value)
+			desired = put(service.KindDesired, s.Service, d.Version, d.Value)
 		}
 	}
 	// A saga that has published since the snapshot freezes the rollout.
-	staged = append(staged, requireUnchanged(service.KindRoutes.Name, s.Service, s.Routes))
-	if _, err := w.writer.commit(ctx, append(staged, desired, putCatalog(c))...); err != nil || !moved {
+	staged = append(staged, requireUnchanged(service.KindRoutes, s.Service, s.Routes))
+	if err := w.writer.commit(ctx, append(staged, desired, putCatalog(c))...); err != nil || !moved {
 		return err
 	}
 	if !r.Active() && old.Active() {
@@ -231,16 +214,15 @@ func (w *rolloutWriter) withdrawFailedCommand(ctx context.Context, s *service.Sn
 	d.By, d.At = "automatic rollback", time.Now()
 	event := w.writer.eventWrite(s.Service, saga.Record{Generation: d.Generation}, "rollout",
 		alert.New("TrafficChangeWithdrawn", "the failed traffic change is withdrawn, because the serving revision must be checked or rolled back"))
-	_, err := w.writer.commit(ctx, event, put(key(service.KindDesired.Name, s.Service), s.Desired.Version, d),
-		requireUnchanged(service.KindCatalog.Name, s.Service, s.Catalog))
-	return err
+	return w.writer.commit(ctx, event, put(service.KindDesired, s.Service, s.Desired.Version, d),
+		requireUnchanged(service.KindCatalog, s.Service, s.Catalog))
 }
 
 // errYielded is the cause with which a deploy's context is canceled to suspend it.
 var errYielded = errors.New("suspended for a check or rollback of the serving revision")
 
 // yieldToRollout returns a context that is canceled when the saga must yield; see
-// [service.Snapshot.YieldsToRollout]. As after a change of leader, nothing is undone, and the saga resumes later.
+// [service.Operations.YieldsToRollout]. As after a change of leader, nothing is undone, and the saga resumes later.
 func (o *operation) yieldToRollout(ctx context.Context, r saga.Record) (_ context.Context, stop func()) {
 	if r.Kind != service.WorkDeploy {
 		return ctx, func() {}
@@ -251,7 +233,7 @@ func (o *operation) yieldToRollout(ctx context.Context, r saga.Record) (_ contex
 		for ctx.Err() == nil {
 			changed := o.cache.serviceChanged(o.service)
 			s := o.snapshot()
-			if s.Catalog.Value.Rollout.Revision != "" && s.YieldsToRollout(s.Saga(r.ID).Value, o.clusterState()) {
+			if s.Catalog.Value.Rollout.Revision != "" && s.Operations().YieldsToRollout(s.Saga(r.ID).Value, o.clusterState()) {
 				cancel(errYielded)
 			}
 			select {
@@ -267,7 +249,7 @@ func (o *operation) yieldToRollout(ctx context.Context, r saga.Record) (_ contex
 // steps. It returns the reason, or "".
 func (ds *deploySaga) skipSteps(ctx context.Context, r *saga.Run) (reason string, _ error) {
 	s, doc := ds.op.snapshot(), ds.op.targetRevision(r)
-	requested := s.Desired.Value.RevisionStrategy(func() ([]int, time.Duration) { return ds.analyzer.SlowStart(s.Service) })
+	requested := s.Desired.Value.RevisionStrategy(func() ([]int, time.Duration) { return ds.op.cluster.rollouts.SlowStart(s.Service) })
 	doc.Value.Strategy, reason = rollout.StrategyAtHandover(s, doc.Value.Name, requested, r.Record.Attempt > 1, ds.op.clusterState())
 	if reason == "" {
 		return "", nil

@@ -3,12 +3,10 @@ package controller
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"slices"
 	"sync"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
@@ -18,15 +16,8 @@ import (
 
 // routeFeed sends the route table to gateways, and the list of gateways to hosts.
 type routeFeed struct {
-	leadership  *leader.Term
-	cache       *storeCache
-	writer      *writer
-	cluster     *cluster
-	gateways    Gateways
+	*shared
 	setGateways func(view.Epoch, []service.Gateway)
-	running     *sync.WaitGroup
-	metrics     *metrics
-	log         *slog.Logger
 
 	drifts map[string]routeDrift // by gateway; used only by repairDrift
 
@@ -75,7 +66,7 @@ func (f *routeFeed) recordDrift(ctx context.Context, gateway string) {
 		if !s.Routes.Exists() || !s.Desired.Exists() {
 			continue
 		}
-		_, err := f.writer.commit(ctx, f.writer.serviceEventWrite(s.Service, "repair", a), requireUnchanged(service.KindDesired.Name, s.Service, s.Desired))
+		err := f.writer.commit(ctx, f.writer.serviceEventWrite(s.Service, "repair", a), requireUnchanged(service.KindDesired, s.Service, s.Desired))
 		if err != nil && !errors.Is(err, saga.ErrStale) && ctx.Err() == nil {
 			f.log.Warn("cannot record route drift event", "service", s.Service, "error", err)
 		}
@@ -110,7 +101,7 @@ func (f *routeFeed) markUnverified() {
 // yet to be reconciled.
 func (f *routeFeed) anyRoutesUnverified() bool {
 	w := f.cluster.clusterState()
-	return slices.ContainsFunc(f.cache.serviceSnapshots(), func(s *service.Snapshot) bool { return s.RoutesMayBeCorrupt(w) })
+	return slices.ContainsFunc(f.cache.serviceSnapshots(), func(s *service.Snapshot) bool { return s.Routing().RoutesMayBeCorrupt(w) })
 }
 
 // retryDeferredSend tries again to send the route table to gateways, if it was held back because the

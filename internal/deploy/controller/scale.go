@@ -7,7 +7,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -15,15 +14,7 @@ import (
 
 // scaleSaga sets each serving revision's instance count and moves instances off lost or draining
 // hosts. New instances are ready before old ones stop, unless the service forbids overlap.
-type scaleSaga struct {
-	op        *operation
-	readiness *readiness
-	publisher *publisher
-	stopper   *stopper
-	starter   *starter
-	handover  *handover
-	minReady  time.Duration
-}
+type scaleSaga struct{ *actions }
 
 func (sc *scaleSaga) definition() saga.Definition {
 	return saga.Definition{
@@ -42,7 +33,7 @@ func (sc *scaleSaga) place(ctx context.Context, r *saga.Run) error {
 	s, w := sc.op.snapshot(), sc.op.clusterState()
 	n, added, left := 0, 0, 0
 	gone, drains := map[string]bool{}, map[string]bool{} // sets of hosts
-	resized, err := s.ResizeActive(w)
+	resized, err := s.Scaling().ResizeActive(w)
 	if err != nil {
 		return sc.reportPlacementError(ctx, r, err)
 	}
@@ -53,7 +44,7 @@ func (sc *scaleSaga) place(ctx context.Context, r *saga.Run) error {
 		for _, slot := range rev.Value.SlotsOnDrainingHosts(w) {
 			drains[slot.Host] = true
 		}
-		placed, count := resized[i], s.InstanceCount(rev.Value)
+		placed, count := resized[i], s.Scaling().InstanceCount(rev.Value)
 		n = max(n, count)
 		for _, slot := range placed.Leaving[len(rev.Value.Leaving):] {
 			placed.AwaitingReplacement = append(slices.Clip(placed.AwaitingReplacement), slot.ID)
@@ -72,7 +63,7 @@ func (sc *scaleSaga) place(ctx context.Context, r *saga.Run) error {
 			r.Stage(putRevision(next))
 		}
 	}
-	r.Stage(requireUnchanged(service.KindCatalog.Name, sc.op.service, s.Catalog), requireUnchanged(service.KindDesired.Name, sc.op.service, s.Desired))
+	r.Stage(requireUnchanged(service.KindCatalog, sc.op.service, s.Catalog), requireUnchanged(service.KindDesired, sc.op.service, s.Desired))
 	text := fmt.Sprintf("scaling to %s: %d added, %d to stop", plural(n, "instance"), added, left)
 	if len(gone) > 0 {
 		text += "; lost hosts: " + strings.Join(slices.Sorted(maps.Keys(gone)), ", ")
@@ -117,7 +108,7 @@ func (sc *scaleSaga) reportPlacementError(ctx context.Context, r *saga.Run, caus
 func (sc *scaleSaga) verifyPlacement(context.Context, *saga.Run) (bool, error) {
 	s, w := sc.op.snapshot(), sc.op.clusterState()
 	for _, rev := range s.ActiveRevisions() {
-		if len(rev.Value.SlotsOnLostHosts(w)) > 0 || len(rev.Value.SlotsStayingInPlace(w)) != s.InstanceCount(rev.Value) {
+		if len(rev.Value.SlotsOnLostHosts(w)) > 0 || len(rev.Value.SlotsStayingInPlace(w)) != s.Scaling().InstanceCount(rev.Value) {
 			return false, nil
 		}
 	}
@@ -130,10 +121,10 @@ func (sc *scaleSaga) awaitReady(ctx context.Context, r *saga.Run) error {
 			return err
 		}
 		w := sc.op.clusterState()
-		if err := sc.starter.pullAndAssign(ctx, r, rev.Value, rev.Value.MissingSlots(w)); err != nil {
+		if err := sc.starter.pullAndAssign(ctx, r, rev.Value, rev.Value.In(w).MissingSlots()); err != nil {
 			return err
 		}
-		slots, known := sc.op.snapshot().SlotsToAwait(rev.Value, w), rev.Value
+		slots, known := sc.op.snapshot().Scaling().SlotsToAwait(rev.Value, w), rev.Value
 		err := sc.starter.retryElsewhere(ctx, r, rev.Value.Name, func(rev service.Revision) error {
 			slots, known = slices.Concat(service.SlotsExcept(slots, rev.Leaving), slotsAdded(known, rev)), rev
 			return sc.readiness.awaitReady(ctx, r, slots, sc.readiness.newHealthTracker(rev, 0, true), rev.Template.EffectiveReadyTimeout())
@@ -142,7 +133,7 @@ func (sc *scaleSaga) awaitReady(ctx context.Context, r *saga.Run) error {
 			return err
 		}
 	}
-	r.SetText("all instances ready (live for %s)", sc.minReady)
+	r.SetText("all instances ready (live for %s)", sc.op.minReady)
 	return nil
 }
 
@@ -150,7 +141,7 @@ func (sc *scaleSaga) awaitReady(ctx context.Context, r *saga.Run) error {
 func (sc *scaleSaga) verifyReady(context.Context, *saga.Run) (bool, error) {
 	w := sc.op.clusterState()
 	for _, rev := range sc.op.snapshot().ActiveRevisions() {
-		slots := sc.op.snapshot().SlotsToAwait(rev.Value, w)
+		slots := sc.op.snapshot().Scaling().SlotsToAwait(rev.Value, w)
 		if n, _ := sc.readiness.newHealthTracker(rev.Value, 0, true).countReady(slots, w); n < len(slots) {
 			return false, nil
 		}
@@ -166,7 +157,7 @@ func (sc *scaleSaga) recordCount(ctx context.Context, r *saga.Run) error {
 	s, w := sc.op.snapshot(), sc.op.clusterState()
 	n := s.EffectiveDesired().Instances
 	for _, rev := range s.ActiveRevisions() {
-		shed := rev.Value.EvictDraining(s.InstanceCount(rev.Value), w)
+		shed := rev.Value.EvictDraining(s.Scaling().InstanceCount(rev.Value), w)
 		if len(shed.Leaving) != len(rev.Value.Leaving) || len(shed.AwaitingReplacement) > 0 {
 			shed.AwaitingReplacement = nil
 			r.Stage(putRevision(service.Doc[service.Revision]{Value: shed, Version: rev.Version}))
@@ -175,7 +166,7 @@ func (sc *scaleSaga) recordCount(ctx context.Context, r *saga.Run) error {
 	c := s.Catalog
 	c.Value.Instances, c.Value.Autoscaling = n, s.EffectiveDesired().Autoscaling
 	r.SetText("saved the instance count")
-	r.Stage(putCatalog(c), requireUnchanged(service.KindDesired.Name, sc.op.service, s.Desired))
+	r.Stage(putCatalog(c), requireUnchanged(service.KindDesired, sc.op.service, s.Desired))
 	return nil
 }
 

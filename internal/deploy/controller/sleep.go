@@ -27,25 +27,21 @@ const (
 
 // sleeper scales a service to zero and back. Each step is repeated until the hosts' reports agree with
 // the catalog, so neither direction needs a saga.
-type sleeper struct {
-	op      *operation
-	starter *starter
-	metrics *metrics
-}
+type sleeper struct{ *actions }
 
 // sleep publishes gateways in place of the service's instances, waits until clients use them, and makes
 // the slots dormant. It gives up as soon as the service has anything else to do.
 func (sl *sleeper) sleep(ctx context.Context) error {
 	if s := sl.op.snapshot(); !s.Catalog.Value.Sleep.Asleep() {
 		c := s.Catalog
-		c.Value.Sleep = s.LatestSleepGeneration(sl.op.clusterState()).Sleep()
+		c.Value.Sleep = s.Scaling().LatestSleepGeneration(sl.op.clusterState()).Sleep()
 		c.Value.Warm, c.Value.WarmUntil = "", time.Time{} // it would keep running
 		idle := s.EffectiveDesired().Autoscaling.EffectiveIdleTimeout()
 		event := sl.op.serviceEventWrite("scale", alert.New(service.ReasonAsleep, "scaling to zero after {idle_timeout} without requests", idle))
-		if _, err := sl.op.commit(ctx, putCatalog(c), requireUnchanged(service.KindDesired.Name, sl.op.service, s.Desired), event); err != nil {
+		if err := sl.op.commit(ctx, putCatalog(c), requireUnchanged(service.KindDesired, sl.op.service, s.Desired), event); err != nil {
 			return err
 		}
-		sl.metrics.sleeps.WithLabelValues().Inc()
+		sl.op.metrics.sleeps.WithLabelValues().Inc()
 	}
 	for switched := time.Now(); retry.Sleep(ctx, sleepPollInterval); {
 		s, cs := sl.op.snapshot(), sl.op.clusterState()
@@ -63,13 +59,7 @@ func (sl *sleeper) sleep(ctx context.Context) error {
 
 // callersUseGateways reports whether all clients have acknowledged a view without the instances.
 func (sl *sleeper) callersUseGateways(s *service.Snapshot, cs *service.ClusterState) bool {
-	var ids []string
-	for _, i := range s.SleepingInstances(cs) {
-		if i.State.HasProcess() {
-			ids = append(ids, i.ID)
-		}
-	}
-	return sl.op.callers.StaleCallers(s.Service, ids).Empty()
+	return sl.op.callers.StaleCallers(s.Service, processIDs(s.Scaling().SleepingInstances(cs))).Empty()
 }
 
 // wake starts the service's dormant slots and records that it is awake. It does not wait for the
@@ -77,7 +67,7 @@ func (sl *sleeper) callersUseGateways(s *service.Snapshot, cs *service.ClusterSt
 func (sl *sleeper) wake(ctx context.Context, cause alert.Alert) error {
 	s, cs := sl.op.snapshot(), sl.op.clusterState()
 	c := s.Catalog
-	c.Value.Sleep = s.LatestSleepGeneration(cs).Wake()
+	c.Value.Sleep = s.Scaling().LatestSleepGeneration(cs).Wake()
 	sendErr := sl.send(ctx, s, cs, c.Value.Sleep) // a slot that stays dormant is planned again
 	if !s.Catalog.Value.Sleep.Asleep() {
 		return sendErr
@@ -86,28 +76,28 @@ func (sl *sleeper) wake(ctx context.Context, cause alert.Alert) error {
 		sendErr = sl.awaitReports(ctx, c.Value.Sleep)
 	}
 	sl.withdrawStopped()
-	_, err := sl.op.commit(ctx, putCatalog(c), sl.op.serviceEventWrite("scale", alert.New("WokeUp", "woke up because {cause}", cause.Message)))
+	err := sl.op.commit(ctx, putCatalog(c), sl.op.serviceEventWrite("scale", alert.New("WokeUp", "woke up because {cause}", cause.Message)))
 	if err == nil {
-		sl.metrics.wakeUps.WithLabelValues(string(cause.Reason)).Inc()
+		sl.op.metrics.wakeUps.WithLabelValues(string(cause.Reason)).Inc()
 	}
 	return errors.Join(sendErr, err)
 }
 
 // awaitReports waits until reports show which processes an earlier command to sleep has stopped.
 func (sl *sleeper) awaitReports(ctx context.Context, awake fleet.SleepGeneration) error {
-	return ignoreError(sl.op.await(ctx, nil, reportTimeout, func() (bool, time.Duration, error) {
+	return sl.op.awaitAtMost(ctx, nil, reportTimeout, func() (bool, time.Duration, error) {
 		cs := sl.op.clusterState()
-		return !slices.ContainsFunc(sl.op.snapshot().SleepingInstances(cs), func(i fleet.Instance) bool {
+		return !slices.ContainsFunc(sl.op.snapshot().Scaling().SleepingInstances(cs), func(i fleet.Instance) bool {
 			return i.State == fleet.InstanceLive && i.Sleep < awake && cs.Hosts[i.Host].Reachable()
 		}), 0, nil
-	}), errWaitTimeout)
+	})
 }
 
 // withdrawStopped tells discovery which processes went to sleep. It may learn that from their hosts only
 // after it learns that the service is awake, and would send clients to them in between.
 func (sl *sleeper) withdrawStopped() {
 	var ids []string
-	for _, i := range sl.op.snapshot().SleepingInstances(sl.op.clusterState()) {
+	for _, i := range sl.op.snapshot().Scaling().SleepingInstances(sl.op.clusterState()) {
 		if i.State == fleet.InstanceDraining || !i.State.HasProcess() {
 			ids = append(ids, i.ID)
 		}
@@ -118,7 +108,7 @@ func (sl *sleeper) withdrawStopped() {
 // send moves the slots on reachable hosts to the given generation. It includes slots that already seem
 // to be in the right state, so that an earlier command that is still on its way has no effect.
 func (sl *sleeper) send(ctx context.Context, s *service.Snapshot, cs *service.ClusterState, to fleet.SleepGeneration) error {
-	behind := slices.DeleteFunc(s.SleepingInstances(cs), func(i fleet.Instance) bool { return i.Sleep >= to || !cs.Hosts[i.Host].Reachable() })
+	behind := slices.DeleteFunc(s.Scaling().SleepingInstances(cs), func(i fleet.Instance) bool { return i.Sleep >= to || !cs.Hosts[i.Host].Reachable() })
 	return forEachParallel(sl.op.cluster.commands, s.Revisions, func(rev service.Doc[service.Revision]) error {
 		slots := slices.DeleteFunc(slices.Clone(rev.Value.Slots), func(slot service.Slot) bool {
 			return !slices.ContainsFunc(behind, func(i fleet.Instance) bool { return i.Slot == slot.ID })
@@ -154,7 +144,7 @@ func (s State) Activators(service string, gateways routing.GatewayListeners) []s
 	if snapshot.UsesMTLS() { // clients would call the activators in plaintext
 		return nil
 	}
-	return activators(s.cache.visibility(snapshot), gateways)
+	return activators(s.cache.accessOf(snapshot).Visibility, gateways)
 }
 
 // activatorCheck returns the function for ClusterState.ActivatorProblem.
@@ -167,12 +157,14 @@ func (c *cluster) activatorCheck(gateways []service.KnownGateway) func(string) (
 		problem := func(format string, args ...any) (alert.Alert, bool) {
 			return alert.New(service.ReasonNoActivator, format, args...), true
 		}
-		access := c.cache.activatorAccess(name)
+		access := c.cache.accessOf(c.cache.snapshot(name))
 		switch {
 		case access.Reason == exposure.ReasonCallerRestricted:
-			return problem("its policy restricts callers, which gateways cannot enforce; to admit every client of a gateway, run `fairlead expose {service}`", name)
+			return problem("its policy restricts callers, which gateways cannot enforce; "+
+				"to admit every client of a gateway, run `fairlead expose {service}`", name)
 		case access.Reason == exposure.ReasonDefaultDeny:
-			return problem("the region denies by default; to admit every client of an internal listener, run `fairlead expose {service} --visibility cluster-local`", name)
+			return problem("the region denies by default; to admit every client of an internal listener, "+
+				"run `fairlead expose {service} --visibility cluster-local`", name)
 		case access.Visibility == routetable.Hidden:
 			return problem("gateways do not serve it")
 		case termAge-time.Duration(c.gatewaySeen.Load()) >= gatewayGracePeriod:
@@ -184,12 +176,4 @@ func (c *cluster) activatorCheck(gateways []service.KnownGateway) func(string) (
 		}
 		return problem("no gateway has an HTTP listener that clients can reach")
 	}
-}
-
-// activatorAccess returns how gateways serve the service.
-func (sc *storeCache) activatorAccess(name string) exposure.Access {
-	s := sc.snapshot(name)
-	sc.mu.Lock()
-	defer sc.mu.Unlock()
-	return sc.access.Access(s)
 }

@@ -10,7 +10,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -19,11 +18,8 @@ import (
 
 // starter sends hosts the commands that prepare and start instances.
 type starter struct {
-	op         *operation
-	leadership *leader.Term
-	stopper    *stopper
-	hosts      Hosts
-	minReady   time.Duration
+	op      *operation
+	stopper *stopper
 
 	mu        sync.Mutex
 	fullHosts map[string]string // the errors of hosts that are out of disk space
@@ -46,7 +42,9 @@ func (st *starter) send(ctx context.Context, r *saga.Run, host string, attemptTi
 		}
 		delay = retry.Double(delay, hostRetryDelay, maxHostRetryDelay)
 		retry.Sleep(ctx, delay)
-		waitErr := st.op.await(ctx, nil, time.Until(deadline), func() (bool, time.Duration, error) { return st.op.clusterState().Hosts[host].Reachable(), 0, nil })
+		waitErr := st.op.await(ctx, nil, time.Until(deadline), func() (bool, time.Duration, error) {
+			return st.op.clusterState().Hosts[host].Reachable(), 0, nil
+		})
 		if errors.Is(waitErr, errWaitTimeout) {
 			return err
 		}
@@ -96,7 +94,7 @@ func (st *starter) prepare(ctx context.Context, r *saga.Run, rev service.Revisio
 	}
 	return sendEach(ctx, st.op, r, distinctHosts(rev.Slots), func(ctx context.Context, host string) error {
 		err := st.send(ctx, r, host, timeout, func(ctx context.Context) error {
-			return st.hosts.Prepare(ctx, st.leadership.Epoch(), host, rev.Name, rev.Template)
+			return st.op.hosts.Prepare(ctx, st.op.leadership.Epoch(), host, rev.Name, rev.Template)
 		})
 		if err != nil && ctx.Err() == nil && !errors.Is(err, errcode.Exhausted) && st.op.clusterState().Hosts[host].Reachable() {
 			st.op.cluster.failures.Fail(rev, host, "the program cannot be installed", time.Now())
@@ -138,7 +136,7 @@ func (st *starter) pullAndAssign(ctx context.Context, r *saga.Run, rev service.R
 	exclusive := st.op.isExclusive(rev.Name)
 	err := sendEach(ctx, st.op, r, distinctHosts(slots), func(ctx context.Context, host string) error {
 		_ = withTimeout(ctx, pullTimeout, func(ctx context.Context) error {
-			return st.hosts.Prepare(ctx, st.leadership.Epoch(), host, rev.Name, rev.Template)
+			return st.op.hosts.Prepare(ctx, st.op.leadership.Epoch(), host, rev.Name, rev.Template)
 		})
 		if err := cmp.Or(ctx.Err(), r.Interrupted()); err != nil || exclusive {
 			return err
@@ -232,13 +230,13 @@ func (st *starter) sendAssignments(ctx context.Context, r *saga.Run, rev service
 		if err := st.op.writer.bindVolumes(ctx, rev.Template, s.Host, cs); err != nil {
 			return err
 		}
-		a := rev.Assignment(s.ID, st.minReady)
+		a := rev.Assignment(s.ID, st.op.minReady)
 		a.ProbeHostNames, a.Sleep = hostNames, sleep
 		if edit != nil {
 			edit(&a)
 		}
 		err := st.send(ctx, r, s.Host, commandTimeout, func(ctx context.Context) error {
-			return st.hosts.Assign(ctx, st.leadership.Epoch(), s.Host, a)
+			return st.op.hosts.Assign(ctx, st.op.leadership.Epoch(), s.Host, a)
 		})
 		if err != nil {
 			return fmt.Errorf("cannot assign instance %[2]s to host %[1]s: %[3]w", s.Host, s.ID, err)
@@ -288,9 +286,6 @@ func (st *starter) place(rev service.Revision, n int, exclusive bool) (service.R
 func (st *starter) markDiskFull(host string, err error) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	if st.fullHosts == nil {
-		st.fullHosts = map[string]string{}
-	}
 	st.fullHosts[host] = err.Error()
 }
 
@@ -317,9 +312,9 @@ type provisioner struct {
 // gaining returns the shares of the revisions to which a change to shares adds traffic.
 func (pr *provisioner) gaining(shares []service.TrafficShare) []service.TrafficShare {
 	s := pr.op.snapshot()
-	route := s.BuildRoute(shares, nil)
+	route := s.Routing().BuildRoute(shares, nil)
 	return slices.DeleteFunc(slices.Clone(shares), func(p service.TrafficShare) bool {
-		return !s.GainsTraffic(route, p.Revision)
+		return !s.Routing().GainsTraffic(route, p.Revision)
 	})
 }
 
@@ -363,17 +358,17 @@ func (pr *provisioner) restartRevision(ctx context.Context, r *saga.Run, name st
 		return err
 	}
 	if len(rev.Value.Slots) == 0 { // all of its processes are new
-		placed.RestartGeneration = max(placed.RestartGeneration, s.PendingRestart())
+		placed.RestartGeneration = max(placed.RestartGeneration, s.Operations().PendingRestart())
 	}
 	// New slots start at once, whereas crashing ones would wait for their restart delay.
-	placed = placed.ReplaceSlots(placed.CrashingSlots(pr.op.clusterState()))
+	placed = placed.ReplaceSlots(placed.In(pr.op.clusterState()).CrashingSlots())
 	err = pr.starter.prepare(ctx, r, placed)
 	if err != nil && r.Interrupted() == nil && pr.starter.canAvoidFailedHosts(placed) {
 		placed, _ = placed.MoveFailed(placed.Slots, pr.op.clusterState())
 		err = pr.starter.prepare(ctx, r, placed)
 	}
 	if err != nil {
-		if f := (*saga.Failure)(nil); errors.As(err, &f) && r.Version() == 0 {
+		if _, ok := errors.AsType[*saga.Failure](err); ok && r.Version() == 0 {
 			return errors.Join(err, r.Checkpoint(ctx)) // save the saga, so that the failure can be recorded
 		}
 		return err

@@ -10,7 +10,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
@@ -20,13 +19,7 @@ import (
 
 // stopper stops instances once gateways and clients no longer route to them.
 type stopper struct {
-	op         *operation
-	leadership *leader.Term
-	cache      *storeCache
-	stops      *pendingStops
-	hosts      Hosts
-	callers    Callers
-	metrics    *metrics
+	op *operation
 
 	extensionUsed time.Duration // extra wait for clients so far; at most routing.MaxGraceExtension
 }
@@ -59,17 +52,12 @@ func leavingProcesses(rev service.Revision, cs *service.ClusterState) (all []fle
 // withdraw removes instances from the service's view and waits until no client may still pick them. A
 // timeout is only logged, so that an unresponsive client cannot block a stop forever.
 func (st *stopper) withdraw(ctx context.Context, r *saga.Run, instances []fleet.Instance, reason string) error {
-	var ids []string
-	for _, i := range instances {
-		if i.State.HasProcess() {
-			ids = append(ids, i.ID)
-		}
-	}
+	ids := processIDs(instances)
 	if len(ids) == 0 || st.op.snapshot().IsPool() { // a pool has no view
 		return nil
 	}
 	stop := service.PendingStop{Instances: ids, Reason: reason, Until: time.Now().Add(withdrawTimeout)}
-	defer st.stops.remove(st.op.service, stop)
+	defer st.op.stops.remove(st.op.service, stop)
 	allowed := routing.MaxGraceExtension - st.extensionUsed
 	if st.op.snapshot().Routes.Value.Queueing() {
 		allowed = 0 // gateways are queueing requests, so waiting would prolong an outage
@@ -86,8 +74,8 @@ func (st *stopper) withdraw(ctx context.Context, r *saga.Run, instances []fleet.
 		if left := time.Until(next); left > 0 {
 			return false, left, nil
 		}
-		st.callers.Withdraw(st.op.service, ids) // repeated in case discovery had not started yet
-		stop.Callers = st.callers.StaleCallers(st.op.service, ids)
+		st.op.callers.Withdraw(st.op.service, ids) // repeated in case discovery had not started yet
+		stop.Callers = st.op.callers.StaleCallers(st.op.service, ids)
 		if stop.Callers.Empty() {
 			return true, 0, nil
 		}
@@ -104,7 +92,7 @@ func (st *stopper) withdraw(ctx context.Context, r *saga.Run, instances []fleet.
 		if stop.Callers.GraceExtended && stop.Until.After(deadline) {
 			stop.Until = deadline
 		}
-		st.stops.set(st.op.service, stop)
+		st.op.stops.set(st.op.service, stop)
 		interval := withdrawPollInterval
 		if stop.Callers.Scanned > manyCallers {
 			interval *= 5
@@ -115,7 +103,8 @@ func (st *stopper) withdraw(ctx context.Context, r *saga.Run, instances []fleet.
 	if !errors.Is(err, errWaitTimeout) {
 		return err
 	}
-	st.op.log.Warn("stopping instances although some callers have not acknowledged their removal", "service", st.op.service, "instances", len(ids), "waiting_for", stop.Callers.Text())
+	st.op.log.Warn("stopping instances although some callers have not acknowledged their removal",
+		"service", st.op.service, "instances", len(ids), "waiting_for", stop.Callers.Text())
 	return nil
 }
 
@@ -133,7 +122,7 @@ func (st *stopper) stopLeaving(ctx context.Context, rev service.Revision, reason
 		if connected {
 			ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 			defer cancel()
-			if err := st.hosts.Stop(ctx, st.leadership.Epoch(), s.Host, st.stopCommand(rev, s.ID, reason)); err != nil {
+			if err := st.op.hosts.Stop(ctx, st.op.leadership.Epoch(), s.Host, st.stopCommand(rev, s.ID, reason)); err != nil {
 				return fmt.Errorf("cannot stop instance %[2]s on host %[1]s: %[3]w", s.Host, s.ID, err)
 			}
 		}
@@ -150,7 +139,7 @@ func (st *stopper) stopCommand(rev service.Revision, slot, reason string) servic
 	if reason == service.StopScaledDown {
 		drain = rev.Template.ScaleDownDrainTime()
 	}
-	return service.Stop{Slot: slot, RevisionUID: rev.UID, Drain: drain, Reason: reason, KeepLogs: st.op.snapshot().RolloutIncomplete(rev)}
+	return service.Stop{Slot: slot, RevisionUID: rev.UID, Drain: drain, Reason: reason, KeepLogs: st.op.snapshot().Releases().RolloutIncomplete(rev)}
 }
 
 // stopIfUnused removes a revision's instances from discovery and stops them. It does nothing if the
@@ -164,20 +153,23 @@ func (st *stopper) stopIfUnused(ctx context.Context, r *saga.Run, revision, reas
 	if err := st.op.awaitReportsAfterElection(ctx, nil, rev.Value.Slots); err != nil {
 		return err
 	}
-	if blocker, reached := s.Reachability(st.op.clusterState()).MayRouteToRevision(revision); reached {
+	if blocker, reached := s.Routing().Reachability(st.op.clusterState()).MayRouteToRevision(revision); reached {
 		st.op.log.Info("not stopping a revision that may still receive requests", "revision", revision, "reason", blocker)
 		return nil
 	}
 	rev.Value = rev.Value.Shrink(0)
-	bound := []any{putRevision(rev), requireUnchanged(service.KindCatalog.Name, st.op.service, s.Catalog), requireUnchanged(service.KindRoutes.Name, st.op.service, s.Routes)}
-	if _, err := st.op.commit(ctx, bound...); err != nil {
+	bound := []any{
+		putRevision(rev), requireUnchanged(service.KindCatalog, st.op.service, s.Catalog),
+		requireUnchanged(service.KindRoutes, st.op.service, s.Routes),
+	}
+	if err := st.op.commit(ctx, bound...); err != nil {
 		return err
 	}
 	left, err := st.withdrawAndStop(ctx, r, st.op.snapshot().Revision(revision).Value, reason)
 	rev = st.op.snapshot().Revision(revision)
 	if len(left.Leaving) != len(rev.Value.Leaving) {
 		rev.Value = left
-		if _, saveErr := st.op.commit(ctx, putRevision(rev)); saveErr != nil {
+		if saveErr := st.op.commit(ctx, putRevision(rev)); saveErr != nil {
 			return errors.Join(err, saveErr)
 		}
 	}
@@ -190,11 +182,11 @@ func (st *stopper) evictWhenUnrouted(ctx context.Context, r *saga.Run, revision 
 	err := st.op.await(ctx, r, publishTimeout, func() (bool, time.Duration, error) {
 		s := st.op.snapshot()
 		cs := s.Revision(revision).Value.IgnoreUnsavedRoutesIfDead(st.op.clusterState())
-		if err := s.CheckRoutesSaved(revision, cs); err != nil && s.Routes.Value.Queueing() {
+		if err := s.Routing().CheckRoutesSaved(revision, cs); err != nil && s.Routes.Value.Queueing() {
 			return false, 0, fmt.Errorf("cannot stop %s: %w", revision, err) // waiting would prolong an outage
 		}
 		var reached bool
-		blocker, reached = s.Reachability(cs).MayRouteToRevision(revision)
+		blocker, reached = s.Routing().Reachability(cs).MayRouteToRevision(revision)
 		return !reached, pollInterval, nil
 	})
 	if errors.Is(err, errWaitTimeout) {
@@ -213,8 +205,7 @@ func (st *stopper) evictWhenUnrouted(ctx context.Context, r *saga.Run, revision 
 		return nil
 	}
 	rev.Value = rev.Value.Shrink(0).ServeUntilStopped(rev.Value.Slots)
-	_, err = st.op.commit(ctx, putRevision(rev), requireUnchanged(service.KindRoutes.Name, st.op.service, s.Routes))
-	return err
+	return st.op.commit(ctx, putRevision(rev), requireUnchanged(service.KindRoutes, st.op.service, s.Routes))
 }
 
 // stopWhenUnrouted waits until no gateway may route to a deleted service's revision, then stops it.
@@ -231,7 +222,7 @@ func (st *stopper) stopWhenUnrouted(ctx context.Context, r *saga.Run, revision, 
 	if !left.Template.WritesNetworkVolume() { // the volume's next writer needs the stop confirmed
 		rev.Value = st.forgetStopsOnLostHosts(left)
 	}
-	if _, err := st.op.commit(ctx, putRevision(rev)); err != nil {
+	if err := st.op.commit(ctx, putRevision(rev)); err != nil {
 		return err
 	}
 	if len(rev.Value.Leaving) > 0 {
@@ -249,7 +240,7 @@ func (st *stopper) forgetStopsOnLostHosts(rev service.Revision) service.Revision
 		h, known := hosts[s.Host]
 		lost := !h.Connected && h.SinceLastSeen >= hostLeaseTTL || !known && time.Since(st.op.cluster.termStart) >= hostLeaseTTL
 		if lost {
-			st.op.cluster.timers.endStrayGrace(s.ID, rev.UID)
+			st.op.timers.endStrayGrace(s.ID, rev.UID)
 		}
 		return lost
 	})
@@ -264,7 +255,7 @@ func (st *stopper) stopStrays(ctx context.Context) error {
 	}
 	err := forEachParallel(st.op.cluster.commands, strays, func(i fleet.Instance) error {
 		stop := service.Stop{Slot: i.Slot, RevisionUID: i.RevisionUID, Reason: "no assignment"}
-		if err := st.hosts.Stop(ctx, st.leadership.Epoch(), i.Host, stop); err != nil {
+		if err := st.op.hosts.Stop(ctx, st.op.leadership.Epoch(), i.Host, stop); err != nil {
 			return fmt.Errorf("host %s: %w", i.Host, err)
 		}
 		return nil
@@ -272,7 +263,7 @@ func (st *stopper) stopStrays(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("cannot stop unassigned instances: %w", err)
 	}
-	st.metrics.repairs.WithLabelValues("strays").Add(float64(len(strays)))
+	st.op.metrics.repairs.WithLabelValues("strays").Add(float64(len(strays)))
 	return nil
 }
 
@@ -309,7 +300,8 @@ func (st *stopper) checkStoppable(keepRevision string) error {
 	}
 	for _, s := range slots {
 		if gateway := w.ReachableOnlyVia(s.Host); gateway != "" {
-			return fmt.Errorf("cannot start the exclusive handover: host %s is unreachable from the control plane but still connected to gateway %s, so instance %s cannot be stopped", s.Host, gateway, s.ID)
+			return fmt.Errorf("cannot start the exclusive handover: host %s is unreachable from the control plane but still connected to gateway %s, "+
+				"so instance %s cannot be stopped", s.Host, gateway, s.ID)
 		}
 		if !w.Hosts[s.Host].Reachable() && !w.IsRetired(s.Host) {
 			return unconfirmedStopError(s.Host, s.ID)
@@ -322,8 +314,8 @@ func (st *stopper) checkStoppable(keepRevision string) error {
 // an error only after a restore from backup, when the store may not list every instance.
 func (st *stopper) awaitAllReports(ctx context.Context, r *saga.Run) error {
 	var hosts []service.Slot
-	for _, name := range st.cache.hostNames() {
-		if !st.cache.isHostRetired(name) {
+	for name, h := range st.op.cache.hostRecords() {
+		if !h.Value.Retired {
 			hosts = append(hosts, service.Slot{Host: name})
 		}
 	}
@@ -341,7 +333,7 @@ func (st *stopper) awaitAllReports(ctx context.Context, r *saga.Run) error {
 func (st *stopper) stopPredecessors(ctx context.Context, r *saga.Run, rev service.Revision, lastHost string) (last []service.Stop, err error) {
 	reason := "replaced by " + rev.Name
 	spared := service.SlotSet{}
-	for _, i := range rev.Outgoing(st.op.clusterState()) {
+	for _, i := range rev.In(st.op.clusterState()).Outgoing() {
 		old := st.op.snapshot().Revision(i.Revision).Value
 		isLeaving := slices.ContainsFunc(old.Leaving, func(s service.Slot) bool { return s.ID == i.Slot && s.Host == i.Host })
 		if i.Host == lastHost && old.Owns(i) && (isLeaving || i.State == fleet.InstanceDraining) && !spared.Has(i.Slot, i.Host) {
@@ -372,7 +364,7 @@ func (st *stopper) stopPredecessors(ctx context.Context, r *saga.Run, rev servic
 			return nil, unconfirmedStopError(left.Leaving[0].Host, left.Leaving[0].ID)
 		}
 		old.Value = old.Value.RemoveLeaving(others.Leaving)
-		if _, err := st.op.commit(ctx, putRevision(old)); err != nil {
+		if err := st.op.commit(ctx, putRevision(old)); err != nil {
 			return nil, err
 		}
 	}
@@ -392,11 +384,7 @@ func (st *stopper) recordStopped(ctx context.Context, host string) error {
 			writes = append(writes, putRevision(old))
 		}
 	}
-	if len(writes) == 0 {
-		return nil
-	}
-	_, err := st.op.commit(ctx, writes...)
-	return err
+	return st.op.commit(ctx, writes...)
 }
 
 // awaitPredecessorExit waits for the processes that rev replaces to exit, except those in the spared slots.
@@ -408,7 +396,7 @@ func (st *stopper) awaitPredecessorExit(ctx context.Context, r *saga.Run, rev se
 	var lastStop time.Time
 	err := st.op.await(ctx, r, limit, func() (bool, time.Duration, error) {
 		w := st.op.clusterState()
-		if left = slices.DeleteFunc(rev.Predecessors(w), isSpared); len(left) == 0 {
+		if left = slices.DeleteFunc(rev.In(w).Predecessors(), isSpared); len(left) == 0 {
 			return true, 0, nil
 		}
 		for _, p := range left {
@@ -457,7 +445,7 @@ func (st *stopper) evictOtherRevisions(ctx context.Context, r *saga.Run, keepRev
 func unconfirmedStopError(host, slot string) error {
 	return newFailure(service.FailureHostUnreachable,
 		"host %s is unreachable and may still run instance %s; if it is shut down permanently, "+
-			"run `fairlead hosts retire %[1]s`", host, slot)
+			"run `fairlead cluster hosts retire %[1]s`", host, slot)
 }
 
 // pendingStops tracks, for status output, instances that cannot stop while clients may use them.
@@ -490,9 +478,17 @@ func (s *pendingStops) remove(serviceName string, stop service.PendingStop) {
 func (s *pendingStops) list(serviceName string) []service.PendingStop {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	out := slices.Collect(maps.Values(s.byService[serviceName]))
-	slices.SortFunc(out, func(a, b service.PendingStop) int {
+	return slices.SortedFunc(maps.Values(s.byService[serviceName]), func(a, b service.PendingStop) int {
 		return cmp.Or(a.Until.Compare(b.Until), cmp.Compare(a.Instances[0], b.Instances[0]))
 	})
-	return out
+}
+
+// processIDs returns the IDs of the instances that have a process.
+func processIDs(instances []fleet.Instance) (ids []string) {
+	for _, i := range instances {
+		if i.State.HasProcess() {
+			ids = append(ids, i.ID)
+		}
+	}
+	return ids
 }

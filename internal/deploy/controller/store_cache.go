@@ -128,7 +128,8 @@ func (sc *storeCache) apply(commit store.Commit) (routes, gateways, hosts bool) 
 	defer sc.mu.Unlock()
 	u := &cacheUpdate{cache: sc, original: sc.services, edited: map[string]*service.Snapshot{}}
 	for _, change := range commit.Changes {
-		routes = routes || change.Kind == service.KindRoutes.Name || change.Kind == policy.KindExposure.Name || change.Kind == policy.Kind.Name || change.Kind == authz.KindMode.Name
+		routes = routes || change.Kind == service.KindRoutes.Name || change.Kind == policy.KindExposure.Name ||
+			change.Kind == policy.Kind.Name || change.Kind == authz.KindMode.Name
 		gateways = gateways || change.Kind == service.KindGateway.Name
 		_, revoked := revokedHost(change.Key)
 		before := sc.hosts[change.Name].Value
@@ -184,6 +185,10 @@ func (sc *storeCache) markChangedLocked(serviceName string) {
 func (sc *storeCache) snapshot(name string) *service.Snapshot {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
+	return sc.snapshotLocked(name)
+}
+
+func (sc *storeCache) snapshotLocked(name string) *service.Snapshot {
 	if s := sc.services[name]; s != nil {
 		return s
 	}
@@ -215,11 +220,7 @@ func (sc *storeCache) takeDirty() []*service.Snapshot {
 	defer sc.mu.Unlock()
 	out := make([]*service.Snapshot, 0, len(sc.dirty))
 	for name := range sc.dirty {
-		s := sc.services[name]
-		if s == nil {
-			s = &service.Snapshot{Service: name}
-		}
-		out = append(out, s)
+		out = append(out, sc.snapshotLocked(name))
 	}
 	clear(sc.dirty)
 	return out
@@ -260,8 +261,6 @@ func (sc *storeCache) hostRecordVersion() uint64 {
 	return sc.hostsVersion
 }
 
-func (sc *storeCache) isHostRetired(host string) bool { return sc.hostRecord(host).Value.Retired }
-
 // corruptRecords returns the decode errors of records that belong to no service.
 func (sc *storeCache) corruptRecords() map[store.Key]string {
 	sc.mu.Lock()
@@ -283,7 +282,7 @@ func publishedRoute(s *service.Snapshot) (routetable.Route, bool) {
 		r.Sequence = s.Routes.Version
 		return r, !s.Routes.Value.Withheld
 	}
-	r, known := s.FallbackRoute()
+	r, known := s.Routing().FallbackRoute()
 	r.Sequence = corruptRoutesVersion(s)
 	return r, known
 }
@@ -308,11 +307,12 @@ func (sc *storeCache) markAllDirty() {
 	}
 }
 
-// markDirty queues the service for reconciliation.
+// markDirty makes the reconciler examine the service again.
 func (sc *storeCache) markDirty(name string) {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
 	sc.dirty[name] = true
+	sc.wakeReconciler()
 }
 
 // lastSequence returns the sequence number of the last store commit in the cache.
@@ -329,7 +329,7 @@ func (sc *storeCache) wakeReconciler() { notify.Signal(sc.wake) }
 func (sc *storeCache) updateRevokedSlotsLocked(services map[string]*service.Snapshot) (changed bool) {
 	for name, s := range services {
 		route, _ := publishedRoute(s)
-		revoked, evicted := s.RevokedSlots(route, sc.isHostExcludedLocked)
+		revoked, evicted := s.Routing().RevokedSlots(route, sc.isHostExcludedLocked)
 		if !slices.Equal(revoked, sc.revokedSlots[name]) || evicted != sc.onExcludedHosts[name] {
 			changed = true
 			sc.staleRoutes.add(name)

@@ -65,10 +65,10 @@ func TestMirror_CorruptRoutesAreNotEmpty(t *testing.T) {
 		t.Errorf("routes after a second corruption = %s, want the last readable ones", got)
 	}
 	s := u.snapshot("hello")
-	if problem, reached := s.Reachability(&service.ClusterState{}).MayRouteToRevision("hello-00001"); !reached {
+	if problem, reached := s.Routing().Reachability(&service.ClusterState{Observer: service.ReportsOnly{}}).MayRouteToRevision("hello-00001"); !reached {
 		t.Errorf("the routed revision is considered unreachable: %s", problem)
 	}
-	if got := s.CorruptRoutesMessage(); !strings.Contains(got, "routes of hello (version 5) cannot be read") || !strings.Contains(got, "100% to hello-00001") {
+	if got := s.Routing().CorruptRoutesMessage(); !strings.Contains(got, "routes of hello (version 5) cannot be read") || !strings.Contains(got, "100% to hello-00001") {
 		t.Errorf("unexpected CorruptRoutesMessage: %s", got)
 	}
 
@@ -81,10 +81,10 @@ func TestMirror_CorruptRoutesAreNotEmpty(t *testing.T) {
 	}
 	next := &testCache{t: t, storeCache: newStoreCache(""), at: u.at}
 	next.load(all, u.at)
-	if got := next.routesText(); got != "unknown" || !next.snapshot("hello").RoutesMayBeCorrupt(&service.ClusterState{}) {
+	if got := next.routesText(); got != "unknown" || !next.snapshot("hello").Routing().RoutesMayBeCorrupt(&service.ClusterState{Observer: service.ReportsOnly{}}) {
 		t.Errorf("routes on a new leader = %s, want unknown and unverified", got)
 	}
-	if got := next.snapshot("hello").CorruptRoutesMessage(); !strings.Contains(got, "cached routes") {
+	if got := next.snapshot("hello").Routing().CorruptRoutesMessage(); !strings.Contains(got, "cached routes") {
 		t.Errorf("unexpected CorruptRoutesMessage: %s", got)
 	}
 	// The catalog's traffic also serves as a fallback.
@@ -95,7 +95,7 @@ func TestMirror_CorruptRoutesAreNotEmpty(t *testing.T) {
 	// A deleted record has no fallback.
 	u.at++
 	u.apply(store.Commit{Sequence: u.at, Changes: []store.Change{{Document: store.Document{Key: store.Key{Kind: service.KindRoutes.Name, Name: "hello"}}, Deleted: true}}})
-	if got := u.routesText(); got != "unknown" || u.snapshot("hello").CorruptRoutesMessage() != "" {
+	if got := u.routesText(); got != "unknown" || u.snapshot("hello").Routing().CorruptRoutesMessage() != "" {
 		t.Errorf("routes after deletion = %s, want unknown", got)
 	}
 }

@@ -141,22 +141,18 @@ func (u *cacheUpdate) removeDocument(k store.Key) {
 			s.Claims = slices.DeleteFunc(s.Claims, func(d service.Doc[string]) bool { return d.Value == k.Name })
 			delete(u.cache.claims, k.Name)
 		}
-		return
 	case service.KindGateway.Name:
 		delete(u.cache.gateways, k.Name)
-		return
 	case job.KindRun.Name:
 		u.setRun(k.Name, service.Revision{})
-		return
 	case service.KindVolume.Name:
 		delete(u.cache.volumes, k.Name)
-		return
 	case service.KindHost.Name:
 		delete(u.cache.hosts, k.Name)
-		return
-	}
-	if owner := state.OwnerOf(k); owner != "" {
-		removeFromSnapshot(u.mutableSnapshot(owner), k)
+	default:
+		if owner := state.OwnerOf(k); owner != "" {
+			removeFromSnapshot(u.mutableSnapshot(owner), k)
+		}
 	}
 }
 

@@ -22,12 +22,7 @@ const removalTimeout = 2 * time.Second
 // teardownSaga deletes a service: first its routes, then its instances, its records and finally its
 // tombstone. It also handles a service that remains only in a gateway's cached routes, or
 // on hosts.
-type teardownSaga struct {
-	op        *operation
-	publisher *publisher
-	stopper   *stopper
-	store     store.Store
-}
+type teardownSaga struct{ *actions }
 
 func (t *teardownSaga) definition() saga.Definition {
 	const forward = "a deletion is never rolled back"
@@ -49,7 +44,7 @@ func (t *teardownSaga) withdrawRoutes(ctx context.Context, r *saga.Run) error {
 		r.SetText("no routes to withdraw")
 		return nil
 	}
-	if err := t.publisher.publish(ctx, r, t.op.cluster.cache.tombstone(s)); err != nil {
+	if err := t.publisher.publish(ctx, r, t.op.cache.tombstone(s)); err != nil {
 		return err
 	}
 	if err := t.publisher.awaitReachableAcks(ctx); err != nil {
@@ -138,7 +133,7 @@ func (t *teardownSaga) deleteRecords(ctx context.Context, r *saga.Run) error {
 			break
 		}
 		n += min(len(deletes), maxBatchSize)
-		if _, err := t.op.commit(ctx, deletes[:min(len(deletes), maxBatchSize)]...); err != nil {
+		if err := t.op.commit(ctx, deletes[:min(len(deletes), maxBatchSize)]...); err != nil {
 			return err
 		}
 	}
@@ -152,21 +147,21 @@ func (t *teardownSaga) pendingDeletes(keepSagaID string) []any {
 	s := t.op.snapshot()
 	var out []any
 	for _, e := range s.Events {
-		out = append(out, deleteDoc(key(event.KindEvent.Name, e.Value), e.Version))
+		out = append(out, deleteDoc(event.KindEvent, e.Value, e.Version))
 	}
 	for _, d := range s.Sagas {
 		if d.Value.ID != keepSagaID {
-			out = append(out, deleteDoc(key(service.KindSaga.Name, d.Value.ID), d.Version))
+			out = append(out, deleteDoc(service.KindSaga, d.Value.ID, d.Version))
 		}
 	}
 	for _, d := range s.Revisions {
-		out = append(out, deleteDoc(key(service.KindRevision.Name, d.Value.Name), d.Version))
+		out = append(out, deleteDoc(service.KindRevision, d.Value.Name, d.Version))
 	}
-	if e := t.op.cluster.cache.exposureRecord(t.op.service); e.Exists() {
-		out = append(out, deleteDoc(key(policy.KindExposure.Name, t.op.service), e.Version))
+	if e := t.op.cache.exposureRecord(t.op.service); e.Exists() {
+		out = append(out, deleteDoc(policy.KindExposure, t.op.service, e.Version))
 	}
 	if s.Catalog.Exists() {
-		out = append(out, deleteDoc(key(service.KindCatalog.Name, t.op.service), s.Catalog.Version))
+		out = append(out, deleteDoc(service.KindCatalog, t.op.service, s.Catalog.Version))
 	}
 	return out
 }
@@ -174,7 +169,7 @@ func (t *teardownSaga) pendingDeletes(keepSagaID string) []any {
 // removeTombstone revokes the service's certificates, deletes its overrides and tombstone, and frees
 // its host names. It keeps the last two if the service has been deployed again in the meantime.
 func (t *teardownSaga) removeTombstone(ctx context.Context, r *saga.Run) error {
-	revocation, err := ownership.RetireUID(ctx, t.store, t.op.service, time.Now())
+	revocation, err := ownership.RetireUID(ctx, t.op.store, t.op.service, time.Now())
 	if err != nil {
 		return err
 	}
@@ -189,15 +184,15 @@ func (t *teardownSaga) removeTombstone(ctx context.Context, r *saga.Run) error {
 		return nil
 	}
 	if s.Desired.Exists() {
-		disown, err := ownership.DropPolicyOwner(ctx, t.store, t.op.service)
+		disown, err := ownership.DropPolicyOwner(ctx, t.op.store, t.op.service)
 		if err != nil {
 			return err
 		}
-		r.Stage(deleteDoc(key(service.KindDesired.Name, t.op.service), s.Desired.Version), ownership.Release(t.op.service), disown)
+		r.Stage(deleteDoc(service.KindDesired, t.op.service, s.Desired.Version), ownership.Release(t.op.service), disown)
 		r.Stage(store.Write{Key: ownership.RegisteredSettingsKey(t.op.service), Delete: true, Unconditional: true})
 	}
 	for _, c := range s.Claims {
-		r.Stage(deleteDoc(key(service.KindHostName.Name, c.Value), c.Version))
+		r.Stage(deleteDoc(service.KindHostName, c.Value, c.Version))
 	}
 	return nil
 }

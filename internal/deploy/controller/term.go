@@ -2,13 +2,14 @@ package controller
 
 import (
 	"context"
+	"log/slog"
 	"sync"
 	"time"
 
 	"golang.org/x/sync/semaphore"
 
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga/sagatrace"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -16,10 +17,7 @@ import (
 // leaderTerm holds the components that the controller creates each time this replica becomes the
 // leader. It implements table.Index to pass store changes on to them.
 type leaderTerm struct {
-	leadership  *leader.Term
-	cache       *storeCache
-	writer      *writer
-	cluster     *cluster
+	*shared
 	feed        *routeFeed
 	recovery    *recovery
 	members     *membership
@@ -28,65 +26,58 @@ type leaderTerm struct {
 	reconciler  *reconciler
 	autoscaler  *autoscaler
 	alertFree   *restingServices
-	metrics     *metrics
-	timers      timers
-	stops       pendingStops
-	running     sync.WaitGroup
 	pending     storeChanges // changes that the components have not been notified of
 }
 
 // storeChanges records whether the store was fully reloaded, and which kinds of record changed.
 type storeChanges struct{ reloaded, routes, gateways, hosts bool }
 
+// shared holds the dependencies that the components of a term have in common.
+type shared struct {
+	leadership               *leader.Term
+	store                    store.Store
+	cache                    *storeCache
+	writer                   *writer
+	cluster                  *cluster
+	timers                   *timers
+	stops                    pendingStops
+	running                  sync.WaitGroup
+	hosts                    Hosts
+	gateways                 Gateways
+	callers                  Callers
+	verdicts                 Verdicts
+	minReady, rollbackWindow time.Duration
+	metrics                  *metrics
+	tracer                   *sagatrace.Tracer
+	log                      *slog.Logger
+}
+
 func (c *Controller) newTerm(leadership *leader.Term) *leaderTerm {
-	cfg := &c.cfg
-	t := &leaderTerm{leadership: leadership, cache: newStoreCache(cfg.DigestKey), metrics: c.metrics, timers: newTimers()}
-	newAlertSet := func() *alertSet { return &alertSet{log: cfg.Logger, done: leadership.Done()} }
-	newExecutor := func(name string, work service.Work) *executor { return c.newExecutor(t, name, work) }
-	t.writer = &writer{leadership: leadership, cache: t.cache, ids: c.ids}
-	t.cluster = &cluster{
-		leadership: t.leadership, cache: t.cache, timers: &t.timers, commands: make(commandWindow, maxCommandsInFlight), gateways: cfg.Gateways,
-		callers: cfg.Callers, verdicts: cfg.Verdicts, rollbackWindow: cfg.RollbackWindow, placing: semaphore.NewWeighted(1),
-		demand: demandMeter{cache: t.cache, requests: cfg.Requests, backlog: cfg.Backlog}, federation: cfg.Federation,
+	cfg, cache := &c.cfg, newStoreCache(c.cfg.Store.Incarnation())
+	sh := &shared{
+		leadership: leadership, store: cfg.Store, cache: cache, writer: &writer{leadership, cache, c.ids}, timers: new(newTimers()),
+		hosts: cfg.Hosts, gateways: cfg.Gateways, callers: cfg.Callers, verdicts: cfg.Verdicts,
+		minReady: cfg.MinReady, rollbackWindow: cfg.RollbackWindow, metrics: c.metrics, tracer: cfg.Tracer, log: cfg.Logger,
+	}
+	sh.cluster = &cluster{
+		shared: sh, commands: make(commandWindow, maxCommandsInFlight), placing: semaphore.NewWeighted(1),
+		demand: demandMeter{cache, cfg}, federation: cfg.Federation, idle: idleClocks{clocks: map[string]idleClock{}},
 		rollouts: &rolloutObserver{Analyzer: cfg.Analyzer, watchPeriod: cfg.RollbackWindow, stages: map[rolloutTimer]rolloutStage{}},
 	}
-	t.cluster.minReady = cfg.MinReady
-	t.cluster.demand.busyInstances, t.cluster.demand.busyWorkers = cfg.BusyInstances, cfg.BusyWorkers
-	t.cluster.hosts = newHostTracker(cfg.Hosts, t.cluster)
-	t.alertFree = newRestingServices(t.cluster.hosts.index)
-	t.feed = &routeFeed{
-		leadership: t.leadership, cache: t.cache, writer: t.writer, cluster: t.cluster, gateways: cfg.Gateways,
-		setGateways: cfg.SetGateways, running: &t.running, metrics: c.metrics, log: cfg.Logger,
-		drifts: map[string]routeDrift{},
-	}
-	t.recovery = &recovery{
-		leadership: t.leadership, cache: t.cache, writer: t.writer, cluster: t.cluster, feed: t.feed,
-		gateways: cfg.Gateways, verdicts: cfg.Verdicts, minReady: cfg.MinReady, alerts: newAlertSet(),
-		restoreAlert: c.restoreAlert, metrics: c.metrics, log: cfg.Logger,
-	}
-	t.members = &membership{
-		leadership: t.leadership, cache: t.cache, writer: t.writer, timers: &t.timers, cluster: t.cluster,
-		recovery: t.recovery, hosts: cfg.Hosts, gateways: cfg.Gateways, alerts: newAlertSet(),
-		metrics: c.metrics, log: cfg.Logger, unreachableFor: map[string]time.Duration{},
-	}
-	t.hostMonitor = &hostMonitor{
-		leadership: t.leadership, cache: t.cache, cluster: t.cluster, hosts: cfg.Hosts, alerts: newAlertSet(),
-		log: cfg.Logger,
-	}
-	t.kills = &killRecorder{queue: make(chan fleet.Instance, maxQueuedKills), cache: t.cache, writer: t.writer, log: cfg.Logger}
+	sh.cluster.tracker = newHostTracker(cfg.Hosts, sh.cluster)
+	newAlertSet := func() *alertSet { return &alertSet{log: cfg.Logger, done: leadership.Done()} }
+	t := &leaderTerm{shared: sh, alertFree: newRestingServices(sh.cluster.tracker.index)}
+	t.feed = &routeFeed{shared: sh, setGateways: cfg.SetGateways, drifts: map[string]routeDrift{}}
+	t.recovery = &recovery{shared: sh, feed: t.feed, alerts: newAlertSet(), restoreAlert: c.restoreAlert}
+	t.members = &membership{shared: sh, recovery: t.recovery, alerts: newAlertSet(), unreachableFor: map[string]time.Duration{}}
+	t.hostMonitor = &hostMonitor{shared: sh, alerts: newAlertSet()}
+	t.kills = &killRecorder{shared: sh, queue: make(chan fleet.Instance, maxQueuedKills)}
 	t.reconciler = &reconciler{
-		cache: t.cache, timers: &t.timers, cluster: t.cluster, feed: t.feed, resting: newRestingServices(t.cluster.hosts.index),
-		newExecutor: newExecutor, running: &t.running, metrics: c.metrics, log: cfg.Logger,
-		rollouts: &rolloutWriter{
-			cache: t.cache, cluster: t.cluster, writer: t.writer, running: &t.running, metrics: c.metrics, log: cfg.Logger,
-		},
-		workers: map[string]bool{}, problems: map[string]string{}, backoffs: map[string]serviceBackoff{},
+		shared: sh, feed: t.feed, recovery: t.recovery, resting: newRestingServices(sh.cluster.tracker.index),
+		rollouts: &rolloutWriter{shared: sh}, workers: map[string]bool{}, problems: map[string]string{},
+		backoffs: map[string]serviceBackoff{},
 	}
-	t.autoscaler = &autoscaler{
-		cache: t.cache, cluster: t.cluster, running: &t.running, log: cfg.Logger,
-		newResizer: func(name string) *resizer { return newExecutor(name, service.Work{}).resizer },
-		revisions:  map[string]*revisionScaling{}, tasks: map[scalingTask]bool{},
-	}
+	t.autoscaler = &autoscaler{shared: sh, revisions: map[string]*revisionScaling{}, tasks: map[scalingTask]bool{}}
 	return t
 }
 

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"maps"
 	"strings"
 	"sync"
@@ -99,36 +100,35 @@ func (t *timers) retryUndosNow() {
 	}
 }
 
-// unusedFor returns how long the revision has been unused. The first call starts the timer.
-func (t *timers) unusedFor(revision string) time.Duration {
+// UnusedDuration returns how long the revision has been unused. The first call starts the timer.
+func (t *timers) UnusedDuration(revision string) time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	since, ok := t.unusedSince[revision]
-	if !ok {
-		t.unusedSince[revision] = time.Now()
-		return 0
+	return sinceFirstSeen(t.unusedSince, revision)
+}
+
+// sinceFirstSeen returns how long key has been in seen, and adds it if it is new.
+func sinceFirstSeen(seen map[string]time.Time, key string) time.Duration {
+	if since, ok := seen[key]; ok {
+		return time.Since(since)
 	}
-	return time.Since(since)
+	seen[key] = time.Now()
+	return 0
 }
 
 // warmKeyPrefix precedes, in timers.unusedSince, the name of a revision kept running for a fast
 // rollback. The trailing space prevents collisions with the other keys, which are revision names.
 const warmKeyPrefix = "warm "
 
-// strayFor returns how long a host has been running an instance that is not assigned to it.
-func (t *timers) strayFor(slotKey string) time.Duration {
+// StrayDuration returns how long a host has been running an instance that is not assigned to it.
+func (t *timers) StrayDuration(slotKey string) time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	slot, uid, _ := strings.Cut(slotKey, " ")
 	if t.straySince[uid] == nil {
 		t.straySince[uid] = map[string]time.Time{}
 	}
-	since, ok := t.straySince[uid][slot]
-	if !ok {
-		t.straySince[uid][slot] = time.Now()
-		return 0
-	}
-	return time.Since(since)
+	return sinceFirstSeen(t.straySince[uid], slot)
 }
 
 // endStrayGrace makes the processes of a slot count as unassigned for [service.StrayGracePeriod] already.
@@ -149,11 +149,6 @@ func (t *timers) exitCountsLocked(slotKey string) map[string]exitCount {
 		t.exitEvents[revision] = map[string]exitCount{}
 	}
 	return t.exitEvents[revision]
-}
-
-// warmFor returns how long the revision has been kept running for a fast rollback.
-func (t *timers) warmFor(revision string) time.Duration {
-	return t.unusedFor(warmKeyPrefix + revision)
 }
 
 // unrecordedExits returns how many of a slot's process exits should now be added to the event
@@ -190,8 +185,8 @@ func (t *timers) markExitsRecorded(serviceName string, exits []service.SlotExit)
 	}
 }
 
-// recentExitEvents reports whether exits of the service were recorded within the period.
-func (t *timers) recentExitEvents(serviceName string, period time.Duration) bool {
+// RecentExitEvents reports whether exits of the service were recorded within the period.
+func (t *timers) RecentExitEvents(serviceName string, period time.Duration) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return time.Since(t.exitEventAt[serviceName]) < period
@@ -204,8 +199,8 @@ func (t *timers) markScaled(revision string) {
 	t.scaledAt[revision] = time.Now()
 }
 
-// recentlyScaled reports whether hosts may not have reported the slots that the autoscaler assigned.
-func (t *timers) recentlyScaled(revision string) bool {
+// RecentlyScaled reports whether hosts may not have reported the slots that the autoscaler assigned.
+func (t *timers) RecentlyScaled(revision string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	at, ok := t.scaledAt[revision]
@@ -271,4 +266,31 @@ func (t *timers) prune(revisionExists, sagaExists func(name string) bool) {
 	maps.DeleteFunc(t.exitEventAt, func(_ string, at time.Time) bool { return time.Since(at) >= service.ExitEventInterval })
 	maps.DeleteFunc(t.scaledAt, func(_ string, at time.Time) bool { return time.Since(at) >= reportTimeout })
 	maps.DeleteFunc(t.retries, func(id string, _ retryTimer) bool { return !sagaExists(id) })
+}
+
+// passiveObserver reads the timers without starting them.
+type passiveObserver struct{ *observer }
+
+func (o passiveObserver) ExitsToRecord(string, int) int { return 0 }
+
+func (o passiveObserver) RetryDue(r saga.Record) bool {
+	at := o.retryTime(r.ID)
+	return !at.IsZero() && !time.Now().Before(at) && !time.Now().Before(r.RetryAt)
+}
+
+func (o passiveObserver) WarmExpired(revision string) bool {
+	return o.UnusedDuration(warmKeyPrefix+revision) >= o.cluster.rollbackWindow
+}
+
+func (o passiveObserver) UnusedDuration(revision string) time.Duration {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return time.Since(cmp.Or(o.unusedSince[revision], time.Now()))
+}
+
+func (o passiveObserver) StrayDuration(slotKey string) time.Duration {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	slot, uid, _ := strings.Cut(slotKey, " ")
+	return time.Since(cmp.Or(o.straySince[uid][slot], time.Now()))
 }

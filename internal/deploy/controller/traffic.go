@@ -13,14 +13,7 @@ import (
 
 // trafficSaga moves traffic or host names between existing revisions. If none of them has to be
 // started, the new routes are published in the saga's very first commit.
-type trafficSaga struct {
-	op             *operation
-	readiness      *readiness
-	publisher      *publisher
-	handover       *handover
-	provisioner    *provisioner
-	rollbackWindow time.Duration
-}
+type trafficSaga struct{ *actions }
 
 func (t *trafficSaga) definition() saga.Definition {
 	return saga.Definition{
@@ -39,7 +32,7 @@ func (t *trafficSaga) definition() saga.Definition {
 // target returns the revision that is to get the most traffic, or "" if the desired split is invalid.
 func (t *trafficSaga) target() string {
 	s := t.op.snapshot()
-	shares, _ := s.DesiredShares(s.EffectiveLatestRevision())
+	shares, _ := s.Routing().DesiredShares(s.EffectiveLatestRevision())
 	return service.Primary(shares)
 }
 
@@ -51,7 +44,7 @@ func (t *trafficSaga) ensureCapacity(ctx context.Context, r *saga.Run) error {
 	if err != nil {
 		return err
 	}
-	r.SetEffect(service.EffectDesiredTraffic, s.DesiredTrafficKey())
+	r.SetEffect(service.EffectDesiredTraffic, s.Routing().DesiredTrafficKey())
 	started, err := t.provisioner.ensureCapacity(ctx, r, shares)
 	if err != nil {
 		return err
@@ -96,7 +89,7 @@ func (t *trafficSaga) publishTraffic(ctx context.Context, r *saga.Run) error {
 func (t *trafficSaga) verifyRoutes(_ context.Context, _ *saga.Run) (bool, error) {
 	s := t.op.snapshot()
 	_, route, err := desiredRoutes(s, s.EffectiveLatestRevision())
-	return err == nil && s.Publishes(route), err
+	return err == nil && s.Routing().Publishes(route), err
 }
 
 func (t *trafficSaga) restorePreviousRoutes(ctx context.Context, r *saga.Run) error {
@@ -115,13 +108,13 @@ func (t *trafficSaga) recordTraffic(ctx context.Context, r *saga.Run) error {
 	if err != nil {
 		return err
 	}
-	if !s.Publishes(route) {
+	if !s.Routing().Publishes(route) {
 		return fmt.Errorf("%w: the published routes no longer match the desired traffic", saga.ErrSuperseded)
 	}
 	c := s.Catalog
-	c.Value = s.UpdatedCatalog(shares, latest, time.Now(), t.rollbackWindow)
+	c.Value = s.UpdatedCatalog(shares, latest, time.Now(), t.op.rollbackWindow)
 	c.Value.HostNames = s.DesiredFor(latest).AllHostNames()
-	r.Stage(putCatalog(c), requireUnchanged(service.KindRoutes.Name, t.op.service, s.Routes), requireUnchanged(service.KindDesired.Name, t.op.service, s.Desired))
+	r.Stage(putCatalog(c), requireUnchanged(service.KindRoutes, t.op.service, s.Routes), requireUnchanged(service.KindDesired, t.op.service, s.Desired))
 	if rev := s.Revision(latest); s.IsPool() && rev.Value.State != service.RevisionServing { // it needed no instances
 		rev.Value.State, rev.Value.Reason, rev.Value.Code = service.RevisionServing, "", ""
 		r.Stage(putRevision(rev))

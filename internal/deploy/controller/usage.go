@@ -1,10 +1,16 @@
 package controller
 
 import (
+	"context"
+	"encoding/json"
+	"fmt"
 	"maps"
+	"slices"
 	"sync"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 // hostUsage totals the slots and the memory that stored revisions and runs occupy on each host. It is
@@ -94,4 +100,53 @@ func (u *hostUsage) copyReservations() *service.Reservations {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	return u.reservations.Clone()
+}
+
+// reserveMemory checks that the placements among the staged writes still fit on their hosts, and blocks
+// other such placements until release is called. Sagas choose hosts concurrently, so two can pick the
+// same memory. The second to commit gets [saga.ErrStale], and chooses again.
+func (c *cluster) reserveMemory(ctx context.Context, s *service.Snapshot, staged []any) (release func(), err error) {
+	var placed []service.Revision
+	for _, item := range staged {
+		w, ok := item.(store.Write)
+		if !ok || w.Kind != service.KindRevision.Name || w.Delete {
+			continue
+		}
+		before := s.Revision(w.Name).Value
+		if before.Template.Resources.ReservedMemory() == 0 {
+			continue
+		}
+		var r service.Revision
+		if err := json.Unmarshal(w.Body, &r); err != nil {
+			return nil, err
+		}
+		if !slices.Equal(r.Slots, before.Slots) {
+			placed = append(placed, r)
+		}
+	}
+	if len(placed) == 0 {
+		return func() {}, nil
+	}
+	if err := c.placing.Acquire(ctx, 1); err != nil {
+		return nil, err
+	}
+	release = func() { c.placing.Release(1) }
+	state := c.clusterState()
+	for _, r := range placed {
+		if !service.FitsInMemory(s.Revision(r.Name).Value, r, state) {
+			release()
+			return nil, fmt.Errorf("%w: the memory for %s was reserved by another service", saga.ErrStale, r.Name)
+		}
+	}
+	return release, nil
+}
+
+// commitPlacement commits staged, provided that the slots that it adds to s still fit in memory.
+func (o *operation) commitPlacement(ctx context.Context, s *service.Snapshot, staged ...any) error {
+	release, err := o.cluster.reserveMemory(ctx, s, staged)
+	if err != nil {
+		return err
+	}
+	defer release()
+	return o.commit(ctx, staged...)
 }

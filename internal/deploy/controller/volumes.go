@@ -30,14 +30,10 @@ func (w *writer) bindVolumes(ctx context.Context, t service.Template, host strin
 			return fmt.Errorf("cannot use volume %s on host %s: its data is on host %s", name, host, home)
 		}
 		if v.Value.Host == "" {
-			writes = append(writes, put(key(service.KindVolume.Name, name), v.Version, service.Volume{Host: host}))
+			writes = append(writes, put(service.KindVolume, name, v.Version, service.Volume{Host: host}))
 		}
 	}
-	if len(writes) == 0 {
-		return nil
-	}
-	_, err := w.commit(ctx, writes...)
-	return err
+	return w.commit(ctx, writes...)
 }
 
 // BindVolumes records that host has the data of the local volumes of a job's run, whose worker another
@@ -60,8 +56,8 @@ func (c *Controller) BindVolumes(ctx context.Context, run service.Revision, host
 
 // checkVolumeMove fails if starting the revision would reverse a [service.VolumeMove].
 func (op *operation) checkVolumeMove(revision string) error {
-	if s, cs := op.snapshot(), op.clusterState(); s.UsesOldVolume(revision, cs) {
-		return newFailure(service.FailureVolumeMoved, "cannot start %s: %s", revision, s.VolumeMove(cs).Advice(s.Service))
+	if s, cs := op.snapshot(), op.clusterState(); s.Restoration().UsesOldVolume(revision, cs) {
+		return newFailure(service.FailureVolumeMoved, "cannot start %s: %s", revision, s.Restoration().VolumeMove(cs).Advice(s.Service))
 	}
 	return nil
 }
@@ -73,7 +69,7 @@ func (st *starter) awaitVolumes(ctx context.Context, t service.Template, host st
 		return nil
 	}
 	var problem error
-	err := st.op.await(ctx, nil, reportTimeout+st.op.cluster.hosts.arrivalTimeLeft(), func() (bool, time.Duration, error) {
+	err := st.op.await(ctx, nil, reportTimeout+st.op.cluster.tracker.arrivalTimeLeft(), func() (bool, time.Duration, error) {
 		problem = st.op.snapshot().CheckVolumes(t, host, st.op.clusterState())
 		return problem == nil, pollInterval, nil
 	})
@@ -83,12 +79,12 @@ func (st *starter) awaitVolumes(ctx context.Context, t service.Template, host st
 	return err
 }
 
-// checkReconciled implements [service.ClusterState.CheckReconciled].
+// checkReconciled implements [service.PlacementObserver.CheckReconciled].
 func (c *cluster) checkReconciled(w *service.ClusterState) error {
 	if w.LostPeriod.To == "" && !c.restoreDetected.Load() {
 		return nil
 	}
-	if c.hosts.arrivalTimeLeft() > 0 { // the store does not list the hosts that joined after the backup
+	if c.tracker.arrivalTimeLeft() > 0 { // the store does not list the hosts that joined after the backup
 		return service.ErrHostsReconnecting
 	}
 	for _, name := range c.unreportedHosts(w) {
@@ -107,7 +103,7 @@ func (c *cluster) mayHaveLostVolumesOf(host string, w *service.ClusterState) boo
 	return c.cache.hostRecord(host).Value.Reconciled != w.LostPeriod.To
 }
 
-// volumesOfRetiredHosts implements [service.ClusterState.DoubtfulVolumes].
+// volumesOfRetiredHosts implements [service.PlacementObserver.DoubtfulVolumes].
 func (c *cluster) volumesOfRetiredHosts(retired map[string]bool) map[string]string {
 	out := map[string]string{}
 	for _, host := range slices.Sorted(maps.Keys(retired)) {
@@ -129,11 +125,12 @@ func localVolumeList(names []string) string {
 // recordVolumes stores what hosts know about volumes and the store does not, so that later leaders need
 // not hear from those hosts.
 func (r *recovery) recordVolumes(ctx context.Context) {
-	w, table := r.cluster.stateAndTable()
+	o := r.cluster.newObserver()
+	w, table := &o.state, o.table
 	var writes []any
 	for name, host := range table.writtenOn {
 		if v := r.cache.volume(name); v.Value.Host == "" {
-			writes = append(writes, put(key(service.KindVolume.Name, name), v.Version, service.Volume{Host: host}))
+			writes = append(writes, put(service.KindVolume, name, v.Version, service.Volume{Host: host}))
 		}
 	}
 	for name, h := range w.Hosts {
@@ -150,13 +147,10 @@ func (r *recovery) recordVolumes(ctx context.Context) {
 			next.Reconciled = w.LostPeriod.To
 		}
 		if next.DeclaredVolumes = localVolumeList(h.Volumes); next != record.Value {
-			writes = append(writes, put(key(service.KindHost.Name, name), record.Version, next))
+			writes = append(writes, put(service.KindHost, name, record.Version, next))
 		}
 	}
-	if len(writes) == 0 {
-		return
-	}
-	_, err := r.writer.commit(ctx, writes[:min(len(writes), maxBatchSize)]...) // the rest follows at the next check
+	err := r.writer.commit(ctx, writes[:min(len(writes), maxBatchSize)]...) // the rest follows at the next check
 	if err != nil && !errors.Is(err, saga.ErrStale) && ctx.Err() == nil {
 		r.log.Warn("cannot record the volumes that hosts report", "error", err)
 	}

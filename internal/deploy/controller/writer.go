@@ -3,7 +3,6 @@ package controller
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -17,7 +16,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 // writer commits to the store, then waits for the cache to catch up so that reads see the commit.
@@ -27,10 +28,10 @@ type writer struct {
 	ids        *idGenerator
 }
 
-// commit applies items in one transaction and returns its sequence number. Each item is a
+// apply applies items in one transaction and returns its sequence number. Each item is a
 // store.Write, []store.Write or store.Check. On a conflict, commit waits for the
 // cache to catch up and returns saga.ErrStale.
-func (w *writer) commit(ctx context.Context, items ...any) (uint64, error) {
+func (w *writer) apply(ctx context.Context, items ...any) (uint64, error) {
 	// Recovery may need any operation, so all may use the space that the store reserves for a full disk.
 	// They need little, because each service's history is trimmed.
 	tx := store.Transaction{Essential: true}
@@ -58,7 +59,7 @@ func (w *writer) commit(ctx context.Context, items ...any) (uint64, error) {
 
 // eventWrite builds a store write that adds an event about saga r to the service's history.
 func (w *writer) eventWrite(serviceName string, r saga.Record, kind string, message alert.Alert) store.Write {
-	return put(key(event.KindEvent.Name, serviceName+"."+w.ids.next()), 0, event.Event{
+	return put(event.KindEvent, serviceName+"."+w.ids.next(), 0, event.Event{
 		Service: serviceName, At: time.Now(), Generation: r.Generation,
 		Revision: r.Subject, Attempt: r.Attempt, Kind: kind,
 	}.WithAlert(message))
@@ -71,34 +72,32 @@ func (w *writer) serviceEventWrite(serviceName, kind string, message alert.Alert
 
 // put returns a write that stores v as JSON if the record is still at expectedVersion. Zero requires
 // that the record does not exist.
-func put(key store.Key, expectedVersion uint64, v any) store.Write {
-	b, err := json.Marshal(v)
-	if err != nil { // all record types are encodable
-		panic("controller: cannot encode " + key.String() + ": " + err.Error())
+func put[T any](k kind.Of[T], name string, expectedVersion uint64, v T) store.Write {
+	var tx records.Tx
+	if records.Put(&tx, k, name, expectedVersion, v); tx.Err() != nil { // all record types are encodable
+		panic("controller: " + tx.Err().Error())
 	}
-	return store.Write{Key: key, Expect: expectedVersion, Body: b}
+	return tx.Writes[0]
 }
 
 // deleteDoc returns a write that deletes the record if it is still at expectedVersion.
-func deleteDoc(key store.Key, expectedVersion uint64) store.Write {
-	return store.Write{Key: key, Expect: expectedVersion, Delete: true}
+func deleteDoc(k kind.Any, name string, expectedVersion uint64) store.Write {
+	return store.Write{Key: records.Key(k, name), Expect: expectedVersion, Delete: true}
 }
-
-func key(kind, name string) store.Key { return store.Key{Kind: kind, Name: name} }
 
 // putRevision returns a write that stores the revision if its record is still at d.Version.
 func putRevision(d service.Doc[service.Revision]) store.Write {
-	return put(key(service.KindRevision.Name, d.Value.Name), d.Version, d.Value)
+	return put(service.KindRevision, d.Value.Name, d.Version, d.Value)
 }
 
 // putCatalog returns a write that stores the catalog if its record is still at d.Version.
 func putCatalog(d service.Doc[service.Catalog]) store.Write {
-	return put(key(service.KindCatalog.Name, d.Value.Service), d.Version, d.Value)
+	return put(service.KindCatalog, d.Value.Service, d.Version, d.Value)
 }
 
 // requireUnchanged returns a precondition that d is unchanged in the store.
-func requireUnchanged[T any](kind, name string, d service.Doc[T]) store.Check {
-	return store.Check{Key: key(kind, name), Version: d.Version}
+func requireUnchanged[T any](k kind.Of[T], name string, d service.Doc[T]) store.Check {
+	return store.Check{Key: records.Key(k, name), Version: d.Version}
 }
 
 // idGenerator creates ULIDs that sort in the order of their creation.
@@ -119,4 +118,21 @@ func (g *idGenerator) next() string {
 		panic("controller: cannot generate an ID: " + err.Error())
 	}
 	return id.String()
+}
+
+// commit is like apply for callers that need no sequence number. It does nothing without items.
+func (w *writer) commit(ctx context.Context, items ...any) (err error) {
+	if len(items) > 0 {
+		_, err = w.apply(ctx, items...)
+	}
+	return err
+}
+
+// retryStale repeats attempt, which must read the records again, until it meets no conflicting write.
+func retryStale(attempt func() error) error {
+	for {
+		if err := attempt(); !errors.Is(err, saga.ErrStale) {
+			return err
+		}
+	}
 }

@@ -13,7 +13,7 @@ func TestIDs_UniqueWithinOneInstant(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		// The first ID has the maximum entropy value, so the next one overflows.
 		last := bytes.NewReader(bytes.Repeat([]byte{0xff}, 10))
-		c := New(nil, Config{DigestKey: "x", Rand: io.MultiReader(last, rand.Reader)})
+		c := NewForTest(nil, Config{Rand: io.MultiReader(last, rand.Reader)})
 		const each = 10_000
 		var (
 			wg  sync.WaitGroup

@@ -136,7 +136,7 @@ func retentionReason(s *service.Snapshot, w *service.ClusterState, r service.Rev
 	if inUse := s.RetentionReason(r); inUse != "" {
 		return inUse, wait
 	}
-	if reached, ok := s.Reachability(w).MayRouteToRevision(r.Name); ok {
+	if reached, ok := s.Routing().Reachability(w).MayRouteToRevision(r.Name); ok {
 		return reached, wait
 	}
 	switch {

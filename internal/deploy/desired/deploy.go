@@ -4,10 +4,14 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/image"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -35,7 +39,7 @@ func (w *Writer) Deploy(ctx context.Context, r Request, d Deployment) (result Re
 	if err := cmp.Or(naming.CheckServiceName(r.Service), d.Template.Validate()); err != nil {
 		return Result{}, err
 	}
-	if err := w.pinImage(ctx, r.Service, &d.Template); err != nil {
+	if err := w.pinImage(ctx, r, &d.Template); err != nil {
 		return Result{}, err
 	}
 	d.Author = r.Author
@@ -53,20 +57,13 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 	if err != nil {
 		return Result{}, err
 	}
-	catalog, _, _, err := records.Get(ctx, w.Store, service.KindCatalog, r.Service)
+	s, _, err := w.readRollout(ctx, r.Service)
 	if err != nil {
 		return Result{}, err
 	}
-	revisions, err := w.State.Revisions(ctx, r.Service)
-	if err != nil {
-		return Result{}, err
-	}
+	catalog, revisions, sagas := s.catalog, s.revisions, s.sagas
 	// Resolving comes first, because a named revision that is current keeps its versions.
 	if d.Template, err = w.Secrets.Resolve(ctx, d.Template); err != nil {
-		return Result{}, err
-	}
-	sagas, err := w.State.Sagas(ctx, r.Service)
-	if err != nil {
 		return Result{}, err
 	}
 	current := c.oldState
@@ -92,7 +89,7 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 	if err := c.newState.CheckExclusive(catalog, revisions); err != nil {
 		return Result{}, err
 	}
-	if err := w.Artifacts.CheckUploaded(ctx, c.newState.Template); err != nil {
+	if err := w.checkUploaded(ctx, r, c.newState.Template); err != nil {
 		return Result{}, err
 	}
 	if service.UpToDate(c.oldState, c.newState, catalog, revisions) {
@@ -110,7 +107,15 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 	if err := w.commitWithQueue(ctx, &c); err != nil {
 		return Result{}, err
 	}
-	return Result{Generation: c.newState.Generation, Message: strings.Join(append(deployNotes(c.newState, catalog, revisions), w.State.ConnectivityWarnings(ctx, !c.newState.IsPool())...), "\n")}, nil
+	notes := append(deployNotes(c.newState, catalog, revisions), w.State.ConnectivityWarnings(ctx, !c.newState.IsPool())...)
+	return Result{Generation: c.newState.Generation, Message: strings.Join(notes, "\n")}, nil
+}
+
+func (w *Writer) checkUploaded(ctx context.Context, r Request, t service.Template) error {
+	if r.Batch {
+		return nil
+	}
+	return w.Artifacts.CheckUploaded(ctx, t)
 }
 
 // checkIdentity returns an error if d would serve mutual TLS with a revoked identity.
@@ -151,7 +156,8 @@ func setTraffic(newState *service.Desired, d Deployment, revisions []service.Rev
 		return nil
 	}
 	if d.NoTraffic || d.Tag != "" {
-		return errcode.New(errcode.Invalid, "set tags and percentages in the traffic split instead", "a traffic split cannot be combined with --tag or --no-traffic")
+		return errcode.New(errcode.Invalid, "set tags and percentages in the traffic split instead",
+			"a traffic split cannot be combined with --tag or --no-traffic")
 	}
 	if o := d.StrategyOverride; len(o.Canary) > 0 || o.SlowStart {
 		return errcode.New(errcode.Invalid, "use only one of them", "a traffic split cannot be combined with a canary or slow start")
@@ -182,7 +188,8 @@ func deployNotes(d service.Desired, catalog service.Catalog, revisions []service
 	}
 	for _, r := range revisions {
 		if account := r.Template.Account(); account != "" && account != d.Template.Account() && d.TargetsRevision(r.Name) {
-			notes = append(notes, fmt.Sprintf("warning: %s keeps running as the user %s, because a tag or the traffic split names it; to change that, use `fairlead traffic %s`",
+			notes = append(notes, fmt.Sprintf("warning: %s keeps running as the user %s, "+
+				"because a tag or the traffic split names it; to change that, use `fairlead traffic %s`",
 				r.Name, account, d.Service))
 		}
 	}
@@ -193,7 +200,54 @@ func deployNotes(d service.Desired, catalog service.Catalog, revisions []service
 		notes = append(notes, "warning: "+unused.Message)
 	}
 	if usesHostDir(d.Template) {
-		notes = append(notes, "files in "+d.Template.Dir+" are used in place and are not part of the revision; to upload them for other hosts and rollbacks, use --source instead of --dir")
+		notes = append(notes, "files in "+d.Template.Dir+" are used in place and are not part of the revision; "+
+			"to upload them for other hosts and rollbacks, use --source instead of --dir")
 	}
 	return notes
+}
+
+// pinImage sets the digest of t's image, unless it has one, so that every host and every later rollback
+// runs the same content even if the tag moves.
+//
+// Hosts do not ask the registry about a cached image. A private one is therefore resolved even if it has a
+// digest, unless the named workload already has it.
+func (w *Writer) pinImage(ctx context.Context, r Request, t *service.Template) (err error) {
+	c := &t.Container
+	if r.DryRun || !t.IsContainer() || c.Digest != "" && c.PullSecret == "" {
+		return nil
+	}
+	if has, err := w.hasImage(ctx, r.Service, *c); has || err != nil {
+		return err
+	}
+	var creds image.Credentials
+	if c.PullSecret != "" {
+		if creds, err = w.Secrets.PullCredentials(ctx, c.PullSecret); err != nil {
+			return err
+		}
+	}
+	c.Digest, err = w.Registry.Resolve(ctx, c.PinnedImage(), creds)
+	if p := identity.PeerFromContext(ctx); errcode.HasReason(err, image.ReasonUnreachable) &&
+		p.User != nil && !p.Grants().Allow(rbac.OperateCluster, rbac.Object{}) {
+		// The cause would tell open ports from closed ones on the control plane's network.
+		return &errcode.Error{
+			Code: errcode.Unavailable, Reason: image.ReasonUnreachable, Message: "cannot resolve image " + c.Image + ": its registry is unreachable",
+			Hint: "check the registry's address and certificate; an operator who runs this command is shown the cause",
+		}
+	}
+	return err
+}
+
+// hasImage reports whether an earlier deploy of the named service, pool or job pinned c's image with the same secret.
+func (w *Writer) hasImage(ctx context.Context, name string, c service.Container) (bool, error) {
+	if c.Digest == "" {
+		return false, nil
+	}
+	same := func(t service.Template) bool {
+		return t.Container.Image == c.Image && t.Container.Digest == c.Digest && t.Container.PullSecret == c.PullSecret
+	}
+	j, _, _, jobErr := records.Get(ctx, w.Store, job.KindJob, name)
+	d, _, _, desiredErr := records.Get(ctx, w.Store, service.KindDesired, name)
+	revisions, err := w.State.Revisions(ctx, name)
+	inService := same(d.Template) || slices.ContainsFunc(revisions, func(r service.Revision) bool { return same(r.Template) })
+	return same(j.Spec.Template) || inService && !d.Deleted, cmp.Or(jobErr, desiredErr, err)
 }

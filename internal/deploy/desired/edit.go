@@ -67,7 +67,8 @@ func restartOffset(lost service.LostPeriod) int32 {
 func (w *Writer) SetTraffic(ctx context.Context, r Request, split []service.Target, tags map[string]string) (int32, error) {
 	return w.updateRollout(ctx, r, "traffic", func(c *change, s rolloutState) (service.Desired, error) {
 		next, err := service.SetTraffic(*c.oldState, slices.Clone(split), tags, s.revisions)
-		keepsLatest := len(split) == 1 && len(tags) == 0 && cmp.Or(split[0].Revision, service.LatestRevision) == service.LatestRevision && split[0].Percent == 100
+		keepsLatest := len(split) == 1 && len(tags) == 0 &&
+			cmp.Or(split[0].Revision, service.LatestRevision) == service.LatestRevision && split[0].Percent == 100
 		if keepsLatest && s.catalog.Rollout.Phase == service.PhaseRollingBack {
 			// That is already the desired split, so it can only mean that a stalled rollback should end.
 			if kept, _, promoteErr := service.Promote(*c.oldState, s.catalog, s.revisions, s.sagas, true); promoteErr == nil {
@@ -152,7 +153,7 @@ func (w *Writer) Rollback(ctx context.Context, r Request, o RollbackOptions) (ge
 		}
 		for _, rev := range s.revisions {
 			lost := func(s service.Slot) bool { return cs.IsRetired(s.Host) || cs.Expired[s.Host] }
-			if rev.Name == choice.Revision && (len(rev.CrashingSlots(cs)) > 0 || slices.ContainsFunc(rev.Slots, lost)) {
+			if rev.Name == choice.Revision && (len(rev.In(cs).CrashingSlots()) > 0 || slices.ContainsFunc(rev.Slots, lost)) {
 				choice.Warm = false
 			}
 		}
@@ -232,18 +233,11 @@ func (s rolloutState) rolledBackAutomatically(d service.Desired) bool {
 // names the change in the event log.
 func (w *Writer) updateRollout(ctx context.Context, r Request, action string, modify func(*change, rolloutState) (service.Desired, error)) (int32, error) {
 	return w.update(ctx, r, action, func(c *change) (next service.Desired, err error) {
-		catalog, version, _, err := records.Get(ctx, w.Store, service.KindCatalog, r.Service)
+		s, version, err := w.readRollout(ctx, r.Service)
 		if err != nil {
 			return next, err
 		}
 		c.RequireVersion(service.KindCatalog, r.Service, version)
-		s := rolloutState{catalog: catalog}
-		if s.revisions, err = w.State.Revisions(ctx, r.Service); err != nil {
-			return next, err
-		}
-		if s.sagas, err = w.State.Sagas(ctx, r.Service); err != nil {
-			return next, err
-		}
 		return modify(c, s)
 	})
 }
@@ -262,4 +256,15 @@ func formatTraffic(d service.Desired) string {
 		parts = append(parts, text)
 	}
 	return strings.Join(parts, ", ")
+}
+
+// readRollout also returns the version of the catalog.
+func (w *Writer) readRollout(ctx context.Context, name string) (s rolloutState, version uint64, err error) {
+	if s.catalog, version, _, err = records.Get(ctx, w.Store, service.KindCatalog, name); err != nil {
+		return s, 0, err
+	}
+	if s.revisions, err = w.State.Revisions(ctx, name); err == nil {
+		s.sagas, err = w.State.Sagas(ctx, name)
+	}
+	return s, version, err
 }

@@ -13,27 +13,21 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/model/policy"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// Expose creates or updates a service's exposure. It returns the exposure and the sequence of the
-// store commit that wrote it.
-func (w *Writer) Expose(ctx context.Context, r Request, edit exposure.Edit) (e policy.Exposure, sequence uint64, err error) {
-	sequence, err = w.changeExposure(ctx, r, "expose", func(tx *records.Tx, s *service.Snapshot, ix *exposure.Index) (err error) {
-		old := ix.Exposure(r.Service)
-		e = old.Value
+// Expose creates or replaces a service's exposure, and returns the sequence of that store commit. It sets
+// the fields of e that identify the service and the author.
+func (w *Writer) Expose(ctx context.Context, r Request, e policy.Exposure) (uint64, error) {
+	return w.changeExposure(ctx, r, "expose", func(tx *records.Tx, s *service.Snapshot, ix *exposure.Index) (err error) {
 		e.Service, e.By, e.External = r.Service, r.Author.By, !s.Deployed()
-		if e, err = edit.Apply(e); err != nil {
+		if e, err = exposure.Normalize(e); err != nil {
 			return err
 		}
 		owner, version, _, err := records.Get(ctx, w.Store, ownership.Kind, r.Service)
-		if err != nil {
-			return err
-		}
-		if err := checkExposable(e, owner.Source, s, ix); err != nil {
+		if err = cmp.Or(err, checkExposable(e, owner.Source, s, ix)); err != nil {
 			return err
 		}
 		tx.RequireVersion(ownership.Kind, r.Service, version)
@@ -44,10 +38,10 @@ func (w *Writer) Expose(ctx context.Context, r Request, edit exposure.Edit) (e p
 			}
 			e.Source = cmp.Or(owner.Source, former)
 		}
+		old := ix.Exposure(r.Service)
 		records.Put(tx, policy.KindExposure, r.Service, old.Version, e)
 		return w.setExposedHostNames(ctx, tx, r.Service, old, e.HostNames)
 	})
-	return e, sequence, err
 }
 
 // Unexpose deletes a service's exposure, and returns the sequence of that store commit.
@@ -55,11 +49,7 @@ func (w *Writer) Unexpose(ctx context.Context, r Request) (uint64, error) {
 	return w.changeExposure(ctx, r, "unexpose", func(tx *records.Tx, s *service.Snapshot, ix *exposure.Index) error {
 		old, before := ix.Exposure(r.Service), ix.Access(s)
 		if !old.Exists() {
-			hint := "to list exposed services, run: fairlead expose"
-			if before.Visibility == routetable.Public {
-				hint = "deployed services are public by default; to change that, run: fairlead deploy " + r.Service + " --visibility cluster-local"
-			}
-			return errcode.New(errcode.NotFound, hint, "service %s has no exposure to remove", r.Service)
+			return nil
 		}
 		ix.Delete(policy.KindExposure.Name, r.Service)
 		if ix.Access(s).Visibility < before.Visibility {
@@ -106,14 +96,11 @@ func (w *Writer) changeExposure(
 	return sequence, err
 }
 
-// checkExposable returns an error if the service does not exist, or e cannot have its effect.
+// checkExposable returns an error if e cannot have its effect.
 func checkExposable(e policy.Exposure, owner string, s *service.Snapshot, ix *exposure.Index) error {
 	switch {
 	case owner == ownership.Job:
 		return errcode.New(errcode.Invalid, "", "cannot expose %s: a job has no port", e.Service)
-	case e.External && owner == "" && !ix.Exposure(e.Service).Exists() && !ix.FailsOver(e.Service):
-		return errcode.New(errcode.NotFound, "register an instance first; to list services, run: fairlead get",
-			"service %q not found", e.Service)
 	case ix.Access(s).Reason == exposure.ReasonTCP:
 		return errcode.New(errcode.Invalid, "for its addresses, run: fairlead resolve "+e.Service,
 			"cannot expose %s: gateways do not carry tcp", e.Service)

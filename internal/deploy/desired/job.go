@@ -23,7 +23,7 @@ func (w *Writer) DeployJob(ctx context.Context, r Request, spec job.Spec) (versi
 		return 0, false, errcode.New(errcode.Invalid, "choose a name that does not end in a hyphen and five or more digits, or a time",
 			"the name %s is reserved for a run of the job %s", r.Service, job.JobOf(r.Service))
 	}
-	if err := w.pinImage(ctx, r.Service, &spec.Template); err != nil {
+	if err := w.pinImage(ctx, r, &spec.Template); err != nil {
 		return 0, false, err
 	}
 	defer w.Artifacts.PauseGC()()
@@ -40,7 +40,7 @@ func (w *Writer) tryDeployJob(ctx context.Context, r Request, spec job.Spec) (ve
 		return 0, false, err
 	}
 	if old.Generation != r.ExpectedGeneration {
-		return 0, false, errcode.New(errcode.Conflict, "check `fairlead job status "+r.Service+"`, then retry",
+		return 0, false, errcode.New(errcode.Conflict, "check `fairlead status "+r.Service+"`, then retry",
 			"job %s was changed by another request; this change was not applied", r.Service)
 	}
 	if spec.Template, err = w.Secrets.Resolve(ctx, spec.Template); err != nil {
@@ -50,7 +50,7 @@ func (w *Writer) tryDeployJob(ctx context.Context, r Request, spec job.Spec) (ve
 		return version, false, nil
 	}
 	var tx records.Tx
-	if err := cmp.Or(w.Secrets.Claim(ctx, &tx, spec.Template), w.Artifacts.CheckUploaded(ctx, spec.Template)); err != nil {
+	if err := cmp.Or(w.Secrets.Claim(ctx, &tx, spec.Template), w.checkUploaded(ctx, r, spec.Template)); err != nil {
 		return 0, false, err
 	}
 	if err := w.claimVolumes(ctx, &tx, r.Service, old.Spec.Template, spec.Template); err != nil {

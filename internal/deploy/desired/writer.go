@@ -7,6 +7,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -48,6 +49,10 @@ type Request struct {
 	// ExpectedGeneration makes the request fail if the service is at another generation. Zero disables
 	// the check, except in Deploy, where it requires a new or deleted service.
 	ExpectedGeneration int32
+	// Batch means that the caller commits the change, and checks just before that its artifacts are stored.
+	Batch bool
+	// DryRun means that the change will not be committed, so its image need not be resolved.
+	DryRun bool
 }
 
 const maxAttempts = 5 // for a write that conflicts with concurrent writes
@@ -174,7 +179,8 @@ func conflictError(name string, current store.Document) error {
 }
 
 func generationConflictError(d service.Desired, hint string) error {
-	return errcode.New(errcode.Conflict, hint, "service %[2]s is now at generation %[1]d, written by %[3]s; this change was not applied", d.Generation, d.Service, cmp.Or(d.By, "unknown"))
+	return errcode.New(errcode.Conflict, hint, "service %[2]s is now at generation %[1]d, "+
+		"written by %[3]s; this change was not applied", d.Generation, d.Service, cmp.Or(d.By, "unknown"))
 }
 
 // checkOwnerDeleted returns an error if the service that claimed a host name still exists. Otherwise
@@ -192,7 +198,8 @@ func (w *Writer) checkOwnerDeleted(ctx context.Context, claim service.HostNameCl
 	case d.Deleted || !slices.Contains(d.HostNames, host):
 		return errcode.New(errcode.Unavailable, "retry in a few seconds", "host name %s is still being released by service %s", host, owner)
 	}
-	return errcode.New(errcode.Invalid, "choose another host name, or remove it from service "+owner+" first", "host name %s is already used by service %s", host, owner)
+	return errcode.New(errcode.Invalid, "choose another host name, or remove it from service "+owner+" first",
+		"host name %s is already used by service %s", host, owner)
 }
 
 // retryOnConflict calls attempt, up to maxAttempts times, while it returns a store conflict.
@@ -204,4 +211,43 @@ func retryOnConflict(attempt func() error) error {
 		}
 	}
 	return err
+}
+
+// commitWithQueue is like commit, but first claims the volumes and creates the queue that the workload
+// begins to use.
+func (w *Writer) commitWithQueue(ctx context.Context, c *change) error {
+	var before service.Template
+	if c.oldState != nil && !c.oldState.Deleted {
+		before = c.oldState.Template
+	}
+	if err := w.claimVolumes(ctx, &c.Tx, c.newState.Service, before, c.newState.Template); err != nil {
+		return err
+	}
+	queue := c.newState.Template.Queue
+	if queue == "" || before.Queue == queue {
+		return w.commit(ctx, c)
+	}
+	w.queueUse.RLock()
+	defer w.queueUse.RUnlock()
+	if err := w.EnsureQueue(ctx, queue); err != nil {
+		return err
+	}
+	return w.commit(ctx, c)
+}
+
+// IfQueueUnused calls remove unless a pool uses the queue. No pool can begin to use it meanwhile.
+func (w *Writer) IfQueueUnused(ctx context.Context, queue string, remove func() error) error {
+	w.queueUse.Lock()
+	defer w.queueUse.Unlock()
+	all, err := w.State.Services(ctx)
+	if err != nil {
+		return err
+	}
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		if all[name].UsesQueue(queue) {
+			return errcode.New(errcode.Conflict, "first run `fairlead delete "+name+"`, or deploy it with another --queue",
+				"cannot delete queue %s: pool %s uses it", queue, name)
+		}
+	}
+	return remove()
 }

@@ -29,11 +29,12 @@ func (e *explainer) actions() (out alert.List) {
 	case d.Paused:
 		out.Add("Paused", "The rollout is paused. Run `fairlead rollout resume {service}` or `fairlead abort {service}`.", name)
 	case busy && r.State == saga.Compensating && r.Effects["undo"] != "":
-		out.Add("RollbackBlocked", "Cannot roll back: {error}. Instances that may receive requests keep running. Next retry: {retry_at}.", r.Effects["undo"], r.RetryAt)
+		out.Add("RollbackBlocked", "Cannot roll back: {error}. Instances that may receive requests keep running. "+
+			"Next retry: {retry_at}.", r.Effects["undo"], r.RetryAt)
 	case busy && r.State == saga.Waiting:
 		out.Add("Retrying", "The operation is retried automatically. To stop it, run `fairlead abort {service}`.", name)
 	}
-	if release, failed := e.stored.FailedRelease(); failed {
+	if release, failed := e.stored.Operations().FailedRelease(); failed {
 		out.Add("ReleaseFailed", service.FailedReleaseHint("{service}", release.Code), name)
 	}
 	if busy && r.FailedStep == "ready" {
@@ -42,10 +43,10 @@ func (e *explainer) actions() (out alert.List) {
 	for _, g := range e.cluster.Gateways {
 		hasCredits := slices.ContainsFunc(e.strandedCredits, func(m service.StrandedCredits) bool { return m.Gateway == g.Name && !m.Reachable })
 		if g.Stale() && (hasCredits || g.SinceLastSeen >= suggestRetireAfter) {
-			out.Add("RetireGateway", "If gateway {gateway} will not return, run `fairlead gateways retire {gateway}`.", g.Name)
+			out.Add("RetireGateway", "If gateway {gateway} will not return, run `fairlead cluster gateways retire {gateway}`.", g.Name)
 		}
 	}
-	if _, failed := e.stored.FailedTrafficCommand(); d.PinnedTrafficText() != "" && !failed && !d.Deleted && !d.IsPool() {
+	if _, failed := e.stored.Operations().FailedTrafficCommand(); d.PinnedTrafficText() != "" && !failed && !d.Deleted && !d.IsPool() {
 		out.Add("TrafficPinned", "Traffic is pinned ({traffic}), so new revisions get none. "+
 			"To send all traffic to the latest revision: `fairlead traffic {service} LATEST=100`.", formatTrafficSplit(d.Traffic), name)
 	}
@@ -71,7 +72,7 @@ func (e *explainer) restartAdvice(r service.Revision) (out alert.List) {
 	}
 	count := map[service.InstanceHealth]int{}
 	for _, slot := range r.Slots {
-		health := r.SlotHealth(slot, e.cluster, e.Verdicts)
+		health := r.In(e.cluster).SlotHealth(slot, e.Verdicts)
 		slow := slices.ContainsFunc(r.Processes(slot.ID, e.cluster), func(i fleet.Instance) bool { return e.Slow[i.ID] })
 		if health != service.InstanceUnhealthy || !slow { // a slow instance would pass a liveness probe
 			count[health]++
@@ -99,4 +100,48 @@ func exampleProbe(protocol view.Protocol) string {
 		return "tcpSocket"
 	}
 	return "httpGet.path=/healthz"
+}
+
+// SaturationAlerts reports the limits that a deployed service has reached at reachable gateways.
+func SaturationAlerts(name string, gateways []service.KnownGateway) alert.List {
+	return saturationAlerts(name, gateways, "Run `fairlead scale {service} N`", "deploy")
+}
+
+// ExternalSaturationAlerts is like [SaturationAlerts] for a service that Fairlead does not deploy.
+func ExternalSaturationAlerts(name string, gateways []service.KnownGateway) alert.List {
+	return saturationAlerts(name, gateways, "Register more instances of {service}", "expose it")
+}
+
+// saturationAlerts completes its advice with how to add instances and how to change the concurrency.
+func saturationAlerts(name string, gateways []service.KnownGateway, scale, configure string) (out alert.List) {
+	var requests, upgrades []string
+	queued := 0
+	for _, g := range gateways {
+		if !g.Reachable() {
+			continue
+		}
+		if g.State.Saturated[name].Requests {
+			requests, queued = append(requests, g.Name), queued+g.State.Waiting[name]
+		}
+		if g.State.Saturated[name].Upgrades {
+			upgrades = append(upgrades, g.Name)
+		}
+	}
+	if len(requests) > 0 {
+		out.Add("ConcurrencySaturated", "Instances are at their concurrency limit. Queued requests: {requests} (at {gateways}). "+
+			scale+", or "+configure+" with a higher --concurrency.", queued, requests, name)
+	}
+	if len(upgrades) > 0 {
+		out.Add("UpgradesSaturated", "Instances are at their limit of WebSockets, so new ones are rejected (at {gateways}). "+
+			scale+", or restart the gateways with a higher --max-upgrades.", upgrades, name)
+	}
+	return out
+}
+
+// lastingWarnings are never the report's summary: they can last forever, and would hide other problems.
+func (e *explainer) lastingWarnings() (out alert.List) {
+	for _, r := range e.stored.ActiveRevisions() {
+		out = append(out, service.LimitWarnings(r.Value, e.cluster)...)
+	}
+	return append(out, e.stored.Desired.Value.ListenerWarnings(e.stored.Catalog.Value, e.cluster)...)
 }

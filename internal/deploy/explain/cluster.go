@@ -71,7 +71,11 @@ func (e *explainer) describeGateway(g service.KnownGateway) (out alert.List) {
 }
 
 func unreachableGatewayAlert(g service.KnownGateway) alert.Alert {
-	return withLastSeen(alert.New("GatewayUnreachable", "Gateway {gateway} is unreachable. Rollouts need at least one connected gateway.", g.Name), g.SinceLastSeen)
+	a := alert.New("GatewayUnreachable", "Gateway {gateway} is unreachable. Rollouts need at least one connected gateway.", g.Name)
+	if g.State == nil { // this leader has never seen it
+		return a
+	}
+	return withLastSeen(a, g.SinceLastSeen)
 }
 
 // withLastSeen appends "Last seen <age> ago" to line. An age of math.MaxInt64 (never) adds nothing.
@@ -158,7 +162,7 @@ func (e *explainer) hasCurrentRoutes(g service.KnownGateway) bool {
 func (e *explainer) countLiveSlots(r service.Revision) int {
 	n := 0
 	for _, slot := range r.Slots {
-		if r.SlotHealth(slot, e.cluster, nil) == service.InstanceHealthy {
+		if r.In(e.cluster).SlotHealth(slot, nil) == service.InstanceHealthy {
 			n++
 		}
 	}

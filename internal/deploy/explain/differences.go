@@ -36,7 +36,7 @@ func (e *explainer) nextStepLines() (out alert.List) {
 // differences lists mismatches between the service's desired, published and running state.
 func (e *explainer) differences() (out alert.List) {
 	d, c := e.stored.Desired.Value, e.stored.Catalog.Value
-	if r, failed := e.stored.FailedRelease(); failed {
+	if r, failed := e.stored.Operations().FailedRelease(); failed {
 		out.Add("GenerationFailed", "Generation {generation} was not rolled out because the release failed ({code}).", r.Generation, r.Code)
 	} else if e.stored.Desired.Exists() && c.ObservedGeneration < d.Generation {
 		out.Add("GenerationPending", "Generation {generation} has not been rolled out yet.", d.Generation)
@@ -73,7 +73,7 @@ func (e *explainer) routeDifferences() (out alert.List) {
 	if !e.stored.Catalog.Exists() || !e.stored.Routes.Exists() || e.stored.IsPool() {
 		return nil
 	}
-	published, want := e.stored.Routes.Value.Current, e.stored.AppliedRoute()
+	published, want := e.stored.Routes.Value.Current, e.stored.Routing().AppliedRoute()
 	differ := func(reason alert.Reason, effect string) {
 		out.Add(reason, "The routes ({routes}) differ from the last successful rollout ({catalog}). "+effect, service.RouteText(published), service.RouteText(want))
 	}
@@ -123,8 +123,8 @@ func (e *explainer) explainInstanceProblems(r service.Revision) (out alert.List)
 	short := func(reason alert.Reason, template string, values ...any) {
 		out = append(out, e.liveCountLine(reason, r).Append(" "+template, values...))
 	}
-	blocked := cmp.Or(e.cluster.CheckCapacity(), e.stored.Shortage(e.cluster))
-	switch gone, lost := r.SlotsOnLostHosts(e.cluster), r.MissingSlots(e.cluster); {
+	blocked := cmp.Or(e.cluster.CheckCapacity(), e.stored.Scaling().Shortage(e.cluster))
+	switch gone, lost := r.SlotsOnLostHosts(e.cluster), r.In(e.cluster).MissingSlots(); {
 	case draining >= 0 && blocked != nil:
 		short("DrainBlocked", "Cannot move instances off host {host}: {error}.", r.Slots[draining].Host, blocked)
 	case draining >= 0:

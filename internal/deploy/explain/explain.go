@@ -3,7 +3,6 @@
 package explain
 
 import (
-	"fmt"
 	"slices"
 	"time"
 
@@ -81,18 +80,6 @@ var symptoms = []alert.Reason{"MTLSHandshakeFailed", "PlacementBlocked", "Concur
 
 func newExplainer(input Input) *explainer {
 	w := *input.Cluster
-	// The leader's timers are not available here, so assume that only recorded deadlines expire.
-	w.RetryDue = func(r saga.Record) bool { return !input.Now.Before(r.RetryAt) }
-	w.CannotResumeReason = func(r saga.Record) string {
-		if r.State == saga.Parked {
-			return fmt.Sprintf("operation %s cannot continue: %s", r.ID, r.Error)
-		}
-		return ""
-	}
-	w.UnusedDuration = func(string) time.Duration { return 0 }
-	w.WarmExpired = func(string) bool { return false }
-	w.StrayDuration = func(string) time.Duration { return 0 }
-	w.ExitsToRecord = func(string, int) int { return 0 }
 	if input.Snapshot.IsPool() {
 		w.Gateways = nil
 	}
@@ -107,7 +94,7 @@ func newExplainer(input Input) *explainer {
 		revisions[i] = r.Value
 	}
 	e.strandedCredits = service.FindStrandedCredits(w.InstancesOf(e.stored.Service), revisions, e.cluster)
-	e.nextWork, e.reach = service.Plan(e.stored, e.cluster), e.stored.Reachability(e.cluster)
+	e.nextWork, e.reach = service.Plan(e.stored, e.cluster), e.stored.Routing().Reachability(e.cluster)
 	e.blockers = slices.DeleteFunc(slices.Clone(e.Problems), func(a alert.Alert) bool { return slices.Contains(symptoms, a.Reason) })
 	if i := slices.IndexFunc(e.blockers, func(a alert.Alert) bool { return a.Reason == "NeedsOperator" }); i > 0 {
 		e.blockers = e.blockers[i:] // it is the likely cause of the more severe ones
@@ -132,7 +119,7 @@ func (e *explainer) currentSaga() (saga.Record, bool) {
 // summary returns the report's headline, which describes the service's most severe condition.
 func (e *explainer) summary() alert.Alert {
 	r, busy := e.currentSaga()
-	failed, blocked := e.stored.FailedRelease()
+	failed, blocked := e.stored.Operations().FailedRelease()
 	behind := slices.IndexFunc(e.cluster.Gateways, service.KnownGateway.Stale)
 	a := e.idleSummary()
 	switch {
@@ -169,7 +156,7 @@ func (e *explainer) summary() alert.Alert {
 
 // describeSleep explains why a service that may scale to zero is asleep or awake.
 func (e *explainer) describeSleep() alert.List {
-	if c, ok := e.stored.SleepCondition(e.cluster); ok && e.IsLeader {
+	if c, ok := e.stored.Scaling().SleepCondition(e.cluster); ok && e.IsLeader {
 		return alert.List{c}
 	}
 	return nil

@@ -44,9 +44,7 @@ func deployingFacts() Input {
 	}
 	reports := service.NewReports(nil)
 	w := &service.ClusterState{
-		Hosts:       map[string]fleet.HostState{"h1": {Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Reported: true}},
-		Reports:     func(string) *service.Reports { return reports },
-		Incarnation: incarnation, Sequence: 40,
+		Observer: fakeObserver{reports: reports}, Hosts: map[string]fleet.HostState{"h1": {Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Reported: true}}, Incarnation: incarnation, Sequence: 40,
 	}
 	f := Input{Snapshot: s, Cluster: w, IsLeader: true, Now: now}
 	f.setGateway("gw-1", 30, time.Second)
@@ -238,7 +236,7 @@ func TestExplain_ExclusiveHandover(t *testing.T) {
 	if !strings.Contains(r.Summary.Details["cause"], "shop-00001.0") {
 		t.Errorf("the summary is %q", r.Summary)
 	}
-	f.Cluster.Retired = func(string) bool { return true }
+	f.Cluster.Retired = map[string]bool{"h1": true}
 	h.Connected = false
 	f.Cluster.Hosts["h1"] = h
 	wantLines(t, Explain(f), "routes", "AwaitingReady revision=shop-00002")
@@ -294,3 +292,11 @@ func TestExplain_RestartAdvice(t *testing.T) {
 	wantLines(t, Explain(f), "processes", "Process state=crash-loop")
 	wantLines(t, Explain(f), "actions", "CrashLoop revision=shop-00001 count=1")
 }
+
+type fakeObserver struct {
+	service.ReportsOnly
+	reports *service.Reports
+}
+
+func (o fakeObserver) Reports(string) *service.Reports { return o.reports }
+func (o fakeObserver) RetryDue(r saga.Record) bool     { return !now.Before(r.RetryAt) }

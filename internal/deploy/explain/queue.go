@@ -44,7 +44,7 @@ func (e *explainer) queueCauses() (out alert.List) {
 		case e.cluster.Revoked[p.Host]:
 			a = a.Append(" " + service.RevokedHostAdvice("{host}"))
 		case !h.Reachable():
-			a = withLastSeen(a, h.SinceLastSeen).Append(" If the host will not return, run `fairlead hosts retire {host}`.")
+			a = withLastSeen(a, h.SinceLastSeen).Append(" If the host will not return, run `fairlead cluster hosts retire {host}`.")
 		case err == nil && !deadline.Before(e.Now):
 			a = a.Append(" Otherwise the handover rolls back at {deadline}.", deadline)
 		}

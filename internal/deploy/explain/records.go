@@ -93,7 +93,7 @@ func (e *explainer) formatAppliedTraffic() string {
 // describeSagas returns the report's "rollout" section: unfinished sagas, a failed release and pending
 // instance stops. If no saga is unfinished or failed, it shows the one that ended last.
 func (e *explainer) describeSagas() (out alert.List) {
-	if r, failed := e.stored.FailedRelease(); failed {
+	if r, failed := e.stored.Operations().FailedRelease(); failed {
 		out = e.sagaStepLines(r)
 	}
 	for _, r := range e.openSagas {
@@ -253,6 +253,25 @@ func (e *explainer) describeRetention(r service.Revision) (out alert.List) {
 	}
 	if r.State == service.RevisionFailed && r.Reason != "" && !e.isRollbackMessage(r.Reason) {
 		add("RevisionFailed", "error: {error}.", strings.TrimSuffix(r.Reason, "."))
+	}
+	return out
+}
+
+// activeRevision returns the name of the revision that does a pool's work, or "none".
+func (e *explainer) activeRevision() string {
+	return cmp.Or(service.Primary(e.stored.Catalog.Value.Traffic), "none")
+}
+
+// describePoolQueue reports which of a pool's running revisions may lease tasks.
+func (e *explainer) describePoolQueue() (out alert.List) {
+	for _, doc := range e.stored.Revisions {
+		switch r := doc.Value; {
+		case r.Template.Queue == "":
+		case e.stored.Catalog.Value.Serves(r.Name):
+			out.Add("MayLease", "{revision} leases tasks from queue {queue}. For its backlog, run `fairlead status queue/{queue}`.", r.Name, r.Template.Queue)
+		case len(r.Slots)+len(r.Leaving) > 0:
+			out.Add("MayNotLease", "{revision} is not the active revision, so it gets no new tasks from queue {queue}.", r.Name, r.Template.Queue)
+		}
 	}
 	return out
 }

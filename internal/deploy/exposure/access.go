@@ -80,7 +80,7 @@ var unreachableCauses = map[alert.Reason]string{
 	ReasonDefaultDeny: "it is cluster-local, and the region denies by default. " +
 		"To admit every client of an internal listener, run `fairlead expose {service} --visibility cluster-local`.",
 	ReasonCorrupt: "its stored policy or exposure is corrupt. " +
-		"Replace it with `fairlead policy set` or `fairlead expose {service}`.",
+		"Replace it with `fairlead set {service} policy=@FILE` or `fairlead expose {service}`.",
 }
 
 // Condition describes the decision for operators. The detail "visibility" is always set.

@@ -2,20 +2,13 @@ package host
 
 import (
 	"errors"
-	"hash/maphash"
 	"reflect"
-	"sync"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
-
-// slotFileLock returns the lock that serializes writes to a slot's file in the state directory.
-func (sv *supervisor) slotFileLock(slot string) *sync.Mutex {
-	return &sv.slotFileLocks[maphash.String(sv.seed, slot)%uint64(len(sv.slotFileLocks))]
-}
 
 // assign saves the leader's order to run an instance in a slot, and starts or updates that slot.
 func (sv *supervisor) assign(a service.Assignment) error {
@@ -29,7 +22,7 @@ func (sv *supervisor) assign(a service.Assignment) error {
 		sv.handoverMu.Lock()
 		defer sv.handoverMu.Unlock()
 	}
-	switch successor := sv.successorOf(a); {
+	switch successor := sv.table.successorOf(a); {
 	case successor == nil:
 		return sv.saveAssignment(a)
 	case a.Supersedes(*successor):
@@ -41,16 +34,14 @@ func (sv *supervisor) assign(a service.Assignment) error {
 
 // saveAssignment is the part of assign that needs handoverMu.
 func (sv *supervisor) saveAssignment(a service.Assignment) error {
-	initial := sv.inherit(a)
+	initial := sv.table.inherit(a)
 	for _, st := range a.Replaces { // saved first, so that a reboot cannot start them beside their successor
-		if err := sv.saveStop(st); err != nil {
+		if err := sv.files.saveStop(st); err != nil {
 			return err
 		}
-		sv.awaitLaunch(st.Slot)
+		sv.table.awaitLaunch(st.Slot)
 	}
-	lock := sv.slotFileLock(a.Slot)
-	lock.Lock()
-	defer lock.Unlock()
+	defer sv.files.lock(a.Slot)()
 	next, unchanged, err := sv.slotRecordFor(initial)
 	if err != nil || unchanged {
 		return err
@@ -58,13 +49,13 @@ func (sv *supervisor) saveAssignment(a service.Assignment) error {
 	if err := sv.dir.Write(slotFile(a.Slot), next); err != nil {
 		return err
 	}
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	s := sv.slots[a.Slot]
+	sv.table.mu.Lock()
+	defer sv.table.mu.Unlock()
+	s := sv.table.slots[a.Slot]
 	if s == nil {
 		s = newSlot(next)
-		sv.slots[a.Slot] = s
-		if sv.running && !sv.closing {
+		sv.table.slots[a.Slot] = s
+		if isClosed(sv.started) && !sv.table.closing {
 			sv.slotWorkers.Go(func() { sv.supervise(s) })
 		}
 		return nil
@@ -77,17 +68,17 @@ func (sv *supervisor) saveAssignment(a service.Assignment) error {
 	s.rec = next
 	sv.updateSleepLocked(s)
 	for _, inst := range s.instances {
-		sv.renewTokenLocked(inst, next.Assignment)
+		sv.table.renewTokenLocked(inst, next.Assignment)
 	}
 	s.wakeSupervisor()
 	return nil
 }
 
 // successorOf returns the assignment that has taken over from a's slot, or nil.
-func (sv *supervisor) successorOf(a service.Assignment) *service.Assignment {
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	for _, s := range sv.slots {
+func (t *slotTable) successorOf(a service.Assignment) *service.Assignment {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, s := range t.slots {
 		if s.rec.Assignment.Supersedes(a) {
 			return new(s.rec.Assignment)
 		}
@@ -99,13 +90,13 @@ func (sv *supervisor) successorOf(a service.Assignment) *service.Assignment {
 // yet. unchanged means that none is needed.
 func (sv *supervisor) slotRecordFor(initial slotRecord) (next slotRecord, unchanged bool, err error) {
 	a := initial.Assignment
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	if sv.closing {
+	sv.table.mu.Lock()
+	defer sv.table.mu.Unlock()
+	if sv.table.closing {
 		return next, false, errcode.New(errcode.Unavailable, "", "host %q is shutting down", sv.cfg.Name)
 	}
 	next = initial
-	s := sv.slots[a.Slot]
+	s := sv.table.slots[a.Slot]
 	if s == nil || s.rec.Stop != nil || !sameRevisionUID(a, s.rec.Assignment) {
 		return next, false, nil
 	}
@@ -133,31 +124,29 @@ func (sv *supervisor) slotRecordFor(initial slotRecord) (next slotRecord, unchan
 // stopSlot saves a request to stop a slot's instances, without waiting for them to stop. It ignores a
 // request for an unknown slot or for a revision that the slot does not run.
 func (sv *supervisor) stopSlot(st service.Stop) error {
-	defer sv.awaitLaunch(st.Slot)
+	defer sv.table.awaitLaunch(st.Slot)
 	sv.handoverMu.RLock()
 	defer sv.handoverMu.RUnlock()
-	return errors.Join(sv.dropFallback(st), sv.saveStop(st))
+	return errors.Join(sv.files.dropFallback(st), sv.files.saveStop(st))
 }
 
 // saveStop is the part of stopSlot that concerns the slot itself. It needs handoverMu.
-func (sv *supervisor) saveStop(st service.Stop) error {
-	lock := sv.slotFileLock(st.Slot)
-	lock.Lock()
-	defer lock.Unlock()
-	sv.mu.Lock()
-	s := sv.slots[st.Slot]
+func (sf *slotFiles) saveStop(st service.Stop) error {
+	defer sf.lock(st.Slot)()
+	sf.table.mu.Lock()
+	s := sf.table.slots[st.Slot]
 	if s == nil || s.rec.Stop != nil || st.RevisionUID != s.rec.Assignment.RevisionUID {
-		sv.mu.Unlock()
+		sf.table.mu.Unlock()
 		return nil
 	}
 	next := s.rec
-	sv.mu.Unlock()
+	sf.table.mu.Unlock()
 	next.Stop = &st
-	if err := sv.dir.Write(slotFile(st.Slot), next); err != nil {
+	if err := sf.dir.Write(slotFile(st.Slot), next); err != nil {
 		return err
 	}
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
+	sf.table.mu.Lock()
+	defer sf.table.mu.Unlock()
 	s.rec.Stop = &st
 	s.wakeSupervisor()
 	return nil
@@ -165,12 +154,12 @@ func (sv *supervisor) saveStop(st service.Stop) error {
 
 // stopAll saves a request to stop every slot, without waiting for the instances to stop.
 func (sv *supervisor) stopAll(reason string) {
-	sv.mu.Lock()
+	sv.table.mu.Lock()
 	var stops []service.Stop
-	for id, s := range sv.slots {
+	for id, s := range sv.table.slots {
 		stops = append(stops, service.Stop{Slot: id, RevisionUID: s.rec.Assignment.RevisionUID, Reason: reason})
 	}
-	sv.mu.Unlock()
+	sv.table.mu.Unlock()
 	for _, st := range stops {
 		if err := sv.stopSlot(st); err != nil {
 			sv.log.Error("cannot stop a slot", "slot", st.Slot, "error", err)

@@ -97,13 +97,11 @@ type Timing struct {
 	MaxBackoff          time.Duration // maximum restart delay (30s)
 	BackoffReset        time.Duration // uptime while ready that resets the restart delay (10s)
 	WithdrawTimeout     time.Duration // wait for gateways to stop routing to an instance (15s)
-	PortReuseDelay      time.Duration // before a released port goes to another slot (10m)
 	CheckInterval       time.Duration // between checks that an instance still listens (1s)
 	Redial              time.Duration // maximum delay before reconnecting (1s)
 	FirstContactTimeout time.Duration // wait for the leader before starting the slots on disk (5s)
 	NotListeningTimeout time.Duration // before replacing an instance that stopped listening (30s)
 	CertCheckInterval   time.Duration // between checks for certificates to renew (5s)
-	ArtifactRetention   time.Duration // how long unused artifacts are cached (10m)
 }
 
 func (c Config) withDefaults() (Config, error) {
@@ -160,12 +158,10 @@ func (t Timing) withDefaults() Timing {
 	t.MaxBackoff = cmp.Or(t.MaxBackoff, 30*time.Second)
 	t.BackoffReset = cmp.Or(t.BackoffReset, 10*time.Second)
 	t.WithdrawTimeout = cmp.Or(t.WithdrawTimeout, 15*time.Second)
-	t.PortReuseDelay = cmp.Or(t.PortReuseDelay, 10*time.Minute)
 	t.CheckInterval = cmp.Or(t.CheckInterval, time.Second)
 	t.Redial = cmp.Or(t.Redial, time.Second)
 	t.FirstContactTimeout = cmp.Or(t.FirstContactTimeout, 5*time.Second)
 	t.NotListeningTimeout = cmp.Or(t.NotListeningTimeout, 30*time.Second)
 	t.CertCheckInterval = cmp.Or(t.CertCheckInterval, 5*time.Second)
-	t.ArtifactRetention = cmp.Or(t.ArtifactRetention, 10*time.Minute)
 	return t
 }

@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/credits"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/logs"
-	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
@@ -32,39 +32,20 @@ type controlClient struct {
 	log        *slog.Logger
 	ctx        context.Context
 	sessionID  string // identifies this host process
-	dir        *statedir.Dir
 	fence      storedFence
 	leaderConn atomic.Pointer[grpc.ClientConn] // nil between sessions
 	shutdown   shutdownState
 	welcomed   bool // a leader has judged the slots from the disk; only run uses it
 
-	slots       slotManager
-	capacity    func() *pb.HostCapacity
-	prepare     func(context.Context, service.Template) error // checks a command and fetches its artifact
-	setGateways func(addresses map[string]string) error
-	setRelays   func(addresses []string)
-	setContact  func(hasLeader bool)
-	logs        logs.Sender
-}
-
-// slotManager starts and stops instances as the control plane commands, and reports their state.
-type slotManager interface {
-	// assign starts or updates the slot that the assignment names.
-	assign(service.Assignment) error
-	stopSlot(service.Stop) error
-	stopAll(reason string)
-	// storedSlots lists the slots that a leader must judge, and resume stops the obsolete ones among them
-	// and starts the others. Until the first call of resume, no process is started.
-	storedSlots() []*pb.StoredSlot
-	resume(obsolete []string)
-	fullReport() *pb.HostReport
-	// deltaReport returns the changes since the last report, or nil if there are none.
-	deltaReport() *pb.HostReport
-	// reportPending returns a channel that is signaled when there are changes to report.
-	reportPending() <-chan struct{}
+	supervisor *supervisor
+	launcher   *launcher
+	credits    *credits.Broker
+	logs       logs.Sender
 }
 
 func (c *controlClient) connected() bool { return c.leaderConn.Load() != nil }
+
+var errNoLeader = errcode.New(errcode.Unavailable, "", "the host is not connected to the control plane")
 
 // applyGateways sets the gateways that the host connects to. It rejects a former leader's list.
 func (c *controlClient) applyGateways(list *pb.GatewayList) error {
@@ -75,7 +56,7 @@ func (c *controlClient) applyGateways(list *pb.GatewayList) error {
 	for _, g := range list.GetGateways() {
 		addresses[g.GetName()] = g.GetCreditAddress()
 	}
-	return c.setGateways(addresses)
+	return c.credits.SetGateways(addresses)
 }
 
 // run maintains a session with the control plane until the host stops. Losing the session does not
@@ -85,7 +66,7 @@ func (c *controlClient) run() {
 	outage := logthrottle.Throttle{Grace: logthrottle.ReconnectGrace}
 	conns := &redial.Cache{Options: c.cfg.DialControl}
 	defer conns.Close()
-	defer c.slots.resume(nil)
+	defer c.supervisor.resume(nil)
 	for attempt := 0; c.ctx.Err() == nil && !isClosed(c.shutdown.stopped) && len(c.cfg.Control) > 0; attempt++ {
 		addr := c.cfg.Control[attempt%len(c.cfg.Control)]
 		err := conns.Use(c.ctx, addr, func(conn *grpc.ClientConn) error { return c.runSession(conn, &outage) })
@@ -95,7 +76,7 @@ func (c *controlClient) run() {
 		if errcode.HasReason(err, errcode.ReasonRevoked) {
 			// The instances get no traffic any more, and may already have been replaced elsewhere.
 			c.log.Error("this host was retired or revoked; stopping its instances", "error", err)
-			c.slots.stopAll("the host was retired or revoked")
+			c.supervisor.stopAll("the host was retired or revoked")
 			return
 		}
 		if now := time.Now(); outage.RecordFailure(now) {
@@ -105,7 +86,7 @@ func (c *controlClient) run() {
 		if attempt%len(c.cfg.Control) != len(c.cfg.Control)-1 {
 			wait = 0 // the next address may be the leader
 		} else {
-			c.slots.resume(nil) // no replica has answered, so the disk is all there is
+			c.supervisor.resume(nil) // no replica has answered, so the disk is all there is
 		}
 		retry.Sleep(c.ctx, wait)
 	}
@@ -130,8 +111,8 @@ func (c *controlClient) runSession(conn *grpc.ClientConn, outage *logthrottle.Th
 	s := &session{client: c, conn: conn, ctx: ctx, cancel: cancel, stream: stream, queues: map[string][]*pb.HostCommand{}}
 	defer s.work.Wait()
 	defer cancel()
-	c.setContact(true)
-	defer c.setContact(false)
+	c.credits.SetHasLeader(true)
+	defer c.credits.SetHasLeader(false)
 	c.log.Info("connected to the control plane", "address", conn.Target(), "disconnected_for", outage.RecordSuccess(time.Now()).Round(time.Millisecond))
 	s.work.Go(s.sendLoop)
 	return s.receive(idleTimer)
@@ -141,11 +122,11 @@ func (c *controlClient) runSession(conn *grpc.ClientConn, outage *logthrottle.Th
 func (c *controlClient) handshake(stream controlStream) error {
 	var stored []*pb.StoredSlot
 	if !c.welcomed {
-		stored = c.slots.storedSlots()
+		stored = c.supervisor.table.storedSlots()
 	}
 	err := stream.Send(&pb.AttachRequest{Message: &pb.AttachRequest_Hello{Hello: &pb.HostHello{
 		Name: c.cfg.Name, Zone: c.cfg.Zone, Session: c.sessionID, Epoch: wire.EpochProto(c.fence.lastAcceptedEpoch()),
-		RunsAsRoot: os.Geteuid() == 0, Library: c.cfg.Version, Leaving: isClosed(c.shutdown.leaving), Capacity: c.capacity(),
+		RunsAsRoot: os.Geteuid() == 0, Library: c.cfg.Version, Leaving: isClosed(c.shutdown.leaving), Capacity: c.supervisor.capacity(),
 		Ip: c.cfg.Advertise.String(), StoredSlots: stored,
 	}}})
 	if err != nil && !errors.Is(err, io.EOF) {
@@ -161,12 +142,12 @@ func (c *controlClient) handshake(stream controlStream) error {
 	if m.GetWelcome() == nil {
 		return errors.New("unexpected handshake response from the control plane")
 	}
-	c.setRelays(m.GetWelcome().GetRelays())
+	c.launcher.relays.update(m.GetWelcome().GetRelays())
 	if err := c.fence.acceptEpoch(wire.Epoch(m.GetWelcome().GetEpoch())); err != nil {
 		return fmt.Errorf("cannot accept the leader's epoch: %w", err)
 	}
 	c.welcomed = true
-	c.slots.resume(m.GetWelcome().GetObsoleteSlots())
+	c.supervisor.resume(m.GetWelcome().GetObsoleteSlots())
 	return nil
 }
 
@@ -177,11 +158,11 @@ func (c *controlClient) execute(ctx context.Context, cmd *pb.HostCommand) error 
 	}
 	switch {
 	case cmd.GetPrepare() != nil:
-		return c.prepare(ctx, servicepb.TemplateFromProto(cmd.GetPrepare().GetTemplate()))
+		return c.launcher.prepare(ctx, servicepb.TemplateFromProto(cmd.GetPrepare().GetTemplate()))
 	case cmd.GetAssign() != nil:
-		return c.slots.assign(assignmentFromProto(cmd.GetAssign()))
+		return c.supervisor.assign(assignmentFromProto(cmd.GetAssign()))
 	case cmd.GetStop() != nil:
-		return c.slots.stopSlot(stopFromProto(cmd.GetStop()))
+		return c.supervisor.stopSlot(stopFromProto(cmd.GetStop()))
 	case cmd.GetRelease() != nil:
 		c.permitExit(service.ExitPermission{Empty: cmd.GetRelease().GetEmpty(), Reason: cmd.GetRelease().GetReason()})
 		return nil
@@ -222,7 +203,7 @@ const downloadStallTimeout = time.Minute
 func (c *controlClient) fetchArtifact(ctx context.Context, digest string, w io.Writer) error {
 	conn := c.leaderConn.Load()
 	if conn == nil {
-		return errcode.New(errcode.Unavailable, "", "the host is not connected to the control plane")
+		return errNoLeader
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -253,7 +234,7 @@ func (c *controlClient) fetchArtifact(ctx context.Context, digest string, w io.W
 func (c *controlClient) fetchSecret(ctx context.Context, sel service.SecretSelector) (service.SecretValues, error) {
 	conn := c.leaderConn.Load()
 	if conn == nil {
-		return nil, errcode.New(errcode.Unavailable, "", "the host is not connected to the control plane")
+		return nil, errNoLeader
 	}
 	req := &pb.FetchSecretRequest{Name: sel.Name, Version: int32(sel.Version), Key: sel.Key}
 	resp, err := pb.NewHostControlServiceClient(conn).FetchSecret(ctx, req)

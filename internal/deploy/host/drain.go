@@ -12,8 +12,8 @@ import (
 // withdrawLocked marks an instance as draining and asks all gateways to stop using it.
 func (sv *supervisor) withdrawLocked(inst *instance, drain time.Duration) {
 	inst.stopping, inst.state = true, fleet.InstanceDraining
-	sv.drainSeq++
-	inst.drainSeq = sv.drainSeq
+	sv.table.drainSeq++
+	inst.drainSeq = sv.table.drainSeq
 	if inst.failedCheck == "" {
 		inst.detail = ""
 	}
@@ -22,7 +22,7 @@ func (sv *supervisor) withdrawLocked(inst *instance, drain time.Duration) {
 		sv.credits.Withdraw(inst.rec.ID, drain)
 	}
 	sv.launcher.queues.Drain(inst.rec.ID)
-	sv.pending.markChangedLocked(inst)
+	sv.table.pending.markChangedLocked(inst)
 }
 
 // drainAndStop stops an instance after withdrawLocked. It waits for gateways to acknowledge, and up
@@ -58,11 +58,11 @@ func (sv *supervisor) awaitDrained(inst *instance, deadline time.Time) bool {
 			sv.log.Info("instance has no open connections; not waiting for disconnected gateways to finish draining it", "instance", inst.rec.ID)
 			return true
 		}
-		if sv.exceedsDrainLimit(inst) {
+		if sv.table.exceedsDrainLimit(inst) {
 			sv.log.Warn("stopping an instance early because too many newer revisions are draining", "instance", inst.rec.ID, "revisions", maxDrainingRevisions)
 			return true
 		}
-		if sv.drainsForSleep(inst) {
+		if sv.table.drainsForSleep(inst) {
 			deadline = time.Now().Add(drainTimeout(inst))
 		}
 		if !time.Now().Before(deadline) {
@@ -77,7 +77,7 @@ const connectionPollInterval = 250 * time.Millisecond
 // instance, if it is being stopped for lack of demand. The host cannot see these requests, so it waits
 // for their connections. It returns false at the deadline.
 func (sv *supervisor) awaitConnectionsClosed(inst *instance, reason string, deadline time.Time) bool {
-	for sv.mayAwaitConnections(inst, reason) && process.HasConnection(inst.addr) && !sv.exceedsDrainLimit(inst) {
+	for sv.table.mayAwaitConnections(inst, reason) && process.HasConnection(inst.addr) && !sv.table.exceedsDrainLimit(inst) {
 		if !time.Now().Before(deadline) {
 			return false
 		}
@@ -90,12 +90,12 @@ func (sv *supervisor) awaitConnectionsClosed(inst *instance, reason string, dead
 
 // mayAwaitConnections reports whether the instance is stopping for lack of demand, and neither the
 // host's shutdown, another stop nor the slot's next process is waiting for it to exit.
-func (sv *supervisor) mayAwaitConnections(inst *instance, reason string) bool {
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	s := sv.slots[inst.slotID()]
+func (t *slotTable) mayAwaitConnections(inst *instance, reason string) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	s := t.slots[inst.slotID()]
 	switch {
-	case s == nil || sv.closing || !inst.hasPort():
+	case s == nil || t.closing || !inst.hasPort():
 		return false
 	case reason != reasonSleep:
 		return reason == service.StopScaledDown
@@ -110,11 +110,11 @@ const maxDrainingRevisions = 5
 
 // exceedsDrainLimit reports whether the instance should be stopped early, because at least
 // maxDrainingRevisions other revisions of its service began draining after it and are still running.
-func (sv *supervisor) exceedsDrainLimit(inst *instance) bool {
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
+func (t *slotTable) exceedsDrainLimit(inst *instance) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	later := map[string]bool{} // revision names
-	for _, s := range sv.slots {
+	for _, s := range t.slots {
 		for _, other := range s.instances {
 			a := other.rec.Assignment
 			if a.Service == inst.rec.Assignment.Service && a.Revision != inst.rec.Assignment.Revision && other.drainSeq > inst.drainSeq && other.running() {

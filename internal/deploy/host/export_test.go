@@ -28,7 +28,7 @@ import (
 
 func (h *Host) Assign(a service.Assignment) error { return h.supervisor.assign(a) }
 func (h *Host) Stop(s service.Stop) error         { return h.supervisor.stopSlot(s) }
-func (h *Host) Reports() []*pb.InstanceReport     { return h.supervisor.fullReport().GetInstances() }
+func (h *Host) Reports() []*pb.InstanceReport     { return h.supervisor.table.fullReport().GetInstances() }
 
 func (h *Host) Adopt() (cleanUp func(), err error) { return h.supervisor.adoptInstances(nil) }
 
@@ -122,12 +122,10 @@ func Backoffs(liveFor ...time.Duration) []time.Duration {
 	return out
 }
 
-func (h *Host) UnschedulableReason() string { return h.control.capacity().GetUnschedulableReason() }
+func (h *Host) UnschedulableReason() string { return h.supervisor.capacity().GetUnschedulableReason() }
 
 func (h *Host) Running() bool {
-	h.supervisor.mu.Lock()
-	defer h.supervisor.mu.Unlock()
-	return h.supervisor.running
+	return isClosed(h.supervisor.started)
 }
 
 // SimulateFullDisk makes record writes fail unless the ballast has been released, until the returned

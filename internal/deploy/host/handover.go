@@ -11,21 +11,21 @@ const trialInterval = 250 * time.Millisecond
 
 // inherit returns the first record of a's slot. It has the address of a slot that a replaces, so that
 // clients reach it with the view that they have.
-func (sv *supervisor) inherit(a service.Assignment) slotRecord {
+func (t *slotTable) inherit(a service.Assignment) slotRecord {
 	r := slotRecord{Assignment: a}
 	if len(a.Replaces) == 0 && !a.Template.Exclusive() {
 		return r
 	}
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	r.Inheritable = true
-	for _, s := range sv.slots {
+	for _, s := range t.slots {
 		if old := &s.rec; old.Inheritable && old.Stop == nil && old.Assignment.Service == a.Service && !a.Supersedes(old.Assignment) {
 			r.Inheritable = false // gateways accept only one slot with such IDs
 		}
 	}
 	for _, st := range a.Replaces {
-		s := sv.slots[st.Slot]
+		s := t.slots[st.Slot]
 		if s == nil || !a.Supersedes(s.rec.Assignment) {
 			continue
 		}
@@ -49,16 +49,16 @@ func (sv *supervisor) watchTrial(s *slot) {
 		case <-sv.ctx.Done():
 			return
 		}
-		sv.mu.Lock()
+		sv.table.mu.Lock()
 		r, passed := s.rec, s.asleep()
 		for _, inst := range s.instances {
 			passed = passed || max(inst.liveFor(), inst.lastLiveFor) > r.Assignment.MinReady
 		}
-		if started.IsZero() || sv.awaitsPredecessorLocked(s) {
+		if started.IsZero() || sv.table.awaitsPredecessorLocked(s) {
 			started = time.Now()
 		}
-		over := r.Fallback == nil || r.Stop != nil || sv.closing
-		sv.mu.Unlock()
+		over := r.Fallback == nil || r.Stop != nil || sv.table.closing
+		sv.table.mu.Unlock()
 		failed := r.Restarts > service.MaxRestartsInRollout || time.Since(started) >= r.Assignment.Template.EffectiveReadyTimeout()
 		var err error
 		switch {
@@ -66,11 +66,11 @@ func (sv *supervisor) watchTrial(s *slot) {
 			return
 		case passed: // the leader may complete the handover
 			err = sv.stopSlot(service.Stop{Slot: r.Fallback.Slot, RevisionUID: r.Fallback.RevisionUID})
-		case failed && !sv.hasLeader():
+		case failed && !sv.control.connected():
 			err = sv.undoHandover(s)
 		}
 		if err != nil {
-			sv.log.Error("cannot finish or undo a handover", "slot", s.id(), "error", err)
+			sv.log.Error("cannot finish or undo a handover", "slot", s.name, "error", err)
 		}
 	}
 }
@@ -80,47 +80,45 @@ func (sv *supervisor) watchTrial(s *slot) {
 func (sv *supervisor) undoHandover(s *slot) error {
 	sv.handoverMu.Lock()
 	defer sv.handoverMu.Unlock()
-	sv.mu.Lock()
+	sv.table.mu.Lock()
 	r := s.rec
-	sv.mu.Unlock()
+	sv.table.mu.Unlock()
 	if r.Fallback == nil || r.Stop != nil {
 		return nil
 	}
 	a := *r.Fallback
 	sv.log.Warn("the new instance is not ready and the control plane is unreachable; starting the previous one again",
-		"slot", s.id(), "previous", a.Slot)
+		"slot", s.name, "previous", a.Slot)
 	a.Replaces = []service.Stop{{
-		Slot: s.id(), RevisionUID: r.Assignment.RevisionUID, Drain: failedProbeDrain, KeepLogs: true, Reason: service.StopFailedTrial,
+		Slot: s.name, RevisionUID: r.Assignment.RevisionUID, Drain: failedProbeDrain, KeepLogs: true, Reason: service.StopFailedTrial,
 	}}
 	return sv.saveAssignment(a)
 }
 
 // dropFallback saves that the slot which st stops must not be started again as a fallback.
-func (sv *supervisor) dropFallback(st service.Stop) error {
+func (sf *slotFiles) dropFallback(st service.Stop) error {
 	var heir *slot
-	sv.mu.Lock()
-	for _, s := range sv.slots {
+	sf.table.mu.Lock()
+	for _, s := range sf.table.slots {
 		if f := s.rec.Fallback; f != nil && f.Slot == st.Slot && f.RevisionUID == st.RevisionUID {
 			heir = s
 		}
 	}
-	sv.mu.Unlock()
+	sf.table.mu.Unlock()
 	if heir == nil {
 		return nil
 	}
-	lock := sv.slotFileLock(heir.id())
-	lock.Lock()
-	defer lock.Unlock()
-	sv.mu.Lock()
+	defer sf.lock(heir.name)()
+	sf.table.mu.Lock()
 	next := heir.rec
-	sv.mu.Unlock()
+	sf.table.mu.Unlock()
 	if next.Fallback = nil; next.Stop == nil { // otherwise its file may already have been removed
-		if err := sv.dir.Write(slotFile(heir.id()), next); err != nil {
+		if err := sf.dir.Write(slotFile(heir.name), next); err != nil {
 			return err
 		}
 	}
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
+	sf.table.mu.Lock()
+	defer sf.table.mu.Unlock()
 	heir.rec.Fallback = nil
 	return nil
 }

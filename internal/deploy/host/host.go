@@ -36,6 +36,12 @@ const diskCheckInterval = time.Second
 // oomCheckInterval is how often running instances are checked for out-of-memory kills.
 const oomCheckInterval = 5 * time.Second
 
+// portReuseDelay is how long a released port is kept from other slots.
+const portReuseDelay = 10 * time.Minute
+
+// artifactRetention is how long unused artifacts are cached.
+const artifactRetention = 10 * time.Minute
+
 // Host connects the components of the host role, and starts and stops them in order.
 type Host struct {
 	cfg          Config
@@ -77,7 +83,7 @@ func New(cfg Config) (*Host, error) {
 func (h *Host) assemble(cfg Config) error {
 	registry := &ports.Registry{
 		Dir: cfg.PortDir, Owner: cfg.Dir, First: cfg.PortFirst, Last: cfg.PortLast,
-		Now: cfg.Now, ReuseDelay: cfg.Timing.PortReuseDelay,
+		Now: cfg.Now, ReuseDelay: portReuseDelay,
 	}
 	boot, bootErr := process.BootID()
 	hostID, hostIDErr := loadHostID(h.dir)
@@ -100,14 +106,14 @@ func (h *Host) assemble(cfg Config) error {
 	l := &launcher{cfg: cfg, dir: h.dir, userDir: userDir, relays: &relayList{dir: h.dir, servers: cfg.ViewServers}}
 	l.relays.load()
 	l.sandbox = newSandbox(cfg, h.dir.Path(dirUsers))
+	table := &slotTable{slots: map[string]*slot{}, instances: map[string]*instance{}, pending: newPendingReport()}
 	sv := &supervisor{
 		cfg: cfg, log: h.log, dir: h.dir, ports: registry, launcher: l, bootID: boot, ctx: h.ctx,
-		seed: maphash.MakeSeed(), slots: map[string]*slot{}, instances: map[string]*instance{},
-		started: make(chan struct{}), pending: newPendingReport(), probeMetrics: probes.NewMetrics(cfg.Name, cfg.Metrics),
-		wakeLatency: newWakeLatency(cfg.Name, cfg.Metrics),
+		table: table, files: &slotFiles{dir: h.dir, table: table, log: h.log, seed: maphash.MakeSeed()}, started: make(chan struct{}),
+		probeMetrics: probes.NewMetrics(cfg.Name, cfg.Metrics), wakeLatency: newWakeLatency(cfg.Name, cfg.Metrics),
 	}
 	for name, r := range slots {
-		sv.slots[name] = newSlot(r)
+		sv.table.slots[name] = newSlot(r)
 	}
 	if err := sv.written.load(h.dir); err != nil {
 		return err
@@ -115,23 +121,23 @@ func (h *Host) assemble(cfg Config) error {
 	sv.credits, err = credits.Open(h.ctx, credits.Config{
 		Hello:       &pb.CreditHello{Host: cfg.Name, Zone: cfg.Zone, Session: session},
 		DialOptions: cfg.DialGateway, MaxRedialDelay: cfg.Timing.Redial, Dir: h.dir, Now: cfg.Now,
-		ReleasePort: registry.Release, OnChange: sv.markAllChanged, OnDemand: sv.wakeGroup,
+		ReleasePort: registry.Release, OnChange: sv.table.markAllChanged, OnDemand: sv.wakeGroup,
 	})
 	if err != nil {
 		return err
 	}
+	sv.table.strandedCredits = sv.credits.StrandedCredits
 	if sv.taskLogs, err = logs.OpenTaskArchive(h.dir.Path(dirTaskLogs)); err != nil {
 		return err
 	}
 	h.supervisor, h.launcher, h.credits, h.corruptSlots = sv, l, sv.credits, corrupt
 	h.control = &controlClient{
-		cfg: cfg, log: h.log, ctx: h.ctx, sessionID: session, dir: h.dir,
+		cfg: cfg, log: h.log, ctx: h.ctx, sessionID: session,
 		fence: storedFence{dir: h.dir, fence: fence}, shutdown: newShutdownState(),
-		slots: sv, capacity: sv.capacity, prepare: l.prepare, setGateways: h.credits.SetGateways, setRelays: l.relays.update,
-		setContact: h.credits.SetHasLeader,
-		logs:       logs.Sender{CurrentLogs: sv.instanceLogs, Archive: logs.ArchiveDir(h.dir.Path(dirFailedLogs)), Tasks: sv.taskLogs},
+		supervisor: sv, launcher: l, credits: h.credits,
+		logs: logs.Sender{CurrentLogs: sv.table.instanceLogs, Archive: logs.ArchiveDir(h.dir.Path(dirFailedLogs)), Tasks: sv.taskLogs},
 	}
-	sv.tasks, sv.hasLeader = h.control, h.control.connected
+	sv.control = h.control
 	l.artifacts = newArtifactCache(h.dir.Path(dirArtifacts), h.control.fetchArtifact, h.log)
 	l.secrets = &secrets.Cache{Dir: h.dir.Path(dirSecrets), Fetch: h.control.fetchSecret}
 	l.processes = &process.Driver{Path: cfg.Path, Isolated: cfg.UIDFirst != 0, Artifact: l.artifacts.get}
@@ -142,7 +148,7 @@ func (h *Host) assemble(cfg Config) error {
 	if l.queues, err = queueproxy.Open(h.ctx, h.dir, h.control.queueClient); err != nil {
 		return err
 	}
-	l.instanceAPI, err = instanceapi.Open(h.dir, sv, l.queues, cfg.Metrics) // last, because it opens a listener
+	l.instanceAPI, err = instanceapi.Open(h.dir, sv.table, l.queues, cfg.Metrics) // last, because it opens a listener
 	return err
 }
 
@@ -202,7 +208,7 @@ func (h *Host) Run(ctx context.Context) error {
 // have exited. Disconnected peers are notified when the host next starts.
 func (h *Host) awaitExitsReported() {
 	for deadline := time.Now().Add(time.Second); time.Now().Before(deadline); time.Sleep(reportBatchDelay) {
-		if _, awaited := h.credits.PendingExits(); !awaited && (!h.Connected() || h.supervisor.removalsReported() && h.launcher.queues.Delivered()) {
+		if _, awaited := h.credits.PendingExits(); !awaited && (!h.Connected() || h.supervisor.table.removalsReported() && h.launcher.queues.Delivered()) {
 			return
 		}
 	}
@@ -223,27 +229,26 @@ func (h *Host) startMaintenance() {
 			}
 		})
 	}
-	timing := h.cfg.Timing
 	every(oomCheckInterval, h.supervisor.killAfterOOM)
 	every(diskCheckInterval, h.dir.Ballast.Refill)
 	every(time.Minute, h.launcher.containers.Images.Trim)
 	every(time.Hour, h.deleteExpiredTaskLogs)
-	every(min(time.Minute, timing.ArtifactRetention), func() {
-		_, templates := h.supervisor.resourcesInUse()
+	every(time.Minute, func() {
+		_, templates := h.supervisor.table.resourcesInUse()
 		// The delay covers the time between a revision's preparation and its assignment.
 		if err := h.launcher.secrets.DeleteUnused(templates, time.Now().Add(-time.Minute)); err != nil {
 			h.log.Error("cannot delete unused secrets", "error", err)
 		}
 		digests := digestsOf(templates)
-		if err := h.launcher.artifacts.deleteUnused(digests, time.Now().Add(-timing.ArtifactRetention)); err != nil {
+		if err := h.launcher.artifacts.deleteUnused(digests, time.Now().Add(-artifactRetention)); err != nil {
 			h.log.Error("cannot delete unused artifacts", "error", err)
 		}
 	})
 	if h.launcher.certs.Enabled() {
-		every(timing.CertCheckInterval, func() {
-			services, _ := h.supervisor.resourcesInUse()
+		every(h.cfg.Timing.CertCheckInterval, func() {
+			services, _ := h.supervisor.table.resourcesInUse()
 			h.launcher.certs.Refresh(h.ctx, services)
-			h.launcher.certs.AdvanceRotation(h.ctx, services, slotTokens{h.supervisor})
+			h.launcher.certs.AdvanceRotation(h.ctx, services, h.supervisor.files)
 		})
 	}
 }

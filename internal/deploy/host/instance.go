@@ -37,7 +37,7 @@ type instance struct {
 
 	renewedToken atomic.Pointer[string] // if set, supersedes rec.Assignment.Token
 
-	// The fields below are guarded by supervisor.mu. Those above are set before the instance is shared.
+	// The fields below are guarded by slotTable.mu. Those above are set before the instance is shared.
 	awaitsReadiness  bool // see [fleet.Instance.AwaitsReadiness]; meaningful only while it is unready
 	redirectsToHTTPS bool
 	wildcardListener string // see [fleet.Instance.WildcardListener]
@@ -108,8 +108,8 @@ func (sv *supervisor) handleExit(inst *instance, exit driver.Exit) {
 	}
 	status := exit.String()
 	lines := inst.output.LastLines(exitLogLines)
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
+	sv.table.mu.Lock()
+	defer sv.table.mu.Unlock()
 	inst.state, inst.exitStatus, inst.lastLines = fleet.InstanceExited, status, lines
 	switch {
 	case exit.Detail != "":
@@ -128,11 +128,11 @@ func (sv *supervisor) handleExit(inst *instance, exit driver.Exit) {
 	planned := inst.stopping && inst.exitReason == ""
 	sv.launcher.queues.Exited(inst.rec.ID, planned, "the worker exited: "+inst.redactor.Redact(inst.detail))
 	close(inst.done)
-	sv.pending.markChangedLocked(inst)
+	sv.table.pending.markChangedLocked(inst)
 	if inst.rec.Assignment.RunsTasks() {
 		return // its worker reports the result
 	}
-	if s := sv.slots[inst.slotID()]; s != nil {
+	if s := sv.table.slots[inst.slotID()]; s != nil {
 		if sv.ctx.Err() == nil {
 			s.reservePortLocked(inst)
 		}
@@ -166,9 +166,7 @@ func (sv *supervisor) removeInstanceFiles(inst *instance) {
 		sv.log.Error("cannot clean up after an instance", "instance", inst.rec.ID, "error", err)
 		return // only the record identifies its container and cgroup
 	}
-	lock := sv.slotFileLock(inst.slotID()) // waits for recordAnnounced
-	lock.Lock()
-	defer lock.Unlock()
+	defer sv.files.lock(inst.slotID())() // waits for recordAnnounced
 	if err := sv.dir.Remove(instanceFile(inst.rec.ID)); err != nil {
 		sv.log.Error("cannot remove an instance's record", "instance", inst.rec.ID, "error", err)
 	}
@@ -184,10 +182,10 @@ func (inst *instance) assignmentToken() string {
 
 // renewTokenLocked gives a running instance the assignment's signed token. The leader issues a new
 // token when the host's address or the CA changes.
-func (sv *supervisor) renewTokenLocked(inst *instance, a service.Assignment) {
+func (t *slotTable) renewTokenLocked(inst *instance, a service.Assignment) {
 	if a.Token != inst.assignmentToken() && sameRevisionUID(a, inst.rec.Assignment) {
 		inst.renewedToken.Store(&a.Token)
-		sv.pending.markChangedLocked(inst)
+		t.pending.markChangedLocked(inst)
 	}
 }
 

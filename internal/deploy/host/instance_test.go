@@ -28,7 +28,7 @@ func TestInstanceRecord_LastsExactlyUntilCleanupSucceeds(t *testing.T) {
 	defer h.cancel()
 	inst := h.launcher.newInstance(instanceRecord{ID: "one"})
 	record := h.dir.Path(instanceFile(inst.rec.ID))
-	h.supervisor.recordAnnounced(inst)
+	h.supervisor.files.recordAnnounced(inst)
 	close(inst.done)
 
 	h.launcher.processes = failingCleanup{err: errors.New("busy")}
@@ -39,7 +39,7 @@ func TestInstanceRecord_LastsExactlyUntilCleanupSucceeds(t *testing.T) {
 
 	h.launcher.processes = failingCleanup{}
 	h.supervisor.removeInstanceFiles(inst)
-	h.supervisor.recordAnnounced(inst) // a probe that passed just before the exit
+	h.supervisor.files.recordAnnounced(inst) // a probe that passed just before the exit
 	if _, err := os.Stat(record); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("after the cleanup, Stat = %v; want no record", err)
 	}

@@ -22,24 +22,24 @@ const (
 func (sv *supervisor) runProbes(ctx context.Context, inst *instance) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	logRead, announce := time.Now(), sync.OnceFunc(func() { sv.recordAnnounced(inst) })
+	logRead, announce := time.Now(), sync.OnceFunc(func() { sv.files.recordAnnounced(inst) })
 	var listeners listenerCheck
 	probes.Run(ctx, probes.Config{
 		Instance: inst.proc, Addr: inst.addr, Template: inst.rec.Assignment.Template, WasReady: inst.rec.Announced,
 		SocketInterval: sv.cfg.Timing.CheckInterval, NotListeningTimeout: sv.cfg.Timing.NotListeningTimeout,
-		Urgent: sv.isWaking(inst), Recheck: inst.recheck, Dial: netprobe.DefaultDial, Metrics: sv.probeMetrics,
+		Urgent: sv.table.isWaking(inst), Recheck: inst.recheck, Dial: netprobe.DefaultDial, Metrics: sv.probeMetrics,
 		Service: inst.rec.Assignment.Service, Credential: sv.cfg.Identities.Credential,
-		HostNames: func() []string { return sv.probeHostNames(inst) },
+		HostNames: func() []string { return sv.table.probeHostNames(inst) },
 		Report: func(status probes.Status, requested bool) {
 			var lines []string
 			if status.Ready {
 				announce()
-				sv.checkListeners(inst, &listeners)
+				sv.table.checkListeners(inst, &listeners)
 			} else if time.Since(logRead) >= reportedLogInterval {
 				lines, logRead = inst.output.LastLines(reportedLogLines), time.Now()
 			}
-			sv.mu.Lock()
-			defer sv.mu.Unlock()
+			sv.table.mu.Lock()
+			defer sv.table.mu.Unlock()
 			switch {
 			case inst.stopping || !inst.running():
 				cancel()
@@ -52,7 +52,7 @@ func (sv *supervisor) runProbes(ctx context.Context, inst *instance) {
 			}
 			if inst.state == fleet.InstanceLive && (inst.probeWarning != status.Warning || inst.redirectsToHTTPS != status.RedirectsToHTTPS) {
 				inst.probeWarning, inst.redirectsToHTTPS = status.Warning, status.RedirectsToHTTPS
-				sv.pending.markChangedLocked(inst)
+				sv.table.pending.markChangedLocked(inst)
 			}
 		},
 	})
@@ -66,7 +66,7 @@ type listenerCheck struct {
 }
 
 // checkListeners records whether a process listens on all of the host's addresses. A container cannot.
-func (sv *supervisor) checkListeners(inst *instance, check *listenerCheck) {
+func (t *slotTable) checkListeners(inst *instance, check *listenerCheck) {
 	proc, ok := inst.proc.(*process.Instance)
 	if !ok || time.Now().Before(check.due) {
 		return
@@ -74,36 +74,34 @@ func (sv *supervisor) checkListeners(inst *instance, check *listenerCheck) {
 	check.interval = min(2*check.interval+250*time.Millisecond, 5*time.Minute)
 	check.due = time.Now().Add(check.interval)
 	found := proc.WildcardListener()
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	if found != inst.wildcardListener {
 		inst.wildcardListener = found
-		sv.pending.markChangedLocked(inst)
+		t.pending.markChangedLocked(inst)
 	}
 }
 
 // probeHostNames returns the host names from the latest assignment of the instance's slot.
-func (sv *supervisor) probeHostNames(inst *instance) []string {
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	if s := sv.slots[inst.slotID()]; s != nil {
+func (t *slotTable) probeHostNames(inst *instance) []string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if s := t.slots[inst.slotID()]; s != nil {
 		return s.rec.Assignment.ProbeHostNames
 	}
 	return nil
 }
 
 // recordAnnounced saves that gateways may know about the instance, before any can hold its credits.
-func (sv *supervisor) recordAnnounced(inst *instance) {
-	lock := sv.slotFileLock(inst.slotID())
-	lock.Lock()
-	defer lock.Unlock()
+func (sf *slotFiles) recordAnnounced(inst *instance) {
+	defer sf.lock(inst.slotID())()
 	r := inst.rec
 	if r.Announced || isClosed(inst.done) { // the record of an exited instance may have been removed
 		return
 	}
 	r.Announced = true
-	if err := sv.dir.Write(instanceFile(r.ID), r); err != nil {
-		sv.log.Error("cannot record that an instance was offered to gateways", "instance", r.ID, "error", err)
+	if err := sf.dir.Write(instanceFile(r.ID), r); err != nil {
+		sf.log.Error("cannot record that an instance was offered to gateways", "instance", r.ID, "error", err)
 	}
 }
 
@@ -114,7 +112,7 @@ func (sv *supervisor) markLiveLocked(inst *instance) {
 		sv.credits.Offer(inst.rec.ID)
 	}
 	sv.recordAwakeLocked(inst)
-	sv.notifyChangeLocked(inst)
+	sv.table.notifyChangeLocked(inst)
 }
 
 // markUnreadyLocked records why an instance is not ready. lines is the end of its log, or nil.
@@ -132,14 +130,14 @@ func (sv *supervisor) markUnreadyLocked(inst *instance, status probes.Status, li
 		inst.lastLines, changed = lines, true
 	}
 	if changed {
-		sv.notifyChangeLocked(inst)
+		sv.table.notifyChangeLocked(inst)
 	}
 }
 
 // notifyChangeLocked passes a change of the instance's state to the leader and to its slot.
-func (sv *supervisor) notifyChangeLocked(inst *instance) {
-	sv.pending.markChangedLocked(inst)
-	if s := sv.slots[inst.slotID()]; s != nil {
+func (t *slotTable) notifyChangeLocked(inst *instance) {
+	t.pending.markChangedLocked(inst)
+	if s := t.slots[inst.slotID()]; s != nil {
 		s.wakeSupervisor()
 	}
 }

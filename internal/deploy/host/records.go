@@ -2,9 +2,14 @@ package host
 
 import (
 	"crypto/rand"
+	"errors"
 	"fmt"
+	"hash/maphash"
 	"log/slog"
+	"maps"
 	"path/filepath"
+	"slices"
+	"sync"
 	"time"
 
 	"github.com/oklog/ulid/v2"
@@ -40,6 +45,23 @@ const (
 
 func openStateDir(root string, log *slog.Logger) (*statedir.Dir, error) {
 	return statedir.Open(root, log, dirSlots, dirInstances, dirLogs, dirShims, dirWork, dirArtifacts, dirSecrets, queueproxy.Dir)
+}
+
+// slotFiles keeps the records of slots and instances on disk in step with the table.
+type slotFiles struct {
+	dir   *statedir.Dir
+	table *slotTable
+	log   *slog.Logger
+
+	locks [64]sync.Mutex // taken before table.mu
+	seed  maphash.Seed   // hashes slot IDs to locks
+}
+
+// lock orders the writes of a slot's and its instances' records, until unlock is called.
+func (sf *slotFiles) lock(slot string) (unlock func()) {
+	mu := &sf.locks[maphash.String(sf.seed, slot)%uint64(len(sf.locks))]
+	mu.Lock()
+	return mu.Unlock
 }
 
 // slotRecord is the state of a slot that is saved to disk.
@@ -129,4 +151,60 @@ func (r *instanceRecord) certRecipient() certs.Instance {
 
 func certHolder(a service.Assignment) certs.Holder {
 	return certs.Holder{Service: a.Service, RevisionUID: a.RevisionUID}
+}
+
+// Tokens returns the assignment tokens of all slots and instances, for a CA rotation to replace.
+func (sf *slotFiles) Tokens() []string {
+	sf.table.mu.Lock()
+	defer sf.table.mu.Unlock()
+	tokens := map[string]bool{}
+	for _, s := range sf.table.slots {
+		tokens[s.rec.Assignment.Token] = true
+		for _, inst := range s.instances {
+			tokens[inst.assignmentToken()] = true
+		}
+	}
+	return slices.Collect(maps.Keys(tokens))
+}
+
+// ReplaceTokens saves the renewed tokens, which are keyed by the old ones.
+func (sf *slotFiles) ReplaceTokens(renewed map[string]string) (err error) {
+	sf.table.mu.Lock()
+	names := slices.Collect(maps.Keys(sf.table.slots))
+	sf.table.mu.Unlock()
+	for _, name := range names {
+		err = errors.Join(err, sf.replaceTokensInSlot(name, renewed))
+	}
+	return err
+}
+
+func (sf *slotFiles) replaceTokensInSlot(name string, renewed map[string]string) error {
+	defer sf.lock(name)()
+	sf.table.mu.Lock()
+	s := sf.table.slots[name]
+	if s == nil {
+		sf.table.mu.Unlock()
+		return nil
+	}
+	rec := s.rec
+	sf.table.mu.Unlock()
+	token, replace := renewed[rec.Assignment.Token]
+	if replace {
+		rec.Assignment.Token = token
+		if err := sf.dir.Write(slotFile(name), rec); err != nil {
+			return err
+		}
+	}
+	sf.table.mu.Lock()
+	defer sf.table.mu.Unlock()
+	if replace {
+		s.rec.Assignment.Token = token
+	}
+	for _, inst := range s.instances {
+		if token, ok := renewed[inst.assignmentToken()]; ok {
+			inst.renewedToken.Store(&token)
+			sf.table.pending.markChangedLocked(inst)
+		}
+	}
+	return nil
 }

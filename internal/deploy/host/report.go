@@ -47,35 +47,35 @@ func (r *pendingReport) markRemovedLocked(inst *instance) {
 }
 
 // fullReport returns the state of all slots and instances for the leader, and clears unsent changes.
-func (sv *supervisor) fullReport() *pb.HostReport {
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	clear(sv.pending.changed)
-	clear(sv.pending.removed)
-	r := &pb.HostReport{Full: true, Slots: slices.Sorted(maps.Keys(sv.slots))}
-	for _, id := range slices.Sorted(maps.Keys(sv.instances)) {
-		r.Instances = append(r.Instances, instanceReport(sv.instances[id], sv.credits.StrandedCredits(id)))
+func (t *slotTable) fullReport() *pb.HostReport {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	clear(t.pending.changed)
+	clear(t.pending.removed)
+	r := &pb.HostReport{Full: true, Slots: slices.Sorted(maps.Keys(t.slots))}
+	for _, id := range slices.Sorted(maps.Keys(t.instances)) {
+		r.Instances = append(r.Instances, instanceReport(t.instances[id], t.strandedCredits(id)))
 	}
 	return r
 }
 
 // deltaReport returns the changes since the last report, or nil if there are none.
-func (sv *supervisor) deltaReport() *pb.HostReport {
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	if len(sv.pending.changed)+len(sv.pending.removed)+len(sv.pending.killed) == 0 {
+func (t *slotTable) deltaReport() *pb.HostReport {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.pending.changed)+len(t.pending.removed)+len(t.pending.killed) == 0 {
 		return nil
 	}
-	r := &pb.HostReport{Removed: slices.Sorted(maps.Keys(sv.pending.removed))}
-	r.Instances = slices.Collect(maps.Values(sv.pending.killed))
-	clear(sv.pending.killed)
-	for _, id := range slices.Sorted(maps.Keys(sv.pending.changed)) {
-		if inst := sv.instances[id]; inst != nil {
-			r.Instances = append(r.Instances, instanceReport(inst, sv.credits.StrandedCredits(id)))
+	r := &pb.HostReport{Removed: slices.Sorted(maps.Keys(t.pending.removed))}
+	r.Instances = slices.Collect(maps.Values(t.pending.killed))
+	clear(t.pending.killed)
+	for _, id := range slices.Sorted(maps.Keys(t.pending.changed)) {
+		if inst := t.instances[id]; inst != nil {
+			r.Instances = append(r.Instances, instanceReport(inst, t.strandedCredits(id)))
 		}
 	}
-	clear(sv.pending.changed)
-	clear(sv.pending.removed)
+	clear(t.pending.changed)
+	clear(t.pending.removed)
 	return r
 }
 
@@ -120,46 +120,43 @@ func instanceReport(inst *instance, strandedCredits map[string]int) *pb.Instance
 	return r
 }
 
-// reportPending returns a channel that is signaled when there are changes to send to the leader.
-func (sv *supervisor) reportPending() <-chan struct{} { return sv.pending.ready }
-
 // markAllChanged makes the next report to the leader include every running instance.
-func (sv *supervisor) markAllChanged() {
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	for _, inst := range sv.instances {
+func (t *slotTable) markAllChanged() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, inst := range t.instances {
 		if inst.running() {
-			sv.pending.markChangedLocked(inst)
+			t.pending.markChangedLocked(inst)
 		}
 	}
 }
 
 // removalsReported reports whether every removed instance has been included in a report.
-func (sv *supervisor) removalsReported() bool {
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	return len(sv.pending.removed) == 0
+func (t *slotTable) removalsReported() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return len(t.pending.removed) == 0
 }
 
-func (sv *supervisor) SelfReport(id string) fleet.SelfReport {
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	if inst := sv.instances[id]; inst != nil {
+func (t *slotTable) SelfReport(id string) fleet.SelfReport {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if inst := t.instances[id]; inst != nil {
 		return inst.selfReport
 	}
 	return fleet.SelfReport{}
 }
 
-func (sv *supervisor) SetSelfReport(id string, report fleet.SelfReport) bool {
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	inst := sv.instances[id]
+func (t *slotTable) SetSelfReport(id string, report fleet.SelfReport) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	inst := t.instances[id]
 	if inst == nil {
 		return false
 	}
 	if !inst.selfReport.Equal(report) {
 		inst.selfReport = report
-		sv.pending.markChangedLocked(inst)
+		t.pending.markChangedLocked(inst)
 	}
 	return true
 }

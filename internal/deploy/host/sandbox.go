@@ -110,14 +110,14 @@ func (s *sandbox) checkOOM(r *instanceRecord, exit driver.Exit) driver.Exit {
 // killAfterOOM kills each instance that has lost a process to the kernel's out-of-memory killer. With
 // cgroup v2, the kernel has already done so. With v1, the instance would go on without that process.
 func (sv *supervisor) killAfterOOM() {
-	sv.mu.Lock()
+	sv.table.mu.Lock()
 	var limited []*instance
-	for _, inst := range sv.instances {
+	for _, inst := range sv.table.instances {
 		if inst.running() && inst.rec.Assignment.Template.Resources.MemoryBytes > 0 {
 			limited = append(limited, inst)
 		}
 	}
-	sv.mu.Unlock()
+	sv.table.mu.Unlock()
 	for _, inst := range limited {
 		if !inst.rec.Cgroup.OOMKilled() {
 			continue

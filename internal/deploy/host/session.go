@@ -53,9 +53,9 @@ func (s *session) send(m *pb.AttachRequest) error {
 func (s *session) flushReport() (sent bool, err error) {
 	s.reportMu.Lock()
 	defer s.reportMu.Unlock()
-	r := s.client.slots.fullReport
+	r := s.client.supervisor.table.fullReport
 	if s.sentFull {
-		r = s.client.slots.deltaReport
+		r = s.client.supervisor.table.deltaReport
 	}
 	s.sentFull = true
 	m := r()
@@ -77,9 +77,9 @@ func (s *session) sendLoop() {
 			return // receive returns the stream's error
 		}
 		select {
-		case <-s.client.slots.reportPending():
+		case <-s.client.supervisor.table.pending.ready:
 		case <-heartbeat.C:
-			beat := &pb.HostHeartbeat{Capacity: s.client.capacity(), Time: timestamppb.Now()}
+			beat := &pb.HostHeartbeat{Capacity: s.client.supervisor.capacity(), Time: timestamppb.Now()}
 			if s.send(&pb.AttachRequest{Message: &pb.AttachRequest_Heartbeat{Heartbeat: beat}}) != nil {
 				return
 			}
@@ -120,7 +120,7 @@ func (s *session) receive(idleTimer *time.Timer) error {
 				return err
 			}
 		case m.GetHeartbeat() != nil:
-			s.client.setRelays(m.GetHeartbeat().GetRelays())
+			s.client.launcher.relays.update(m.GetHeartbeat().GetRelays())
 		case m.GetLog() != nil:
 			s.handleLogRequest(m.GetLog())
 		case m.GetRejection() != nil:

@@ -39,7 +39,11 @@ func (c *controlClient) requestEvacuation() {
 	for {
 		select {
 		case r := <-c.shutdown.exitPermission:
-			c.logEvacuationResult(r, time.Since(started))
+			if r.Empty {
+				c.log.Info("all instances have moved off this host", "waited", time.Since(started).Round(time.Millisecond))
+			} else {
+				c.log.Warn("cannot move instances to other hosts; stopping them", "reason", r.Reason)
+			}
 			return
 		case <-timeout:
 			c.log.Warn("timed out waiting for instances to move to other hosts; stopping the rest", "waited", c.cfg.LeaveTimeout)
@@ -54,15 +58,6 @@ func (c *controlClient) requestEvacuation() {
 			}
 		}
 	}
-}
-
-// logEvacuationResult logs whether the leader moved all instances away before letting the host stop.
-func (c *controlClient) logEvacuationResult(r service.ExitPermission, waited time.Duration) {
-	if r.Empty {
-		c.log.Info("all instances have moved off this host", "waited", waited.Round(time.Millisecond))
-		return
-	}
-	c.log.Warn("cannot move instances to other hosts; stopping them", "reason", r.Reason)
 }
 
 // permitExit passes the leader's permission to shut down to [controlClient.requestEvacuation].

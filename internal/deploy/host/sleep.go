@@ -33,9 +33,9 @@ func isDormant(inst *instance) bool { return inst.state == fleet.InstanceDormant
 
 // wakeGroup makes the sleeping slots of a request group check for queued requests.
 func (sv *supervisor) wakeGroup(group string) {
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	for _, s := range sv.slots {
+	sv.table.mu.Lock()
+	defer sv.table.mu.Unlock()
+	for _, s := range sv.table.slots {
 		if s.asleep() && s.rec.Assignment.Group == group {
 			sv.updateSleepLocked(s)
 		}
@@ -48,9 +48,9 @@ func (sv *supervisor) wakeGroup(group string) {
 func (sv *supervisor) updateSleepLocked(s *slot) {
 	a := &s.rec.Assignment
 	switch {
-	case !s.asleep() || s.rec.Stop != nil || sv.closing:
+	case !s.asleep() || s.rec.Stop != nil || sv.table.closing:
 	case sv.credits.HasDemand(a.Group):
-		sv.log.Info("waking a slot for a request", "slot", s.id())
+		sv.log.Info("waking a slot for a request", "slot", s.name)
 		a.Sleep, s.wokeAt, s.wakeUnsaved = a.Sleep.Wake(), time.Now(), true
 		s.notBefore = time.Time{}
 		s.wakeSupervisor()
@@ -60,7 +60,7 @@ func (sv *supervisor) updateSleepLocked(s *slot) {
 	for _, inst := range s.instances {
 		if inst.sleep != a.Sleep {
 			inst.sleep = a.Sleep
-			sv.pending.markChangedLocked(inst)
+			sv.table.pending.markChangedLocked(inst)
 		}
 	}
 }
@@ -73,11 +73,11 @@ func (sv *supervisor) markDormantLocked(s *slot) {
 		id := s.rec.instanceID(newID(sv.cfg.Now()), sv.cfg.Name)
 		inst := sv.launcher.newInstance(instanceRecord{ID: id, Assignment: a, Restarts: s.rec.Restarts, FailedLaunches: s.rec.FailedLaunches, Boot: sv.bootID})
 		close(inst.done)
-		sv.instances[id], s.instances = inst, append(s.instances, inst)
+		sv.table.instances[id], s.instances = inst, append(s.instances, inst)
 	}
 	inst := s.instances[len(s.instances)-1]
 	inst.state, inst.stopping, inst.failedCheck = fleet.InstanceDormant, true, ""
-	sv.pending.markChangedLocked(inst)
+	sv.table.pending.markChangedLocked(inst)
 }
 
 // sleepActionLocked returns the next step in stopping the processes of a sleeping slot.
@@ -96,11 +96,11 @@ func (s *slot) sleepActionLocked() slotAction {
 // drainsForSleep reports whether the instance is stopping only because its slot went to sleep. A
 // request that arrived at the last moment may then take any time, unless it would block the next
 // process.
-func (sv *supervisor) drainsForSleep(inst *instance) bool {
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	s, a := sv.slots[inst.slotID()], inst.rec.Assignment
-	if s == nil || s.rec.Stop != nil || sv.closing || inst.failedCheck != "" || a.Template.Exclusive() {
+func (t *slotTable) drainsForSleep(inst *instance) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	s, a := t.slots[inst.slotID()], inst.rec.Assignment
+	if s == nil || s.rec.Stop != nil || t.closing || inst.failedCheck != "" || a.Template.Exclusive() {
 		return false
 	}
 	now := s.rec.Assignment
@@ -124,16 +124,16 @@ func delaysWakeUp(inst, current *instance) bool {
 }
 
 // isWaking reports whether a request is waiting for the instance to start.
-func (sv *supervisor) isWaking(inst *instance) bool {
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	s := sv.slots[inst.slotID()]
+func (t *slotTable) isWaking(inst *instance) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	s := t.slots[inst.slotID()]
 	return s != nil && !s.wokeAt.IsZero()
 }
 
 // recordAwakeLocked measures the wake-up, if any, that ended when inst became live.
 func (sv *supervisor) recordAwakeLocked(inst *instance) {
-	if s := sv.slots[inst.slotID()]; s != nil && !s.wokeAt.IsZero() {
+	if s := sv.table.slots[inst.slotID()]; s != nil && !s.wokeAt.IsZero() {
 		sv.wakeLatency.Observe(time.Since(s.wokeAt).Seconds())
 		s.wokeAt = time.Time{}
 	}
@@ -141,35 +141,33 @@ func (sv *supervisor) recordAwakeLocked(inst *instance) {
 
 // saveWakeUp records in the slot's file that a request woke it. This is not done before the process
 // starts, to spare the request a write. Until then, the record of the new instance shows the wake-up.
-func (sv *supervisor) saveWakeUp(s *slot) {
-	lock := sv.slotFileLock(s.id())
-	lock.Lock()
-	defer lock.Unlock()
-	sv.mu.Lock()
+func (sf *slotFiles) saveWakeUp(s *slot) {
+	defer sf.lock(s.name)()
+	sf.table.mu.Lock()
 	rec, unsaved := s.rec, s.wakeUnsaved
 	s.wakeUnsaved = false
-	sv.mu.Unlock()
+	sf.table.mu.Unlock()
 	if !unsaved {
 		return
 	}
-	if err := sv.dir.Write(slotFile(s.id()), rec); err != nil {
-		sv.log.Error("cannot record that a slot woke up", "slot", s.id(), "error", err)
+	if err := sf.dir.Write(slotFile(s.name), rec); err != nil {
+		sf.log.Error("cannot record that a slot woke up", "slot", s.name, "error", err)
 	}
 }
 
 // restoreWakeUps wakes the slots whose instances were started by a wake-up that was never saved.
-func (sv *supervisor) restoreWakeUps(found []foundInstance) {
+func (sf *slotFiles) restoreWakeUps(found []foundInstance) {
 	for _, f := range found {
 		a := f.rec.Assignment
-		sv.mu.Lock()
-		s := sv.slots[a.Slot]
+		sf.table.mu.Lock()
+		s := sf.table.slots[a.Slot]
 		woke := s != nil && sameRevisionUID(a, s.rec.Assignment) && a.Sleep > s.rec.Assignment.Sleep
 		if woke {
 			s.rec.Assignment.Sleep, s.wakeUnsaved = a.Sleep, true
 		}
-		sv.mu.Unlock()
+		sf.table.mu.Unlock()
 		if woke {
-			sv.saveWakeUp(s)
+			sf.saveWakeUp(s)
 		}
 	}
 }

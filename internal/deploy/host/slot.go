@@ -17,7 +17,7 @@ import (
 )
 
 // slot is an assignment to keep one instance running, across restarts. One goroutine supervises each
-// slot. Mutable fields are guarded by supervisor.mu.
+// slot. Mutable fields are guarded by slotTable.mu.
 type slot struct {
 	name string // the slot's ID; immutable
 	rec  slotRecord
@@ -31,15 +31,13 @@ type slot struct {
 	earlyExits int
 	// releasePort ends the reservation of the slot's port between two processes. It may be nil.
 	releasePort func()
-	// launching is held, before supervisor.mu, from the decision to launch a process until it is listed.
+	// launching is held, before slotTable.mu, from the decision to launch a process until it is listed.
 	launching sync.Mutex
 	// wokeAt is when the slot woke up. It is zero once an instance has become live since.
 	wokeAt time.Time
 	// wakeUnsaved is true if a request woke the slot, and its file does not show that yet.
 	wakeUnsaved bool
 }
-
-func (s *slot) id() string { return s.name }
 
 func newSlot(r slotRecord) *slot {
 	return &slot{name: r.Assignment.Slot, rec: r, wake: make(chan struct{}, 1)}
@@ -161,17 +159,17 @@ func (s *slot) keptInstanceLocked() *instance {
 }
 
 // awaitsPredecessorLocked reports whether a slot that s replaces still has a process or its port.
-func (sv *supervisor) awaitsPredecessorLocked(s *slot) bool {
+func (t *slotTable) awaitsPredecessorLocked(s *slot) bool {
 	return slices.ContainsFunc(s.rec.Assignment.Replaces, func(st service.Stop) bool {
-		old := sv.slots[st.Slot]
+		old := t.slots[st.Slot]
 		return old != nil && old != s && old.rec.Stop != nil &&
 			(old.releasePort != nil || slices.ContainsFunc(old.instances, (*instance).running))
 	})
 }
 
 // wakeSuccessorsLocked wakes the slots that may be waiting for the processes of a stopped slot to exit.
-func (sv *supervisor) wakeSuccessorsLocked() {
-	for _, s := range sv.slots {
+func (t *slotTable) wakeSuccessorsLocked() {
+	for _, s := range t.slots {
 		if len(s.rec.Assignment.Replaces) > 0 {
 			s.wakeSupervisor()
 		}
@@ -215,9 +213,9 @@ func drainTimeoutOrDefault(d time.Duration) time.Duration { return cmp.Or(max(d,
 
 // supervise starts, restarts and stops a slot's instances until it is deleted or the host stops.
 func (sv *supervisor) supervise(s *slot) {
-	sv.mu.Lock()
+	sv.table.mu.Lock()
 	runsTasks, onTrial := s.rec.Assignment.RunsTasks(), s.rec.Fallback != nil
-	sv.mu.Unlock()
+	sv.table.mu.Unlock()
 	if onTrial {
 		sv.workers.Go(func() { sv.watchTrial(s) })
 	}
@@ -226,16 +224,16 @@ func (sv *supervisor) supervise(s *slot) {
 		return
 	}
 	defer func() {
-		sv.mu.Lock()
-		defer sv.mu.Unlock()
+		sv.table.mu.Lock()
+		defer sv.table.mu.Unlock()
 		s.releaseReservedPortLocked()
 	}()
 	for {
 		s.launching.Lock()
-		sv.mu.Lock()
+		sv.table.mu.Lock()
 		sv.updateSleepLocked(s)
-		action := s.nextActionLocked(sv.closing, time.Now())
-		action.start = action.start && !sv.awaitsPredecessorLocked(s)
+		action := s.nextActionLocked(sv.table.closing, time.Now())
+		action.start = action.start && !sv.table.awaitsPredecessorLocked(s)
 		if action.stop != nil {
 			sv.withdrawLocked(action.stop, action.drain)
 			if action.stop.failedCheck != "" {
@@ -243,12 +241,12 @@ func (sv *supervisor) supervise(s *slot) {
 				s.recordFailureLocked(action.stop, action.stop.lastLiveFor, sv.cfg.Timing)
 			}
 		}
-		if action.deleteSlot && !sv.closing {
-			delete(sv.slots, s.id())
+		if action.deleteSlot && !sv.table.closing {
+			delete(sv.table.slots, s.name)
 			s.releaseReservedPortLocked()
-			sv.wakeSuccessorsLocked()
+			sv.table.wakeSuccessorsLocked()
 		}
-		sv.mu.Unlock()
+		sv.table.mu.Unlock()
 		if action.start {
 			sv.startInstance(s)
 		}
@@ -260,7 +258,7 @@ func (sv *supervisor) supervise(s *slot) {
 		case action.remove != nil:
 			sv.removeInstance(s, action.remove)
 		case action.deleteSlot:
-			sv.removeSlotFile(s)
+			sv.files.removeSlotFile(s)
 			return
 		case !s.wait(sv.ctx, action.wait):
 			return
@@ -287,36 +285,34 @@ func (s *slot) wait(ctx context.Context, timeout time.Duration) bool {
 // removeInstance removes an exited instance and its files. It keeps a copy of the log if the control
 // plane asked for that when it stopped the slot.
 func (sv *supervisor) removeInstance(s *slot, inst *instance) {
-	sv.mu.Lock()
+	sv.table.mu.Lock()
 	keepLogs := s.rec.Stop != nil && s.rec.Stop.KeepLogs
-	sv.mu.Unlock()
+	sv.table.mu.Unlock()
 	if keepLogs {
 		if err := logs.ArchiveDir(sv.dir.Path(dirFailedLogs)).Add(inst.instanceLog()); err != nil {
 			sv.log.Warn("cannot retain the logs of a failed instance", "instance", inst.rec.ID, "error", err)
 		}
 	}
-	sv.mu.Lock()
+	sv.table.mu.Lock()
 	s.instances = slices.DeleteFunc(s.instances, func(o *instance) bool { return o == inst })
-	delete(sv.instances, inst.rec.ID)
-	sv.pending.markRemovedLocked(inst)
-	sv.mu.Unlock()
-	sv.saveWakeUp(s)
+	delete(sv.table.instances, inst.rec.ID)
+	sv.table.pending.markRemovedLocked(inst)
+	sv.table.mu.Unlock()
+	sv.files.saveWakeUp(s)
 	sv.removeInstanceFiles(inst)
 }
 
 // removeSlotFile deletes a stopped slot's file from the state directory, unless it is still needed.
-func (sv *supervisor) removeSlotFile(s *slot) {
-	lock := sv.slotFileLock(s.id())
-	lock.Lock()
-	defer lock.Unlock()
-	sv.mu.Lock()
-	needed := sv.slots[s.id()] != nil || sv.closing // assigned again, or to be resumed at the next start
-	sv.mu.Unlock()
+func (sf *slotFiles) removeSlotFile(s *slot) {
+	defer sf.lock(s.name)()
+	sf.table.mu.Lock()
+	needed := sf.table.slots[s.name] != nil || sf.table.closing // assigned again, or to be resumed at the next start
+	sf.table.mu.Unlock()
 	if needed {
 		return
 	}
 	// Also delete any corrupt copy, which would make recovery treat the slot as still assigned.
-	if err := errors.Join(sv.dir.Remove(slotFile(s.id())), sv.dir.Remove(slotFile(s.id())+statedir.CorruptExt)); err != nil {
-		sv.log.Error("cannot remove a slot's record", "slot", s.id(), "error", err)
+	if err := errors.Join(sf.dir.Remove(slotFile(s.name)), sf.dir.Remove(slotFile(s.name)+statedir.CorruptExt)); err != nil {
+		sf.log.Error("cannot remove a slot's record", "slot", s.name, "error", err)
 	}
 }

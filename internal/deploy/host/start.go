@@ -17,11 +17,11 @@ import (
 // startInstance launches a slot's next process. A failed launch is reported as an exited instance and retried
 // with backoff.
 func (sv *supervisor) startInstance(s *slot) {
-	sv.mu.Lock()
+	sv.table.mu.Lock()
 	id := s.rec.instanceID(newID(sv.cfg.Now()), sv.cfg.Name)
 	r := instanceRecord{ID: id, Assignment: s.rec.Assignment, Restarts: s.rec.Restarts, FailedLaunches: s.rec.FailedLaunches, Boot: sv.bootID}
 	previous := lastFailedInstance(s)
-	sv.mu.Unlock()
+	sv.table.mu.Unlock()
 	launched := time.Now()
 	inst, err := sv.launch(s, r)
 	if statedir.IsDiskFull(err) {
@@ -34,13 +34,13 @@ func (sv *supervisor) startInstance(s *slot) {
 	} else if previous != nil {
 		sv.inheritLog(inst, previous, launched)
 	}
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	sv.listLocked(s, inst)
-	sv.renewTokenLocked(inst, s.rec.Assignment)
-	sv.pending.markChangedLocked(inst)
+	sv.table.mu.Lock()
+	defer sv.table.mu.Unlock()
+	sv.table.listLocked(s, inst)
+	sv.table.renewTokenLocked(inst, s.rec.Assignment)
+	sv.table.pending.markChangedLocked(inst)
 	if err != nil {
-		sv.log.Error("cannot start an instance", "slot", s.id(), "error", inst.detail)
+		sv.log.Error("cannot start an instance", "slot", s.name, "error", inst.detail)
 		close(inst.done)
 		sv.credits.RecordExit(r.ID, inst.rec.Port, false)
 		s.recordExitLocked(inst, 0, sv.cfg.Timing)
@@ -60,15 +60,15 @@ func (sv *supervisor) startInstance(s *slot) {
 		}
 		inst.lastLines, inst.previousExit, inst.previousLines = previous.lastLines, previous.detail, previous.lastLines
 	}
-	sv.log.Info("instance started", "instance", r.ID, "slot", s.id(), "revision", r.Assignment.Revision, "pid", inst.rec.Pid, "port", inst.rec.Port)
+	sv.log.Info("instance started", "instance", r.ID, "slot", s.name, "revision", r.Assignment.Revision, "pid", inst.rec.Pid, "port", inst.rec.Port)
 	sv.startMonitoring(inst)
 }
 
 // inheritLog begins a new instance's log with the end of its failed predecessor's.
 func (sv *supervisor) inheritLog(inst, previous *instance, launched time.Time) {
-	sv.mu.Lock()
+	sv.table.mu.Lock()
 	failure := previous.detail // it may still be stopping
-	sv.mu.Unlock()
+	sv.table.mu.Unlock()
 	if err := inst.output.Inherit(previous.output, failure, launched); err != nil {
 		sv.log.Warn("cannot preserve the previous process's log", "slot", inst.slotID(), "error", err)
 	}
@@ -121,13 +121,13 @@ func (sv *supervisor) launch(s *slot, r instanceRecord) (*instance, error) {
 // claimPort claims the port for a slot's next process. It reuses the previous port if that is free,
 // so that clients' cached endpoints stay valid while the control plane is down.
 func (sv *supervisor) claimPort(s *slot, r instanceRecord) (int, error) {
-	sv.mu.Lock()
+	sv.table.mu.Lock()
 	s.releaseReservedPortLocked()
 	previous := s.rec.Port
 	overlaps := slices.ContainsFunc(s.instances, func(inst *instance) bool {
 		return inst.running() && inst.failedCheck != fleet.ExitNotListening && inst.rec.Port == previous
 	})
-	sv.mu.Unlock()
+	sv.table.mu.Unlock()
 	if previous != 0 && !overlaps {
 		var predecessors []string
 		for _, st := range r.Assignment.Replaces {
@@ -144,22 +144,20 @@ func (sv *supervisor) claimPort(s *slot, r instanceRecord) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	return port, sv.savePort(s, r.Assignment, port)
+	return port, sv.files.savePort(s, r.Assignment, port)
 }
 
 // savePort saves the port for the slot's later processes to reuse. It ignores the port if the slot no
 // longer runs the assignment's revision.
-func (sv *supervisor) savePort(s *slot, a service.Assignment, port int) error {
-	lock := sv.slotFileLock(a.Slot)
-	lock.Lock()
-	defer lock.Unlock()
-	sv.mu.Lock()
+func (sf *slotFiles) savePort(s *slot, a service.Assignment, port int) error {
+	defer sf.lock(a.Slot)()
+	sf.table.mu.Lock()
 	if sameRevisionUID(a, s.rec.Assignment) {
 		s.rec.Port = port
 	}
 	rec := s.rec
-	sv.mu.Unlock()
-	return sv.dir.Write(slotFile(a.Slot), rec)
+	sf.table.mu.Unlock()
+	return sf.dir.Write(slotFile(a.Slot), rec)
 }
 
 // reservePortLocked keeps other programs off a crashed instance's port until it is restarted.

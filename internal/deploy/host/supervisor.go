@@ -2,7 +2,6 @@ package host
 
 import (
 	"context"
-	"hash/maphash"
 	"log/slog"
 	"slices"
 	"sync"
@@ -20,20 +19,20 @@ import (
 )
 
 // supervisor keeps one instance running in each slot that the leader assigns to this host. It calls
-// the credit broker with mu held, so that gateways see state changes in order.
+// the credit broker with table.mu held, so that gateways see state changes in order.
 type supervisor struct {
 	cfg      Config
 	log      *slog.Logger
 	dir      *statedir.Dir
+	table    *slotTable
+	files    *slotFiles
 	ports    *ports.Registry
 	launcher *launcher
 	credits  *credits.Broker
-	tasks    taskQueue
+	control  *controlClient
 	taskLogs *logs.TaskArchive
 	bootID   string // the machine's boot ID
 	written  writtenVolumes
-
-	hasLeader func() bool
 
 	probeMetrics *probes.Metrics
 	wakeLatency  prometheus.Histogram
@@ -43,25 +42,30 @@ type supervisor struct {
 	workers     sync.WaitGroup  // goroutines of instances
 
 	// handoverMu orders exclusive assignments, and the undoing of a handover, with all other commands.
-	handoverMu    sync.RWMutex
-	slotFileLocks [64]sync.Mutex // order the writes of a slot's and its instances' records; taken before mu
-	seed          maphash.Seed   // hashes slot IDs to slotFileLocks
+	handoverMu sync.RWMutex
 
-	mu               sync.Mutex
-	running, closing bool
-	started          chan struct{} // closed when running is set
-	slots            map[string]*slot
-	instances        map[string]*instance
-	claims           []instanceRecord // instances with volumes that are being launched
-	drainSeq         uint64           // number of instances that have begun draining so far
-	pending          pendingReport
+	started chan struct{} // closed, with table.mu held, when supervision starts
+}
+
+// slotTable is the state of the host's slots and instances in memory, and what the leader has yet to learn
+// of it. Its methods start nothing and write no files.
+type slotTable struct {
+	strandedCredits func(instance string) map[string]int // see [credits.Broker.StrandedCredits]
+
+	mu        sync.Mutex
+	closing   bool // the host is shutting down
+	slots     map[string]*slot
+	instances map[string]*instance
+	claims    []instanceRecord // instances with volumes that are being launched
+	drainSeq  uint64           // number of instances that have begun draining so far
+	pending   pendingReport
 }
 
 // storedSlots lists the slots for a leader to judge. A job's worker asks the leader for each task anyway.
-func (sv *supervisor) storedSlots() (out []*pb.StoredSlot) {
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	for _, s := range sv.slots {
+func (t *slotTable) storedSlots() (out []*pb.StoredSlot) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, s := range t.slots {
 		if a := s.rec.Assignment; s.rec.Stop == nil && !a.RunsTasks() {
 			out = append(out, &pb.StoredSlot{
 				Slot: a.Slot, Service: a.Service, Revision: a.Revision, RevisionUid: a.RevisionUID,
@@ -72,15 +76,15 @@ func (sv *supervisor) storedSlots() (out []*pb.StoredSlot) {
 	return out
 }
 
-// resume stops the slots with the given IDs, and then starts supervising.
+// resume stops the slots with the given IDs, and then starts supervising. Until then, no process is started.
 func (sv *supervisor) resume(obsolete []string) {
 	for _, id := range obsolete {
 		stop := service.Stop{Slot: id, Reason: "the slot was given up while the host was down"}
-		sv.mu.Lock()
-		if s := sv.slots[id]; s != nil {
+		sv.table.mu.Lock()
+		if s := sv.table.slots[id]; s != nil {
 			stop.RevisionUID = s.rec.Assignment.RevisionUID
 		}
-		sv.mu.Unlock()
+		sv.table.mu.Unlock()
 		sv.log.Info("giving up a slot that is no longer assigned", "slot", id)
 		if err := sv.stopSlot(stop); err != nil {
 			sv.log.Error("cannot stop a slot", "slot", id, "error", err)
@@ -92,14 +96,13 @@ func (sv *supervisor) resume(obsolete []string) {
 // startSupervising starts a goroutine for each slot, which keeps the slot's instance running. Slots
 // that are assigned later get one too. Only the first call has an effect.
 func (sv *supervisor) startSupervising() {
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	if sv.running {
+	sv.table.mu.Lock()
+	defer sv.table.mu.Unlock()
+	if isClosed(sv.started) {
 		return
 	}
-	sv.running = true
 	close(sv.started)
-	for _, s := range sv.slots {
+	for _, s := range sv.table.slots {
 		sv.updateSleepLocked(s) // so that the first report includes dormant slots
 		sv.slotWorkers.Go(func() { sv.supervise(s) })
 	}
@@ -108,20 +111,20 @@ func (sv *supervisor) startSupervising() {
 // shutDown drains and stops all instances. Gateway streams must stay open until it returns, to
 // receive acknowledgements.
 func (sv *supervisor) shutDown() {
-	sv.mu.Lock()
-	sv.closing = true
-	for _, s := range sv.slots {
+	sv.table.mu.Lock()
+	sv.table.closing = true
+	for _, s := range sv.table.slots {
 		s.wakeSupervisor()
 	}
-	sv.mu.Unlock()
+	sv.table.mu.Unlock()
 	sv.slotWorkers.Wait()
 }
 
-func (sv *supervisor) instanceLogs() map[string]logs.InstanceLog {
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	sources := make(map[string]logs.InstanceLog, len(sv.instances))
-	for id, inst := range sv.instances {
+func (t *slotTable) instanceLogs() map[string]logs.InstanceLog {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	sources := make(map[string]logs.InstanceLog, len(t.instances))
+	for id, inst := range t.instances {
 		log := inst.instanceLog()
 		log.Crashed = !inst.running() && !inst.stopping
 		sources[id] = log
@@ -131,18 +134,18 @@ func (sv *supervisor) instanceLogs() map[string]logs.InstanceLog {
 
 // resourcesInUse returns the running instances by certificate, and the templates of all slots and
 // instances.
-func (sv *supervisor) resourcesInUse() (services map[certs.Holder][]certs.Instance, templates []service.Template) {
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
+func (t *slotTable) resourcesInUse() (services map[certs.Holder][]certs.Instance, templates []service.Template) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	services = map[certs.Holder][]certs.Instance{}
-	for _, s := range sv.slots {
+	for _, s := range t.slots {
 		services[certHolder(s.rec.Assignment)] = nil
 		templates = append(templates, s.rec.Assignment.Template)
 		if a := s.rec.Fallback; a != nil {
 			services[certHolder(*a)], templates = nil, append(templates, a.Template)
 		}
 	}
-	for _, inst := range sv.instances {
+	for _, inst := range t.instances {
 		a := &inst.rec.Assignment
 		templates = append(templates, a.Template)
 		if inst.running() {

@@ -24,14 +24,6 @@ const (
 	maxFailureBytes   = 400
 )
 
-// taskQueue leases the tasks of a job's run and reports their results. token is the slot's assignment
-// token, which names the run's queue.
-type taskQueue interface {
-	// leaseTask returns nil if no task is ready. It returns the same attempt until that has a result.
-	leaseTask(ctx context.Context, token string) (*service.TaskAttempt, error)
-	finishTask(ctx context.Context, token, lease, failure string) error
-}
-
 // taskRecord is the part of an instance's record that describes the attempt that it runs.
 type taskRecord struct {
 	service.TaskAttempt
@@ -60,19 +52,19 @@ type taskWorker struct {
 // run works until the slot is stopped or the host stops.
 func (w *taskWorker) run() {
 	for w.ctx.Err() == nil {
-		w.mu.Lock()
+		w.table.mu.Lock()
 		instances, stopping := w.slot.instances, w.stoppingLocked()
-		if len(instances) == 0 && stopping && !w.closing {
-			delete(w.slots, w.slot.id())
+		if len(instances) == 0 && stopping && !w.table.closing {
+			delete(w.table.slots, w.slot.name)
 		}
-		w.mu.Unlock()
+		w.table.mu.Unlock()
 		switch {
 		case len(instances) > 0:
 			if !w.finish(instances[0]) {
 				return
 			}
 		case stopping:
-			w.removeSlotFile(w.slot)
+			w.files.removeSlotFile(w.slot)
 			return
 		default:
 			w.startNext()
@@ -80,20 +72,20 @@ func (w *taskWorker) run() {
 	}
 }
 
-func (w *taskWorker) stoppingLocked() bool { return w.closing || w.slot.rec.Stop != nil }
+func (w *taskWorker) stoppingLocked() bool { return w.table.closing || w.slot.rec.Stop != nil }
 
 // startNext leases a task and launches it. It returns early if the slot changes.
 func (w *taskWorker) startNext() {
-	w.mu.Lock()
+	w.table.mu.Lock()
 	a := w.slot.rec.Assignment
-	w.mu.Unlock()
+	w.table.mu.Unlock()
 	ctx, cancel := context.WithTimeout(w.ctx, taskCallTimeout)
 	defer cancel()
 	var attempt *service.TaskAttempt
 	leased := make(chan error, 1)
 	go func() {
 		var err error
-		attempt, err = w.tasks.leaseTask(ctx, a.Token)
+		attempt, err = w.control.leaseTask(ctx, a.Token)
 		leased <- err
 	}()
 	var err error
@@ -127,9 +119,9 @@ func (w *taskWorker) launchTask(attempt service.TaskAttempt) {
 	s := w.slot
 	s.launching.Lock()
 	defer s.launching.Unlock()
-	w.mu.Lock()
+	w.table.mu.Lock()
 	a, stopping := s.rec.Assignment, w.stoppingLocked()
-	w.mu.Unlock()
+	w.table.mu.Unlock()
 	if stopping {
 		return
 	}
@@ -142,7 +134,7 @@ func (w *taskWorker) launchTask(attempt service.TaskAttempt) {
 	}
 	if err == nil {
 		w.launchBackoff = 0
-		w.recordAnnounced(inst) // from here on, the attempt counts even if its exit status is lost
+		w.files.recordAnnounced(inst) // from here on, the attempt counts even if its exit status is lost
 	} else {
 		inst.state, inst.detail = fleet.InstanceExited, "cannot start: "+err.Error()
 		inst.exit.Unknown, inst.hostError = true, !errors.Is(err, errcode.Invalid)
@@ -154,11 +146,11 @@ func (w *taskWorker) launchTask(attempt service.TaskAttempt) {
 		close(inst.done)
 		w.log.Error("cannot start a task", "run", a.Revision, "task", attempt.Index, "error", inst.redactor.Redact(err.Error()))
 	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.listLocked(s, inst)
-	w.renewTokenLocked(inst, s.rec.Assignment)
-	w.pending.markChangedLocked(inst)
+	w.table.mu.Lock()
+	defer w.table.mu.Unlock()
+	w.table.listLocked(s, inst)
+	w.table.renewTokenLocked(inst, s.rec.Assignment)
+	w.table.pending.markChangedLocked(inst)
 	if err == nil {
 		w.startMonitoring(inst)
 	}
@@ -198,9 +190,9 @@ func (w *taskWorker) awaitResult(inst *instance) (_ taskResult, ok bool) {
 	deadline := time.NewTimer(min(time.Until(inst.rec.Task.Started.Add(timeout)), timeout)) // the clock may have been ahead
 	defer deadline.Stop()
 	for timedOut := false; !isClosed(inst.done); {
-		w.mu.Lock()
+		w.table.mu.Lock()
 		stopping := w.stoppingLocked()
-		w.mu.Unlock()
+		w.table.mu.Unlock()
 		if result == nil && (timedOut || stopping) {
 			if result = (&taskResult{Interrupted: true}); timedOut {
 				result = &taskResult{Failure: fmt.Sprintf("timed out after %s", timeout)}
@@ -222,8 +214,8 @@ func (w *taskWorker) awaitResult(inst *instance) (_ taskResult, ok bool) {
 	if result != nil {
 		return *result, true
 	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
+	w.table.mu.Lock()
+	defer w.table.mu.Unlock()
 	if e := inst.exit; e.Code == 0 && e.Signal == 0 && !e.Unknown && !e.OutOfMemory {
 		return taskResult{}, true
 	}
@@ -233,11 +225,11 @@ func (w *taskWorker) awaitResult(inst *instance) (_ taskResult, ok bool) {
 }
 
 func (w *taskWorker) terminate(inst *instance) {
-	w.mu.Lock()
+	w.table.mu.Lock()
 	if inst.running() && !inst.stopping {
 		w.withdrawLocked(inst, 0)
 	}
-	w.mu.Unlock()
+	w.table.mu.Unlock()
 	if err := inst.proc.Terminate(); err != nil {
 		w.log.Error("cannot terminate a task", "instance", inst.rec.ID, "error", err)
 	}
@@ -256,7 +248,7 @@ func (w *taskWorker) saveResult(inst *instance, result taskResult) {
 func (w *taskWorker) deliver(inst *instance, result taskResult) bool {
 	for first := true; ; first = false {
 		ctx, cancel := context.WithTimeout(w.ctx, taskReportTimeout)
-		err := w.tasks.finishTask(ctx, inst.assignmentToken(), inst.rec.Task.Lease, result.Failure)
+		err := w.control.finishTask(ctx, inst.assignmentToken(), inst.rec.Task.Lease, result.Failure)
 		cancel()
 		switch errcode.CodeOf(err) {
 		case "", errcode.Conflict, errcode.Forbidden, errcode.NotFound, errcode.Invalid:
@@ -265,9 +257,9 @@ func (w *taskWorker) deliver(inst *instance, result taskResult) bool {
 		if first {
 			w.saveResult(inst, result)
 		}
-		w.mu.Lock()
-		closing := w.closing
-		w.mu.Unlock()
+		w.table.mu.Lock()
+		closing := w.table.closing
+		w.table.mu.Unlock()
 		if closing || w.ctx.Err() != nil {
 			return false
 		}
@@ -277,10 +269,10 @@ func (w *taskWorker) deliver(inst *instance, result taskResult) bool {
 
 // awaitLaunch waits until a process that is being launched in the slot is among the reported instances.
 // Otherwise the leader could take an acknowledged stop to mean that nothing is running.
-func (sv *supervisor) awaitLaunch(slotID string) {
-	sv.mu.Lock()
-	s := sv.slots[slotID]
-	sv.mu.Unlock()
+func (t *slotTable) awaitLaunch(slotID string) {
+	t.mu.Lock()
+	s := t.slots[slotID]
+	t.mu.Unlock()
 	if s != nil {
 		s.launching.Lock()
 		defer s.launching.Unlock()
@@ -300,10 +292,12 @@ func setTaskEnv(env map[string]string, r instanceRecord) {
 	}
 }
 
+// leaseTask returns nil if no task is ready. It returns the same attempt until that has a result. token is
+// the slot's assignment token, which names the run's queue.
 func (c *controlClient) leaseTask(ctx context.Context, token string) (*service.TaskAttempt, error) {
 	conn := c.leaderConn.Load()
 	if conn == nil {
-		return nil, errcode.New(errcode.Unavailable, "", "the host is not connected to the control plane")
+		return nil, errNoLeader
 	}
 	resp, err := pb.NewHostControlServiceClient(conn).LeaseJobTask(ctx, &pb.LeaseJobTaskRequest{AssignmentToken: token})
 	if resp.GetLease() == "" {
@@ -315,7 +309,7 @@ func (c *controlClient) leaseTask(ctx context.Context, token string) (*service.T
 func (c *controlClient) finishTask(ctx context.Context, token, lease, failure string) error {
 	conn := c.leaderConn.Load()
 	if conn == nil {
-		return errcode.New(errcode.Unavailable, "", "the host is not connected to the control plane")
+		return errNoLeader
 	}
 	_, err := pb.NewHostControlServiceClient(conn).FinishJobTask(ctx, &pb.FinishJobTaskRequest{AssignmentToken: token, Lease: lease, Error: failure})
 	return errcode.FromGRPC(err)

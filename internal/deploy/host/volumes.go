@@ -77,10 +77,10 @@ func (sv *supervisor) capacity() *pb.HostCapacity {
 			})
 		}
 	}
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	for _, id := range slices.Sorted(maps.Keys(sv.slots)) {
-		s := sv.slots[id]
+	sv.table.mu.Lock()
+	defer sv.table.mu.Unlock()
+	for _, id := range slices.Sorted(maps.Keys(sv.table.slots)) {
+		s := sv.table.slots[id]
 		if s.rec.Stop == nil {
 			add(s.rec.Assignment)
 		}
@@ -101,10 +101,10 @@ func (sv *supervisor) claimVolumes(r instanceRecord) error {
 	if len(own) == 0 {
 		return nil
 	}
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	others := slices.Clone(sv.claims)
-	for _, inst := range sv.instances {
+	sv.table.mu.Lock()
+	defer sv.table.mu.Unlock()
+	others := slices.Clone(sv.table.claims)
+	for _, inst := range sv.table.instances {
 		if inst.running() && len(inst.rec.Assignment.Template.Container.Volumes) > 0 {
 			others = append(others, inst.rec)
 		}
@@ -116,14 +116,14 @@ func (sv *supervisor) claimVolumes(r instanceRecord) error {
 				continue
 			}
 			a, cause := other.Assignment, errVolumeInUse
-			if s := sv.slots[a.Slot]; s != nil && s.rec.Stop == nil && !a.RunsTasks() && a.Service != r.Assignment.Service {
+			if s := sv.table.slots[a.Slot]; s != nil && s.rec.Stop == nil && !a.RunsTasks() && a.Service != r.Assignment.Service {
 				cause = errVolumeTaken
 			}
 			return fmt.Errorf("cannot mount volume %s: instance %s writes to the same directory as volume %s, and %w",
 				r.Assignment.Template.Container.Volumes[i].Name, a.Slot, a.Template.Container.Volumes[k].Name, cause)
 		}
 	}
-	sv.claims = append(sv.claims, r)
+	sv.table.claims = append(sv.table.claims, r)
 	return nil
 }
 
@@ -140,7 +140,7 @@ func (sv *supervisor) hostMounts(r instanceRecord) []service.VolumeMount {
 }
 
 // listLocked adds a launched instance, or one that failed to launch, to its slot.
-func (sv *supervisor) listLocked(s *slot, inst *instance) {
-	sv.instances[inst.rec.ID], s.instances = inst, append(s.instances, inst)
-	sv.claims = slices.DeleteFunc(sv.claims, func(c instanceRecord) bool { return c.ID == inst.rec.ID })
+func (t *slotTable) listLocked(s *slot, inst *instance) {
+	t.instances[inst.rec.ID], s.instances = inst, append(s.instances, inst)
+	t.claims = slices.DeleteFunc(t.claims, func(c instanceRecord) bool { return c.ID == inst.rec.ID })
 }

@@ -29,7 +29,7 @@ func TestClaimVolumes(t *testing.T) {
 		"separate subpaths": {mount{Name: "data", SubPath: "a"}, mount{Name: "data", SubPath: "ab"}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			sv := &supervisor{instances: map[string]*instance{}}
+			sv := &supervisor{table: &slotTable{instances: map[string]*instance{}}}
 			sv.cfg.Volumes = map[string]string{"data": "/srv", "alias": "/srv", "inner": "/srv/a/b"}
 			first := &instance{rec: record("first", tc.first)}
 			if err := sv.claimVolumes(first.rec); err != nil {
@@ -37,13 +37,13 @@ func TestClaimVolumes(t *testing.T) {
 			}
 			for _, state := range []fleet.InstanceState{"", fleet.InstanceLive, fleet.InstanceDraining, fleet.InstanceExited} {
 				if first.state = state; state == fleet.InstanceLive { // until now, it was being launched
-					sv.listLocked(&slot{}, first)
+					sv.table.listLocked(&slot{}, first)
 				}
 				second := &instance{rec: record("second", tc.second), state: fleet.InstanceExited}
 				if err := sv.claimVolumes(second.rec); (err != nil) != (tc.conflict && state != fleet.InstanceExited) {
 					t.Errorf("while the first is %q, the second claim returns %v", state, err)
 				}
-				sv.listLocked(&slot{}, second)
+				sv.table.listLocked(&slot{}, second)
 			}
 		})
 	}
@@ -64,7 +64,9 @@ func TestClaimVolumes_TellsWhetherWaitingHelps(t *testing.T) {
 	} {
 		writer := slotRecord{Assignment: assignment("db", "data")}
 		tc.edit(&writer)
-		sv := &supervisor{slots: map[string]*slot{"db.0": newSlot(writer)}, claims: []instanceRecord{{Assignment: writer.Assignment}}}
+		sv := &supervisor{table: &slotTable{
+			slots: map[string]*slot{"db.0": newSlot(writer)}, claims: []instanceRecord{{Assignment: writer.Assignment}},
+		}}
 		sv.cfg.Volumes = map[string]string{"data": "/srv", "alias": "/srv"}
 		err := sv.claimVolumes(instanceRecord{Assignment: assignment("job", "alias")})
 		if !errors.Is(err, errVolumeInUse) || errors.Is(err, errVolumeTaken) != tc.taken {

@@ -126,9 +126,7 @@ var localPlatform = v1.Platform{OS: "linux", Architecture: runtime.GOARCH}
 func runsHere(p *v1.Platform) bool { return p == nil || p.Satisfies(localPlatform) }
 
 func wrongPlatform(builtFor string) error {
-	err := errcode.New(errcode.Invalid, "", "it was built for %s, but this host is %s", builtFor, localPlatform)
-	err.Reason = ReasonWrongPlatform
-	return err
+	return errcode.New(errcode.Invalid, "", "it was built for %s, but this host is %s", builtFor, localPlatform).WithReason(ReasonWrongPlatform)
 }
 
 func (c Client) get(ctx context.Context, reference string, creds Credentials) (*remote.Descriptor, error) {
@@ -162,9 +160,7 @@ func (c Client) get(ctx context.Context, reference string, creds Credentials) (*
 
 // Corrupt returns an error with [ReasonCorrupt], for content that is not what its image declares.
 func Corrupt(code errcode.Code, format string, args ...any) error {
-	err := errcode.New(code, "if this persists, push the image again, and check the registry and any proxy", format, args...)
-	err.Reason = ReasonCorrupt
-	return err
+	return errcode.New(code, "if this persists, push the image again, and check the registry and any proxy", format, args...).WithReason(ReasonCorrupt)
 }
 
 // limitManifests enforces maxManifestBytes. The library's own limit lets one response use gigabytes of

@@ -16,8 +16,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -115,4 +117,44 @@ func (c *Controller) snapshots() []*snapshot {
 		return t.index.all()
 	}
 	return nil
+}
+
+// The label is job_name because Prometheus sets job to the scrape target's.
+const jobLabel = "job_name"
+
+type metrics struct {
+	runs, attempts, skipped *prometheus.CounterVec
+}
+
+func newMetrics(r *prometheus.Registry, jobs func() []*snapshot) *metrics {
+	counter := func(name, help string, labels ...string) *prometheus.CounterVec {
+		return prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
+	}
+	m := &metrics{
+		runs:     counter("fairlead_job_runs_total", "Finished runs, by result: succeeded, failed or cancelled.", jobLabel, "result"),
+		attempts: counter("fairlead_job_task_attempts_total", "Results that hosts reported for attempts: succeeded or failed.", jobLabel, "result"),
+		skipped:  counter("fairlead_job_skipped_runs_total", "Scheduled times that created no run.", jobLabel),
+	}
+	state := &telemetry.Collector{Prefix: "fairlead_job_"}
+	unfinished := state.Desc("unfinished_runs", "Runs that are pending, running or stopping.", jobLabel)
+	lastSuccess := state.Desc("last_success_timestamp_seconds", "When the newest successful run finished, as a Unix time.", jobLabel)
+	state.Scrape = func(out telemetry.Samples) {
+		for _, s := range jobs() {
+			out.Gauge(unfinished, float64(len(s.unfinished())), s.name)
+			if at := s.latestWith(job.Succeeded).FinishedAt; !at.IsZero() {
+				out.Gauge(lastSuccess, float64(at.Unix()), s.name)
+			}
+		}
+	}
+	if r != nil {
+		r.MustRegister(m.runs, m.attempts, m.skipped, state)
+	}
+	return m
+}
+
+// forget removes a deleted job's series.
+func (m *metrics) forget(name string) {
+	for _, c := range []*prometheus.CounterVec{m.runs, m.attempts, m.skipped} {
+		c.DeletePartialMatch(prometheus.Labels{jobLabel: name})
+	}
 }

@@ -35,7 +35,7 @@ func (t *term) findJob(name string) (*snapshot, error) {
 		return nil, err
 	}
 	if !s.job.Exists() {
-		return nil, errcode.New(errcode.NotFound, "to list jobs, run: fairlead job list", "job %q not found", name)
+		return nil, errcode.New(errcode.NotFound, "to list jobs, run: fairlead get jobs", "job %q not found", name)
 	}
 	return s, nil
 }
@@ -49,7 +49,7 @@ func (t *term) findRuns(name string) (*snapshot, []runDoc, error) {
 		}
 		return s, s.runs, nil
 	}
-	s, hint := t.index.get(job.JobOf(name)), "to list jobs, run: fairlead job list"
+	s, hint := t.index.get(job.JobOf(name)), "to list jobs, run: fairlead get jobs"
 	if r := s.run(name); r.Exists() {
 		return s, []runDoc{r}, nil
 	} else if s.job.Exists() {
@@ -231,7 +231,7 @@ func (c *Controller) Alerts() (alerts alert.List) {
 			alerts.Add("JobUnreadable", "Job {job} starts no runs until its record is repaired: {error}", s.name, err)
 		}
 		if r := s.latestWith(job.Succeeded, job.Failed); r.Result == job.Failed && s.job.Value.Spec.Schedule.Cron != "" {
-			failed := alert.New("ScheduledJobFailed", "The latest run of job {job} failed. For details, run `fairlead job status {run}`.", s.name, r.Name)
+			failed := alert.New("ScheduledJobFailed", "The latest run of job {job} failed. For details, run `fairlead status {run}`.", s.name, r.Name)
 			failed.Since = r.FinishedAt
 			alerts = append(alerts, failed)
 		}

@@ -47,9 +47,7 @@ func (t *term) checkWorker(grant fleet.Placement) error {
 		return err
 	}
 	t.noteOrphan(grant.Service, grant.Revision, grant.RevisionUID)
-	err := errcode.New(errcode.Forbidden, "", "slot %s is no longer a worker of run %s", grant.Slot, grant.Revision)
-	err.Reason = taskqueue.ReasonGrantRevoked
-	return err
+	return errcode.New(errcode.Forbidden, "", "slot %s is no longer a worker of run %s", grant.Slot, grant.Revision).WithReason(taskqueue.ReasonGrantRevoked)
 }
 
 // FinishTask records the result of an attempt. failure is empty for a success. The error is

@@ -116,13 +116,7 @@ func (t *term) commit(ctx context.Context, tx *records.Tx) error {
 func (t *term) waitIndexed(ctx context.Context, sequence uint64) error {
 	bounded, cancel := context.WithCancel(ctx)
 	defer cancel()
-	go func() {
-		select {
-		case <-t.leadership.Done():
-			cancel()
-		case <-bounded.Done():
-		}
-	}()
+	defer context.AfterFunc(t.leadership.Context(), cancel)()
 	return t.leadership.WaitIndexed(bounded, sequence)
 }
 

@@ -13,8 +13,10 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/spelling"
 	"go.yaml.in/yaml/v3"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/spelling"
 )
 
 var durationType = reflect.TypeFor[time.Duration]()
@@ -51,6 +53,9 @@ func (r *report) decode(path string, n *yaml.Node, v reflect.Value) {
 	case n.Kind == yaml.AliasNode:
 		r.decode(path, n.Alias, v)
 	case isNull(n):
+	case v.Type().Implements(messageType):
+		v.Set(reflect.New(v.Type().Elem()))
+		r.decodeMessage(path, n, v.Interface().(proto.Message).ProtoReflect())
 	case v.Kind() == reflect.Pointer:
 		v.Set(reflect.New(v.Type().Elem()))
 		r.decode(path, n, v.Elem())
@@ -68,6 +73,9 @@ func (r *report) decode(path string, n *yaml.Node, v reflect.Value) {
 		v.Set(reflect.MakeSlice(v.Type(), len(n.Content), len(n.Content)))
 		for i, item := range n.Content {
 			r.lines[elementPath(path, i)] = item.Line
+			if m, ok := reflect.TypeAssert[proto.Message](v.Index(i)); ok {
+				item = expandElement(item, m.ProtoReflect().Descriptor())
+			}
 			r.decode(elementPath(path, i), item, v.Index(i))
 		}
 	case n.Kind != yaml.ScalarNode || !decodeScalar(n, v):
@@ -191,6 +199,9 @@ func encode(v reflect.Value) *yaml.Node {
 	n := &yaml.Node{Kind: yaml.MappingNode}
 	switch v.Kind() {
 	case reflect.Pointer:
+		if m, ok := reflect.TypeAssert[proto.Message](v); ok {
+			return encodeMessage(m.ProtoReflect())
+		}
 		return encode(v.Elem())
 	case reflect.String:
 		return encodeText(v.String())
@@ -213,9 +224,23 @@ func encode(v reflect.Value) *yaml.Node {
 			n.Content = append(n.Content, encode(item))
 		}
 	default:
-		n.Kind, n.Value = yaml.ScalarNode, fmt.Sprint(v)
+		if n.Kind, n.Value = yaml.ScalarNode, fmt.Sprint(v); v.Type() == durationType {
+			n.Value = FormatDuration(time.Duration(v.Int()))
+		}
 	}
 	return n
+}
+
+// FormatDuration formats d without trailing zero units: 48h instead of 48h0m0s.
+func FormatDuration(d time.Duration) string {
+	text := d.String()
+	if strings.HasSuffix(text, "m0s") {
+		text = strings.TrimSuffix(text, "0s")
+	}
+	if strings.HasSuffix(text, "h0m") {
+		text = strings.TrimSuffix(text, "0m")
+	}
+	return text
 }
 
 func encodeText(s string) *yaml.Node {

@@ -17,9 +17,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
-// Export writes a YAML manifest for s. Applying it to the same cluster changes nothing. Uploaded
-// programs appear as digests.
-func Export(w io.Writer, s *fairleadv1.Service) error {
+// Export writes a YAML manifest for s and its settings, which may be nil. Applying it to the same
+// cluster changes nothing. Uploaded programs appear as digests.
+func Export(w io.Writer, s *fairleadv1.Service, settings *fairleadv1.ServiceSettings) error {
 	t := servicepb.TemplateFromProto(s.GetTemplate())
 	if t.Kind == service.PoolWorkload {
 		return exportPool(w, s, t)
@@ -31,7 +31,7 @@ func Export(w io.Writer, s *fairleadv1.Service) error {
 			Protocol: string(t.Protocol), User: t.User, MaxProcesses: int(t.Resources.MaxProcesses),
 			Drain: t.Drain, ReadyTimeout: t.ReadyTimeout,
 			RequestGroup: t.Group, Handover: t.Handover, Idempotent: t.Idempotent, MTLS: t.MTLS,
-			Rollout: exportRollout(servicepb.StrategyFromProto(s.GetStrategy())),
+			Rollout: exportRollout(servicepb.StrategyFromProto(s.GetStrategy())), settingsSpec: exportSettings(settings),
 		},
 	}
 	doc.Spec.Template = revisionTemplate{

@@ -23,7 +23,7 @@ var testDigest = "sha256:" + strings.Repeat("a", 64)
 // checkRoundTrip checks that exporting shown, and applying the result over deployed, changes nothing.
 func checkRoundTrip(t rapid.TB, shown, deployed *fairleadv1.Service) {
 	var text strings.Builder
-	if err := Export(&text, shown); err != nil {
+	if err := Export(&text, shown, nil); err != nil {
 		t.Fatal(err)
 	}
 	req, err := mustParse(t, text.String()).Services[0].Request(&fairleadv1.GetServiceResponse{Service: deployed}, "", false)

@@ -22,7 +22,7 @@ type serviceDocument struct {
 	APIVersion string       `yaml:"apiVersion" required:"true" enum:"fairlead.dev/v1 serving.knative.dev/v1 serving.knative.dev/v1beta1 serving.knative.dev/v1alpha1"`
 	Kind       string       `yaml:"kind" required:"true" enum:"Service"`
 	Metadata   objectMeta   `yaml:"metadata" required:"true"`
-	Spec       serviceSpec  `yaml:"spec" required:"true"`
+	Spec       serviceSpec  `yaml:"spec"`
 	Fairlead   fairleadSpec `yaml:"fairlead" doc:"Settings that Knative does not have."`
 }
 
@@ -44,7 +44,7 @@ func (objectMeta) foreign() foreignFields {
 }
 
 type serviceSpec struct {
-	Template revisionTemplate `yaml:"template" required:"true" doc:"Changing the template creates a revision."`
+	Template revisionTemplate `yaml:"template" doc:"Changing the template creates a revision. Omit it for a service that Fairlead does not deploy."`
 	Traffic  []trafficTarget  `yaml:"traffic" doc:"The whole traffic split. If omitted, fairlead.dev/v1 keeps the current one, and Knative's apiVersion selects the latest revision."`
 }
 
@@ -369,6 +369,7 @@ type fairleadSpec struct {
 	SharedVolumes []string      `yaml:"sharedVolumes" doc:"Names of volumes that several instances and workloads may write at once. Any other writable volume allows one writer."`
 	Idempotent    bool          `yaml:"idempotent" doc:"Lets the gateway retry requests of any method."`
 	Rollout       rolloutSpec   `yaml:"rollout" doc:"How a new revision takes over the traffic. Changing it creates no revision."`
+	settingsSpec
 }
 
 // dataDocument is a Kubernetes Secret or ConfigMap.

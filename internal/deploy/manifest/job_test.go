@@ -44,7 +44,7 @@ func TestParse_CloudRunJob(t *testing.T) {
 	if d := cmp.Diff(want, jobRequest(t, text, nil).GetSpec(), protocmp.Transform()); d != "" {
 		t.Error(d)
 	}
-	_, problems := Parse([]byte(text))
+	_, problems := parseOne([]byte(text))
 	warnings := []Problem{{Line: 26, Reason: NoEffect}, {Line: 42, Reason: NoEffect}}
 	if d := cmp.Diff(warnings, problems, cmpopts.IgnoreFields(Problem{}, "Path", "Message")); d != "" {
 		t.Error(d)
@@ -99,7 +99,7 @@ spec: {template: {spec: {template: {spec: {containers: [{image: web}]}}}}}
 		{annotated("autoscaling.knative.dev/minScale: 1"), NoEffect, "metadata.annotations[autoscaling.knative.dev/minScale]"},
 		{annotated(cloudRun + "binary-authorization: default"), Unsupported, "metadata.annotations[" + cloudRun + "binary-authorization]"},
 	} {
-		_, got := Parse([]byte(c.text))
+		_, got := parseOne([]byte(c.text))
 		if len(got) != 1 || got[0].Reason != c.reason || got[0].Path != c.path || got[0].Line == 0 {
 			t.Errorf("got %v, want %s at %s:\n%s", got, c.reason, c.path, c.text)
 		}

@@ -15,15 +15,17 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/apikind"
 )
 
 // File is the content of a manifest file.
 type File struct {
 	Services []Service // and worker pools
 	Jobs     []Job
-	// Integrations are in the order in which to apply them.
-	Integrations []Integration
+	// Resources has the documents of all other kinds, and the settings of every service.
+	Resources []*pb.Resource
 	// Secrets holds the file's Secret and ConfigMap objects, by secret name.
 	Secrets map[string]Secret
 }
@@ -34,34 +36,37 @@ type Secret struct {
 	Values    service.SecretValues
 }
 
-// Parse parses and validates a stream of YAML or JSON documents. It returns their problems in order
-// of appearance. If any is an error, the File is nil.
-func Parse(text []byte) (*File, []Problem) {
-	f := &File{Secrets: map[string]Secret{}}
-	documents, err := splitDocuments(text)
-	if err != nil {
-		return nil, []Problem{{Reason: Invalid, Message: describeSyntaxError(err, text)}}
+// ParseAll parses and validates streams of YAML or JSON documents, which may all be empty. It returns the
+// problems of each in order of appearance. If any is an error, the File is nil. It calls added after each
+// stream, with that stream's index.
+func ParseAll(texts [][]byte, added func(int, *File)) (*File, [][]Problem) {
+	f, reports := &File{Secrets: map[string]Secret{}}, make([][]*report, len(texts))
+	for i, text := range texts {
+		documents, err := splitDocuments(text)
+		if err != nil {
+			reports[i] = []*report{{problems: []Problem{{Reason: Invalid, Message: describeSyntaxError(err, text)}}}}
+		}
+		for _, n := range documents {
+			reports[i] = append(reports[i], f.addDocument(n)...)
+		}
+		added(i, f)
 	}
-	var reports []*report
-	for _, n := range documents {
-		reports = append(reports, f.addDocument(n)...)
+	problems, failed := make([][]Problem, len(texts)), false
+	for i := range texts {
+		for _, document := range reports[i] {
+			f.checkConfigMaps(document)
+			problems[i], failed = append(problems[i], document.problems...), failed || document.failed()
+		}
+		slices.SortStableFunc(problems[i], func(a, b Problem) int { return cmp.Or(cmp.Compare(a.Line, b.Line), cmp.Compare(a.Path, b.Path)) })
 	}
-	var r report
-	for _, document := range reports {
-		f.checkConfigMaps(document)
-		r.problems = append(r.problems, document.problems...)
+	if failed {
+		return nil, problems
 	}
-	if len(f.Services)+len(f.Jobs)+len(f.Secrets)+len(f.Integrations) == 0 && !r.failed() {
-		r.add(Invalid, "", "the input contains no workloads or secrets")
-	}
-	slices.SortStableFunc(r.problems, func(a, b Problem) int {
-		return cmp.Or(cmp.Compare(a.Line, b.Line), cmp.Compare(a.Path, b.Path))
-	})
-	if r.failed() {
-		return nil, r.problems
-	}
-	return f, r.problems
+	return f, problems
 }
+
+// Empty reports whether f declares nothing.
+func (f *File) Empty() bool { return len(f.Services)+len(f.Jobs)+len(f.Secrets)+len(f.Resources) == 0 }
 
 // splitDocuments returns the non-empty documents of a YAML stream.
 func splitDocuments(text []byte) (documents []*yaml.Node, err error) {
@@ -107,6 +112,7 @@ func (f *File) addDocument(n *yaml.Node) (reports []*report) {
 		Spec       yaml.Node   `yaml:"spec"`
 	}
 	err := n.Decode(&header)
+	known := slices.IndexFunc(resourceKinds(), func(k *apikind.Kind) bool { return k.GetName() == header.Kind })
 	switch kind, core := header.Kind, header.APIVersion == "v1"; {
 	case err != nil || kind == "" || header.APIVersion == "":
 		r.add(Invalid, "", "a manifest must be a mapping with the fields apiVersion and kind")
@@ -120,8 +126,8 @@ func (f *File) addDocument(n *yaml.Node) (reports []*report) {
 		f.addJob(r, n)
 	case kind == "WorkerPool":
 		f.addPool(r, n)
-	case header.APIVersion == nativeAPIVersion && integrationIndex(kind) >= 0:
-		f.addIntegration(r, n, integrationKinds[integrationIndex(kind)])
+	case header.APIVersion == nativeAPIVersion && known >= 0:
+		f.addResourceDocument(r, n, resourceKinds()[known])
 	case core && (kind == "Secret" || kind == "ConfigMap"):
 		f.addSecret(r, n, kind == "ConfigMap")
 	case hasWord(skippedKinds, kind):
@@ -132,8 +138,12 @@ func (f *File) addDocument(n *yaml.Node) (reports []*report) {
 	case hasWord("PersistentVolumeClaim PersistentVolume StorageClass", kind):
 		r.add(NoEffect, "kind", "%s is skipped: hosts provide storage with --volume CLAIM=DIR", kind)
 	default:
-		r.add(Unsupported, "kind", "%s %s is not supported; use a Service, Source, ExternalService, Sink, IdentityBinding, DisruptionBudget, Export or FailoverPolicy of %s, a Service of Knative, a Job or WorkerPool of Cloud Run, a Secret or a ConfigMap",
-			header.APIVersion, kind, nativeAPIVersion)
+		var kinds []string
+		for _, k := range apikind.All() {
+			kinds = append(kinds, k.GetName())
+		}
+		r.add(Unsupported, "kind", "%s %s is not supported; use a Service of Knative, a Job or WorkerPool of Cloud Run, a Secret, a ConfigMap, "+
+			"or one of these kinds of %s: %s", header.APIVersion, kind, nativeAPIVersion, strings.Join(kinds, ", "))
 	}
 	return append(reports, r)
 }
@@ -153,7 +163,16 @@ func (f *File) addService(r *report, n *yaml.Node) {
 		return
 	}
 	f.checkName(r, doc.Metadata.Name)
-	f.Services = append(f.Services, convert(r, doc))
+	if _, hasTemplate := r.lines["spec.template"]; !hasTemplate {
+		f.addSettings(r, doc)
+		return
+	}
+	if s := doc.Fairlead.settingsSpec; len(s.Endpoints)+len(s.Sources) > 0 {
+		r.add(Invalid, "fairlead", "a service with a template cannot have endpoints or sources")
+	}
+	if f.Services = append(f.Services, convert(r, doc)); !r.failed() {
+		f.addResource(r, resourceMeta{Name: doc.Metadata.Name}, doc.Fairlead.settingsSpec.proto())
+	}
 }
 
 // checkName refuses a name that another workload in the file has.

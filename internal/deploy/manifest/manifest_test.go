@@ -9,9 +9,12 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
+	"google.golang.org/protobuf/testing/protocmp"
 	"pgregory.net/rapid"
 
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/apikind"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -48,7 +51,7 @@ func readFile(t testing.TB, name string) []byte {
 
 func mustParse(t rapid.TB, text string) *File {
 	t.Helper()
-	f, problems := Parse([]byte(text))
+	f, problems := parseOne([]byte(text))
 	if f == nil {
 		t.Fatalf("cannot parse: %v\n%s", problems, text)
 	}
@@ -56,7 +59,7 @@ func mustParse(t rapid.TB, text string) *File {
 }
 
 func TestParse_CloudRunService(t *testing.T) {
-	got, problems := Parse(readFile(t, "testdata/cloud-run.yaml"))
+	got, problems := parseOne(readFile(t, "testdata/cloud-run.yaml"))
 	want := &File{Services: []Service{{
 		Name: "shop",
 		Settings: service.Settings{
@@ -85,7 +88,8 @@ func TestParse_CloudRunService(t *testing.T) {
 			},
 		},
 	}}}
-	if d := cmp.Diff(want, got, cmp.AllowUnexported(Service{}), cmpopts.EquateEmpty()); d != "" {
+	want.Resources = []*fairleadv1.Resource{apikind.New("shop", &fairleadv1.ServiceSettings{})}
+	if d := cmp.Diff(want, got, cmp.AllowUnexported(Service{}), cmpopts.EquateEmpty(), protocmp.Transform()); d != "" {
 		t.Error(d)
 	}
 	warnings := []Problem{{Line: 3, Reason: Unauthenticated}, {Line: 19, Reason: NoEffect}}
@@ -103,7 +107,6 @@ func TestParse_ReportsProblemsByField(t *testing.T) {
 		{"a: [", Invalid, ""},
 		{"- a", Invalid, ""},
 		{"&a [*a]", Invalid, ""},
-		{"---\n# nothing\n---\n", Invalid, ""},
 		{minimal + "kind: Service", Invalid, ""},
 		{minimal + "---\n" + minimal, Invalid, "metadata.name"},
 		{minimal + "---\n{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy}", Unsupported, "kind"},
@@ -189,7 +192,7 @@ func TestParse_ReportsProblemsByField(t *testing.T) {
 		{annotated("visibility: team"), NotEnforced, "]"},
 		{annotated("run.googleapis.com/novelty: x"), NoEffect, "novelty]"},
 	} {
-		f, problems := Parse([]byte(c.text))
+		f, problems := parseOne([]byte(c.text))
 		i := slices.IndexFunc(problems, func(p Problem) bool { return p.Reason == c.reason && strings.HasSuffix(p.Path, c.pathSuffix) })
 		if i < 0 || problems[i].IsError() != (f == nil) {
 			t.Errorf("problems = %v, want %s at %q in:\n%s", problems, c.reason, c.pathSuffix, c.text)
@@ -225,7 +228,7 @@ func TestParse_HasNoNeedlessWarnings(t *testing.T) {
 		mounting("emptyDir: {}", "readOnly: true"),
 		mounting("configMap: {name: c}", "") + "---\n{apiVersion: v1, kind: ConfigMap, metadata: {name: c}, data: {a: b}}",
 	} {
-		if _, problems := Parse([]byte(text)); len(problems) > 0 {
+		if _, problems := parseOne([]byte(text)); len(problems) > 0 {
 			t.Errorf("problems = %v in:\n%s", problems, text)
 		}
 	}
@@ -269,7 +272,7 @@ func FuzzParse(f *testing.F) {
 	f.Add([]byte(minimal))
 	f.Add(readFile(f, "testdata/cloud-run.yaml"))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		file, _ := Parse(text)
+		file, _ := parseOne(text)
 		if file == nil {
 			return
 		}
@@ -281,4 +284,9 @@ func FuzzParse(f *testing.F) {
 			}
 		}
 	})
+}
+
+func parseOne(text []byte) (*File, []Problem) {
+	f, problems := ParseAll([][]byte{text}, func(int, *File) {})
+	return f, problems[0]
 }

@@ -70,7 +70,7 @@ func (f *File) addPool(r *report, n *yaml.Node) {
 	for i, split := range doc.Spec.Splits {
 		if i > 0 || split.RevisionName != "" || split.Percent != 100 {
 			r.add(Unsupported, elementPath("spec.instanceSplits", i),
-				"a pool runs only its latest revision; to return to an earlier one, use `fairlead pool rollback`")
+				"a pool runs only its latest revision; to return to an earlier one, use `fairlead rollback`")
 		}
 	}
 	annotations := poolAnnotations{r, doc.Metadata.Annotations, doc.Spec.Template.Metadata.Annotations}

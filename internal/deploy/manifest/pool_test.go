@@ -39,7 +39,7 @@ func TestParse_WorkerPool(t *testing.T) {
 		"probe of its port": {edits: []string{image, image + "\n        livenessProbe: {httpGet: {port: 80}}"}, instances: 4, problems: []Reason{NoEffect}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f, problems := Parse([]byte(strings.NewReplacer(tc.edits...).Replace(string(readFile(t, "testdata/cloud-run-pool.yaml")))))
+			f, problems := parseOne([]byte(strings.NewReplacer(tc.edits...).Replace(string(readFile(t, "testdata/cloud-run-pool.yaml")))))
 			if !slices.EqualFunc(problems, tc.problems, func(p Problem, want Reason) bool { return p.Reason == want }) {
 				t.Fatalf("problems = %v, want %v", problems, tc.problems)
 			}
@@ -63,7 +63,7 @@ func TestParse_WorkerPool(t *testing.T) {
 				t.Errorf("the request yields %d instances, want %d", deployed.GetInstances(), tc.instances)
 			}
 			var exported bytes.Buffer
-			if err := Export(&exported, deployed); err != nil {
+			if err := Export(&exported, deployed, nil); err != nil {
 				t.Fatal(err)
 			}
 			again := mustParse(t, exported.String()).Services[0]

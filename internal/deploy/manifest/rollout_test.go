@@ -34,7 +34,7 @@ func TestParse_RolloutErrorsNameTheirLine(t *testing.T) {
 		{"maxSurge: 0", "maxSurge", 7},
 		{"canarry: [5]", "canarry", 7},
 	} {
-		file, problems := Parse([]byte(withRollout(tc.settings)))
+		file, problems := parseOne([]byte(withRollout(tc.settings)))
 		if file != nil || len(problems) != 1 || problems[0].Path != rolloutPath+"."+tc.field || problems[0].Line != tc.line {
 			t.Errorf("%s: problems = %+v, want one for %s on line %d", tc.settings, problems, tc.field, tc.line)
 		}
@@ -44,7 +44,7 @@ func TestParse_RolloutErrorsNameTheirLine(t *testing.T) {
 func TestParse_OnlyServicesHaveRollouts(t *testing.T) {
 	const containers = "{containers: [{image: 'web:1'}]}"
 	for kind, spec := range map[string]string{"WorkerPool": containers, "Job": "{template: {spec: " + containers + "}}"} {
-		file, problems := Parse([]byte("apiVersion: " + nativeAPIVersion + "\nkind: " + kind + "\nmetadata: {name: web}\n" +
+		file, problems := parseOne([]byte("apiVersion: " + nativeAPIVersion + "\nkind: " + kind + "\nmetadata: {name: web}\n" +
 			"spec: {template: {spec: " + spec + "}}\nfairlead: {rollout: {maxSurge: 1}}\n"))
 		if file != nil || len(problems) != 1 || problems[0].Path != rolloutPath || problems[0].Reason != Unsupported {
 			t.Errorf("%s: problems = %+v, want %s to be unsupported", kind, problems, rolloutPath)

@@ -150,7 +150,7 @@ func withScalingAnnotations(annotations map[string]string, a service.Autoscaling
 		out[autoscaling+"target"] = strconv.Itoa(a.TargetConcurrency)
 	}
 	if a.IdleTimeout != 0 {
-		out[autoscaling+"scale-to-zero-pod-retention-period"] = a.IdleTimeout.String()
+		out[autoscaling+"scale-to-zero-pod-retention-period"] = FormatDuration(a.IdleTimeout)
 	}
 	return out
 }

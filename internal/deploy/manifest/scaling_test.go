@@ -30,7 +30,7 @@ func TestParse_ScalingAnnotations(t *testing.T) {
 		{annotations: "k/min-scale: '5', k/max-scale: '2'", problems: []Reason{Invalid}},
 		{annotations: "k/target: NaN", problems: []Reason{Invalid}},
 	} {
-		file, problems := Parse([]byte("apiVersion: " + nativeAPIVersion + "\nkind: Service\nmetadata: {name: web}\nspec:\n  template:\n" +
+		file, problems := parseOne([]byte("apiVersion: " + nativeAPIVersion + "\nkind: Service\nmetadata: {name: web}\nspec:\n  template:\n" +
 			"    metadata: {annotations: {" + expand.Replace(tc.annotations) + "}}\n    spec: {containers: [{image: 'web:1'}]}\n"))
 		var reasons []Reason
 		for _, p := range problems {

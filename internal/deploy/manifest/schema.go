@@ -5,12 +5,14 @@ import (
 	"math"
 	"reflect"
 	"strings"
+
+	"google.golang.org/protobuf/proto"
 )
 
 type schema = map[string]any
 
-// Schema returns the JSON Schema of a workload document. It covers the names and types of fields;
-// [Parse] also checks their values and how they combine.
+// Schema returns the JSON Schema of a document. It covers the names and types of fields;
+// [ParseAll] also checks their values and how they combine.
 func Schema() ([]byte, error) {
 	definitions := schema{}
 	root := objectSchema(reflect.TypeFor[serviceDocument](), definitions)
@@ -22,8 +24,8 @@ func Schema() ([]byte, error) {
 	}
 	addKind("Job", reflect.TypeFor[jobDocument]())
 	addKind("WorkerPool", reflect.TypeFor[poolDocument]())
-	for _, kind := range integrationKinds {
-		addKind(kind.name, kind.documentType())
+	for _, k := range resourceKinds() {
+		addKind(k.GetName(), documentType(k))
 	}
 	root["$schema"], root["$defs"] = "https://json-schema.org/draft/2020-12/schema", definitions
 	root["title"] = "Fairlead manifest"
@@ -45,6 +47,9 @@ func typeSchema(t reflect.Type, definitions schema) schema {
 	}
 	switch t.Kind() {
 	case reflect.Pointer:
+		if m, ok := reflect.TypeAssert[proto.Message](reflect.Zero(t)); ok {
+			return messageSchema(m.ProtoReflect().Descriptor(), definitions)
+		}
 		return typeSchema(t.Elem(), definitions)
 	case reflect.Struct:
 		if t.Name() == "" {
@@ -54,7 +59,11 @@ func typeSchema(t reflect.Type, definitions schema) schema {
 	case reflect.Map:
 		return schema{"type": orNull("object"), "additionalProperties": typeSchema(t.Elem(), definitions)}
 	case reflect.Slice:
-		return schema{"type": orNull("array"), "items": typeSchema(t.Elem(), definitions)}
+		items := typeSchema(t.Elem(), definitions)
+		if m, ok := reflect.TypeAssert[proto.Message](reflect.Zero(t.Elem())); ok {
+			items = orFirstField(items, m.ProtoReflect().Descriptor())
+		}
+		return schema{"type": orNull("array"), "items": items}
 	case reflect.Int:
 		return define("count", numberSchema("integer"))
 	case reflect.Float64:

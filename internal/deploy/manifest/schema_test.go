@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"reflect"
+	"sync"
 	"testing"
 
 	"github.com/google/jsonschema-go/jsonschema"
@@ -15,7 +16,7 @@ const schemaFile = "../../../docs/reference/service.schema.json"
 
 func TestSchema_IsCurrent(t *testing.T) {
 	if want, err := Schema(); err != nil || !bytes.Equal(readFile(t, schemaFile), want) {
-		t.Errorf("run `fairlead schema > docs/reference/service.schema.json` (error: %v)", err)
+		t.Errorf("run `fairlead get schema > docs/reference/service.schema.json` (error: %v)", err)
 	}
 }
 
@@ -26,15 +27,38 @@ func TestSchema_AgreesWithDecoder(t *testing.T) {
 	checkSchema[poolDocument](t, "testdata/cloud-run-pool.yaml")
 }
 
-func checkSchema[Document any](t *testing.T, file string) {
+var resolveSchema = sync.OnceValues(func() (*jsonschema.Resolved, error) {
 	var s jsonschema.Schema
-	var document any
-	err := errors.Join(json.Unmarshal(readFile(t, schemaFile), &s), yaml.Unmarshal(readFile(t, file), &document))
-	if err != nil {
+	text, err := Schema()
+	if err = errors.Join(err, json.Unmarshal(text, &s)); err != nil {
+		return nil, err
+	}
+	return s.Resolve(nil)
+})
+
+// checkAgainstSchema checks that the schema accepts each document in a stream.
+func checkAgainstSchema(t *testing.T, text string) {
+	t.Helper()
+	resolved, err := resolveSchema()
+	documents, splitErr := splitDocuments([]byte(text))
+	if err = errors.Join(err, splitErr); err != nil {
 		t.Fatal(err)
 	}
-	resolved, err := s.Resolve(nil)
-	if err != nil {
+	for _, n := range documents {
+		var document any
+		if err := n.Decode(&document); err != nil {
+			t.Fatal(err)
+		}
+		if err := resolved.Validate(document); err != nil {
+			t.Errorf("the schema rejects this: %v\n%s", err, text)
+		}
+	}
+}
+
+func checkSchema[Document any](t *testing.T, file string) {
+	var document any
+	resolved, err := resolveSchema()
+	if err = errors.Join(err, yaml.Unmarshal(readFile(t, file), &document)); err != nil {
 		t.Fatal(err)
 	}
 	mutateFields(document, func(field string, value any) {

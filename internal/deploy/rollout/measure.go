@@ -36,7 +36,7 @@ const replacementPeriod = 2 * time.Minute
 func (j *judge) compare(round any) {
 	rev := j.revision(j.Revision)
 	// Instances on a lost host stay in rotation until their replacements are ready, and in Leaving for good.
-	replacing := j.s.HasOpenSaga(service.WorkScale)
+	replacing := j.s.Operations().HasOpenSaga(service.WorkScale)
 	replaced := slices.DeleteFunc(slices.Clone(rev.Leaving), func(s service.Slot) bool {
 		h, seen := j.cs.Hosts[s.Host]
 		return !replacing && (!seen || h.SinceLastSeen >= replacementPeriod)
@@ -162,7 +162,7 @@ func (j *judge) countCrashes(revision string) crashCount {
 		if slotHealth(r, slot, j.cs) == service.InstanceHealthy {
 			c.healthy++
 		}
-		exits, liveFor, last := r.SlotExits(slot, j.cs)
+		exits, liveFor, last := r.In(j.cs).SlotExits(slot)
 		if slices.ContainsFunc(r.Processes(slot.ID, j.cs), func(i fleet.Instance) bool { return i.HostError || i.FailedLaunches > 0 }) {
 			c.hostError = fmt.Sprintf("Host %s could not launch %s: %s", slot.Host, slot.ID, last)
 		}
@@ -192,7 +192,7 @@ func (j *judge) suspectsHost(r service.Revision) bool {
 		failing[host] = true
 	}
 	for _, slot := range r.Slots {
-		exits, liveFor, _ := r.SlotExits(slot, j.cs)
+		exits, liveFor, _ := r.In(j.cs).SlotExits(slot)
 		early := slices.ContainsFunc(r.Processes(slot.ID, j.cs), func(i fleet.Instance) bool { return i.EarlyExits > 0 })
 		switch exits -= j.ExitsBefore[slot.ID]; {
 		case exits >= exitsOnOneHost || exits > 0 && !early:
@@ -207,15 +207,15 @@ func (j *judge) suspectsHost(r service.Revision) bool {
 	return len(failing) == 1 && len(working) > 0
 }
 
-// slotHealth is like [service.Revision.SlotHealth], with the verdicts that cs has.
+// slotHealth is like [service.RunningRevision.SlotHealth], with the verdicts that cs has.
 func slotHealth(r service.Revision, slot service.Slot, cs *service.ClusterState) service.InstanceHealth {
 	var verdicts map[string]service.InstanceHealth
 	for _, i := range r.Processes(slot.ID, cs) {
-		if cs.Ejected != nil && cs.Ejected(r.Service, i.ID) && (cs.Overridden == nil || !cs.Overridden(r.Service, i.ID)) {
+		if cs.Ejected(r.Service, i.ID) && !cs.Overridden(r.Service, i.ID) {
 			verdicts = map[string]service.InstanceHealth{i.ID: service.InstanceUnhealthy}
 		}
 	}
-	return r.SlotHealth(slot, cs, verdicts)
+	return r.In(cs).SlotHealth(slot, verdicts)
 }
 
 // isDead reports whether r has instances, and each is in a crash loop or fails its health checks. One that is
@@ -257,7 +257,7 @@ func (j *judge) exitsBySlot() map[string]int {
 	for _, name := range append([]string{j.Revision, j.Baseline}, j.working...) {
 		r := j.revision(name)
 		for _, slot := range r.Slots {
-			if exits, _, _ := r.SlotExits(slot, j.cs); exits > 0 {
+			if exits, _, _ := r.In(j.cs).SlotExits(slot); exits > 0 {
 				out[slot.ID] = exits
 			}
 		}

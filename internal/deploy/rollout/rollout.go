@@ -39,7 +39,7 @@ type Decision struct {
 	// state of [service.Snapshot.WithoutFailedCommand] must then be stored, instead of the decision.
 	Withdraw bool
 	// Changed is set if the decision differs from the catalog in more than its explanation, and must be stored.
-	// It is also set while there is a [service.Snapshot.ObsoleteTrafficFailure] to discard.
+	// It is also set while there is a [service.Operations.ObsoleteTrafficFailure] to discard.
 	Changed bool
 	// Retry is set if a rollback has failed, and its baseline has recovered since. The failure must be discarded.
 	Retry bool
@@ -71,7 +71,7 @@ func otherWatched(s *service.Snapshot) (names []string) {
 	c := &s.Catalog.Value
 	canceled := c.Rollout.Phase == service.PhaseCanceled && c.Rollout.Reason == service.ReasonAborted
 	for _, p := range c.Traffic {
-		if p.Percent > 0 && (p.Revision != c.Rollout.Revision || canceled) && s.AwaitsVerification(p.Revision) {
+		if p.Percent > 0 && (p.Revision != c.Rollout.Revision || canceled) && s.Releases().AwaitsVerification(p.Revision) {
 			names = append(names, p.Revision)
 		}
 	}
@@ -91,7 +91,7 @@ func Evaluate(stored *service.Snapshot, cs *service.ClusterState, o Observer) De
 	if !Unsettled(s) {
 		return unchanged
 	}
-	if _, obsolete := s.ObsoleteTrafficFailure(); obsolete {
+	if _, obsolete := s.Operations().ObsoleteTrafficFailure(); obsolete {
 		unchanged.Changed = true
 		return unchanged
 	}
@@ -121,7 +121,7 @@ func Start(s *service.Snapshot, c service.Catalog, revision string, cs *service.
 		return c
 	}
 	if watchPeriod > 0 {
-		c.Verified = s.Fallback()
+		c.Verified = s.Releases().Fallback()
 	}
 	j := judge{RolloutView: v, s: s, cs: cs, watchPeriod: watchPeriod, verified: c.Verified, working: c.Working}
 	if v.Phase == service.PhaseWatching {
@@ -162,7 +162,7 @@ func (d Decision) Alerts(s *service.Snapshot) []alert.Alert {
 
 // awaitsAttention reports whether r was rolled back automatically, and no operator has reacted.
 func awaitsAttention(s *service.Snapshot, r service.Rollout) bool {
-	return r.Phase == service.PhaseRolledBack && (r.Unanswered(s.Desired.Value) || s.IsFailedRelease(r.Revision))
+	return r.Phase == service.PhaseRolledBack && (r.Unanswered(s.Desired.Value) || s.Operations().IsFailedRelease(r.Revision))
 }
 
 // judge decides the next state of one revision's rollout. Most of its methods return that state.
@@ -259,8 +259,8 @@ const recoveryPeriod = 10 * time.Second
 
 func (j *judge) continueRollback() service.Rollout {
 	serving := j.Serving(j.Revision)
-	deploying := j.s.HasOpenSaga(service.WorkDeploy)
-	failed, stalled := j.s.FailedTrafficChange()
+	deploying := j.s.Operations().HasOpenSaga(service.WorkDeploy)
+	failed, stalled := j.s.Operations().FailedTrafficChange()
 	if (stalled || j.baselineCrashes.dead) && serving > 0 && j.Reason != service.ReasonAborted && j.giveUpPredecessor() {
 		return j.explain(j.Reason, "%s is being rolled back to %s, because its predecessor does not work either: %s.", j.Revision, j.Baseline, j.Cause)
 	}
@@ -278,11 +278,11 @@ func (j *judge) continueRollback() service.Rollout {
 			j.Revision, j.Cause, j.Baseline, failed.Value.Error, j.s.Service)
 	}
 	switch {
-	case j.s.HasOpenSaga(service.WorkTraffic):
+	case j.s.Operations().HasOpenSaga(service.WorkTraffic):
 	case serving == 0:
 		j.Percent = 0
 		return j.enter(service.PhaseRolledBack, j.Reason, "%s was rolled back at %d%%: %s.", j.Revision, j.RolledBackAt, j.Cause)
-	case serving <= j.Percent && (deploying || j.Resized(j.cs) && !j.s.InstancesInUseBySaga()): // a deploy delays all resizing
+	case serving <= j.Percent && (deploying || j.Resized(j.cs) && !j.s.Operations().InstancesInUseBySaga()): // a deploy delays all resizing
 		j.Percent = j.NextPercent()
 	}
 	return j.Rollout

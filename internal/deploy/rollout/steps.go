@@ -29,7 +29,7 @@ func StrategyAtHandover(s *service.Snapshot, revision string, requested service.
 	overdue := retried || s.Catalog.Value.Rollout.Phase == service.PhaseRollingBack
 	switch {
 	case v.Phase != service.PhaseProgressing:
-	case isDead(baseline, cs), lost, overdue && s.UnavailableRevision(s.BuildRoute([]service.TrafficShare{{Revision: v.Baseline, Percent: 100}}, nil), cs, isBaseline) != "":
+	case isDead(baseline, cs), lost, overdue && s.Routing().UnavailableRevision(s.Routing().BuildRoute([]service.TrafficShare{{Revision: v.Baseline, Percent: 100}}, nil), cs, isBaseline) != "":
 		return own.WithoutSteps(), v.Baseline + " has no working instance"
 	case len(own.Canary) > 0 && len(requested.Canary) == 0:
 		return requested, "the deploy was repeated without them"
@@ -57,12 +57,12 @@ func (j *judge) progress() service.Rollout {
 	if next, ok := j.changeBaseline(); ok {
 		return next
 	}
-	if failed, ok := j.s.FailedTrafficChange(); ok && guarded {
+	if failed, ok := j.s.Operations().FailedTrafficChange(); ok && guarded {
 		return j.rollBack(alert.Reason(failed.Value.Code), failed.Value.Error)
 	}
 	elapsed, requests := j.stageProgress(j.Analysis.Compared)
 	switch {
-	case serving != j.Percent || j.s.HasOpenSaga(service.WorkTraffic):
+	case serving != j.Percent || j.s.Operations().HasOpenSaga(service.WorkTraffic):
 		return j.shifting()
 	case serving == 100:
 		return j.watching()
@@ -75,10 +75,10 @@ func (j *judge) progress() service.Rollout {
 			return next
 		}
 	}
-	if j.s.RolloutRunning() || j.s.InstancesInUseBySaga() {
+	if j.s.Operations().RolloutRunning() || j.s.Operations().InstancesInUseBySaga() {
 		return j.explain(service.ReasonShifting, "%s has %d%% of the traffic. Waiting for another operation to finish.", j.Revision, serving)
 	}
-	if !j.Resized(j.cs) || st.MaxSurge != "" && j.s.Autoscaled() && elapsed < autoscaledSurgeDelay && len(j.revision(j.Baseline).Slots) > 1 {
+	if !j.Resized(j.cs) || st.MaxSurge != "" && j.s.Scaling().Autoscaled() && elapsed < autoscaledSurgeDelay && len(j.revision(j.Baseline).Slots) > 1 {
 		return j.explain(service.ReasonShifting, "%s has %d%% of the traffic. Waiting for instances of %s to stop.", j.Revision, serving, j.Baseline)
 	}
 	for j.Step < len(st.Canary) && (serving == j.Target() || j.promoted()) {
@@ -100,13 +100,13 @@ func (j *judge) promoted() bool {
 func (j *judge) changeBaseline() (_ service.Rollout, changed bool) {
 	a := j.Analysis
 	if former := j.FormerBaseline; former != "" {
-		if _, failed := j.s.FailedTrafficChange(); former == j.Baseline || !failed && !a.BaselineUnfit && !a.BothFailing {
+		if _, failed := j.s.Operations().FailedTrafficChange(); former == j.Baseline || !failed && !a.BaselineUnfit && !a.BothFailing {
 			return j.Rollout, false
 		}
 		j.Baseline = former
 		return j.explain(service.ReasonShifting, "%s is no better than %s, which gets its traffic back.", j.verified, former), true
 	}
-	if !j.s.AwaitsVerification(j.Baseline) || !j.revision(j.Revision).CanShareTraffic(j.revision(j.verified)) {
+	if !j.s.Releases().AwaitsVerification(j.Baseline) || !j.revision(j.Revision).CanShareTraffic(j.revision(j.verified)) {
 		return j.Rollout, false
 	}
 	j.suspicion = j.observer.Suspect(j.s.Service, j.Baseline, j.verified, canary.Options{WarmingUp: true}).Kind

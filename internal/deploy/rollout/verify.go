@@ -57,7 +57,7 @@ func (j *judge) reference() string {
 func (j *judge) useFallback() {
 	former := j.Baseline
 	if j.Baseline = j.reference(); j.Baseline == j.verified && (j.Requested() == 100 || j.Serving(j.verified) == 0) {
-		j.Baseline = cmp.Or(j.s.WorkingPredecessor(j.Revision, j.verified, j.working), j.verified)
+		j.Baseline = cmp.Or(j.s.Releases().WorkingPredecessor(j.Revision, j.verified, j.working), j.verified)
 	}
 	if j.Baseline != former {
 		j.baselineCrashes = j.countCrashes(j.Baseline)
@@ -132,7 +132,7 @@ func (j *judge) watch() service.Rollout {
 	}
 	mayAct, inWindow := elapsed < lateWatchPeriod || !over, !late && !(over && j.background)
 	// Only a service that sleeps may have had no occasion to crash within the window.
-	if reason, cause := j.failure(); reason != "" && (inWindow || mayAct && j.s.MaySleep()) {
+	if reason, cause := j.failure(); reason != "" && (inWindow || mayAct && j.s.Scaling().MaySleep()) {
 		return j.rollBack(reason, cause)
 	}
 	obstacle := ""
@@ -247,7 +247,7 @@ func (j *judge) watchAfterWindow() service.Rollout {
 // takes. The result is the judge of the rollout to store.
 func (j *judge) watchOthers() *judge {
 	for _, name := range otherWatched(j.s) {
-		r := j.s.NewWatch(name)
+		r := j.s.Releases().NewWatch(name)
 		if j.Phase != service.PhaseRolledBack {
 			r.Checks = j.Checks // so that two revisions cannot take turns forever
 		}
@@ -286,7 +286,7 @@ func (j *judge) confirm() service.Rollout {
 	}
 	a := j.Analysis
 	elapsed, _ := j.stageProgress(0)
-	failed, baselineFailed := j.s.FailedTrafficChange()
+	failed, baselineFailed := j.s.Operations().FailedTrafficChange()
 	pending := a.Undecided || a.Baseline.Requests == 0 && !a.BothFailing || j.Serving(j.Baseline) == 0
 	continues := !baselineFailed && !a.BaselineUnfit && (elapsed < confirmDuration || elapsed < confirmTimeout && pending)
 	if former := j.Baseline; (!continues || a.BothFailing || j.baselineCrashes.dead) && j.giveUpPredecessor() {

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/keyring"
@@ -68,7 +69,7 @@ func (s *Secret) find(sel service.SecretSelector) (int, error) {
 	case len(s.Versions) == 0:
 		return 0, notFoundError(sel.Name)
 	case i < 0:
-		return 0, errcode.New(errcode.NotFound, "to list versions, run: fairlead secret describe "+s.Name,
+		return 0, errcode.New(errcode.NotFound, "to list versions, run: fairlead status secret/"+s.Name,
 			"secret %s has no version %d", s.Name, number)
 	case sel.Key != "" && !slices.Contains(s.Versions[i].Keys, sel.Key):
 		return 0, errcode.New(errcode.NotFound, "its keys are: "+strings.Join(s.Versions[i].Keys, ", "),
@@ -230,11 +231,12 @@ func (s *Store) Delete(ctx context.Context, name string) (stopped []User, err er
 		}
 		if active := activeNames(users); len(active) > 0 {
 			hint := "remove it from its services and wait for their old revisions to stop; " +
-				"to list them, run: fairlead secret describe " + name
+				"to list them, run: fairlead status secret/" + name
 			return errcode.New(errcode.Conflict, hint,
 				"secret %s is in use by %s", name, strings.Join(active, ", "))
 		}
 		stopped, tx.Essential = users, true
+		tx.Add(resource.Forget(resource.SecretMember, name))
 		secret.deleteVersions(tx, func(int) bool { return true })
 		return nil
 	})
@@ -270,4 +272,40 @@ func (s *Store) update(ctx context.Context, name string, modify func(*records.Tx
 			return secret, err
 		}
 	}
+}
+
+// floorKey names the record above which all new versions are numbered. It exists only after a restore,
+// and applies to every secret, because a backup does not list those that were created after it.
+var kindFloor = kind.New[floorRecord]("secretfloor")
+
+var floorKey = records.Key(kindFloor, "all")
+
+type floorRecord struct {
+	Latest int `json:"latest"`
+}
+
+const (
+	// restoreGap is how many versions of a secret a restore allows for, besides one per second.
+	restoreGap = 1000
+	// maxBackupAge keeps a wrong clock from exhausting the API's 32-bit version numbers.
+	maxBackupAge = 5 * 365 * 24 * time.Hour
+)
+
+// HighestVersion returns the highest version number that d has used or skipped, or zero.
+func HighestVersion(d store.Document) int {
+	var r floorRecord // a Secret has the same field
+	if d.Kind != kindSecret.Name && d.Key != floorKey || json.Unmarshal(d.Body, &r) != nil {
+		return 0
+	}
+	return r.Latest
+}
+
+// PrepareRestore writes a record to s that makes new versions skip the numbers that may have been used
+// since a backup, because running instances still refer to them. highest is the maximum [HighestVersion]
+// in the backup. The gap grows with the backup's age, so that a second restore of the same backup also
+// skips the numbers that followed the first.
+func PrepareRestore(ctx context.Context, s store.Store, highest int, age time.Duration) error {
+	var tx records.Tx
+	records.Overwrite(&tx, kindFloor, floorKey.Name, floorRecord{Latest: highest + restoreGap + int(min(max(age, 0), maxBackupAge).Seconds())})
+	return tx.Commit(ctx, s)
 }

@@ -9,7 +9,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
@@ -116,8 +115,7 @@ func (s *Store) Claim(ctx context.Context, tx *records.Tx, t service.Template) e
 		if !claimed[sel.Name] {
 			claimed[sel.Name] = true
 			tx.RequireVersion(kindSecret, sel.Name, recordVersion)
-			use := store.Key{Kind: kindUse.Name, Name: sel.Name}
-			tx.Add(store.Write{Key: use, Unconditional: true, Body: []byte("{}")})
+			records.Overwrite(tx, kindUse, sel.Name, struct{}{})
 		}
 	}
 	return nil

@@ -31,7 +31,7 @@ func (rd *Reader) AccessIndex(ctx context.Context, prefix string) (*exposure.Ind
 
 // AccessRecords reads the records that decide how a service can be reached.
 func (rd *Reader) AccessRecords(ctx context.Context, name string) (*service.Snapshot, *exposure.Index, error) {
-	s, _, err := rd.readRecords(ctx, name)
+	s, _, _, err := rd.readRecords(ctx, name)
 	if err != nil {
 		return nil, nil, err
 	}

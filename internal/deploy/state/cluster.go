@@ -1,7 +1,6 @@
 package state
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"math"
@@ -16,72 +15,47 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// ClusterState returns the stored hosts and gateways with their latest reports.
+// ClusterState returns the state that the leader plans with. On another replica, it has only the stored
+// hosts and gateways, and any reports that are left from the replica's last term.
 func (rd *Reader) ClusterState(ctx context.Context) (*service.ClusterState, error) {
-	return rd.readClusterState(ctx, new([]service.CorruptRecord))
-}
-
-// readClusterState returns the state of all hosts and gateways. It adds unreadable records to corrupt.
-func (rd *Reader) readClusterState(ctx context.Context, corrupt *[]service.CorruptRecord) (*service.ClusterState, error) {
-	docs, sequence, err := rd.Store.List(ctx, store.Query{Kind: service.KindGateway.Name})
+	if cs := rd.Leader.ClusterState(); cs != nil {
+		return cs, nil
+	}
+	gateways, sequence, err := rd.Store.List(ctx, store.Query{Kind: service.KindGateway.Name})
 	if err != nil {
 		return nil, err
 	}
-	var gateways []service.Gateway
-	for _, d := range docs {
-		// A gateway whose record is corrupt is still a member, and may be using any route.
-		g, _ := decode[service.Gateway](d, corrupt)
-		g.Value.Name = d.Name
-		gateways = append(gateways, g.Value)
-	}
-	cs := &service.ClusterState{}
-	if !rd.AssessHosts(cs) {
-		if err := rd.readHosts(ctx, cs, corrupt); err != nil {
-			return nil, err
-		}
-	}
-	cs.Gateways = service.KnownGateways(gateways, rd.Gateways.States(), math.MaxInt64)
-	cs.Incarnation, cs.Sequence = rd.Store.Incarnation(), sequence
-	cs.GatewayByHost, cs.StaleCallers = service.GatewaysByHost(cs.Gateways), rd.StaleCallers
-	return cs, nil
-}
-
-// readHosts fills in the stored hosts and their latest reports. It adds unreadable records to corrupt.
-func (rd *Reader) readHosts(ctx context.Context, cs *service.ClusterState, corrupt *[]service.CorruptRecord) error {
-	docs, _, err := rd.Store.List(ctx, store.Query{Kind: service.KindHost.Name})
+	hosts, _, err := rd.Store.List(ctx, store.Query{Kind: service.KindHost.Name})
 	if err != nil {
-		return err
+		return nil, err
 	}
-	cs.Hosts, cs.Draining, cs.Revoked, cs.Expired = map[string]fleet.HostState{}, map[string]bool{}, map[string]bool{}, map[string]bool{}
-	retired := map[string]bool{} // keyed by host name
-	for _, d := range docs {
-		doc, ok := decode[fleet.Host](d, corrupt)
-		if !ok {
-			continue
-		}
-		h := doc.Value
-		retired[h.Name], cs.Draining[h.Name] = h.Retired, h.Draining && !h.Retired
-		if rd.Revocations.Contains(identity.ID{Role: identity.Host, Name: h.Name}) {
-			cs.Revoked[h.Name] = true
-		}
-	}
-	cs.Retired = func(host string) bool { return retired[host] }
-	byService := map[string][]fleet.Instance{}
+	reports := map[string]fleet.HostState{}
 	for _, h := range rd.Hosts.States() {
-		cs.Hosts[h.Name] = h
-		for _, i := range h.Instances {
-			i.Host, i.Zone = cmp.Or(i.Host, h.Name), cmp.Or(i.Zone, h.Zone)
-			byService[i.Service] = append(byService[i.Service], i)
+		reports[h.Name] = h
+	}
+	cs := &service.ClusterState{
+		Observer: service.NewReportsOnly(reports), Hosts: reports, Incarnation: rd.Store.Incarnation(), Sequence: sequence,
+		Retired: map[string]bool{}, Draining: map[string]bool{}, Revoked: map[string]bool{}, Expired: map[string]bool{},
+	}
+	var corrupt []service.CorruptRecord // the leader reports them
+	for _, d := range hosts {
+		h, _ := decode[fleet.Host](d, &corrupt)
+		cs.Retired[d.Name], cs.Draining[d.Name] = h.Value.Retired, h.Value.Draining && !h.Value.Retired
+		if rd.Revocations.Contains(identity.ID{Role: identity.Host, Name: d.Name}) {
+			cs.Revoked[d.Name] = true
 		}
 	}
-	reports := make(map[string]*service.Reports, len(byService))
-	for name, instances := range byService {
-		reports[name] = service.NewReports(instances)
-	}
-	none := service.NewReports(nil)
-	cs.Reports = func(name string) *service.Reports { return cmp.Or(reports[name], none) }
 	cs.ExpireRevokedHosts()
-	return nil
+	var members []service.Gateway
+	for _, d := range gateways {
+		// A gateway whose record is corrupt is still a member, and may be using any route.
+		g, _ := decode[service.Gateway](d, &corrupt)
+		g.Value.Name = d.Name
+		members = append(members, g.Value)
+	}
+	cs.Gateways = service.KnownGateways(members, rd.Gateways.States(), math.MaxInt64)
+	cs.GatewayByHost = service.GatewaysByHost(cs.Gateways)
+	return cs, nil
 }
 
 // ActiveHosts returns the hosts that no operator has removed, ordered by name.
@@ -95,17 +69,19 @@ func (rd *Reader) ConnectivityWarnings(ctx context.Context, needsGateway bool) [
 	if rd.Standby != nil && rd.Standby() {
 		return nil
 	}
-	gateways := map[string]connectionStatus{}
-	for _, g := range rd.Gateways.States() {
-		gateways[g.Name] = connectionStatus{g.Connected, g.SinceLastSeen}
-	}
 	out := rd.hostConnectivityWarnings(ctx)
+	lastSeen := map[string]time.Duration{}
+	for _, g := range rd.Gateways.States() {
+		if lastSeen[g.Name] = g.SinceLastSeen; g.Connected {
+			return out
+		}
+	}
 	if known, err := records.List(ctx, rd.Store, service.KindGateway, ""); err == nil && needsGateway {
-		names := make([]string, 0, len(known))
+		var names []string
 		for _, g := range known {
 			names = append(names, g.Name)
 		}
-		out = append(out, warnIfNoneConnected("gateway", "traffic cannot be routed", names, gateways)...)
+		out = append(out, noneConnectedWarning("gateway", "traffic cannot be routed", names, lastSeen))
 	}
 	return out
 }
@@ -115,12 +91,12 @@ func (rd *Reader) hostConnectivityWarnings(ctx context.Context) []string {
 	if err != nil {
 		return nil
 	}
-	hosts := map[string]connectionStatus{}
+	lastSeen := map[string]time.Duration{}
 	for name, h := range cs.Hosts {
 		if h.Connected {
 			return nil
 		}
-		hosts[name] = connectionStatus{sinceLastSeen: h.SinceLastSeen}
+		lastSeen[name] = h.SinceLastSeen
 	}
 	known, err := rd.ActiveHosts(ctx)
 	if err != nil {
@@ -130,31 +106,20 @@ func (rd *Reader) hostConnectivityWarnings(ctx context.Context) []string {
 	for _, h := range known {
 		names = append(names, h.Name)
 	}
-	return warnIfNoneConnected("host", "instances cannot start", names, hosts)
+	return []string{noneConnectedWarning("host", "instances cannot start", names, lastSeen)}
 }
 
-type connectionStatus struct {
-	connected     bool
-	sinceLastSeen time.Duration
-}
-
-// warnIfNoneConnected returns a warning if no entry in statuses is connected. role is "host" or
-// "gateway". consequence says what does not work as a result.
-func warnIfNoneConnected(role, consequence string, registeredNames []string, statuses map[string]connectionStatus) []string {
-	for _, s := range statuses {
-		if s.connected {
-			return nil
-		}
+// noneConnectedWarning describes the registered nodes of a role, none of which is connected.
+func noneConnectedWarning(role, consequence string, names []string, lastSeen map[string]time.Duration) string {
+	if len(names) == 0 {
+		return fmt.Sprintf("no %s has joined, so %s; to add one: fairlead token create --role %s", role, consequence, role)
 	}
-	if len(registeredNames) == 0 {
-		return []string{fmt.Sprintf("no %s has joined, so %s; to add one: fairlead token create --role %s", role, consequence, role)}
-	}
-	for i, n := range registeredNames {
-		if s, ok := statuses[n]; ok {
-			registeredNames[i] = fmt.Sprintf("%s was last seen %s ago", n, s.sinceLastSeen.Round(time.Second))
+	for i, n := range names {
+		if age, ok := lastSeen[n]; ok {
+			names[i] = fmt.Sprintf("%s was last seen %s ago", n, age.Round(time.Second))
 		} else {
-			registeredNames[i] = n + " has not connected since the control plane started"
+			names[i] = n + " has not connected since the control plane started"
 		}
 	}
-	return []string{fmt.Sprintf("no %s is connected, so %s: %s", role, consequence, strings.Join(registeredNames, ", "))}
+	return fmt.Sprintf("no %s is connected, so %s: %s", role, consequence, strings.Join(names, ", "))
 }

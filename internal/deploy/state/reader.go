@@ -40,13 +40,10 @@ type Reader struct {
 	Hosts       HostLister
 	Gateways    GatewayLister
 	Revocations *identity.RevocationList
-	// AssessHosts fills in the hosts and their instances from the leader's memory. If it returns false,
-	// they are read from Store and Hosts.
-	AssessHosts func(*service.ClusterState) bool
+	// Leader's ClusterState returns nil unless this replica leads.
+	Leader interface{ ClusterState() *service.ClusterState }
 	// Standby, if set, reports whether this replica is a standby, to which hosts and gateways do not connect.
 	Standby func() bool
-	// StaleCallers returns the clients whose cached endpoint lists may still include the instances.
-	StaleCallers func(service string, instances []string) routing.StaleCallers
 }
 
 // Desired returns a service's desired state, even if it is marked deleted, and its store version.
@@ -111,18 +108,16 @@ func (rd *Reader) HostRunning(name string) string {
 // NotFound returns the error for a service that is not deployed, with the most useful hint.
 func (rd *Reader) NotFound(ctx context.Context, name string) error {
 	if owner, _ := ownership.Owner(ctx, rd.Store, name); owner == ownership.Job {
-		return errcode.New(errcode.NotFound, "use the `fairlead job` commands, such as: fairlead job status "+name, "%s is a job, not a service", name)
+		return errcode.New(errcode.NotFound, "use the `fairlead job` commands, such as: fairlead status "+name, "%s is a job, not a service", name)
 	} else if owner != "" && owner != ownership.Host {
 		remove := "deregister its instances, wait until that command lists none, and run `fairlead delete " + name + "`"
 		if owner == ownership.Static {
-			remove = "run `fairlead source static delete " + name + "`"
+			remove = "run `fairlead delete " + name + "`"
 		} else if owner == ownership.Orchestrator {
-			remove = "remove its fairlead.dev/service annotation or tag, and run `fairlead source unshare " + name + "`"
+			remove = "remove its fairlead.dev/service annotation or tag, and run `fairlead delete " + name + "`"
 		}
-		err := errcode.New(errcode.NotFound, fmt.Sprintf("to inspect it, run `fairlead instances %s`; to remove it, %s", name, remove),
-			"%s is a %s service, not deployed by Fairlead", name, ownership.DescribeSource(owner))
-		err.Reason = naming.ReasonDiscovered
-		return err
+		return errcode.New(errcode.NotFound, fmt.Sprintf("to inspect it, run `fairlead instances %s`; to remove it, %s", name, remove),
+			"%s is a %s service, not deployed by Fairlead", name, ownership.DescribeSource(owner)).WithReason(naming.ReasonDiscovered)
 	}
 	if gateway := rd.GatewayWithOrphanedRoute(name); gateway != "" {
 		return errcode.New(errcode.NotFound, fmt.Sprintf("deploy it again or run `fairlead delete %s`; for details, run `fairlead explain %s`", name, name),

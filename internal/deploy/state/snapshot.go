@@ -13,25 +13,28 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// Snapshot returns a service's records and the state of all hosts and gateways. It rereads up to
-// twice if the store changes meanwhile, so a dependent write must still check record versions.
+// Snapshot returns a service's records and the state of the cluster. Unless ctx has a snapshot of the
+// tables, it rereads up to twice if the store changes meanwhile, so a dependent write must still check
+// record versions.
 func (rd *Reader) Snapshot(ctx context.Context, name string) (*service.Snapshot, *service.ClusterState, error) {
 	for attempt := 1; ; attempt++ {
-		s, first, err := rd.readRecords(ctx, name)
+		s, first, last, err := rd.readRecords(ctx, name)
 		if err != nil {
 			return nil, nil, err
+		} else if first != last && attempt < 3 {
+			continue
 		}
-		cs, err := rd.readClusterState(ctx, &s.Corrupt)
-		if err != nil || cs.Sequence == first || attempt == 3 {
-			return s, cs, err
+		cs, err := rd.ClusterState(ctx)
+		if err == nil {
+			cs.Sequence = max(cs.Sequence, last)
 		}
+		return s, cs, err
 	}
 }
 
-// readRecords returns a service's records and the store's sequence at the first read.
-func (rd *Reader) readRecords(ctx context.Context, name string) (*service.Snapshot, uint64, error) {
+// readRecords returns a service's records and the store's sequence at the first and last reads.
+func (rd *Reader) readRecords(ctx context.Context, name string) (_ *service.Snapshot, first, last uint64, _ error) {
 	s := &service.Snapshot{Service: name}
-	var first uint64
 	for _, q := range []store.Query{
 		{Kind: service.KindSaga.Name, Prefix: name + "."},
 		{Kind: service.KindRevision.Name, Prefix: name + "-"},
@@ -42,16 +45,16 @@ func (rd *Reader) readRecords(ctx context.Context, name string) (*service.Snapsh
 	} {
 		docs, sequence, err := rd.Store.List(ctx, q)
 		if err != nil {
-			return nil, 0, err
+			return nil, 0, 0, err
 		}
-		first = cmp.Or(first, sequence)
+		first, last = cmp.Or(first, sequence), sequence
 		for _, d := range docs {
 			if OwnerOf(d.Key) == name {
 				Decode(s, d, rd.Store.Incarnation())
 			}
 		}
 	}
-	return s, first, nil
+	return s, first, last, nil
 }
 
 // OwnerOf returns the service that a record belongs to, or "" if its key does not name one.

@@ -150,15 +150,6 @@ func (m *Manager) change(ctx context.Context, ref Ref, apply func(*state, time.T
 
 // Ensure creates the queue unless it exists, and returns it.
 func (m *Manager) Ensure(ctx context.Context, spec Spec) (Info, error) {
-	return m.create(ctx, spec, true)
-}
-
-// Create creates the queue, or fails with errcode.Exists.
-func (m *Manager) Create(ctx context.Context, spec Spec) (Info, error) {
-	return m.create(ctx, spec, false)
-}
-
-func (m *Manager) create(ctx context.Context, spec Spec, mayExist bool) (Info, error) {
 	spec, err := spec.normalized()
 	if err != nil {
 		return Info{}, err
@@ -166,8 +157,6 @@ func (m *Manager) create(ctx context.Context, spec Spec, mayExist bool) (Info, e
 	return call(ctx, m, spec.Name, func(_ *committer, s *state, now time.Time) (Info, error) {
 		if !s.exists() {
 			s.head, s.dirtyHead = head{ID: newToken(), Spec: spec, CreatedAt: now}, true
-		} else if !mayExist {
-			return Info{}, errcode.New(errcode.Exists, "change it with `fairlead queue update "+spec.Name+"`", "queue %s already exists", spec.Name)
 		}
 		return s.info(), s.corrupt
 	})
@@ -207,7 +196,7 @@ func (m *Manager) Delete(ctx context.Context, ref Ref) error {
 func (m *Manager) DeleteIfEmpty(ctx context.Context, ref Ref) error {
 	_, err := query(ctx, m, ref, func(s *state, _ time.Time) (struct{}, error) {
 		if n := s.fresh + len(s.tasks); n > 0 {
-			return struct{}{}, reject(errcode.Conflict, ReasonQueueNotEmpty, "to delete the tasks too, add --force", "queue %s is not empty: its unfinished and failed tasks number %d", s.name, n)
+			return struct{}{}, errNotEmpty(s.name, n)
 		}
 		s.drop()
 		return struct{}{}, nil
@@ -219,7 +208,7 @@ func (m *Manager) DeleteIfEmpty(ctx context.Context, ref Ref) error {
 func (m *Manager) Alerts() (out alert.List) {
 	for _, q := range m.snapshot() {
 		if errcode.HasReason(q.Err, ReasonQueueCorrupt) {
-			out.Add(ReasonQueueCorrupt, "Queue {queue} is unusable: {error}. Restore a backup, or run `fairlead queue delete {queue} --force`.", q.Name, q.Err)
+			out.Add(ReasonQueueCorrupt, "Queue {queue} is unusable: {error}. Restore a backup, or run `fairlead delete queue/{queue} --force`.", q.Name, q.Err)
 		} else if q.Failed > q.Suspended && q.Spec.Job == "" {
 			out.Add(ReasonTasksExhausted, "Queue {queue} has tasks that are out of attempts ({failed}). Run `fairlead queue tasks {queue} --state failed`.", q.Name, q.Failed-q.Suspended)
 		}
@@ -330,10 +319,10 @@ func compactPayloads(payloads []json.RawMessage) ([]json.RawMessage, error) {
 		case !utf8.Valid(p):
 			err = errors.New("invalid UTF-8")
 		case buf.Len() > tasklimit.PayloadBytes:
-			return nil, reject(errcode.Invalid, ReasonPayloadTooLarge, "store the data elsewhere and publish a reference to it",
+			return nil, reject(errcode.Invalid, tasklimit.ReasonPayloadTooLarge, "store the data elsewhere and publish a reference to it",
 				"payload %d has %d bytes; the limit is %d", i+1, buf.Len(), tasklimit.PayloadBytes)
 		case total > tasklimit.BatchBytes:
-			return nil, reject(errcode.Invalid, ReasonPayloadTooLarge, "publish smaller batches", "the batch has more than %d bytes", tasklimit.BatchBytes)
+			return nil, reject(errcode.Invalid, tasklimit.ReasonPayloadTooLarge, "publish smaller batches", "the batch has more than %d bytes", tasklimit.BatchBytes)
 		case len(p) > 10_000 && !json.Valid(slices.Concat([]byte("[[[["), p, []byte("]]]]"))):
 			// The records and responses that contain the payload must stay within the decoder's limit.
 			err = errors.New("nested too deeply")

@@ -23,10 +23,10 @@ func TestManager_RejectionsChangeNothing(t *testing.T) {
 		ctx, m, other := f.t.Context(), f.m(), Ref{Name: "other"}
 		publish := func(ref Ref, b Batch) error { _, err := m.Publish(ctx, ref, b); return err }
 		lease := func(ref Ref) string { return must(m.Lease(ctx, ref, LeaseRequest{Holder: "w"}))[0].Lease }
-		deleted := must(m.Create(ctx, Spec{Name: mail.Name})).Ref
+		deleted := must(m.Ensure(ctx, Spec{Name: mail.Name})).Ref
 		f.check(m.Delete(ctx, mail))
-		must(m.Create(ctx, Spec{Name: mail.Name, MaxTasks: 3, MaxBytes: 10, Publishers: []string{"shop"}}))
-		must(m.Create(ctx, Spec{Name: other.Name}))
+		must(m.Ensure(ctx, Spec{Name: mail.Name, MaxTasks: 3, MaxBytes: 10, Publishers: []string{"shop"}}))
+		must(m.Ensure(ctx, Spec{Name: other.Name}))
 		f.check(errors.Join(publish(mail, Batch{Payloads: batchOf("1", "2").Payloads, Key: "k"}), publish(other, batchOf("1"))))
 		expired := lease(mail)
 		time.Sleep(DefaultLeaseDuration + firstBackoff + time.Millisecond)
@@ -42,8 +42,8 @@ func TestManager_RejectionsChangeNothing(t *testing.T) {
 			{publish(Ref{Name: "missing", ID: deleted.ID}, batchOf("1")), ReasonGrantRevoked},
 			{publish(mail, batchOf("3", "4")), ReasonQueueFull},
 			{publish(mail, batchOf("123456789")), ReasonQueueFull},
-			{publish(other, batchOf("1", strconv.Quote(strings.Repeat("x", tasklimit.PayloadBytes)))), ReasonPayloadTooLarge},
-			{publish(other, batchOf(slices.Repeat([]string{strconv.Quote(strings.Repeat("x", 250<<10))}, 9)...)), ReasonPayloadTooLarge},
+			{publish(other, batchOf("1", strconv.Quote(strings.Repeat("x", tasklimit.PayloadBytes)))), tasklimit.ReasonPayloadTooLarge},
+			{publish(other, batchOf(slices.Repeat([]string{strconv.Quote(strings.Repeat("x", 250<<10))}, 9)...)), tasklimit.ReasonPayloadTooLarge},
 			{publish(other, batchOf("1", "{")), ReasonInvalidPayload},
 			{publish(other, batchOf("")), ReasonInvalidPayload},
 			{publish(other, batchOf("\"\xff\"")), ReasonInvalidPayload},
@@ -54,7 +54,7 @@ func TestManager_RejectionsChangeNothing(t *testing.T) {
 			{m.Fail(ctx, mail, "w", expired, ""), ReasonLeaseExpired},
 			{m.Complete(ctx, mail, "w", foreign), ReasonForeignLease},
 			{m.Complete(ctx, mail, "thief", current), ReasonForeignLease},
-			{m.Complete(ctx, mail, "w", "nonsense"), ReasonInvalidLease},
+			{m.Complete(ctx, mail, "w", "nonsense"), tasklimit.ReasonInvalidLease},
 			{m.DeleteIfEmpty(ctx, mail), ReasonQueueNotEmpty},
 			{requeueErr, ReasonTaskNotFailed},
 		} {
@@ -70,7 +70,7 @@ func TestManager_RejectionsChangeNothing(t *testing.T) {
 func TestManager_DeposedLeaderCannotCommit(t *testing.T) {
 	runFixture(t, func(f *fixture) {
 		ctx, old := f.t.Context(), f.m()
-		must(old.Create(ctx, Spec{Name: mail.Name}))
+		must(old.Ensure(ctx, Spec{Name: mail.Name}))
 		f.elect()
 		synctest.Wait()
 		if _, err := old.Publish(ctx, mail, batchOf("1")); !errors.Is(err, errcode.Unavailable) {
@@ -84,7 +84,7 @@ func TestManager_BlockedOrCorruptQueueDelaysNoOther(t *testing.T) {
 	runFixture(t, func(f *fixture) {
 		ctx, blocked, corrupt := f.t.Context(), Ref{Name: "blocked"}, Ref{Name: "corrupt"}
 		for _, q := range []Ref{mail, blocked, corrupt} {
-			must(f.m().Create(ctx, Spec{Name: q.Name}))
+			must(f.m().Ensure(ctx, Spec{Name: q.Name}))
 			must(f.m().Publish(ctx, q, batchOf("1")))
 		}
 		bad := store.Write{Key: store.Key{Kind: kindPage, Name: "corrupt#0"}, Body: []byte(`[{"id": 7, "state": "ready"}]`)}
@@ -117,7 +117,7 @@ func TestManager_BlockedOrCorruptQueueDelaysNoOther(t *testing.T) {
 func TestLease_LongPoll(t *testing.T) {
 	runFixture(t, func(f *fixture) {
 		ctx, m := f.t.Context(), f.m()
-		must(m.Create(ctx, Spec{Name: mail.Name}))
+		must(m.Ensure(ctx, Spec{Name: mail.Name}))
 		var allowed atomic.Bool
 		// poll starts a long poll, calls event after a second, and checks how the poll ends.
 		poll := func(event func(), wantTasks int, wantTime time.Duration) (tasks []Task) {
@@ -147,7 +147,7 @@ func TestLease_LongPoll(t *testing.T) {
 func TestLease_LongExtensionSurvivesLeaderChange(t *testing.T) {
 	runFixture(t, func(f *fixture) {
 		ctx := f.t.Context()
-		must(f.m().Create(ctx, Spec{Name: mail.Name}))
+		must(f.m().Ensure(ctx, Spec{Name: mail.Name}))
 		must(f.m().Publish(ctx, mail, batchOf(`{"a": "<&>"}`)))
 		task := must(f.m().Lease(ctx, mail, LeaseRequest{Holder: "w"}))[0]
 		f.check(f.m().settleOne(ctx, mail, "w", Settlement{Action: Extend, Lease: task.Lease, Duration: time.Hour}))
@@ -194,7 +194,7 @@ func TestRange_IsOneRecordAndStaysVisible(t *testing.T) {
 func TestManager_GroupsCommitsAndDropsFinishedPayloads(t *testing.T) {
 	runFixture(t, func(f *fixture) {
 		ctx, m := f.t.Context(), f.m()
-		must(m.Create(ctx, Spec{Name: mail.Name, MaxAttempts: 1}))
+		must(m.Ensure(ctx, Spec{Name: mail.Name, MaxAttempts: 1}))
 		must(m.Publish(ctx, mail, batchOf(append(slices.Repeat([]string{`"done"`}, 99), `"poison"`)...)))
 		tasks := must(m.Lease(ctx, mail, LeaseRequest{Holder: "w", Max: 100}))
 		var commits atomic.Int32
@@ -223,7 +223,7 @@ func TestManager_GroupsCommitsAndDropsFinishedPayloads(t *testing.T) {
 func TestPublish_KeyExpires(t *testing.T) {
 	runFixture(t, func(f *fixture) {
 		ctx := f.t.Context()
-		must(f.m().Create(ctx, Spec{Name: mail.Name}))
+		must(f.m().Ensure(ctx, Spec{Name: mail.Name}))
 		publish := func(publisher, key string) Receipt {
 			return must(f.m().Publish(ctx, mail, Batch{Payloads: batchOf("1").Payloads, Publisher: publisher, Key: key}))
 		}
@@ -242,7 +242,7 @@ func TestPublish_KeyExpires(t *testing.T) {
 func TestLease_TaskThatCrashesWorkersDoesNotFailItsBatch(t *testing.T) {
 	runFixture(t, func(f *fixture) {
 		ctx, m := f.t.Context(), f.m()
-		must(m.Create(ctx, Spec{Name: mail.Name, MaxAttempts: 2}))
+		must(m.Ensure(ctx, Spec{Name: mail.Name, MaxAttempts: 2}))
 		must(m.Publish(ctx, mail, batchOf("1", "2", "3", "4", "5")))
 		for {
 			tasks := must(m.Lease(ctx, mail, LeaseRequest{Holder: "w", Max: 10, Wait: 10 * time.Second}))
@@ -266,14 +266,14 @@ func TestLease_TaskThatCrashesWorkersDoesNotFailItsBatch(t *testing.T) {
 func TestManager_LeavesARetryToOtherHosts(t *testing.T) {
 	runFixture(t, func(f *fixture) {
 		ctx, m := f.t.Context(), f.m()
-		must(m.Create(ctx, Spec{Name: mail.Name}))
+		must(m.Ensure(ctx, Spec{Name: mail.Name}))
 		must(m.Publish(ctx, mail, batchOf("1")))
 		for _, step := range []struct {
 			host        string
 			alone, late bool
 		}{{host: "a"}, {host: "b"}, {host: "b", late: true}, {host: "b", alone: true}} {
 			start := time.Now()
-			req := LeaseRequest{Holder: "w", Host: step.host, Wait: MaxWait, HasOtherHosts: func() bool { return !step.alone }}
+			req := LeaseRequest{Holder: "w", Host: step.host, Wait: tasklimit.MaxWait, HasOtherHosts: func() bool { return !step.alone }}
 			task := must(m.Lease(ctx, mail, req))[0]
 			if waited := time.Since(start); waited > RetryElsewhereFor != step.late {
 				f.t.Errorf("%+v: the worker waited %s", step, waited)

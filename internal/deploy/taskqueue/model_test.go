@@ -252,7 +252,7 @@ func TestManager_MatchesModelAcrossFaultsAndLeaders(t *testing.T) {
 	for seed := range uint64(8) {
 		t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
 			runFixture(t, func(f *fixture) {
-				must(f.m().Create(f.t.Context(), Spec{Name: mail.Name, MaxAttempts: modelAttempts, LeaseDuration: modelLease, MaxTasks: modelMaxTasks}))
+				must(f.m().Ensure(f.t.Context(), Spec{Name: mail.Name, MaxAttempts: modelAttempts, LeaseDuration: modelLease, MaxTasks: modelMaxTasks}))
 				r := &modelRun{fixture: f, rand: rand.New(rand.NewPCG(seed, 0))}
 				for range 400 {
 					r.step()
@@ -271,7 +271,7 @@ func TestManager_ConcurrentClientsLoseNothing(t *testing.T) {
 	runFixture(t, func(f *fixture) {
 		const publishers, each = 8, 100
 		ctx, cancel := context.WithCancel(f.t.Context())
-		must(f.m().Create(ctx, Spec{Name: mail.Name, MaxAttempts: 1000, LeaseDuration: time.Second}))
+		must(f.m().Ensure(ctx, Spec{Name: mail.Name, MaxAttempts: 1000, LeaseDuration: time.Second}))
 		f.intercept(func(_ context.Context, _ string, apply func() error) error {
 			time.Sleep(5 * time.Millisecond) // other operations accumulate meanwhile
 			switch rand.IntN(10) {

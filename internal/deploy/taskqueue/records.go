@@ -132,7 +132,7 @@ func restore(name string, docs []store.Document, now time.Time) *state {
 		if err := s.restoreRecord(doc, now); err != nil {
 			bad := newState(name)
 			bad.head, bad.version = head{ID: s.head.ID, Spec: Spec{Name: name, Job: s.head.Spec.Job}}, docs[0].Version
-			bad.corrupt = reject(errcode.NeedsOperator, ReasonQueueCorrupt, "restore a backup, or run `fairlead queue delete "+name+" --force`",
+			bad.corrupt = reject(errcode.NeedsOperator, ReasonQueueCorrupt, "restore a backup, or run `fairlead delete queue/"+name+" --force`",
 				"queue %s has an invalid record %s: %w", name, doc.Key, err)
 			for _, doc := range docs[1:] {
 				bad.unreadable = append(bad.unreadable, doc.Key)

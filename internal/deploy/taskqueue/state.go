@@ -125,7 +125,7 @@ func (s *state) check(ref Ref) error {
 	case ref.ID != "" && ref.ID != s.head.ID:
 		return reject(errcode.Forbidden, ReasonGrantRevoked, "", "the grant is not valid for queue %s: the queue that it names has been deleted", s.name)
 	case !s.exists():
-		return reject(errcode.NotFound, ReasonQueueNotFound, "create it with `fairlead queue create "+s.name+"`", "queue %s does not exist", s.name)
+		return reject(errcode.NotFound, ReasonQueueNotFound, "create it with `fairlead set queue/"+s.name+"`", "queue %s does not exist", s.name)
 	}
 	return nil
 }
@@ -340,7 +340,7 @@ func (s *state) describe(t *task) Task {
 
 // leased returns the task for which lease is holder's current lease.
 func (s *state) leased(holder, lease string) (*task, error) {
-	queue, id, nonce, err := parseLease(lease)
+	queue, id, nonce, err := tasklimit.ParseLease(lease)
 	t := s.tasks[id]
 	switch {
 	case err != nil:
@@ -445,7 +445,7 @@ func (s *state) publish(b Batch, digest string, now time.Time) (Receipt, error) 
 	for _, p := range b.Payloads {
 		size += int64(len(p))
 	}
-	hint := "wait for the workers, purge failed tasks, or raise the limit with `fairlead queue update " + s.name + "`"
+	hint := "wait for the workers, purge failed tasks, or raise the limit with `fairlead set queue/" + s.name + " maxTasks=N`"
 	if n := s.fresh + len(s.tasks); n+len(b.Payloads) > spec.MaxTasks {
 		return Receipt{}, reject(errcode.Exhausted, ReasonQueueFull, hint, "queue %s is full: it has %d of at most %d tasks and cannot take %d more", s.name, n, spec.MaxTasks, len(b.Payloads))
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/model/tasklimit"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -26,7 +27,7 @@ type Suspender struct {
 // Add takes note of a document of the backup. It ignores those that do not belong to a user's queue.
 func (x *Suspender) Add(d store.Document) {
 	name, _, _ := strings.Cut(d.Name, separator)
-	if !slices.Contains(suspenderKinds, d.Kind) || CheckUserQueue(name) != nil {
+	if !slices.Contains(suspenderKinds, d.Kind) || tasklimit.CheckUserQueue(name) != nil {
 		return
 	}
 	if g := new(segment); d.Kind == kindSegment && json.Unmarshal(d.Body, g) == nil {

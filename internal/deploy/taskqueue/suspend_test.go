@@ -14,13 +14,13 @@ func TestSuspender_HoldsUnfinishedTasksUntilRequeued(t *testing.T) {
 	runFixture(t, func(f *fixture) {
 		ctx, runs := f.t.Context(), Ref{Name: "j/shared"}
 		lease := func(q Ref, n int) []Task { return must(f.m().Lease(ctx, q, LeaseRequest{Holder: "w", Max: n})) }
-		must(f.m().Create(ctx, Spec{Name: mail.Name}))
+		must(f.m().Ensure(ctx, Spec{Name: mail.Name}))
 		must(f.m().Publish(ctx, mail, batchOf(`"done"`, `"retrying"`, `"leased"`, `"fresh"`)))
 		must(f.m().Publish(ctx, mail, batchOf(slices.Repeat([]string{"0"}, 2*pageSize)...)))
 		tasks := lease(mail, 3)
 		f.check(f.m().Complete(ctx, mail, "w", tasks[0].Lease))
 		f.check(f.m().Fail(ctx, mail, "w", tasks[1].Lease, "error"))
-		must(f.m().Create(ctx, Spec{Name: runs.Name, Job: "j"}))
+		must(f.m().Ensure(ctx, Spec{Name: runs.Name, Job: "j"}))
 		f.check(f.m().PublishRange(ctx, runs, Range{Run: "r", Count: 1}))
 		f.stop()
 		synctest.Wait()
@@ -61,7 +61,7 @@ func TestSuspender_HoldsUnfinishedTasksUntilRequeued(t *testing.T) {
 func TestRestore_LimitsRetryDelayFromWrongClock(t *testing.T) {
 	runFixture(t, func(f *fixture) {
 		ctx := f.t.Context()
-		must(f.m().Create(ctx, Spec{Name: mail.Name}))
+		must(f.m().Ensure(ctx, Spec{Name: mail.Name}))
 		must(f.m().Publish(ctx, mail, batchOf("1")))
 		f.check(f.m().Fail(ctx, mail, "w", must(f.m().Lease(ctx, mail, LeaseRequest{Holder: "w"}))[0].Lease, "error"))
 		var docs []store.Document

@@ -9,11 +9,11 @@ import (
 	"cmp"
 	"crypto/rand"
 	"encoding/json"
-	"strconv"
 	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/model/tasklimit"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -22,18 +22,14 @@ const (
 	ReasonQueueNotFound   = "QueueNotFound"
 	ReasonQueueFull       = "QueueFull"
 	ReasonQueueCorrupt    = "QueueCorrupt"
-	ReasonPayloadTooLarge = "PayloadTooLarge"
 	ReasonInvalidPayload  = "InvalidPayload"
 	ReasonKeyReused       = "IdempotencyKeyReused"
 	ReasonGrantRevoked    = "GrantRevoked"
 	ReasonLeaseExpired    = "LeaseExpired"
-	ReasonInvalidLease    = "InvalidLease"
 	ReasonForeignLease    = "ForeignLease" // the lease belongs to another queue or worker
 	ReasonTaskNotFailed   = "TaskNotFailed"
 	ReasonQueueNotEmpty   = "QueueNotEmpty"
 	ReasonPublisherDenied = "PublisherDenied"
-	ReasonWrongQueue      = "WrongQueue"
-	ReasonJobQueue        = "JobQueue"
 )
 
 // ReasonTasksExhausted is the reason of the alert for a queue that has failed tasks.
@@ -44,8 +40,6 @@ const ReasonTasksSuspended = "TasksSuspended"
 
 // Limits and defaults.
 const (
-	MaxWait          = time.Minute // for a worker's long poll
-	MaxLeaseDuration = 12 * time.Hour
 	// RetryElsewhereFor is how long a due retry waits for a worker on another host.
 	RetryElsewhereFor = 30 * time.Second
 
@@ -108,16 +102,8 @@ func (s Spec) normalized() (Spec, error) {
 }
 
 func checkLeaseDuration(d time.Duration) error {
-	if d != 0 && (d < time.Second || d > MaxLeaseDuration) {
+	if d != 0 && (d < time.Second || d > tasklimit.MaxLeaseDuration) {
 		return errcode.New(errcode.Invalid, "", "a lease must last between 1s and 12h, got %s", d)
-	}
-	return nil
-}
-
-// CheckUserQueue returns a Forbidden error if name belongs to a job, which alone may change it.
-func CheckUserQueue(name string) error {
-	if strings.Contains(name, "/") {
-		return reject(errcode.Forbidden, ReasonJobQueue, "use `fairlead job` to run, cancel or delete the job", "queue %s is managed by a job", name)
 	}
 	return nil
 }
@@ -125,43 +111,15 @@ func CheckUserQueue(name string) error {
 // publisherDeniedError does not tell a workload whether the queue exists.
 func publisherDeniedError(workload, queue string) error {
 	return reject(errcode.Forbidden, ReasonPublisherDenied,
-		"create it with `fairlead queue create "+queue+"`, or add the workload with `fairlead queue update "+queue+" --publisher`",
+		"create it with `fairlead set queue/"+queue+"`, or add the workload with `fairlead set queue/"+queue+" publishers+=NAME`",
 		"queue %s does not exist, or %s may not publish to it", queue, workload)
-}
-
-// WrongQueueError is the error for a workload that tries to work on a queue other than its own.
-func WrongQueueError(workload, queue string) error {
-	return reject(errcode.Forbidden, ReasonWrongQueue, "deploy a worker pool with `fairlead pool deploy NAME --queue "+queue+"`",
-		"%s is not a worker pool of queue %s", workload, queue)
-}
-
-// CheckLease returns an error unless lease has the form of a lease token.
-func CheckLease(lease string) error {
-	_, _, _, err := parseLease(lease)
-	return err
-}
-
-func parseLease(lease string) (queueID string, task int64, nonce string, err error) {
-	queueID, rest, _ := strings.Cut(lease, ".")
-	number, nonce, _ := strings.Cut(rest, ".")
-	task, err = strconv.ParseInt(number, 10, 64)
-	if err != nil || len(lease) > 64 || !isToken(queueID) || !isToken(nonce) {
-		err = reject(errcode.Invalid, ReasonInvalidLease, "pass the lease exactly as it was received", "%.80q is not a lease", lease)
-	}
-	return queueID, task, nonce, err
 }
 
 // newToken returns 60 random bits as text.
 func newToken() string { return strings.ToLower(rand.Text()[:12]) }
 
-func isToken(s string) bool {
-	return s != "" && !strings.ContainsFunc(s, func(r rune) bool { return (r < 'a' || r > 'z') && (r < '0' || r > '9') })
-}
-
 func reject(code errcode.Code, reason, hint, format string, args ...any) error {
-	err := errcode.New(code, hint, format, args...)
-	err.Reason = reason
-	return err
+	return errcode.New(code, hint, format, args...).WithReason(reason)
 }
 
 // Counts holds the number of tasks in each state. Retrying tasks failed an attempt and wait for the

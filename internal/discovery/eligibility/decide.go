@@ -34,7 +34,7 @@ type Change struct {
 
 // Advance records one tick of evidence, then returns the results of [State.Evaluate].
 func (s *State) Advance(c *Params, e Evidence, f ForcedEjection, nowTick int64) (ch Change, changed bool, nextTick int64) {
-	s.observe(c, e, nowTick)
+	s.Observe(c, e, nowTick)
 	return s.Evaluate(c, f, nowTick)
 }
 
@@ -53,8 +53,9 @@ func (s *State) Evaluate(c *Params, f ForcedEjection, nowTick int64) (ch Change,
 		s.Latency.recordEjection(c, nowTick)
 	}
 	wasIn, isIn := ch.From.inRotation(ch.FromRule), ch.To.inRotation(ch.Rule)
-	if wasIn != isIn && CountsAsFlap(ch.FromRule, ch.Rule) && s.recordFlap(nowTick) {
-		s.startQuarantine(nowTick)
+	if wasIn != isIn && CountsAsFlap(ch.FromRule, ch.Rule) && s.Flaps.record(nowTick) {
+		s.Quarantine.start(nowTick)
+		s.Flaps = Flaps{}
 		ch.To, ch.Rule, ch.Weight, ch.Quarantined = Ineligible, Quarantined, 0, true
 		isIn = false
 	}
@@ -101,14 +102,14 @@ func (s *State) restoreSavedVerdict(nowTick int64) {
 	if s.Verdict.inRotation(s.Rule) {
 		s.Weight = 1000
 	}
-	s.dropOldOutcomes(nowTick)
+	s.Outcomes.dropOld(nowTick)
 }
 
-// dropOldOutcomes discards request results from before the ejection, which no longer reflect the
+// dropOld discards request results from before the ejection, which no longer reflect the
 // instance's health.
-func (s *State) dropOldOutcomes(nowTick int64) {
-	if s.Outcomes.Last < nowTick {
-		s.Outcomes.reset(nowTick)
+func (o *OutcomeState) dropOld(nowTick int64) {
+	if o.Last < nowTick {
+		o.reset(nowTick)
 	}
 }
 
@@ -145,11 +146,11 @@ func (s *State) decide(c *Params, f ForcedEjection, a *assessment, nowTick int64
 		*a = s.assess(c, nowTick)
 		return s.decideInRotation(c, a, nowTick)
 	}
-	rule, eject := s.ejectionRule(c, a, nowTick)
+	rule, eject := a.ejectionRule(c, s, nowTick)
 	switch {
 	case s.Rule.IsStarting():
 		return s.decideStarting(c, f, a, eject, nowTick)
-	case eject && !s.quarantined(nowTick):
+	case eject && !s.Quarantine.active(nowTick):
 		s.HealthySince = 0
 		return Ineligible, rule, 0
 	case eject:
@@ -164,13 +165,13 @@ func (s *State) decide(c *Params, f ForcedEjection, a *assessment, nowTick int64
 // forgetFailures discards the evidence from before a standby became ready. A standby may refuse probes
 // and requests on purpose.
 func (s *State) forgetFailures(nowTick int64) {
-	s.Probes, s.Latency, s.Flaps, s.Quarantine = ProbeState{}, LatencyState{}, [flapLimit]int64{}, Quarantine{}
+	s.Probes, s.Latency, s.Flaps, s.Quarantine = ProbeState{}, LatencyState{}, Flaps{}, Quarantine{}
 	s.NeedsHalfOpen = false
 	s.Outcomes.reset(nowTick)
 }
 
 // ejectionRule returns the first rule by which probes, self-reports or requests eject the instance.
-func (s *State) ejectionRule(c *Params, a *assessment, nowTick int64) (Rule, bool) {
+func (a *assessment) ejectionRule(c *Params, s *State, nowTick int64) (Rule, bool) {
 	switch {
 	case s.Probes.Refused != 0 && !a.probesStale && s.probeRefusalsJustifyEjection():
 		return ProbeConnectionRefused, true
@@ -190,7 +191,7 @@ func (s *State) ejectionRule(c *Params, a *assessment, nowTick int64) (Rule, boo
 		return FailingWithoutProbes, true
 	case a.allStale && c.FailWhenStale && nowTick-s.RegisteredAt > int64(c.StaleAfter):
 		return FailWhenStale, true
-	case s.staysSlow(c, &a.latency, nowTick):
+	case a.latency.staysSlow(c, s, nowTick):
 		return PersistentlySlow, true
 	}
 	return 0, false
@@ -225,7 +226,7 @@ func (s *State) decideStarting(c *Params, f ForcedEjection, a *assessment, faili
 	switch {
 	case passed:
 		if s.Rule == NoProbePassed { // as after any other ejection, expired failures must not count again
-			s.dropOldOutcomes(nowTick)
+			s.Outcomes.dropOld(nowTick)
 			*a = s.assess(c, nowTick)
 		}
 		return s.decideInRotation(c, a, nowTick)
@@ -244,14 +245,14 @@ func (s *State) probeOverdue(nowTick int64) bool {
 // decideRecovery returns the verdict, rule and weight of an ejected instance that has stopped
 // failing. It stays ejected until it has appeared healthy for the whole recovery period.
 func (s *State) decideRecovery(c *Params, a *assessment, nowTick int64) (Verdict, Rule, Permille) {
-	if !s.appearsHealthy(c, a) {
+	if !a.appearsHealthy(c, s) {
 		s.HealthySince = 0
 		return s.stayEjected(nowTick)
 	}
 	if s.HealthySince == 0 {
 		s.HealthySince = nowTick
 	}
-	if nowTick-s.HealthySince < s.recoveryPeriod(c) || s.quarantined(nowTick) {
+	if nowTick-s.HealthySince < s.recoveryPeriod(c) || s.Quarantine.active(nowTick) {
 		return s.stayEjected(nowTick)
 	}
 	if c.Profile.Outcomes && (s.NeedsHalfOpen || s.ejectedByOutcomes()) {
@@ -259,14 +260,14 @@ func (s *State) decideRecovery(c *Params, a *assessment, nowTick int64) (Verdict
 		s.Outcomes.reset(nowTick)
 		return Degraded, HalfOpen, 1000
 	}
-	s.dropOldOutcomes(nowTick)
+	s.Outcomes.dropOld(nowTick)
 	a.latency = slowness{} // it predates the ejection
 	return s.decideInRotation(c, a, nowTick)
 }
 
 // stayEjected returns the verdict, rule and zero weight of an instance that has not recovered yet.
 func (s *State) stayEjected(nowTick int64) (Verdict, Rule, Permille) {
-	if s.quarantined(nowTick) {
+	if s.Quarantine.active(nowTick) {
 		return Ineligible, Quarantined, 0
 	}
 	return Ineligible, s.Rule, 0
@@ -282,7 +283,7 @@ func (s *State) ejectedByOutcomes() bool {
 }
 
 // appearsHealthy reports whether fresh evidence shows that an ejected instance is healthy again.
-func (s *State) appearsHealthy(c *Params, a *assessment) bool {
+func (a *assessment) appearsHealthy(c *Params, s *State) bool {
 	// If probes are stale, a self-report can reverse an ejection that a self-report caused.
 	if c.Profile.Probe && !(a.probesStale && s.Rule.isSelfReported()) {
 		return !a.probesStale && a.probeFailureRate < c.RecoveryThreshold && a.lastProbesPassed(s)
@@ -296,7 +297,7 @@ func (s *State) appearsHealthy(c *Params, a *assessment) bool {
 // decideInRotation returns the verdict, rule and weight of an instance that is not ejected.
 func (s *State) decideInRotation(c *Params, a *assessment, nowTick int64) (Verdict, Rule, Permille) {
 	if s.HalfOpenSince != 0 {
-		if !s.halfOpenPassed(c, a, nowTick) {
+		if !a.halfOpenPassed(c, s, nowTick) {
 			return Degraded, HalfOpen, 1000
 		}
 		s.HalfOpenSince, s.NeedsHalfOpen, s.StepSince = 0, false, nowTick
@@ -310,7 +311,7 @@ func (s *State) decideInRotation(c *Params, a *assessment, nowTick int64) (Verdi
 		return Unknown, NoRecentEvidence, 1000
 	case a.shouldLowerWeight(c, s):
 		return Degraded, ElevatedErrors, min(max(roundWeight(1000-a.errorRate), c.MinWeightOnErrors), dependencyWeight)
-	case s.isSlow(&a.latency):
+	case a.latency.isSlow(s):
 		return Degraded, Slow, min(max(slowWeight, c.MinWeightOnErrors), roundWeight(dependencyWeight))
 	case a.probesFailing(c, s) && !s.probesOverruled(): // the contract does not let probes eject alone
 		return Degraded, FailingProbesOnly, min(max(roundWeight(1000-a.probeFailureRate), c.MinWeightOnProbeFailure), dependencyWeight)
@@ -329,3 +330,74 @@ const minWeight = 100
 
 // roundWeight rounds to the nearest 10%, so that the weight does not change on every tick.
 func roundWeight(w Permille) Permille { return max((w+50)/100*100, minWeight) }
+
+// An instance that was ejected for failing or slow requests must pass a half-open test, in which it
+// receives limited traffic to show that it has recovered.
+const (
+	// halfOpenSuccesses is the number of successful requests needed to pass.
+	halfOpenSuccesses = 10
+	// halfOpenFailures is the smallest number of failed requests that ejects the instance again.
+	halfOpenFailures = 3
+	// halfOpenZDiscount lowers the z-scores needed to eject again, as the instance has failed before.
+	halfOpenZDiscount = 2
+	// halfOpenIdle is the number of seconds without results after which a service counts as idle.
+	halfOpenIdle = 60
+)
+
+// halfOpenPassed reports whether an ejected instance has passed its recovery test: it served enough
+// requests without failing more or responding more slowly than its peers, or the service has no traffic
+// to test it with.
+func (a *assessment) halfOpenPassed(c *Params, s *State, nowTick int64) bool {
+	// A slow run blocks recovery only if most of it is slow: with mixed request costs, it may never end.
+	return s.HalfOpenOK >= halfOpenSuccesses && s.Outcomes.Episode == nil && !a.latency.mostlySlow || nowTick >= s.halfOpenIdleDeadline(c)
+}
+
+// halfOpenIdleDeadline returns the tick at which a recovering instance is assumed to be healthy if
+// the service gets no more requests to test it with.
+func (s *State) halfOpenIdleDeadline(c *Params) int64 {
+	return max(s.HalfOpenSince, s.Outcomes.Last, c.LastTraffic, c.LeaderSince) + s.Outcomes.halfOpenIdleTimeout()
+}
+
+// halfOpenIdleTimeout returns how many seconds a recovering instance waits for test traffic before it
+// is assumed to be healthy. The timeout is longer if its recent requests failed.
+func (o *OutcomeState) halfOpenIdleTimeout() int64 {
+	if o.Episode != nil {
+		return maxFailureRunGap
+	}
+	return halfOpenIdle
+}
+
+// HasRecentEvidence reports whether any signal is fresh at nowTick.
+func (s *State) HasRecentEvidence(c *Contract, nowTick int64) bool {
+	last := s.lastSampleAt()
+	return last != 0 && nowTick-last <= int64(c.StaleAfter)
+}
+
+// InRotation reports whether the verdict lets the instance receive traffic.
+func (s *State) InRotation() bool { return s.Verdict.inRotation(s.Rule) }
+
+// Replacement returns the state that replaces s if a replay of the evidence led to rebuilt. ok is
+// false if the verdict and rule stay the same.
+//
+// An ejected instance has had no traffic that a replay could assess. It therefore returns as it would
+// after a recovery: with slow start and, if requests may have ejected it, a half-open test.
+func (s *State) Replacement(c *Params, rebuilt State, nowTick int64) (next State, ok bool) {
+	next = rebuilt
+	switch {
+	case !rebuilt.InRotation():
+	case s.Rule == HalfOpen:
+		return *s, false
+	case s.InRotation():
+		next.Step, next.StepSince = s.Step, s.StepSince
+	default:
+		next.onRotationChange(true, nowTick)
+		if c.Profile.Outcomes && (s.NeedsHalfOpen || s.ejectedByOutcomes()) {
+			next.Verdict, next.Rule, next.Weight = Degraded, HalfOpen, 1000
+			next.HalfOpenSince, next.HalfOpenOK, next.NeedsHalfOpen = nowTick, 0, true
+			next.Outcomes.reset(nowTick)
+		}
+	}
+	next.ReadyAt = s.ReadyAt
+	next.RegisteredAt, next.Ready, next.Since, next.EvaluatedAt = s.RegisteredAt, s.Ready, nowTick, nowTick
+	return next, next.Verdict != s.Verdict || next.Rule != s.Rule
+}

@@ -9,8 +9,6 @@ import (
 
 // Explanation describes a verdict to an operator.
 type Explanation struct {
-	Verdict   Verdict
-	Rule      Rule
 	Reason    string          // the rule's description, with numbers
 	Signals   []string        // one line each for probes, self-reports, outcomes and any slow responses
 	Next      string          // what would change the verdict
@@ -72,11 +70,13 @@ func (s *State) Explain(c *Params, nowTick int64) Explanation {
 			reason += s.Outcomes.Episode.Sources.Attribution()
 		}
 	}
+	summary := s.summarizeEvidence(&a, nowTick)
 	out := Explanation{
-		Verdict: s.Verdict, Rule: s.Rule, Blocker: blocker,
-		Reason:  reason,
-		Signals: []string{s.describeProbes(c, &a, nowTick), s.describeSelfReport(c, &a, nowTick), s.describeOutcomes(c, &a, nowTick)},
-		Summary: s.summarizeEvidence(&a, nowTick),
+		Reason: reason, Blocker: blocker, Summary: summary,
+		Signals: []string{
+			s.Probes.describe(c, &a, nowTick), s.Self.describe(c, &a, nowTick),
+			s.Outcomes.describe(c, &a, summary.Requests, nowTick),
+		},
 	}
 	if line := s.describeLatency(&a.latency); line != "" {
 		out.Signals = append(out.Signals, line)
@@ -91,24 +91,28 @@ func (s *State) describeRule(c *Params, a *assessment, nowTick int64) string {
 	case FailingRequests, ElevatedErrors:
 		return fmt.Sprintf("%s (%s here, %s elsewhere)", s.Rule.Description(), formatPercent(a.errorRate), formatPercent(a.peerErrorRate))
 	case FailingProbes, ProbesOverruled, FailingProbesOnly:
-		return fmt.Sprintf("%s (%s of probes failed, threshold %s)", s.Rule.Description(), formatPercent(a.probeFailureRate), formatPercent(c.ProbeFailureThreshold))
+		return fmt.Sprintf("%s (%s of probes failed, threshold %s)", s.Rule.Description(),
+			formatPercent(a.probeFailureRate), formatPercent(c.ProbeFailureThreshold))
 	case Slow, PersistentlySlow:
-		return s.describeSlowness(&a.latency)
+		if a.latency.mostlySlow {
+			return "slow: " + s.Latency.Run.describe(&a.latency)
+		}
 	case Quarantined:
-		return fmt.Sprintf("%s (more than %d changes in %d minutes); quarantine ends in %d s", s.Rule.Description(), flapLimit-1, FlapWindow/60, max(s.Quarantine.Until-nowTick, 0))
+		return fmt.Sprintf("%s (more than %d changes in %d minutes); quarantine ends in %d s", s.Rule.Description(),
+			flapLimit-1, FlapWindow/60, max(s.Quarantine.Until-nowTick, 0))
 	case DependencyDegraded:
 		if i := int(s.Self.WorstIndex); i < len(c.Dependencies) {
 			return fmt.Sprintf("weight reduced because the instance reports dependency %s as %s degraded", c.Dependencies[i].Name, formatPercent(s.Self.Worst))
 		}
 	case ProbeConnectionRefused, ProbersDisagree:
-		return s.Rule.Description() + ": " + s.describeLastProbes(c, nowTick)
+		return s.Rule.Description() + ": " + s.Probes.describeLatest(c, nowTick)
 	}
 	return s.Rule.Description()
 }
 
-// describeLastProbes lists each prober's latest result.
-func (s *State) describeLastProbes(c *Params, nowTick int64) (line string) {
-	for _, x := range s.Probes.Slots {
+// describeLatest lists each prober's latest result.
+func (p *ProbeState) describeLatest(c *Params, nowTick int64) (line string) {
+	for _, x := range p.Slots {
 		if x.At == 0 {
 			continue
 		}
@@ -124,18 +128,18 @@ func (s *State) describeLastProbes(c *Params, nowTick int64) (line string) {
 	return line
 }
 
-func (s *State) describeProbes(c *Params, a *assessment, nowTick int64) string {
+func (p *ProbeState) describe(c *Params, a *assessment, nowTick int64) string {
 	switch {
 	case !c.Profile.Probe:
 		return "probes: disabled in the health contract"
-	case s.Probes.Last == 0 && s.Probes.LastSuspect == 0:
+	case p.Last == 0 && p.LastSuspect == 0:
 		return "probes: none yet"
-	case s.Probes.LastSuspect == nowTick || s.Probes.LastSuspect > s.Probes.Last:
+	case p.LastSuspect == nowTick || p.LastSuspect > p.Last:
 		return "probes: failing, but so are most of this prober's targets; waiting for confirmation by another prober or by requests"
 	case a.probesStale:
-		return fmt.Sprintf("probes: no results for %d s", nowTick-s.Probes.Last)
+		return fmt.Sprintf("probes: no results for %d s", nowTick-p.Last)
 	}
-	return fmt.Sprintf("probes: %s failed; %s", formatPercent(a.probeFailureRate), s.describeLastProbes(c, nowTick))
+	return fmt.Sprintf("probes: %s failed; %s", formatPercent(a.probeFailureRate), p.describeLatest(c, nowTick))
 }
 
 func (p *Params) proberName(prober uint32) string {
@@ -156,39 +160,38 @@ func (s *State) HasEnoughTraffic(c *Params, nowTick int64) bool {
 	return a.enoughTraffic
 }
 
-func (s *State) describeSelfReport(c *Params, a *assessment, nowTick int64) string {
+func (s *SelfReportState) describe(c *Params, a *assessment, nowTick int64) string {
 	switch {
 	case !c.Profile.Self:
 		return "self-report: disabled in the health contract"
-	case s.Self.At == 0:
+	case s.At == 0:
 		return "self-report: none yet"
 	case a.selfStale:
-		return fmt.Sprintf("self-report: none for %d s", nowTick-s.Self.At)
-	case s.Self.Draining:
+		return fmt.Sprintf("self-report: none for %d s", nowTick-s.At)
+	case s.Draining:
 		return "self-report: draining"
-	case !s.Self.Ready:
+	case !s.Ready:
 		return "readiness: not ready (from the readiness check or the instance's own report)"
-	case s.Self.Worst > 0 && int(s.Self.WorstIndex) < len(c.Dependencies):
-		return fmt.Sprintf("self-report: ready; dependency %s is %s degraded", c.Dependencies[s.Self.WorstIndex].Name, formatPercent(s.Self.Worst))
+	case s.Worst > 0 && int(s.WorstIndex) < len(c.Dependencies):
+		return fmt.Sprintf("self-report: ready; dependency %s is %s degraded", c.Dependencies[s.WorstIndex].Name, formatPercent(s.Worst))
 	}
 	return "self-report: ready"
 }
 
-func (s *State) describeOutcomes(c *Params, a *assessment, nowTick int64) string {
+func (o *OutcomeState) describe(c *Params, a *assessment, requests uint64, nowTick int64) string {
 	switch {
 	case !c.Profile.Outcomes:
 		return "requests: disabled in the health contract"
-	case s.Outcomes.Last == 0:
-		return "requests: none reported yet" + s.Outcomes.describeCallerFault(nowTick)
+	case o.Last == 0:
+		return "requests: none reported yet" + o.describeCallerFault(nowTick)
 	case a.outcomesStale:
-		return fmt.Sprintf("requests: no results for %d s", nowTick-s.Outcomes.Last) + s.Outcomes.describeCallerFault(nowTick)
+		return fmt.Sprintf("requests: no results for %d s", nowTick-o.Last) + o.describeCallerFault(nowTick)
 	}
-	requests := s.summarizeEvidence(a, nowTick).Requests
 	line := fmt.Sprintf("requests: %s of about %d requests failed", formatPercent(a.errorRate), requests)
 	switch requests {
 	case 0:
 		return fmt.Sprintf("requests: none recently; %s of earlier requests failed", formatPercent(a.errorRate)) +
-			s.Outcomes.describeCallerFault(nowTick)
+			o.describeCallerFault(nowTick)
 	case 1:
 		line = fmt.Sprintf("requests: 1 recent request, error rate %s", formatPercent(a.errorRate))
 	}
@@ -207,7 +210,7 @@ func (s *State) describeOutcomes(c *Params, a *assessment, nowTick int64) string
 	if !a.enoughTraffic && !a.usesFailureRun {
 		line += fmt.Sprintf("; too few requests to assess health (%d needed)", c.MinRequestVolume)
 	}
-	return line + s.Outcomes.describeCallerFault(nowTick)
+	return line + o.describeCallerFault(nowTick)
 }
 
 // describeCallerFault returns a note on recent failures that were blamed on the callers, or "".
@@ -216,7 +219,9 @@ func (o *OutcomeState) describeCallerFault(nowTick int64) string {
 	if x == nil || nowTick-x.At > windowSeconds {
 		return ""
 	}
-	return fmt.Sprintf("; ignoring callers in %s, which fail on all instances while other callers succeed (%d of their last %d requests to this instance failed)", x.Name(), x.Failed, x.Results)
+	return fmt.Sprintf("; ignoring callers in %s, which fail on all instances while other callers succeed "+
+		"(%d of their last %d requests to this instance failed)",
+		x.Name(), x.Failed, x.Results)
 }
 
 // Name returns the display name of the callers, such as "zone a".
@@ -237,7 +242,7 @@ func (s *State) describeNextChange(c *Params, out *Explanation, nowTick int64) s
 		return "returns when its lease is renewed" + s.Saved.describeReturnCondition() +
 			"; is deregistered if its port refuses connections"
 	case s.Rule == AddressUnconfirmed:
-		return "returns when its source lists it again" + s.Saved.describeReturnCondition() + "; run `fairlead source list`"
+		return "returns when its source lists it again" + s.Saved.describeReturnCondition() + "; run `fairlead get sources`"
 	case s.Rule == OperatorEjected:
 		return "returns when the operator's override expires or is removed" + s.Saved.describeReturnCondition()
 	case s.Rule == Standby:
@@ -245,9 +250,11 @@ func (s *State) describeNextChange(c *Params, out *Explanation, nowTick int64) s
 	case s.Rule.IsStarting():
 		return "enters rotation after its first successful health check; enabled signals: " + strings.Join(c.Profile.SignalNames(), ", ")
 	case s.Rule == PersistentlySlow:
-		return fmt.Sprintf("receives limited traffic in %d s, to test whether it is still slow", max(cmp.Or(s.HealthySince, nowTick)+s.recoveryPeriod(c)-nowTick, 0))
+		return fmt.Sprintf("receives limited traffic in %d s, to test whether it is still slow",
+			max(cmp.Or(s.HealthySince, nowTick)+s.recoveryPeriod(c)-nowTick, 0))
 	case s.Rule == Slow && c.outcomesCanEject():
-		return fmt.Sprintf("returns to full weight after %d s of requests at normal latency, or is ejected if it stays slow for %d s", SlowRunRecovery, slowEjectionDelay)
+		return fmt.Sprintf("returns to full weight after %d s of requests at normal latency, or is ejected if it stays slow for %d s",
+			SlowRunRecovery, slowEjectionDelay)
 	case s.Rule == Slow:
 		return fmt.Sprintf("returns to full weight after %d s of requests at normal latency; minWeightOnErrors prevents its ejection", SlowRunRecovery)
 	case s.Verdict == Ineligible && s.HealthySince == 0:
@@ -256,7 +263,7 @@ func (s *State) describeNextChange(c *Params, out *Explanation, nowTick int64) s
 		return fmt.Sprintf("returns to rotation after another %d s without failures", max(s.HealthySince+int64(c.RecoveryPeriod), s.Quarantine.Until)-nowTick)
 	case s.Rule == HalfOpen:
 		return fmt.Sprintf("recovers after %d successful requests (%d so far) without failing more than its peers, "+
-			"or %d s without requests to the service", halfOpenSuccesses, s.HalfOpenOK, s.halfOpenIdleTimeout())
+			"or %d s without requests to the service", halfOpenSuccesses, s.HalfOpenOK, s.Outcomes.halfOpenIdleTimeout())
 	case s.Verdict == Unknown:
 		return "is reevaluated on the next probe, self-report or request result"
 	case !s.SlowStartDone(c):

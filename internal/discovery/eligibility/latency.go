@@ -116,7 +116,7 @@ func (s *State) SlowAndNotRecovered() bool {
 }
 
 // isSlow reports whether latency should lower the weight. A slow instance stays so on weaker evidence.
-func (s *State) isSlow(a *slowness) bool {
+func (a *slowness) isSlow(s *State) bool {
 	needed := uint32(lowerWeightBits)
 	if s.Rule == Slow {
 		needed = corroborationBits
@@ -126,21 +126,13 @@ func (s *State) isSlow(a *slowness) bool {
 
 // staysSlow reports whether latency should eject the instance: it is still slow after its weight was
 // reduced, or it is slow in a half-open test.
-func (s *State) staysSlow(c *Params, a *slowness, nowTick int64) bool {
-	if !s.isSlow(a) || !a.corroborated || !c.outcomesCanEject() || s.Latency.Run.SlowStreak < minSlowSeconds {
+func (a *slowness) staysSlow(c *Params, s *State, nowTick int64) bool {
+	if !a.isSlow(s) || !a.corroborated || !c.outcomesCanEject() || s.Latency.Run.SlowStreak < minSlowSeconds {
 		return false
 	}
 	// Clients avoid the instance, so its latest sample may be a few seconds old.
 	lasted := nowTick-s.Since >= slowEjectionDelay && s.Latency.Run.Last-s.Since >= slowEjectionDelay/2
 	return s.Rule == HalfOpen || s.Rule == Slow && lasted && a.bits >= ejectBits
-}
-
-// describeSlowness returns the reason for a verdict of Slow or PersistentlySlow, with the numbers.
-func (s *State) describeSlowness(a *slowness) string {
-	if !a.mostlySlow {
-		return s.Rule.Description()
-	}
-	return "slow: " + s.Latency.Run.describe(a)
 }
 
 func (r *SlowRun) describe(a *slowness) string {

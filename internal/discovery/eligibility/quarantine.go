@@ -16,17 +16,20 @@ type Quarantine struct {
 	Level uint8 // number of times the duration has doubled
 }
 
-// recordFlap records a move in or out of rotation and reports whether to quarantine the instance.
-func (s *State) recordFlap(nowTick int64) bool {
-	copy(s.Flaps[:], s.Flaps[1:])
-	s.Flaps[flapLimit-1] = nowTick
-	return s.Flaps[0] != 0 && nowTick-s.Flaps[0] < FlapWindow
+// Flaps holds the ticks at which health last moved an instance in or out of rotation, oldest first.
+type Flaps [flapLimit]int64
+
+// record records a move in or out of rotation and reports whether to quarantine the instance.
+func (f *Flaps) record(nowTick int64) bool {
+	copy(f[:], f[1:])
+	f[flapLimit-1] = nowTick
+	return f[0] != 0 && nowTick-f[0] < FlapWindow
 }
 
-// RecentFlaps returns how often health signals moved the instance in or out of rotation within the
+// Recent returns how often health signals moved the instance in or out of rotation within the
 // last [FlapWindow] seconds, up to five.
-func (s *State) RecentFlaps(nowTick int64) (n int) {
-	for _, t := range s.Flaps {
+func (f *Flaps) Recent(nowTick int64) (n int) {
+	for _, t := range f {
 		if t != 0 && nowTick-t < FlapWindow {
 			n++
 		}
@@ -34,12 +37,10 @@ func (s *State) RecentFlaps(nowTick int64) (n int) {
 	return n
 }
 
-func (s *State) quarantined(nowTick int64) bool { return nowTick < s.Quarantine.Until }
+func (q *Quarantine) active(nowTick int64) bool { return nowTick < q.Until }
 
-// startQuarantine starts a quarantine, doubling the duration if the previous one was recent, and resets
-// the flap count.
-func (s *State) startQuarantine(nowTick int64) {
-	q := &s.Quarantine
+// start starts a quarantine, doubling the duration if the previous one was recent.
+func (q *Quarantine) start(nowTick int64) {
 	switch {
 	case q.Until == 0 || nowTick-q.Until >= quarantineReset:
 		q.Level = 0
@@ -47,5 +48,4 @@ func (s *State) startQuarantine(nowTick int64) {
 		q.Level++
 	}
 	q.Until = nowTick + min(quarantineMin<<q.Level, quarantineMax)
-	s.Flaps = [flapLimit]int64{}
 }

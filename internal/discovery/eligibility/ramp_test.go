@@ -93,14 +93,14 @@ func TestRamp_AddedStepsDoNotRestartIt(t *testing.T) {
 func TestQuarantine_BacksOffAndResets(t *testing.T) {
 	s, now := State{}, int64(10_000)
 	for i, want := range []int64{60, 120, 240, 480, 960, 1800, 1800} {
-		s.startQuarantine(now)
+		s.Quarantine.start(now)
 		if got := s.Quarantine.Until - now; got != want {
 			t.Errorf("quarantine %d lasts %d s, want %d", i+1, got, want)
 		}
 		now = s.Quarantine.Until + 100
 	}
 	now = s.Quarantine.Until + 3600
-	if s.startQuarantine(now); s.Quarantine.Until-now != 60 {
+	if s.Quarantine.start(now); s.Quarantine.Until-now != 60 {
 		t.Errorf("quarantine after a stable hour lasts %d s, want 60", s.Quarantine.Until-now)
 	}
 }

@@ -348,7 +348,7 @@ func (s *State) formatChange(c *Params, ch Change, now int64) string {
 
 func (s *State) formatExplanation(c *Params, now int64) string {
 	a := s.Explain(c, now)
-	line := fmt.Sprintf("      %s: %s\n", a.Verdict, a.Reason)
+	line := fmt.Sprintf("      %s: %s\n", s.Verdict, a.Reason)
 	for _, x := range a.Signals {
 		line += "        " + x + "\n"
 	}

@@ -26,7 +26,7 @@ type Standing struct {
 
 // Standing summarizes the evidence as of the last evaluation.
 func (s *State) Standing(c *Params) (st Standing) {
-	probesPass, probesFail := s.latestProbes(c)
+	probesPass, probesFail := s.Probes.latest(c, s.EvaluatedAt)
 	st.Unconfirmed = s.Verdict == Unknown || c.Profile.Probe && !probesPass
 	if s.Verdict == Eligible {
 		return st
@@ -41,7 +41,7 @@ func (s *State) Standing(c *Params) (st Standing) {
 	o := &s.Outcomes
 	st.ProbesFail, st.RequestsFail = probesFail, o.failing(c) || s.Rule == Slow || s.Rule == PersistentlySlow
 	st.RequestsSucceed = !st.RequestsFail && c.isFresh(o.Last, s.EvaluatedAt) && ratio(o.Failed, o.Results) < c.RecoveryThreshold
-	for _, against := range [...]bool{probesFail, s.Rule == LeaseExpired || s.reportsUnready(c), st.RequestsFail} {
+	for _, against := range [...]bool{probesFail, s.Rule == LeaseExpired || s.Self.recentlyUnready(c, s.EvaluatedAt), st.RequestsFail} {
 		if against {
 			st.SignalsAgainst++
 		}
@@ -49,11 +49,11 @@ func (s *State) Standing(c *Params) (st Standing) {
 	return st
 }
 
-// latestProbes reports whether a prober's latest probe passed, or else whether one failed. It includes
+// latest reports whether a prober's latest probe passed, or else whether one failed. It includes
 // suspect probers.
-func (s *State) latestProbes(c *Params) (pass, fail bool) {
-	for i := range s.Probes.Slots {
-		if x := &s.Probes.Slots[i]; c.Profile.Probe && c.isFresh(x.At, s.EvaluatedAt) {
+func (p *ProbeState) latest(c *Params, nowTick int64) (pass, fail bool) {
+	for i := range p.Slots {
+		if x := &p.Slots[i]; c.Profile.Probe && c.isFresh(x.At, nowTick) {
 			pass, fail = pass || x.Result == Good, true
 		}
 	}
@@ -62,7 +62,7 @@ func (s *State) latestProbes(c *Params) (pass, fail bool) {
 
 // FailsWithoutProbers reports whether recent self-reports or requests show that the instance fails.
 func (s *State) FailsWithoutProbers(c *Params) bool {
-	return s.reportsUnready(c) || c.isFresh(s.Outcomes.Last, s.EvaluatedAt) && s.Outcomes.failing(c)
+	return s.Self.recentlyUnready(c, s.EvaluatedAt) || c.isFresh(s.Outcomes.Last, s.EvaluatedAt) && s.Outcomes.failing(c)
 }
 
 // HealthUnknown reports whether the instance is in rotation only for lack of evidence: there is none,
@@ -79,8 +79,8 @@ func (s *State) HealthUnknown(c *Params, nowTick int64) bool {
 	return s.Outcomes.failing(c) && s.EjectionBlocker(c, nowTick) == SingleClient
 }
 
-func (s *State) reportsUnready(c *Params) bool {
-	return c.isFresh(s.Self.At, s.EvaluatedAt) && s.Self.unready()
+func (s *SelfReportState) recentlyUnready(c *Params, nowTick int64) bool {
+	return c.isFresh(s.At, nowTick) && s.unready()
 }
 
 func (o *OutcomeState) failing(c *Params) bool {
@@ -90,4 +90,59 @@ func (o *OutcomeState) failing(c *Params) bool {
 // isFresh reports whether a sample from the given tick, or 0 for none, still counts at nowTick.
 func (p *Params) isFresh(tick, nowTick int64) bool {
 	return tick != 0 && nowTick-tick <= int64(p.StaleAfter)
+}
+
+// Freshness describes how recent an instance's health signals are.
+type Freshness struct {
+	// Fresh lists the enabled health signals that have recent samples.
+	Fresh SignalSet
+	// Age is the age of the newest sample in seconds, or negative if there is none.
+	Age int64
+}
+
+// Freshness returns how recent the instance's health signals are. It does not affect the verdict.
+func (s *State) Freshness(c *Params, nowTick int64) Freshness {
+	a, p := s.assess(c, nowTick), c.Profile
+	last := int64(0)
+	for _, x := range []struct {
+		declared bool
+		at       int64
+	}{{p.Probe, s.Probes.Last}, {p.Self, s.Self.At}, {p.Outcomes, s.Outcomes.Last}} {
+		if x.declared {
+			last = max(last, x.at)
+		}
+	}
+	out := Freshness{Fresh: SignalSet{Probe: p.Probe && !a.probesStale, Self: p.Self && !a.selfStale, Outcomes: p.Outcomes && !a.outcomesStale}, Age: -1}
+	if last != 0 {
+		out.Age = max(nowTick-last, 0)
+	}
+	return out
+}
+
+// ReceivedSignals returns the kinds of evidence that have ever arrived for the instance.
+func (s *State) ReceivedSignals() SignalSet {
+	return SignalSet{Probe: s.Probes.Last != 0 || s.Probes.LastSuspect != 0, Self: s.Self.At != 0, Outcomes: s.Outcomes.Last != 0}
+}
+
+// With returns the health signals that are in either set.
+func (s SignalSet) With(other SignalSet) SignalSet {
+	return SignalSet{Probe: s.Probe || other.Probe, Self: s.Self || other.Self, Outcomes: s.Outcomes || other.Outcomes}
+}
+
+// Without returns the health signals in s that are not in excluded.
+func (s SignalSet) Without(excluded SignalSet) SignalSet {
+	return SignalSet{Probe: s.Probe && !excluded.Probe, Self: s.Self && !excluded.Self, Outcomes: s.Outcomes && !excluded.Outcomes}
+}
+
+// SignalNames lists the kinds of evidence that s enables: any of "probes", "self" and "outcomes".
+func (s SignalSet) SignalNames() (out []string) {
+	for _, x := range []struct {
+		has  bool
+		name string
+	}{{s.Probe, "probes"}, {s.Self, "self"}, {s.Outcomes, "outcomes"}} {
+		if x.has {
+			out = append(out, x.name)
+		}
+	}
+	return out
 }

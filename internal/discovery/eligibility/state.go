@@ -32,8 +32,8 @@ type State struct {
 	NeedsHalfOpen bool   `json:",omitempty"` // ejected by outcomes, and no half-open test has passed since
 	HalfOpenOK    uint32 `json:",omitempty"` // successes in the latest half-open test, up to halfOpenSuccesses
 
-	Flaps      [flapLimit]int64 `json:",omitzero"` // when health last moved the instance in or out of rotation, oldest first
-	Quarantine Quarantine       `json:",omitzero"` // keeps the instance out of rotation after too many Flaps
+	Flaps      Flaps      `json:",omitzero"`
+	Quarantine Quarantine `json:",omitzero"` // keeps the instance out of rotation after too many Flaps
 }
 
 // Decision is a verdict and the rule that produced it.
@@ -105,9 +105,9 @@ type LastCallerFault struct {
 
 const windowSeconds = 10 // length of each window in which an instance's requests are counted
 
-// observe records one tick of evidence without changing the verdict. It ignores signals that the
+// Observe records one tick of evidence without changing the verdict. It ignores signals that the
 // health contract does not enable.
-func (s *State) observe(c *Params, e Evidence, nowTick int64) {
+func (s *State) Observe(c *Params, e Evidence, nowTick int64) {
 	for _, p := range e.Probes {
 		if c.Profile.Probe {
 			s.Probes.observe(c, p, nowTick)

@@ -56,7 +56,7 @@ const (
 // fraction guard, no recent evidence, and slow instances.
 func (ls *leaderState) updateHealthAlerts(service string, v evaluate.PublishResult) {
 	s, guards := ls.alerts, ls.guards.refresh(service)
-	unknown, total := ls.eval.StaleCounts(service)
+	unknown, total := ls.eval.Health(service).StaleCounts()
 	state := ls.services.get(service)
 	if isServing(v.View) {
 		state.emptyTicks = 0
@@ -64,7 +64,7 @@ func (ls *leaderState) updateHealthAlerts(service string, v evaluate.PublishResu
 	if o, found := ls.outageOverride(service, v); found {
 		s.raise(service, alert.New(ReasonNoHealthyInstances,
 			"No healthy instances: {requested_by} took {target} out of rotation with an override ({cause}). "+
-				"To end it, run `fairlead override remove {service}/{target}`.", o.RequestedBy, o.Target, o.Reason, service))
+				"To end it, run `fairlead discovery override remove {service}/{target}`.", o.RequestedBy, o.Target, o.Reason, service))
 	} else if v.NoneHealthy || state.emptyTicks >= emptyViewTicks {
 		s.raise(service, ls.noHealthyInstancesAlert(service))
 	} else {
@@ -82,7 +82,7 @@ func (ls *leaderState) updateHealthAlerts(service string, v evaluate.PublishResu
 	} else {
 		s.resolve(service, ReasonHealthUnknown)
 	}
-	if slow := ls.eval.SlowInstances(service); len(slow) > 0 {
+	if slow := ls.eval.Health(service).SlowInstances(); len(slow) > 0 {
 		s.raise(service, ls.slowInstanceAlert(service, slow))
 	} else {
 		s.resolve(service, ReasonSlowInstance)
@@ -120,8 +120,8 @@ func fractionGuardAlert(service string, guards []FractionGuardStatus) alert.Aler
 	effect += " Run `fairlead instances {service}`."
 	undecided := func(g FractionGuardStatus) bool { return g.Decision == assemble.Undecided }
 	if guards[0].Mode == policy.HoldForOperator && slices.ContainsFunc(guards, undecided) {
-		effect = "Run `fairlead health guard accept {service}` to remove the unhealthy ones from " +
-			"rotation, or `fairlead health guard decline {service}` to keep them."
+		effect = "Run `fairlead discovery guard accept {service}` to remove the unhealthy ones from " +
+			"rotation, or `fairlead discovery guard decline {service}` to keep them."
 	}
 	a := alert.New(ReasonGuardTripped, "Only {groups} are healthy. "+effect,
 		strings.Join(groups, " and "), service)
@@ -142,7 +142,7 @@ func (ls *leaderState) checkAlerts() {
 		if h, ok := unconfirmed[name]; ok {
 			ls.alerts.raise(name, alert.New(ReasonRemovalUnconfirmed,
 				"{missing} of {total} instances are no longer reported by {scopes}. They stay registered "+
-					"until a second check confirms that they are gone. Run `fairlead source diff`.",
+					"until a second check confirms that they are gone. Run `fairlead discovery diff`.",
 				h.Missing, h.Total, h.Scopes))
 		} else {
 			ls.alerts.resolve(name, ReasonRemovalUnconfirmed)
@@ -209,7 +209,7 @@ func (e *Engine) Alerts() (out alert.List) {
 }
 
 func (ls *leaderState) proberAlerts() (out []alert.Alert) {
-	const next = " Run `fairlead cluster probers`."
+	const next = " Run `fairlead get probers`."
 	probers, unassigned := ls.probes.Probers()
 	var names []string
 	for _, p := range probers {
@@ -229,7 +229,7 @@ func (ls *leaderState) proberAlerts() (out []alert.Alert) {
 	if len(names) > 0 {
 		unknown := 0
 		for name := range ls.services {
-			unknown += ls.eval.VerdictCounts(name)[view.Unknown]
+			unknown += ls.eval.Health(name).VerdictCounts()[view.Unknown]
 		}
 		a := alert.New(ReasonAllProbersUnreachable,
 			"No prober is reachable ({probers}). Health is unknown for {unknown} of {total} instances."+next,

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/view"
@@ -24,14 +25,13 @@ const (
 type avoidance struct{ first, last int64 }
 
 // recordAvoided notes the instance that a client avoids, if the load names one of its service.
-func (ls *leaderState) recordAvoided(s *serviceState, l *outcome.Load) {
-	if x := ls.reg.Peek(l.AvoidedInstance); x == nil || x.Service != l.Service {
+func (s *serviceState) recordAvoided(l *outcome.Load, reg *registry.Registry, now int64) {
+	if x := reg.Peek(l.AvoidedInstance); x == nil || x.Service != l.Service {
 		return
 	}
 	if s.avoided == nil {
 		s.avoided = map[string]avoidance{}
 	}
-	now := ls.eval.Now()
 	s.avoided[l.AvoidedInstance] = avoidance{cmp.Or(s.avoided[l.AvoidedInstance].first, now), now}
 }
 

@@ -60,7 +60,7 @@ func (ls *leaderState) expectsEndpoints(name string, route routetable.Route) boo
 func (ls *leaderState) noHealthyInstancesAlert(name string) alert.Alert {
 	// Without a verdict against any, one may be serving on a host that cannot report it.
 	a := alert.New(ReasonNoHealthyInstances, "No instance is known to be healthy.")
-	if x, ok := ls.eval.FirstUnhealthy(name); ok {
+	if x, ok := ls.eval.Health(name).FirstUnhealthy(); ok {
 		a = alert.New(ReasonNoHealthyInstances, "No healthy instances. Instance {instance}: {cause}.", x.StableName(), ls.describeVerdict(x))
 	}
 	return a.Append(" Run `fairlead instances {service}`.", name)
@@ -69,12 +69,12 @@ func (ls *leaderState) noHealthyInstancesAlert(name string) alert.Alert {
 // noInstancesAlert returns an alert if a service has no instances, although it is exposed or an
 // orchestrator lists it. There is none if the orchestrator says that it was scaled to zero.
 func (ls *leaderState) noInstancesAlert(name string) (_ alert.Alert, ok bool) {
-	if ls.reg.CountInService(name) > 0 || ls.leader.HasService(name) || ls.failover.services[name] || ls.isSettling() {
+	if ls.reg.CountInService(name) > 0 || ls.leader.HasService(name) || ls.failover.services[name] || ls.publisher.isSettling() {
 		return alert.Alert{}, false
 	}
 	a := alert.New(ReasonNoInstances, "Service {service} has no instances, so requests to it fail.", name)
 	if scaledToZero, listed := ls.inventory.EmptyServices()[name]; listed {
 		return a.Append(" Check that its orchestrator runs and selects some."), !scaledToZero
 	}
-	return a.Append(" Register one, or run `fairlead unexpose {service}`."), ls.services[name] != nil && ls.leader.IsExposed(name)
+	return a.Append(" Register one, or run `fairlead set {service} exposure-`."), ls.services[name] != nil && ls.leader.IsExposed(name)
 }

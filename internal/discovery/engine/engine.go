@@ -35,6 +35,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -191,7 +192,7 @@ func New(cfg Config) *Engine {
 	if cfg.Acks == nil {
 		cfg.Acks = noopPublisher{}
 	}
-	cfg.Bucket, cfg.Retention = history.BoundedBucket(cfg.Bucket), cfg.Retention.WithDefaults()
+	cfg.Bucket, cfg.Retention = bucket.Bounded(cfg.Bucket), cfg.Retention.WithDefaults()
 	e := &Engine{cfg: cfg, log: cfg.Logger, tickDuration: newTickHistogram()}
 	if cfg.Metrics != nil {
 		e.ejectionLatency = newEjectionLatencyHistogram(cfg.Metrics)
@@ -329,16 +330,16 @@ func (e *Engine) instanceStatuses(name string, explain bool) ([]InstanceStatus, 
 	t.mu.Lock()
 	published, zoneLimits, declared := t.eval.View(name), t.publisher.zoneLimits, t.settings.baseContract(name).Profile
 	out := make([]InstanceStatus, 0, t.reg.CountInService(name))
-	for s := range t.eval.Statuses(name, explain) {
+	for s := range t.eval.Health(name).Statuses(explain) {
 		out = append(out, InstanceStatus{InstanceStatus: s, EnabledSignals: declared})
 	}
 	if explain {
-		selfReports, findings := t.describeSelfReports(name), t.signalWarnings(name)
+		dependencies, findings := t.settings.effectiveContract(name).Dependencies, t.signals.warnings(name)
 		for i := range out {
 			s := &out[i]
-			s.Explanation.Signals = t.appendProberInfo(s.ID, name, s.Explanation.Signals)
+			s.Explanation.Signals = t.signals.appendProberInfo(s.ID, name, s.Explanation.Signals)
 			s.Explanation.Reason, s.FailingCheck = t.describeVerdict(s.InstanceStatus), t.probes.FailingCheck(s.ID)
-			s.SelfReports, s.SignalWarnings = selfReports[s.ID], findings
+			s.SelfReports, s.SignalWarnings = describeSelfReport(t.inventory.Readiness(s.ID), dependencies), findings
 		}
 	}
 	t.mu.Unlock()
@@ -477,3 +478,32 @@ func (e *Engine) Readiness(service, instance string) Readiness {
 // Changed returns a channel that is closed at the next verdict change, published route change or
 // leadership change.
 func (e *Engine) Changed() <-chan struct{} { return e.changed.Wait() }
+
+const (
+	lockCheckInterval = 5 * time.Second
+	deadlockChecks    = 12 // a count rather than a duration, so that a paused process is not affected
+)
+
+// watchLock calls onDeadlock if mu cannot be locked for a minute. Otherwise it returns when ctx is done.
+// The leader's lease is renewed without this lock, so a standby would never notice the deadlock.
+func watchLock(ctx context.Context, mu sync.Locker, onDeadlock func()) {
+	for ctx.Err() == nil {
+		locked := make(chan struct{})
+		go func() {
+			mu.Lock()
+			defer mu.Unlock()
+			close(locked)
+		}()
+		for checks, waiting := 1, true; waiting && retry.Sleep(ctx, lockCheckInterval); checks++ {
+			select {
+			case <-locked:
+				waiting = false
+			default:
+				if checks == deadlockChecks {
+					onDeadlock()
+					return
+				}
+			}
+		}
+	}
+}

@@ -7,20 +7,22 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/shiftback"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// syncZoneLimits passes the evacuations of zones to the code that builds views.
-func (ls *leaderState) syncZoneLimits() {
-	state, _ := ls.engine.cfg.Federation.Get()
+// zoneLimits returns the limits that the evacuations of zones put on views.
+func zoneLimits(regions *federation.Holder) assemble.ZoneLimits {
+	state, _ := regions.Get()
 	limits := assemble.ZoneLimits{}
 	for _, e := range state.Evacuations {
 		if e.Zone != "" {
 			limits[e.Zone] = e.AdmitPercent
 		}
 	}
-	ls.eval.SetZoneLimits(limits)
+	return limits
 }
 
 // zoneOutcomes holds the recent outcomes in evacuated zones. The counts decay like those of errorRate.
@@ -31,33 +33,29 @@ type (
 	outcomeCounts struct{ requests, errors float64 }
 )
 
-// recordZoneOutcomes adds one tick to the outcomes in evacuated zones.
-func (ls *leaderState) recordZoneOutcomes(tick evidence.Tick) {
-	limits := ls.eval.ZoneLimits()
+// record adds one tick to the outcomes in evacuated zones.
+func (z zoneOutcomes) record(tick evidence.Tick, reg *registry.Registry, limits assemble.ZoneLimits) {
 	if len(limits) == 0 {
-		ls.zoneOutcomes = nil
+		clear(z)
 		return
-	}
-	if ls.zoneOutcomes == nil {
-		ls.zoneOutcomes = zoneOutcomes{}
 	}
 	for i := range tick.Instances {
 		row := &tick.Instances[i]
-		x, _ := ls.reg.ByNumericID(row.Instance)
+		x, _ := reg.ByNumericID(row.Instance)
 		if _, limited := limits[x.Zone]; !limited {
 			continue
 		}
 		key := serviceZone{x.Service, x.Zone}
-		c := ls.zoneOutcomes[key]
+		c := z[key]
 		for _, o := range row.Outcomes {
 			c.requests += float64(o.OK) + float64(o.Failed)
 			c.errors += float64(o.Failed)
 		}
-		ls.zoneOutcomes[key] = c
+		z[key] = c
 	}
-	for key, c := range ls.zoneOutcomes {
-		if ls.zoneOutcomes[key] = (outcomeCounts{c.requests * errorRateDecay, c.errors * errorRateDecay}); c.requests < 0.1 {
-			delete(ls.zoneOutcomes, key)
+	for key, c := range z {
+		if z[key] = (outcomeCounts{c.requests * errorRateDecay, c.errors * errorRateDecay}); c.requests < 0.1 {
+			delete(z, key)
 		}
 	}
 }
@@ -68,7 +66,7 @@ func (e *Engine) Census() (services []shiftback.Service, zoneLimits map[string]i
 	ok = e.withLeaderState(func(t *leaderState) {
 		zoneLimits = t.publisher.zoneLimits
 		for _, name := range slices.Sorted(maps.Keys(t.services)) {
-			s := shiftback.Service{View: t.eval.View(name), Zones: t.eval.ZoneHealth(name)}
+			s := shiftback.Service{View: t.eval.View(name), Zones: t.eval.Health(name).ByZone()}
 			if s.View == nil || s.View.Deleted {
 				continue
 			}
@@ -121,7 +119,7 @@ func explainEvacuation(statuses []InstanceStatus, published *view.Service, limit
 		default:
 			continue
 		}
-		if next += "; run `fairlead failover status`"; s.Verdict.InRotation() {
+		if next += "; run `fairlead region failover status`"; s.Verdict.InRotation() {
 			s.Explanation.Next = next
 		} else {
 			s.Explanation.Next += "; " + next

@@ -30,7 +30,7 @@ func (e *Engine) EvidenceHistory(ctx context.Context, service, instance string, 
 		return nil, errReplayUnavailable
 	}
 	seconds := int64(period / time.Second)
-	input, records, err := t.loadReplayInput(ctx, service, instance, seconds, evidenceWarmupTicks)
+	input, records, err := t.replays.load(ctx, service, instance, seconds, evidenceWarmupTicks)
 	if err != nil {
 		return nil, err
 	}

@@ -158,9 +158,9 @@ func (ft *failoverTracker) peerProblem(name, region string) string {
 	service, exported := peer.Services[name]
 	switch {
 	case !isPeer:
-		return fmt.Sprintf("is not a peer (run `fairlead peer token %s` there and `fairlead peer add %s` here)", local, region)
+		return fmt.Sprintf("is not a peer (run `fairlead region peer token %s` there and `fairlead region peer add %s` here)", local, region)
 	case !exported:
-		return fmt.Sprintf("does not export the service (run `fairlead export %s --to %s` there)", name, local)
+		return fmt.Sprintf("does not export the service (run `fairlead set export/%s to+=%s` there)", name, local)
 	case len(peer.Gateways) == 0:
 		return "has no gateway with a listener for other regions"
 	case service.HealthyPercent == 0 && service.View != nil &&
@@ -174,11 +174,11 @@ func (ft *failoverTracker) peerProblem(name, region string) string {
 // describe returns each region's share of the requests with its cause, and any limit on direct clients.
 func (ft *failoverTracker) describe(name string, p policy.Policy) (out alert.List) {
 	ls := ft.ls
-	f, noGateway := ft.attribute(name, p, ls.leader.ViewAttributes(name, view.Attributes{Protocol: ls.protocol(name)}, ls.gateways).Protocol)
+	f, noGateway := ft.attribute(name, p, ls.leader.ViewAttributes(name, view.Attributes{Protocol: ls.settings.protocol(name)}, ls.gateways).Protocol)
 	if !f.Enabled() {
 		return nil
 	}
-	f.Regions[0].HealthyPercent = ls.healthyPercent(name)
+	f.Regions[0].HealthyPercent = ft.healthyPercent(name)
 	state, _ := ls.engine.cfg.Federation.Get()
 	for i, share := range ft.shares(name, f) {
 		r := f.Regions[i]
@@ -220,12 +220,13 @@ func (e *Engine) DescribeFailover(service string, p policy.Policy) (out []alert.
 // that it takes, so a Publisher must not call it synchronously.
 func (e *Engine) HealthyPercent(service string) int {
 	percent := 100
-	e.withLeaderState(func(t *leaderState) { percent = t.healthyPercent(service) })
+	e.withLeaderState(func(t *leaderState) { percent = t.failover.healthyPercent(service) })
 	return percent
 }
 
-func (ls *leaderState) healthyPercent(name string) int {
-	if ls.eval.View(name) == nil && ls.isSettling() && (ls.tickCount == 0 || ls.services[name] != nil) {
+func (ft *failoverTracker) healthyPercent(name string) int {
+	ls := ft.ls
+	if ls.eval.View(name) == nil && ls.publisher.isSettling() && (ls.tickCount == 0 || ls.services[name] != nil) {
 		return 100
 	}
 	return ls.eval.HealthyPercent(name)

@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -74,7 +75,7 @@ type serviceGuards struct {
 // statuses describes each zone in which the service's fraction guard is active.
 func (gt *fractionGuardTracker) statuses(service string) (out []FractionGuardStatus) {
 	mode := cmp.Or(gt.policy(service).Guard.Mode, policy.ServeAll)
-	for _, g := range gt.eval.ActiveGuards(service) {
+	for _, g := range gt.eval.Health(service).ActiveGuards() {
 		s := FractionGuardStatus{ActiveGuard: g, Mode: mode}
 		for _, x := range gt.services[service].zones {
 			sameZone := x.Group == g.Group && x.Zone == g.Zone
@@ -107,7 +108,10 @@ func (gt *fractionGuardTracker) refresh(service string) []FractionGuardStatus {
 		}
 		s = states[i]
 		pending := slices.ContainsFunc(old, func(x guardedZone) bool { return x.pending && x.Group == s.Group && x.Zone == s.Zone })
-		zones = append(zones, guardedZone{Group: s.Group, Zone: s.Zone, Since: s.Since, KeptInstances: s.KeptIDs, Decision: s.Decision, DecidedBy: s.DecidedBy, Approved: s.EjectableIDs, pending: pending})
+		zones = append(zones, guardedZone{
+			Group: s.Group, Zone: s.Zone, Since: s.Since, KeptInstances: s.KeptIDs, Decision: s.Decision,
+			DecidedBy: s.DecidedBy, Approved: s.EjectableIDs, pending: pending,
+		})
 	}
 	gt.setZones(service, zones)
 	return states
@@ -116,7 +120,6 @@ func (gt *fractionGuardTracker) refresh(service string) []FractionGuardStatus {
 // setZones replaces the in-memory list of zones in which the service's fraction guard is active. If
 // ejections need an operator's approval, it also persists the list.
 func (gt *fractionGuardTracker) setZones(service string, zones []guardedZone) {
-	key := store.Key{Kind: KindGuard.Name, Name: service}
 	stored := ""
 	if len(zones) > 0 && gt.policy(service).Guard.Mode == policy.HoldForOperator {
 		stored = string(mustMarshalJSON(guardedZonesDocument{zones}))
@@ -124,9 +127,9 @@ func (gt *fractionGuardTracker) setZones(service string, zones []guardedZone) {
 	switch stored {
 	case gt.services[service].storedJSON:
 	case "":
-		gt.records.StageWrite(newStoreDelete(key))
+		gt.records.StageWrite(records.Removal(KindGuard, service))
 	default:
-		gt.records.StageWrite(store.Write{Key: key, Unconditional: true, Body: []byte(stored)})
+		gt.records.StageWrite(store.Write{Key: records.Key(KindGuard, service), Unconditional: true, Body: []byte(stored)})
 	}
 	if gt.services[service] = (serviceGuards{zones, stored}); len(zones) == 0 {
 		delete(gt.services, service)
@@ -143,7 +146,10 @@ func (gt *fractionGuardTracker) restore(docs []store.Document) {
 		}
 		gt.services[d.Name] = serviceGuards{x.Zones, string(d.Body)}
 		for _, p := range x.Zones {
-			gt.eval.RestoreGuard(d.Name, assemble.ActiveGuard{ZoneStatus: view.ZoneStatus{Group: p.Group, Zone: p.Zone}, KeptIDs: p.KeptInstances, Decision: p.Decision, EjectableIDs: p.Approved})
+			gt.eval.RestoreGuard(d.Name, assemble.ActiveGuard{
+				ZoneStatus: view.ZoneStatus{Group: p.Group, Zone: p.Zone}, KeptIDs: p.KeptInstances, Decision: p.Decision,
+				EjectableIDs: p.Approved,
+			})
 		}
 	}
 }
@@ -152,7 +158,7 @@ func (gt *fractionGuardTracker) restore(docs []store.Document) {
 // including an audit record. It returns the affected zones.
 func (gt *fractionGuardTracker) recordDecision(service string, d EjectionDecision) (decided []FractionGuardStatus, err error) {
 	if mode := gt.policy(service).Guard.Mode; mode != policy.HoldForOperator {
-		return nil, errcode.New(errcode.Invalid, "to require approval, set guard.mode to hold: fairlead policy set "+service+" -f FILE", "nothing to approve: service %s has guard.mode %s, which never waits for approval to eject instances", service, cmp.Or(mode, policy.ServeAll))
+		return nil, errcode.New(errcode.Invalid, "to require approval, run: fairlead set "+service+" policy.guard.mode=hold", "nothing to approve: service %s has guard.mode %s, which never waits for approval to eject instances", service, cmp.Or(mode, policy.ServeAll))
 	}
 	var zones []guardedZone
 	var changes []history.FieldChange
@@ -170,7 +176,7 @@ func (gt *fractionGuardTracker) recordDecision(service string, d EjectionDecisio
 	}
 	gt.setZones(service, zones)
 	change := history.PolicyChange{Service: service, At: gt.now().UTC(), By: d.By, Kind: "guard", Changes: changes}
-	gt.records.StageWrite(store.Write{Key: store.Key{Kind: history.KindPolicyChange.Name, Name: service + "." + ulid.Make().String()}, Unconditional: true, Body: mustMarshalJSON(change)})
+	gt.records.StageWrite(records.Replacement(history.KindPolicyChange, service+"."+ulid.Make().String(), change))
 	return decided, nil
 }
 
@@ -202,7 +208,7 @@ func (e *Engine) DecideEjections(ctx context.Context, service string, d Ejection
 		select {
 		case <-written:
 		case <-ctx.Done():
-			err = errcode.New(errcode.Unavailable, "check that the store is reachable; `fairlead health history "+service+"` shows the decision once it is recorded", "the decision for service %s was applied but is not stored yet", service)
+			err = errcode.New(errcode.Unavailable, "check that the store is reachable; `fairlead discovery history "+service+"` shows the decision once it is recorded", "the decision for service %s was applied but is not stored yet", service)
 		}
 	}
 	t.mu.Lock()

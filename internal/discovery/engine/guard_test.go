@@ -39,7 +39,7 @@ func TestDecideGuard_SurvivesFailover(t *testing.T) {
 			t.Errorf("%d in rotation, want 3", in(first))
 		}
 		alerts := first.ServiceAlerts("s")
-		if len(alerts) != 1 || alerts[0].Reason != ReasonGuardTripped || !strings.Contains(alerts[0].Message, "`fairlead health guard accept s`") {
+		if len(alerts) != 1 || alerts[0].Reason != ReasonGuardTripped || !strings.Contains(alerts[0].Message, "`fairlead discovery guard accept s`") {
 			t.Errorf("alerts = %+v, want GuardTripped with the accept command", alerts)
 		}
 		first.stop()

@@ -53,7 +53,7 @@ func (h *historyAlerts) add(r history.Record) (started alert.Alert, ok bool) {
 	switch x := r.Registration; {
 	case x.Gone && x.EverReady && !x.Terminating && (x.Source == registry.Lease || x.Source == registry.Orchestrator):
 		a := alert.New(ReasonLastInstanceRemoved, "The last instance, {instance}, was removed without a planned stop: {cause}. "+
-			"Run `fairlead health history {service}`.", r.Instance, r.Reason, r.Service)
+			"Run `fairlead discovery history {service}`.", r.Instance, r.Reason, r.Service)
 		a.Since = r.At
 		h.removals[r.Service] = a
 	case x.Terminating || r.To != eligibility.Ineligible:
@@ -74,7 +74,7 @@ func (h *historyAlerts) add(r history.Record) (started alert.Alert, ok bool) {
 	delete(h.flaps, r.Instance)
 	until := r.State.Quarantine.Until
 	a := alert.New(ReasonInstanceQuarantined, "Instance {instance} is quarantined for {duration}, because it keeps moving in and out of rotation. "+
-		"Run `fairlead health flaps {service}`.", r.Instance, time.Duration(until-r.Tick)*time.Second, r.Service)
+		"Run `fairlead discovery flaps {service}`.", r.Instance, time.Duration(until-r.Tick)*time.Second, r.Service)
 	a.Since = r.At
 	for _, f := range flaps {
 		a.History = append(a.History, f.description)

@@ -245,7 +245,7 @@ func (r *fixture) deleteAll(kinds ...string) {
 			r.t.Fatal(err)
 		}
 		for i, d := range docs {
-			if _, err := r.store.Apply(context.Background(), store.Transaction{ID: fmt.Sprint(kind, i), Writes: []store.Write{newStoreDelete(d.Key)}}); err != nil {
+			if _, err := r.store.Apply(context.Background(), store.Transaction{ID: fmt.Sprint(kind, i), Writes: []store.Write{{Key: d.Key, Unconditional: true, Delete: true}}}); err != nil {
 				r.t.Fatal(err)
 			}
 		}

@@ -1,11 +1,16 @@
 package engine
 
 import (
+	"errors"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
+	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 // newInventory returns an inventory of the instances that the sources report. numericIDs holds the
@@ -28,8 +33,8 @@ func (ls *leaderState) updateInstance(x registry.Instance) {
 		ls.services[x.Service].source = x.Source
 	}
 	ls.eval.SetInstance(x, nil)
-	ls.applyOverride(x)
-	ls.trackInstance(x)
+	ls.overrides.applyTo(x, ls.eval)
+	ls.signals.track(x)
 	ls.records.StageInstance(x)
 }
 
@@ -42,45 +47,93 @@ func (ls *leaderState) removeInstance(x registry.Instance) {
 
 // DiffSources compares the registered instances with those that hosts and other sources report. It
 // returns false if this replica is not the leader.
-func (e *Engine) DiffSources() ([]inventory.ScopeStatus, []inventory.Difference, bool) {
-	return e.diffSources(false)
-}
-
-// diffSources compares the registry with the instances that hosts and other sources report. It
-// returns each instance list's status, and the differences. useCache skips lists known to match.
-func (e *Engine) diffSources(useCache bool) (_ []inventory.ScopeStatus, _ []inventory.Difference, leading bool) {
+func (e *Engine) DiffSources() (scopes []inventory.ScopeStatus, differences []inventory.Difference, leading bool) {
 	t := e.currentLeaderState()
-	if t == nil {
-		return nil, nil, false
+	if t != nil {
+		scopes, differences = t.inventory.Compare(false)
 	}
-	t.inventory.Refresh(false)
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	states, differences := t.inventory.Compare(useCache)
-	return states, differences, true
+	return scopes, differences, t != nil
 }
 
-// trackInstance schedules probes for an instance and starts to accept health reports about it.
-func (ls *leaderState) trackInstance(x registry.Instance) {
-	x.MTLS = x.ServesMTLS(ls.settings.policy(x.Service).MTLS)
+// signalRouter connects instances to the health signals that their contracts enable, and describes the
+// signals that arrive. The leader's lock guards it.
+type signalRouter struct {
+	settings *settings
+	eval     *evaluate.Evaluator
+	ingest   *evidence.Collector
+	probes   *scheduler.Scheduler
+}
+
+// track schedules probes for an instance and starts to accept health reports about it.
+func (sr signalRouter) track(x registry.Instance) {
+	x.MTLS = x.ServesMTLS(sr.settings.policy(x.Service).MTLS)
 	if x.Source != registry.Host { // probes use the same protocol as requests
-		x.Protocol = ls.protocol(x.Service)
+		x.Protocol = sr.settings.protocol(x.Service)
 	}
-	ls.probes.Track(x, ls.settings.effectiveContract(x.Service))
-	ls.acceptEvidenceFor(x)
+	sr.probes.Track(x, sr.settings.effectiveContract(x.Service))
+	sr.acceptEvidenceFor(x)
 }
 
 // acceptEvidenceFor lets clients and the assigned probers report on the instance's health.
-func (ls *leaderState) acceptEvidenceFor(x registry.Instance) {
-	c := ls.settings.effectiveContract(x.Service)
+func (sr signalRouter) acceptEvidenceFor(x registry.Instance) {
+	c := sr.settings.effectiveContract(x.Service)
 	in := evidence.Instance{
 		NumericID: x.NumericID, ID: x.ID, Service: x.Service, Profile: c.Profile,
 		Latency: c.Latency, Revision: x.Revision, Zone: x.Zone, Gone: x.Gone,
 	}
-	if s := ls.eval.State(x.NumericID); s != nil {
+	if s := sr.eval.State(x.NumericID); s != nil {
 		in.RegisteredAt = s.RegisteredAt
 	}
-	target := ls.probes.Target(x.ID)
+	target := sr.probes.Target(x.ID)
 	in.Probers, in.PreviousProbers = target.Probers, target.PreviousProbers
-	ls.ingest.SetInstance(in)
+	sr.ingest.SetInstance(in)
 }
+
+// appendProberInfo adds the names of an instance's probers to the lines that explain its health.
+func (sr signalRouter) appendProberInfo(id, service string, lines []string) []string {
+	if !sr.settings.baseContract(service).Profile.Probe || len(lines) == 0 {
+		return lines
+	}
+	if !sr.settings.effectiveContract(service).Profile.Probe {
+		lines[0] = "probes: no prober is running"
+		return lines
+	}
+	return append(lines, sr.probes.Describe(id))
+}
+
+// newScheduler returns a probe scheduler that resumes from the stored prober records.
+func (ls *leaderState) newScheduler(stored []store.Document) *scheduler.Scheduler {
+	return scheduler.New(scheduler.Config{
+		Lock: &ls.mu, Eval: ls.eval, Ingest: ls.ingest, Log: ls.log, Now: ls.engine.cfg.Now,
+		Epoch: ls.leader.Epoch, Commit: ls.leader.Commit, ReadinessCheck: ls.leader.ReadinessCheck,
+		OnAvailability: func() {
+			for name := range ls.services {
+				ls.reconfigure(name)
+			}
+		},
+		OnFailure: ls.latency.recordFailure, OnRefused: ls.requestFlush,
+		OnAssigned: func(id string) {
+			if x, known := ls.reg.Get(id); known {
+				ls.signals.acceptEvidenceFor(x)
+			}
+		},
+	}, stored)
+}
+
+// ConnectProber connects the named prober, and returns the stream for its assignments and results.
+func (e *Engine) ConnectProber(name, zone string) (s *scheduler.ProberStream, err error) {
+	e.withLeaderState(func(t *leaderState) { s = t.probes.Connect(name, zone) })
+	if s == nil {
+		return nil, ErrNotLeader
+	}
+	return s, nil
+}
+
+// Probers returns the probers, sorted by name, and the number of instances left without one.
+func (e *Engine) Probers() (probers []scheduler.ProberState, unassigned int, leading bool) {
+	leading = e.withLeaderState(func(t *leaderState) { probers, unassigned = t.probes.Probers() })
+	return probers, unassigned, leading
+}
+
+// ErrNotLeader is returned while this replica is not the leader, or is still loading its state.
+var ErrNotLeader = errors.New("this replica is not the leader or is still starting")

@@ -60,25 +60,33 @@ func scrapeIfLeader(e *Engine, scrape func(*leaderState, telemetry.Samples)) fun
 func newCollector(e *Engine) prometheus.Collector {
 	c := &telemetry.Collector{Prefix: metricPrefix}
 	instancesDesc := c.Desc("instances", "Instances by health status.", "service", "verdict")
-	mismatchesDesc := c.Desc("profile_mismatches", "1 for each health signal that is enabled for a service but never received, or received but not enabled.", "service", "class")
-	blockedDesc := c.Desc("blocked_ejections", "Instances with failing requests that still receive traffic because a safety rule prevents their ejection.", "service", "rule")
+	mismatchesDesc := c.Desc("profile_mismatches",
+		"1 for each health signal that is enabled for a service but never received, or received but not enabled.", "service", "class")
+	blockedDesc := c.Desc("blocked_ejections",
+		"Instances with failing requests that still receive traffic because a safety rule prevents their ejection.", "service", "rule")
 	slowDesc := c.Desc("slow_instances", "Instances that have a reduced weight, are ejected or are being tested because of their latency.", "service")
 	discardedDesc := c.Desc("discarded_evidence_total", "Health reports discarded since this replica became leader, by reason.", "reason")
 	rowsDesc := c.Desc("outcome_rows_total", "Request result summaries accepted from clients and relays since this replica became leader.")
 	archivedDesc := c.Desc("archived_evidence_bytes_total", "Compressed health data written to the bucket since this replica became leader.")
-	overflowDesc := c.Desc("caller_overflows_total", "Times that request results were not broken down by client zone or revision because there were too many of them, since this replica became leader.")
+	overflowDesc := c.Desc("caller_overflows_total",
+		"Times that request results were not broken down by client zone or revision because there were too many of them, since this replica became leader.")
 	suspectsDesc := c.Desc("suspect_probers", "Probers for which most targets are failing.")
 	sealedDesc := c.Desc("sealed_ticks_total", "Seconds of health data processed since this replica became leader.")
 	droppedDesc := c.Desc("dropped_ticks_total", "Seconds of health data dropped because the storage bucket was unavailable.")
 	lateDesc := c.Desc("late_transitions_total", "Instance health changes that took effect before they were stored.")
-	shedsDesc := c.Desc("shed_episodes_total", "Times that overload started to delay endpoint additions and planned removals, since this replica became leader.")
+	shedsDesc := c.Desc("shed_episodes_total",
+		"Times that overload started to delay endpoint additions and planned removals, since this replica became leader.")
 	deferredDesc := c.Desc("oldest_deferred_change_seconds", "Age of the oldest non-urgent endpoint update that is waiting to be published.")
 	lostDesc := c.Desc("lost_transitions_total", "Instance health changes dropped because the store was unavailable.")
 	requestsDesc := c.Desc("revision_requests_per_second", "Requests that clients reported for a revision, averaged over 30 seconds.", "service", "revision")
 	errorsDesc := c.Desc("revision_errors_per_second", "Failed requests that clients reported for a revision, averaged over 30 seconds.", "service", "revision")
-	clientErrorsDesc := c.Desc("revision_client_errors_per_second", "Responses with a 4xx status that clients reported for a revision, averaged over 30 seconds.", "service", "revision")
-	inFlightDesc := c.Desc("revision_requests_in_flight", "Concurrent requests that clients reported for a revision, averaged over 30 seconds.", "service", "revision")
-	regionShareDesc := c.Desc("region_share", "Fraction of a service's requests that is planned for each region, if its policy lists other regions.", "service", "target_region")
+	clientErrorsDesc := c.Desc("revision_client_errors_per_second",
+		"Responses with a 4xx status that clients reported for a revision, averaged over 30 seconds.", "service", "revision")
+	inFlightDesc := c.Desc("revision_requests_in_flight",
+		"Concurrent requests that clients reported for a revision, averaged over 30 seconds.", "service", "revision")
+	regionShareDesc := c.Desc("region_share",
+		"Fraction of a service's requests that is planned for each region, if its policy lists other regions.", "service",
+		"target_region")
 	c.Scrape = scrapeIfLeader(e, func(t *leaderState, out telemetry.Samples) {
 		t.mu.Lock()
 		for name := range t.failover.services {
@@ -96,15 +104,15 @@ func newCollector(e *Engine) prometheus.Collector {
 				out.Gauge(clientErrorsDesc, r.ClientErrors, name, r.Revision)
 				out.Gauge(inFlightDesc, r.InFlight, name, r.Revision)
 			}
-			counts := t.eval.VerdictCounts(name)
+			counts := t.eval.Health(name).VerdictCounts()
 			for _, v := range []view.Verdict{view.Eligible, view.Degraded, view.Ineligible, view.Unknown} {
 				out.Gauge(instancesDesc, float64(counts[v]), name, string(v))
 			}
-			out.Gauge(slowDesc, float64(len(t.eval.SlowInstances(name))), name)
-			for rule, n := range t.eval.BlockedEjections(name) {
+			out.Gauge(slowDesc, float64(len(t.eval.Health(name).SlowInstances())), name)
+			for rule, n := range t.eval.Health(name).BlockedEjections() {
 				out.Gauge(blockedDesc, float64(n), name, string(rule))
 			}
-			mismatches, _ := t.signalMismatches(name)
+			mismatches, _ := t.signals.mismatches(name)
 			for _, m := range mismatches {
 				out.Gauge(mismatchesDesc, 1, name, m.Signal)
 			}
@@ -135,7 +143,9 @@ func newProberCollector(e *Engine) prometheus.Collector {
 	probersDesc := c.Desc("probers", "Known probers by state: reachable, unreachable or suspect.", "zone", "state")
 	targetsDesc := c.Desc("probe_targets", "Instances assigned to a prober.")
 	unassignedDesc := c.Desc("unprobed_instances", "Instances not probed because all probers are at capacity.")
-	wireDesc := c.Desc("wire_bytes_total", "Network bytes used by probes, by request result reports and by the requests themselves, since this replica became leader.", "class")
+	wireDesc := c.Desc("wire_bytes_total",
+		"Network bytes used by probes, by request result reports and by the requests themselves, since this replica became leader.",
+		"class")
 	c.Scrape = scrapeIfLeader(e, func(t *leaderState, out telemetry.Samples) {
 		bytes := t.ingest.ReceivedBytes()
 		for _, class := range []string{scheduler.BytesMetricLabel, outcomeTraffic, requestTraffic} {
@@ -168,9 +178,14 @@ func newProberCollector(e *Engine) prometheus.Collector {
 // newStateCollector exports metrics on sources, archiving, alerts and flapping.
 func newStateCollector(e *Engine) prometheus.Collector {
 	c := &telemetry.Collector{Prefix: metricPrefix}
-	lagDesc := c.Desc("source_lag_seconds", "Seconds since a discovery source (hosts, leases or static endpoints) last reported its instances. Absent until its first report to this leader.", "source", "name")
-	differencesDesc := c.Desc("source_differences", "Mismatches between the registered instances and those that a discovery source (hosts, leases or static endpoints) reports.", "source", "name")
-	unconfirmedDesc := c.Desc("unconfirmed_removals_total", "Times that removing a missing instance was postponed to check again that it is gone, since this replica became leader.")
+	lagDesc := c.Desc("source_lag_seconds",
+		"Seconds since a discovery source (hosts, leases or static endpoints) last reported its instances. Absent until its first report to this leader.",
+		"source", "name")
+	differencesDesc := c.Desc("source_differences",
+		"Mismatches between the registered instances and those that a discovery source (hosts, leases or static endpoints) reports.",
+		"source", "name")
+	unconfirmedDesc := c.Desc("unconfirmed_removals_total",
+		"Times that removing a missing instance was postponed to check again that it is gone, since this replica became leader.")
 	changesDesc := c.Desc("changes", "Instances ejected or returned to rotation because of their health in the last ten minutes.", "service")
 	unarchivedDesc := c.Desc("unarchived_transitions", "Instance health changes in the store that are not archived to the bucket yet.")
 	unavailableDesc := c.Desc("bucket_unavailable_seconds", "How long writes to the bucket have been failing, or 0.")
@@ -181,7 +196,7 @@ func newStateCollector(e *Engine) prometheus.Collector {
 	quarantinedDesc := c.Desc("quarantined_instances", "Instances kept out of rotation because their health is flapping.", "service")
 	overridesDesc := c.Desc("overrides", "Operators' overrides by state: active, or pending approval.", "service", "state")
 	c.Scrape = scrapeIfLeader(e, func(t *leaderState, out telemetry.Samples) {
-		sources, differences, _ := e.diffSources(true)
+		sources, differences := t.inventory.Compare(true)
 		type scope struct{ source, name string }
 		count := map[scope]int{}
 		for _, d := range differences {
@@ -207,7 +222,7 @@ func newStateCollector(e *Engine) prometheus.Collector {
 		outage, _ := t.archiver.BucketOutage()
 		out.Gauge(unavailableDesc, outage.Seconds())
 		t.forEachService(func(name string, _ *serviceState) {
-			changes, quarantined := t.eval.Flapping(name)
+			changes, quarantined := t.eval.Health(name).Flapping()
 			out.Gauge(changesDesc, float64(changes), name)
 			out.Gauge(quarantinedDesc, float64(quarantined), name)
 		})

@@ -16,6 +16,8 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
+	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
@@ -118,6 +120,7 @@ type clusterFixture struct {
 	*fixture
 	leader   *runningEngine
 	manager  *orchestrator.Manager
+	sources  tabletest.Resources[*pb.SourceSpec]
 	clusters map[string]*fakeCluster
 }
 
@@ -128,13 +131,17 @@ func (f *clusterFixture) add(name, podNames string) {
 	if name == "k" {
 		spec.Type = &pb.SourceSpec_Kubernetes{Kubernetes: &pb.KubernetesSource{Context: name}}
 	}
-	if _, err := f.manager.SetSource(f.t.Context(), name, spec, orchestrator.WriteOptions{}); err != nil {
+	if _, err := f.sources.Apply(f.t.Context(), name, spec, resource.Options{}); err != nil {
 		f.t.Fatal(err)
 	}
 }
 
 func (f *clusterFixture) share(sources ...string) error {
-	_, err := f.manager.SetServiceSources(f.t.Context(), "web", sources, orchestrator.WriteOptions{})
+	ctx, txn := f.tables.Begin(f.t.Context())
+	err := f.manager.SetServiceSources(ctx, "web", sources)
+	if err == nil {
+		_, err = txn.Commit(ctx)
+	}
 	return err
 }
 
@@ -165,7 +172,7 @@ func (f *clusterFixture) expect(after time.Duration, want string) {
 
 func (f *clusterFixture) expectProblems(want string) {
 	f.t.Helper()
-	sources, _, err := f.manager.List(f.t.Context())
+	sources, err := f.sources.List(f.t.Context())
 	var got []string
 	for _, s := range sources {
 		for _, p := range s.Problems {
@@ -289,7 +296,7 @@ func TestOrchestrator(t *testing.T) {
 			a.set(true, nil)
 			f.restart()
 			f.expect(time.Hour, all)
-			if err := f.manager.DeleteSource(t.Context(), "a", false); !errors.Is(err, errcode.Invalid) {
+			if _, err := f.sources.Delete(t.Context(), "a", resource.Options{}); !errors.Is(err, errcode.Invalid) {
 				t.Errorf("deleting the only source: %v", err)
 			}
 			a.set(false, pods(all))
@@ -385,7 +392,7 @@ func TestOrchestrator(t *testing.T) {
 			if err := declare(); !errors.Is(err, ownership.ErrTaken) {
 				t.Fatalf("taking a discovered name: %v", err)
 			}
-			if err := f.manager.DeleteSource(t.Context(), "a", true); err != nil {
+			if _, err := f.sources.Delete(t.Context(), "a", resource.Options{Force: true}); err != nil {
 				t.Fatal(err)
 			}
 			f.expect(2*time.Second, "")
@@ -494,12 +501,12 @@ func TestOrchestrator(t *testing.T) {
 			update := func(down bool, podNames string, force bool) error {
 				f.clusters["0b"].set(down, pods(podNames))
 				spec := &pb.SourceSpec{Type: &pb.SourceSpec_Ecs{Ecs: &pb.ECSSource{Cluster: "0b", QueueUrl: podNames}}}
-				_, err := f.manager.SetSource(t.Context(), "a", spec, orchestrator.WriteOptions{Force: force})
+				_, err := f.sources.Apply(t.Context(), "a", spec, resource.Options{Force: force})
 				return err
 			}
 			for _, err := range []error{update(true, all, false), update(false, "", false), update(false, "b1", false)} {
 				if !errors.Is(err, errcode.Invalid) {
-					t.Errorf("SetSource = %v, want a refusal", err)
+					t.Errorf("Apply = %v, want a refusal", err)
 				}
 			}
 			f.expect(settle, all)
@@ -722,7 +729,7 @@ func TestOrchestrator(t *testing.T) {
 			withFixture(t, func(r *fixture) {
 				f := &clusterFixture{fixture: r, clusters: map[string]*fakeCluster{"a": {}, "0b": {}, "k": {}}}
 				f.manager = orchestrator.New(orchestrator.Config{
-					Records: orchestrator.Records{Store: r.store},
+					Records: orchestrator.Records{Store: r.tables},
 					NewProvider: func(spec *pb.SourceSpec, _ *slog.Logger) (orchestrator.Provider, error) {
 						return f.clusters[spec.GetEcs().GetCluster()+spec.GetKubernetes().GetContext()], nil
 					},
@@ -734,6 +741,7 @@ func TestOrchestrator(t *testing.T) {
 					},
 				})
 				r.orchestrators = f.manager
+				f.sources = tabletest.Register(&resource.Registry{DB: r.tables}, orchestrator.Kind, f.manager)
 				f.leader = r.startLeader()
 				defer func() { f.leader.stop() }()
 				f.add("a", all)

@@ -133,7 +133,10 @@ func (r *ClientReceiver) Submit(sequence uint64, observations []outcome.Observat
 		if isFailing(o.OK, o.Failed) {
 			t.latency.recordFailure(x.numericID, time.Now())
 		}
-		r.rows = append(r.rows, outcome.InstanceCounts{Instance: x.numericID, OK: o.OK, Failed: o.Failed, Refused: o.Refused, Unanswered: o.Unanswered, Timing: o.Timing})
+		r.rows = append(r.rows, outcome.InstanceCounts{
+			Instance: x.numericID, OK: o.OK, Failed: o.Failed, Refused: o.Refused, Unanswered: o.Unanswered,
+			Timing: o.Timing,
+		})
 	}
 	t.mu.Unlock()
 	t.ingest.CountDiscarded(outcome.NotAllowed, forbidden)
@@ -199,7 +202,7 @@ func (r *RelayReceiver) Submit(m outcome.MergedBatch) bool {
 	last, service := "", &serviceState{}
 	t.mu.Lock()
 	if fresh {
-		t.recordSamples(m.RevisionSamples)
+		t.services.recordSamples(m.RevisionSamples)
 	}
 	for i, x := range r.lookUp(t.reg, m.Instances) {
 		o, numericID := &m.Instances[i], x.numericID
@@ -217,7 +220,8 @@ func (r *RelayReceiver) Submit(m outcome.MergedBatch) bool {
 		rows[i] = evidence.MergedOutcomes{Instance: numericID, Outcomes: o.Outcomes, Partition: o.Partition, Stats: o.Stats, Samples: o.Samples}
 	}
 	t.mu.Unlock()
-	if t.ingest.AddMerged(&r.stream, evidence.MergedBatch{Sequence: m.Sequence, Reports: uint32(m.Reports), Labels: m.Labels, Subtotals: m.ServiceSubtotals, Instances: rows}) {
+	batch := evidence.MergedBatch{Sequence: m.Sequence, Reports: uint32(m.Reports), Labels: m.Labels, Subtotals: m.ServiceSubtotals, Instances: rows}
+	if t.ingest.AddMerged(&r.stream, batch) {
 		// The relay has checked its clients' loads.
 		t.addLoads(r.id, canary.Relayed, m.Loads, outcome.MaxRelayBatchInstances, func(*outcome.Load) outcome.DiscardReason { return "" })
 	}

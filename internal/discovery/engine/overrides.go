@@ -2,8 +2,10 @@ package engine
 
 import (
 	"context"
+	"log/slog"
 	"maps"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -17,12 +19,18 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/override"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // overrideSet is the leader's copy of the stored overrides. Only the tick loop changes its maps, with
 // the leader's lock held.
 type overrideSet struct {
+	mu     sync.Locker // shared with the engine's other components
+	leader Leader
+	now    func() time.Time
+	log    *slog.Logger
+
 	services map[string]serviceOverrides
 	snapshot *table.Snapshot // from which the records were read
 	sweeping atomic.Bool     // expired overrides are being deleted
@@ -35,16 +43,16 @@ type serviceOverrides struct {
 }
 
 // lookup returns the override that applies to an instance.
-func (s *overrideSet) lookup(x registry.Instance) (o override.Override, found bool) {
-	if active := s.services[x.Service].active; len(active) > 0 {
+func (set *overrideSet) lookup(x registry.Instance) (o override.Override, found bool) {
+	if active := set.services[x.Service].active; len(active) > 0 {
 		o, found = active[x.StableName()]
 	}
 	return o, found
 }
 
 // explain returns the reason for an instance's verdict, with the details of the override behind it.
-func (s *overrideSet) explain(x registry.Instance, rule eligibility.Rule, reason string) string {
-	if o, found := s.lookup(x); found && rule == eligibility.OperatorEjected {
+func (set *overrideSet) explain(x registry.Instance, rule eligibility.Rule, reason string) string {
+	if o, found := set.lookup(x); found && rule == eligibility.OperatorEjected {
 		return o.Describe(x.Service).Message
 	}
 	return reason
@@ -87,76 +95,76 @@ func (e *Engine) OverridesChanged() {
 	}
 }
 
-// reloadOverrides reads the overrides if they have changed. Only the tick loop may call it.
-func (ls *leaderState) reloadOverrides() {
-	set, s := &ls.overrides, ls.leader.Snapshot()
+// reload reads the overrides if they have changed. Only the tick loop may call it.
+func (set *overrideSet) reload() {
+	s := set.leader.Snapshot()
 	changed := s.ChangedSince(set.snapshot, override.Kind)
 	if set.snapshot = s; !changed {
 		return
 	}
 	services := map[string]serviceOverrides{}
 	for name, old := range set.services {
-		services[name] = serviceOverrides{active: old.active} // applyOverrides ends those of deleted records
+		services[name] = serviceOverrides{active: old.active} // apply ends those of deleted records
 	}
 	for r := range table.All(s, override.Kind, "") {
 		if r.Err != nil {
-			ls.log.Warn("cannot read a service's overrides; keeping the current ones", "service", r.Name, "error", r.Err)
+			set.log.Warn("cannot read a service's overrides; keeping the current ones", "service", r.Name, "error", r.Err)
 		}
 		services[r.Name] = serviceOverrides{record: r.Value, version: r.Version, active: set.services[r.Name].active}
 	}
-	ls.mu.Lock()
-	defer ls.mu.Unlock()
+	set.mu.Lock()
+	defer set.mu.Unlock()
 	set.services = services
 }
 
-// applyOverrides passes the overrides that have started or ended to the evaluator.
-func (ls *leaderState) applyOverrides() {
-	now := ls.engine.cfg.Now()
-	for name, s := range ls.overrides.services {
+// apply passes the overrides that have started or ended to the evaluator.
+func (set *overrideSet) apply(reg *registry.Registry, eval *evaluate.Evaluator) {
+	now := set.now()
+	for name, s := range set.services {
 		if active := s.record.Active(now); !maps.Equal(active, s.active) {
 			s.active = active
-			ls.overrides.services[name] = s
-			for _, x := range ls.reg.ByService(name) {
-				ls.applyOverride(x)
+			set.services[name] = s
+			for _, x := range reg.ByService(name) {
+				set.applyTo(x, eval)
 			}
 		}
 		if s.version == 0 {
-			delete(ls.overrides.services, name)
+			delete(set.services, name)
 		}
 	}
 }
 
-func (ls *leaderState) applyOverride(x registry.Instance) {
-	_, overridden := ls.overrides.lookup(x)
-	ls.eval.SetOperatorEjected(x.NumericID, overridden)
+func (set *overrideSet) applyTo(x registry.Instance, eval *evaluate.Evaluator) {
+	_, overridden := set.lookup(x)
+	eval.SetOperatorEjected(x.NumericID, overridden)
 }
 
-// sweepOverrides deletes expired overrides from the store in the background, and records their end as
+// sweep deletes expired overrides from the store in the background, and records their end as
 // events. Overrides end on time even if this fails. Only the tick loop may call it.
-func (ls *leaderState) sweepOverrides(ctx context.Context) {
-	now := ls.engine.cfg.Now().UTC()
+func (set *overrideSet) sweep(ctx context.Context, tasks *sync.WaitGroup) {
+	now := set.now().UTC()
 	var commits [][]store.Write
-	for name, s := range ls.overrides.services {
+	for name, s := range set.services {
 		rest, ended, changed := s.record.WithoutExpired(now)
 		if !changed {
 			continue
 		}
-		writes := []store.Write{{Key: store.Key{Kind: override.Kind.Name, Name: name}, Expect: s.version, Delete: rest.Empty(), Body: mustMarshalJSON(rest)}}
-		if ls.leader.IsActive(name) {
+		writes := []store.Write{{Key: records.Key(override.Kind, name), Expect: s.version, Delete: rest.Empty(), Body: mustMarshalJSON(rest)}}
+		if set.leader.IsActive(name) {
 			for _, o := range ended {
 				writes = append(writes, expiryEventWrite(name, o, now))
 			}
 		}
 		commits = append(commits, writes)
 	}
-	if len(commits) == 0 || ls.overrides.sweeping.Swap(true) {
+	if len(commits) == 0 || set.sweeping.Swap(true) {
 		return
 	}
-	ls.tasks.Go(func() {
-		defer ls.overrides.sweeping.Store(false)
+	tasks.Go(func() {
+		defer set.sweeping.Store(false)
 		for _, writes := range commits {
-			if err := ls.leader.Commit(ctx, writes); err != nil {
-				ls.log.Debug("cannot delete expired overrides; retrying", "service", writes[0].Name, "error", err)
+			if err := set.leader.Commit(ctx, writes); err != nil {
+				set.log.Debug("cannot delete expired overrides; retrying", "service", writes[0].Name, "error", err)
 			}
 		}
 	})

@@ -166,7 +166,7 @@ func TestOverride_OfLastInstanceRaisesAlert(t *testing.T) {
 				t.Fatalf("alerts = %q, want %q", got, reasons)
 			}
 			for _, a := range l.ServiceAlerts("s") {
-				if !strings.Contains(a.Message, "`fairlead override remove s/s-00001.0`") || a.Details["cause"] != "bad disk" {
+				if !strings.Contains(a.Message, "`fairlead discovery override remove s/s-00001.0`") || a.Details["cause"] != "bad disk" {
 					t.Errorf("alert = %+v, want the override and how to remove it", a)
 				}
 			}

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"context"
 	"log/slog"
 	"slices"
 	"sync"
@@ -9,6 +10,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
+	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
@@ -20,15 +23,16 @@ const servicesPerLock = 32
 
 // viewPublisher decides when changed views are published, and delays non-urgent ones under load.
 type viewPublisher struct {
-	mu             sync.Locker // shared with the engine's other components
-	views          Publisher
-	announceDelay  func(window time.Duration, reason string) // reports delays caused by overload
-	eval           *evaluate.Evaluator
-	services       serviceMap
-	log            *slog.Logger
-	deferFirstView func(service string) bool // reports whether a new leader must wait before publishing
-	onPublish      func(service string, p evaluate.PublishResult)
-	retry          func() // requests another call to publish
+	mu            sync.Locker // shared with the engine's other components
+	views         Publisher
+	announceDelay func(window time.Duration, reason string) // reports delays caused by overload
+	eval          *evaluate.Evaluator
+	services      serviceMap
+	log           *slog.Logger
+	records       *history.Writer
+	gate          firstViewGate
+	onPublish     func(service string, p evaluate.PublishResult)
+	retry         func() // requests another call to publish
 
 	startedAt         time.Time
 	pending           slo.DeferredChanges // services with delayed changes
@@ -55,6 +59,14 @@ func (vp *viewPublisher) release(records []history.Record) {
 			delete(vp.held, name)
 		}
 	}
+}
+
+// storeAndRelease stores verdict changes, unless the store is slow, and then lets their views be published.
+func (vp *viewPublisher) storeAndRelease(ctx context.Context, records []history.Record) {
+	vp.records.QueueAndWait(ctx, records)
+	vp.mu.Lock()
+	defer vp.mu.Unlock()
+	vp.release(records)
 }
 
 // publish sends changed views to subscribers, and reports whether a route table change took effect.
@@ -103,7 +115,7 @@ func (vp *viewPublisher) publishService(name string, onTick bool) (routeApplied,
 		vp.overdue[name] = due
 		return false, true
 	}
-	if delete(vp.overdue, name); vp.deferFirstView(name) || !vp.eval.TakeIfDirty(name) && !onTick {
+	if delete(vp.overdue, name); vp.gate.defers(name, vp.isSettling()) || !vp.eval.TakeIfDirty(name) && !onTick {
 		return false, false
 	}
 	p := vp.eval.Publish(name, due)
@@ -196,48 +208,57 @@ func (e *Engine) StaleCallers(service string, instances []string) routing.StaleC
 // instances in the store. After that they are published, since an unreachable host may still run them.
 const confirmTimeout = 5 * time.Second
 
-// deferFirstView reports whether a new leader must wait before it first publishes a service's
-// endpoints. The store can be older than clients' caches, and list instances that stopped long ago.
-func (ls *leaderState) deferFirstView(name string) bool {
-	if ls.eval.View(name) != nil {
+// firstViewGate decides whether a new leader must wait before it first publishes a service's endpoints.
+// The store can be older than clients' caches, and list instances that stopped long ago.
+type firstViewGate struct {
+	leader    Deployments
+	reg       *registry.Registry
+	eval      *evaluate.Evaluator
+	inventory *inventory.Inventory
+	services  serviceMap
+	failover  *failoverTracker
+}
+
+func (g firstViewGate) defers(name string, settling bool) bool {
+	if g.eval.View(name) != nil {
 		return false
 	}
-	if !ls.services.get(name).routed && ls.leader.HasService(name) {
+	if !g.services.get(name).routed && g.leader.HasService(name) {
 		return true // the controller has no route yet, or withholds it
 	}
-	if !ls.isSettling() {
+	if !settling {
 		return false
 	}
-	if ls.leader.HasInstancesOnExcludedHosts(name) && ls.reg.CountInService(name) == 0 {
+	if g.leader.HasInstancesOnExcludedHosts(name) && g.reg.CountInService(name) == 0 {
 		return true // a host may yet report replacements that the store lacks
 	}
-	return ls.inventory.AwaitsReports(name) || ls.awaitsFirstVerdict(name) || ls.lacksInstances(name) || ls.failover.awaitsEvidence(name)
+	return g.inventory.AwaitsReports(name) || g.awaitsFirstVerdict(name) || g.lacksInstances(name) || g.failover.awaitsEvidence(name)
 }
 
 // lacksInstances reports whether a routed revision has had fewer ready instances than it should have. The
 // previous leader may have put the others in rotation without being able to store them, and their hosts
 // may not have reconnected yet.
-func (ls *leaderState) lacksInstances(name string) bool {
+func (g firstViewGate) lacksInstances(name string) bool {
 	ready := map[string]int{} // by revision
-	for x := range ls.reg.InService(name) {
+	for x := range g.reg.InService(name) {
 		if x.EverReady && !x.Gone {
 			ready[x.Revision]++
 		}
 	}
-	return slices.ContainsFunc(ls.services.get(name).route.Splits, func(s routetable.Split) bool {
-		desired, _, _ := ls.leader.InstanceCounts(name, s.Revision)
+	return slices.ContainsFunc(g.services.get(name).route.Splits, func(s routetable.Split) bool {
+		desired, _, _ := g.leader.InstanceCounts(name, s.Revision)
 		return ready[s.Revision] < desired
 	})
 }
 
 // awaitsFirstVerdict reports whether a service has a listening instance that has not been evaluated yet.
 // The previous leader may have put it in rotation without being able to store that.
-func (ls *leaderState) awaitsFirstVerdict(name string) bool {
-	for x := range ls.reg.InService(name) {
+func (g firstViewGate) awaitsFirstVerdict(name string) bool {
+	for x := range g.reg.InService(name) {
 		if !x.Listening || x.Gone || x.Terminating {
 			continue
 		}
-		if s := ls.eval.State(x.NumericID); s != nil && !s.Ready && s.Verdict == eligibility.Unknown {
+		if s := g.eval.State(x.NumericID); s != nil && !s.Ready && s.Verdict == eligibility.Unknown {
 			return true
 		}
 	}
@@ -245,4 +266,4 @@ func (ls *leaderState) awaitsFirstVerdict(name string) bool {
 }
 
 // isSettling reports whether this leader is so new that sources may not have reported yet.
-func (ls *leaderState) isSettling() bool { return time.Since(ls.publisher.startedAt) < confirmTimeout }
+func (vp *viewPublisher) isSettling() bool { return time.Since(vp.startedAt) < confirmTimeout }

@@ -5,7 +5,9 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"log/slog"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
@@ -14,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
@@ -91,7 +94,7 @@ func (e *Engine) ReplayContract(ctx context.Context, service string, c eligibili
 	c = t.settings.adjustContract(service, c)
 	t.mu.Unlock()
 	periodSeconds := int64(period / time.Second)
-	input, records, err := t.loadReplayInput(ctx, service, "", periodSeconds, replayWarmupTicks)
+	input, records, err := t.replays.load(ctx, service, "", periodSeconds, replayWarmupTicks)
 	if err != nil {
 		return ReplayResult{}, err
 	}
@@ -128,21 +131,41 @@ func replayStartTick(input evaluate.History, periodSeconds int64) int64 {
 	return max(input.LastTick-periodSeconds+1, born, 1)
 }
 
-// loadReplayInput loads a service's evidence and verdict changes for the last periodSeconds, and
+// replayLoader reads a service's past from the store and the bucket.
+type replayLoader struct {
+	store    store.Store
+	archiver *history.Archiver
+	now      func() time.Time
+	log      *slog.Logger
+	loads    chan struct{} // a semaphore
+
+	mu         sync.Locker // shared with the engine's other components; guards the remaining fields
+	eval       *evaluate.Evaluator
+	settings   *settings
+	lastTickAt time.Time
+}
+
+// load loads a service's evidence and verdict changes for the last periodSeconds, and
 // warmupTicks before them. Unless instance is empty, it loads only that instance's evidence.
-func (ls *leaderState) loadReplayInput(ctx context.Context, service, instance string, periodSeconds, warmupTicks int64) (evaluate.History, []history.Record, error) {
+func (l *replayLoader) load(ctx context.Context, service, instance string, periodSeconds, warmupTicks int64) (evaluate.History, []history.Record, error) {
 	select {
-	case ls.replayLoads <- struct{}{}:
-		defer func() { <-ls.replayLoads }()
+	case l.loads <- struct{}{}:
+		defer func() { <-l.loads }()
 	case <-ctx.Done():
 		return evaluate.History{}, nil, ctx.Err()
 	}
-	ls.mu.Lock()
-	input := evaluate.History{Service: service, Contract: ls.settings.effectiveContract(service), FractionGuard: assemble.NewGuardPolicy(ls.settings.policy(service).Guard), LastTick: ls.eval.Now()}
-	registered := ls.eval.Registrations(service)
-	ls.mu.Unlock()
+	l.mu.Lock()
+	input := evaluate.History{
+		Service: service, Contract: l.settings.effectiveContract(service), LastTick: l.eval.Now(),
+		FractionGuard: assemble.NewGuardPolicy(l.settings.policy(service).Guard),
+	}
+	var registered []evaluate.InstanceHistory
+	for x := range l.eval.Health(service).Instances() {
+		registered = append(registered, evaluate.InstanceHistory{Instance: *x.Record, RegisteredAt: x.State.RegisteredAt})
+	}
+	l.mu.Unlock()
 	input.FirstTick = max(input.LastTick-periodSeconds+1, 1)
-	retained, err := ls.archiver.Evidence.LoadService(ctx, input.FirstTick-warmupTicks, service, instance)
+	retained, err := l.archiver.Evidence.LoadService(ctx, input.FirstTick-warmupTicks, service, instance)
 	if err != nil && len(retained.Ticks) == 0 {
 		return input, nil, fmt.Errorf("cannot read the health data of service %s: %w", service, err)
 	}
@@ -151,11 +174,11 @@ func (ls *leaderState) loadReplayInput(ctx context.Context, service, instance st
 	if len(input.Ticks) > 0 { // the window cannot start before the retained evidence
 		input.FirstTick = max(input.FirstTick, input.Ticks[0].Number)
 	}
-	records, err := ls.loadTransitions(ctx, service, ls.engine.cfg.Now().Add(-time.Duration(input.LastTick-input.FirstTick+warmupTicks)*time.Second))
+	records, err := l.loadTransitions(ctx, service, l.now().Add(-time.Duration(input.LastTick-input.FirstTick+warmupTicks)*time.Second))
 	if err != nil {
 		return input, nil, err
 	}
-	if input.PastContracts, err = ls.earlierContracts(ctx, service, input); err != nil {
+	if input.PastContracts, err = l.earlierContracts(ctx, service, input); err != nil {
 		return input, nil, err
 	}
 	input.Instances = instanceHistories(records, registered, input)
@@ -163,30 +186,30 @@ func (ls *leaderState) loadReplayInput(ctx context.Context, service, instance st
 }
 
 // loadTransitions returns a service's verdict changes, oldest first, going back at least to cutoff.
-func (ls *leaderState) loadTransitions(ctx context.Context, service string, cutoff time.Time) (all []history.Record, err error) {
-	all, err = records.List(ctx, ls.engine.cfg.Store, history.KindTransition, service+".")
+func (l *replayLoader) loadTransitions(ctx context.Context, service string, cutoff time.Time) (all []history.Record, err error) {
+	all, err = records.List(ctx, l.store, history.KindTransition, service+".")
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the history of instance health changes: %w", err)
 	}
-	all, err = ls.archiver.Archive.AppendTransitions(ctx, service, all, func(all []history.Record) bool {
+	all, err = l.archiver.Archive.AppendTransitions(ctx, service, all, func(all []history.Record) bool {
 		return !slices.ContainsFunc(all, func(r history.Record) bool { return !r.At.After(cutoff) })
 	})
 	if err != nil {
-		ls.log.Warn("replaying a health contract with incomplete archived history", "service", service, "error", err)
+		l.log.Warn("replaying a health contract with incomplete archived history", "service", service, "error", err)
 	}
 	return all, nil
 }
 
 // earlierContracts returns the service's previous health contracts, oldest first. It goes back to
 // replayWarmupTicks before input.FirstTick.
-func (ls *leaderState) earlierContracts(ctx context.Context, service string, input evaluate.History) (out []evaluate.PastContract, err error) {
-	changes, err := records.List(ctx, ls.engine.cfg.Store, history.KindPolicyChange, service+".")
+func (l *replayLoader) earlierContracts(ctx context.Context, service string, input evaluate.History) (out []evaluate.PastContract, err error) {
+	changes, err := records.List(ctx, l.store, history.KindPolicyChange, service+".")
 	if err != nil {
 		return nil, fmt.Errorf("cannot read policy changes: %w", err)
 	}
-	ls.mu.Lock()
-	sealed := ls.lastTickAt
-	ls.mu.Unlock()
+	l.mu.Lock()
+	sealed := l.lastTickAt
+	l.mu.Unlock()
 	for _, p := range changes {
 		if p.Service != service || p.Kind != "contract" || len(p.OldContract) == 0 {
 			continue
@@ -196,9 +219,9 @@ func (ls *leaderState) earlierContracts(ctx context.Context, service string, inp
 		if json.Unmarshal(p.OldContract, &c) != nil || until < input.FirstTick-replayWarmupTicks {
 			continue
 		}
-		ls.mu.Lock()
-		c = ls.settings.adjustContract(service, c)
-		ls.mu.Unlock()
+		l.mu.Lock()
+		c = l.settings.adjustContract(service, c)
+		l.mu.Unlock()
 		out = append(out, evaluate.PastContract{ReplacedAt: until, Contract: c})
 	}
 	slices.SortFunc(out, func(a, b evaluate.PastContract) int { return cmp.Compare(a.ReplacedAt, b.ReplacedAt) })
@@ -206,14 +229,14 @@ func (ls *leaderState) earlierContracts(ctx context.Context, service string, inp
 }
 
 // instanceHistories returns the history of each instance that existed during the replayed period.
-func instanceHistories(records []history.Record, registered []evaluate.Registration, input evaluate.History) (out []evaluate.InstanceHistory) {
+func instanceHistories(records []history.Record, registered []evaluate.InstanceHistory, input evaluate.History) (out []evaluate.InstanceHistory) {
 	byNumericID := map[uint32][]history.Record{}
 	for _, r := range records {
 		byNumericID[r.Registration.NumericID] = append(byNumericID[r.Registration.NumericID], r)
 	}
 	for _, e := range registered {
-		if len(byNumericID[e.NumericID]) == 0 { // no transitions
-			out = append(out, evaluate.InstanceHistory{Instance: e.Instance, RegisteredAt: e.RegisteredAt})
+		if len(byNumericID[e.Instance.NumericID]) == 0 { // no transitions
+			out = append(out, e)
 		}
 	}
 	for _, own := range byNumericID {
@@ -238,7 +261,9 @@ func instanceHistory(transitions []history.Record, input evaluate.History) (m ev
 			m.Instance, m.State, m.Snapshots = r.Registration, &r.State, nil
 			continue
 		}
-		m.Snapshots = append(m.Snapshots, evaluate.InstanceSnapshot{Tick: r.Tick, Instance: r.Registration, OperatorEjected: r.Rule == eligibility.OperatorEjected})
+		m.Snapshots = append(m.Snapshots, evaluate.InstanceSnapshot{
+			Tick: r.Tick, Instance: r.Registration, OperatorEjected: r.Rule == eligibility.OperatorEjected,
+		})
 	}
 	if m.State != nil && m.Instance.Gone && len(m.Snapshots) == 0 {
 		return m, false // exited before the window
@@ -252,7 +277,10 @@ func instanceHistory(transitions []history.Record, input evaluate.History) (m ev
 
 // stateBefore approximates an instance's health state at a tick that precedes the recorded change.
 func stateBefore(change history.Record, tick int64) *eligibility.State {
-	s := &eligibility.State{RegisteredAt: change.State.RegisteredAt, EvaluatedAt: tick, Verdict: change.From, Rule: change.FromRule, Since: tick, Weight: 1000, Ready: !change.FromRule.IsStarting()}
+	s := &eligibility.State{
+		RegisteredAt: change.State.RegisteredAt, EvaluatedAt: tick, Verdict: change.From, Rule: change.FromRule,
+		Since: tick, Weight: 1000, Ready: !change.FromRule.IsStarting(),
+	}
 	if change.From == eligibility.Ineligible {
 		s.Weight = 0
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/model/canary"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/view"
@@ -49,12 +50,12 @@ func (s *serviceState) recordRequests(revision string, g canary.Group, c canary.
 }
 
 // recordSamples passes a relay's per-group counts to the analysis of rollouts.
-func (ls *leaderState) recordSamples(samples []outcome.RevisionSample) {
+func (m serviceMap) recordSamples(samples []outcome.RevisionSample) {
 	if len(samples) > outcome.MaxRelayBatchInstances {
 		return
 	}
 	for _, x := range samples {
-		if s := ls.services.get(x.Service); s.routed && s.hasRevision(x.Revision) {
+		if s := m.get(x.Service); s.routed && s.hasRevision(x.Revision) {
 			s.monitor.AddBreakdown(x.Revision, canary.Group(x.Group), canary.Counts{
 				Requests: x.Requests, Errors: x.Errors, ClientErrors: x.ClientErrors, Latency: x.Latency,
 			})
@@ -63,11 +64,11 @@ func (ls *leaderState) recordSamples(samples []outcome.RevisionSample) {
 }
 
 // analyzeRevisions evaluates this tick's requests for the services that have a rollout.
-func (ls *leaderState) analyzeRevisions() {
-	for name, s := range ls.services {
+func (m serviceMap) analyzeRevisions(eval *evaluate.Evaluator) {
+	for name, s := range m {
 		var slow view.SlowThreshold
 		if s.monitor.Active() {
-			if v := ls.eval.View(name); v != nil {
+			if v := eval.View(name); v != nil {
 				slow, s.monitor.HTTP = v.Slow, v.Protocol != view.GRPC && v.Protocol != view.TCP
 			}
 		}

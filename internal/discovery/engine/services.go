@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/model/canary"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
@@ -46,7 +47,7 @@ func (m serviceMap) get(name string) *serviceState {
 // applySettings passes a service's contract and policy to the evaluator.
 func (ls *leaderState) applySettings(name string) {
 	ls.services[name] = ls.services.get(name)
-	ls.services[name].declared = ls.sourceSettings(name)
+	ls.services[name].declared = ls.services.sourceSettings(name, ls.reg)
 	ls.eval.SetService(name, ls.settings.effectiveContract(name), assemble.NewGuardPolicy(ls.settings.policy(name).Guard))
 	ls.eval.SetMTLSPolicy(name, ls.settings.policy(name).MTLS)
 	ls.applyAttributes(name)
@@ -59,20 +60,11 @@ func (ls *leaderState) applyAttributes(name string) {
 	a.Callers = ls.settings.mode.Publish(a.Callers)
 	c := ls.settings.baseContract(name)
 	a.Slow, a.FailureCodes = c.Latency.Published(), c.FailureCodes.Published()
-	a.Protocol, a.Unconfirmed = ls.protocol(name), ls.services.get(name).unconfirmed
+	a.Protocol, a.Unconfirmed = ls.settings.protocol(name), ls.services.get(name).unconfirmed
 	a = ls.leader.ViewAttributes(name, a, ls.gateways)
 	a.Failover, _ = ls.failover.attribute(name, ls.settings.policy(name), a.Protocol)
 	ls.eval.SetAttributes(name, a)
 	ls.eval.SetActivators(name, ls.leader.Activators(name, ls.gateways))
-}
-
-// protocol returns the protocol of a service that is not deployed. A policy that has the default, HTTP,
-// leaves the choice to the service's sources.
-func (ls *leaderState) protocol(name string) view.Protocol {
-	if p := ls.settings.policy(name).Protocol; p != view.HTTP {
-		return p
-	}
-	return cmp.Or(ls.services.get(name).declared.Protocol, view.HTTP)
 }
 
 // SourceSettings are what the sources of a service's instances declare. Its policy can override them.
@@ -90,9 +82,9 @@ func (e *Engine) SourceSettings(service string) (s SourceSettings) {
 
 // sourceSettings returns what a service's running instances declare or, if there are none, what the last
 // ones did. If their protocols differ, every leader chooses the first in alphabetical order.
-func (ls *leaderState) sourceSettings(name string) (s SourceSettings) {
+func (m serviceMap) sourceSettings(name string, reg *registry.Registry) (s SourceSettings) {
 	anyRunning := false
-	for x := range ls.reg.InService(name) {
+	for x := range reg.InService(name) {
 		if x.Gone || x.Terminating {
 			continue
 		}
@@ -102,7 +94,7 @@ func (ls *leaderState) sourceSettings(name string) (s SourceSettings) {
 		s.FollowReadiness = s.FollowReadiness || x.FollowReadiness
 	}
 	if !anyRunning {
-		return ls.services.get(name).declared
+		return m.get(name).declared
 	}
 	return s
 }
@@ -123,7 +115,7 @@ func (ls *leaderState) checkSources() {
 func (ls *leaderState) reconfigure(name string) {
 	ls.applySettings(name)
 	for _, x := range ls.reg.ByService(name) {
-		ls.trackInstance(x)
+		ls.signals.track(x)
 		ls.inventory.Invalidate(x) // self-reports depend on the contract
 	}
 }
@@ -136,8 +128,8 @@ func (ls *leaderState) syncRoutes() {
 			ls.engine.cfg.Publisher.Publish(v, viewdiff.Adds)
 		}
 	}
-	ls.syncRevocations()
-	ls.syncZoneLimits()
+	ls.revocations.sync(ls.eval)
+	ls.eval.SetZoneLimits(zoneLimits(ls.engine.cfg.Federation))
 	ls.failover.sync()
 	gateways := ls.leader.GatewayListeners()
 	changes := ls.leader.TakeRouteChanges(ls.publisher.routesSequence == 0 || !gateways.Equal(ls.gateways))
@@ -180,32 +172,32 @@ func (ls *leaderState) applyRoute(r routetable.Route) {
 	ls.inventory.ApplyRoute(r)
 }
 
-// syncRevocations passes the revoked identities to the code that builds views, if they have changed.
-func (ls *leaderState) syncRevocations() {
-	if ls.engine.cfg.Revocations == nil {
+// revocationFeed follows the list of revoked identities.
+type revocationFeed struct {
+	read    func() ([]string, <-chan struct{}) // see Config.Revocations
+	changed <-chan struct{}                    // nil until the first read
+}
+
+// sync passes the revoked identities to the code that builds views, if they have changed.
+func (f *revocationFeed) sync(eval *evaluate.Evaluator) {
+	if f.read == nil {
 		return
 	}
-	if ls.revocationsChanged != nil {
+	if f.changed != nil {
 		select {
-		case <-ls.revocationsChanged:
+		case <-f.changed:
 		default:
 			return
 		}
 	}
 	var revoked []string
-	revoked, ls.revocationsChanged = ls.engine.cfg.Revocations()
-	ls.eval.SetRevoked(revoked)
+	revoked, f.changed = f.read()
+	eval.SetRevoked(revoked)
 }
 
-// forgetServices drops services that have neither a route nor an instance. Instances can outlive the
+// forgetIfUnused drops a service that has neither a route nor an instance. Instances can outlive the
 // route, and some services never have one. An exposed service keeps its empty view for gateways,
 // and one that fails over keeps it for all clients.
-func (ls *leaderState) forgetServices() {
-	for name := range ls.services {
-		ls.forgetIfUnused(name)
-	}
-}
-
 func (ls *leaderState) forgetIfUnused(name string) {
 	if !ls.services[name].routed && ls.reg.CountInService(name) == 0 && !ls.leader.IsExposed(name) && !ls.failover.services[name] {
 		ls.eval.RemoveService(name)
@@ -223,7 +215,7 @@ func (ls *leaderState) forgetIfUnused(name string) {
 // settings that they declare.
 func (ls *leaderState) routeExternalServices() {
 	for name, revisions := range ls.inventory.TakeExternalRevisions() {
-		if s := ls.services[name]; s != nil && s.declared != ls.sourceSettings(name) {
+		if s := ls.services[name]; s != nil && s.declared != ls.services.sourceSettings(name, ls.reg) {
 			ls.reconfigure(name)
 		}
 		if s := ls.services[name]; s != nil && !slices.Equal(s.revisions, revisions) {

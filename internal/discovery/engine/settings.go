@@ -1,16 +1,22 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"log/slog"
 	"reflect"
 
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
+	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/kind"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // settings holds the declared health contracts and policies, including those of services that have
@@ -21,10 +27,9 @@ type settings struct {
 	mode      authz.Mode      // for policies that list no callers
 	snapshot  *table.Snapshot // from which the settings were read; only the tick loop uses it
 
-	outcomesOnly func(service string) bool // whether request results are the only health signal
-	orchestrated func(service string) bool // whether another system starts and stops the instances
-	declared     func(service string) SourceSettings
-	canProbe     func() bool // whether any prober is registered
+	services  serviceMap
+	inventory *inventory.Inventory
+	probes    *scheduler.Scheduler
 }
 
 // reloadSettings reads the health contracts and policies if they have changed. Only the tick loop may
@@ -83,7 +88,7 @@ func (s *settings) baseContract(service string) eligibility.Contract {
 
 // withSupportedSignals disables probes and self-reports in c if the service's source cannot supply them.
 func (s *settings) withSupportedSignals(service string, c eligibility.Contract) eligibility.Contract {
-	if s.outcomesOnly(service) {
+	if s.inventory.OutcomesOnly(service) {
 		c.Profile = eligibility.SignalSet{Outcomes: true}
 	}
 	return c
@@ -98,12 +103,13 @@ func (s *settings) effectiveContract(service string) eligibility.Contract {
 // disables probes if no prober is registered and self-reports can replace them.
 func (s *settings) adjustContract(service string, c eligibility.Contract) eligibility.Contract {
 	c = s.withSupportedSignals(service, c)
-	c.Orchestrated = s.orchestrated(service)
+	c.Orchestrated = s.inventory.Orchestrated(service)
 	p := s.policy(service)
-	if (p.Readiness == policy.FollowReadiness || p.Readiness == "" && s.declared(service).FollowReadiness) && !s.outcomesOnly(service) {
+	follow := p.Readiness == policy.FollowReadiness || p.Readiness == "" && s.services.get(service).declared.FollowReadiness
+	if follow && !s.inventory.OutcomesOnly(service) {
 		c.FollowReadiness, c.Profile.Self, c.Ramp = true, true, 0
 	}
-	if c.Profile.Self && !s.canProbe() {
+	if c.Profile.Self && !s.probes.HasProbers() {
 		c.Profile.Probe, c.Check = false, nil
 	}
 	if r := p.Ramp; r != nil && !c.FollowReadiness {
@@ -128,4 +134,48 @@ func mustMarshalJSON(x any) []byte {
 		panic("discovery: cannot encode a store document: " + err.Error())
 	}
 	return b
+}
+
+// protocol returns the protocol of a service that is not deployed. A policy that has the default, HTTP,
+// leaves the choice to the service's sources.
+func (s *settings) protocol(name string) view.Protocol {
+	if p := s.policy(name).Protocol; p != view.HTTP {
+		return p
+	}
+	return cmp.Or(s.services.get(name).declared.Protocol, view.HTTP)
+}
+
+// callerRules is an immutable copy of the settings that decide who may resolve each name.
+type callerRules struct {
+	mode     authz.Mode
+	policies map[string]policy.Policy
+}
+
+// LoadDefaultAccess reads the region's mode for services that list no callers. version is 0 if none is
+// stored.
+func LoadDefaultAccess(ctx context.Context, st store.Getter) (mode authz.Mode, version uint64, err error) {
+	d, err := st.Get(ctx, store.Key{Kind: authz.KindMode.Name, Name: authz.ModeRecordName})
+	if errors.Is(err, store.ErrNotFound) {
+		return authz.Allow, 0, nil
+	}
+	return authz.DecodeMode(d.Body), d.Version, err
+}
+
+// AllowedCallers returns the list that a view with this name has or would have, whether or not the
+// service exists. loaded is false until this replica has been the leader. It takes no lock, so a view's
+// consumer may call it.
+func (e *Engine) AllowedCallers(service string) (list []string, loaded bool) {
+	r := e.callerRules.Load()
+	if r == nil {
+		return nil, false
+	}
+	return r.mode.Publish(r.policies[service].AllowedCallers), true
+}
+
+// recordGatewayUse records that a gateway sends requests to a service in report mode. Default deny
+// affects those requests if the service is cluster-local.
+func (r *ClientReceiver) recordGatewayUse(service string, list []string) {
+	if record := r.engine.cfg.OnUnlisted; record != nil && r.id.gateway != "" && authz.IsReporting(list) {
+		record(authz.Use{Service: service, Caller: r.identity.String(), Anonymous: true})
+	}
 }

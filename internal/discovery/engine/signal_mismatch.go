@@ -3,8 +3,10 @@ package engine
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 )
 
 // unexpectedSignalWarningTicks is how long a warning lasts after a service sends a health signal that
@@ -24,7 +26,7 @@ var (
 		"outcomes": "callers report request outcomes, which are ignored because they are not enabled: set profile.outcomes to true in the health contract",
 	}
 	missingEvidenceText = map[string]string{
-		"probes": "the service expects probes, but no results were received: start a prober that can reach the service (see `fairlead cluster probers`), or set profile.probe to false in the health contract",
+		"probes": "the service expects probes, but no results were received: start a prober that can reach the service (see `fairlead get probers`), or set profile.probe to false in the health contract",
 		"self":   "the service expects self-reports, but none were received: make the instances send them, or set profile.self to false in the health contract",
 	}
 )
@@ -32,19 +34,19 @@ var (
 // noOutcomesText is shown for a service with no request results, which is normal if it is idle.
 const noOutcomesText = "no requests were reported: the service is idle, or its callers do not use a gateway, resolver or agent"
 
-// signalMismatches returns the health signals that are enabled but not received, or vice versa.
+// mismatches returns the health signals that are enabled but not received, or vice versa.
 // Missing request outcomes only set noOutcomes, because the service may just be idle.
-func (ls *leaderState) signalMismatches(service string) (out []SignalMismatch, noOutcomes bool) {
-	declared := ls.settings.baseContract(service).Profile
-	for _, signal := range ls.ingest.DisabledSignals(service, unexpectedSignalWarningTicks).Without(declared).SignalNames() {
+func (sr signalRouter) mismatches(service string) (out []SignalMismatch, noOutcomes bool) {
+	declared := sr.settings.baseContract(service).Profile
+	for _, signal := range sr.ingest.DisabledSignals(service, unexpectedSignalWarningTicks).Without(declared).SignalNames() {
 		out = append(out, SignalMismatch{signal, undeclaredEvidenceText[signal]})
 	}
-	seen, longEnough := ls.eval.ReceivedSignals(service)
+	seen, longEnough := sr.eval.Health(service).ReceivedSignals()
 	if !longEnough {
 		return out, false
 	}
-	if !ls.probes.EverHadProbers() { // probers are optional where self-reports replace them
-		declared = ls.settings.effectiveContract(service).Profile
+	if !sr.probes.EverHadProbers() { // probers are optional where self-reports replace them
+		declared = sr.settings.effectiveContract(service).Profile
 	}
 	for _, signal := range declared.Without(seen).SignalNames() {
 		if text := missingEvidenceText[signal]; text != "" {
@@ -59,13 +61,13 @@ func (ls *leaderState) signalMismatches(service string) (out []SignalMismatch, n
 // SignalMismatches returns the health signals, such as probes, that are enabled for a service but not
 // received, or vice versa.
 func (e *Engine) SignalMismatches(service string) (out []SignalMismatch) {
-	e.withLeaderState(func(t *leaderState) { out, _ = t.signalMismatches(service) })
+	e.withLeaderState(func(t *leaderState) { out, _ = t.signals.mismatches(service) })
 	return out
 }
 
-// signalWarnings describes how a service's enabled health signals differ from those received.
-func (ls *leaderState) signalWarnings(service string) (lines []string) {
-	all, noOutcomes := ls.signalMismatches(service)
+// warnings describes how a service's enabled health signals differ from those received.
+func (sr signalRouter) warnings(service string) (lines []string) {
+	all, noOutcomes := sr.mismatches(service)
 	for _, m := range all {
 		lines = append(lines, m.Text)
 	}
@@ -75,30 +77,22 @@ func (ls *leaderState) signalWarnings(service string) (lines []string) {
 	return lines
 }
 
-// describeSelfReports returns display lines for each instance's self-report, keyed by instance ID.
-func (ls *leaderState) describeSelfReports(service string) map[string][]string {
-	out := map[string][]string{}
-	declared := map[string]eligibility.Dependency{} // by name
-	for _, d := range ls.settings.effectiveContract(service).Dependencies {
-		declared[d.Name] = d
+// describeSelfReport returns display lines for an instance's self-report. declared comes from its contract.
+func describeSelfReport(r source.Readiness, declared []eligibility.Dependency) (lines []string) {
+	if d := r.Detail; d != "" && r.State.Unready() {
+		lines = append(lines, "not ready: "+d)
 	}
-	for _, x := range ls.reg.ByService(service) {
-		r := ls.inventory.Readiness(x.ID)
-		if d := r.Detail; d != "" && r.State.Unready() {
-			out[x.ID] = append(out[x.ID], "not ready: "+d)
+	for _, d := range r.SelfReport.Dependencies {
+		line := fmt.Sprintf("self-report: %s degraded by %d.%d%%", d.Name, d.Degraded/10, d.Degraded%10)
+		if d.Detail != "" {
+			line += fmt.Sprintf(" (%s)", d.Detail)
 		}
-		for _, d := range r.SelfReport.Dependencies {
-			line := fmt.Sprintf("self-report: %s degraded by %d.%d%%", d.Name, d.Degraded/10, d.Degraded%10)
-			if d.Detail != "" {
-				line += fmt.Sprintf(" (%s)", d.Detail)
-			}
-			if c, ok := declared[d.Name]; ok {
-				line += fmt.Sprintf("; configured effect: %s", cmp.Or(c.Effect, eligibility.EffectWeight))
-			} else {
-				line += "; ignored because the health contract does not declare it"
-			}
-			out[x.ID] = append(out[x.ID], line)
+		if i := slices.IndexFunc(declared, func(c eligibility.Dependency) bool { return c.Name == d.Name }); i >= 0 {
+			line += fmt.Sprintf("; configured effect: %s", cmp.Or(declared[i].Effect, eligibility.EffectWeight))
+		} else {
+			line += "; ignored because the health contract does not declare it"
 		}
+		lines = append(lines, line)
 	}
-	return out
+	return lines
 }

@@ -117,7 +117,7 @@ func TestQuarantines_ListCauses(t *testing.T) {
 			t.Error(d)
 		}
 		l.inspect(func(x *leaderState) {
-			if changes, quarantined := x.eval.Flapping("s"); quarantined != 1 || changes != 0 {
+			if changes, quarantined := x.eval.Health("s").Flapping(); quarantined != 1 || changes != 0 {
 				t.Errorf("Flapping = %d, %d, want 0, 1", changes, quarantined)
 			}
 		})

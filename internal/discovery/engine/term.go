@@ -26,6 +26,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -51,45 +52,44 @@ type leaderState struct {
 	archiveDue   chan struct{}  // signals that buffered evidence is due to be archived
 	urgent       chan struct{}  // signals a change that must not wait for the tick
 	hostsChanged chan struct{}  // wakes runExits
-	replayLoads  chan struct{}  // a semaphore
 	publishers   sync.WaitGroup // goroutines that publish views, other than the tick loop
 
 	concurrency concurrencyTable
 
 	// One lock guards the remaining components. It is held for one step of a tick, or for some services,
 	// and never while waiting for the store or the bucket.
-	mu         sync.Mutex
-	reg        *registry.Registry
-	inventory  *inventory.Inventory
-	probes     *scheduler.Scheduler
-	eval       *evaluate.Evaluator
-	publisher  *viewPublisher
-	guards     *fractionGuardTracker
-	alerts     *alertSet
-	settings   settings
-	overrides  overrideSet
-	failover   failoverTracker
-	services   serviceMap
-	gateways   routing.GatewayListeners // as last published in views
-	latency    ejectionLatencyTracker
-	tickCount  uint64
-	lastTickAt time.Time
+	mu        sync.Mutex
+	reg       *registry.Registry
+	inventory *inventory.Inventory
+	probes    *scheduler.Scheduler
+	eval      *evaluate.Evaluator
+	publisher *viewPublisher
+	guards    *fractionGuardTracker
+	alerts    *alertSet
+	settings  settings
+	overrides overrideSet
+	failover  failoverTracker
+	services  serviceMap
+	gateways  routing.GatewayListeners // as last published in views
+	latency   ejectionLatencyTracker
+	tickCount uint64
+	replays   *replayLoader
+	signals   signalRouter
 
 	historyAlerts *historyAlerts
 	zoneOutcomes  zoneOutcomes
-
-	revocationsChanged <-chan struct{} // nil until Config.Revocations is first read
+	revocations   revocationFeed
 }
 
 // startTerm rebuilds a new leader's state from stored verdicts and archived evidence. It retries
 // store failures, and returns nil if ctx is done first.
 func (e *Engine) startTerm(ctx context.Context, l Leader) *leaderState {
 	t := &leaderState{
-		engine: e, leader: l, done: ctx.Done(), log: e.log, services: serviceMap{},
+		engine: e, leader: l, done: ctx.Done(), log: e.log, services: serviceMap{}, zoneOutcomes: zoneOutcomes{},
 		archiveDue: make(chan struct{}, 1), urgent: make(chan struct{}, 1), hostsChanged: make(chan struct{}, 1),
-		replayLoads: make(chan struct{}, maxReplayLoads),
 	}
-	t.failover.ls = t
+	t.failover.ls, t.revocations.read = t, e.cfg.Revocations
+	t.overrides = overrideSet{mu: &t.mu, leader: l, now: e.cfg.Now, log: e.log}
 	t.alerts = &alertSet{active: map[alertKey]alert.Alert{}, now: e.cfg.Now, log: e.log, event: t.recordEvent}
 	t.latency = ejectionLatencyTracker{histogram: e.ejectionLatency, failing: map[uint32]failureSpan{}, unpublished: map[string][]unpublishedEjection{}}
 	t.records = history.NewWriter(e.cfg.Store, l.Commit, e.log)
@@ -99,7 +99,10 @@ func (e *Engine) startTerm(ctx context.Context, l Leader) *leaderState {
 		if ok && t.rebuild(ctx, stored) {
 			t.publisher = &viewPublisher{
 				mu: &t.mu, views: e.cfg.Publisher, eval: t.eval, services: t.services, log: t.log, startedAt: time.Now(),
-				announceDelay: e.cfg.Acks.SetShedding, deferFirstView: t.deferFirstView,
+				announceDelay: e.cfg.Acks.SetShedding, records: t.records,
+				gate: firstViewGate{
+					leader: l, reg: t.reg, eval: t.eval, inventory: t.inventory, services: t.services, failover: &t.failover,
+				},
 				retry: t.requestFlush, held: map[string]int{}, overdue: map[string]bool{},
 				onPublish: func(name string, v evaluate.PublishResult) {
 					t.latency.recordPublished(name, v.Changed, time.Now())
@@ -154,16 +157,10 @@ func (ls *leaderState) orphanedSettingsDeletes(names []string) map[string][]stor
 	out := map[string][]store.Write{}
 	for _, name := range names {
 		if !ls.leader.HasService(name) && !ls.leader.IsExposed(name) && !ls.failover.services[name] && ls.reg.CountInService(name) == 0 {
-			for _, kind := range []string{KindContract.Name, policy.Kind.Name} {
-				out[name] = append(out[name], newStoreDelete(store.Key{Kind: kind, Name: name}))
-			}
+			out[name] = append(out[name], records.Removal(KindContract, name), records.Removal(policy.Kind, name))
 		}
 	}
 	return out
-}
-
-func newStoreDelete(k store.Key) store.Write {
-	return store.Write{Key: k, Unconditional: true, Delete: true}
 }
 
 // storedState is the discovery state that a new leader reads from the store.
@@ -187,12 +184,15 @@ func (ls *leaderState) load(ctx context.Context) (stored storedState, ok bool) {
 			return stored, false
 		}
 	}
-	stored = storedState{guardedZones: docs[KindGuard.Name], probers: docs[scheduler.KindProber.Name], owners: docs[ownership.Kind.Name], numericIDs: map[string]uint32{}}
+	stored = storedState{
+		guardedZones: docs[KindGuard.Name], probers: docs[scheduler.KindProber.Name], owners: docs[ownership.Kind.Name],
+		numericIDs: map[string]uint32{},
+	}
 	ls.historyAlerts = newHistoryAlerts()
 	stored.lastTransitions, stored.instances = ls.records.Load(docs[history.KindTransition.Name], docs[history.KindInstance.Name],
 		func(r history.Record) { ls.historyAlerts.add(r) })
 	ls.reloadSettings()
-	ls.reloadOverrides()
+	ls.overrides.reload()
 	return stored, true
 }
 
@@ -208,8 +208,8 @@ func (ls *leaderState) rebuild(ctx context.Context, stored storedState) bool {
 		return false
 	}
 	sources := ls.engine.cfg.Sources(ls.leader)
-	rows, states, from, last := ls.restoreInstances(stored, sources)
-	retained, last := ls.loadEvidence(ctx, from, last)
+	rows, states, from, last := stored.restoreInstances(sources, ls.leader, ls.records)
+	retained, last := loadEvidence(ctx, &ls.engine.cfg, ls.archiver.Evidence, from, last)
 	for n := range retained.Instances {
 		stored.numericIDs[n.ID] = n.NumericID
 	}
@@ -231,13 +231,16 @@ func (ls *leaderState) rebuild(ctx context.Context, stored storedState) bool {
 		return !ls.inventory.StopPlanned(x.ID) && !ls.leader.IsHostExcluded(x.Host)
 	}
 	ls.inventory = ls.newInventory(sources, stored.numericIDs)
-	ls.settings.outcomesOnly, ls.settings.canProbe = ls.inventory.OutcomesOnly, ls.probes.HasProbers
-	ls.settings.orchestrated = ls.inventory.Orchestrated
-	ls.settings.declared = func(service string) SourceSettings { return ls.services.get(service).declared }
+	ls.settings.services, ls.settings.inventory, ls.settings.probes = ls.services, ls.inventory, ls.probes
 	ls.guards = &fractionGuardTracker{
 		eval: ls.eval, policy: ls.settings.policy, records: ls.records, now: ls.engine.cfg.Now, log: ls.log,
 		services: map[string]serviceGuards{},
 	}
+	ls.replays = &replayLoader{
+		store: ls.engine.cfg.Store, archiver: ls.archiver, now: ls.engine.cfg.Now, log: ls.log,
+		loads: make(chan struct{}, maxReplayLoads), mu: &ls.mu, eval: ls.eval, settings: &ls.settings,
+	}
+	ls.signals = signalRouter{settings: &ls.settings, eval: ls.eval, ingest: ls.ingest, probes: ls.probes}
 	restored := make([]registry.Instance, len(rows))
 	for i, row := range rows {
 		restored[i] = ls.inventory.Restore(row, last)
@@ -246,12 +249,12 @@ func (ls *leaderState) rebuild(ctx context.Context, stored storedState) bool {
 		if ls.services[row.Service] == nil {
 			ls.applySettings(row.Service)
 		}
-		ls.trackInstance(row)
+		ls.signals.track(row)
 		ls.records.StageInstance(row)
 	}
 	evaluate.Rebuild(ls.eval, rows, states, retained.Ticks)
 	for _, row := range rows { // the registration ticks are known only now
-		ls.acceptEvidenceFor(row)
+		ls.signals.acceptEvidenceFor(row)
 	}
 	ls.guards.restore(stored.guardedZones)
 	if at := ls.eval.Now(); at < last { // the latest ticks were lost, so advance without evidence
@@ -260,9 +263,9 @@ func (ls *leaderState) rebuild(ctx context.Context, stored storedState) bool {
 	for name := range ls.services { // apply anything that became due during lost ticks
 		ls.applySettings(name)
 	}
-	ls.applyOverrides()
+	ls.overrides.apply(ls.reg, ls.eval)
 	for _, row := range rows { // end the overrides that only the stored verdicts still have
-		ls.applyOverride(row)
+		ls.overrides.applyTo(row, ls.eval)
 	}
 	ls.log.Info("loaded registered instances and their health history", "instances", len(rows), "replayed_seconds", last-from)
 	return true
@@ -270,7 +273,9 @@ func (ls *leaderState) rebuild(ctx context.Context, stored storedState) bool {
 
 // restoreInstances returns the stored instances that still exist, and their health states by numeric
 // ID. oldestTick is the tick of the oldest such state. lastTick is that of the newest verdict change.
-func (ls *leaderState) restoreInstances(stored storedState, sources []source.Source) (instances []registry.Instance, states map[uint32]*eligibility.State, oldestTick, lastTick int64) {
+func (stored storedState) restoreInstances(
+	sources []source.Source, deployed Deployments, writer *history.Writer,
+) (instances []registry.Instance, states map[uint32]*eligibility.State, oldestTick, lastTick int64) {
 	for id, x := range stored.lastTransitions {
 		stored.numericIDs[id] = x.Registration.NumericID
 		lastTick = max(lastTick, x.Tick)
@@ -278,13 +283,13 @@ func (ls *leaderState) restoreInstances(stored storedState, sources []source.Sou
 	traits := map[registry.Source]source.Traits{}
 	for _, s := range sources {
 		if traits[s.Name()] = s.Traits(); s.Traits().LeaseBased {
-			ls.records.RestoreReservations(s.Name(), stored.instances, stored.owners)
+			writer.RestoreReservations(s.Name(), stored.instances, stored.owners)
 		}
 	}
 	for id, row := range stored.instances {
 		stored.numericIDs[id] = row.NumericID
-		if row.Gone || traits[row.Source].Deployed && (!ls.leader.HasService(row.Service) || ls.leader.IsHostExcluded(row.Scope)) {
-			ls.records.StageDelete(id)
+		if row.Gone || traits[row.Source].Deployed && (!deployed.HasService(row.Service) || deployed.IsHostExcluded(row.Scope)) {
+			writer.StageDelete(id)
 			continue
 		}
 		instances = append(instances, row)
@@ -297,21 +302,23 @@ func (ls *leaderState) restoreInstances(stored storedState, sources []source.Sou
 // loadEvidence returns the evidence archived after oldestStateTick, to bring stored health states up
 // to date. lastVerdictTick is when a stored verdict last changed. This leader numbers its ticks from
 // lastUsedTick+1, which is later than both that change and the archive.
-func (ls *leaderState) loadEvidence(ctx context.Context, oldestStateTick, lastVerdictTick int64) (archived evidence.Replay, lastUsedTick int64) {
+func loadEvidence(
+	ctx context.Context, cfg *Config, archive *evidence.Archive, oldestStateTick, lastVerdictTick int64,
+) (archived evidence.Replay, lastUsedTick int64) {
 	loadCtx, cancel := context.WithTimeout(ctx, evidenceLoadTimeout)
 	defer cancel()
 	lastCtx, cancelLast := context.WithTimeout(loadCtx, bucketResponseTimeout)
 	defer cancelLast()
-	newest, err := ls.archiver.Evidence.LastTick(lastCtx, ls.engine.cfg.Now().Unix())
+	newest, err := archive.LastTick(lastCtx, cfg.Now().Unix())
 	lastUsedTick = max(lastVerdictTick, newest)
 	if lastUsedTick == 0 || err != nil { // tick numbers never exceed Unix time
-		lastUsedTick = max(lastUsedTick, ls.engine.cfg.Now().Unix())
+		lastUsedTick = max(lastUsedTick, cfg.Now().Unix())
 	}
 	if err == nil {
-		archived, err = ls.archiver.Evidence.Load(loadCtx, max(oldestStateTick, lastUsedTick-rebuild.MaxTicks))
+		archived, err = archive.Load(loadCtx, max(oldestStateTick, lastUsedTick-rebuild.MaxTicks))
 	}
 	if err != nil {
-		ls.log.Warn("cannot load all recorded health data; using each instance's last known health until new data arrives", "error", err)
+		cfg.Logger.Warn("cannot load all recorded health data; using each instance's last known health until new data arrives", "error", err)
 	}
 	return archived, lastUsedTick
 }
@@ -345,7 +352,7 @@ func (r *idReservation) reserve(ctx context.Context, term Term, firstUnusedID ui
 		return nil
 	}
 	want := idReservation{firstUnusedID + idBlockSize}
-	err := term.Commit(ctx, []store.Write{{Key: idReservationKey, Unconditional: true, Body: mustMarshalJSON(want)}})
+	err := term.Commit(ctx, []store.Write{records.Replacement(KindIDReservation, idReservationKey.Name, want)})
 	if err == nil {
 		*r = want
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
 const cleanupInterval = 60 // ticks between cleanups of deleted services and old failure times
@@ -19,12 +20,12 @@ func (ls *leaderState) tick(ctx context.Context) {
 	start := time.Now()
 	// 1. Load settings, overrides and routes.
 	ls.reloadSettings()
-	ls.reloadOverrides()
-	ls.sweepOverrides(ctx)
+	ls.overrides.reload()
+	ls.overrides.sweep(ctx, &ls.tasks)
 	ls.inventory.Refresh(true)
 	ls.mu.Lock()
 	ls.syncRoutes()
-	ls.applyOverrides()
+	ls.overrides.apply(ls.reg, ls.eval)
 	// 2. Update the instances. Exits that runExits has not seen yet must not wait for the rest.
 	if exits := ls.evaluateExited(); len(exits) > 0 {
 		ls.publishers.Go(func() { ls.publishExits(ctx, exits) })
@@ -41,12 +42,16 @@ func (ls *leaderState) tick(ctx context.Context) {
 	ls.mu.Lock()
 	ls.checkAlerts()
 	ls.checkErrorRates(tick)
-	ls.recordZoneOutcomes(tick)
-	ls.recordTraffic(tick)
-	ls.analyzeRevisions()
+	ls.zoneOutcomes.record(tick, ls.reg, ls.eval.ZoneLimits())
+	ls.services.recordTraffic(tick, ls.reg, ls.tickCount, ls.engine.cfg.Now())
+	ls.services.analyzeRevisions(ls.eval)
 	ls.tickCount++
-	ls.lastTickAt = ls.engine.cfg.Now()
-	transitions := ls.evaluateTick(tick)
+	ls.replays.lastTickAt = ls.engine.cfg.Now()
+	var transitions []history.Record
+	at := ls.engine.cfg.Now().UTC()
+	for _, x := range ls.eval.Advance(tick) {
+		transitions = append(transitions, ls.applyTransition(x, at)...)
+	}
 	ls.publisher.hold(transitions)
 	ls.probes.Tick(tick)
 	ls.failover.tick()
@@ -56,7 +61,7 @@ func (ls *leaderState) tick(ctx context.Context) {
 	}
 	// 5. Store transitions before publishing them, unless the store is slow.
 	took := time.Since(start)
-	ls.storeAndRelease(ctx, transitions)
+	ls.publisher.storeAndRelease(ctx, transitions)
 	start = time.Now()
 	routesApplied := ls.publisher.publish(true)
 	took += time.Since(start)
@@ -71,7 +76,9 @@ func (ls *leaderState) tick(ctx context.Context) {
 	if tick.Number%cleanupInterval == 0 {
 		ls.concurrency.prune(time.Now())
 		ls.mu.Lock()
-		ls.forgetServices()
+		for name := range ls.services {
+			ls.forgetIfUnused(name)
+		}
 		ls.latency.dropOldFailures(time.Now())
 		ls.historyAlerts.prune(tick.Number, ls.engine.cfg.Now())
 		next := ls.reg.NextNumericID()
@@ -80,15 +87,6 @@ func (ls *leaderState) tick(ctx context.Context) {
 			ls.log.Warn("cannot reserve internal IDs for new instances", "error", err)
 		}
 	}
-}
-
-// evaluateTick applies one tick of health evidence and returns a record of each verdict change.
-func (ls *leaderState) evaluateTick(tick evidence.Tick) (out []history.Record) {
-	at := ls.engine.cfg.Now().UTC()
-	for _, x := range ls.eval.Advance(tick) {
-		out = append(out, ls.applyTransition(x, at)...)
-	}
-	return out
 }
 
 // applyTransition updates the registry, metrics and log for an instance's verdict change. It returns
@@ -118,17 +116,17 @@ func (ls *leaderState) applyTransition(x evaluate.Transition, at time.Time) []hi
 // flushUrgent publishes the changes that cannot wait for the next tick: exits that other sources than
 // hosts report, refused connections, overrides and new routes. It returns the time that publishing took.
 func (ls *leaderState) flushUrgent(ctx context.Context) time.Duration {
-	ls.reloadOverrides()
+	ls.overrides.reload()
 	ls.inventory.RefreshExits(false)
 	ls.mu.Lock()
 	ls.syncRoutes()
-	ls.applyOverrides()
+	ls.overrides.apply(ls.reg, ls.eval)
 	ls.inventory.ApplyOrchestratorListings()
 	ejected := ls.evaluateExited()
 	ejected = append(ejected, ls.evaluateRefused()...)
 	ls.mu.Unlock()
 	if len(ejected) > 0 {
-		ls.storeAndRelease(ctx, ejected)
+		ls.publisher.storeAndRelease(ctx, ejected)
 	}
 	start := time.Now()
 	if routesApplied := ls.publisher.publish(false); routesApplied || len(ejected) > 0 {
@@ -166,4 +164,74 @@ func (ls *leaderState) archiveEvidence(tick evidence.Tick) bool {
 		ref, ok := refs[id]
 		return ref, ok
 	})
+}
+
+// reportExits asks for the exits that a source has reported to be published before the next tick.
+func (ls *leaderState) reportExits(deployed bool) {
+	if deployed {
+		notify.Signal(ls.hostsChanged)
+	} else {
+		ls.requestFlush()
+	}
+}
+
+// urgentPause returns how long to collect further urgent changes after a batch that took the given time.
+// Every process that receives a view does work in proportion to its size, however small the change. In a
+// burst, longer pauses put more changes in each view instead of overloading them all.
+func urgentPause(took time.Duration) time.Duration {
+	return min(max(3*took, urgentPublishInterval), time.Second)
+}
+
+// runExits publishes the exits that hosts report, until ctx is done. It runs beside the tick loop, which
+// may be busy or waiting for the store.
+func (ls *leaderState) runExits(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ls.hostsChanged:
+		}
+		start := time.Now()
+		ls.inventory.RefreshExits(true)
+		ls.mu.Lock()
+		exits := ls.evaluateExited()
+		ls.mu.Unlock()
+		took := time.Since(start) + ls.publishExits(ctx, exits)
+		retry.Sleep(ctx, urgentPause(took))
+	}
+}
+
+// evaluateExited ejects the instances that have exited, and holds the views of their services. It returns
+// the records that the caller must pass to storeAndRelease.
+func (ls *leaderState) evaluateExited() (out []history.Record) {
+	at := ls.engine.cfg.Now().UTC()
+	for _, row := range ls.inventory.NewlyExited() {
+		if x, evaluated := ls.eval.ApplyExit(row); evaluated {
+			row, _ = ls.reg.Put(row)
+			ls.inventory.Invalidate(row)
+			ls.signals.track(row)
+			ls.records.StageInstance(row)
+			out = append(out, ls.applyTransition(x, at)...)
+		}
+	}
+	ls.publisher.hold(out)
+	return out
+}
+
+// publishExits stores the result of evaluateExited, and publishes only the views that it affects. It
+// returns the time that publishing took.
+func (ls *leaderState) publishExits(ctx context.Context, exits []history.Record) time.Duration {
+	if len(exits) == 0 {
+		return 0
+	}
+	ls.records.QueueAndWait(ctx, exits)
+	defer ls.engine.changed.Notify()
+	ls.mu.Lock() // once for all services; see servicesPerLock
+	defer ls.mu.Unlock()
+	start := time.Now()
+	ls.publisher.release(exits)
+	for i := range exits {
+		ls.publisher.publishService(exits[i].Service, false)
+	}
+	return time.Since(start)
 }

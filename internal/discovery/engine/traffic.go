@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/model/canary"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
@@ -42,14 +43,9 @@ func (t RevisionTraffic) HasUnattributedErrors() bool {
 
 // Traffic returns the recent traffic of a service's revisions, sorted by revision. It omits idle
 // revisions, and returns nil if this replica is not the leader.
-func (e *Engine) Traffic(service string) []RevisionTraffic {
-	t := e.currentLeaderState()
-	if t == nil {
-		return nil
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.services.get(service).traffic.means(t.tickCount)
+func (e *Engine) Traffic(service string) (out []RevisionTraffic) {
+	e.withLeaderState(func(t *leaderState) { out = t.services.get(service).traffic.means(t.tickCount) })
+	return out
 }
 
 // trafficCounts sums a revision's requests over one or more ticks.
@@ -126,23 +122,23 @@ func (s serviceTraffic) means(ticks uint64) (out []RevisionTraffic) {
 }
 
 // recordTraffic adds the instances' request statistics to their revisions, and ends the tick.
-func (ls *leaderState) recordTraffic(tick evidence.Tick) {
+func (m serviceMap) recordTraffic(tick evidence.Tick, reg *registry.Registry, earlierTicks uint64, now time.Time) {
 	for i := range tick.Instances {
 		row := &tick.Instances[i]
 		if row.Stats == nil {
 			continue
 		}
-		if x, known := ls.reg.ByNumericID(row.Instance); known {
-			ls.services.get(x.Service).traffic.add(x.Revision, trafficCounts{
+		if x, known := reg.ByNumericID(row.Instance); known {
+			m.get(x.Service).traffic.add(x.Revision, trafficCounts{
 				requests: float64(row.Stats.Requests), errors: float64(row.Stats.Errors),
 				clientErrors: float64(row.Stats.ClientErrors), busySeconds: float64(row.Stats.BusyMicros) / 1e6,
 			}).latency[0].Add(row.Stats)
 		}
 	}
-	for _, s := range ls.services {
-		s.traffic.endTick(ls.tickCount)
-		if ticks := ls.tickCount + 1; ticks%trafficSampleTicks == 0 {
-			s.sampleTraffic(ticks, ls.engine.cfg.Now())
+	for _, s := range m {
+		s.traffic.endTick(earlierTicks)
+		if ticks := earlierTicks + 1; ticks%trafficSampleTicks == 0 {
+			s.sampleTraffic(ticks, now)
 		}
 	}
 }
@@ -180,7 +176,7 @@ func (ls *leaderState) addLoads(from reporterID, group canary.Group, loads []out
 			s.lastRequest = time.Now()
 		}
 		s.recordRequests(l.Revision, group, canary.CountsOfLoad(l))
-		ls.recordAvoided(s, l)
+		s.recordAvoided(l, ls.reg, ls.eval.Now())
 		accepted = append(accepted, *l)
 	}
 	ls.concurrency.record(from, accepted, time.Now())
@@ -190,4 +186,73 @@ func (ls *leaderState) addLoads(from reporterID, group canary.Group, loads []out
 func (s *serviceState) hasRevision(revision string) bool {
 	return slices.Contains(s.revisions, revision) || revision != routetable.AnyRevision &&
 		slices.ContainsFunc(s.route.Splits, func(x routetable.Split) bool { return slices.Contains(x.Allowed, revision) })
+}
+
+const (
+	// trafficSampleTicks equals the period for which statistics are batched, so that each sample has one
+	// batch of each healthy instance.
+	trafficSampleTicks = 10
+	trafficHistoryAge  = 30 * time.Minute
+)
+
+// RequestRates summarizes the requests that all clients reported during a period.
+type RequestRates struct {
+	Requests, Errors, ClientErrors float32 // per second
+	// P50 and P99 estimate the time to first byte of 2xx and 3xx responses. They are zero if no client
+	// measured it.
+	P50, P99 time.Duration
+}
+
+// TrafficSample describes a revision's requests in the ten seconds before UnixTime.
+type TrafficSample struct {
+	UnixTime int64
+	Revision string
+	RequestRates
+}
+
+// TrafficHistory returns the samples of the last 30 minutes that have requests, oldest first. It returns
+// nil if this replica is not the leader.
+func (e *Engine) TrafficHistory(service string) (out []TrafficSample) {
+	e.withLeaderState(func(t *leaderState) { out = slices.Clone(t.services.get(service).trafficHistory) })
+	return out
+}
+
+// RequestRates returns the requests to each service in the last 30 seconds. It returns nil if this replica
+// is not the leader.
+func (e *Engine) RequestRates() (out map[string]RequestRates) {
+	e.withLeaderState(func(t *leaderState) {
+		out = make(map[string]RequestRates, len(t.services))
+		for name, s := range t.services {
+			var counts trafficCounts
+			var latency outcome.Accumulator
+			for _, w := range s.traffic {
+				counts.add(w.sum(t.tickCount, trafficWindowTicks))
+				for i := range w.latency {
+					latency.Add(new(w.latency[i].Stats()))
+				}
+			}
+			out[name] = requestRates(counts, &latency, max(min(t.tickCount, trafficWindowTicks), 1))
+		}
+	})
+	return out
+}
+
+func requestRates(c trafficCounts, latency *outcome.Accumulator, seconds uint64) RequestRates {
+	h := latency.Stats().Latency
+	n := float32(seconds)
+	return RequestRates{float32(c.requests) / n, float32(c.errors) / n, float32(c.clientErrors) / n, h.Quantile(0.5), h.Quantile(0.99)}
+}
+
+// sampleTraffic adds the last trafficSampleTicks of the given number of ticks to the history.
+func (s *serviceState) sampleTraffic(ticks uint64, now time.Time) {
+	cutoff := now.Add(-trafficHistoryAge).Unix()
+	s.trafficHistory = slices.DeleteFunc(s.trafficHistory, func(x TrafficSample) bool { return x.UnixTime <= cutoff })
+	for _, revision := range slices.Sorted(maps.Keys(s.traffic)) {
+		w := s.traffic[revision]
+		if counts := w.sum(ticks, trafficSampleTicks); counts.requests > 0 {
+			s.trafficHistory = append(s.trafficHistory, TrafficSample{now.Unix(), revision, requestRates(counts, &w.latency[0], trafficSampleTicks)})
+		}
+		copy(w.latency[1:], w.latency[:])
+		w.latency[0] = outcome.Accumulator{}
+	}
 }

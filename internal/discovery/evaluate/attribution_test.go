@@ -53,7 +53,7 @@ func (c *zonedCallers) call(n int, fails func(outcome.Caller, registry.Instance)
 		}
 		c.sequence++
 		in := map[string][]registry.Instance{} // instances in rotation, by zone
-		for x := range c.Statuses("s", true) {
+		for x := range c.Health("s").Statuses(true) {
 			if x.Verdict != view.Ineligible {
 				in[x.Zone] = append(in[x.Zone], x.Instance)
 			}
@@ -96,7 +96,7 @@ func TestAttribution_FailingCallerZone(t *testing.T) {
 		t.Fatalf("attributions = %+v, want zone b", attributions)
 	}
 	explained := 0
-	for x := range p.Statuses("s", true) {
+	for x := range p.Health("s").Statuses(true) {
 		for _, line := range x.Explanation.Signals {
 			if strings.Contains(line, "ignoring callers in zone b") {
 				explained++

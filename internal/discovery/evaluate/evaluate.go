@@ -141,7 +141,7 @@ func (e *Evaluator) AllowedCallers(name string) []string {
 
 // RemoveService deletes a service with its instances and view.
 func (e *Evaluator) RemoveService(name string) {
-	for _, x := range e.instancesOf(name) {
+	for _, x := range e.Health(name).service.instances {
 		e.instances.Set(x.record.NumericID, nil)
 	}
 	delete(e.services, name)
@@ -173,7 +173,8 @@ func (e *Evaluator) SetInstance(inst registry.Instance, savedState *eligibility.
 	}
 	inst.EverReady = inst.EverReady || x.state.Ready
 	// Thousands of instances share these few strings.
-	inst.Service, inst.Revision, inst.Host, inst.Zone = s.name, unique.Make(inst.Revision).Value(), unique.Make(inst.Host).Value(), unique.Make(inst.Zone).Value()
+	inst.Service, inst.Revision = s.name, unique.Make(inst.Revision).Value()
+	inst.Host, inst.Zone = unique.Make(inst.Host).Value(), unique.Make(inst.Zone).Value()
 	s.regrouped = s.regrouped || inst.Revision != x.record.Revision || inst.Zone != x.record.Zone
 	x.record = inst
 	s.hadMTLSInstance = s.hadMTLSInstance || inst.MTLS
@@ -195,9 +196,7 @@ func (e *Evaluator) ApplyExit(inst registry.Instance) (t Transition, ok bool) {
 	ch, _, due := x.state.Evaluate(s.params, x.forcedEjection(), tick)
 	s.invalidate(x)
 	e.schedule(inst.NumericID, x, due)
-	return Transition{
-		Service: s.name, Instance: x.record.ID, NumericID: inst.NumericID, Tick: tick, Change: ch, State: x.state, params: s.params,
-	}, true
+	return x.transition(tick, ch), true
 }
 
 // EjectEarly ejects an instance between ticks if its evidence shows a hard failure, such as refused
@@ -219,9 +218,7 @@ func (e *Evaluator) EjectEarly(r evidence.InstanceEvidence) (t Transition, eject
 	e.schedule(r.Instance, x, due)
 	s.invalidate(x)
 	e.dirty[s.name] = true
-	return Transition{
-		Service: s.name, Instance: x.record.ID, NumericID: r.Instance, Tick: e.now + 1, Change: ch, State: x.state, params: s.params,
-	}, true
+	return x.transition(e.now+1, ch), true
 }
 
 // MarkDirty records that a service's view may have changed and needs publishing.
@@ -385,10 +382,17 @@ func (e *Evaluator) evaluate(numericID uint32, x *instance, ev eligibility.Evide
 	if ch.From == ch.To && ch.FromRule == ch.Rule && !ch.Quarantined {
 		return out // weight changes affect the view but are not transitions
 	}
-	return append(out, Transition{
-		Service: s.name, Instance: x.record.ID, NumericID: numericID, Tick: e.now, Change: ch,
-		State: x.state, FirstReady: ready, params: s.params,
-	})
+	t := x.transition(e.now, ch)
+	t.FirstReady = ready
+	return append(out, t)
+}
+
+// transition describes the change that led to the instance's current state.
+func (inst *instance) transition(tick int64, ch eligibility.Change) Transition {
+	return Transition{
+		Service: inst.service.name, Instance: inst.record.ID, NumericID: inst.record.NumericID, Tick: tick,
+		Change: ch, State: inst.state, params: inst.service.params,
+	}
 }
 
 // forcedEjection returns the conditions, such as an exit, that eject the instance despite its health.
@@ -399,7 +403,7 @@ func (inst *instance) forcedEjection() eligibility.ForcedEjection {
 	}
 }
 
-// TakeIfDirty is like TakeDirty for one service. It reports whether the view may have changed.
+// TakeIfDirty reports whether a service's view may have changed since the last call.
 func (e *Evaluator) TakeIfDirty(name string) bool {
 	dirty := e.dirty[name]
 	delete(e.dirty, name)
@@ -408,10 +412,3 @@ func (e *Evaluator) TakeIfDirty(name string) bool {
 
 // Dirty returns the services whose views may have changed, sorted.
 func (e *Evaluator) Dirty() []string { return slices.Sorted(maps.Keys(e.dirty)) }
-
-// TakeDirty returns the services whose views may have changed since the last call, sorted.
-func (e *Evaluator) TakeDirty() []string {
-	names := e.Dirty()
-	clear(e.dirty)
-	return names
-}

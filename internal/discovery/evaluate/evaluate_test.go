@@ -131,7 +131,7 @@ func TestProbes_ProberOutageDoesNotEject(t *testing.T) {
 					t.Fatalf("unexpected ejection: %+v", tr)
 				}
 			}
-			if n := p.VerdictCounts("s")[view.Unknown]; n != 30 {
+			if n := p.Health("s").VerdictCounts()[view.Unknown]; n != 30 {
 				t.Errorf("%d unknown, want 30", n)
 			}
 			if x.then != nil {
@@ -295,8 +295,8 @@ func TestRebuild_RestoresVerdicts(t *testing.T) {
 		rebuilt := New(p.Version, p.Epoch, 0)
 		rebuilt.SetService("s", contract, assemble.GuardPolicy{})
 		Rebuild(rebuilt, p.reg.ByService("s"), last, slices.Values(p.ticks))
-		for live := range p.Statuses("s", true) {
-			for again := range rebuilt.Statuses("s", true) {
+		for live := range p.Health("s").Statuses(true) {
+			for again := range rebuilt.Health("s").Statuses(true) {
 				if live.ID == again.ID && (live.Verdict != again.Verdict || live.Rule != again.Rule || live.Weight != again.Weight || live.Explanation.Reason != again.Explanation.Reason) {
 					t.Fatalf("%s: live and rebuilt differ:\n%s", live.ID, cmp.Diff(live, again))
 				}

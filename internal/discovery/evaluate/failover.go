@@ -45,7 +45,7 @@ func (e *Evaluator) HealthyPercent(name string) int {
 	percent, total := 0.0, 0
 	expected := make(map[string]int, len(s.route.Splits))
 	for _, split := range s.route.Splits {
-		healthy, want := e.countInstances(s, split)
+		healthy, want := s.countInstances(split, e.InstanceCounts)
 		expected[split.Group] = want
 		total += split.Percent
 		switch {
@@ -63,7 +63,7 @@ func (e *Evaluator) HealthyPercent(name string) int {
 }
 
 // countInstances returns the numbers of healthy and expected instances that serve a split.
-func (e *Evaluator) countInstances(s *service, split routetable.Split) (healthy, expected int) {
+func (s *service) countInstances(split routetable.Split, deployed InstanceCounts) (healthy, expected int) {
 	draining, standby := 0, 0
 	for _, x := range s.instances {
 		if r := &x.record; !r.EverReady && !x.standing.Unproven || r.Terminating || r.Gone || !slices.Contains(split.Allowed, r.Revision) {
@@ -79,12 +79,12 @@ func (e *Evaluator) countInstances(s *service, split routetable.Split) (healthy,
 			healthy++
 		}
 	}
-	if !s.policyAttrs.Deployed || e.InstanceCounts == nil {
+	if !s.policyAttrs.Deployed || deployed == nil {
 		return healthy, expected - draining - standby
 	}
 	limit := math.MaxInt
 	for _, revision := range split.Allowed {
-		if desired, reached, ok := e.InstanceCounts(s.name, revision); ok && desired > 0 {
+		if desired, reached, ok := deployed(s.name, revision); ok && desired > 0 {
 			limit, expected = min(limit, desired), max(expected, reached, s.capacity.expected[split.Group])
 		}
 	}

@@ -46,7 +46,7 @@ func TestHardAndSoftFailures_HaveSameEffects(t *testing.T) {
 				}
 			}
 		}
-		for s := range p.Statuses("s", true) {
+		for s := range p.Health("s").Statuses(true) {
 			l.flaps += s.Flaps
 		}
 		return l

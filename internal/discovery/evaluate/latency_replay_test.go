@@ -36,7 +36,7 @@ func TestLatency_ReplaysExactly(t *testing.T) {
 	}
 	last := s.history[len(s.history)-1]
 	if e := last.Explain(); last.Rule != eligibility.PersistentlySlow || !strings.HasPrefix(e.Reason, "slow: median about ") ||
-		e.Summary.Latency < 400*ms || e.Summary.PeerLatency > 12*ms || !slices.Equal(s.SlowInstances("s"), []uint32{1}) {
+		e.Summary.Latency < 400*ms || e.Summary.PeerLatency > 12*ms || !slices.Equal(s.Health("s").SlowInstances(), []uint32{1}) {
 		t.Errorf("last transition is %s: %+v", last.Rule, e)
 	}
 }
@@ -48,8 +48,8 @@ func TestLatency_DryRunAppliesOtherThresholds(t *testing.T) {
 	}))
 	s.advance(60)
 	past := History{Service: "s", Ticks: roundTrip(t, s.ticks), Contract: contract, FirstTick: 1, LastTick: 60}
-	for _, x := range s.Registrations("s") {
-		past.Instances = append(past.Instances, InstanceHistory{Instance: x.Instance, RegisteredAt: x.RegisteredAt})
+	for x := range s.Health("s").Instances() {
+		past.Instances = append(past.Instances, InstanceHistory{Instance: *x.Record, RegisteredAt: x.State.RegisteredAt})
 	}
 	for check, want := range map[eligibility.LatencyCheck][]uint32{
 		contract.Latency:                        {1},

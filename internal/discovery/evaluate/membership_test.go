@@ -52,7 +52,7 @@ func TestPublish_IncrementalMembershipEqualsRebuild(t *testing.T) {
 			t.Fatalf("step %d (-rebuilt +incremental):\n%s", step, cmp.Diff(want, got))
 		}
 		var recounted service
-		for _, x := range incremental.instancesOf("s") {
+		for _, x := range incremental.Health("s").service.instances {
 			recounted.setCounted(&instance{}, x.healthCounts())
 		}
 		if got := incremental.services["s"].counts; got != recounted.counts {

@@ -35,8 +35,8 @@ func TestOutliers_ExplainNamesBlocker(t *testing.T) {
 	} {
 		s := newSimulation(t.Name(), c.size, c.client)
 		s.advance(20)
-		got := slices.Collect(s.Statuses("s", true))[0].Explanation
-		if got.Blocker != want || !strings.Contains(got.Reason, string(want)) || s.BlockedEjections("s")[want] == 0 {
+		got := slices.Collect(s.Health("s").Statuses(true))[0].Explanation
+		if got.Blocker != want || !strings.Contains(got.Reason, string(want)) || s.Health("s").BlockedEjections()[want] == 0 {
 			t.Errorf("blocker is %q (%s), want %q", got.Blocker, got.Reason, want)
 		}
 	}
@@ -48,7 +48,7 @@ func TestOutliers_ProbesConfirmOneWorkload(t *testing.T) {
 	// One prober is not enough by itself while the other succeeds.
 	s.ingest.AddProbes(1, []evidence.ProbeResult{{Instance: 1, Result: eligibility.Failed}, {Instance: 1, Result: eligibility.Failed}})
 	s.advance(2)
-	if got := slices.Collect(s.Statuses("s", true))[0].Rule; got != eligibility.FailingRequests {
+	if got := slices.Collect(s.Health("s").Statuses(true))[0].Rule; got != eligibility.FailingRequests {
 		t.Errorf("rule is %s", got)
 	}
 }

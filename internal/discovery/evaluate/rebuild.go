@@ -51,24 +51,6 @@ func (e *Evaluator) Contracts() map[string]ServiceContract {
 	return out
 }
 
-// InstanceState gives read-only access to an instance, until the evaluator is next changed.
-type InstanceState struct {
-	Record     *registry.Instance
-	State      *eligibility.State
-	Overridden bool
-}
-
-// Instances returns a service's instances, in no particular order.
-func (e *Evaluator) Instances(service string) iter.Seq[InstanceState] {
-	return func(yield func(InstanceState) bool) {
-		for _, x := range e.instancesOf(service) {
-			if !yield(InstanceState{&x.record, &x.state, x.overridden}) {
-				return
-			}
-		}
-	}
-}
-
 // State returns an instance's state, or nil. It is read-only, and valid until e is next changed.
 func (e *Evaluator) State(numericID uint32) *eligibility.State {
 	if x := e.instances.Get(numericID); x != nil {

@@ -90,7 +90,7 @@ func Trace(past History, step int64) iter.Seq2[int64, eligibility.EvidenceSummar
 			if n < r.FirstTick || n%step != 0 && n != r.LastTick && changes == len(r.result.Transitions) {
 				continue
 			}
-			for s := range r.eval.Statuses(r.Service, true) {
+			for s := range r.eval.Health(r.Service).Statuses(true) {
 				if !yield(n, s.Explanation.Summary) || s.Gone {
 					return
 				}
@@ -152,7 +152,8 @@ func (rp *replayer) applyContract(tick int64) {
 	}
 	rp.dependencyIndex = rp.dependencyIndex[:0] // evidence lists dependencies in the original contract's order
 	for _, d := range rp.proposed.Dependencies {
-		rp.dependencyIndex = append(rp.dependencyIndex, slices.IndexFunc(original.Dependencies, func(x eligibility.Dependency) bool { return x.Name == d.Name }))
+		i := slices.IndexFunc(original.Dependencies, func(x eligibility.Dependency) bool { return x.Name == d.Name })
+		rp.dependencyIndex = append(rp.dependencyIndex, i)
 	}
 	if tick == rp.FirstTick {
 		rp.eval.SetService(rp.Service, *rp.proposed, rp.FractionGuard)
@@ -179,7 +180,8 @@ func (rp *replayer) step(tickNumber int64) {
 	for _, m := range rp.addedByTick[tickNumber] {
 		rp.eval.SetInstance(m.Instance, m.State)
 	}
-	if tickNumber == rp.FirstTick && rp.proposed != nil || slices.ContainsFunc(rp.PastContracts, func(e PastContract) bool { return e.ReplacedAt == tickNumber }) {
+	if tickNumber == rp.FirstTick && rp.proposed != nil ||
+		slices.ContainsFunc(rp.PastContracts, func(e PastContract) bool { return e.ReplacedAt == tickNumber }) {
 		rp.applyContract(tickNumber)
 	}
 	for _, f := range rp.snapshotsByTick[tickNumber] {
@@ -201,8 +203,8 @@ func (rp *replayer) step(tickNumber int64) {
 
 // publishView updates the view and returns the zones in which the fraction guard just became active.
 func (rp *replayer) publishView(tick int64) (out []GuardActivation) {
-	for _, name := range rp.eval.TakeDirty() {
-		for _, m := range rp.eval.Publish(name, true).ActivatedGuards {
+	if rp.eval.TakeIfDirty(rp.Service) {
+		for _, m := range rp.eval.Publish(rp.Service, true).ActivatedGuards {
 			out = append(out, GuardActivation{tick, m})
 		}
 	}
@@ -228,19 +230,4 @@ func (rp *replayer) reorderDependencies(tick evidence.Tick) evidence.Tick {
 	}
 	tick.Instances = rows
 	return tick
-}
-
-// Registration is an instance and the tick at which it was added.
-type Registration struct {
-	registry.Instance
-	RegisteredAt int64
-}
-
-// Registrations returns a service's instances and when each was added, sorted by numeric ID.
-func (e *Evaluator) Registrations(name string) (out []Registration) {
-	for _, x := range e.instancesOf(name) {
-		out = append(out, Registration{x.record, x.state.RegisteredAt})
-	}
-	slices.SortFunc(out, func(a, b Registration) int { return cmp.Compare(a.NumericID, b.NumericID) })
-	return out
 }

@@ -57,7 +57,7 @@ func (c *callers) call(n, per int, share func(caller int, x registry.Instance) i
 
 // inRotation returns the instances that receive traffic.
 func (c *callers) inRotation() (rows []registry.Instance) {
-	for x := range c.Statuses("s", true) {
+	for x := range c.Health("s").Statuses(true) {
 		if x.Verdict != view.Ineligible {
 			rows = append(rows, x.Instance)
 		}
@@ -68,7 +68,7 @@ func (c *callers) inRotation() (rows []registry.Instance) {
 func noFailures(int, registry.Instance) int { return 0 }
 
 func (p *pipeline) ejectedIDs() (ids []string) {
-	for x := range p.Statuses("s", true) {
+	for x := range p.Health("s").Statuses(true) {
 		if x.Verdict == view.Ineligible {
 			ids = append(ids, x.ID)
 		}

@@ -2,10 +2,10 @@ package evaluate
 
 import (
 	"cmp"
-	"iter"
 	"maps"
 	"slices"
 	"sort"
+	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
@@ -40,7 +40,7 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 		includeNonUrgent = true // an ejection and the return to an evacuated zone must be published together
 	}
 	s.keepLastEndpoints(&out.Result)
-	e.keepHandedOverEndpoints(s, &out.Result)
+	s.keepHandedOverEndpoints(&out.Result, e.MayHandOver)
 	target := &out.Result.View
 	if s.params.FollowReadiness {
 		includeNonUrgent = true // a promotion is as urgent as a failure
@@ -55,7 +55,7 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 		target.Attributes = s.published.Attributes
 	}
 	attributes := s.attributes()
-	attributes.Revoked = e.revokedFor(s)
+	attributes.Revoked = s.ownRevocations(e.revoked)
 	attributes.Failover = e.failover(s)
 	failoverChanged := !viewdiff.EqualFailover(&target.Failover, &attributes.Failover)
 	includeNonUrgent = includeNonUrgent || failoverChanged
@@ -381,84 +381,6 @@ var viewVerdicts = [...]view.Verdict{
 	eligibility.Degraded: view.Degraded, eligibility.Ineligible: view.Ineligible,
 }
 
-// InstanceStatus is an instance's health as shown to operators.
-type InstanceStatus struct {
-	registry.Instance
-	Verdict          view.Verdict
-	Rule             eligibility.Rule
-	Since            int64 // tick at which Verdict or Rule last changed
-	Weight           int   // traffic weight, 0 to 1000, not counting slow start
-	Ramp             int   // fraction of Weight that slow start allows, in thousandths
-	Explanation      eligibility.Explanation
-	Flaps            int // times its health moved it in or out of rotation in the last ten minutes
-	Freshness        eligibility.Freshness
-	QuarantinedUntil int64 // tick at which quarantine ends; 0 if not quarantined
-	HealthUnknown    bool  // it is in rotation, but no recent evidence shows that it can serve
-}
-
-// Statuses iterates over the status of a service's instances, sorted by ID. Explanations take most of the
-// time, and are included only if explain is set.
-func (e *Evaluator) Statuses(name string, explain bool) iter.Seq[InstanceStatus] {
-	return func(yield func(InstanceStatus) bool) {
-		all := slices.Clone(e.instancesOf(name))
-		slices.SortFunc(all, func(a, b *instance) int { return cmp.Compare(a.record.ID, b.record.ID) })
-		for _, x := range all {
-			if !yield(e.status(x, explain)) {
-				return
-			}
-		}
-	}
-}
-
-// Status returns an instance's status, and whether the instance exists.
-func (e *Evaluator) Status(numericID uint32) (InstanceStatus, bool) {
-	x := e.instances.Get(numericID)
-	if x == nil {
-		return InstanceStatus{}, false
-	}
-	return e.status(x, true), true
-}
-
-func (e *Evaluator) status(x *instance, explain bool) InstanceStatus {
-	s := x.service
-	st := InstanceStatus{
-		Instance: x.record, Verdict: viewVerdicts[x.state.Verdict], Rule: x.state.Rule, Since: x.state.Since,
-		Weight: int(x.state.Weight), Ramp: int(x.state.SlowStartWeight(s.params)), Flaps: x.state.RecentFlaps(e.now),
-		Freshness: x.state.Freshness(s.params, e.now), HealthUnknown: x.state.HealthUnknown(s.params, e.now),
-	}
-	if explain {
-		st.Explanation = x.state.Explain(s.params, e.now)
-	}
-	if x.state.Quarantine.Until > e.now {
-		st.QuarantinedUntil = x.state.Quarantine.Until
-	}
-	return st
-}
-
-// FirstUnhealthy returns the status of an instance that should be serving but is not in rotation. It
-// prefers one that has a verdict. ok is false if there is none.
-func (e *Evaluator) FirstUnhealthy(name string) (_ InstanceStatus, ok bool) {
-	var first *instance
-	for _, x := range e.instancesOf(name) {
-		if !x.record.Gone && !x.record.Terminating && !x.state.InRotation() && (first == nil || first.state.Rule == eligibility.Starting) {
-			first = x
-		}
-	}
-	if first == nil {
-		return InstanceStatus{}, false
-	}
-	return e.status(first, true), true
-}
-
-// ActiveGuards returns the fraction guard's state for each of a service's request groups and zones
-// that has too few healthy instances.
-func (e *Evaluator) ActiveGuards(name string) []assemble.ActiveGuard {
-	if s := e.services[name]; s != nil {
-		return s.assembler.ActiveGuards()
-	}
-	return nil
-}
-
 // DecideEjections accepts or declines the ejections that the fraction guard is holding for an
 // operator's approval, in one request group and zone. It returns false if there are none.
 func (e *Evaluator) DecideEjections(serviceName, group, zone string, d assemble.Decision) bool {
@@ -475,77 +397,6 @@ func (e *Evaluator) RestoreGuard(serviceName string, g assemble.ActiveGuard) {
 	e.service(serviceName).assembler.Restore(g)
 }
 
-// VerdictCounts returns the number of a service's instances with each verdict.
-func (e *Evaluator) VerdictCounts(name string) map[view.Verdict]int {
-	out := map[view.Verdict]int{}
-	for _, x := range e.instancesOf(name) {
-		out[viewVerdicts[x.state.Verdict]]++
-	}
-	return out
-}
-
-// BlockedEjections counts a service's failing instances by the rule that keeps them in rotation.
-func (e *Evaluator) BlockedEjections(name string) map[eligibility.EjectionBlocker]int {
-	out := map[eligibility.EjectionBlocker]int{}
-	for _, x := range e.instancesOf(name) {
-		if b := x.state.EjectionBlocker(x.service.params, e.now); b != eligibility.NotBlocked {
-			out[b]++
-		}
-	}
-	return out
-}
-
-// SlowInstances returns the sorted numeric IDs of a service's instances that were found to be slow and
-// have not recovered.
-func (e *Evaluator) SlowInstances(name string) (numericIDs []uint32) {
-	if s := e.services[name]; s == nil || s.counts.slow == 0 {
-		return nil
-	}
-	for _, x := range e.instancesOf(name) {
-		if x.healthCounts().slow > 0 {
-			numericIDs = append(numericIDs, x.record.NumericID)
-		}
-	}
-	slices.Sort(numericIDs)
-	return numericIDs
-}
-
-// StaleCounts returns how many of a service's instances in rotation lack recent evidence, and the
-// total in rotation.
-func (e *Evaluator) StaleCounts(name string) (stale, inRotation int) {
-	if s := e.services[name]; s != nil {
-		return int(s.counts.stale), int(s.counts.inRotation)
-	}
-	return 0, 0
-}
-
-// ReceivedSignals returns the health signals ever received for a service's instances. conclusive is
-// true if an instance has run long enough for every enabled signal to arrive.
-func (e *Evaluator) ReceivedSignals(name string) (p eligibility.SignalSet, conclusive bool) {
-	s := e.services[name]
-	if s == nil {
-		return p, false
-	}
-	for _, x := range s.instances {
-		p = p.With(x.state.ReceivedSignals())
-		from := max(x.state.RegisteredAt, s.signalsChangedAt)
-		conclusive = conclusive || x.record.Listening && !x.record.Terminating && !x.record.Gone && e.now-from > int64(s.params.StaleAfter)
-	}
-	return p, conclusive
-}
-
-// Flapping returns how often health signals moved a service's instances in or out of rotation in the
-// last ten minutes, and how many instances are quarantined for doing so too often.
-func (e *Evaluator) Flapping(name string) (changes, quarantined int) {
-	for _, x := range e.instancesOf(name) {
-		changes += x.state.RecentFlaps(e.now)
-		if x.state.Quarantine.Until > e.now {
-			quarantined++
-		}
-	}
-	return changes, quarantined
-}
-
 // View returns a service's published view, or nil.
 func (e *Evaluator) View(name string) *view.Service {
 	if s := e.services[name]; s != nil {
@@ -554,9 +405,48 @@ func (e *Evaluator) View(name string) *view.Service {
 	return nil
 }
 
-func (e *Evaluator) instancesOf(name string) []*instance {
-	if s := e.services[name]; s != nil {
-		return s.instances
+// SetZoneLimits limits the traffic to evacuated zones in all views. It does not affect verdicts.
+func (e *Evaluator) SetZoneLimits(limits assemble.ZoneLimits) {
+	if maps.Equal(e.zoneLimits, limits) {
+		return
 	}
-	return nil
+	e.zoneLimits = limits
+	for name := range e.services {
+		e.dirty[name] = true
+	}
+}
+
+// ZoneLimits returns the limits that were last set.
+func (e *Evaluator) ZoneLimits() assemble.ZoneLimits { return e.zoneLimits }
+
+// SetMTLSPolicy records whether a service's policy declares that its instances serve mutual TLS.
+func (e *Evaluator) SetMTLSPolicy(name string, enabled bool) {
+	if s := e.service(name); s.mtlsPolicy != enabled {
+		s.mtlsPolicy, s.needsRebuild = enabled, true
+		e.dirty[name] = true
+	}
+}
+
+// SetRevoked sets the revoked identities, as sorted ROLE/NAME. Only views with mTLS endpoints change.
+func (e *Evaluator) SetRevoked(identities []string) {
+	e.revoked = identities
+	for name, s := range e.services {
+		if s.usesMTLS() {
+			e.dirty[name] = true
+		}
+	}
+}
+
+func (s *service) usesMTLS() bool { return s.mtlsPolicy || s.hadMTLSInstance }
+
+// ownRevocations returns those revoked identities that may hold a certificate of the service: the service
+// itself, deleted workloads that had its name, and hosts if it is deployed.
+func (s *service) ownRevocations(revoked []string) []string {
+	if !s.usesMTLS() {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(revoked), func(id string) bool {
+		return id != "service/"+s.name && !strings.HasPrefix(id, "deleted/"+s.name+".") &&
+			!(s.policyAttrs.Deployed && strings.HasPrefix(id, "host/"))
+	})
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -133,9 +134,7 @@ func (a *Archiver) cleanUpOrphans(ctx context.Context, previousOrphans map[strin
 		}
 		err := a.archiveAll(ctx, name)
 		if err == nil {
-			if _, err = a.Store.Get(ctx, ownership.RegisteredSettingsKey(name)); errors.Is(err, store.ErrNotFound) {
-				err = a.Writer.commit(ctx, deletes)
-			}
+			err = a.deleteSettings(ctx, name, deletes)
 		}
 		if err != nil {
 			a.Log.Warn("cannot delete the records of a removed service", "service", name, "error", err)
@@ -298,4 +297,15 @@ func (a *Archiver) flushEvidence(ctx context.Context) {
 	if err != nil {
 		a.Log.Warn("cannot write health data to the storage bucket", "error", err)
 	}
+}
+
+// deleteSettings commits deletes, unless the settings are kept for a service that has no instances now.
+func (a *Archiver) deleteSettings(ctx context.Context, name string, deletes []store.Write) error {
+	declared := records.Key(ownership.KindDeclared, name)
+	for _, key := range []store.Key{ownership.RegisteredSettingsKey(name), declared} {
+		if _, err := a.Store.Get(ctx, key); !errors.Is(err, store.ErrNotFound) {
+			return err
+		}
+	}
+	return a.Writer.commit(ctx, deletes)
 }

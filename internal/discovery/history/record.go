@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 // Record is a stored change of an instance's health verdict. It includes an explanation for operators
@@ -73,11 +74,7 @@ func (r Record) Key() store.Key {
 }
 
 func (r Record) toStoreWrite() store.Write {
-	b, err := json.Marshal(r)
-	if err != nil { // unreachable
-		panic("discovery: cannot encode a health history record: " + err.Error())
-	}
-	return store.Write{Key: r.Key(), Unconditional: true, Body: b}
+	return records.Replacement(KindTransition, r.Key().Name, r)
 }
 
 // PolicyChange is the audit record of a change to a service's health contract or policy. With Kind

@@ -20,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 const (
@@ -131,11 +132,9 @@ func (wr *Writer) QueueAndWait(ctx context.Context, records []Record) {
 	if written == nil {
 		return
 	}
-	timer := time.NewTimer(maxCommitWait)
-	defer timer.Stop()
 	select {
 	case <-written:
-	case <-timer.C:
+	case <-time.After(maxCommitWait):
 		wr.markLate(last)
 	case <-ctx.Done():
 	}
@@ -326,15 +325,10 @@ type instanceWrite struct {
 }
 
 func (w instanceWrite) toStoreWrite(instanceID string) store.Write {
-	key := store.Key{Kind: KindInstance.Name, Name: instanceID}
 	if w.deleted {
-		return store.Write{Key: key, Unconditional: true, Delete: true}
+		return records.Removal(KindInstance, instanceID)
 	}
-	b, err := json.Marshal(w.instance)
-	if err != nil { // unreachable
-		panic("discovery: cannot encode an instance: " + err.Error())
-	}
-	return store.Write{Key: key, Unconditional: true, Body: b}
+	return records.Replacement(KindInstance, instanceID, w.instance)
 }
 
 // withoutTransientFields clears the fields that a new leader recomputes instead of loading.

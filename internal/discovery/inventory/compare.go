@@ -48,6 +48,9 @@ type Difference struct {
 // Compare returns the state of each source, and where its instances differ from the registry's. With
 // useCache, it skips the instance lists that are already known to match.
 func (inv *Inventory) Compare(useCache bool) (states []ScopeStatus, differences []Difference) {
+	inv.Refresh(false)
+	inv.cfg.Lock.Lock()
+	defer inv.cfg.Lock.Unlock()
 	for _, s := range inv.sinks {
 		names := slices.AppendSeq(slices.Collect(maps.Keys(s.scopes)), inv.reg.Scopes(s.name))
 		slices.Sort(names)
@@ -94,7 +97,7 @@ func (inv *Inventory) compareListing(sc *scope, useCache bool, status *ScopeStat
 func (inv *Inventory) findExpiredLeases(instances []registry.Instance, status *ScopeStatus) (out []Difference) {
 	status.Reported, status.Lag = true, math.MaxInt64
 	for _, x := range instances {
-		age := time.Duration(max(inv.cfg.Eval.Now()-inv.ensureState(x.ID).renewedAt, 0)) * time.Second
+		age := time.Duration(max(inv.cfg.Eval.Now()-inv.instances.ensure(x.ID).renewedAt, 0)) * time.Second
 		status.Lag = min(status.Lag, age)
 		if x.Expired {
 			out = append(out, newDifference(x, Expired, fmt.Sprintf("renewed %s ago", age), "registered"))

@@ -58,17 +58,18 @@ type Config struct {
 }
 
 // Inventory keeps the leader's registry in line with the instances that hosts and other sources
-// report. Callers must hold Config.Lock, except for Start, Refresh and RefreshExits.
+// report. Callers must hold Config.Lock, except for Start, Refresh, RefreshExits and Compare.
 type Inventory struct {
 	cfg                 Config
 	reg                 *registry.Registry
-	sinks               []*sourceSink             // one per source
-	instances           map[string]*instanceState // by ID
-	plannedStops        map[string]plannedStop    // by instance ID
-	withPendingRemovals map[string]bool           // services that may have missing instances awaiting a second check
-	changedServices     map[string]bool           // services whose instances changed since TakeExternalRevisions
-	unchecked           []*scope                  // those whose lists changed since NewlyExited
-	deferredRemovals    uint64                    // times that a missing instance was kept for a second check
+	sinks               []*sourceSink // one per source
+	instances           instanceStates
+	readiness           readinessFeed
+	plannedStops        map[string]plannedStop // by instance ID
+	withPendingRemovals map[string]bool        // services that may have missing instances awaiting a second check
+	changedServices     map[string]bool        // services whose instances changed since TakeExternalRevisions
+	unchecked           []*scope               // those whose lists changed since NewlyExited
+	deferredRemovals    uint64                 // times that a missing instance was kept for a second check
 
 	// incomplete has, until the first Tick, the services with listening instances that the store lacked.
 	incomplete map[string]bool
@@ -95,11 +96,12 @@ type instanceState struct {
 // by instance ID. The instances keep those numbers.
 func New(cfg Config, numericIDs map[string]uint32) *Inventory {
 	inv := &Inventory{
-		cfg: cfg, reg: cfg.Registry, instances: map[string]*instanceState{},
+		cfg: cfg, reg: cfg.Registry, instances: instanceStates{},
 		plannedStops: map[string]plannedStop{}, withPendingRemovals: map[string]bool{}, changedServices: map[string]bool{},
 	}
+	inv.readiness = readinessFeed{cfg: &inv.cfg, instances: inv.instances}
 	for id, numericID := range numericIDs {
-		inv.ensureState(id).numericID = numericID
+		inv.instances.ensure(id).numericID = numericID
 	}
 	for _, s := range cfg.Sources {
 		inv.sinks = append(inv.sinks, &sourceSink{
@@ -110,11 +112,14 @@ func New(cfg Config, numericIDs map[string]uint32) *Inventory {
 	return inv
 }
 
-func (inv *Inventory) ensureState(id string) *instanceState {
-	if inv.instances[id] == nil {
-		inv.instances[id] = &instanceState{}
+// instanceStates holds the state of each instance, by ID.
+type instanceStates map[string]*instanceState
+
+func (m instanceStates) ensure(id string) *instanceState {
+	if m[id] == nil {
+		m[id] = &instanceState{}
 	}
-	return inv.instances[id]
+	return m[id]
 }
 
 // sinkOf returns the receiver of the reports from inst's source. It is empty for an unknown source.
@@ -129,7 +134,7 @@ func (inv *Inventory) sinkOf(inst registry.Instance) *sourceSink {
 
 // Restore registers an instance loaded from the store, without calling OnChange.
 func (inv *Inventory) Restore(x registry.Instance, nowTick int64) registry.Instance {
-	state, traits := inv.ensureState(x.ID), inv.sinkOf(x).traits
+	state, traits := inv.instances.ensure(x.ID), inv.sinkOf(x).traits
 	state.renewedAt, state.awaitingReport = nowTick+1, traits.Deployed || traits.Orchestrated()
 	inv.changedServices[x.Service] = true
 	if traits.Deployed && slices.Contains(inv.cfg.Deployments.StoppingSlots(x.Service), x.Slot) {
@@ -152,7 +157,7 @@ func (inv *Inventory) Start(ctx context.Context, group *sync.WaitGroup) {
 	for _, sc := range inv.unsyncedScopes() {
 		for _, i := range sc.instances() {
 			if x, stored := inv.reg.Get(i.ID); sc.contains(x) {
-				inv.ensureState(i.ID).awaitingReport = false
+				inv.instances.ensure(i.ID).awaitingReport = false
 			} else if !stored && i.Listening {
 				inv.incomplete[i.Service] = true
 			}
@@ -188,7 +193,7 @@ func (inv *Inventory) Tick() {
 		inv.markExcludedGone(s)
 		for _, sc := range s.scopes {
 			if sc.isSynced() {
-				inv.resubmitReadiness(sc)
+				inv.readiness.resubmit(sc)
 			}
 		}
 	}
@@ -291,7 +296,7 @@ func (inv *Inventory) markExcludedGone(s *sourceSink) {
 // removeExited deletes exited instances ExitedRetentionTicks after their source stops reporting them.
 func (inv *Inventory) removeExited(nowTick int64) {
 	for _, x := range inv.reg.Gone() {
-		state, sc := inv.ensureState(x.ID), inv.sinkOf(x).scopes[x.Scope]
+		state, sc := inv.instances.ensure(x.ID), inv.sinkOf(x).scopes[x.Scope]
 		switch {
 		case sc != nil && sc.lists(x.ID):
 			state.unlistedAt = 0
@@ -311,7 +316,7 @@ func (inv *Inventory) put(x registry.Instance) {
 	x, _ = inv.reg.Put(x)
 	inv.changedServices[x.Service] = true
 	if !x.Gone {
-		inv.ensureState(x.ID).unlistedAt = 0
+		inv.instances.ensure(x.ID).unlistedAt = 0
 	}
 	inv.Invalidate(x)
 	inv.cfg.OnChange(x)
@@ -419,7 +424,7 @@ func (inv *Inventory) AwaitsReports(service string) bool {
 		return true
 	}
 	for x := range inv.reg.InService(service) {
-		if !x.Gone && inv.ensureState(x.ID).awaitingReport {
+		if !x.Gone && inv.instances.ensure(x.ID).awaitingReport {
 			return true
 		}
 	}

@@ -183,7 +183,7 @@ func (inv *Inventory) applyChanges(sc *scope, nowTick int64) bool {
 		}
 		omitted = append(omitted, changed[i].ID)
 	}
-	summary := inv.summaryWithout(sc.summary, omitted)
+	summary := inv.readiness.summaryWithout(sc.summary, omitted)
 	for _, x := range inv.admit(sc, changed, nowTick) {
 		if row, differs := inv.reg.Put(x); differs {
 			inv.put(row)
@@ -192,10 +192,10 @@ func (inv *Inventory) applyChanges(sc *scope, nowTick int64) bool {
 	inv.putGone(sc, gone)
 	if sc.listing.ReadinessCurrent {
 		inv.cfg.Ingest.AddSelfReports(summary.ready)
-		inv.submitAllReadiness(sc, summary.unready)
-		inv.submitAllReadiness(sc, changed)
+		inv.readiness.submitAll(sc, summary.unready)
+		inv.readiness.submitAll(sc, changed)
 	}
-	sc.summary = inv.addToSummary(summary, sc, changed)
+	sc.summary = inv.readiness.addToSummary(summary, sc, changed)
 	return true
 }
 
@@ -208,7 +208,7 @@ func (inv *Inventory) admit(sc *scope, instances []source.Instance, nowTick int6
 		if inv.reg.Peek(i.ID) == nil && sc.deployed && slices.Contains(inv.cfg.Deployments.StoppingSlots(i.Service), i.Slot) {
 			inv.plannedStops[i.ID] = plannedStop{since: nowTick, evicted: true} // a stop command may already be in flight
 		}
-		inv.ensureState(i.ID).awaitingReport = false
+		inv.instances.ensure(i.ID).awaitingReport = false
 		x := inv.toRegistryInstance(sc.scopeID, sc.deployed, i)
 		if old := inv.reg.Peek(x.ID); old != nil && !sc.listing.ReadinessCurrent {
 			x.Distrusted = old.Distrusted
@@ -220,7 +220,7 @@ func (inv *Inventory) admit(sc *scope, instances []source.Instance, nowTick int6
 
 // exitExpected reports whether an instance that sc no longer lists is known to have stopped.
 func (inv *Inventory) exitExpected(sc *scope, x registry.Instance) bool {
-	return x.Terminating || sc.deployed && inv.ensureState(x.ID).awaitingReport ||
+	return x.Terminating || sc.deployed && inv.instances.ensure(x.ID).awaitingReport ||
 		sc.listing.ExitExpected != nil && sc.listing.ExitExpected(x)
 }
 
@@ -261,11 +261,11 @@ func (inv *Inventory) applyWholeListing(sc *scope, nowTick int64) {
 			"source", sc.source, "scope", sc.name, "service", x.Service, "instance", x.ID)
 	}
 	if sc.listing.ReadinessCurrent {
-		inv.submitAllReadiness(sc, sc.instances())
+		inv.readiness.submitAll(sc, sc.instances())
 	}
 	// A remaining difference, such as an unconfirmed removal, can resolve without a new listing.
 	if len(inv.diffAgainstRegistry(sc)) == 0 {
-		sc.summary = inv.summarize(sc)
+		sc.summary = inv.readiness.summarize(sc)
 	}
 }
 
@@ -323,103 +323,8 @@ func (inv *Inventory) PendingRemovals() map[string]PendingRemovals {
 func (inv *Inventory) DeferredRemovals() uint64 { return inv.deferredRemovals }
 
 // Readiness returns the latest readiness evidence of a registered instance.
-func (inv *Inventory) Readiness(id string) source.Readiness { return inv.ensureState(id).readiness }
-
-// resubmitReadiness submits the readiness of the instances in an unchanged list again.
-func (inv *Inventory) resubmitReadiness(sc *scope) {
-	inv.cfg.Ingest.AddSelfReports(sc.summary.ready)
-	inv.submitAllReadiness(sc, sc.summary.unready)
-}
-
-// submitAllReadiness submits the readiness of each running instance as health evidence.
-func (inv *Inventory) submitAllReadiness(sc *scope, instances []source.Instance) {
-	for _, i := range instances {
-		if !i.Gone {
-			inv.submitReadiness(sc.scopeID, i.ID, i.Readiness)
-		}
-	}
-}
-
-// submitReadiness submits an instance's readiness as evidence. Reports are accepted only from the
-// reporter that registered the instance.
-func (inv *Inventory) submitReadiness(reporter scopeID, id string, r source.Readiness) {
-	x, known := inv.reg.Get(id)
-	if !known || x.Gone {
-		return
-	}
-	if !reporter.contains(x) {
-		inv.cfg.Ingest.CountDiscarded(evidence.IdentityMismatch, 1)
-		return
-	}
-	self := inv.toSelfReport(x.Service, r)
-	if x.EverReady && (!self.Ready || self.Draining) {
-		inv.cfg.OnUnready(x.NumericID, time.Now())
-	}
-	inv.cfg.Ingest.AddSelfReport(x.NumericID, x.NumericID, self)
-	state := inv.ensureState(id)
-	state.readiness, state.renewedAt = r, inv.cfg.Eval.Now()
-}
-
-// toSelfReport converts a source's readiness report to a self-report. It keeps only the dependencies
-// that the service's health contract declares.
-func (inv *Inventory) toSelfReport(service string, r source.Readiness) eligibility.SelfReport {
-	s := eligibility.SelfReport{
-		Ready:    !r.State.Unready() && !r.SelfReport.Unready,
-		Draining: r.State == fleet.InstanceDraining || r.SelfReport.Draining,
-	}
-	if len(r.SelfReport.Dependencies) == 0 {
-		return s
-	}
-	declared := inv.cfg.Contract(service).Dependencies
-	s.Dependencies = make([]eligibility.Permille, len(declared))
-	for k, d := range declared {
-		for _, x := range r.SelfReport.Dependencies {
-			if x.Name == d.Name {
-				s.Dependencies[k] = eligibility.Permille(min(max(x.Degraded, 0), 1000))
-			}
-		}
-	}
-	return s
-}
-
-// summarize counts the running instances in sc's list and groups them by readiness.
-func (inv *Inventory) summarize(sc *scope) *listingSummary {
-	return inv.addToSummary(&listingSummary{}, sc, sc.instances())
-}
-
-// summaryWithout returns a copy of the groups in s that omits the instances with the given IDs.
-func (inv *Inventory) summaryWithout(s *listingSummary, ids []string) *listingSummary {
-	omit := make(map[uint32]bool, len(ids))
-	for _, id := range ids {
-		numericID, _ := inv.reg.NumericID(id)
-		omit[numericID] = true
-	}
-	return &listingSummary{
-		ready: slices.DeleteFunc(slices.Clone(s.ready), func(r evidence.SelfReport) bool { return omit[r.Instance] }),
-		unready: slices.DeleteFunc(slices.Clone(s.unready), func(i source.Instance) bool {
-			numericID, _ := inv.reg.NumericID(i.ID)
-			return omit[numericID]
-		}),
-	}
-}
-
-// addToSummary makes out the summary of sc's list, by adding the instances that it lacks.
-func (inv *Inventory) addToSummary(out *listingSummary, sc *scope, instances []source.Instance) *listingSummary {
-	out.instances, out.running = sc.instances(), countRunning(sc.instances())
-	for _, i := range instances {
-		if i.Gone {
-			continue
-		}
-		switch s := inv.toSelfReport(i.Service, i.Readiness); {
-		case !sc.listing.ReadinessCurrent:
-		case s.Ready && !s.Draining:
-			numericID, _ := inv.reg.NumericID(i.ID)
-			out.ready = append(out.ready, evidence.SelfReport{Instance: numericID, Self: s})
-		default:
-			out.unready = append(out.unready, i)
-		}
-	}
-	return out
+func (inv *Inventory) Readiness(id string) source.Readiness {
+	return inv.instances.ensure(id).readiness
 }
 
 // VerifyCache returns an error if the cached summary of any source's instance list is out of date.
@@ -429,7 +334,7 @@ func (inv *Inventory) VerifyCache() error {
 			if !sc.isSynced() {
 				continue
 			}
-			d, got, want := inv.diffAgainstRegistry(sc), sc.summary.sorted(), inv.summarize(sc).sorted()
+			d, got, want := inv.diffAgainstRegistry(sc), sc.summary.sorted(), inv.readiness.summarize(sc).sorted()
 			if len(d) > 0 || !reflect.DeepEqual(got, want) {
 				return fmt.Errorf("cached summary of the instances on %s is stale: got %v, want %v; differences from the registry: %v", sc.name, got, want, d)
 			}
@@ -443,4 +348,108 @@ func (s listingSummary) sorted() listingSummary {
 	s.ready = slices.SortedFunc(slices.Values(s.ready), func(a, b evidence.SelfReport) int { return cmp.Compare(a.Instance, b.Instance) })
 	s.unready = slices.SortedFunc(slices.Values(s.unready), func(a, b source.Instance) int { return cmp.Compare(a.ID, b.ID) })
 	return s
+}
+
+// readinessFeed submits the readiness that sources report as health evidence. It also builds the summaries
+// with which an unchanged list is submitted again.
+type readinessFeed struct {
+	cfg       *Config
+	instances instanceStates
+}
+
+// resubmit submits the readiness of the instances in an unchanged list again.
+func (f readinessFeed) resubmit(sc *scope) {
+	f.cfg.Ingest.AddSelfReports(sc.summary.ready)
+	f.submitAll(sc, sc.summary.unready)
+}
+
+// submitAll submits the readiness of each running instance as health evidence.
+func (f readinessFeed) submitAll(sc *scope, instances []source.Instance) {
+	for _, i := range instances {
+		if !i.Gone {
+			f.submit(sc.scopeID, i.ID, i.Readiness)
+		}
+	}
+}
+
+// submit submits an instance's readiness as evidence. Reports are accepted only from the
+// reporter that registered the instance.
+func (f readinessFeed) submit(reporter scopeID, id string, r source.Readiness) {
+	x, known := f.cfg.Registry.Get(id)
+	if !known || x.Gone {
+		return
+	}
+	if !reporter.contains(x) {
+		f.cfg.Ingest.CountDiscarded(evidence.IdentityMismatch, 1)
+		return
+	}
+	self := f.toSelfReport(x.Service, r)
+	if x.EverReady && (!self.Ready || self.Draining) {
+		f.cfg.OnUnready(x.NumericID, time.Now())
+	}
+	f.cfg.Ingest.AddSelfReport(x.NumericID, x.NumericID, self)
+	state := f.instances.ensure(id)
+	state.readiness, state.renewedAt = r, f.cfg.Eval.Now()
+}
+
+// toSelfReport converts a source's readiness report to a self-report. It keeps only the dependencies
+// that the service's health contract declares.
+func (f readinessFeed) toSelfReport(service string, r source.Readiness) eligibility.SelfReport {
+	s := eligibility.SelfReport{
+		Ready:    !r.State.Unready() && !r.SelfReport.Unready,
+		Draining: r.State == fleet.InstanceDraining || r.SelfReport.Draining,
+	}
+	if len(r.SelfReport.Dependencies) == 0 {
+		return s
+	}
+	declared := f.cfg.Contract(service).Dependencies
+	s.Dependencies = make([]eligibility.Permille, len(declared))
+	for k, d := range declared {
+		for _, x := range r.SelfReport.Dependencies {
+			if x.Name == d.Name {
+				s.Dependencies[k] = eligibility.Permille(min(max(x.Degraded, 0), 1000))
+			}
+		}
+	}
+	return s
+}
+
+// summarize counts the running instances in sc's list and groups them by readiness.
+func (f readinessFeed) summarize(sc *scope) *listingSummary {
+	return f.addToSummary(&listingSummary{}, sc, sc.instances())
+}
+
+// summaryWithout returns a copy of the groups in s that omits the instances with the given IDs.
+func (f readinessFeed) summaryWithout(s *listingSummary, ids []string) *listingSummary {
+	omit := make(map[uint32]bool, len(ids))
+	for _, id := range ids {
+		numericID, _ := f.cfg.Registry.NumericID(id)
+		omit[numericID] = true
+	}
+	return &listingSummary{
+		ready: slices.DeleteFunc(slices.Clone(s.ready), func(r evidence.SelfReport) bool { return omit[r.Instance] }),
+		unready: slices.DeleteFunc(slices.Clone(s.unready), func(i source.Instance) bool {
+			numericID, _ := f.cfg.Registry.NumericID(i.ID)
+			return omit[numericID]
+		}),
+	}
+}
+
+// addToSummary makes out the summary of sc's list, by adding the instances that it lacks.
+func (f readinessFeed) addToSummary(out *listingSummary, sc *scope, instances []source.Instance) *listingSummary {
+	out.instances, out.running = sc.instances(), countRunning(sc.instances())
+	for _, i := range instances {
+		if i.Gone {
+			continue
+		}
+		switch s := f.toSelfReport(i.Service, i.Readiness); {
+		case !sc.listing.ReadinessCurrent:
+		case s.Ready && !s.Draining:
+			numericID, _ := f.cfg.Registry.NumericID(i.ID)
+			out.ready = append(out.ready, evidence.SelfReport{Instance: numericID, Self: s})
+		default:
+			out.unready = append(out.unready, i)
+		}
+	}
+	return out
 }

@@ -105,7 +105,7 @@ func (s *sourceSink) Update(e source.Event) {
 // ReportReadiness records an instance's readiness as evidence. scope names the reporter, such as a host.
 func (s *sourceSink) ReportReadiness(scope, instanceID string, r source.Readiness) {
 	defer s.lock().Unlock()
-	s.inv.submitReadiness(scopeID{s.name, scope}, instanceID, r)
+	s.inv.readiness.submit(scopeID{s.name, scope}, instanceID, r)
 }
 
 // ReportError records that a scope, such as a host, cannot list its instances. They stay registered.
@@ -143,7 +143,7 @@ func (s *sourceSink) Create(ctx context.Context, x registry.Instance) error {
 		return err
 	}
 	x, _ = s.inv.reg.Put(x) // assigns the numeric ID
-	s.inv.ensureState(x.ID).renewedAt = s.inv.cfg.Eval.Now()
+	s.inv.instances.ensure(x.ID).renewedAt = s.inv.cfg.Eval.Now()
 	lock.Unlock()
 	err := s.inv.cfg.Persist(ctx, x)
 	defer s.lock().Unlock()

@@ -144,7 +144,7 @@ func (l *Leader) snapshot(service string) snapshot {
 			delete(s.contracts, name)
 			continue
 		}
-		for x := range l.Eval.Instances(name) {
+		for x := range l.Eval.Health(name).Instances() {
 			s.firstTick = min(s.firstTick, x.State.RegisteredAt)
 			s.instances = append(s.instances, liveInstance{
 				service: name, id: x.Record.ID, numericID: x.Record.NumericID, gone: x.Record.Gone,

@@ -210,7 +210,10 @@ func checkpoint(previous *eligibility.State, change *history.Record, start int64
 	case change.Tick <= start:
 	case !change.FromRule.IsEvidenceBased(): // evidence cannot reproduce a start or the end of an override
 	case previous == nil && change.From != eligibility.Ineligible: // earlier changes are archived
-		return &eligibility.State{RegisteredAt: change.State.RegisteredAt, ReadyAt: change.State.ReadyAt, Verdict: change.From, Rule: change.FromRule, Weight: 1000, Ready: true}
+		return &eligibility.State{
+			RegisteredAt: change.State.RegisteredAt, ReadyAt: change.State.ReadyAt, Verdict: change.From,
+			Rule: change.FromRule, Weight: 1000, Ready: true,
+		}
 	case previous == nil:
 	case change.RecomputedAfter != 0 && change.RecomputedAfter < previous.Since: // a longer window has corrected previous
 	default:
@@ -235,7 +238,8 @@ func (r *recomputer) catchUpAndReplace(ctx context.Context) ([]history.Record, e
 			r.rebuilt.Advance(t)
 		}
 		if gaps.lastMissing != 0 {
-			return nil, errcode.New(errcode.Unavailable, "check that the bucket is reachable, then retry", "cannot read the latest evidence: %s", cmp.Or(gaps.Error, "it is missing"))
+			return nil, errcode.New(errcode.Unavailable, "check that the bucket is reachable, then retry",
+				"cannot read the latest evidence: %s", cmp.Or(gaps.Error, "it is missing"))
 		}
 	}
 	return nil, ctx.Err()
@@ -256,7 +260,7 @@ func (r *recomputer) replace(now int64) (records []history.Record, err error) {
 		contract := contracts[name].Contract
 		counts, hasChanges := r.out.Services[name]
 		var running, healthy int
-		for x := range eval.Instances(name) {
+		for x := range eval.Health(name).Instances() {
 			r.out.Instances++
 			if x.State.Ready && !x.Record.Gone {
 				running++

@@ -19,7 +19,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
-	"github.com/fairlead-platform/fairlead/internal/model/override"
 	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -45,8 +44,6 @@ type ChangeRequest struct {
 	Service, Author string
 	// Precondition is checked in the commit, so that a deleted service gets no new settings.
 	Precondition store.Check
-
-	unchanged []store.Check // also checked in the commit
 }
 
 // Contract returns a service's health contract, or the default if none is declared.
@@ -54,12 +51,18 @@ func (s *Store) Contract(ctx context.Context, name string) (c eligibility.Contra
 	if c, _, declared, err = records.Get(ctx, s.Records, engine.KindContract, name); declared || err != nil {
 		return c, declared, err
 	}
-	c = eligibility.DefaultContract()
+	c, err = s.DefaultContract(ctx, name)
+	return c, false, err
+}
+
+// DefaultContract returns the health contract that a service has if none is declared.
+func (s *Store) DefaultContract(ctx context.Context, name string) (eligibility.Contract, error) {
+	c := eligibility.DefaultContract()
 	owner, err := ownership.Owner(ctx, s.Records, name)
 	if owner == ownership.Static {
 		c.Profile = eligibility.SignalSet{Outcomes: true}
 	}
-	return c, false, err
+	return c, err
 }
 
 // Policy returns a service's policy, or the default if none is declared.
@@ -86,10 +89,10 @@ func (s *Store) SetContract(ctx context.Context, r ChangeRequest, c eligibility.
 	if err := cmp.Or(err, c.Validate()); err != nil {
 		return c, errcode.New(errcode.Invalid, ContractHint, "invalid health contract: %w", err)
 	}
-	return c, putWithAudit(ctx, s.Records, r, engine.KindContract, func(old *eligibility.Contract) { *old = c })
+	return c, putWithAudit(ctx, s.Records, r, engine.KindContract, c)
 }
 
-// SetPolicy validates and stores a policy. A dangerous policy requires force.
+// SetPolicy validates and stores a policy. A newly dangerous policy requires force.
 func (s *Store) SetPolicy(ctx context.Context, r ChangeRequest, p policy.Policy, force bool) error {
 	if err := p.Validate(); err != nil {
 		return errcode.New(errcode.Invalid, PolicyHint, "invalid policy: %w", err)
@@ -102,103 +105,30 @@ func (s *Store) SetPolicy(ctx context.Context, r ChangeRequest, p policy.Policy,
 				"invalid policy: static endpoints report no readiness to follow")
 		}
 	}
-	if d := p.Risks(); len(d) > 0 && !force {
+	old, _, _ := s.Policy(ctx, r.Service) // a corrupt one is replaced
+	if d := slices.DeleteFunc(p.Risks(), func(risk string) bool { return slices.Contains(old.Risks(), risk) }); len(d) > 0 && !force {
 		return errcode.New(errcode.Invalid, "use --force to apply it anyway; "+PolicyHint,
 			"unsafe policy: %s", strings.Join(d, "\n"))
 	}
-	return putWithAudit(ctx, s.Records, r, policy.Kind, func(old *policy.Policy) { *old = p })
+	return putWithAudit(ctx, s.Records, r, policy.Kind, p)
 }
 
-// EditPolicy changes a service's policy with edit, and validates the result like [Store.SetPolicy]. It
-// fails if the policy changes meanwhile.
-func (s *Store) EditPolicy(ctx context.Context, r ChangeRequest, edit func(*policy.Policy) error) error {
-	p, version, _, err := records.Get(ctx, s.Records, policy.Kind, r.Service)
-	risks := len(p.Risks())
-	if err = cmp.Or(err, edit(&p)); err != nil {
-		return err
-	}
-	r.unchanged = []store.Check{{Key: store.Key{Kind: policy.Kind.Name, Name: r.Service}, Version: version}}
-	return s.SetPolicy(ctx, r, p, len(p.Risks()) <= risks)
+// normalized returns v as it would be read from the store.
+func normalized[T any](k kind.Of[T], v T) T {
+	body, _ := json.Marshal(v) // cannot fail for these types
+	v, _ = k.Decode(body)
+	return v
 }
 
-// AllowCallers adds entries to a service's allowed callers, and returns the complete list.
-func (s *Store) AllowCallers(ctx context.Context, r ChangeRequest, callers []string) (all []string, _ error) {
-	add := func(p *policy.Policy) {
-		for _, c := range callers {
-			if !slices.Contains(p.AllowedCallers, c) {
-				p.AllowedCallers = append(slices.Clip(p.AllowedCallers), c)
-			}
-		}
-		all = p.AllowedCallers
-	}
-	p, _, err := s.Policy(ctx, r.Service) // a corrupt policy must not be reset to the defaults
-	if err != nil {
-		return nil, err
-	}
-	add(&p)
-	if err := p.Validate(); err != nil {
-		return nil, errcode.New(errcode.Invalid, PolicyHint, "invalid policy: %w", err)
-	}
-	err = putWithAudit(ctx, s.Records, r, policy.Kind, add)
-	return all, err
-}
-
-// SetDisruptionBudget changes only the disruption budget in a service's policy. It returns "created",
-// "updated" or "unchanged". With dryRun, it stores nothing.
-func (s *Store) SetDisruptionBudget(ctx context.Context, r ChangeRequest, b override.Budget, dryRun bool) (result string, _ error) {
-	if err := b.Validate(); err != nil {
-		return "", errcode.New(errcode.Invalid, PolicyHint, "invalid policy: %w", err)
-	}
-	current, _, err := s.Policy(ctx, r.Service) // a corrupt policy must not be reset to the defaults
-	switch {
-	case err != nil:
-		return "", err
-	case reflect.DeepEqual(current.DisruptionBudget, b):
-		return "unchanged", nil
-	case current.DisruptionBudget == override.Budget{}:
-		result = "created"
-	default:
-		result = "updated"
-	}
-	if dryRun {
-		return result, nil
-	}
-	return result, putWithAudit(ctx, s.Records, r, policy.Kind, func(p *policy.Policy) { p.DisruptionBudget = b })
-}
-
-// SetFailover changes only the failover field of a service's policy; nil removes it. The caller must
-// validate f. It returns "created", "updated", "removed" or "unchanged". With dryRun, it stores nothing.
-func (s *Store) SetFailover(ctx context.Context, r ChangeRequest, f *policy.Failover, dryRun bool) (result string, _ error) {
-	current, _, err := s.Policy(ctx, r.Service) // a corrupt policy must not be reset to the defaults
-	switch {
-	case err != nil:
-		return "", err
-	case reflect.DeepEqual(current.Failover, f):
-		return "unchanged", nil
-	case current.Failover == nil:
-		result = "created"
-	case f == nil:
-		result = "removed"
-	default:
-		result = "updated"
-	}
-	if dryRun {
-		return result, nil
-	}
-	return result, putWithAudit(ctx, s.Records, r, policy.Kind, func(p *policy.Policy) { p.Failover = f })
-}
-
-// putWithAudit edits a service's health contract or policy, and stores it with an audit record of the
-// changed fields. If no valid value was stored before, it edits defaults.
-func putWithAudit[T any](ctx context.Context, st store.Store, r ChangeRequest, k kind.Of[T], edit func(*T)) error {
+// putWithAudit stores a service's health contract or policy, if that changes it, together with a record of
+// the changed fields.
+func putWithAudit[T any](ctx context.Context, st store.Store, r ChangeRequest, k kind.Of[T], newValue T) error {
 	oldValue, version, _, err := records.Get(ctx, st, k, r.Service)
 	if records.IgnoreCorrupt(err) != nil {
 		return err
 	}
-	newValue := oldValue
-	edit(&newValue)
-	if p, ok := any(&newValue).(*policy.Policy); ok {
-		p.Leftover = false
+	if err == nil && reflect.DeepEqual(normalized(k, oldValue), normalized(k, newValue)) {
+		return nil
 	}
 	change := history.PolicyChange{Service: r.Service, At: time.Now().UTC(), By: r.Author, Kind: k.Name}
 	if change.Changes, err = fieldChanges(oldValue, newValue); err != nil {
@@ -209,7 +139,7 @@ func putWithAudit[T any](ctx context.Context, st store.Store, r ChangeRequest, k
 			return fmt.Errorf("cannot encode a contract: %w", err)
 		}
 	}
-	tx := records.Tx{Transaction: store.Transaction{Checks: append([]store.Check{r.Precondition}, r.unchanged...)}}
+	tx := records.Tx{Transaction: store.Transaction{Checks: []store.Check{r.Precondition}}}
 	records.Put(&tx, k, r.Service, version, newValue)
 	if source, err := ownership.Owner(ctx, st, r.Service); err != nil {
 		return err

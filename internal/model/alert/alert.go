@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 )
@@ -24,12 +25,25 @@ type Alert struct {
 	Since time.Time
 	// History lists the changes that led to the condition, oldest first. Most alerts have none.
 	History []string
+	// Actions lists the next steps that Message suggests.
+	Actions []Action
 }
 
-var placeholder = regexp.MustCompile(`\{[a-z_]+\}`)
+// Action is a suggested next step. Name is that of the CLI's command, such as "cluster hosts retire".
+type Action struct {
+	Name      string
+	Arguments []string
+}
+
+var (
+	placeholder = regexp.MustCompile(`\{[a-z_]+\}`)
+	// suggestion matches a command in a template. Its operands must be placeholders, flags or in capitals.
+	suggestion = regexp.MustCompile("`fairlead ((?:[a-z][a-z-]* )*[a-z][a-z-]*)((?: [^`]*)?)`")
+)
 
 // New builds an alert from a message template. Each distinct {key} takes the next value, which is
-// also stored in Details under that key.
+// also stored in Details under that key. Each `fairlead COMMAND` in the template becomes an [Action].
+// Text that is not Fairlead's own must therefore be a value, and never part of the template.
 func New(reason Reason, template string, values ...any) Alert {
 	return Alert{Reason: reason}.Append(template, values...)
 }
@@ -40,13 +54,21 @@ func (a Alert) Append(template string, values ...any) Alert {
 	details := map[string]string{}
 	maps.Copy(details, a.Details)
 	a.Details = details
-	a.Message += placeholder.ReplaceAllStringFunc(template, func(match string) string {
+	expand := func(match string) string {
 		key := match[1 : len(match)-1]
 		if _, ok := details[key]; !ok && len(values) > 0 {
 			details[key], values = formatDetailValue(values[0]), values[1:]
 		}
 		return details[key]
-	})
+	}
+	a.Message += placeholder.ReplaceAllStringFunc(template, expand)
+	for _, m := range suggestion.FindAllStringSubmatch(template, -1) {
+		action := Action{m[1], strings.Fields(m[2])}
+		for i, word := range action.Arguments {
+			action.Arguments[i] = placeholder.ReplaceAllStringFunc(word, expand)
+		}
+		a.Actions = append(slices.Clip(a.Actions), action)
+	}
 	return a
 }
 

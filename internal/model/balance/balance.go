@@ -34,11 +34,11 @@ func Targets(v *view.Service, tag, clientZone string) []Target {
 		weights = weightsOf(v, func(e *view.Endpoint) bool { return slices.Contains(revisions, e.Revision) })
 		preferred = weights
 	} else {
-		weights = splitWeights(v)
-		preferred = preferZone(v, weights, clientZone)
+		weights = SplitWeights(v)
+		preferred, _ = PreferZone(v, weights, func(i int) string { return v.Endpoints[i].Zone }, clientZone)
 	}
 	if v.Standby != nil && tag == "" {
-		local := splitWeights(v.Standby)
+		local := SplitWeights(v.Standby)
 		for i, k := 0, 0; k < len(local); i++ { // v lists the same endpoints, and the gateways
 			if v.Endpoints[i].ID == v.Standby.Endpoints[k].ID {
 				weights[i], k = local[k], k+1
@@ -96,8 +96,9 @@ func weightsOf(v *view.Service, selected func(*view.Endpoint) bool) []float64 {
 	return weights
 }
 
-// splitWeights scales the endpoints' weights so that traffic follows v's split between revisions.
-func splitWeights(v *view.Service) []float64 {
+// SplitWeights returns the weight of each endpoint of v, scaled so that traffic follows the split between
+// revisions. A share's weights add up to its percentage.
+func SplitWeights(v *view.Service) []float64 {
 	out := make([]float64, len(v.Endpoints))
 	for _, s := range v.Shares {
 		weights := weightsOf(v, func(e *view.Endpoint) bool { return slices.Contains(s.Revisions, e.Revision) })
@@ -116,14 +117,14 @@ func splitWeights(v *view.Service) []float64 {
 	})
 }
 
-// preferZone redistributes weights, which has an entry for each endpoint of v, for a client in
-// clientZone.
+// PreferZone redistributes the weights of v's endpoints for a client in clientZone, and reports whether
+// it prefers that zone. zoneOf returns the zone of the endpoint with weights[i]. v may be nil.
 //
 // It assumes that clients are spread evenly over the zones. A zone with at least the mean weight serves
 // all of its own clients. A smaller one serves a proportional part, and the rest goes to the other
-// zones in proportion to their surplus.
-func preferZone(v *view.Service, weights []float64, clientZone string) []float64 {
-	zones := usableZones(v, weights)
+// zones in proportion to their surplus. This equalizes load with minimal cross-zone traffic.
+func PreferZone(v *view.Service, weights []float64, zoneOf func(i int) string, clientZone string) (_ []float64, local bool) {
+	zones := usableZones(v, weights, zoneOf)
 	var total, surplus float64
 	for _, z := range zones {
 		total += z.weight
@@ -132,23 +133,26 @@ func preferZone(v *view.Service, weights []float64, clientZone string) []float64
 	for _, z := range zones {
 		surplus += max(0, z.weight-mean)
 	}
-	own := slices.IndexFunc(zones, func(z zone) bool { return z.name == clientZone })
-	scale := map[string]float64{}
+	own := findZone(zones, clientZone)
+	local = own >= 0 && clientZone != "" && (v == nil || !v.AnyZone)
+	scale := make([]float64, len(zones))
 	for i, z := range zones {
 		switch {
-		case own < 0 || clientZone == "" || v.AnyZone:
-			scale[z.name] = 1
+		case !local:
+			scale[i] = 1
 		case i == own:
-			scale[z.name] = min(z.weight, mean) / z.weight
+			scale[i] = min(z.weight, mean) / z.weight
 		case z.weight > mean*(1+epsilon) && zones[own].weight < mean*(1-epsilon):
-			scale[z.name] = (mean - zones[own].weight) * (z.weight - mean) / surplus / z.weight
+			scale[i] = (mean - zones[own].weight) * (z.weight - mean) / surplus / z.weight
 		}
 	}
 	out := make([]float64, len(weights))
 	for i, w := range weights {
-		out[i] = w * scale[v.Endpoints[i].Zone]
+		if at := findZone(zones, zoneOf(i)); at >= 0 {
+			out[i] = w * scale[at]
+		}
 	}
-	return out
+	return out, local
 }
 
 // epsilon keeps rounding errors from sending requests to other zones of the same size.
@@ -160,30 +164,34 @@ type zone struct {
 	weight float64
 }
 
+func findZone(zones []zone, name string) int {
+	return slices.IndexFunc(zones, func(z zone) bool { return z.name == name }) // there are few zones
+}
+
 // usableZones returns the zones that need not be avoided, or all zones if there are none.
-func usableZones(v *view.Service, weights []float64) (all []zone) {
+func usableZones(v *view.Service, weights []float64, zoneOf func(i int) string) (all []zone) {
 	for i, w := range weights {
 		if w == 0 {
 			continue
 		}
-		name := v.Endpoints[i].Zone
-		at := slices.IndexFunc(all, func(z zone) bool { return z.name == name })
+		name := zoneOf(i)
+		at := findZone(all, name)
 		if at < 0 {
 			at, all = len(all), append(all, zone{name: name})
 		}
 		all[at].weight += w
 	}
-	healthy := slices.DeleteFunc(slices.Clone(all), func(z zone) bool { return AvoidZone(v, z.name) })
+	healthy := slices.DeleteFunc(slices.Clone(all), func(z zone) bool { return avoidZone(v, z.name) })
 	if len(healthy) == 0 {
 		return all
 	}
 	return healthy
 }
 
-// AvoidZone reports whether requests should go to other zones because this one is degraded. That is
+// avoidZone reports whether requests should go to other zones because this one is degraded. That is
 // so only if degraded zones have at most half of the instances. Otherwise a wrong health check could
 // send all traffic to the few instances that it does not cover. v may be nil.
-func AvoidZone(v *view.Service, zone string) bool {
+func avoidZone(v *view.Service, zone string) bool {
 	if !ZoneDegraded(v, zone) {
 		return false
 	}

@@ -67,7 +67,7 @@ func (o Override) Active(now time.Time) bool { return !o.Pending && !o.Expired(n
 func (o Override) Describe(service string) alert.Alert {
 	if o.Pending {
 		return alert.New("OverridePending", "{requested_by} asked to take {target} out of rotation for {duration} ({cause}), which exceeds the "+
-			"disruption budget. Another user can run `fairlead override approve {service}/{override}` until {expires_at}.",
+			"disruption budget. Another user can run `fairlead discovery override approve {service}/{override}` until {expires_at}.",
 			o.RequestedBy, o.Target, o.Duration, o.Reason, service, o.ID, o.ExpiresAt)
 	}
 	return alert.New("InstanceOverridden", "{requested_by} took {target} out of rotation until {expires_at} ({cause})",

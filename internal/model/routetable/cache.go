@@ -176,7 +176,7 @@ func (c *Cache) updateServing(delta Delta, oldCache *Cache, validate func(Route)
 	}
 	gone := delta.Dropped
 	if delta.Full() {
-		gone = oldCache.Serving().missingFrom(c.received)
+		_, gone = c.received.Diff(oldCache.Serving())
 		s.pruneRejections(c.received)
 	}
 	orphans := s.dropOrOrphan(gone, oldCache.Received(), delta.To)

@@ -130,20 +130,3 @@ func (s *servingBuilder) removeHosts(service string, serviceByHost map[string]st
 	r.Hosts = slices.DeleteFunc(slices.Clone(r.Hosts), claimedByOther)
 	s.put(&entry{route: r, digest: DigestOf(r)})
 }
-
-// missingFrom returns the services in t but not in other, sorted.
-func (t *Table) missingFrom(other *Table) []string {
-	if t == nil {
-		return nil
-	}
-	var out []string
-	for i := range t.shards {
-		for name := range t.shards[i].entriesOrNil() {
-			if other.shards[i].get(name) == nil {
-				out = append(out, name)
-			}
-		}
-	}
-	slices.Sort(out)
-	return out
-}

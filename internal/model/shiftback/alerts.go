@@ -32,7 +32,7 @@ const UnfinishedAfter = time.Hour
 // Alerts returns the record's current conditions.
 func (r Record) Alerts(now time.Time) alert.List {
 	a := r.describe(ReasonActive, "Traffic to {target} is limited to {percent}%.").
-		Append(" It was evacuated by {actor} at {started_at}: {reason}. Run `fairlead failover status`.", r.Actor, r.StartedAt, r.Reason)
+		Append(" It was evacuated by {actor} at {started_at}: {reason}. Run `fairlead region failover status`.", r.Actor, r.StartedAt, r.Reason)
 	if now.Sub(r.StartedAt) >= UnfinishedAfter {
 		a.Reason = ReasonUnfinished
 	}
@@ -53,7 +53,7 @@ func (r Record) pausedAlert() alert.Alert {
 }
 
 func (r Record) unconfirmedAlert() alert.Alert {
-	return r.describe(ReasonUnconfirmed, "The shift-back to {target} is healthy at {percent}%. To complete it, run `fairlead failover confirm --{target}`.")
+	return r.describe(ReasonUnconfirmed, "The shift-back to {target} is healthy at {percent}%. To complete it, run `fairlead region failover confirm --{target}`.")
 }
 
 // describe expands a template that has {target} and then, optionally, {percent}.
@@ -74,7 +74,5 @@ const (
 )
 
 func refusal(code errcode.Code, reason, hint, format string, args ...any) error {
-	err := errcode.New(code, hint, format, args...)
-	err.Reason = reason
-	return err
+	return errcode.New(code, hint, format, args...).WithReason(reason)
 }

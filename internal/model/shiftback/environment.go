@@ -200,7 +200,7 @@ func (e Environment) checkStart(l *Ledger, req StartRequest) error {
 		return e.checkZone(l, req.Zone)
 	}
 	if _, isPeer := e.Federation.Peers[req.Region]; !isPeer && req.Region != e.Region {
-		return refusal(errcode.NotFound, RefusedUnknownRegion, "name this cluster's region, or one that `fairlead peer list` shows", "unknown region %q", req.Region)
+		return refusal(errcode.NotFound, RefusedUnknownRegion, "name this cluster's region, or one that `fairlead get peers` shows", "unknown region %q", req.Region)
 	}
 	if req.Region != e.Region && l.Find(Target{Region: e.Region}) == nil && e.admits(l, e.Region) {
 		return nil
@@ -219,7 +219,7 @@ func (e Environment) checkStart(l *Ledger, req StartRequest) error {
 		return refusal(errcode.Conflict, RefusedPeersDisconnected, "if you know that one of them is serving, add --force",
 			"cannot evacuate %s: the only peers that may admit its traffic are disconnected (%s)", req.Target, strings.Join(disconnected, ", "))
 	}
-	return refusal(errcode.Conflict, RefusedLastRegion, "restore another region or add a peer first; run `fairlead failover status`",
+	return refusal(errcode.Conflict, RefusedLastRegion, "restore another region or add a peer first; run `fairlead region failover status`",
 		"cannot evacuate %s: no other region admits its traffic", req.Target)
 }
 
@@ -243,6 +243,6 @@ func (e Environment) checkZone(l *Ledger, zone string) error {
 			return nil
 		}
 	}
-	return refusal(errcode.Conflict, RefusedLastZone, "finish restoring another zone first, or evacuate the region; run `fairlead failover status`",
+	return refusal(errcode.Conflict, RefusedLastZone, "finish restoring another zone first, or evacuate the region; run `fairlead region failover status`",
 		"cannot evacuate zone %s: no other zone has healthy instances and admits all of its traffic", zone)
 }

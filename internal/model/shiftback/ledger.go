@@ -113,7 +113,7 @@ func (l *Ledger) Restore(t Target, s Schedule, actor string, env Environment) er
 	case r == nil:
 		return notEvacuated(t)
 	case t.Region != "" && signal.Regions[t.Region].Off, r.HeldBySignal && unread:
-		return refusal(errcode.Conflict, RefusedHeldBySignal, "turn it on with `fairlead failover restore "+t.Flag()+" --signal-key FILE`, or with its routing control",
+		return refusal(errcode.Conflict, RefusedHeldBySignal, "turn it on with `fairlead region failover restore "+t.Flag()+" --signal-key FILE`, or with its routing control",
 			"the region signal turns %s off", t)
 	}
 	r.HeldBySignal = false // the signal's sources may have been removed
@@ -150,7 +150,7 @@ func (l *Ledger) Confirm(t Target, actor string, now time.Time) (Target, error) 
 	case r == nil:
 		return t, notEvacuated(t)
 	case r.Phase != AwaitingConfirmation:
-		return t, refusal(errcode.Conflict, RefusedNotAwaiting, "run `fairlead failover status` to see what it is waiting for",
+		return t, refusal(errcode.Conflict, RefusedNotAwaiting, "run `fairlead region failover status` to see what it is waiting for",
 			"cannot confirm before the last step: %s is %s at %d%%", t, r.Phase, r.AdmitPercent)
 	}
 	l.addEvent(now, r.describe(ReasonCompleted, "The shift-back to {target}").Append(" was confirmed by {actor}, and is complete.", actor))
@@ -224,5 +224,5 @@ func (l *Ledger) addEvent(now time.Time, a alert.Alert) {
 }
 
 func notEvacuated(t Target) error {
-	return refusal(errcode.NotFound, RefusedNotEvacuated, "run `fairlead failover status` in the region where the evacuation was started", "%s is not evacuated", t)
+	return refusal(errcode.NotFound, RefusedNotEvacuated, "run `fairlead region failover status` in the region where the evacuation was started", "%s is not evacuated", t)
 }

@@ -147,13 +147,13 @@ func (r Record) WaitingFor(now time.Time, acknowledged bool) alert.Alert {
 	case r.Phase == Paused:
 		return r.Pause
 	case r.Phase == AwaitingConfirmation:
-		return alert.New(WaitConfirmation, "confirmation: run `fairlead failover confirm "+r.Flag()+"`")
+		return alert.New(WaitConfirmation, "confirmation: run `fairlead region failover confirm "+r.Flag()+"`")
 	case !acknowledged && (r.Phase == Evacuated || r.AdmitPercent > 0):
 		return alert.New(WaitAcknowledgements, "clients to acknowledge the change")
 	case r.HeldBySignal:
 		return alert.New(WaitSignal, "the region signal to turn the region on")
 	case r.Phase == Evacuated:
-		return alert.New(WaitRestore, "an operator to run `fairlead failover restore "+r.Flag()+"`")
+		return alert.New(WaitRestore, "an operator to run `fairlead region failover restore "+r.Flag()+"`")
 	}
 	return alert.New(WaitInterval, "the step interval ({remaining} left)", r.remaining(now))
 }

@@ -43,9 +43,9 @@ type DeniedError struct {
 
 func (e *DeniedError) Error() string {
 	if e.Concealed {
-		return fmt.Sprintf("service %s does not exist or does not allow %s; run `fairlead policy default` to see denied callers", e.Service, e.Caller)
+		return fmt.Sprintf("service %s does not exist or does not allow %s; run `fairlead status default-access` to see denied callers", e.Service, e.Caller)
 	}
-	return fmt.Sprintf("service %s does not allow %s; run `fairlead policy get %s` to see the allowed callers", e.Service, e.Caller, e.Service)
+	return fmt.Sprintf("service %s does not allow %s; run `fairlead get %s --settings` to see the allowed callers", e.Service, e.Caller, e.Service)
 }
 
 // Check returns a [*DeniedError] unless c may use the service. allowList is the published list; see

@@ -42,7 +42,7 @@ func Load(ctx context.Context, access *pb.AWSAccess) (aws.Config, error) {
 			"cannot load the AWS configuration: %w", err)
 	}
 	if cfg.Region == "" {
-		return cfg, remote.Errorf(remote.Misconfigured, "set --region, or AWS_REGION for the control plane", "no AWS region is set")
+		return cfg, remote.Errorf(remote.Misconfigured, "set aws.region, or AWS_REGION for the control plane", "no AWS region is set")
 	}
 	if endpoint := access.GetEndpoint(); endpoint != "" {
 		cfg.BaseEndpoint = &endpoint

@@ -42,9 +42,7 @@ func Corrupt(cause error) error {
 }
 
 func invalid(reason, hint, format string, args ...any) error {
-	err := errcode.New(errcode.Invalid, hint, format, args...)
-	err.Reason = reason
-	return err
+	return errcode.New(errcode.Invalid, hint, format, args...).WithReason(reason)
 }
 
 // stopError carries an error that does not mean that the backup is corrupt.
@@ -192,32 +190,13 @@ func (r *reader) readKeys() error {
 		return err
 	}
 	r.summary.CA, r.summary.HasSecretKey = ca.Origin(), len(k.Secret) > 0
-	if r.summary.Roots, err = trustedRoots(k, ca.Origin()); err != nil {
-		return err
+	for _, root := range ca.Trusted {
+		r.summary.Roots = append(r.summary.Roots, credential.Fingerprint(root))
 	}
 	if r.visitor.Keys == nil {
 		return nil
 	}
 	return stop(r.visitor.Keys(k))
-}
-
-// trustedRoots returns the fingerprints of the roots in k, which must have passed [identity.ImportCA].
-func trustedRoots(k Keys, origin string) (fingerprints []string, err error) {
-	content := k.CA["roots.json"]
-	if content == nil { // the CA was never rotated
-		return []string{origin}, nil
-	}
-	var roots struct {
-		Trusted string `json:"trusted"`
-	}
-	if err := json.Unmarshal(content, &roots); err != nil {
-		return nil, err
-	}
-	certs, err := credential.ParseCerts([]byte(roots.Trusted))
-	for _, cert := range certs {
-		fingerprints = append(fingerprints, credential.Fingerprint(cert))
-	}
-	return fingerprints, err
 }
 
 func (r *reader) readBlob() error {
@@ -237,7 +216,7 @@ func (r *reader) readBlob() error {
 		return err
 	}
 	if !isArtifact {
-		r.summary.AuditSegments++ // checked by `audit verify`, for which damage is evidence
+		r.summary.AuditSegments++ // checked by `cluster audit verify`, for which damage is evidence
 	} else if r.summary.Artifacts++; hex.EncodeToString(sum.Sum(nil)) != digest {
 		return fmt.Errorf("%s does not match its digest", name)
 	}

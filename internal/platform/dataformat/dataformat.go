@@ -17,7 +17,7 @@ import (
 )
 
 // Version is the only format that this binary reads and writes.
-const Version = 2
+const Version = 3
 
 // MarkerFile names the file in each role's data directory that records its format version.
 const MarkerFile = "format"

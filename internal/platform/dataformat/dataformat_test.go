@@ -20,8 +20,8 @@ func TestCheckDataDir(t *testing.T) {
 		"supplied identity":   {fstest.MapFS{"host/a/identity.key": {}}, nil},
 		"restored database":   {fstest.MapFS{"control/store.db": {}}, nil},
 		"crash before marker": {fstest.MapFS{"host/a/.new-1": {}}, nil},
-		"current":             {fstest.MapFS{"host/a/format": {Data: []byte("2\n")}, "host/a/lock": {}}, nil},
-		"old control":         {fstest.MapFS{"control/format": {Data: []byte("1\n")}}, ErrIncompatible},
+		"current":             {fstest.MapFS{"host/a/format": {Data: []byte("3\n")}, "host/a/lock": {}}, nil},
+		"old control":         {fstest.MapFS{"control/format": {Data: []byte("2\n")}}, ErrIncompatible},
 		"old gateway":         {fstest.MapFS{"gateway/a/gateway.lock": {}}, ErrIncompatible},
 		"old host":            {fstest.MapFS{"host/a/lock": {}}, ErrIncompatible},
 		"old relay":           {fstest.MapFS{"relay/a/lock": {}}, ErrIncompatible},
@@ -66,7 +66,7 @@ func TestInitRoleDir_ExplainsCorruptMarker(t *testing.T) {
 	if err := os.WriteFile(marker, []byte("garbage"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	want := marker + " should contain only the format version number (2 "
+	want := marker + " should contain only the format version number (3 "
 	if err := InitRoleDir(dir); err == nil || !strings.Contains(err.Error(), want) {
 		t.Errorf("InitRoleDir = %v, want %q", err, want)
 	}

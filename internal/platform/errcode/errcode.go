@@ -69,6 +69,12 @@ func Wrap(code Code, hint string, err error) error {
 	return &Error{Code: code, Message: err.Error(), Hint: hint, cause: err}
 }
 
+// WithReason sets the error's Reason, and returns the error.
+func (e *Error) WithReason(reason string) *Error {
+	e.Reason = reason
+	return e
+}
+
 func (e *Error) Error() string { return e.Message }
 
 func (e *Error) Unwrap() error { return e.cause }

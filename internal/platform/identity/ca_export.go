@@ -25,6 +25,9 @@ func (ca *CA) Export() map[string][]byte {
 
 // ImportedCA is a validated result of [CA.Export].
 type ImportedCA struct {
+	// Trusted holds the trusted roots, starting with the one that signs.
+	Trusted []*x509.Certificate
+
 	cert  *x509.Certificate
 	files map[string][]byte
 }
@@ -37,13 +40,14 @@ func ImportCA(files map[string][]byte) (*ImportedCA, error) {
 	if err == nil && (!certs[0].IsCA || !key.Matches(certs[0])) {
 		err = errors.New("its key and certificate do not match")
 	}
-	if roots := files[fileRoots]; err == nil && roots != nil {
-		_, err = (&CA{cert: certs[0]}).DecodeRoots(roots)
+	roots := &Roots{Trusted: certs[:min(len(certs), 1)]}
+	if content := files[fileRoots]; err == nil && content != nil {
+		roots, err = (&CA{cert: certs[0]}).DecodeRoots(content)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the CA: %w", err)
 	}
-	return &ImportedCA{cert: certs[0], files: files}, nil
+	return &ImportedCA{Trusted: roots.Trusted, cert: certs[0], files: files}, nil
 }
 
 // Origin returns the same as [CA.Origin].

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
@@ -199,4 +200,16 @@ func ParseRevocable(s string) (role Role, name string, err error) {
 		return role, name, fmt.Errorf("cannot revoke an identity with role %q", role)
 	}
 	return role, name, CheckName(name)
+}
+
+// KindRevocation holds the revoked identities, by ROLE.NAME.
+var KindRevocation = kind.New[Revocation]("revoked")
+
+// Revocation records that an identity is permanently revoked.
+type Revocation struct {
+	Role   Role      `json:"role"`
+	Name   string    `json:"name"`
+	At     time.Time `json:"at"`
+	By     string    `json:"by,omitempty"`
+	Reason string    `json:"reason,omitempty"`
 }

@@ -2,9 +2,11 @@ package identity
 
 import (
 	"bytes"
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
+	"net"
 	"strings"
 	"sync"
 	"time"
@@ -140,7 +142,8 @@ func bootstrapTLS(tok Token, now func() time.Time) *tls.Config {
 				v := credential.Verifier{Roots: []*x509.Certificate{c}, Now: now()}
 				return v.VerifyServer(cs.PeerCertificates, string(Control))
 			}
-			return fmt.Errorf("the server's certificate is %w than the join token specifies: the address is wrong, or the token belongs to another cluster", credential.ErrUntrusted)
+			return fmt.Errorf("the server's certificate is %w than the join token specifies: the address is wrong, or the token belongs to another cluster",
+				credential.ErrUntrusted)
 		},
 	})
 }
@@ -170,4 +173,37 @@ func (s *sessionCache) reset() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.cache = nil
+}
+
+// ServiceClient secures connections to the instances of services that use mutual TLS.
+type ServiceClient struct {
+	Credential credential.Source
+	Revoked    *RevocationList // may be nil
+}
+
+// Handshake establishes TLS on socket with an instance of service, and offers one ALPN protocol. If
+// the instance's identity is revoked later, socket is closed. The caller must call release once it has
+// closed the connection, unless Handshake fails.
+func (c ServiceClient) Handshake(ctx context.Context, socket net.Conn, service, protocol string) (_ *tls.Conn, release func(), err error) {
+	release = func() {}
+	cfg := credential.ServiceTLS(c.Credential, service, func(leaf *x509.Certificate) error {
+		p, err := peerOfCert(leaf, time.Now())
+		if err != nil {
+			return err
+		}
+		release = c.Revoked.OnRevoke(p, func() { _ = socket.Close() })
+		for _, id := range p.RevocableIDs() {
+			if c.Revoked.Contains(id) {
+				return fmt.Errorf("%w: %s", ErrRevoked, id)
+			}
+		}
+		return nil
+	})
+	cfg.NextProtos = []string{protocol}
+	conn := tls.Client(socket, cfg)
+	if err := conn.HandshakeContext(ctx); err != nil {
+		release()
+		return nil, nil, err
+	}
+	return conn, release, nil
 }

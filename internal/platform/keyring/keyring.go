@@ -193,7 +193,5 @@ func createKeyFile(path string) error {
 func keyError(reason, format string, args ...any) error {
 	const hint = "copy the key file from a backup or another replica, or set --secret-key-file; " +
 		"if the key is lost, start once with --new-secret-key and set every secret again"
-	err := errcode.New(errcode.NeedsOperator, hint, format, args...)
-	err.Reason = reason
-	return err
+	return errcode.New(errcode.NeedsOperator, hint, format, args...).WithReason(reason)
 }

@@ -38,7 +38,7 @@ func Load(spec *pb.KubernetesSource) (*rest.Config, error) {
 	}
 	cfg, err := rest.InClusterConfig()
 	if err != nil {
-		return nil, errcode.New(errcode.Invalid, "if the control plane does not run in this cluster, set --kubeconfig",
+		return nil, errcode.New(errcode.Invalid, "if the control plane does not run in this cluster, set kubernetes.kubeconfig=@FILE",
 			"cannot use the control plane's service account: %w", err)
 	}
 	return cfg, nil
@@ -75,7 +75,7 @@ func loadEmbedded(text string, overrides *clientcmd.ConfigOverrides) (*rest.Conf
 	}
 	if external {
 		return nil, errcode.New(errcode.Invalid,
-			"embed a token or certificate, or put the kubeconfig on every control-plane replica and set --kubeconfig-path",
+			"embed a token or certificate, or put the kubeconfig on every control-plane replica and set kubernetes.kubeconfigPath",
 			"an uploaded kubeconfig cannot refer to files or credential plugins")
 	}
 	cfg, err := clientcmd.NewDefaultClientConfig(*file, overrides).ClientConfig()

@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
-	"hash"
 	"slices"
 	"unicode/utf8"
 )
@@ -119,44 +118,26 @@ func (txn Transaction) CheckVersions(lookup func(Key) (Document, error)) error {
 // Digest hashes txn's checks and writes, to tell a retry from a different use of the same ID.
 func (txn Transaction) Digest() Digest {
 	h := sha256.New()
-	hashUint64(h, uint64(len(txn.Checks)))
+	var buf [8]byte
+	number := func(n uint64) { h.Write(binary.BigEndian.AppendUint64(buf[:0], n)) }
+	fields := func(all ...[]byte) {
+		for _, b := range all {
+			number(uint64(len(b)))
+			h.Write(b)
+		}
+	}
+	number(uint64(len(txn.Checks)))
 	for _, c := range txn.Checks {
-		hashKey(h, c.Key)
-		hashUint64(h, c.Version)
+		fields([]byte(c.Kind), []byte(c.Name))
+		number(c.Version)
 	}
 	for _, w := range txn.Writes {
-		hashKey(h, w.Key)
-		hashUint64(h, w.Expect)
-		hashBools(h, w.Unconditional, w.Delete)
+		fields([]byte(w.Kind), []byte(w.Name))
+		number(w.Expect)
+		_ = binary.Write(h, binary.BigEndian, []bool{w.Unconditional, w.Delete}) // a hash never returns an error
 		if !w.Delete {
-			hashLengthPrefixed(h, w.Body)
+			fields(w.Body)
 		}
 	}
 	return Digest(h.Sum(nil))
-}
-
-func hashKey(h hash.Hash, k Key) {
-	hashLengthPrefixed(h, []byte(k.Kind))
-	hashLengthPrefixed(h, []byte(k.Name))
-}
-
-func hashLengthPrefixed(h hash.Hash, b []byte) {
-	hashUint64(h, uint64(len(b)))
-	h.Write(b)
-}
-
-func hashUint64(h hash.Hash, n uint64) {
-	var b [8]byte
-	binary.BigEndian.PutUint64(b[:], n)
-	h.Write(b[:])
-}
-
-func hashBools(h hash.Hash, flags ...bool) {
-	for _, f := range flags {
-		b := byte(0)
-		if f {
-			b = 1
-		}
-		h.Write([]byte{b})
-	}
 }

@@ -1,6 +1,7 @@
 package telemetry
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -36,20 +37,16 @@ func (o *Ops) runChecks() []checkResult {
 	checks := slices.Clone(o.checks)
 	o.mu.Unlock()
 	out := make([]checkResult, len(checks))
-	deadline := time.NewTimer(checkTimeout)
-	defer deadline.Stop()
-	expired := false
+	ctx, cancel := context.WithTimeout(context.Background(), checkTimeout)
+	defer cancel()
 	waits := make([]<-chan struct{}, len(checks))
 	for i, c := range checks {
 		waits[i] = c.start()
 	}
 	for i, c := range checks {
-		if !expired {
-			select {
-			case <-waits[i]:
-			case <-deadline.C:
-				expired = true
-			}
+		select {
+		case <-waits[i]:
+		case <-ctx.Done():
 		}
 		out[i] = checkResult{name: c.name, err: c.resultOrTimeout(waits[i])}
 		if errors.As(out[i].err, &out[i].note) {

@@ -32,10 +32,11 @@ type Ops struct {
 	acceptErrors *prometheus.CounterVec
 	running      sync.WaitGroup
 
-	mu        sync.Mutex
-	checks    []*readinessCheck
 	profiling bool
 	token     string // if set, required for metrics and profiles
+
+	mu     sync.Mutex
+	checks []*readinessCheck
 }
 
 // NewOps returns a health and metrics server that is not yet listening. log may be nil.
@@ -49,11 +50,7 @@ func NewOps(log *slog.Logger) *Ops {
 
 // EnableProfiling serves /debug/pprof/. It is off by default, because profiles are sensitive and
 // expensive, and instances can reach loopback addresses. Call it before Listen.
-func (o *Ops) EnableProfiling() {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.profiling = true
-}
+func (o *Ops) EnableProfiling() { o.profiling = true }
 
 // RequireToken makes /metrics and /debug/pprof/, which name services, require a bearer token. Call it
 // before Listen.
@@ -123,13 +120,6 @@ func (o *Ops) handler(servePprof bool) http.Handler {
 	return o.authorize(mux)
 }
 
-// servesProfiles reports whether pprof is enabled.
-func (o *Ops) servesProfiles() bool {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.profiling
-}
-
 func (o *Ops) readyz(w http.ResponseWriter, _ *http.Request) {
 	var body strings.Builder
 	status := http.StatusOK
@@ -167,7 +157,7 @@ func (o *Ops) Listen(addr string) (net.Addr, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot start the health and metrics server: %w", err)
 	}
-	o.mux.Handle("/", o.handler(o.servesProfiles()))
+	o.mux.Handle("/", o.handler(o.profiling))
 	o.running.Go(func() {
 		if err := o.server.Serve(o.InstrumentListener(ln, "ops")); !errors.Is(err, http.ErrServerClosed) {
 			o.log.Error("the health and metrics server failed", "address", ln.Addr().String(), "error", err)

@@ -67,7 +67,5 @@ func JSONElements(text []byte, limit int) error {
 }
 
 func tooManyElements(limit int) error {
-	err := errcode.New(errcode.Exhausted, "send fewer items in one request", "the request has more than %d elements", limit)
-	err.Reason = errcode.ReasonRequestTooLarge
-	return err
+	return errcode.New(errcode.Exhausted, "send fewer items in one request", "the request has more than %d elements", limit).WithReason(errcode.ReasonRequestTooLarge)
 }

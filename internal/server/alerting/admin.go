@@ -1,19 +1,21 @@
 package alerting
 
 import (
+	"cmp"
 	"context"
-	"errors"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/oklog/ulid/v2"
-	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/model/apikind"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 const (
@@ -22,77 +24,64 @@ const (
 	testTimeout = 6 * time.Second
 )
 
-// SetOptions modifies [Manager.SetReceiver].
-type SetOptions struct {
-	By     string
-	DryRun bool
+// Apply implements [resource.Handler]. It does not contact the receiver.
+func (m *Manager) Apply(ctx context.Context, c *resource.Change[*pb.AlertReceiverSpec]) error {
+	return cmp.Or(c.CheckDNSLabel(), validate(c.New), m.Delete(ctx, c))
 }
 
-// SetReceiver stores a receiver without contacting it. It returns created, updated or unchanged.
-func (m *Manager) SetReceiver(ctx context.Context, name string, spec *pb.AlertReceiverSpec, o SetOptions) (result string, err error) {
-	rec, err := newRecord(name, spec)
-	if err != nil {
-		return "", err
+// Delete implements [resource.Deleter]. The alerts that are firing at the receiver are not resolved.
+func (m *Manager) Delete(ctx context.Context, _ *resource.Change[*pb.AlertReceiverSpec]) error {
+	if t := m.term.Load(); t != nil {
+		t.leader.Tables().OnCommit(ctx, t.applyReceivers)
 	}
-	t, err := m.leading(ctx)
-	if err != nil {
-		return "", err
+	return nil
+}
+
+// ReportStatus implements [resource.Reporter].
+func (m *Manager) ReportStatus(_ context.Context, spec *pb.AlertReceiverSpec, r *pb.Resource) error {
+	status := &pb.AlertReceiverStatus{Type: typeOf(spec)}
+	t := m.term.Load()
+	if apikind.SetStatus(r, status); t == nil {
+		r.State = pb.Resource_STATE_PROGRESSING
 	}
-	result, w := "created", store.Write{Key: receiverKey(name)}
-	if old, err := m.getReceiver(ctx, name); err == nil {
-		if oldSpec, err := old.openSpec(); err == nil && proto.Equal(oldSpec, spec) {
-			return "unchanged", nil
+	for _, s := range t.receivers() {
+		for _, e := range s.Endpoints {
+			if s.Name != r.GetName() {
+				break
+			}
+			if status.Endpoints = append(status.Endpoints, e.Proto()); e.Error != "" {
+				r.State = pb.Resource_STATE_FAILING
+				r.Problems = append(r.Problems, &pb.IntegrationProblem{
+					Reason: string(ReasonReceiverFailing), Subject: e.Address, Message: e.Error, Since: wire.TimestampProto(e.FailingSince),
+				})
+			}
 		}
-		result, w.Expect = "updated", old.version
-	} else if !errors.Is(err, errcode.NotFound) {
-		return "", err
 	}
-	if o.DryRun {
-		return result, nil
-	}
-	rec.By = o.By
-	// Sealing may store the key's ID, which is not this request's transaction.
-	if w.Body, err = rec.encode(t.ctx, m.cfg, name, spec); err != nil {
-		return "", err
-	}
-	return result, t.writeReceiver(ctx, w)
+	return nil
 }
 
-// DeleteReceiver deletes a receiver. The alerts that are firing there are not resolved.
-func (m *Manager) DeleteReceiver(ctx context.Context, name string) error {
-	t, err := m.leading(ctx)
-	if err != nil {
-		return err
+// Proto converts e to its API form.
+func (e EndpointStatus) Proto() *pb.AlertEndpoint {
+	return &pb.AlertEndpoint{
+		Address: e.Address, Error: e.Error, Queued: wire.ClampInt32(e.Queued),
+		FailingSince: wire.TimestampProto(e.FailingSince), LastSuccess: wire.TimestampProto(e.LastSuccess),
 	}
-	r, err := m.getReceiver(ctx, name)
-	if err != nil {
-		return err
-	}
-	return t.writeReceiver(ctx, store.Write{Key: receiverKey(name), Expect: r.version, Delete: true})
 }
 
 func (m *Manager) getReceiver(ctx context.Context, name string) (*receiver, error) {
-	if naming.IsDNSLabel(name) {
-		if d, err := m.cfg.Store.Get(ctx, receiverKey(name)); err == nil {
-			return decodeReceiver(m.cfg, d), nil
-		} else if !errors.Is(err, store.ErrNotFound) {
-			return nil, err
-		}
-	}
-	return nil, errcode.New(errcode.NotFound, "run `fairlead alerts receiver list`", "receiver %q not found", name)
-}
-
-// Receivers returns all receivers, sorted by name.
-func (m *Manager) Receivers(ctx context.Context) ([]ReceiverStatus, error) {
 	t, err := m.leading(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return t.receivers(), nil
+	if r := table.Get(t.leader.Snapshot(), KindReceiver, name); r.Exists() {
+		return newReceiver(m.cfg, r), nil
+	}
+	return nil, resource.NotFound[*pb.AlertReceiverSpec](name)
 }
 
-// TestReceiver sends an informational alert to each of a receiver's endpoints, once.
-func (m *Manager) TestReceiver(ctx context.Context, name string) ([]EndpointStatus, error) {
+// TestAlertReceiver sends an informational alert to each of a receiver's endpoints, once.
+func (m *Manager) TestAlertReceiver(ctx context.Context, req *pb.TestAlertReceiverRequest) (*pb.TestAlertReceiverResponse, error) {
+	name := req.GetName()
 	r, err := m.getReceiver(ctx, name)
 	if err != nil {
 		return nil, err
@@ -108,16 +97,54 @@ func (m *Manager) TestReceiver(ctx context.Context, name string) ([]EndpointStat
 	}
 	ctx, cancel := context.WithTimeout(ctx, testTimeout)
 	defer cancel()
-	results := make([]EndpointStatus, len(r.Addresses))
+	results := make([]*pb.AlertEndpoint, len(r.Addresses))
 	var requests sync.WaitGroup
 	for i, address := range r.Addresses {
 		requests.Go(func() {
-			results[i].Address = address
+			results[i] = &pb.AlertEndpoint{Address: address}
 			if err := r.send(ctx, i, []notification{n}); err != nil {
 				results[i].Error = err.Error()
 			}
 		})
 	}
 	requests.Wait()
-	return results, nil
+	return &pb.TestAlertReceiverResponse{Endpoints: results}, nil
+}
+
+// API serves AlertAPIService.
+type API struct {
+	*Manager
+	// CheckService returns an errcode.NotFound error if there is no such service.
+	CheckService func(ctx context.Context, name string) error
+}
+
+// ListAlerts returns the result of [Manager.List].
+func (a API) ListAlerts(ctx context.Context, req *pb.ListAlertsRequest) (*pb.ListAlertsResponse, error) {
+	name := req.GetService()
+	all, err := a.List(ctx, name)
+	own := func(s Status) bool { return s.Service == name }
+	if err == nil && name != "" && !slices.ContainsFunc(all, own) { // a misspelled name must not look healthy
+		if err := a.CheckService(ctx, name); errcode.CodeOf(err) == errcode.NotFound {
+			return nil, err
+		}
+	}
+	out := &pb.ListAlertsResponse{}
+	for _, s := range all {
+		out.Alerts = append(out.Alerts, alertProto(s))
+	}
+	return out, err
+}
+
+func alertProto(s Status) *pb.Alert {
+	out := &pb.Alert{
+		Id: s.ID(), Reason: string(s.Reason), Service: s.Service, Owner: s.Owner, Severity: string(s.Severity()), State: "pending",
+		Since: wire.TimestampProto(s.Since), Message: s.Message, Details: s.Details, History: s.History, Actions: wire.ActionsProto(s.Alert.Alert),
+	}
+	if s.Firing {
+		out.State = "firing"
+	}
+	for _, d := range s.Deliveries {
+		out.Deliveries = append(out.Deliveries, &pb.AlertDelivery{Receiver: d.Receiver, State: d.State})
+	}
+	return out
 }

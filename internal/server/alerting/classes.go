@@ -1,6 +1,7 @@
 package alerting
 
 import (
+	"slices"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
@@ -30,7 +31,22 @@ type class struct {
 	runbook string
 }
 
-// defaultClass applies to reasons that are not in classes: they are delivered, but not as critical.
+// needPerson lists the warnings that every receiver gets, as it does the critical alerts. The others
+// usually clear by themselves, or precede one of these, so a receiver must ask for them.
+var needPerson = []alert.Reason{
+	"ReleaseRolledBack", "NeedsOperator", "CrashLoop", "ScheduledJobFailed", "HostUnreachable", "GatewayUnreachable",
+	"InstanceQuarantined", "SourceFailing", "CertificateExpiring", "CAExpiring", ReasonReceiverFailing,
+}
+
+// allReasons is the element of a receiver's reasons that selects every warning.
+const allReasons = "*"
+
+// deliveredByDefault reports whether receivers get the alerts with a reason without asking for them.
+func deliveredByDefault(reason alert.Reason) bool {
+	return classOf(reason).severity == Critical || slices.Contains(needPerson, reason)
+}
+
+// defaultClass applies to reasons that are not in classes.
 var defaultClass = class{Warning, time.Minute, "host gateway prober source sink job queue record instance", "other-alerts"}
 
 // classes is summarized in docs/reference/alerts.md.

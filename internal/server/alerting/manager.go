@@ -180,12 +180,11 @@ func (t *term) reload(s *table.Snapshot, episodes map[string][]*episode) {
 	if t.ctx.Err() != nil || !s.ChangedSince(t.loaded, KindReceiver) {
 		return
 	}
-	docs, _, _ := s.List(t.ctx, store.Query{Kind: KindReceiver.Name})
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	removed := t.outboxes
 	t.outboxes, t.loaded = map[string]*outbox{}, s
-	for _, d := range docs {
+	for d := range table.All(s, KindReceiver, "") {
 		o := removed[d.Name]
 		if delete(removed, d.Name); o == nil {
 			o = &outbox{log: t.cfg.Log.With("receiver", d.Name), episodes: episodes[d.Name]}
@@ -196,7 +195,7 @@ func (t *term) reload(s *table.Snapshot, episodes map[string][]*episode) {
 			}
 		}
 		if t.outboxes[d.Name] = o; o.receiver == nil || o.receiver.version != d.Version {
-			o.start(t.ctx, decodeReceiver(t.cfg, d))
+			o.start(t.ctx, newReceiver(t.cfg, d))
 		}
 	}
 	for _, o := range removed {
@@ -205,20 +204,18 @@ func (t *term) reload(s *table.Snapshot, episodes map[string][]*episode) {
 			t.obsolete = append(t.obsolete, e.name)
 		}
 	}
-	if len(docs) == 0 {
+	if len(t.outboxes) == 0 {
 		clear(t.tracker)
 		t.tracking, t.unrouted = false, 0
 	}
 }
 
-func (t *term) writeReceiver(ctx context.Context, w store.Write) error {
-	_, err := t.leader.Apply(ctx, store.Transaction{Writes: []store.Write{w}})
-	_, _ = t.leader.Sync(ctx) // if the tables lag, step tries again
+// applyReceivers applies a change of receivers without waiting for the next evaluation.
+func (t *term) applyReceivers() {
 	t.stepMu.Lock()
 	defer t.stepMu.Unlock()
 	t.reload(t.leader.Snapshot(), nil)
 	notify.Signal(t.wake)
-	return err
 }
 
 func (t *term) stop() {
@@ -264,8 +261,8 @@ func (t *term) evaluate() {
 	t.tracking, t.unrouted, t.evaluationTime = true, unrouted, time.Since(now)
 }
 
-// route returns the alerts of each receiver, and the number that have none. A receiver without owners
-// gets all alerts. Those whose owner no receiver lists are routed as if they had the default owner.
+// route returns the alerts of each receiver, and the number that need a person but have none. A receiver
+// without owners gets those of all owners. Those whose owner no receiver lists are routed as if they had the default owner.
 func route(alerts map[string]Alert, outboxes map[string]*outbox) (routed map[string]map[string]Alert, unrouted int) {
 	routed = map[string]map[string]Alert{}
 	var forAll []string
@@ -284,11 +281,13 @@ func route(alerts map[string]Alert, outboxes map[string]*outbox) (routed map[str
 		if !listed {
 			names = byOwner[DefaultOwner]
 		}
-		if names = slices.Concat(names, forAll); len(names) == 0 {
+		if names = slices.Concat(names, forAll); len(names) == 0 && deliveredByDefault(a.Reason) {
 			unrouted++
 		}
 		for _, name := range names {
-			routed[name][id] = a
+			if outboxes[name].receiver.wants(a.Reason) {
+				routed[name][id] = a
+			}
 		}
 	}
 	return routed, unrouted
@@ -370,7 +369,7 @@ func failingAlerts(receivers []ReceiverStatus) (out alert.List) {
 		for _, e := range r.Endpoints {
 			if e.Error != "" && time.Since(e.FailingSince) >= failingAfter {
 				a := alert.New(ReasonReceiverFailing, "Alerts cannot be delivered to receiver {receiver} at {address}: {error}. "+
-					"Run `fairlead alerts receiver test {receiver}`.", r.Name, e.Address, e.Error)
+					"Run `fairlead alerts test {receiver}`.", r.Name, e.Address, e.Error)
 				a.Since = e.FailingSince
 				out = append(out, a)
 			}

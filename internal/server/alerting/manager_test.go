@@ -20,11 +20,14 @@ import (
 	"time"
 
 	standardwebhooks "github.com/standard-webhooks/standard-webhooks/libraries/go"
-	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/encoding/protojson"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/control/leader/leadertest"
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
+	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/keyring"
@@ -37,8 +40,10 @@ const testSecret = "whsec_MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="
 // fixture is the source of conditions and the network of a Manager.
 type fixture struct {
 	*Manager
-	t    *testing.T
-	stop func()
+	t         *testing.T
+	stop      func()
+	db        *table.DB
+	receivers tabletest.Resources[*pb.AlertReceiverSpec]
 
 	mu           sync.Mutex
 	conditions   []Alert
@@ -56,10 +61,10 @@ func withFixture(t *testing.T, test func(*fixture)) {
 		st := memory.Open(memory.Options{})
 		defer st.Close()
 		f := &fixture{t: t, status: map[string]int{}, events: map[string][]string{}}
-		f.Manager = New(Config{
-			Store: st, Keyring: &keyring.Keyring{Path: filepath.Join(t.TempDir(), "key"), Store: st},
-			Region: "eu", Observe: f.observe, Transport: f,
-		})
+		f.db = tabletest.Open(t, countingStore{st, f})
+		keys := &keyring.Keyring{Path: filepath.Join(t.TempDir(), "key"), Store: f.db}
+		f.Manager = New(Config{Store: f.db, Keyring: keys, Region: "eu", Observe: f.observe, Transport: f})
+		f.receivers = tabletest.Register(&resource.Registry{DB: f.db, Keyring: keys}, KindReceiver, f.Manager)
 		f.start()
 		defer func() { f.stop() }()
 		test(f)
@@ -67,7 +72,7 @@ func withFixture(t *testing.T, test func(*fixture)) {
 }
 
 func (f *fixture) start() {
-	_, f.stop = leadertest.Start(f.t, countingStore{f.cfg.Store, f}, f.Manager)
+	_, f.stop = leadertest.Start(f.t, f.db, f.Manager)
 	synctest.Wait()
 }
 
@@ -140,7 +145,7 @@ func (f *fixture) RoundTrip(r *http.Request) (*http.Response, error) {
 }
 
 func webhook(host string, owners ...string) *pb.AlertReceiverSpec {
-	return &pb.AlertReceiverSpec{Owners: owners, Type: &pb.AlertReceiverSpec_Webhook{
+	return &pb.AlertReceiverSpec{Owners: owners, Reasons: []string{allReasons}, Type: &pb.AlertReceiverSpec_Webhook{
 		Webhook: &pb.WebhookReceiver{Url: "http://" + host + "/private-path", Secret: testSecret},
 	}}
 }
@@ -149,13 +154,13 @@ func alertmanager(am *pb.AlertmanagerReceiver) *pb.AlertReceiverSpec {
 	return &pb.AlertReceiverSpec{Type: &pb.AlertReceiverSpec_Alertmanager{Alertmanager: am}}
 }
 
-func (f *fixture) add(name string, spec *pb.AlertReceiverSpec) string {
+func (f *fixture) add(name string, spec *pb.AlertReceiverSpec) pb.ResourceResult_Action {
 	f.t.Helper()
-	result, err := f.SetReceiver(f.t.Context(), name, spec, SetOptions{})
+	result, err := f.receivers.Apply(f.t.Context(), name, spec, resource.Options{})
 	if err != nil {
 		f.t.Fatal(err)
 	}
-	return result
+	return result.GetAction()
 }
 
 // hold makes the given conditions, as REASON/OWNER, the only ones, and waits for d.
@@ -239,6 +244,23 @@ func TestDelivery(t *testing.T) {
 				f.t.Error("a delivered resolution is still stored")
 			}
 		},
+		"OnlyWhatNeedsAPersonByDefault": func(f *fixture) {
+			for host, reasons := range map[string][]string{"plain": nil, "slow": {"SlowInstance"}} {
+				spec := webhook(host)
+				spec.Reasons = reasons
+				f.add(host, spec)
+			}
+			f.hold(10*minute, quarantine, "GuardTripped/pay", "SlowInstance/pay", "HealthUnknown/pay", "Unclassified/pay")
+			f.expect("plain", "+GuardTripped/pay +"+quarantine)
+			f.expect("slow", "+GuardTripped/pay +"+quarantine+" +SlowInstance/pay")
+			for _, reason := range []string{"SlowInstanse", "DrillRunning"} {
+				spec := webhook("bad")
+				spec.Reasons = []string{reason}
+				if _, err := f.receivers.Apply(f.t.Context(), "bad", spec, resource.Options{}); !errors.Is(err, errcode.Invalid) {
+					f.t.Errorf("reason %s: error = %v, want Invalid", reason, err)
+				}
+			}
+		},
 		"RoutesByOwner": func(f *fixture) {
 			f.add("all", webhook("all"))
 			f.add("pay", webhook("pay", "pay"))
@@ -296,7 +318,7 @@ func TestDelivery(t *testing.T) {
 			f.expect("b", "+AlertReceiverFailing/default")
 			f.expectList("AlertReceiverFailing warning true [{a-hung failing} {b delivered}]; InstanceQuarantined warning true [{a-hung failing} {b delivered}]")
 			start := time.Now()
-			if err := f.DeleteReceiver(f.t.Context(), "a-hung"); err != nil || time.Since(start) > 0 {
+			if _, err := f.receivers.Delete(f.t.Context(), "a-hung", resource.Options{}); err != nil || time.Since(start) > 0 {
 				f.t.Errorf("deletion took %s: %v", time.Since(start), err)
 			}
 			f.hold(minute, quarantine)
@@ -314,9 +336,10 @@ func TestDelivery(t *testing.T) {
 			f.add("all", webhook("a"))
 			f.setStatus("a", 307)
 			f.hold(minute, quarantine)
-			results, err := f.TestReceiver(f.t.Context(), "all")
+			resp, err := f.TestAlertReceiver(f.t.Context(), &pb.TestAlertReceiverRequest{Name: "all"})
+			results := resp.GetEndpoints()
 			if f.expect("elsewhere", ""); err != nil || results[0].Error == "" {
-				f.t.Errorf("TestReceiver = %+v, %v; want a failure", results, err)
+				f.t.Errorf("TestAlertReceiver = %+v, %v; want a failure", results, err)
 			}
 		},
 		"AlertmanagerReplicasGetResends": func(f *fixture) {
@@ -365,18 +388,25 @@ func TestDelivery(t *testing.T) {
 
 func TestReceiver_CredentialsAreNotDisclosed(t *testing.T) {
 	withFixture(t, func(f *fixture) {
-		got := f.add("hook", webhook("a")) + " " + f.add("hook", webhook("a")) + " " + f.add("hook", webhook("b"))
-		if got != "created unchanged updated" {
+		got := fmt.Sprint(f.add("hook", webhook("a")), f.add("hook", webhook("a")), f.add("hook", webhook("b")))
+		if got != "ACTION_CREATED ACTION_UNCHANGED ACTION_UPDATED" {
 			t.Errorf("results = %s", got)
 		}
 		f.add("am", alertmanager(&pb.AlertmanagerReceiver{Urls: []string{"http://am"}, BearerToken: "private-token"}))
 		f.setStatus("b", -1)
 		f.hold(2*time.Minute, "StoreFull/")
-		receivers, _ := f.Receivers(f.t.Context())
+		receivers, err := f.receivers.List(f.t.Context())
+		if err != nil || len(receivers) != 2 || receivers[1].GetState() != pb.Resource_STATE_FAILING {
+			t.Fatalf("receivers = %v, %v; want hook to be failing", receivers, err)
+		}
 		alerts, _ := f.List(f.t.Context(), "")
-		visible := fmt.Sprint(receivers, alerts)
+		visible := fmt.Sprint(alerts)
+		for _, r := range receivers {
+			text, _ := protojson.Marshal(r)
+			visible += string(text)
+		}
 		for _, d := range f.stored(KindReceiver.Name) {
-			visible += string(d.Body) + string(decodeReceiver(f.cfg, d).Spec)
+			visible += string(d.Body)
 		}
 		if strings.Contains(visible, "private-") || strings.Contains(visible, testSecret) {
 			t.Errorf("a credential appears in %q", visible)
@@ -390,17 +420,31 @@ func TestReceiver_InvalidSpecChangesNothing(t *testing.T) {
 		shortSecret, badCA := webhook("a"), webhook("a")
 		shortSecret.GetWebhook().Secret, badCA.Ca = "whsec_private", "private"
 		for i, spec := range []*pb.AlertReceiverSpec{
-			nil, shortSecret, badCA, webhook("a", ""), webhook("user:private@a"), urls(), urls("am:9093"), urls("file:///private"),
+			{},
+			shortSecret, badCA, webhook("a", ""), webhook("user:private@a"), urls(), urls("am:9093"), urls("file:///private"),
 			urls("http://am/api/v2/alerts"), alertmanager(&pb.AlertmanagerReceiver{Urls: []string{"http://am"}, Password: "private"}),
 		} {
-			if _, err := f.SetReceiver(f.t.Context(), "r", spec, SetOptions{}); !errors.Is(err, errcode.Invalid) || strings.Contains(err.Error(), "private") {
+			if _, err := f.receivers.Apply(f.t.Context(), "r", spec, resource.Options{}); !errors.Is(err, errcode.Invalid) || strings.Contains(err.Error(), "private") {
 				t.Errorf("spec %d: error = %v", i, err)
 			}
 		}
-		if result, err := f.SetReceiver(f.t.Context(), "r", webhook("a"), SetOptions{DryRun: true}); result != "created" || err != nil || f.sequence != 0 {
+		if result, err := f.receivers.Apply(f.t.Context(), "r", webhook("a"), resource.Options{DryRun: true}); result.GetAction() != pb.ResourceResult_ACTION_CREATED || err != nil || f.sequence != 0 {
 			t.Errorf("dry run = %s, %v, with %d commits", result, err, f.sequence)
 		}
 	})
+}
+
+func unsealedReceiver(spec *pb.AlertReceiverSpec) *receiver {
+	type record = resource.Record[*pb.AlertReceiverSpec]
+	return newReceiver(Config{}, table.Row[record]{Name: "am", Value: record{Spec: spec}})
+}
+
+func TestReceiver_InvalidRecordFailsToSend(t *testing.T) {
+	for _, spec := range []*pb.AlertReceiverSpec{nil, {}} {
+		if unsealedReceiver(spec).send(t.Context(), 0, nil) == nil {
+			t.Errorf("spec %v: no error", spec)
+		}
+	}
 }
 
 func TestReceiver_UsesCAAndAuthentication(t *testing.T) {
@@ -417,10 +461,7 @@ func TestReceiver_UsesCAAndAuthentication(t *testing.T) {
 	}{{ca, "u", "p", "", true}, {ca, "", "", "t", true}, {ca, "", "", "", false}, {"", "u", "p", "", false}} {
 		spec := alertmanager(&pb.AlertmanagerReceiver{Urls: []string{server.URL}, Username: tc.user, Password: tc.password, BearerToken: tc.token})
 		spec.Ca = tc.ca
-		r := &receiver{name: "am"}
-		r.record, _ = newRecord(r.name, spec)
-		r.Sealed = false
-		r.Spec, _ = proto.Marshal(spec)
+		r := unsealedReceiver(spec)
 		if err := r.send(t.Context(), 0, nil); (err == nil) != tc.ok {
 			t.Errorf("user %q, token %q, CA %t: error = %v", tc.user, tc.token, tc.ca != "", err)
 		}
@@ -459,6 +500,20 @@ func TestRunbook_HasEveryEntry(t *testing.T) {
 	for name, anchor := range anchors {
 		if entry, ok := entries[anchor]; !ok || name != "" && !strings.Contains(entry, "`"+name+"`") {
 			t.Errorf("the runbook has no entry %q that mentions %s", anchor, name)
+		}
+	}
+}
+
+func TestDefaultAlerts_AreDocumented(t *testing.T) {
+	text, err := os.ReadFile(filepath.Join("../../..", "docs/howto/alerts.md"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, section, _ := strings.Cut(string(text), "## Choose the alerts")
+	section, _, _ = strings.Cut(section, "The others")
+	for reason := range classes {
+		if listed := strings.Contains(section, "`"+string(reason)+"`"); listed != deliveredByDefault(reason) {
+			t.Errorf("%s: listed = %t, but delivered by default = %t", reason, listed, !listed)
 		}
 	}
 }

@@ -292,9 +292,8 @@ func (o *outbox) recordResult(endpoint int, batch []notification, err error) {
 
 // ReceiverStatus is a receiver's state, and the part of its configuration that is not secret.
 type ReceiverStatus struct {
-	Name, Type, UpdatedBy string
-	Owners                []string
-	Endpoints             []EndpointStatus
+	Name, Type string
+	Endpoints  []EndpointStatus
 
 	sent, failed, dropped uint64
 }
@@ -303,7 +302,7 @@ func (o *outbox) status() ReceiverStatus {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	r := o.receiver
-	s := ReceiverStatus{r.name, r.Type, r.By, r.Owners, slices.Clone(o.endpoints), o.sent, o.failed, o.dropped}
+	s := ReceiverStatus{r.name, r.Type, slices.Clone(o.endpoints), o.sent, o.failed, o.dropped}
 	for _, e := range o.episodes {
 		for i, sent := range e.Sent {
 			if sent != e.phase() {

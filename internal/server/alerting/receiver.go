@@ -1,11 +1,8 @@
 package alerting
 
 import (
-	"context"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -14,20 +11,19 @@ import (
 	"sync"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/platform/egress"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/kind"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 // Kinds of stored records.
 var (
-	KindReceiver = kind.New[record]("alert-receiver") // by name
-	KindEpisode  = kind.New[episode]("alert-episode") // by ULID
+	KindReceiver = resource.NewKind[*pb.AlertReceiverSpec]() // by name
+	KindEpisode  = kind.New[episode]("alert-episode")        // by ULID
 )
 
 const (
@@ -39,59 +35,53 @@ const (
 	maxCABytes = 256 << 10
 )
 
-// record is a stored receiver. Routing and listing use only the fields that are never encrypted.
-type record struct {
-	Type      string   `json:"type"`
-	Owners    []string `json:"owners,omitempty"`
-	Addresses []string `json:"addresses"` // the scheme and host of each URL
-	By        string   `json:"by,omitempty"`
-	// Spec is an AlertReceiverSpec. It is sealed only if it has credentials, so that other receivers
-	// work on a replica that lacks the key.
-	Spec   []byte `json:"spec"`
-	Sealed bool   `json:"sealed,omitempty"`
-}
-
 // receiver is one version of a stored receiver.
 type receiver struct {
-	record
-	name    string
-	version uint64
-	cfg     Config
+	Type      string
+	Owners    []string
+	reasons   []string
+	Addresses []string // the scheme and host of each URL
+	record    resource.Record[*pb.AlertReceiverSpec]
+	name      string
+	version   uint64
+	cfg       Config
 
 	mu     sync.Mutex
 	spec   *pb.AlertReceiverSpec // nil until connect succeeds
 	client *http.Client
 }
 
-// decodeReceiver returns a receiver even for a corrupt record. It gets all alerts and fails to send them.
-func decodeReceiver(cfg Config, d store.Document) *receiver {
-	r := &receiver{name: d.Name, version: d.Version, cfg: cfg}
-	if json.Unmarshal(d.Body, &r.record) != nil || len(r.Addresses) == 0 || len(r.Addresses) > maxURLs {
-		r.record = record{Addresses: []string{"unknown"}}
+// newReceiver returns a receiver even for a corrupt record. It gets the alerts of all owners and fails to send them.
+func newReceiver(cfg Config, row table.Row[resource.Record[*pb.AlertReceiverSpec]]) *receiver {
+	spec, _ := row.Value.Open(cfg.Keyring, row.Name) // connect reports the error
+	r := &receiver{Type: typeOf(spec), Owners: spec.GetOwners(), reasons: spec.GetReasons(), record: row.Value, name: row.Name, version: row.Version, cfg: cfg}
+	for _, text := range urlsOf(spec) {
+		if u := parseURL(text); u != nil {
+			r.Addresses = append(r.Addresses, u.Scheme+"://"+u.Host)
+		}
+	}
+	if r.Addresses == nil {
+		r.Addresses = []string{"unknown"}
 	}
 	return r
 }
 
-func receiverKey(name string) store.Key { return store.Key{Kind: KindReceiver.Name, Name: name} }
+func (r *receiver) wants(reason alert.Reason) bool {
+	return deliveredByDefault(reason) || slices.Contains(r.reasons, allReasons) || slices.Contains(r.reasons, string(reason))
+}
 
-// associatedData ties a sealed spec to its receiver.
-func associatedData(name string) []byte { return []byte(KindReceiver.Name + "/" + name) }
+func typeOf(spec *pb.AlertReceiverSpec) string {
+	if spec.GetWebhook() != nil {
+		return typeWebhook
+	}
+	return typeAlertmanager
+}
 
-// openSpec decrypts and validates the stored spec.
-func (r *receiver) openSpec() (_ *pb.AlertReceiverSpec, err error) {
-	encoded := r.Spec
-	if r.Sealed {
-		if encoded, err = r.cfg.Keyring.Open(encoded, associatedData(r.name)); err != nil {
-			return nil, fmt.Errorf("cannot decrypt the receiver's credentials: %w", err)
-		}
+func urlsOf(spec *pb.AlertReceiverSpec) []string {
+	if w := spec.GetWebhook(); w != nil {
+		return []string{w.GetUrl()}
 	}
-	spec := &pb.AlertReceiverSpec{}
-	if proto.Unmarshal(encoded, spec) == nil {
-		if want, err := newRecord(r.name, spec); err == nil && want.Type == r.Type && slices.Equal(want.Addresses, r.Addresses) {
-			return spec, nil
-		}
-	}
-	return nil, errors.New("the stored receiver is invalid; add it again")
+	return spec.GetAlertmanager().GetUrls()
 }
 
 // connect returns the spec and an HTTP client for it. A failure is not cached, because the key file may
@@ -102,9 +92,12 @@ func (r *receiver) connect() (*pb.AlertReceiverSpec, *http.Client, error) {
 	if r.spec != nil {
 		return r.spec, r.client, nil
 	}
-	spec, err := r.openSpec()
+	spec, err := r.record.Open(r.cfg.Keyring, r.name)
 	if err != nil {
 		return nil, nil, err
+	}
+	if err := validate(spec); err != nil {
+		return nil, nil, fmt.Errorf("the stored receiver is invalid; apply it again: %w", err)
 	}
 	transport := r.cfg.Transport
 	if transport == nil {
@@ -136,18 +129,19 @@ func certPool(pem string) *x509.CertPool {
 	return nil
 }
 
-// newRecord validates a spec and returns its record, without the Spec field. Errors quote no URLs or
-// credentials.
-func newRecord(name string, spec *pb.AlertReceiverSpec) (record, error) {
-	invalid := func(hint, format string, args ...any) (record, error) {
-		return record{}, errcode.New(errcode.Invalid, hint, format, args...)
+// validate checks a spec. Its errors quote no URLs or credentials.
+func validate(spec *pb.AlertReceiverSpec) error {
+	invalid := func(hint, format string, args ...any) error {
+		return errcode.New(errcode.Invalid, hint, format, args...)
 	}
-	r, am := record{Owners: spec.GetOwners()}, spec.GetAlertmanager()
-	var urls []string
+	for _, reason := range spec.GetReasons() {
+		if c, known := classes[alert.Reason(reason)]; reason != allReasons && (!known || c.severity == Info) {
+			return invalid(`use "*", or a warning from docs/reference/alerts.md`, "%q is not a reason that can be delivered", reason)
+		}
+	}
+	am := spec.GetAlertmanager()
 	switch {
-	case !naming.IsDNSLabel(name):
-		return invalid("use up to 63 lower-case letters, digits and dashes", "invalid receiver name %q", name)
-	case len(r.Owners) > maxOwners || slices.Contains(r.Owners, ""):
+	case len(spec.GetOwners()) > maxOwners || slices.Contains(spec.GetOwners(), ""):
 		return invalid("omit the owners to receive all alerts", "a receiver takes up to %d owners, and none may be empty", maxOwners)
 	case spec.GetCa() != "" && (len(spec.GetCa()) > maxCABytes || certPool(spec.GetCa()) == nil):
 		return invalid("use up to 256 KiB of certificates in PEM format", "invalid CA")
@@ -157,7 +151,6 @@ func newRecord(name string, spec *pb.AlertReceiverSpec) (record, error) {
 		if _, err := signingKey(spec.GetWebhook().GetSecret()); err != nil {
 			return invalid("to create one, run: echo whsec_$(openssl rand -base64 32)", "%w", err)
 		}
-		r.Type, r.Sealed, urls = typeWebhook, true, []string{spec.GetWebhook().GetUrl()}
 	case am == nil:
 		return invalid("set alertmanager or webhook", "unknown receiver type")
 	case (am.GetUsername() == "") != (am.GetPassword() == "") || am.GetUsername() != "" && am.GetBearerToken() != "":
@@ -166,10 +159,8 @@ func newRecord(name string, spec *pb.AlertReceiverSpec) (record, error) {
 		return invalid("use one line of up to 16 KiB", "invalid password or bearer token")
 	case len(am.GetUrls()) == 0 || len(am.GetUrls()) > maxURLs:
 		return invalid("give the URL of each replica", "an Alertmanager receiver needs 1 to %d URLs", maxURLs)
-	default:
-		r.Type, r.Sealed, urls = typeAlertmanager, am.GetPassword()+am.GetBearerToken() != "", am.GetUrls()
 	}
-	for i, text := range urls {
+	for i, text := range urlsOf(spec) {
 		u := parseURL(text)
 		if u == nil {
 			return invalid("use http://HOST or https://HOST, without a user name or a fragment", "URL %d is invalid", i+1)
@@ -177,9 +168,8 @@ func newRecord(name string, spec *pb.AlertReceiverSpec) (record, error) {
 		if am != nil && (strings.Contains(text, "?") || strings.Contains(u.Path, "/api/v")) {
 			return invalid("use the base URL, such as http://alertmanager:9093", "URL %d has a query or an API path", i+1)
 		}
-		r.Addresses = append(r.Addresses, u.Scheme+"://"+u.Host)
 	}
-	return r, nil
+	return nil
 }
 
 // parseURL returns nil unless text is an HTTP URL without user information or a fragment.
@@ -190,15 +180,4 @@ func parseURL(text string) *url.URL {
 		return nil
 	}
 	return u
-}
-
-// encode returns the body of the record for spec.
-func (r record) encode(ctx context.Context, cfg Config, name string, spec *pb.AlertReceiverSpec) (_ []byte, err error) {
-	if r.Spec, err = proto.Marshal(spec); err == nil && r.Sealed {
-		r.Spec, err = cfg.Keyring.Seal(ctx, r.Spec, associatedData(name))
-	}
-	if err != nil {
-		return nil, err
-	}
-	return json.Marshal(r)
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
 )
 
 // accessReader describes how services can be reached through gateways.
@@ -34,7 +35,7 @@ func (a *accessReader) describe(decision exposure.Access) (url string, access *f
 	if decision.Visibility == routetable.Public {
 		url = cmp.Or(a.https(decision.Service).URL, a.publicURL(naming.LocalHost(decision.Service)))
 	}
-	return url, conditionProto(decision.Condition())
+	return url, wire.ConditionProto(decision.Condition())
 }
 
 func (a *accessReader) https(service string) explain.HTTPS {

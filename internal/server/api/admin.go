@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -41,7 +42,7 @@ type adminAPI struct {
 
 func (a *adminAPI) CreateToken(ctx context.Context, req *fairleadv1.CreateTokenRequest) (*fairleadv1.CreateTokenResponse, error) {
 	token, expires, err := a.enrollment.CreateToken(ctx, identity.Role(req.GetRole()), req.GetName(), req.GetTtl().AsDuration())
-	return &fairleadv1.CreateTokenResponse{Token: token, ExpiresAt: timestampProto(expires)}, err
+	return &fairleadv1.CreateTokenResponse{Token: token, ExpiresAt: wire.TimestampProto(expires)}, err
 }
 
 // ListGateways returns the registered gateways and their live state, sorted by name.
@@ -202,7 +203,7 @@ func (a *adminAPI) DrainHost(ctx context.Context, req *fairleadv1.DrainHostReque
 	if err != nil {
 		return nil, err
 	}
-	return &fairleadv1.DrainHostResponse{Detail: conditionProto(w.DrainStatus(name))}, nil
+	return &fairleadv1.DrainHostResponse{Detail: wire.ConditionProto(w.DrainStatus(name))}, nil
 }
 
 // UndrainHost makes a host available for placement again. It does not move instances back.
@@ -266,9 +267,9 @@ func hostProto(h fleet.Host, cluster *service.ClusterState, failures alert.List)
 	s := cluster.Hosts[h.Name]
 	out := &fairleadv1.HostStatus{
 		Name: h.Name, Zone: h.Zone, Connected: s.Connected, LastSeenAge: durationpb.New(s.SinceLastSeen),
-		Detail: conditionProto(cluster.DrainStatus(h.Name)), FreeBytes: s.FreeBytes, UnschedulableReason: s.UnschedulableReason,
+		Detail: wire.ConditionProto(cluster.DrainStatus(h.Name)), FreeBytes: s.FreeBytes, UnschedulableReason: s.UnschedulableReason,
 	}
-	instances, _ := cluster.InstancesOn(h.Name)
+	instances := cluster.LatestReport(h.Name).Instances
 	for _, i := range instances {
 		if i.State.HasProcess() {
 			out.Instances++
@@ -277,17 +278,17 @@ func hostProto(h fleet.Host, cluster *service.ClusterState, failures alert.List)
 	failing := slices.IndexFunc(failures, func(a alert.Alert) bool { return a.Details["host"] == h.Name })
 	switch {
 	case cluster.Revoked[h.Name]:
-		out.State, out.Detail = "revoked", conditionProto(alert.New("HostRevoked", service.RevokedHostAdvice("{host}"), h.Name))
+		out.State, out.Detail = "revoked", wire.ConditionProto(alert.New("HostRevoked", service.RevokedHostAdvice("{host}"), h.Name))
 	case s.Left:
 		out.State, out.Detail = "left", nil
 	case s.Leaving:
 		out.State = "leaving"
 	case h.Draining:
 		out.State = "draining"
-	case cluster.UnhealthyReason != nil && cluster.UnhealthyReason(h.Name) != "":
-		out.State, out.Detail = "unhealthy", conditionProto(alert.Alert{Reason: service.ReasonHostUnhealthy, Message: cluster.UnhealthyReason(h.Name)})
+	case cluster.UnhealthyReason(h.Name) != "":
+		out.State, out.Detail = "unhealthy", wire.ConditionProto(alert.Alert{Reason: service.ReasonHostUnhealthy, Message: cluster.UnhealthyReason(h.Name)})
 	case failing >= 0:
-		out.State, out.Detail = "unhealthy", conditionProto(failures[failing])
+		out.State, out.Detail = "unhealthy", wire.ConditionProto(failures[failing])
 	}
 	return out
 }

@@ -1,6 +1,7 @@
-// Package api serves the operator, registry and identity APIs over Connect, gRPC and JSON. Each RPC
-// service has one handler type, in the files named after it. Handlers only convert messages and
-// authorize callers; the business logic is in the packages that [New] connects them to.
+// Package api serves the operator, registry and identity APIs over Connect, gRPC and JSON. It
+// authorizes and audits every call. A service that belongs to one feature is implemented in that feature's
+// package. Each of the others has a handler type here, in the files named after it, which only converts
+// messages and calls the packages that [New] connects it to.
 package api
 
 import (
@@ -16,6 +17,9 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/control/component"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
@@ -29,7 +33,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
-	"github.com/fairlead-platform/fairlead/internal/discovery/rebuild"
 	"github.com/fairlead-platform/fairlead/internal/discovery/settings"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease/challenge"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
@@ -41,20 +44,15 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/keyring"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/server/alerting"
 	"github.com/fairlead-platform/fairlead/internal/server/attestation"
 	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
 	"github.com/fairlead-platform/fairlead/internal/server/backup"
-	"github.com/fairlead-platform/fairlead/internal/server/carotation"
 	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
-	"github.com/fairlead-platform/fairlead/internal/server/evacuation"
 	"github.com/fairlead-platform/fairlead/internal/server/overrides"
-	"github.com/fairlead-platform/fairlead/internal/server/peerdiff"
-	"github.com/fairlead-platform/fairlead/internal/server/peering"
-	"github.com/fairlead-platform/fairlead/internal/server/rebuilddrill"
-	"github.com/fairlead-platform/fairlead/internal/server/signals"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/users"
 	"github.com/fairlead-platform/fairlead/view"
@@ -76,8 +74,8 @@ type Leader interface {
 	// RetryAt returns when a saga will next be retried, or zero if no retry is scheduled. Retry timers
 	// restart when the leader changes.
 	RetryAt(saga string) time.Time
-	// AssessHosts fills in the hosts and their instances. It returns false unless this replica leads.
-	AssessHosts(*service.ClusterState) bool
+	// ClusterState returns the planner's view of the cluster, or nil unless this replica leads.
+	ClusterState() *service.ClusterState
 	// PendingStops lists the instances that cannot stop until clients confirm their removal.
 	PendingStops(service string) []service.PendingStop
 	// ScalingReasons explains the instance count of each autoscaled revision.
@@ -96,6 +94,7 @@ type Leader interface {
 type Config struct {
 	Store     *table.DB
 	Bucket    bucket.Bucket
+	Keyring   *keyring.Keyring
 	Secrets   *secret.Store
 	Queues    *taskqueue.Manager
 	Hosts     state.HostLister
@@ -107,31 +106,18 @@ type Config struct {
 	Discovery Discovery
 	Views     Views
 	Drills    Drills
-	// Recompute rebuilds verdicts from evidence. See [rebuild.Leader.Recompute].
-	Recompute     func(context.Context, rebuild.Request) (rebuild.Recomputation, error)
-	RebuildDrills *rebuilddrill.Manager
 	// Audit, if set, records calls. Store must then wrap an [audit.Store].
 	Audit *audit.Recorder
 	// AuditLog is optional. The default reads Store and Bucket.
 	AuditLog *auditlog.Log
 	// Backups makes backups. If it is nil, BackupAPIService is not served.
 	Backups *backup.Source
-	// Rotation rotates CA. If it is nil, CAAPIService is not served.
-	Rotation *carotation.Manager
-	// Evacuations is optional. If it is nil, FailoverAPIService is not served.
-	Evacuations *evacuation.Manager
-	// Peering manages peers and exports. If it is nil, PeeringAPIService is not served.
-	Peering *peering.Manager
-	// PeerDiff compares the region with its peers. If it is nil, PeerDiffAPIService is not served.
-	PeerDiff *peerdiff.Reconciler
 	// Revocations lists the revoked identities. If it is nil, an in-memory list is used.
 	Revocations *identity.RevocationList
 	// OnDenied, if set, is called for each request that a service's policy denies.
 	OnDenied func(err error)
 	// Unlisted, if set, holds the lookups that default deny affects.
 	Unlisted *defaultaccess.Observer
-	// Signals follows the region signal.
-	Signals *signals.Manager
 	// AllowedCallers, if set, returns the list of callers that applies to a name without a view.
 	AllowedCallers func(service string) (list []string, loaded bool)
 	Diagnostics    Diagnostics
@@ -206,8 +192,7 @@ type Views interface {
 	NewestView(service string) (v *view.Service, age time.Duration)
 	ServiceSubscribers(service string) []routing.Subscription
 	Subscribers() []routing.Subscriber
-	// StaleCallers returns the clients that may still route to any of the instances.
-	StaleCallers(service string, instances []string) routing.StaleCallers
+
 	// Subscriptions returns up to limit subscribers to a service, including those at relays.
 	Subscriptions(ctx context.Context, service string, limit int) routing.Subscriptions
 	// DeniedCount returns the number of clients that the service's policy denies but that may still use
@@ -248,25 +233,19 @@ type API struct {
 	Users         *users.Service
 	DefaultAccess *defaultaccess.Manager
 	Overrides     *overrides.Manager
+	// Kinds has the kinds that this package assembles. Register the others before serving.
+	Kinds *resource.Registry
 
 	services   *serviceAPI
+	resources  *resourceAPI
 	jobs       *jobAPI
 	secrets    *secretAPI
 	queues     *queueAPI
-	exposures  *exposureAPI
-	failover   failoverAPI
-	sources    *sourceAPI
-	sinks      *sinkAPI
-	peering    *peering.Manager
-	peerDiff   peerDiffAPI
-	signals    *signalAPI
-	alerts     *alertAPI
+	alerts     alerting.API
 	admin      *adminAPI
 	discovery  *discoveryAPI
-	rebuild    *rebuildAPI
 	identity   *identityAPI
-	users      *userAPI
-	rotation   *carotation.Manager
+	users      users.API
 	log        *slog.Logger
 	db         *table.DB
 	authorizer authorizer
@@ -284,7 +263,7 @@ func New(c Config) *API {
 	a := &API{db: c.Store, authorizer: authorizer{c.Store, c.ImageRegistry}, log: cmp.Or(c.Log, slog.New(slog.DiscardHandler))}
 	reader := &state.Reader{
 		Store: c.Store, Hosts: c.Hosts, Gateways: c.Gateways, Revocations: c.Revocations,
-		StaleCallers: c.Views.StaleCallers, AssessHosts: c.Leader.AssessHosts,
+		Leader:  c.Leader,
 		Standby: func() bool { return !c.Leader.Leading() },
 	}
 	a.Artifacts = &artifact.Store{
@@ -301,29 +280,24 @@ func New(c Config) *API {
 	}
 	writer := &desired.Writer{Store: c.Store, State: reader, Artifacts: a.Artifacts, MinReady: c.MinReady, Secrets: c.Secrets, Registry: c.ImageRegistry}
 	writer.EnsureQueue = func(ctx context.Context, name string) error {
-		_, err := c.Queues.Ensure(ctx, taskqueue.Spec{Name: name})
-		return err
+		return c.Store.BeforeCommit(ctx, func(ctx context.Context) error {
+			_, err := c.Queues.Ensure(audit.Detach(ctx), taskqueue.Spec{Name: name})
+			return err
+		})
 	}
 	challenges := &challenge.Verifier{AllowLoopback: c.AllowLoopback, IsOwnAddress: c.IsOwnAddress, Log: a.log}
 	health := &healthReader{state: reader, leader: c.Leader, discovery: c.Discovery}
 
-	serviceSettings := &settings.Store{Records: c.Store, Bucket: c.Bucket}
-	failover := failoverPolicies{region: c.Region, settings: serviceSettings, describe: c.DescribeFailover}
+	stored := &settings.Store{Records: c.Store, Bucket: c.Bucket}
+	failover := failoverPolicies{region: c.Region, settings: stored, describe: c.DescribeFailover}
 	access := &accessReader{state: reader, gateways: c.Gateways}
-	a.exposures = &exposureAPI{state: reader, writer: writer, access: access, views: c.Views}
 	c.Unlisted = cmp.Or(c.Unlisted, &defaultaccess.Observer{})
 	a.DefaultAccess = &defaultaccess.Manager{
 		Store: c.Store, Observer: c.Unlisted, Access: reader.Access, Exists: health.checkServiceExists,
 		Sinks: func() ([]authz.Use, error) { return sinkUses(c.Sinks) },
 	}
-	a.sources = &sourceAPI{c.Sources}
-	a.sinks = &sinkAPI{c.Sinks}
-	a.failover = failoverAPI{c.Evacuations}
-
-	a.peering = c.Peering
-	a.signals = &signalAPI{c.Signals}
 	a.Overrides = overrides.New(c.Store, reader, c.Discovery)
-	a.alerts = &alertAPI{c.Alerts, health}
+	a.alerts = alerting.API{Manager: c.Alerts, CheckService: health.checkServiceExists}
 	if c.AuditLog == nil {
 		c.AuditLog = auditlog.New(auditlog.Config{Store: c.Store, Bucket: c.Bucket, Recorder: c.Audit})
 	}
@@ -336,7 +310,7 @@ func New(c Config) *API {
 	}
 	a.jobs = &jobAPI{jobs: c.Jobs, writer: writer, secrets: c.Secrets, logs: c.Logs}
 	a.secrets = &secretAPI{secrets: c.Secrets, log: a.log}
-	a.queues = &queueAPI{queues: c.Queues, writer: writer, log: a.log}
+	a.queues = &queueAPI{queues: c.Queues, log: a.log}
 	a.admin = &adminAPI{
 		store: c.Store, state: reader, gateways: c.Gateways, leader: c.Leader,
 		views: c.Views, enrollment: a.Enrollment, version: c.Version, region: c.Region, loadBalancerURL: c.GatewayURL,
@@ -344,68 +318,60 @@ func New(c Config) *API {
 	a.discovery = &discoveryAPI{
 		store: c.Store, state: reader, gateways: c.Gateways, leader: c.Leader,
 		discovery: c.Discovery, views: c.Views, health: health,
-		settings: serviceSettings, bucket: c.Bucket,
-		diagnostics: c.Diagnostics, drills: c.Drills, failover: failover,
+		settings: stored, bucket: c.Bucket,
+		diagnostics: c.Diagnostics, drills: c.Drills,
 	}
-	a.peerDiff = peerDiffAPI{c.PeerDiff, regionEditor{c.Peering, c.Evacuations, a.discovery}}
+	a.Kinds = &resource.Registry{DB: c.Store, Keyring: c.Keyring}
+	a.resources = &resourceAPI{
+		registry: a.Kinds, db: c.Store, authorizer: a.authorizer, auditor: a.auditor, services: a.services, jobs: a.jobs, secrets: a.secrets,
+	}
+	resource.Register(a.Kinds, ownership.KindSettings, &serviceSettings{
+		db: c.Store, state: reader, writer: writer, settings: stored, sources: c.Sources,
+		discovery: c.Discovery, views: c.Views, access: access, failover: failover,
+	})
+	resource.Register(a.Kinds, taskqueue.KindResource, taskqueue.Handler{Queues: c.Queues, DB: c.Store, IfUnused: writer.IfQueueUnused})
+	resource.Register(a.Kinds, defaultaccess.Kind, a.DefaultAccess)
 	a.backups = c.Backups
-	a.rebuild = &rebuildAPI{c.Recompute, c.RebuildDrills}
 	a.identity = &identityAPI{enrollment: a.Enrollment}
-	if a.rotation = c.Rotation; a.rotation != nil {
-		a.Enrollment.SyncCA = a.rotation.Sync
-	}
 	a.Attestation = attestation.New(a.Enrollment, c.SourceSpec)
 	a.Users = users.New(c.Store, c.CA, a.log)
-	a.users = &userAPI{users: a.Users, ca: c.CA, url: "https://" + c.Address, consoleLink: c.ConsoleLink}
+	a.users = users.API{Users: a.Users, URL: "https://" + c.Address, ConsoleLink: c.ConsoleLink}
+	a.Users.Register(a.Kinds, a.users.URL)
+	resource.Register(a.Kinds, attestation.Kind, a.Attestation)
 	a.Workloads = &WorkloadAPI{sources: c.Sources}
 	a.Registry = &RegistryAPI{store: c.Store, registry: c.Registry, challenges: challenges}
 	a.Resolver = &ResolveAPI{views: c.Views, health: health, onDenied: c.OnDenied, unlisted: c.Unlisted, allowedCallers: c.AllowedCallers}
 	return a
 }
 
-// Handler serves all services. The caller must wrap it in an rpcauth.Limiter and an rpcauth.Guard.
-func (a *API) Handler() http.Handler {
+// Handler serves the services that [New] assembles and those of features, all behind the same gate and
+// interceptors. The caller must wrap it in an rpcauth.Limiter and an rpcauth.Guard.
+func (a *API) Handler(features ...component.RPCServer) http.Handler {
 	mux := http.NewServeMux()
 	opts := []connect.HandlerOption{newGate(a.auditor).options(), connect.WithInterceptors(a.auditor, interceptor{log: a.log, db: a.db, leader: a.admin.leader}, a.authorizer)}
 	mux.Handle(fairleadv1connect.NewServiceAPIServiceHandler(a.services, opts...))
+	mux.Handle(fairleadv1connect.NewResourceServiceHandler(a.resources, opts...))
 	mux.Handle(fairleadv1connect.NewJobAPIServiceHandler(a.jobs, opts...))
 	mux.Handle(fairleadv1connect.NewSecretAPIServiceHandler(a.secrets, opts...))
 	mux.Handle(fairleadv1connect.NewQueueAPIServiceHandler(a.queues, opts...))
 	mux.Handle(fairleadv1connect.NewAdminAPIServiceHandler(a.admin, opts...))
 	mux.Handle(fairleadv1connect.NewDiscoveryAPIServiceHandler(a.discovery, opts...))
-	mux.Handle(fairleadv1connect.NewRebuildAPIServiceHandler(a.rebuild, opts...))
-	mux.Handle(fairleadv1connect.NewExposureAPIServiceHandler(a.exposures, opts...))
-	mux.Handle(fairleadv1connect.NewCallerAPIServiceHandler(&callerAPI{a.DefaultAccess, a.discovery}, opts...))
-	mux.Handle(fairleadv1connect.NewOverrideAPIServiceHandler(&overrideAPI{a.Overrides}, opts...))
-	if a.failover.evacuations != nil {
-		mux.Handle(fairleadv1connect.NewFailoverAPIServiceHandler(&a.failover, opts...))
-	}
-	mux.Handle(fairleadv1connect.NewSourceAPIServiceHandler(a.sources, opts...))
+	mux.Handle(fairleadv1connect.NewOverrideAPIServiceHandler(a.Overrides, opts...))
 	mux.Handle(fairleadv1connect.NewAuditAPIServiceHandler(a.audit, opts...))
-	mux.Handle(fairleadv1connect.NewSinkAPIServiceHandler(a.sinks, opts...))
-	mux.Handle(fairleadv1connect.NewSignalAPIServiceHandler(a.signals, opts...))
 	mux.Handle(fairleadv1connect.NewAlertAPIServiceHandler(a.alerts, opts...))
 	mux.Handle(fairleadv1connect.NewRegistryServiceHandler(a.Registry, opts...))
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(a.Resolver, opts...))
 	mux.Handle(fairleadv1connect.NewIdentityServiceHandler(identityConnect{a.identity}, opts...))
-	if a.peerDiff.reconciler != nil {
-		mux.Handle(fairleadv1connect.NewPeerDiffAPIServiceHandler(&a.peerDiff, opts...))
-	}
 	if a.backups != nil {
 		mux.Handle(fairleadv1connect.NewBackupAPIServiceHandler(backupAPI{a.backups}, append(opts, connect.WithCompressMinBytes(2*backupMessageBytes))...))
 	}
-	if a.peering != nil {
-		mux.Handle(fairleadv1connect.NewPeeringAPIServiceHandler(peeringAPI{a.peering}, opts...))
-	}
-	if a.rotation != nil {
-		mux.Handle(fairleadv1connect.NewCAAPIServiceHandler(caAPI{a.rotation}, opts...))
-	}
-	attestations := &attestationAPI{attestation: a.Attestation, ca: a.Enrollment.CA}
-	mux.Handle(fairleadv1connect.NewBindingAPIServiceHandler(attestations, opts...))
-	mux.Handle(fairleadv1connect.NewAttestationServiceHandler(attestations, opts...))
+	mux.Handle(fairleadv1connect.NewAttestationServiceHandler(a.Attestation, opts...))
 	mux.Handle(fairleadv1connect.NewUserAPIServiceHandler(a.users, opts...))
 	mux.Handle(fairleadv1connect.NewLoginServiceHandler(a.users, opts...))
 	mux.Handle(fairleadv1connect.NewWorkloadServiceHandler(a.Workloads, opts...))
+	for _, f := range features {
+		mux.Handle(f.Routes(opts...))
+	}
 	return rejectUnknownMethods(mux)
 }
 

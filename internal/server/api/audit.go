@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
@@ -28,7 +29,7 @@ func (a *auditAPI) ListAuditRecords(ctx context.Context, req *fairleadv1.ListAud
 	})
 	out := &fairleadv1.ListAuditRecordsResponse{NextPageToken: page.NextToken}
 	if len(page.Problems) > 0 {
-		out.Problem = conditionProto(page.Problems[0])
+		out.Problem = wire.ConditionProto(page.Problems[0])
 	}
 	for _, r := range page.Records {
 		out.Records = append(out.Records, &fairleadv1.AuditRecord{

@@ -27,7 +27,8 @@ import (
 var sensitiveName = regexp.MustCompile(`token|secret|password|jwt|authorization|credential|key|env|header|payload|value|kubeconfig|challenge|annotation|url|verifier`)
 
 var notSensitive = []string{
-	"SecretRef.key", "SecretRef.env", "FetchSecretRequest.key", "Container.pull_secret", // names
+	"SecretRef.key", "SecretRef.env", "FetchSecretRequest.key", "Container.pull_secret", "ApplyResourcesRequest.kept_secrets", // names
+	"OIDCProviderStatus.api_url", "ServiceSettingsStatus.url",
 	"PublishTasksRequest.idempotency_key", "KubernetesSource.kubeconfig_path", "ECSSource.queue_url", "AutoScalingSource.queue_url",
 	"AlertReceiverSpec.runbook_url", "SignalSourcesSpec.public_keys",
 	"google.protobuf.Value.string_value", // a health contract's HTTP failure codes

@@ -134,8 +134,12 @@ func (p *permissions) authorize(ctx context.Context, rule rpcauth.MethodRule, re
 			return nil
 		}
 	}
-	if err == nil && rule.ChangesService() {
-		err = p.checkVacantName(ctx, name, request)
+	switch request.(type) {
+	case *fairleadv1.DeployRequest, *fairleadv1.RegisterRequest: // these create the service
+	default:
+		if err == nil && rule.ChangesService() {
+			err = p.checkVacantName(ctx, name, false)
+		}
 	}
 	if err != nil {
 		return err
@@ -241,14 +245,14 @@ func (p *permissions) filter(ctx context.Context, permission rbac.Permission, re
 	return err
 }
 
-// stringField returns the named field of a protobuf message, or "" if there is no such field.
+// stringField returns the named field of a protobuf message, or "" if it is missing or is a message.
 func stringField(message any, name string) string {
 	m, ok := message.(proto.Message)
 	if !ok {
 		return ""
 	}
 	field := m.ProtoReflect().Descriptor().Fields().ByName(protoreflect.Name(name))
-	if field == nil {
+	if field == nil || field.Message() != nil {
 		return ""
 	}
 	return m.ProtoReflect().Get(field).String()

@@ -7,6 +7,8 @@ import (
 	"maps"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
@@ -51,35 +53,51 @@ func (p *permissions) checkContents(ctx context.Context, request any) error {
 		return p.checkInterruption(ctx, m.GetService(), true)
 	case *fairleadv1.PauseServiceRequest:
 		return p.checkInterruption(ctx, m.GetService(), false)
-	case *fairleadv1.ExposeRequest:
-		return p.checkHostNames(ctx, m.GetService(), m.GetHostNames())
-	case *fairleadv1.SetPolicyRequest:
-		owner := m.GetPolicy().GetOwner()
-		if !m.GetOnlyReadiness() && !p.grants.Allow(rbac.DeployServices, rbac.Object{Name: m.GetService(), Owner: owner}) {
-			err := p.denied(rbac.DeployServices, fmt.Sprintf("for the owner %q", owner))
-			err.Hint = "keep the current owner in the policy, or ask an administrator to change it"
-			return err
-		}
 	}
 	return nil
 }
 
-// checkVacantName authorizes any change to a name that has no service. The first service to take the name gets its
-// exposure and, if it has failover, all of its settings. Only creating that service needs no OperateCluster then.
-func (p *permissions) checkVacantName(ctx context.Context, name string, request any) error {
-	if p.grants.Allow(rbac.OperateCluster, rbac.Object{}) || naming.CheckServiceName(name) != nil {
+// checkSettings authorizes the fields of a service's settings that reach beyond the service.
+func (p *permissions) checkSettings(ctx context.Context, name string, oldSpec, newSpec proto.Message) error {
+	if _, ok := oldSpec.(*fairleadv1.ExportSpec); ok {
+		return p.checkVacantName(ctx, name, false)
+	}
+	old, ok := oldSpec.(*fairleadv1.ServiceSettings)
+	if !ok {
 		return nil
 	}
-	inherited := false // whether the request adds a setting that the first service would get
-	switch m := request.(type) {
-	case *fairleadv1.DeployRequest, *fairleadv1.RegisterRequest:
+	spec := newSpec.(*fairleadv1.ServiceSettings)
+	if owner := spec.GetPolicy().GetOwner(); !p.grants.Allow(rbac.DeployServices, rbac.Object{Name: name, Owner: owner}) {
+		err := p.denied(rbac.DeployServices, fmt.Sprintf("for the owner %q", owner))
+		err.Hint = "keep the current owner in the policy, or ask an administrator to change it"
+		return err
+	}
+	owner, err := ownership.Owner(ctx, p.store, name)
+	// Static endpoints can be any address, including those of other teams' instances.
+	sameEndpoint := func(a, b *fairleadv1.StaticEndpoint) bool { return proto.Equal(a, b) }
+	if !slices.EqualFunc(old.GetEndpoints(), spec.GetEndpoints(), sameEndpoint) || spec == nil && owner == ownership.Static {
+		if err := p.check(ctx, rbac.OperateCluster, ""); err != nil {
+			return fmt.Errorf("cannot change its endpoints: %w", err)
+		}
+	}
+	sorted := func(s *fairleadv1.ServiceSettings) []string { return slices.Sorted(slices.Values(s.GetSources())) }
+	if !slices.Equal(sorted(old), sorted(spec)) || spec == nil && owner == ownership.Orchestrator {
+		if err := p.check(ctx, rbac.ConfigureCluster, ""); err != nil {
+			return fmt.Errorf("cannot change its sources: %w", err)
+		}
+	}
+	if err != nil || spec != nil && proto.Equal(old, spec) {
+		return err
+	}
+	inherited := spec.GetExposure() != nil || spec.GetPolicy().GetFailover() != nil
+	return cmp.Or(p.checkVacantName(ctx, name, inherited), p.checkHostNames(ctx, name, spec.GetExposure().GetHostNames()))
+}
+
+// checkVacantName authorizes any change to a name that has no service. The first service to take the name gets its
+// settings. If those have failover, or the change concerns that or an exposure (inherited), it needs OperateCluster.
+func (p *permissions) checkVacantName(ctx context.Context, name string, inherited bool) error {
+	if p.grants.Allow(rbac.OperateCluster, rbac.Object{}) || naming.CheckServiceName(name) != nil {
 		return nil
-	case *fairleadv1.ExposeRequest:
-		inherited = true
-	case *fairleadv1.SetFailoverRequest:
-		inherited = m.GetFailover() != nil
-	case *fairleadv1.SetPolicyRequest:
-		inherited = m.GetPolicy().GetFailover() != nil
 	}
 	if vacant, failover, err := ownership.IsVacant(ctx, p.store, name); err != nil || !vacant || !failover && !inherited {
 		return err

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -18,8 +17,7 @@ import (
 // checkHostNames authorizes the host names that a request adds to the named service. The service may
 // keep those that it has, so an administrator can give it any name once.
 func (p *permissions) checkHostNames(ctx context.Context, name string, hosts []string) error {
-	// An exposure's single empty name clears its list.
-	hosts, err := service.NormalizeHostNames(name, slices.DeleteFunc(slices.Clone(hosts), func(h string) bool { return h == "" }))
+	hosts, err := service.NormalizeHostNames(name, hosts)
 	if err != nil || p.grants.Allow(rbac.DeployServices, rbac.Object{}) {
 		return err
 	}
@@ -56,7 +54,7 @@ func (p *permissions) checkDomain(ctx context.Context, name, host string) error 
 		return nil
 	}
 	denial := p.denied(rbac.DeployServices, "for the host name "+host)
-	denial.Hint = fmt.Sprintf("ask an administrator to add its domain to your role with --domain; you have: %s", p.grants)
+	denial.Hint = fmt.Sprintf("ask an administrator to add its domain to the domains of your role; you have: %s", p.grants)
 	return denial
 }
 

@@ -31,6 +31,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/server/users"
 )
 
 var (
@@ -50,6 +51,7 @@ func (w *fixture) setOwner(name, owner string) {
 
 func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 	w := newFixture(t, memory.Open(memory.Options{}))
+	w.configure(func(c *Config) { c.Region = "eu" })
 	shared := service.Template{
 		Secrets: []service.SecretRef{{Name: "db", Key: "user"}}, Queue: "orders",
 		Container: service.Container{Image: "app", PullSecret: "registry", Volumes: []service.VolumeMount{{Name: "media", ReadOnly: true}, {Name: "uploads"}}},
@@ -67,7 +69,17 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 	w.put(service.KindHostName.Name, "old.bank.example.com", service.HostNameClaim{Service: "pay-api"})
 	w.put(service.KindDesired.Name, "pay-local", service.Desired{Generation: 1, Template: service.Template{Container: service.Container{Image: "localhost:5000/a"}}})
 	bankDeployer := rbac.Grant{Role: rbac.Deployer, Services: []string{"bank-*"}, Domains: []string{"bank.example.com"}}
-	if _, err := w.api.Users.Create(w.ctx, "bank", rbac.Grants{bankDeployer}, 0); err != nil {
+	if err := errors.Join(
+		w.set("bank", &fairleadv1.UserSpec{Grants: users.GrantsProto(rbac.Grants{bankDeployer})}),
+		w.set("pods", &fairleadv1.BindingSpec{
+			Account:  &fairleadv1.BindingSpec_AwsRole{AwsRole: "arn:aws:iam::123456789012:role/pods"},
+			Identity: &fairleadv1.BindingSpec_Service{Service: "pay-pods"},
+		}),
+		w.set("pay-exposed", &fairleadv1.ServiceSettings{Exposure: &fairleadv1.Exposure{}}),
+		w.set("pay-static", &fairleadv1.ServiceSettings{Endpoints: oneEndpoint}),
+		w.set("pay-corrupt", &fairleadv1.ServiceSettings{Endpoints: oneEndpoint}),
+		w.set("index", &fairleadv1.ServiceSettings{}),
+	); err != nil {
 		t.Fatal(err)
 	}
 	w.put(service.KindRevision.Name, "pay-can-00001", service.Revision{Service: "pay-can", Name: "pay-can-00001", Template: service.Template{User: "root"}})
@@ -82,15 +94,19 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 	for name, generation := range map[string]int32{"pay-failed": 3, "pay-retried": 2} {
 		w.put(service.KindSaga.Name, name+".deploy", saga.Record{Owner: name, Kind: service.WorkDeploy, Generation: generation, State: saga.Failed, Code: service.FailureCrashLoop})
 	}
-	w.put("binding", "b", map[string]string{"role": "service", "identity": "pay-pods"})
+	w.put(ownership.ContractKind, "pay-corrupt", "corrupt")
+	w.setSource("pay-pod", ownership.Orchestrator)
 	w.setSource("web", ownership.Host)
-	w.setSource("pay-here", ownership.Static)
+	w.setSource("pay-here", ownership.Lease)
 	w.put(policy.Kind.Name, "pay-remote", map[string]any{"failover": policy.Failover{Regions: []string{"us"}}})
 	w.setOwner("index", "search")
 
 	const allowed, denied = true, false
 	deploy := func(name, generation, template string) string {
 		return `{"service": "` + name + `", "expectedGeneration": ` + generation + `, "template": ` + template + `}`
+	}
+	settings := func(name, spec string) string {
+		return `{"resources": [{"name": "` + name + `", "service": ` + spec + `}]}`
 	}
 	for _, tc := range []struct {
 		grant           rbac.Grant
@@ -122,14 +138,15 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 		// Host names under another service's wildcard.
 		{payDeployer, "Deploy", `{"service": "pay-new", "hostNames": ["Login.shop.example.com."]}`, denied},
 		{payDeployer, "Deploy", `{"service": "pay-new", "hostNames": ["*.eu.shop.example.com"]}`, denied},
-		{payDeployer, "Expose", `{"service": "pay-new", "hostNames": ["a.b.shop.example.com"]}`, denied},
+		{payDeployer, "ApplyResources", settings("pay-here", `{"exposure": {"hostNames": ["a.b.shop.example.com"]}}`), denied},
 		{payDeployer, "Deploy", `{"service": "pay-api", "hostNames": ["pay.shop.example.com", "shop.example.com"]}`, allowed},
 
 		{payDeployer, "Deploy", `{"service": "pay-new", "hostNames": ["*.corp.example.com"]}`, denied},
 
 		// Domains.
 		{payDeployer, "Deploy", `{"service": "pay-new", "hostNames": ["www.bank.example.com"]}`, denied},
-		{payDeployer, "Expose", `{"service": "pay-new", "hostNames": ["bank.example.com"]}`, denied},
+		{payDeployer, "ApplyResources", settings("pay-here", `{"exposure": {"hostNames": ["bank.example.com"]}}`), denied},
+		{payDeployer, "ApplyResources", settings("pay-here", `{"exposure": {"hostNames": ["www.example.org"]}}`), allowed},
 		{payDeployer, "Deploy", `{"service": "pay-new", "hostNames": ["*.example.com"]}`, denied},
 		{payDeployer, "Deploy", `{"service": "pay-api", "hostNames": ["old.bank.example.com", "mybank.example.com"]}`, allowed},
 		{bankDeployer, "Deploy", `{"service": "bank-web", "hostNames": ["bank.example.com", "*.eu.bank.example.com", "a.bank-web.localhost"]}`, allowed},
@@ -171,8 +188,8 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 		{payDeployer, "CancelRun", `{"run": "report-20260102t030405"}`, allowed},
 		{payDeployer, "CancelRun", `{"run": "report-daily"}`, denied},
 		{payDeployer, "CancelRun", `{"run": "pay-00001"}`, denied}, // a run of the job "pay"
-		{payDeployer, "GetQueue", `{"name": "report/shared"}`, allowed},
-		{payDeployer, "GetQueue", `{"name": "pay/pay-00001"}`, denied},
+		{payDeployer, "GetResource", `{"kind": "queue", "name": "report/shared"}`, allowed},
+		{payDeployer, "GetResource", `{"kind": "queue", "name": "pay/pay-00001"}`, denied},
 
 		// Owners.
 		{searchDeployer, "RestartService", `{"service": "index"}`, allowed},
@@ -180,33 +197,59 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 		{searchDeployer, "RestartService", `{}`, denied},
 		{searchDeployer, "Deploy", deploy("new", "0", `{}`), denied},
 		{searchDeployer, "Deploy", deploy("index", "0", `{}`), denied}, // only its policy is left
-		{searchDeployer, "SetPolicy", `{"service": "index", "policy": {"owner": "search"}}`, allowed},
-		{searchDeployer, "SetPolicy", `{"service": "index", "policy": {}}`, denied},
-		{payDeployer, "SetPolicy", `{"service": "pay-new", "policy": {"failover": {"regions": ["us"]}}}`, denied},
-		{payDeployer, "SetPolicy", `{"service": "pay-here", "policy": {"failover": {"regions": ["us"]}}}`, allowed},
-		{rbac.Grant{Role: rbac.Operator}, "SetPolicy", `{"service": "pay-new", "policy": {"failover": {"regions": ["us"]}}}`, allowed},
-		{payDeployer, "Expose", `{"service": "pay-remote"}`, denied},
-		{payDeployer, "Expose", `{"service": "pay-new"}`, denied},
-		{payDeployer, "Expose", `{"service": "pay-here"}`, allowed},
-		{payDeployer, "Unexpose", `{"service": "pay-new"}`, allowed},
-		{payDeployer, "Unexpose", `{"service": "pay-remote"}`, denied},
-		{payDeployer, "SetFailover", `{"service": "pay-remote"}`, denied},
-		{payDeployer, "SetPolicy", `{"service": "pay-remote", "policy": {}}`, denied},
+		{searchDeployer, "ApplyResources", settings("index", `{"policy": {"owner": "search", "zonePolicy": "any"}}`), allowed},
+		{searchDeployer, "ApplyResources", settings("index", `{"policy": {}}`), denied},
+		{searchDeployer, "ApplyResources", settings("index", `{"policy": {"owner": "other"}}`), denied},
+		{searchDeployer, "DeleteResource", `{"kind": "service", "name": "index", "force": true}`, denied},
+		{searchDeployer, "ApplyResources", settings("web", `{"policy": {"owner": "search"}}`), denied},
+		{searchDeployer, "ApplyResources", settings("new", `{"policy": {"owner": "search"}}`), denied},
+
+		// Names that have no service.
+		{payDeployer, "ApplyResources", settings("pay-new", `{"policy": {"failover": {"regions": ["us"]}}}`), denied},
+		{payDeployer, "ApplyResources", settings("pay-here", `{"policy": {"failover": {"regions": ["us"]}}}`), allowed},
+		{rbac.Grant{Role: rbac.Operator}, "ApplyResources", settings("pay-new", `{"policy": {"failover": {"regions": ["us"]}}}`), allowed},
+		{payDeployer, "ApplyResources", settings("pay-new", `{"health": {"ramp": 120}}`), allowed},
+		{payDeployer, "ApplyResources", settings("pay-new", `{"exposure": {}}`), denied},
+		{payDeployer, "ApplyResources", settings("pay-here", `{"exposure": {}}`), allowed},
+		{payDeployer, "ApplyResources", settings("pay-exposed", `{}`), allowed},
+		{payDeployer, "ApplyResources", settings("pay-remote", `{}`), denied},
+		{payDeployer, "ApplyResources", settings("pay-remote", `{"exposure": {}}`), denied},
+		{payDeployer, "ApplyResources", settings("pay-remote", `{"health": {"ramp": 120}}`), denied},
+		{payDeployer, "ApplyResources", settings("pay-remote", `{"policy": {"allowedCallers": ["*"]}}`), denied},
+		{payDeployer, "ApplyResources", settings("pay-remote", `{"disruptionBudget": {}}`), denied},
+		{payDeployer, "DeleteResource", `{"kind": "service", "name": "pay-remote", "force": true}`, denied},
 		{payDeployer, "DeleteService", `{"service": "pay-remote"}`, denied},
 		{payDeployer, "Deploy", deploy("pay-remote", "0", `{}`), allowed},
-		{payDeployer, "GetPolicy", `{"service": "pay-remote"}`, allowed},
-		{payDeployer, "SetContract", `{"service": "pay-remote"}`, denied},
-		{payDeployer, "AllowCallers", `{"service": "pay-remote"}`, denied},
-		{payDeployer, "SetDisruptionBudget", `{"service": "pay-remote"}`, denied},
-		{payDeployer, "SetFailover", `{"service": "pay-new", "failover": {"regions": ["us"]}}`, denied},
-		{payDeployer, "SetFailover", `{"service": "pay-here", "failover": {"regions": ["us"]}}`, allowed},
-		{searchDeployer, "SetPolicy", `{"service": "web", "policy": {"owner": "search"}}`, denied},
+		{payDeployer, "GetResource", `{"kind": "service", "name": "pay-remote"}`, allowed},
+
+		// Where instances come from.
+		{payDeployer, "ApplyResources", settings("pay-new", `{"endpoints": [{"address": "b.example:443"}]}`), denied},
+		{rbac.Grant{Role: rbac.Operator}, "ApplyResources", settings("pay-new", `{"endpoints": [{"address": "b.example:443"}]}`), allowed},
+		{payDeployer, "ApplyResources", settings("pay-static", `{"endpoints": [{"address": "b.example:443"}]}`), denied},
+		{payDeployer, "ApplyResources", settings("pay-static", `{}`), denied},
+		{payDeployer, "ApplyResources", settings("pay-static", `{"endpoints": [{"address": "a.example:443"}], "health": {"ramp": 120}}`), allowed},
+		{payDeployer, "DeleteResource", `{"kind": "service", "name": "pay-static", "force": true}`, denied},
+		{payDeployer, "DeleteResource", `{"kind": "service", "name": "pay-corrupt", "force": true}`, denied},
+		{rbac.Grant{Role: rbac.Operator}, "DeleteResource", `{"kind": "service", "name": "pay-static", "force": true}`, allowed},
+		{rbac.Grant{Role: rbac.Operator}, "ApplyResources", settings("pay-new", `{"sources": ["k8s"]}`), denied},
+		{rbac.Grant{Role: rbac.Operator}, "DeleteResource", `{"kind": "service", "name": "pay-pod", "force": true}`, denied},
+
 		{searchDeployer, "WatchDeployment", `{"service": "web"}`, denied},
 		{searchDeployer, "WatchDeployment", `{"service": "deleted"}`, allowed},
 	} {
 		rule, request := parseRequest(t, tc.method, tc.request)
 		ctx := asUser(w.ctx, tc.grant)
 		err := w.api.authorizer.permissions(ctx).authorize(ctx, rule, request)
+		switch m := request.(type) { // these are authorized as they are handled
+		case *fairleadv1.GetResourceRequest:
+			_, _, err = w.api.resources.open(ctx, m.Kind, m.Name, (*fairleadv1.KindRule).GetRead)
+		case *fairleadv1.ApplyResourcesRequest:
+			m.DryRun = true
+			_, err = w.api.resources.ApplyResources(ctx, m)
+		case *fairleadv1.DeleteResourceRequest:
+			m.DryRun = true
+			_, err = w.api.resources.DeleteResource(ctx, m)
+		}
 		if tc.want && err != nil || !tc.want && !errcode.HasReason(err, errcode.ReasonPermissionDenied) {
 			t.Errorf("%s: %s %s: error %v, want allowed = %v", tc.grant, tc.method, tc.request, err, tc.want)
 		}
@@ -216,8 +259,8 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 // parseRequest returns the rule of the named method and its request, which is given as JSON.
 func parseRequest(t *testing.T, method, text string) (rpcauth.MethodRule, any) {
 	t.Helper()
-	for _, api := range []string{"Service", "Job", "Queue", "Discovery", "Exposure", "Caller"} {
-		if rule, ok := rpcauth.RuleFor("fairlead.v1." + api + "APIService/" + method); ok {
+	for _, api := range []string{"ServiceAPI", "JobAPI", "Resource"} {
+		if rule, ok := rpcauth.RuleFor("fairlead.v1." + api + "Service/" + method); ok {
 			messageType, err := protoregistry.GlobalTypes.FindMessageByName(protoreflect.FullName("fairlead.v1." + method + "Request"))
 			if err != nil {
 				t.Fatal(err)

@@ -4,11 +4,9 @@ import (
 	"cmp"
 	"encoding/json"
 	"slices"
-	"time"
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -32,7 +30,7 @@ func serviceProto(d service.Desired) *fairleadv1.Service {
 		ClusterLocal:      d.ClusterLocal,
 		RestartGeneration: d.RestartGeneration,
 		UpdatedBy:         d.By,
-		UpdatedAt:         timestampProto(d.At),
+		UpdatedAt:         wire.TimestampProto(d.At),
 		Paused:            d.Paused,
 		Traffic:           convertAll(d.Traffic, trafficTargetProto),
 	}
@@ -40,13 +38,6 @@ func serviceProto(d service.Desired) *fairleadv1.Service {
 
 func trafficTargetProto(t service.Target) *fairleadv1.TrafficTarget {
 	return &fairleadv1.TrafficTarget{Revision: cmp.Or(t.Revision, t.Alias), Percent: int32(t.Percent), Tag: t.Tag}
-}
-
-func timestampProto(t time.Time) *timestamppb.Timestamp {
-	if t.IsZero() {
-		return nil
-	}
-	return timestamppb.New(t)
 }
 
 // protoToStruct copies the populated fields of m to record, a Go struct with the same JSON form.
@@ -58,13 +49,11 @@ func protoToStruct(m proto.Message, record any) error {
 	return json.Unmarshal(text, record)
 }
 
-// structToProto fills the protobuf message m from a Go struct that has the same JSON form.
-func structToProto(record any, m proto.Message) error {
-	text, err := json.Marshal(record)
-	if err != nil {
-		return err
-	}
-	return protojson.Unmarshal(text, m)
+// jsonProto fills and returns m, from a valid Go struct that has the same JSON form.
+func jsonProto[M proto.Message](record any, m M) M {
+	text, _ := json.Marshal(record)
+	_ = protojson.Unmarshal(text, m) // TestSettings_FieldsMatch checks that the fields correspond
+	return m
 }
 
 // viewSubscribers returns the version of a service's latest view, and the view's subscribers.
@@ -82,21 +71,14 @@ func viewSubscribers(views Views, serviceName string) (version string, out []*fa
 func pendingStops(leader Leader, serviceName string) (out []*fairleadv1.PendingStop) {
 	for _, w := range leader.PendingStops(serviceName) {
 		out = append(out, &fairleadv1.PendingStop{
-			Instances: w.Instances, Clients: int32(w.Callers.Callers), ClientNames: w.Callers.Names, Deadline: timestampProto(w.Until), Message: w.Text(),
+			Instances: w.Instances, Clients: int32(w.Callers.Callers), ClientNames: w.Callers.Names, Deadline: wire.TimestampProto(w.Until), Message: w.Text(),
 		})
 	}
 	return out
 }
 
-func conditionProto(a alert.Alert) *fairleadv1.Condition {
-	if a.Reason == "" {
-		return nil
-	}
-	return &fairleadv1.Condition{Reason: string(a.Reason), Details: a.Details, Since: timestampProto(a.Since), Message: a.Message}
-}
-
 func conditionsProto(lists ...[]alert.Alert) []*fairleadv1.Condition {
-	return convertAll(slices.Concat(lists...), conditionProto)
+	return convertAll(slices.Concat(lists...), wire.ConditionProto)
 }
 
 // convertAll applies convert to each element. It returns nil for an empty list.

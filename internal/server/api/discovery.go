@@ -41,7 +41,6 @@ type discoveryAPI struct {
 	bucket      bucket.Bucket
 	diagnostics Diagnostics
 	drills      Drills
-	failover    failoverPolicies
 }
 
 func (a *discoveryAPI) ListInstances(ctx context.Context, req *fairleadv1.ListInstancesRequest) (*fairleadv1.ListInstancesResponse, error) {
@@ -80,7 +79,7 @@ func instanceHealthProto(s engine.InstanceStatus, cluster *service.ClusterState)
 		Source: orchestrator.SourceOf(s.Instance), Name: s.Name,
 		Id: s.ID, Revision: s.Revision, Slot: s.Slot, Host: s.Host, Zone: s.Zone, Address: s.Address,
 		Verdict: string(s.Verdict), Rule: s.Rule.String(), Weight: float64(s.PublishedWeight) / view.FullWeight,
-		Since: timestampProto(s.ChangedAt), Terminating: s.Terminating, Changes: int32(s.Flaps), Confidence: confidenceProto(s),
+		Since: wire.TimestampProto(s.ChangedAt), Terminating: s.Terminating, Changes: int32(s.Flaps), Confidence: confidenceProto(s),
 		HostUnreachable: s.Host != "" && cluster.HostUnreachable(s.Host), Evacuation: string(s.Evacuation),
 	}
 }
@@ -114,7 +113,7 @@ func (a *discoveryAPI) ExplainInstance(ctx context.Context, req *fairleadv1.Expl
 	}
 	i := slices.IndexFunc(all, func(s engine.InstanceStatus) bool { return s.ID == id })
 	if i < 0 {
-		return nil, errcode.New(errcode.NotFound, "run `fairlead instances "+name+"` to list instances, or `fairlead health history "+name+" --instance "+id+"` for a removed one",
+		return nil, errcode.New(errcode.NotFound, "run `fairlead instances "+name+"` to list instances, or `fairlead discovery history "+name+" --instance "+id+"` for a removed one",
 			"service %s has no instance %q", name, id)
 	}
 	w, err := a.state.ClusterState(ctx)
@@ -154,7 +153,7 @@ func (a *discoveryAPI) ListTransitions(ctx context.Context, req *fairleadv1.List
 			return nil, err
 		}
 		for _, c := range changes {
-			p := &fairleadv1.PolicyChange{At: timestampProto(c.At), Author: c.By, Kind: c.Kind}
+			p := &fairleadv1.PolicyChange{At: wire.TimestampProto(c.At), Author: c.By, Kind: c.Kind}
 			for _, f := range c.Changes {
 				p.Changes = append(p.Changes, &fairleadv1.FieldChange{Field: f.Field, Old: f.Old, New: f.New})
 			}
@@ -196,7 +195,7 @@ func (a *discoveryAPI) DecideGuard(ctx context.Context, req *fairleadv1.DecideGu
 func fractionGuardProto(g engine.FractionGuardStatus) *fairleadv1.FractionGuardStatus {
 	return &fairleadv1.FractionGuardStatus{
 		Group: g.Group, Zone: g.Zone, Mode: string(g.Mode), Counted: int32(g.Counted), InRotation: int32(g.InRotation), Served: int32(g.NumServing),
-		Decision: string(g.Decision), DecidedBy: g.DecidedBy, Since: timestampProto(g.Since),
+		Decision: string(g.Decision), DecidedBy: g.DecidedBy, Since: wire.TimestampProto(g.Since),
 	}
 }
 
@@ -207,7 +206,7 @@ func (a *discoveryAPI) ListProbers(context.Context, *fairleadv1.ListProbersReque
 	for _, p := range all {
 		m := &fairleadv1.ProberStatus{
 			Name: p.Name, Zone: p.Zone, Connected: p.Connected, LastSeenAge: durationpb.New(p.SinceLastSeen), Targets: int32(p.Targets), CrossZoneTargets: int32(p.CrossZone),
-			Assignment: p.AssignmentVersion, Expired: p.Unreachable, Suspect: !p.SuspectSince.IsZero(), SuspectSince: timestampProto(p.SuspectSince), SuspectReason: p.SuspectReason,
+			Assignment: p.AssignmentVersion, Expired: p.Unreachable, Suspect: !p.SuspectSince.IsZero(), SuspectSince: wire.TimestampProto(p.SuspectSince), SuspectReason: p.SuspectReason,
 		}
 		if !p.LastProbe.IsZero() {
 			m.LastProbeAge = durationpb.New(max(time.Since(p.LastProbe), 0))
@@ -261,7 +260,7 @@ func (a *discoveryAPI) ListFlaps(ctx context.Context, req *fairleadv1.ListFlapsR
 	}
 	for _, q := range history.FindQuarantines(all) {
 		m := &fairleadv1.Quarantine{
-			Instance: q.Instance, At: timestampProto(q.At), Duration: durationpb.New(time.Duration(q.Seconds) * time.Second),
+			Instance: q.Instance, At: wire.TimestampProto(q.At), Duration: durationpb.New(time.Duration(q.Seconds) * time.Second),
 			Active: until[q.Instance] != 0 && until[q.Instance] == q.State.Quarantine.Until,
 		}
 		m.CausedBy = convertAll(q.Causes, transitionProto)
@@ -292,7 +291,7 @@ func (a *discoveryAPI) loadTransitions(ctx context.Context, serviceName string, 
 
 func transitionProto(r history.Record) *fairleadv1.Transition {
 	return &fairleadv1.Transition{
-		At: timestampProto(r.At), Instance: r.Instance, From: r.From.String(), To: r.To.String(), Rule: r.Rule.String(),
+		At: wire.TimestampProto(r.At), Instance: r.Instance, From: r.From.String(), To: r.To.String(), Rule: r.Rule.String(),
 		Weight: float64(r.Weight) / 1000, Explanation: r.Reason, Evidence: r.EvidenceSummary, Quarantined: r.Quarantined, Late: r.StoredLate,
 		Cause: r.Cause(),
 	}

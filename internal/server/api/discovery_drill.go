@@ -10,6 +10,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
 )
@@ -70,7 +71,7 @@ func (a *discoveryAPI) lastDrill() *fairleadv1.Drill {
 		return nil
 	}
 	out := &fairleadv1.Drill{
-		Id: d.ID, State: string(d.State), At: timestampProto(at), Duration: durationpb.New(d.Duration), Elapsed: durationpb.New(elapsed), Aborted: d.Aborted, Participants: int32(len(d.Participants)), Warnings: conditionsProto(d.Warnings),
+		Id: d.ID, State: string(d.State), At: wire.TimestampProto(at), Duration: durationpb.New(d.Duration), Elapsed: durationpb.New(elapsed), Aborted: d.Aborted, Participants: int32(len(d.Participants)), Warnings: conditionsProto(d.Warnings),
 	}
 	for _, p := range d.Participants {
 		if p.Reconnected {
@@ -83,7 +84,7 @@ func (a *discoveryAPI) lastDrill() *fairleadv1.Drill {
 			x.ReconnectedAfter = durationpb.New(p.ReconnectedAfter)
 		}
 		if p.Report != nil {
-			x.DisconnectedFor, x.Calls, x.Failed, x.Unroutable = durationpb.New(p.Report.DisconnectedFor), p.Report.Calls, p.Report.Failed, p.Report.Unroutable
+			x.DisconnectedFor, x.Calls, x.Failed, x.Unroutable = durationpb.New(p.Report.Duration), p.Report.Calls, p.Report.Failed, p.Report.Unroutable
 		}
 		out.ParticipantDetails = append(out.ParticipantDetails, x)
 	}

@@ -21,7 +21,7 @@ func (a *discoveryAPI) GetEvidenceHistory(ctx context.Context, req *fairleadv1.G
 	}
 	samples, err := a.diagnostics.EvidenceHistory(ctx, req.GetService(), req.GetInstance(), period)
 	return &fairleadv1.GetEvidenceHistoryResponse{Samples: convertAll(samples, func(s engine.EvidenceSample) *fairleadv1.EvidenceSample {
-		return &fairleadv1.EvidenceSample{At: timestampProto(s.At), Evidence: evidenceSummaryProto(s.EvidenceSummary)}
+		return &fairleadv1.EvidenceSample{At: wire.TimestampProto(s.At), Evidence: evidenceSummaryProto(s.EvidenceSummary)}
 	})}, err
 }
 
@@ -33,7 +33,7 @@ func (a *discoveryAPI) GetTrafficHistory(ctx context.Context, req *fairleadv1.Ge
 		}
 	}
 	return &fairleadv1.GetTrafficHistoryResponse{Samples: convertAll(samples, func(s engine.TrafficSample) *fairleadv1.TrafficSample {
-		return &fairleadv1.TrafficSample{At: timestampProto(time.Unix(s.UnixTime, 0)), Revision: s.Revision, Requests: requestRatesProto(s.RequestRates)}
+		return &fairleadv1.TrafficSample{At: wire.TimestampProto(time.Unix(s.UnixTime, 0)), Revision: s.Revision, Requests: requestRatesProto(s.RequestRates)}
 	})}, nil
 }
 

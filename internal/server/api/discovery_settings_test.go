@@ -2,13 +2,12 @@ package api
 
 import (
 	"fmt"
-	"net/http"
 	"strings"
 	"testing"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
+	"github.com/fairlead-platform/fairlead/internal/model/apikind"
 	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
@@ -17,13 +16,11 @@ import (
 
 func TestSetPolicy_DangerousPolicyRequiresForce(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
-		client := fairleadv1connect.NewDiscoveryAPIServiceClient(http.DefaultClient, w.url)
 		set := func(name string, p *fairleadv1.ServicePolicy, force bool) error {
-			_, err := client.SetPolicy(w.ctx, &fairleadv1.SetPolicyRequest{Service: name, Policy: p, Force: force})
+			_, err := w.resources.ApplyResources(w.ctx, &fairleadv1.ApplyResourcesRequest{
+				Resources: []*fairleadv1.Resource{apikind.New(name, &fairleadv1.ServiceSettings{Policy: p})}, Force: force,
+			})
 			return errcode.FromConnect(err)
-		}
-		if err := set("hello", nil, false); errcode.CodeOf(err) != errcode.NotFound {
-			t.Errorf("unknown service: %v, want NotFound", err)
 		}
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		honor := &fairleadv1.ServicePolicy{Guard: &fairleadv1.GuardPolicy{Mode: "honor"}}
@@ -33,8 +30,8 @@ func TestSetPolicy_DangerousPolicyRequiresForce(t *testing.T) {
 		if err := set("hello", &fairleadv1.ServicePolicy{ZonePolicy: "near"}, true); errcode.CodeOf(err) != errcode.Invalid {
 			t.Errorf("forced invalid policy: %v, want Invalid", err)
 		}
-		got, err := client.GetPolicy(w.ctx, &fairleadv1.GetPolicyRequest{Service: "hello"})
-		if err != nil || got.GetDeclared() || got.GetPolicy().GetGuard().GetFraction() != 0.5 || got.GetPolicy().GetZonePolicy() != "prefer" {
+		got, err := w.get("service/hello")
+		if p := got.GetServiceStatus().GetPolicy(); err != nil || got.GetService().GetPolicy() != nil || p.GetGuard().GetFraction() != 0.5 || p.GetZonePolicy() != "prefer" {
 			t.Errorf("the default is %v, %v", got, err)
 		}
 		for _, p := range []*fairleadv1.ServicePolicy{honor, {Owner: "greeters", Ramp: &fairleadv1.RampPolicy{}, AllowedCallers: []string{"service/web"}}} {
@@ -66,7 +63,7 @@ func TestSetPolicy_MarksSettingsOfRegisteredService(t *testing.T) {
 	w := newFixture(t, memory.Open(memory.Options{}))
 	w.setSource("legacy", ownership.Lease)
 	w.put(policy.KindExposure.Name, "legacy", policy.Exposure{Service: "legacy"})
-	if _, err := w.discovery.SetPolicy(w.ctx, &fairleadv1.SetPolicyRequest{Service: "legacy", Policy: &fairleadv1.ServicePolicy{Owner: "pay"}}); err != nil {
+	if err := w.set("legacy", &fairleadv1.ServiceSettings{Policy: &fairleadv1.ServicePolicy{Owner: "pay"}}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := w.st.Get(w.ctx, ownership.RegisteredSettingsKey("legacy")); err != nil {

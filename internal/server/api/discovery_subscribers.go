@@ -114,7 +114,7 @@ func (a *discoveryAPI) ListRouters(ctx context.Context, req *fairleadv1.ListRout
 		out.Plan = service.RouteText(s.Routes.Value.Current)
 		out.Routes = view.Version{Incarnation: w.Incarnation, Epoch: a.leader.Epoch().Number, Counter: s.Routes.Version}.String()
 	}
-	out.Routers = convertAll(s.Routers(w, h), routerProto)
+	out.Routers = convertAll(s.Routing().Routers(w, h), routerProto)
 	return out, nil
 }
 

@@ -208,7 +208,7 @@ func TestExplainInstance_ReturnsRuleAndEvidence(t *testing.T) {
 			!slices.Equal(m.GetEvidence(), []string{"probes: 0%", "outcomes: 40%", "self: database degraded by 10%"}) {
 			t.Errorf("ExplainInstance = %v", m)
 		}
-		if _, err := explain("i9"); errcode.CodeOf(err) != errcode.NotFound || !strings.Contains(errcode.HintOf(err), "fairlead health history hello --instance i9") {
+		if _, err := explain("i9"); errcode.CodeOf(err) != errcode.NotFound || !strings.Contains(errcode.HintOf(err), "fairlead discovery history hello --instance i9") {
 			t.Errorf("unknown instance: %v, hint %q", err, errcode.HintOf(err))
 		}
 	})

@@ -6,7 +6,6 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/discovery/settings"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/view"
@@ -43,40 +42,4 @@ func (fp failoverPolicies) sections(ctx context.Context, name string) []*fairlea
 		return []*fairleadv1.ExplainSection{{Title: "regions", Lines: lines}}
 	}
 	return nil
-}
-
-func (a *discoveryAPI) SetFailover(ctx context.Context, req *fairleadv1.SetFailoverRequest) (*fairleadv1.SetFailoverResponse, error) {
-	name := req.GetService()
-	if err := naming.CheckServiceName(name); err != nil {
-		return nil, err
-	}
-	p, _, err := a.settings.Policy(ctx, name)
-	if err == nil {
-		p, _, err = a.withDeployedFields(ctx, name, p)
-	}
-	if p.Failover = nil; err == nil && req.GetFailover() != nil {
-		err = protoToStruct(req.GetFailover(), &p.Failover)
-	}
-	if err == nil {
-		err = a.failover.check(p.Failover, p.Protocol)
-	}
-	if err != nil {
-		return nil, err
-	}
-	r, err := a.newPolicyChange(ctx, name, p)
-	if err != nil {
-		return nil, err
-	}
-	result, err := a.settings.SetFailover(ctx, r, p.Failover, req.GetDryRun())
-	return &fairleadv1.SetFailoverResponse{Result: result, Regions: a.failover.conditions(ctx, name)}, err
-}
-
-// newPolicyChange is like newChangeRequest, but accepts an unknown service if its new policy lists
-// other regions in which it runs.
-func (a *discoveryAPI) newPolicyChange(ctx context.Context, name string, p policy.Policy) (settings.ChangeRequest, error) {
-	r, err := a.newChangeRequest(ctx, name)
-	if p.Failover != nil && errcode.CodeOf(err) == errcode.NotFound {
-		err = naming.CheckServiceName(name)
-	}
-	return r, err
 }

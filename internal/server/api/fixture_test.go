@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/oklog/ulid/v2"
+	"google.golang.org/protobuf/proto"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
@@ -26,7 +27,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/apikind"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
@@ -34,6 +37,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/keyring"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/sqlite"
@@ -69,6 +73,7 @@ type fixture struct {
 	services  fairleadv1connect.ServiceAPIServiceClient
 	admin     fairleadv1connect.AdminAPIServiceClient
 	discovery fairleadv1connect.DiscoveryAPIServiceClient
+	resources fairleadv1connect.ResourceServiceClient
 	bucket    *fakeBucket
 
 	mu       sync.Mutex
@@ -88,8 +93,10 @@ func newFixture(t *testing.T, underlying store.Store) *fixture {
 		t.Fatal(err)
 	}
 	w := &fixture{t: t, st: st, bucket: &fakeBucket{blobs: map[string]blob{}}}
+	keys := &keyring.Keyring{Path: filepath.Join(t.TempDir(), "key"), Store: st}
 	w.config = Config{
-		Secrets: &secret.Store{Records: st},
+		Keyring: keys, Secrets: &secret.Store{Records: st, Keyring: keys},
+		Sources: orchestrator.New(orchestrator.Config{Records: orchestrator.Records{Store: st, Keyring: keys}}),
 		Store:   st, Bucket: w.bucket, Hosts: hostReader{w}, Gateways: gatewayReader{w}, Logs: w, Leader: w, CA: ca,
 		MaxArtifactSize: 1 << 20, Alerts: alerting.New(alerting.Config{Observe: w.observeAlerts}),
 		Discovery: &fakeDiscovery{}, Diagnostics: &fakeDiscovery{}, Views: noViews{},
@@ -111,6 +118,7 @@ func newFixture(t *testing.T, underlying store.Store) *fixture {
 	w.services = fairleadv1connect.NewServiceAPIServiceClient(srv.Client(), srv.URL)
 	w.admin = fairleadv1connect.NewAdminAPIServiceClient(srv.Client(), srv.URL)
 	w.discovery = fairleadv1connect.NewDiscoveryAPIServiceClient(srv.Client(), srv.URL)
+	w.resources = fairleadv1connect.NewResourceServiceClient(srv.Client(), srv.URL)
 	return w
 }
 
@@ -137,11 +145,11 @@ func (w *fixture) Logs(_ context.Context, q service.LogQuery, emit func(service.
 	return emit(service.LogBatch{Lines: w.lines})
 }
 
-func (w *fixture) AssessHosts(*service.ClusterState) bool { return false }
-func (w *fixture) Leading() bool                          { return true }
-func (w *fixture) Epoch() view.Epoch                      { return view.Epoch{Incarnation: w.st.Incarnation(), Number: 3} }
-func (w *fixture) RetryAt(string) time.Time               { return w.retryAt }
-func (w *fixture) ScalingReasons(string) []alert.Alert    { return nil }
+func (w *fixture) ClusterState() *service.ClusterState { return nil }
+func (w *fixture) Leading() bool                       { return true }
+func (w *fixture) Epoch() view.Epoch                   { return view.Epoch{Incarnation: w.st.Incarnation(), Number: 3} }
+func (w *fixture) RetryAt(string) time.Time            { return w.retryAt }
+func (w *fixture) ScalingReasons(string) []alert.Alert { return nil }
 
 func (w *fixture) Rollout(string) (service.RolloutStatus, bool) {
 	return w.rollout, w.rollout.Revision != ""
@@ -225,6 +233,26 @@ func (w *fixture) mustDeploy(m *fairleadv1.DeployRequest) *fairleadv1.DeployResp
 		w.t.Fatal(err)
 	}
 	return resp
+}
+
+// set replaces a resource's spec.
+func (w *fixture) set(name string, spec proto.Message) error {
+	_, err := w.resources.ApplyResources(w.ctx, &fairleadv1.ApplyResourcesRequest{Resources: []*fairleadv1.Resource{apikind.New(name, spec)}})
+	return errcode.FromConnect(err)
+}
+
+// get returns the resource KIND/NAME.
+func (w *fixture) get(ref string) (*fairleadv1.Resource, error) {
+	kind, name, _ := strings.Cut(ref, "/")
+	resp, err := w.resources.GetResource(w.ctx, &fairleadv1.GetResourceRequest{Kind: kind, Name: name})
+	return resp.GetResource(), errcode.FromConnect(err)
+}
+
+// remove deletes the resource KIND/NAME.
+func (w *fixture) remove(ref string) error {
+	kind, name, _ := strings.Cut(ref, "/")
+	_, err := w.resources.DeleteResource(w.ctx, &fairleadv1.DeleteResourceRequest{Kind: kind, Name: name})
+	return errcode.FromConnect(err)
 }
 
 // dumpStore returns the store's contents for comparison.
@@ -340,11 +368,10 @@ func (notObserving) DecideEjections(context.Context, string, engine.EjectionDeci
 // noViews has no published views and no subscribers.
 type noViews struct{}
 
-func (noViews) PublishedVersion(service string) (_ view.Version)                         { return }
-func (noViews) NewestView(service string) (_ *view.Service, _ time.Duration)             { return }
-func (noViews) ServiceSubscribers(service string) (_ []routing.Subscription)             { return }
-func (noViews) Subscribers() (_ []routing.Subscriber)                                    { return }
-func (noViews) StaleCallers(service string, instances []string) (_ routing.StaleCallers) { return }
+func (noViews) PublishedVersion(service string) (_ view.Version)             { return }
+func (noViews) NewestView(service string) (_ *view.Service, _ time.Duration) { return }
+func (noViews) ServiceSubscribers(service string) (_ []routing.Subscription) { return }
+func (noViews) Subscribers() (_ []routing.Subscriber)                        { return }
 func (noViews) Subscriptions(ctx context.Context, service string, limit int) (_ routing.Subscriptions) {
 	return
 }

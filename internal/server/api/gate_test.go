@@ -23,7 +23,7 @@ import (
 
 func TestGate_DeniesBeforeReadingTheRequest(t *testing.T) {
 	w := newFixture(t, memory.Open(memory.Options{}))
-	const deploy, setSink = fairleadv1connect.ServiceAPIServiceDeployProcedure, fairleadv1connect.SinkAPIServiceSetSinkProcedure
+	const deploy, createToken = fairleadv1connect.ServiceAPIServiceDeployProcedure, fairleadv1connect.AdminAPIServiceCreateTokenProcedure
 	id := func(role identity.Role) identity.ID { return identity.ID{Role: role, Name: "x"} }
 	user := func(g rbac.Grant) *identity.UserInfo { return &identity.UserInfo{Grants: rbac.Grants{g}} }
 	for name, tc := range map[string]struct {
@@ -37,7 +37,7 @@ func TestGate_DeniesBeforeReadingTheRequest(t *testing.T) {
 		"expired operator":     {identity.Peer{ID: id(identity.Operator), Expired: true}, deploy},
 		"unknown role":         {identity.Peer{ID: id("root")}, deploy},
 		"viewer":               {identity.Peer{ID: id(identity.User), User: user(rbac.Grant{Role: rbac.Viewer})}, deploy},
-		"deployer":             {identity.Peer{ID: id(identity.User), User: user(payDeployer)}, setSink},
+		"deployer":             {identity.Peer{ID: id(identity.User), User: user(payDeployer)}, createToken},
 		"admin, but no rule":   {identity.Peer{ID: id(identity.User), User: user(rbac.Grant{Role: rbac.Admin})}, fairleadv1connect.IdentityServiceIssueServiceProcedure},
 	} {
 		body := strings.NewReader("{}")

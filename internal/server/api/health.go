@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -126,8 +127,10 @@ func (hr *healthReader) checkServiceExists(ctx context.Context, name string) err
 	if _, _, exposed, _ := records.Get(ctx, hr.state.Store, policy.KindExposure, name); exposed || hr.failsOver(ctx, name) {
 		return nil
 	}
-	if _, err := hr.state.Store.Get(ctx, ownership.RegisteredSettingsKey(name)); err == nil {
-		return nil
+	for _, key := range []store.Key{ownership.RegisteredSettingsKey(name), records.Key(ownership.KindDeclared, name)} {
+		if _, err := hr.state.Store.Get(ctx, key); err == nil {
+			return nil
+		}
 	}
 	// Discovery sees a source's instances only after its next tick.
 	if owner, err := ownership.Owner(ctx, hr.state.Store, name); err != nil ||

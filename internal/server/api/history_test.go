@@ -19,12 +19,12 @@ func TestHistory_RecordsContractChanges(t *testing.T) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		ramp, half := int32(120), int32(4)
 		for _, c := range []*fairleadv1.HealthContract{{Ramp: &ramp}, {Ramp: &ramp, HalfLife: &half}} {
-			if _, err := w.discovery.SetContract(w.ctx, &fairleadv1.SetContractRequest{Service: "hello", Contract: c}); err != nil {
+			if err := w.set("hello", &fairleadv1.ServiceSettings{Health: c}); err != nil {
 				t.Fatal(err)
 			}
 		}
 		tooShort := int32(1)
-		if _, err := w.discovery.SetContract(w.ctx, &fairleadv1.SetContractRequest{Service: "hello", Contract: &fairleadv1.HealthContract{Ramp: &tooShort}}); err == nil {
+		if err := w.set("hello", &fairleadv1.ServiceSettings{Health: &fairleadv1.HealthContract{Ramp: &tooShort}}); err == nil {
 			t.Error("a dangerous contract was accepted")
 		}
 		resp, err := w.discovery.ListTransitions(w.ctx, &fairleadv1.ListTransitionsRequest{Service: "hello"})

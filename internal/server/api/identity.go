@@ -76,7 +76,7 @@ func (a *identityAPI) RevokeIdentity(ctx context.Context, req *fairleadv1.Revoke
 		subject = req.GetRole() + "/" + subject
 	}
 	if name, ok := strings.CutPrefix(subject, string(identity.Binding)+"/"); ok {
-		return nil, errcode.New(errcode.Invalid, "run: fairlead identity unbind "+name, "a binding is revoked by deleting it")
+		return nil, errcode.New(errcode.Invalid, "run: fairlead delete binding/"+name, "a binding is revoked by deleting it")
 	}
 	id, err := a.enrollment.Revoke(ctx, subject, req.GetReason())
 	return &fairleadv1.RevokeIdentityResponse{Identity: id.String()}, err

@@ -59,7 +59,7 @@ func (a *jobAPI) DeployJob(ctx context.Context, req *fairleadv1.DeployJobRequest
 	if err = a.jobs.Sync(ctx, version); err == nil {
 		j, err = a.describe(ctx, req.GetJob())
 	}
-	err = errcode.Wrap(errcode.Unknown, "the job was stored; check `fairlead job status "+req.GetJob()+"`", err)
+	err = errcode.Wrap(errcode.Unknown, "the job was stored; check `fairlead status "+req.GetJob()+"`", err)
 	return &fairleadv1.DeployJobResponse{Job: j, Unchanged: !changed}, err
 }
 

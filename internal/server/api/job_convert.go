@@ -5,12 +5,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job/jobpb"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
 )
 
 func jobProto(j jobcontroller.JobStatus) *fairleadv1.Job {
 	out := &fairleadv1.Job{
 		Name: j.Name, Generation: j.Generation, Spec: jobpb.SpecProto(j.Spec), Deleting: j.Deleted,
-		UpdatedBy: j.By, UpdatedAt: timestampProto(j.At), NextRunTimes: convertAll(j.NextTimes, timestampProto),
+		UpdatedBy: j.By, UpdatedAt: wire.TimestampProto(j.At), NextRunTimes: convertAll(j.NextTimes, wire.TimestampProto),
 		UnfinishedRuns: int32(j.UnfinishedRuns), Conditions: conditionsProto(j.Conditions),
 	}
 	if j.LatestRun != nil {
@@ -34,8 +35,8 @@ func runProto(r jobcontroller.RunStatus) *fairleadv1.Run {
 	p := r.Progress
 	out := &fairleadv1.Run{
 		Name: r.Name, Job: r.Job, State: runStatesByPhase[r.Phase], Spec: jobpb.SpecProto(r.Spec), CreatedBy: r.By,
-		ScheduledFor: timestampProto(r.ScheduledFor), CreatedAt: timestampProto(r.CreatedAt),
-		StartedAt: timestampProto(r.StartedAt), FinishedAt: timestampProto(r.FinishedAt),
+		ScheduledFor: wire.TimestampProto(r.ScheduledFor), CreatedAt: wire.TimestampProto(r.CreatedAt),
+		StartedAt: wire.TimestampProto(r.StartedAt), FinishedAt: wire.TimestampProto(r.FinishedAt),
 		Counts: &fairleadv1.TaskCounts{
 			Pending: int32(r.Spec.Tasks - p.Running - p.Retrying - p.Succeeded - p.Failed),
 			Running: int32(p.Running), Retrying: int32(p.Retrying), Succeeded: int32(p.Succeeded), Failed: int32(p.Failed),
@@ -48,7 +49,7 @@ func runProto(r jobcontroller.RunStatus) *fairleadv1.Run {
 	for _, t := range p.Tasks {
 		out.Tasks = append(out.Tasks, &fairleadv1.RunTask{
 			Index: int32(t.Index), State: string(t.State), Attempts: int32(t.Attempts), Host: t.Host,
-			LastError: t.LastError, RetryAt: timestampProto(t.RetryAt),
+			LastError: t.LastError, RetryAt: wire.TimestampProto(t.RetryAt),
 		})
 	}
 	return out

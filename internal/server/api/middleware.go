@@ -117,9 +117,10 @@ type interceptor struct {
 }
 
 // readContext returns the context for a call's reads. A standby reads the store, because it has no
-// writes of its own by which to notice that its tables are stale.
+// writes of its own by which to notice that its tables are stale. So does a call that waits, because
+// it compares the records with state that changes meanwhile.
 func (i interceptor) readContext(ctx context.Context, procedure string, h http.Header) context.Context {
-	if rule, _ := rpcauth.RuleFor(procedure); !rule.ReadOnly || !i.leader.Leading() {
+	if rule, _ := rpcauth.RuleFor(procedure); !rule.ReadOnly || rule.Waits || !i.leader.Leading() {
 		return ctx
 	}
 	sequence, _ := strconv.ParseUint(h.Get(standby.SequenceHeader), 10, 64)

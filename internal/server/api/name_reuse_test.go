@@ -8,7 +8,6 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
-	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
@@ -95,12 +94,14 @@ func (w nameFixture) configure(failover *policy.Failover) {
 	r := settings.ChangeRequest{Service: reusedName, Precondition: store.Check{Key: store.Key{Kind: "none", Name: reusedName}}}
 	p.Owner, p.AllowedCallers, p.Failover = "team", []string{"service/web"}, failover
 	w.must(s.SetPolicy(w.ctx, r, p, false))
-	_, err := s.SetContract(w.ctx, r, eligibility.DefaultContract(), false)
+	c := eligibility.DefaultContract()
+	c.Ramp *= 2 // the default is not stored
+	_, err := s.SetContract(w.ctx, r, c, false)
 	w.must(err)
 }
 
 func (w nameFixture) expose(hosts ...string) {
-	_, _, err := w.writer.Expose(w.ctx, w.request, exposure.Edit{HostNames: hosts})
+	_, err := w.writer.Expose(w.ctx, w.request, policy.Exposure{HostNames: hosts})
 	w.must(err)
 }
 
@@ -171,7 +172,7 @@ func TestName_SettingsDoNotPassToAnotherService(t *testing.T) {
 				w.must(w.create(former))
 				w.expose(reusedHost)
 				w.end(former)
-				w.expose() // editing the exposure does not free it
+				w.expose(reusedHost) // editing the exposure does not free it
 				w.configure(nil)
 				if resumes {
 					w.must(w.create(next))

@@ -76,11 +76,11 @@ func TestReadOnlyCalls_DoNotReadCachedKindsFromStore(t *testing.T) {
 	if _, err := w.st.Wait(w.ctx, w.st.Written()); err != nil { // so that no call falls back to the store
 		t.Fatal(err)
 	}
-	notInFixture := regexp.MustCompile(`\.(Alert|Job|Queue|Rebuild|Signal|Sink|Source)APIService/|Drill$`)
+	notInFixture := regexp.MustCompile(`\.(Alert|Job|Queue|Rebuild|Signal)APIService/|Drill$`)
 	succeeded := 0
 	for _, procedure := range unaryProcedures() {
 		rule, _ := rpcauth.RuleFor(procedure)
-		if !rule.ReadOnly || notInFixture.MatchString(procedure) {
+		if !rule.ReadOnly || rule.Waits || notInFixture.MatchString(procedure) {
 			continue
 		}
 		body := "{}"
@@ -103,7 +103,7 @@ func TestReadOnlyCalls_DoNotReadCachedKindsFromStore(t *testing.T) {
 			t.Errorf("%s read %q from the store, want %q", procedure, got, want)
 		}
 	}
-	if succeeded < 30 {
+	if succeeded < 24 {
 		t.Errorf("only %d calls succeeded", succeeded)
 	}
 }

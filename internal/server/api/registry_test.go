@@ -21,6 +21,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 // fakeRegistry records registrations.
@@ -127,29 +128,28 @@ func TestRegister_RequiresChallenge(t *testing.T) {
 
 func TestStaticService_KeepsEndpointIDs(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
-		client := fairleadv1connect.NewDiscoveryAPIServiceClient(http.DefaultClient, w.url)
-		set := func(name string, addresses ...string) (*fairleadv1.StaticService, error) {
-			req := &fairleadv1.SetStaticServiceRequest{Service: name}
+		set := func(name string, addresses ...string) ([]static.Endpoint, error) {
+			spec := &fairleadv1.ServiceSettings{}
 			for _, a := range addresses {
-				req.Endpoints = append(req.Endpoints, &fairleadv1.StaticEndpoint{Address: a})
+				spec.Endpoints = append(spec.Endpoints, &fairleadv1.StaticEndpoint{Address: a})
 			}
-			resp, err := client.SetStaticService(w.ctx, req)
-			if err != nil {
-				return nil, errcode.FromConnect(err)
+			if err := w.set(name, spec); err != nil {
+				return nil, err
 			}
-			return resp.GetService(), nil
+			stored, _, _, err := records.Get(w.ctx, w.st, static.Kind, name)
+			return stored.Endpoints, err
 		}
 		first, err := set("pay", "a.example:443", "https://b.example/v1")
 		if err != nil {
 			t.Fatal(err)
 		}
-		kept := first.GetEndpoints()[1].GetId()
+		kept := first[1].ID
 		second, err := set("pay", "https://b.example/v1", "c.example:443")
-		if err != nil || second.GetEndpoints()[0].GetId() != kept {
+		if err != nil || second[0].ID != kept {
 			t.Errorf("an unchanged endpoint got a new ID: %v, %v", second, err)
 		}
 		third, err := set("pay", "a.example:443")
-		if err != nil || third.GetEndpoints()[0].GetId() == first.GetEndpoints()[0].GetId() {
+		if err != nil || third[0].ID == first[0].ID {
 			t.Errorf("a re-added endpoint reused its ID: %v, %v", third, err)
 		}
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
@@ -161,26 +161,27 @@ func TestStaticService_KeepsEndpointIDs(t *testing.T) {
 				t.Errorf("endpoint %q: %v, want Invalid", bad, err)
 			}
 		}
-		if _, err := set("pay"); err != nil {
+		if err := w.remove("service/pay"); err != nil {
 			t.Fatal(err)
 		}
-		if all, err := client.ListStaticServices(w.ctx, &fairleadv1.ListStaticServicesRequest{}); err != nil || len(all.GetServices()) != 0 {
+		if all, err := records.List(w.ctx, w.st, static.Kind, ""); err != nil || len(all) != 0 {
 			t.Errorf("static services after deletion = %v, %v", all, err)
 		}
-		if _, err := set("pay"); errcode.CodeOf(err) != errcode.NotFound {
+		if err := w.remove("service/pay"); errcode.CodeOf(err) != errcode.NotFound {
 			t.Errorf("second deletion: %v, want NotFound", err)
 		}
 	})
 }
 
+var oneEndpoint = []*fairleadv1.StaticEndpoint{{Address: "a.example:443"}}
+
 func TestStaticService_RejectsUnsupportedContract(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.put(static.Kind.Name, "pay", static.Service{Service: "pay", Endpoints: []static.Endpoint{{ID: "e1", Address: "a.example:443"}}})
 		w.setSource("pay", ownership.Static)
-		w.configure(func(c *Config) { c.Discovery = singleInstance{} })
+		w.configure(func(c *Config) { c.Discovery = singleInstance{c.Discovery} })
 		set := func(c *fairleadv1.HealthContract) error {
-			_, err := w.discovery.SetContract(w.ctx, &fairleadv1.SetContractRequest{Service: "pay", Contract: c})
-			return errcode.FromConnect(err)
+			return w.set("pay", &fairleadv1.ServiceSettings{Endpoints: oneEndpoint, Health: c})
 		}
 		if err := set(&fairleadv1.HealthContract{Profile: &fairleadv1.HealthProfile{Probe: true, Outcomes: true}}); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "supports only outcomes") {
 			t.Errorf("contract with probes: %v, want Invalid", err)
@@ -203,11 +204,9 @@ func TestOwnership_LeaseAndStaticAreExclusive(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		l := &fakeRegistry{}
 		w.configure(func(c *Config) { c.Registry = l })
-		discover := fairleadv1connect.NewDiscoveryAPIServiceClient(http.DefaultClient, w.url)
 		registrations := fairleadv1connect.NewRegistryServiceClient(http.DefaultClient, w.url)
 		declare := func(name string) error {
-			_, err := discover.SetStaticService(w.ctx, &fairleadv1.SetStaticServiceRequest{Service: name, Endpoints: []*fairleadv1.StaticEndpoint{{Address: "a.example:443"}}})
-			return errcode.FromConnect(err)
+			return w.set(name, &fairleadv1.ServiceSettings{Endpoints: oneEndpoint})
 		}
 		if err := declare("pay"); err != nil {
 			t.Fatal(err)
@@ -219,21 +218,19 @@ func TestOwnership_LeaseAndStaticAreExclusive(t *testing.T) {
 		w.put(history.KindInstance.Name, "i1", leasedInstance("i1", "legacy"))
 		w.setSource("legacy", ownership.Lease)
 		if err := declare("legacy"); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "registered service") {
-			t.Errorf("SetStaticService for a leased service: %v", err)
+			t.Errorf("endpoints for a leased service: %v", err)
 		}
 	})
 }
 
 func TestSettings_AcceptedBeforeDiscoverySeesAStaticService(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
-		_, err := w.discovery.SetStaticService(w.ctx, &fairleadv1.SetStaticServiceRequest{
-			Service: "pay", Endpoints: []*fairleadv1.StaticEndpoint{{Address: "a.example:443"}},
-		})
-		_, policyErr := w.discovery.SetPolicy(w.ctx, &fairleadv1.SetPolicyRequest{Service: "pay", Policy: &fairleadv1.ServicePolicy{}})
-		_, contractErr := w.discovery.SetContract(w.ctx, &fairleadv1.SetContractRequest{Service: "pay", Contract: &fairleadv1.HealthContract{}})
-		_, allowErr := fairleadv1connect.NewCallerAPIServiceClient(http.DefaultClient, w.url).AllowCallers(w.ctx,
-			&fairleadv1.AllowCallersRequest{Service: "pay", Callers: []string{"service/web"}})
-		if err := errors.Join(err, policyErr, contractErr, allowErr); err != nil {
+		if err := errors.Join(
+			w.set("pay", &fairleadv1.ServiceSettings{Endpoints: oneEndpoint}),
+			w.set("pay", &fairleadv1.ServiceSettings{
+				Endpoints: oneEndpoint, Health: &fairleadv1.HealthContract{}, Policy: &fairleadv1.ServicePolicy{AllowedCallers: []string{"service/web"}},
+			}),
+		); err != nil {
 			t.Error(err)
 		}
 	})

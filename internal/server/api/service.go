@@ -28,6 +28,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -110,7 +111,11 @@ func (a *serviceAPI) summarize(ctx context.Context, deployed map[string]*service
 		return nil, err
 	}
 	sources := map[string]string{} // by service
-	for _, name := range ix.Exposed() {
+	declared, _, err := a.store.List(ctx, store.Query{Kind: ownership.KindDeclared.Name})
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range append(ix.Exposed(), convertAll(declared, func(d store.Document) string { return d.Name })...) {
 		sources[name] = "" // unknown while the service has no instances
 	}
 	for _, o := range owners {
@@ -176,7 +181,7 @@ func (a *serviceAPI) ListEvents(ctx context.Context, req *fairleadv1.ListEventsR
 	out := &fairleadv1.ListEventsResponse{}
 	for _, e := range events[max(0, len(events)-limit):] {
 		out.Events = append(out.Events, &fairleadv1.Event{
-			At: timestampProto(e.At), Generation: e.Generation, Revision: e.Revision, Attempt: e.Attempt, Kind: e.Kind, Text: e.Text,
+			At: wire.TimestampProto(e.At), Generation: e.Generation, Revision: e.Revision, Attempt: e.Attempt, Kind: e.Kind, Text: e.Text,
 			Reason: string(e.Reason), Details: e.Details,
 		})
 	}

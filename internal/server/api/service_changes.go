@@ -19,6 +19,10 @@ import (
 // Deploy stores a service's new desired state. It fails if the stored state has changed since the
 // caller read it.
 func (a *serviceAPI) Deploy(ctx context.Context, req *fairleadv1.DeployRequest) (*fairleadv1.DeployResponse, error) {
+	return a.deploy(ctx, desiredStateRequest(ctx, req), req)
+}
+
+func (a *serviceAPI) deploy(ctx context.Context, request desired.Request, req *fairleadv1.DeployRequest) (*fairleadv1.DeployResponse, error) {
 	d := desired.Deployment{
 		DeployEdit: service.DeployEdit{
 			Template: servicepb.TemplateFromProto(req.GetTemplate()), Instances: int(req.GetInstances()),
@@ -32,7 +36,7 @@ func (a *serviceAPI) Deploy(ctx context.Context, req *fairleadv1.DeployRequest) 
 	if req.GetForce() {
 		d.Force = ulid.Make().String()
 	}
-	r, err := a.writer.Deploy(ctx, desiredStateRequest(ctx, req), d)
+	r, err := a.writer.Deploy(ctx, request, d)
 	url, access := a.access.lookup(ctx, req.GetService())
 	return &fairleadv1.DeployResponse{
 		Generation: r.Generation, Unchanged: r.Unchanged, InProgress: r.InProgress, Message: r.Message,
@@ -58,14 +62,14 @@ func (a *serviceAPI) WatchDeployment(ctx context.Context, req *fairleadv1.WatchD
 		for _, s := range p.Steps {
 			out.Steps = append(out.Steps, &fairleadv1.StepProgress{
 				Step: s.Name, State: s.State, Text: s.Text, Duration: wire.DurationProto(s.Took),
-				StartedAt: timestampProto(s.Started), Attempt: p.Attempt, Revision: p.Revision,
+				StartedAt: wire.TimestampProto(s.Started), Attempt: p.Attempt, Revision: p.Revision,
 			})
 		}
 		if e := p.Result; e != nil {
 			out.Result = &fairleadv1.DeploymentResult{
 				Outcome: e.Outcome, Revision: e.Revision, Reason: e.Reason, ReasonCode: e.ReasonCode,
 				Hint: e.Hint, Serving: e.Serving, Traffic: convertAll(e.Traffic, trafficShareProto), Step: e.Step, LastLines: e.LastLines,
-				RetryAt: timestampProto(e.RetryAt),
+				RetryAt: wire.TimestampProto(e.RetryAt),
 			}
 			if (e.Outcome != "done" || req.GetKind() == "abort") && len(e.Traffic) > 0 && !e.Pool {
 				out.Result.Serving = a.observedTraffic(ctx, req.GetService(), e.Traffic)

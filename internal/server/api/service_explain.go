@@ -15,6 +15,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
+	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 )
 
 // ExplainService reports a service's problems and their causes, by comparing its stored and observed
@@ -43,7 +45,7 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *fairleadv1.Explain
 		Alerts:   alerts, Problems: problems, ClientAlerts: a.clientAlerts(ctx, name),
 		Advice: append(a.healthFindings(name, w.InstancesOf(name)), a.secrets.Alerts(ctx, s.Desired.Value)...),
 	})
-	out := &fairleadv1.ExplainServiceResponse{Service: r.Service, Summary: conditionProto(r.Summary), Health: healthProto(health)}
+	out := &fairleadv1.ExplainServiceResponse{Service: r.Service, Summary: wire.ConditionProto(r.Summary), Health: healthProto(health)}
 	if lines := explain.Release(release); lines != nil {
 		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: "release", Lines: conditionsProto(lines)})
 	}
@@ -75,7 +77,7 @@ func (a *serviceAPI) explainExternal(ctx context.Context, name string) (*fairlea
 	if len(problems) > 0 {
 		summary = problems[0]
 	}
-	out := &fairleadv1.ExplainServiceResponse{Service: name, Summary: conditionProto(summary), Health: healthProto(health)}
+	out := &fairleadv1.ExplainServiceResponse{Service: name, Summary: wire.ConditionProto(summary), Health: healthProto(health)}
 	for _, s := range []explain.Section{
 		{Title: "alerts", Lines: alerts},
 		{Title: "instances", Lines: a.healthFindings(name, nil)},
@@ -133,12 +135,12 @@ func (a *serviceAPI) clientAlerts(ctx context.Context, name string) alert.List {
 			denied.Add("ClientDenied", "{role}/{name} has been denied by policy for {duration}, but can use its cached endpoints until it exits.",
 				r.Role, r.Name, r.DeniedFor)
 		case state == routing.SyncRejected && len(rejecting) < maxListedClients:
-			rejecting.Add("ClientRejectedUpdate", "{role}/{name} did not fully apply the latest update: {error}. Run `fairlead clients list {service}`.",
+			rejecting.Add("ClientRejectedUpdate", "{role}/{name} did not fully apply the latest update: {error}. Run `fairlead discovery clients {service}`.",
 				r.Role, r.Name, r.NackReason, name)
 		}
 	}
 	if more := all.Denied - len(denied); more > 0 {
-		denied.Add("MoreClientsDenied", "{count} more clients are denied by policy. Run `fairlead clients list {service}`.", more, name)
+		denied.Add("MoreClientsDenied", "{count} more clients are denied by policy. Run `fairlead discovery clients {service}`.", more, name)
 	}
 	return append(denied, rejecting...)
 }
@@ -189,4 +191,12 @@ func (a *serviceAPI) instanceFindings(service string, processes []fleet.Instance
 		lines.Add("InstancesOnStandby", "Standby instances: {count}. The policy follows readiness, so they get traffic as soon as they are ready.", standby)
 	}
 	return lines
+}
+
+// sinkSections returns the part of `fairlead explain` about a service's sinks, if it has any.
+func sinkSections(m *sinks.Manager, service string) []*fairleadv1.ExplainSection {
+	if lines := m.Explain(service); len(lines) > 0 {
+		return []*fairleadv1.ExplainSection{{Title: "sinks", Lines: conditionsProto(lines)}}
+	}
+	return nil
 }

@@ -51,13 +51,13 @@ func rolloutProto(leader Leader, name string, c service.Catalog) *fairleadv1.Rol
 	r := rolloutStatus(leader, name, c)
 	out := &fairleadv1.Rollout{
 		Revision: r.Revision, Baseline: r.Baseline, Generation: r.Generation, Strategy: servicepb.StrategyProto(r.Strategy),
-		Phase: string(r.Phase), ReasonCode: string(r.Reason), Message: r.Message, Since: timestampProto(r.Since),
+		Phase: string(r.Phase), ReasonCode: string(r.Reason), Message: r.Message, Since: wire.TimestampProto(r.Since),
 		Step: int32(r.Step), Percent: int32(r.Serving), Waiting: r.Waiting, LastVerified: c.Verified,
 		RevisionSample: sampleProto(r.Analysis.Revision, r.Crashes),
 		BaselineSample: sampleProto(r.Analysis.Baseline, r.BaselineCrashes),
 	}
 	if r.Phase == service.PhaseWatching && r.WatchLeft > 0 {
-		out.WatchUntil = timestampProto(time.Now().Add(r.WatchLeft))
+		out.WatchUntil = wire.TimestampProto(time.Now().Add(r.WatchLeft))
 	}
 	return out
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"math"
 	"slices"
 	"time"
 
@@ -18,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/internal/server/alerting"
 	"github.com/fairlead-platform/fairlead/view"
@@ -44,7 +44,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *fairleadv1.GetStatusReq
 		DesiredTraffic:     convertAll(d.Traffic, trafficTargetProto),
 		Pinned:             d.PinnedTrafficText() != "" && !d.IsPool(),
 		Warm:               catalog.Warm,
-		WarmUntil:          timestampProto(catalog.WarmUntil),
+		WarmUntil:          wire.TimestampProto(catalog.WarmUntil),
 		Traffic:            convertAll(catalog.Traffic, trafficShareProto),
 		Rollout:            rolloutProto(a.leader, name, catalog),
 	}
@@ -125,7 +125,7 @@ func (a *serviceAPI) alertsOf(name string) (all, problems alert.List) {
 func revisionsProto(revisions []service.Revision, c service.Catalog) []*fairleadv1.RevisionStatus {
 	return convertAll(revisions, func(r service.Revision) *fairleadv1.RevisionStatus {
 		return &fairleadv1.RevisionStatus{
-			Name: r.Name, State: string(c.RevisionState(r)), Digest: r.Digest, CreatedAt: timestampProto(r.CreatedAt),
+			Name: r.Name, State: string(c.RevisionState(r)), Digest: r.Digest, CreatedAt: wire.TimestampProto(r.CreatedAt),
 			Reason: r.Reason, ReasonCode: r.Code, Alias: r.Template.Metadata.Name,
 			Image: r.Template.Container.PinnedImage(),
 		}
@@ -145,7 +145,7 @@ func deploymentProto(sagas []saga.Record) *fairleadv1.DeploymentStatus {
 	}
 	return &fairleadv1.DeploymentStatus{
 		Revision: r.Subject, Attempt: r.Attempt, State: deploymentState(r.State), Step: progress.CurrentStep(r),
-		Error: r.Error, RetryAt: timestampProto(r.RetryAt), Generation: r.Generation, Kind: r.Kind,
+		Error: r.Error, RetryAt: wire.TimestampProto(r.RetryAt), Generation: r.Generation, Kind: r.Kind,
 		Held: r.PauseReason, ReasonCode: string(r.Code),
 	}
 }
@@ -183,7 +183,7 @@ func (a *serviceAPI) routesStatus(serviceName string, routes service.Routes, sto
 		out.Traffic = append(out.Traffic, &fairleadv1.RouteTraffic{Revision: s.Revision, Percent: int32(s.Percent), RequestGroup: s.Group, Tag: s.Tag})
 	}
 	if out.Queuing = routes.Queueing(); out.Queuing {
-		out.QueuingSince = timestampProto(routes.At)
+		out.QueuingSince = wire.TimestampProto(routes.At)
 	}
 	for _, g := range cluster.Gateways {
 		serving, _ := g.TableVersions()
@@ -201,7 +201,7 @@ func (a *serviceAPI) routesStatus(serviceName string, routes service.Routes, sto
 
 func unreachableGatewayProto(g service.KnownGateway) *fairleadv1.UnreachableGateway {
 	out := &fairleadv1.UnreachableGateway{Name: g.Name}
-	if g.SinceLastSeen < math.MaxInt64 {
+	if g.State != nil {
 		out.LastSeenAge = durationpb.New(g.SinceLastSeen)
 	}
 	return out

@@ -70,9 +70,10 @@ type workload struct {
 	name    string // the pod's name or the AWS session name
 }
 
-// Attest verifies the proof that a client sent from an address, and returns a certificate.
-func (s *Service) Attest(ctx context.Context, from netip.Addr, req *pb.AttestRequest) (cert []byte, err error) {
+// Attest verifies the proof that a client sent, and returns a certificate.
+func (s *Service) Attest(ctx context.Context, req *pb.AttestRequest) (_ *pb.AttestResponse, err error) {
 	defer func() { s.results.WithLabelValues(resultOf(err)).Inc() }()
+	from := clientAddress(ctx)
 	if !s.limiter.allowClient(from) {
 		return nil, errRateLimited()
 	}
@@ -101,7 +102,13 @@ func (s *Service) Attest(ctx context.Context, from netip.Addr, req *pb.AttestReq
 	if err != nil {
 		return nil, err
 	}
-	return s.issue(ctx, b, w, req)
+	cert, err := s.issue(ctx, b, w, req)
+	return &pb.AttestResponse{CertificatePem: cert, BundlePem: s.enrollment.CA.Bundle()}, err
+}
+
+func clientAddress(ctx context.Context) netip.Addr {
+	address, _ := netip.ParseAddrPort(identity.PeerFromContext(ctx).Address) // anonymous clients always use TCP
+	return address.Addr()
 }
 
 func (s *Service) issue(ctx context.Context, b binding, w workload, req *pb.AttestRequest) ([]byte, error) {
@@ -118,7 +125,7 @@ func (s *Service) issue(ctx context.Context, b binding, w workload, req *pb.Atte
 		}
 	}
 	if req.GetRole() != wantRole {
-		return nil, refuse(errcode.Forbidden, ReasonWrongIdentity, "use another account, or check `fairlead identity bindings`",
+		return nil, refuse(errcode.Forbidden, ReasonWrongIdentity, "use another account, or check `fairlead get bindings`",
 			"%s is bound to the role %s, not to %s", w.account, b.Role, cmp.Or(req.GetRole(), "a service or caller"))
 	}
 	if !slices.Contains(grant.Names, grant.Name) {
@@ -162,9 +169,7 @@ func (s *Service) callVerifier(ctx context.Context, verifier string, call func(c
 }
 
 func refuse(code errcode.Code, reason, hint, format string, args ...any) error {
-	err := errcode.New(code, hint, format, args...)
-	err.Reason = reason
-	return err
+	return errcode.New(code, hint, format, args...).WithReason(reason)
 }
 
 func errRateLimited() error {

@@ -25,6 +25,8 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
+	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -39,6 +41,8 @@ type fixture struct {
 	now     time.Time
 	reviews atomic.Int32
 	clients byte
+
+	bindings tabletest.Resources[*pb.BindingSpec]
 }
 
 func must[T any](value T, err error) T {
@@ -56,7 +60,7 @@ func newFixture(t *testing.T) *fixture {
 	t.Cleanup(cluster.Close)
 	config := `{"current-context": "c", "contexts": [{"name": "c", "context": {"cluster": "c"}}], "clusters": [{"name": "c", "cluster": {"server": "` + cluster.URL + `"}}]}`
 	f.Service = New(&enrollment.Service{
-		Store: memory.Open(memory.Options{}), CA: ca, Revocations: &identity.RevocationList{}, Log: slog.New(slog.DiscardHandler),
+		Store: tabletest.Open(t, memory.Open(memory.Options{})), CA: ca, Revocations: &identity.RevocationList{}, Log: slog.New(slog.DiscardHandler),
 		Now:           func() time.Time { return f.now },
 		Subscribed:    func(identity.Role, string) bool { return false },
 		CheckAssigned: func(context.Context, string, string, string) error { return nil },
@@ -66,6 +70,7 @@ func newFixture(t *testing.T) *fixture {
 		}
 		return &pb.SourceSpec{Type: &pb.SourceSpec_Kubernetes{Kubernetes: &pb.KubernetesSource{Kubeconfig: config}}}, nil
 	})
+	f.bindings = tabletest.Register(&resource.Registry{DB: f.enrollment.Store}, Kind, f.Service)
 	return f
 }
 
@@ -100,11 +105,11 @@ func (f *fixture) bind(name, spec string) string {
 	if err := protojson.Unmarshal([]byte(spec), m); err != nil {
 		f.t.Fatal(err)
 	}
-	result, err := f.SetBinding(f.t.Context(), name, m, false)
+	result, err := f.bindings.Apply(f.t.Context(), name, m, resource.Options{})
 	if err != nil {
 		return resultOf(err)
 	}
-	return result
+	return strings.ToLower(strings.TrimPrefix(result.GetAction().String(), "ACTION_"))
 }
 
 func kubernetesSpec(source, account, id string) string {
@@ -124,7 +129,8 @@ func podRequest(text string) *pb.AttestRequest {
 // attest sends req from a new address, and returns the certificate's peer and the result.
 func (f *fixture) attest(req *pb.AttestRequest) (identity.Peer, string) {
 	f.clients++
-	cert, err := f.Attest(f.t.Context(), netip.AddrFrom4([4]byte{192, 0, 2, f.clients}), req)
+	resp, err := f.Attest(f.from(netip.AddrFrom4([4]byte{192, 0, 2, f.clients})), req)
+	cert := resp.GetCertificatePem()
 	if err != nil {
 		return identity.Peer{}, resultOf(err)
 	}
@@ -172,9 +178,9 @@ func TestSetBinding(t *testing.T) {
 		}
 	}
 	var got []string
-	for _, b := range must(f.ListBindings(t.Context())) {
+	for _, b := range must(f.bindings.List(t.Context())) {
 		got = append(got, fmt.Sprint(b.GetName(), " ", len(b.GetProblems())))
-		if result := must(f.SetBinding(t.Context(), b.GetName(), b.GetSpec(), false)); result != "unchanged" {
+		if result := f.bind(b.GetName(), protojson.Format(b.GetBinding())); result != "unchanged" {
 			t.Errorf("applying the listed spec of %s: %s", b.GetName(), result)
 		}
 	}
@@ -257,8 +263,8 @@ func TestBinding_ChangeRevokesCertificates(t *testing.T) {
 	if !revoked(first) || revoked(second) {
 		t.Errorf("after an update, revoked = %v and %v", revoked(first), revoked(second))
 	}
-	if err := f.DeleteBinding(t.Context(), "web"); err != nil || !revoked(second) {
-		t.Errorf("DeleteBinding = %v, revoked = %v", err, revoked(second))
+	if _, err := f.bindings.Delete(t.Context(), "web", resource.Options{}); err != nil || !revoked(second) {
+		t.Errorf("Delete = %v, revoked = %v", err, revoked(second))
 	}
 	f.want("prod web a valid", ReasonNotBound)
 
@@ -309,7 +315,7 @@ func TestAttest_AWSProofCannotBeReplayed(t *testing.T) {
 	for _, f := range []*fixture{f, other} {
 		f.bind("web", `{"awsRole": "arn:aws:iam::123456789012:role/shop/web", "service": "web"}`)
 	}
-	params := must(f.STSParameters(t.Context(), netip.IPv6Loopback()))
+	params := must(f.GetSTSParameters(f.from(netip.IPv6Loopback()), nil))
 	proof := must(attest.SignSTSRequest(t.Context(), params, csr))
 	plain := must(attest.NewSTSRequest(t.Context(), params, csr))
 	plain.Header.Del(attest.AudienceHeader)
@@ -354,4 +360,9 @@ func TestLimiter_OneClientCannotExhaustAVerifier(t *testing.T) {
 			t.Errorf("%d other clients were allowed at once, want %d", allowed, verifierBurst)
 		}
 	})
+}
+
+// from returns the context of an anonymous call from an address.
+func (f *fixture) from(address netip.Addr) context.Context {
+	return identity.ContextWithPeer(f.t.Context(), identity.Peer{Address: netip.AddrPortFrom(address, 1).String()})
 }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"net/netip"
 	"regexp"
 	"slices"
 	"strings"
@@ -56,9 +55,9 @@ func loadSTSEndpoint() (stsEndpoint, error) {
 	return stsEndpoint{url: strings.TrimSuffix(endpoint.URI.String(), "/") + "/", region: o.Region, client: o.HTTPClient}, nil
 }
 
-// STSParameters returns what a client at an address needs to sign its proof.
-func (s *Service) STSParameters(ctx context.Context, from netip.Addr) (*pb.GetSTSParametersResponse, error) {
-	if !s.limiter.allowClient(from) {
+// GetSTSParameters returns what a client needs to sign its proof.
+func (s *Service) GetSTSParameters(ctx context.Context, _ *pb.GetSTSParametersRequest) (*pb.GetSTSParametersResponse, error) {
+	if !s.limiter.allowClient(clientAddress(ctx)) {
 		return nil, errRateLimited()
 	}
 	params, _, err := s.stsParameters(ctx)
@@ -72,12 +71,12 @@ func (s *Service) stsParameters(ctx context.Context) (*pb.GetSTSParametersRespon
 		return nil, nil, err
 	}
 	if len(roles) == 0 {
-		return nil, nil, refuse(errcode.Forbidden, ReasonNotBound, "run `fairlead identity bind NAME --aws-role ARN`", "no IAM role has a binding")
+		return nil, nil, refuse(errcode.Forbidden, ReasonNotBound, "run `fairlead set binding/NAME awsRole=ARN`", "no IAM role has a binding")
 	}
 	endpoint, err := s.sts()
 	if err != nil {
 		s.faults.Store(stsVerifier, &remote.Error{Reason: remote.Misconfigured, Remedy: "correct the control plane's AWS settings, and restart it", Err: err})
-		return nil, nil, refuse(errcode.Unavailable, string(remote.Misconfigured), "see `fairlead identity bindings`", "the control plane's AWS configuration is invalid")
+		return nil, nil, refuse(errcode.Unavailable, string(remote.Misconfigured), "see `fairlead get bindings`", "the control plane's AWS configuration is invalid")
 	}
 	return &pb.GetSTSParametersResponse{Url: endpoint.url, Region: endpoint.region, CaFingerprint: s.enrollment.CA.Fingerprint()}, endpoint.client, nil
 }

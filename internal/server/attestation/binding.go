@@ -1,6 +1,7 @@
 package attestation
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"github.com/oklog/ulid/v2"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -22,8 +24,8 @@ import (
 
 // Kinds of stored records.
 var (
-	kindBinding = kind.New[binding]("binding")      // by name
-	kindAccount = kind.New[binding]("boundaccount") // a copy of the binding, by account.key
+	Kind        = resource.NewKind[*pb.BindingSpec]() // by name
+	kindAccount = kind.New[binding]("boundaccount")   // the bindings in effect, by account.key
 )
 
 const awsKeyPrefix = "aws."
@@ -74,7 +76,6 @@ type binding struct {
 	// ID is written into certificates. It is revoked when the mapping is changed or deleted.
 	ID string `json:"id"`
 	mapping
-	UpdatedBy string `json:"updatedBy,omitempty"`
 }
 
 var memberRoles = []identity.Role{identity.Relay, identity.Gateway, identity.Agent, identity.Prober}
@@ -108,100 +109,56 @@ func parseSpec(spec *pb.BindingSpec) (m mapping, err error) {
 	return m, nil
 }
 
-func (m mapping) spec() *pb.BindingSpec {
-	spec := &pb.BindingSpec{Account: &pb.BindingSpec_AwsRole{AwsRole: m.Account.AWSRole}, Identity: &pb.BindingSpec_Role{Role: string(m.Role)}}
-	if a := m.Account; a.AWSRole == "" {
-		spec.Account = &pb.BindingSpec_Kubernetes{Kubernetes: &pb.KubernetesAccount{Source: a.Source, Namespace: a.Namespace, ServiceAccount: a.ServiceAccount}}
-	}
-	switch m.Role {
-	case identity.Service:
-		spec.Identity = &pb.BindingSpec_Service{Service: m.Identity}
-	case identity.Caller:
-		spec.Identity = &pb.BindingSpec_Caller{Caller: m.Identity}
-	}
-	return spec
-}
-
-// SetBinding stores a binding, and returns "created", "updated" or "unchanged". Its source need not
-// exist yet.
-func (s *Service) SetBinding(ctx context.Context, name string, spec *pb.BindingSpec, dryRun bool) (string, error) {
-	if err := identity.CheckName(name); err != nil {
-		return "", errcode.Wrap(errcode.Invalid, "", err)
-	}
-	m, err := parseSpec(spec)
-	if err != nil {
-		return "", err
-	}
-	st := s.enrollment.Store
-	old, version, exists, err := records.Get(ctx, st, kindBinding, name)
-	if err != nil {
-		return "", err
-	}
-	if exists && old.mapping == m && !s.isRevoked(old) {
-		return "unchanged", nil
-	}
-	holder, accountVersion, bound, err := records.Get(ctx, st, kindAccount, m.Account.key())
-	if err != nil {
-		return "", err
-	}
-	if bound && holder.Name != name {
-		return "", errcode.New(errcode.Exists, "update that binding, or run: fairlead identity unbind "+holder.Name, "%s already has the binding %s", m.Account, holder.Name)
-	}
-	var tx records.Tx
-	if m.Identity != "" {
-		if err := s.enrollment.Reserve(ctx, &tx, m.Role, m.Identity); err != nil {
-			return "", err
-		}
-	}
-	b := binding{Name: name, ID: strings.ToLower(ulid.Make().String()), mapping: m, UpdatedBy: identity.PeerFromContext(ctx).ID.Name}
-	records.Put(&tx, kindBinding, name, version, b)
-	records.Put(&tx, kindAccount, m.Account.key(), accountVersion, b)
-	result := "created"
-	if exists {
-		result = "updated"
-	}
-	if exists && old.Account.key() != m.Account.key() {
-		tx.Add(old.releaseAccount())
-	}
-	switch {
-	case dryRun:
-		return result, nil
-	case exists:
-		err = s.commitAndRevoke(ctx, tx, old, "updated")
-	default:
-		err = tx.Commit(ctx, st)
-	}
-	if err == nil {
-		s.log.Info("binding "+result, "binding", name, "account", m.Account.String(), "role", m.Role, "name", m.Identity, "by", b.UpdatedBy)
-	}
-	return result, err
-}
-
-// releaseAccount returns the write that frees b's account. The check of b's version protects it.
-func (b binding) releaseAccount() store.Write {
-	return store.Write{Key: store.Key{Kind: kindAccount.Name, Name: b.Account.key()}, Unconditional: true, Delete: true}
-}
-
-// DeleteBinding deletes a binding and revokes its certificates.
-func (s *Service) DeleteBinding(ctx context.Context, name string) error {
-	old, version, exists, err := records.Get(ctx, s.enrollment.Store, kindBinding, name)
-	if err != nil {
+// Apply implements [resource.Handler]. A binding's source need not exist yet.
+func (s *Service) Apply(ctx context.Context, c *resource.Change[*pb.BindingSpec]) error {
+	m, err := parseSpec(c.New)
+	if err = cmp.Or(errcode.Wrap(errcode.Invalid, "", identity.CheckName(c.Name)), err); err != nil {
 		return err
 	}
-	if !exists {
-		return errcode.New(errcode.NotFound, "to list bindings, run: fairlead identity bindings", "binding %q not found", name)
+	holder, _, bound, err := records.Get(ctx, s.enrollment.Store, kindAccount, m.Account.key())
+	switch {
+	case err != nil, bound && holder.Name == c.Name && holder.mapping == m && !s.isRevoked(holder):
+		return err
+	case bound && holder.Name != c.Name:
+		return errcode.New(errcode.Exists, "update that binding, or run: fairlead delete binding/"+holder.Name,
+			"%s already has the binding %s", m.Account, holder.Name)
 	}
-	tx := records.Tx{Transaction: store.Transaction{Essential: true}}
-	tx.Delete(kindBinding, name, version)
-	tx.Add(old.releaseAccount())
-	return s.commitAndRevoke(ctx, tx, old, "deleted")
+	if err := s.Delete(ctx, c); err != nil {
+		return err
+	}
+	var tx records.Tx
+	records.Put(&tx, kindAccount, m.Account.key(), 0, binding{Name: c.Name, ID: strings.ToLower(ulid.Make().String()), mapping: m})
+	if m.Identity != "" {
+		err = s.enrollment.Reserve(ctx, &tx, m.Role, m.Identity)
+	}
+	return cmp.Or(err, tx.Commit(ctx, s.enrollment.Store))
 }
 
-func (s *Service) commitAndRevoke(ctx context.Context, tx records.Tx, old binding, change string) error {
-	return s.enrollment.RevokeInTransaction(ctx, identity.Binding, old.ID, "binding "+old.Name+" was "+change, func(writes ...store.Write) error {
+// Delete implements [resource.Deleter]. It frees the binding's account and revokes its certificates.
+func (s *Service) Delete(ctx context.Context, c *resource.Change[*pb.BindingSpec]) error {
+	all, err := records.List(ctx, s.enrollment.Store, kindAccount, "")
+	i := slices.IndexFunc(all, func(b binding) bool { return b.Name == c.Name })
+	if i < 0 {
+		return err
+	}
+	tx := records.Tx{Transaction: store.Transaction{Essential: true}}
+	tx.Add(records.Removal(kindAccount, all[i].Account.key()))
+	reason := "binding " + c.Name + " was changed or deleted"
+	return s.enrollment.RevokeInTransaction(ctx, identity.Binding, all[i].ID, reason, func(writes ...store.Write) error {
 		tx.Add(writes...)
 		return tx.Commit(ctx, s.enrollment.Store)
 	})
+}
+
+// ReportStatus implements [resource.Reporter], with the faults that this replica has seen.
+func (s *Service) ReportStatus(ctx context.Context, spec *pb.BindingSpec, r *pb.Resource) error {
+	m, _ := parseSpec(spec) // it was valid when it was stored
+	b, _, _, err := records.Get(ctx, s.enrollment.Store, kindAccount, m.Account.key())
+	if fault := cmp.Or(err, s.faultOf(ctx, b)); fault != nil {
+		reason, remedy := remote.Describe(fault)
+		r.State, r.Problems = pb.Resource_STATE_FAILING, []*pb.IntegrationProblem{{Reason: string(reason), Message: fault.Error(), Remedy: remedy}}
+	}
+	return nil
 }
 
 // isRevoked is true for a binding that was deleted, and then restored from a backup.
@@ -212,28 +169,14 @@ func (s *Service) isRevoked(b binding) bool {
 func (s *Service) bindingFor(ctx context.Context, a account) (binding, error) {
 	b, _, found, err := records.Get(ctx, s.enrollment.Store, kindAccount, a.key())
 	if err == nil && (!found || s.isRevoked(b)) {
-		err = refuse(errcode.Forbidden, ReasonNotBound, "create one with `fairlead identity bind`", "%s has no binding", a)
+		err = refuse(errcode.Forbidden, ReasonNotBound, "create one with `fairlead set binding/NAME`", "%s has no binding", a)
 	}
 	return b, err
 }
 
-// ListBindings returns all bindings, with the faults that this replica has seen.
-func (s *Service) ListBindings(ctx context.Context) (out []*pb.Binding, _ error) {
-	all, err := records.List(ctx, s.enrollment.Store, kindBinding, "")
-	for _, b := range all {
-		m := &pb.Binding{Name: b.Name, Spec: b.spec(), UpdatedBy: b.UpdatedBy}
-		if fault := s.faultOf(ctx, b); fault != nil {
-			reason, remedy := remote.Describe(fault)
-			m.Problems = []*pb.IntegrationProblem{{Reason: string(reason), Message: fault.Error(), Remedy: remedy}}
-		}
-		out = append(out, m)
-	}
-	return out, err
-}
-
 // BoundIdentities lists the services and callers that have a binding. The IDs have no trust domain.
 func (s *Service) BoundIdentities(ctx context.Context) (ids []identity.ID, _ error) {
-	all, err := records.List(ctx, s.enrollment.Store, kindBinding, "")
+	all, err := records.List(ctx, s.enrollment.Store, kindAccount, "")
 	for _, b := range all {
 		if b.Identity != "" {
 			ids = append(ids, identity.ID{Role: b.Role, Name: b.Identity})
@@ -244,7 +187,7 @@ func (s *Service) BoundIdentities(ctx context.Context) (ids []identity.ID, _ err
 
 func (s *Service) faultOf(ctx context.Context, b binding) error {
 	if s.isRevoked(b) {
-		return remote.Errorf(remote.Misconfigured, "bind it again, or unbind it", "the binding is revoked, probably because it was restored from a backup")
+		return remote.Errorf(remote.Misconfigured, "apply it again, or delete it", "the binding is revoked, probably because it was restored from a backup")
 	}
 	if b.Account.Source != "" {
 		if _, err := s.clusterConfig(ctx, b.Account.Source); err != nil {
@@ -258,6 +201,6 @@ func (s *Service) faultOf(ctx context.Context, b binding) error {
 
 // IsBound reports whether a binding gives an account the identity of the named service.
 func IsBound(ctx context.Context, st store.Store, service string) (bool, error) {
-	bindings, err := records.List(ctx, st, kindBinding, "")
+	bindings, err := records.List(ctx, st, kindAccount, "")
 	return slices.ContainsFunc(bindings, func(b binding) bool { return b.Role == identity.Service && b.Identity == service }), err
 }

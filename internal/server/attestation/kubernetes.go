@@ -75,7 +75,7 @@ func (s *Service) clusterConfig(ctx context.Context, source string) (*rest.Confi
 	spec, err := s.source(ctx, source)
 	switch {
 	case errors.Is(err, errcode.NotFound), err == nil && spec.GetKubernetes() == nil:
-		return nil, remote.Errorf(remote.NotFound, "run: fairlead source add kubernetes "+source, "there is no Kubernetes source named %s", source)
+		return nil, remote.Errorf(remote.NotFound, "run: fairlead set source/"+source+" kubernetes.kubeconfig=@FILE", "there is no Kubernetes source named %s", source)
 	case err != nil:
 		return nil, err
 	}

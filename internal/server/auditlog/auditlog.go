@@ -11,7 +11,6 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/kind"
@@ -51,7 +50,7 @@ func New(cfg Config) *Log {
 	cfg.Retention = cmp.Or(cfg.Retention, defaultRetention)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	cfg.Recorder = cmp.Or(cfg.Recorder, audit.NewRecorder(cfg.Store, cfg.Logger))
-	return &Log{Sealer: newSealer(cfg), cfg: cfg, bucket: history.BoundedBucket(cfg.Bucket)}
+	return &Log{Sealer: newSealer(cfg), cfg: cfg, bucket: bucket.Bounded(cfg.Bucket)}
 }
 
 // head is the stored end of the chain.

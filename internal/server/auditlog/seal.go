@@ -15,7 +15,6 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
-	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
@@ -53,7 +52,7 @@ type Sealer struct {
 
 func newSealer(cfg Config) *Sealer {
 	return &Sealer{
-		cfg: cfg, bucket: history.BoundedBucket(cfg.Bucket), requests: make(chan chan error),
+		cfg: cfg, bucket: bucket.Bounded(cfg.Bucket), requests: make(chan chan error),
 		backlog: &backlog{changed: make(chan struct{}, 1)},
 		sealed: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "fairlead_audit_segments_total", Help: "Audit segments that this replica wrote to the bucket.",

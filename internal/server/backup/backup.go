@@ -167,8 +167,7 @@ func (s *Source) Confirm(ctx context.Context, id string) error {
 // put writes a record even if the disk is full, when a backup is most likely to be needed.
 func put(ctx context.Context, s store.Store, name string, r record) error {
 	tx := records.Tx{Transaction: store.Transaction{Essential: true}}
-	records.Put(&tx, kindBackup, name, 0, r)
-	tx.Writes[0].Unconditional = true
+	records.Overwrite(&tx, kindBackup, name, r)
 	return tx.Commit(ctx, s)
 }
 

@@ -53,9 +53,7 @@ const maxStagedBytes = 16 << 20
 
 // Refuse returns an [errcode.Invalid] error with a reason.
 func Refuse(reason, hint, format string, args ...any) error {
-	err := errcode.New(errcode.Invalid, hint, format, args...)
-	err.Reason = reason
-	return err
+	return errcode.New(errcode.Invalid, hint, format, args...).WithReason(reason)
 }
 
 // Target is the control plane that a backup is restored to.
@@ -370,6 +368,6 @@ func CheckFinished(path string) error {
 	if _, err := os.Stat(path); err != nil {
 		return fsutil.IgnoreNotExist(err)
 	}
-	return Refuse(ReasonUnfinished, "run the same `fairlead restore` command again; to abandon the restore, delete "+path,
+	return Refuse(ReasonUnfinished, "run the same `fairlead cluster restore` command again; to abandon the restore, delete "+path,
 		"cannot start the control plane: a restore did not finish")
 }

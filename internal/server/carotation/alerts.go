@@ -33,11 +33,11 @@ const (
 func (m *Manager) Alerts() (out alert.List) {
 	roots := m.CA.Roots()
 	if expires := roots.Trusted[0].NotAfter; time.Until(expires) < caExpiryWarning {
-		out.Add(ReasonCAExpiring, "The CA expires at {expires}, and so does every certificate. Run `fairlead ca rotate`.", expires)
+		out.Add(ReasonCAExpiring, "The CA expires at {expires}, and so does every certificate. Run `fairlead cluster ca rotate`.", expires)
 	}
 	if isStuck(roots) {
 		out.Add(ReasonRotationStuck, "The CA rotation has been in the phase {phase} since {since}, and the old root is still trusted. "+
-			"Run `fairlead ca status`.", roots.Phase(), roots.Since)
+			"Run `fairlead cluster ca status`.", roots.Phase(), roots.Since)
 	}
 	if renewals := m.renewalAlerts.Load(); renewals != nil {
 		out = append(out, *renewals...)

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -59,7 +60,7 @@ var sealContext = []byte(kindRoots.Name)
 // Manager rotates the CA of one replica. It is safe for concurrent use. Only [Manager.Sync] and
 // [Manager.Discard] may be called before all fields are set.
 type Manager struct {
-	Store   store.Store
+	Store   *table.DB
 	Keyring *keyring.Keyring
 	CA      *identity.CA
 	// Replica is this replica's name, and OwnVersion returns the CA version of its certificate.
@@ -148,7 +149,7 @@ func (m *Manager) step(ctx context.Context, check func(*identity.Roots) error) e
 		err = m.save(ctx, next, version)
 	}
 	if store.AsConflict(err) != nil {
-		return errcode.New(errcode.Conflict, "check `fairlead ca status`", "another request changed the CA at the same time")
+		return errcode.New(errcode.Conflict, "check `fairlead cluster ca status`", "another request changed the CA at the same time")
 	}
 	if err != nil {
 		return err
@@ -160,19 +161,17 @@ func (m *Manager) step(ctx context.Context, check func(*identity.Roots) error) e
 }
 
 func refuse(reason, hint, format string, args ...any) error {
-	err := errcode.New(errcode.Conflict, hint, format, args...)
-	err.Reason = reason
-	return err
+	return errcode.New(errcode.Conflict, hint, format, args...).WithReason(reason)
 }
 
 // Rotate adds a successor to the root with the given fingerprint. [Manager.Run] later makes it the signer.
 func (m *Manager) Rotate(ctx context.Context, root string) error {
 	return m.step(ctx, func(r *identity.Roots) error {
 		if r.Phase() != identity.Stable {
-			return refuse(ReasonWrongPhase, "check `fairlead ca status`, and finish it with `fairlead ca retire`", "a CA rotation is already in progress")
+			return refuse(ReasonWrongPhase, "check `fairlead cluster ca status`, and finish it with `fairlead cluster ca retire`", "a CA rotation is already in progress")
 		}
 		if current := credential.Fingerprint(r.Trusted[0]); root != current {
-			return errcode.New(errcode.Invalid, "check `fairlead ca status`", "cannot replace root %q: the current root is %s", root, current)
+			return errcode.New(errcode.Invalid, "check `fairlead cluster ca status`", "cannot replace root %q: the current root is %s", root, current)
 		}
 		return nil
 	})
@@ -183,15 +182,15 @@ func (m *Manager) Retire(ctx context.Context, force bool) error {
 	return m.step(ctx, func(r *identity.Roots) error {
 		switch {
 		case r.Phase() == identity.Stable:
-			return refuse(ReasonWrongPhase, "start one with `fairlead ca rotate`", "no CA rotation is in progress")
+			return refuse(ReasonWrongPhase, "start one with `fairlead cluster ca rotate`", "no CA rotation is in progress")
 		case r.Phase() == identity.Distributing:
-			return refuse(ReasonWrongPhase, "wait until `fairlead ca status` shows the phase reissuing", "cannot retire the old root: it still signs certificates")
+			return refuse(ReasonWrongPhase, "wait until `fairlead cluster ca status` shows the phase reissuing", "cannot retire the old root: it still signs certificates")
 		case force:
 			return nil
 		}
 		dependents, err := m.dependents(ctx, r)
 		if err == nil && len(dependents) > 0 {
-			return refuse(ReasonRootInUse, "`fairlead ca status` lists them; renew, restart or revoke them, or add --force to lock them out",
+			return refuse(ReasonRootInUse, "`fairlead cluster ca status` lists them; renew, restart or revoke them, or add --force to lock them out",
 				"cannot retire the old root: it is still used by %s", summarize(dependents))
 		}
 		return err

@@ -15,6 +15,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/table"
+	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -28,7 +30,7 @@ import (
 // cluster creates replicas that share a store and a secret key, and have copies of one initial CA.
 type cluster struct {
 	*testing.T
-	store   store.Store
+	store   *table.DB
 	keyFile string
 	caDir   string
 	bound   []identity.ID
@@ -55,7 +57,7 @@ func (c *cluster) check(err error) {
 func (c *cluster) loseStore() {
 	st := memory.Open(memory.Options{})
 	c.Cleanup(func() { st.Close() })
-	c.store = st
+	c.store = tabletest.Open(c.T, st)
 }
 
 func (c *cluster) copyCA() string {

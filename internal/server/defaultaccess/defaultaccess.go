@@ -12,13 +12,20 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/model/apikind"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
 )
 
 // Observer collects the lookups that default deny affects, on the leader. The zero value is ready to
@@ -39,7 +46,7 @@ func (o *Observer) Restart() {
 
 // Manager reads and changes the mode. All fields are required.
 type Manager struct {
-	Store    store.Store
+	Store    *table.DB
 	Observer *Observer
 	// Access returns how a service can be reached through gateways, and the callers that it declares.
 	Access func(ctx context.Context, service string) (exposure.Access, error)
@@ -55,8 +62,6 @@ type Status struct {
 	Services      []AffectedService // sorted by name
 	ObservedSince time.Time
 	Truncated     bool // some callers were not recorded
-
-	version uint64 // of the stored mode
 }
 
 // AffectedService is a service with unlisted callers, and the changes that would allow them.
@@ -79,7 +84,7 @@ type Caller struct {
 
 // Status returns the mode and the affected callers. If service is set, it omits all other services.
 func (m *Manager) Status(ctx context.Context, service string) (s Status, err error) {
-	if s.Mode, s.version, err = engine.LoadDefaultAccess(ctx, m.Store); err != nil || s.Mode == authz.Allow {
+	if s.Mode, _, err = engine.LoadDefaultAccess(ctx, m.Store); err != nil || s.Mode == authz.Allow {
 		return s, err
 	}
 	seen, truncated := m.Observer.uses.Snapshot()
@@ -145,17 +150,52 @@ func affected(mode authz.Mode, access exposure.Access, callers []Caller) Affecte
 // [Observer].
 const minObservation = 3 * time.Second
 
-// Set stores the mode. Unless force is set, it switches to Deny only from Report, and only if that
-// rejects no known caller; the error then has the code Conflict.
-func (m *Manager) Set(ctx context.Context, mode authz.Mode, force bool) error {
+// Kind holds the metadata of the resource. The mode itself is in authz.KindMode.
+var Kind = resource.NewKind[*pb.DefaultAccessSpec]()
+
+// Names implements [resource.Loader]. The resource always exists.
+func (*Manager) Names(context.Context) ([]string, error) { return []string{apikind.Singleton}, nil }
+
+// Load implements [resource.Loader].
+func (m *Manager) Load(ctx context.Context, _ string) (*pb.DefaultAccessSpec, error) {
+	mode, _, err := engine.LoadDefaultAccess(ctx, m.Store)
+	return &pb.DefaultAccessSpec{Mode: string(mode)}, err
+}
+
+// ReportStatus implements [resource.Reporter].
+func (m *Manager) ReportStatus(ctx context.Context, _ *pb.DefaultAccessSpec, r *pb.Resource) error {
+	s, err := m.Status(ctx, "")
+	status := &pb.DefaultAccessStatus{ObservedSince: wire.TimestampProto(s.ObservedSince), Truncated: s.Truncated}
+	for _, x := range s.Services {
+		affected := &pb.AffectedService{Service: x.Service, Allow: x.Allow, Expose: x.Expose}
+		for _, c := range x.Callers {
+			affected.Callers = append(affected.Callers, &pb.UnlistedCaller{Caller: c.Caller, Anonymous: c.Anonymous, LastSeen: wire.TimestampProto(c.LastSeen)})
+		}
+		status.Services = append(status.Services, affected)
+	}
+	apikind.SetStatus(r, status)
+	return err
+}
+
+// Delete returns to the mode Allow.
+func (m *Manager) Delete(ctx context.Context, _ *resource.Change[*pb.DefaultAccessSpec]) error {
+	var tx records.Tx
+	tx.Add(records.Removal(authz.KindMode, authz.ModeRecordName))
+	return tx.Commit(ctx, m.Store)
+}
+
+// Apply stores the mode. Unless the change is forced or the region has no services yet, it switches to Deny
+// only from Report, and only if that rejects no known caller. The error then has the code Conflict.
+func (m *Manager) Apply(ctx context.Context, c *resource.Change[*pb.DefaultAccessSpec]) error {
+	mode, current := authz.Mode(c.New.GetMode()), authz.Mode(c.Old.GetMode())
 	if !mode.Valid() {
 		return errcode.New(errcode.Invalid, "use allow, report or deny", "unknown mode %q", mode)
 	}
-	current, version, err := engine.LoadDefaultAccess(ctx, m.Store)
-	if err != nil {
-		return err
+	if c.Same() {
+		return nil
 	}
-	if mode == authz.Deny && current != mode && !force {
+	services, _, err := m.Store.Store.List(ctx, store.Query{Kind: ownership.Kind.Name, Limit: 1}) // before this transaction
+	if mode == authz.Deny && !c.Force && (len(services) > 0 || err != nil) {
 		if since := m.Observer.since.Load(); since != nil && current == authz.Report {
 			retry.Sleep(ctx, minObservation-time.Since(*since))
 		}
@@ -163,23 +203,22 @@ func (m *Manager) Set(ctx context.Context, mode authz.Mode, force bool) error {
 		if err = cmp.Or(err, s.checkSafeToDeny()); err != nil {
 			return err
 		}
-		version = s.version
 	}
-	var tx records.Tx
-	records.Put(&tx, authz.KindMode, authz.ModeRecordName, version, authz.ModeRecord{Mode: mode})
 	if current == authz.Allow { // before the commit, so that no use under the new mode is lost
 		m.Observer.Restart()
 	}
+	var tx records.Tx
+	records.Overwrite(&tx, authz.KindMode, authz.ModeRecordName, authz.ModeRecord{Mode: mode})
 	return tx.Commit(ctx, m.Store)
 }
 
 func (s Status) checkSafeToDeny() error {
 	switch {
 	case s.Mode == authz.Allow:
-		return errcode.New(errcode.Conflict, "run `fairlead policy default report` to find them first, or add --force",
+		return errcode.New(errcode.Conflict, "set the mode to report to find them first, or add --force",
 			"cannot deny by default: the callers that would be denied are unknown")
 	case len(s.Services) > 0:
-		return errcode.New(errcode.Conflict, "allow them as `fairlead policy default` shows, or add --force",
+		return errcode.New(errcode.Conflict, "allow them as `fairlead status default-access` shows, or add --force",
 			"cannot deny by default: known callers would be denied")
 	case s.Truncated:
 		return errcode.New(errcode.Conflict, "switch to allow and back to report to observe them again, or add --force",
@@ -188,32 +227,25 @@ func (s Status) checkSafeToDeny() error {
 	return nil
 }
 
-var (
-	modeDesc = prometheus.NewDesc("fairlead_authz_default_access",
-		"1 for the region's mode for services that list no callers: allow, report or deny.", []string{"mode"}, nil)
-	unlistedDesc = prometheus.NewDesc("fairlead_authz_unlisted_pairs",
-		"Pairs of caller and service that default deny rejects or, in report mode, would reject.", nil, nil)
-)
-
-// Describe implements [prometheus.Collector].
-func (m *Manager) Describe(ch chan<- *prometheus.Desc) {
-	ch <- modeDesc
-	ch <- unlistedDesc
-}
-
-// Collect implements [prometheus.Collector]. It reports nothing while the status is unavailable, as on a
-// standby in report or deny mode.
-func (m *Manager) Collect(ch chan<- prometheus.Metric) {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
-	s, err := m.Status(ctx, "")
-	if err != nil {
-		return
+// Collector returns the metrics of default access. It reports nothing while the status is unavailable, as
+// on a standby in report or deny mode.
+func (m *Manager) Collector() prometheus.Collector {
+	c := &telemetry.Collector{}
+	mode := c.Desc("fairlead_authz_default_access", "1 for the region's mode for services that list no callers: allow, report or deny.", "mode")
+	unlisted := c.Desc("fairlead_authz_unlisted_pairs", "Pairs of caller and service that default deny rejects or, in report mode, would reject.")
+	c.Scrape = func(out telemetry.Samples) {
+		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		defer cancel()
+		s, err := m.Status(ctx, "")
+		if err != nil {
+			return
+		}
+		pairs := 0
+		for _, a := range s.Services {
+			pairs += len(a.Callers)
+		}
+		out.Gauge(mode, 1, string(s.Mode))
+		out.Gauge(unlisted, float64(pairs))
 	}
-	pairs := 0
-	for _, a := range s.Services {
-		pairs += len(a.Callers)
-	}
-	ch <- prometheus.MustNewConstMetric(modeDesc, prometheus.GaugeValue, 1, string(s.Mode))
-	ch <- prometheus.MustNewConstMetric(unlistedDesc, prometheus.GaugeValue, float64(pairs))
+	return c
 }

@@ -7,32 +7,47 @@ import (
 	"testing"
 	"testing/synctest"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
+	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
+	"github.com/fairlead-platform/fairlead/internal/model/apikind"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-func TestSet_DenyNeedsAnEmptyReport(t *testing.T) {
+func TestApply_DenyNeedsAnEmptyReport(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		st := memory.Open(memory.Options{})
 		defer st.Close()
 		reasons := map[string]exposure.Access{"shop": {Reason: exposure.ReasonPublic}, "admin": {Reason: exposure.ReasonClusterLocal}}
 		var declared []string
 		m := &Manager{
-			Store: st, Observer: &Observer{}, Exists: func(context.Context, string) error { return nil },
+			Store: tabletest.Open(t, st), Observer: &Observer{}, Exists: func(context.Context, string) error { return nil },
 			Sinks: func() ([]authz.Use, error) { return []authz.Use{{Service: "pay", Caller: "sink/edge"}}, nil },
 			Access: func(_ context.Context, name string) (exposure.Access, error) {
 				return exposure.Access{Service: name, Reason: reasons[name].Reason, Callers: declared}, nil
 			},
 		}
+		modes := tabletest.Register(&resource.Registry{DB: m.Store}, Kind, m)
 		set := func(mode authz.Mode, force bool, want errcode.Code) {
 			t.Helper()
-			if err := m.Set(t.Context(), mode, force); errcode.CodeOf(err) != want {
-				t.Fatalf("Set(%s) = %v, want code %q", mode, err, want)
+			_, err := modes.Apply(t.Context(), apikind.Singleton, &pb.DefaultAccessSpec{Mode: string(mode)}, resource.Options{Force: force})
+			if errcode.CodeOf(err) != want {
+				t.Fatalf("Apply(%s) = %v, want code %q", mode, err, want)
 			}
 		}
 		set("block", true, errcode.Invalid)
+		set(authz.Deny, false, "") // there are no services yet
+		set(authz.Allow, false, "")
+		var tx records.Tx
+		records.Put(&tx, ownership.Kind, "pay", 0, ownership.Record{Source: ownership.Static})
+		if err := tx.Commit(t.Context(), m.Store); err != nil {
+			t.Fatal(err)
+		}
 		set(authz.Deny, false, errcode.Conflict)
 		set(authz.Report, false, "")
 		for _, u := range []authz.Use{

@@ -54,7 +54,7 @@ type Participant struct {
 	Reconnected      bool
 	ReconnectedAfter time.Duration
 	// Report holds request counts for the outage. It is nil if the process restarted or sent no report.
-	Report *OutageReport
+	Report *routing.OutageReport
 	// Session identifies the process. A different session after the outage indicates a restart.
 	Session   string
 	Restarted bool
@@ -62,17 +62,11 @@ type Participant struct {
 	ViaRelay bool
 }
 
-// OutageReport counts the calls that a client made while disconnected from the control plane.
-type OutageReport struct {
-	DisconnectedFor           time.Duration
-	Calls, Failed, Unroutable uint64 // total, failed at an instance, and without an endpoint
-}
-
 // Connection describes a process that is connected to the control plane. Session changes when the
 // process restarts. Report counts its calls during its last disconnection, and may be nil.
 type Connection struct {
 	Role, Name, Session string
-	Report              *OutageReport
+	Report              *routing.OutageReport
 }
 
 // Drill tracks one simulated control-plane outage. Its timestamps are the Runner's uptime.
@@ -130,8 +124,8 @@ func (d *Drill) ObserveConnections(uptime time.Duration, conns []Connection) {
 	for _, p := range d.Participants {
 		before[Connection{Role: p.Role, Name: p.Name, Session: p.Session}] = true
 	}
-	same := make(map[Connection]*OutageReport, len(conns)) // sessions that predate the outage
-	fresh := map[[2]string]bool{}                          // role and name of new sessions
+	same := make(map[Connection]*routing.OutageReport, len(conns)) // sessions that predate the outage
+	fresh := map[[2]string]bool{}                                  // role and name of new sessions
 	for _, s := range conns {
 		id := Connection{Role: s.Role, Name: s.Name, Session: s.Session}
 		if before[id] {
@@ -208,8 +202,8 @@ func (d *Drill) Result() (v Result) {
 			continue
 		}
 		v.Calls, v.Failed, v.Unroutable = v.Calls+p.Report.Calls, v.Failed+p.Report.Failed, v.Unroutable+p.Report.Unroutable
-		v.MaxStaleness = max(v.MaxStaleness, p.Report.DisconnectedFor)
-		if past := p.Report.DisconnectedFor - p.ReconnectedAfter - (d.resumedAt - d.startedAt); past > reconnectGrace {
+		v.MaxStaleness = max(v.MaxStaleness, p.Report.Duration)
+		if past := p.Report.Duration - p.ReconnectedAfter - (d.resumedAt - d.startedAt); past > reconnectGrace {
 			before = append(before, fmt.Sprintf("%s (%s before)", id, past.Round(time.Second)))
 		}
 		if p.Report.Unroutable > 0 {
@@ -217,7 +211,8 @@ func (d *Drill) Result() (v Result) {
 		}
 	}
 	if len(missing) > 0 {
-		v.Violations.Add("NotReconnected", "{count} of {total} clients did not reconnect: {clients}.", len(missing), len(d.Participants), joinTruncated(missing))
+		v.Violations.Add("NotReconnected", "{count} of {total} clients did not reconnect: {clients}.",
+			len(missing), len(d.Participants), joinTruncated(missing))
 	}
 	v.addRoutingFindings(d, missing)
 	v.Notes = append(v.Notes, d.Warnings...)
@@ -264,7 +259,8 @@ func (res *Result) addRoutingFindings(d *Drill, neverReconnected []string) {
 		}
 	}
 	if len(regressed) > 0 {
-		res.Violations.Add("RoutingRegressed", "{count} of {total} clients lost routing state: {clients}.", len(regressed), len(d.Routers), joinTruncated(regressed))
+		res.Violations.Add("RoutingRegressed", "{count} of {total} clients lost routing state: {clients}.",
+			len(regressed), len(d.Routers), joinTruncated(regressed))
 	}
 	res.Violations = append(res.Violations, d.violations...)
 	if len(d.baseline) == 0 {

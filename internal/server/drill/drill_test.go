@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 )
 
 const sec = time.Second
@@ -32,8 +33,8 @@ func finishedDrill(before, after []Connection) *Drill {
 
 func TestVerdict_PassesWhenAllRecover(t *testing.T) {
 	after := connections("gateway/g", "host/h", "service/web")
-	after[0].Report = &OutageReport{DisconnectedFor: 61 * sec, Calls: 5000, Failed: 3}
-	after[2].Report = &OutageReport{DisconnectedFor: 60 * sec, Calls: 70}
+	after[0].Report = &routing.OutageReport{Duration: 61 * sec, Calls: 5000, Failed: 3}
+	after[2].Report = &routing.OutageReport{Duration: 60 * sec, Calls: 70}
 	d := finishedDrill(connections("gateway/g", "host/h", "service/web"), after)
 	v := d.Result()
 	if !v.Passed || v.Calls != 5070 || v.Failed != 3 || v.MaxStaleness != 61*sec || v.RecoveryTime != sec || d.Elapsed(time.Hour) != 61*sec {
@@ -46,7 +47,7 @@ func TestVerdict_PassesWhenAllRecover(t *testing.T) {
 
 func TestVerdict_FailsOnUnroutableOrMissingClients(t *testing.T) {
 	after := connections("gateway/g")
-	after[0].Report = &OutageReport{DisconnectedFor: 61 * sec, Calls: 5000, Unroutable: 2}
+	after[0].Report = &routing.OutageReport{Duration: 61 * sec, Calls: 5000, Unroutable: 2}
 	v := finishedDrill(connections("gateway/g", "gateway/h"), after).Result()
 	if v.Passed || codes(v.Violations) != "RequestsUnroutable[client:gateway/g total:5000 unroutable:2] NotReconnected[clients:gateway/h count:1 total:2]" {
 		t.Errorf("%+v", v)

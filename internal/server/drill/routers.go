@@ -175,9 +175,7 @@ func (d *Drill) markReconnectedViaRelay(uptime time.Duration, statuses []routing
 		}
 		p.Reconnected, p.ViaRelay, p.ReconnectedAfter = true, true, uptime-d.resumedAt
 		if key := (routerKey{p.Role, p.Name}); len(reports[key]) > 0 {
-			a := reports[key][0]
-			reports[key] = reports[key][1:]
-			p.Report = &OutageReport{DisconnectedFor: a.Duration, Calls: a.Calls, Failed: a.Failed, Unroutable: a.Unroutable}
+			p.Report, reports[key] = reports[key][0], reports[key][1:]
 		}
 	}
 }
@@ -234,13 +232,15 @@ func (d *Drill) compareService(results map[routerKey]*RouterResult, oldStatus, n
 			}
 		}
 		if cur.processes < old.processes && complete {
-			addOnce(&r.Violations, alert.New("ClientsMissing", "{count} of {total} clients of {service} are missing.", old.processes-cur.processes, old.processes, oldStatus.Service))
+			addOnce(&r.Violations, alert.New("ClientsMissing", "{count} of {total} clients of {service} are missing.",
+				old.processes-cur.processes, old.processes, oldStatus.Service))
 		} else if cur.processes > 0 {
 			addOnce(&r.Violations, findRegression(oldStatus.Service, key, old, cur))
 		}
 	}
 	if !complete && newStatus.Callers < oldStatus.Callers {
-		d.violations = append(d.violations, alert.New("ClientsMissing", "{count} of {total} clients of {service} are missing.", oldStatus.Callers-newStatus.Callers, oldStatus.Callers, oldStatus.Service))
+		d.violations = append(d.violations, alert.New("ClientsMissing", "{count} of {total} clients of {service} are missing.",
+			oldStatus.Callers-newStatus.Callers, oldStatus.Callers, oldStatus.Service))
 	}
 	for _, relay := range newStatus.UnreachableRelays {
 		addOnce(&d.violations, relayUnreachableAlert(relay))
@@ -268,7 +268,8 @@ func findRegression(service string, key routerKey, oldState, newState routerStat
 	case newState.withoutView > oldState.withoutView && !oldState.oldestView.IsZero():
 		return alert.New("ViewLost", "Lost its cached endpoints for {service}.", service)
 	case !oldState.oldestView.IsZero() && newState.oldestView.Compare(oldState.oldestView) == view.Older:
-		return alert.New("ViewRegressed", "Its endpoint list for {service} went back from version {before} to {after}.", service, oldState.oldestView, newState.oldestView)
+		return alert.New("ViewRegressed", "Its endpoint list for {service} went back from version {before} to {after}.",
+			service, oldState.oldestView, newState.oldestView)
 	}
 	return alert.Alert{}
 }

@@ -132,10 +132,10 @@ func TestVerdict_NotesRelayedAndSlowReconnects(t *testing.T) {
 	d := New("x", time.Minute, before, []routing.Status{statuses}, 0)
 	d.StartRecovery(time.Minute)
 	after := before[1:2]
-	after[0].Report = &OutageReport{DisconnectedFor: 100 * sec, Calls: 1}
+	after[0].Report = &routing.OutageReport{Duration: 100 * sec, Calls: 1}
 	d.ObserveConnections(time.Minute+40*sec, after)
 	idle := connections("service/idle")
-	idle[0].Report = &OutageReport{DisconnectedFor: 10 * time.Minute, Calls: 1}
+	idle[0].Report = &routing.OutageReport{Duration: 10 * time.Minute, Calls: 1}
 	d.ObserveConnections(time.Minute+41*sec, idle)
 	if !d.RoutingCheckDue(time.Minute + 41*sec) {
 		t.Error("RoutingCheckDue = false while a participant is missing")

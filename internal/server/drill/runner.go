@@ -3,7 +3,6 @@ package drill
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -21,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 // Kind holds the results of outage drills, by ULID.
@@ -83,11 +83,7 @@ func (rn *Runner) sinceCreated() time.Duration { return time.Since(rn.createdAt)
 func (rn *Runner) connections() (conns []Connection) {
 	for _, s := range rn.cfg.Views.Inspector.Subscribers() {
 		if s.Connected {
-			x := Connection{Role: s.Role, Name: s.Name, Session: s.Session}
-			if s.Outage != nil {
-				x.Report = &OutageReport{DisconnectedFor: s.Outage.Duration, Calls: s.Outage.Calls, Failed: s.Outage.Failed, Unroutable: s.Outage.Unroutable}
-			}
-			conns = append(conns, x)
+			conns = append(conns, Connection{Role: s.Role, Name: s.Name, Session: s.Session, Report: s.Outage})
 		}
 	}
 	for _, g := range rn.cfg.Gateways() {
@@ -128,7 +124,8 @@ func (rn *Runner) checkCanStart(duration time.Duration) error {
 func (rn *Runner) checkCanStartLocked(duration time.Duration) error {
 	switch {
 	case duration < MinDuration || duration > MaxDuration:
-		return errcode.New(errcode.Invalid, fmt.Sprintf("set --for to between %s and %s", MinDuration, MaxDuration), "drill duration %s is out of range", duration)
+		return errcode.New(errcode.Invalid, fmt.Sprintf("set --for to between %s and %s", MinDuration, MaxDuration),
+			"drill duration %s is out of range", duration)
 	case rn.running:
 		return errcode.New(errcode.Conflict, "wait for it to finish, or run `fairlead cluster drill end`", "a drill is already running")
 	case !rn.cfg.Leader.Leading():
@@ -277,7 +274,10 @@ const retainedDrills = 20
 
 // saveDrill stores a drill's state and deletes the oldest drill records.
 func (rn *Runner) saveDrill(ctx context.Context, x *Drill, startedAt time.Time) error {
-	r := drillRecord{StartedAt: startedAt, Duration: x.Duration.String(), State: x.State, Aborted: x.Aborted, Participants: len(x.Participants), Warnings: x.Warnings}
+	r := drillRecord{
+		StartedAt: startedAt, Duration: x.Duration.String(), State: x.State,
+		Aborted: x.Aborted, Participants: len(x.Participants), Warnings: x.Warnings,
+	}
 	if x.State == Finished {
 		r.Verdict = new(x.Result())
 	}
@@ -305,14 +305,13 @@ func (rn *Runner) recordEvents(ctx context.Context, x *Drill, v Result) {
 		a.Message += " " + violation.Message
 	}
 	docs, _, err := rn.cfg.Store.List(ctx, store.Query{Kind: service.KindDesired.Name})
-	var writes []store.Write
+	var tx records.Tx
 	for _, doc := range docs {
-		body, merr := json.Marshal(event.Event{Service: doc.Key.Name, At: time.Now().UTC(), Kind: "drill"}.WithAlert(a))
-		err = errors.Join(err, merr)
-		writes = append(writes, store.Write{Key: store.Key{Kind: event.KindEvent.Name, Name: doc.Key.Name + "." + ulid.Make().String()}, Unconditional: true, Body: body})
+		e := event.Event{Service: doc.Name, At: time.Now().UTC(), Kind: "drill"}.WithAlert(a)
+		records.Overwrite(&tx, event.KindEvent, doc.Name+"."+ulid.Make().String(), e)
 	}
-	if err == nil && len(writes) > 0 {
-		_, err = rn.cfg.Store.Apply(ctx, store.Transaction{ID: ulid.Make().String(), Writes: writes})
+	if err == nil {
+		err = tx.Commit(ctx, rn.cfg.Store)
 	}
 	if err != nil {
 		rn.cfg.Log.Warn("cannot record drill events", "error", err)

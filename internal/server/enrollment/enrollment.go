@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -42,7 +43,7 @@ type CA interface {
 // Service issues and revokes identities. Its methods read the authenticated caller from the context,
 // and return certificates in PEM format.
 type Service struct {
-	Store store.Store
+	Store *table.DB
 	CA    CA
 	// SyncCA, if set, brings CA up to date with the other replicas. It is called before signing.
 	SyncCA func(context.Context) error
@@ -220,7 +221,7 @@ func (s *Service) claimName(ctx context.Context, id identity.ID, leaf *x509.Cert
 	})
 	err = tx.Commit(ctx, s.Store)
 	if store.AsConflict(err) != nil {
-		return errcode.New(errcode.Conflict, "check `fairlead identity list` and try again",
+		return errcode.New(errcode.Conflict, "check `fairlead get identities` and try again",
 			"%s was issued or revoked by a concurrent request", id)
 	}
 	return err

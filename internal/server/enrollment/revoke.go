@@ -65,11 +65,13 @@ func (s *Service) RevokeInTransaction(
 	if err := commit(store.Write{Key: key, Unconditional: true, Body: body}); err != nil {
 		return err
 	}
-	subject := string(role) + "/" + name
-	s.Log.Info("identity revoked", "identity", subject, "by", rec.By, "reason", reason)
-	if err := s.Revocations.Add([]string{subject}); err != nil {
-		s.Log.Warn("cannot save the local copy of the revocation list; will retry", "error", err)
-	}
+	s.Store.OnCommit(ctx, func() {
+		subject := string(role) + "/" + name
+		s.Log.Info("identity revoked", "identity", subject, "by", rec.By, "reason", reason)
+		if err := s.Revocations.Add([]string{subject}); err != nil {
+			s.Log.Warn("cannot save the local copy of the revocation list; will retry", "error", err)
+		}
+	})
 	return nil
 }
 

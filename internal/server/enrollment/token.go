@@ -153,9 +153,7 @@ func joinError(err error) error {
 }
 
 func tokenError(reason string, err error) error {
-	e := errcode.New(errcode.Unauthenticated, newTokenHint, "%w", err)
-	e.Reason = reason
-	return e
+	return errcode.New(errcode.Unauthenticated, newTokenHint, "%w", err).WithReason(reason)
 }
 
 var errTokenStore = errors.New("cannot access the token record")

@@ -8,6 +8,8 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
@@ -15,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -73,44 +76,6 @@ func (m *Manager) Lead(l *leader.Term) {
 type Status struct {
 	shiftback.Record
 	WaitingFor alert.Alert
-}
-
-// Start evacuates a zone or region, and lists the services whose traffic does not move. With dryRun it
-// changes nothing.
-func (m *Manager) Start(ctx context.Context, req shiftback.StartRequest, dryRun bool) (s Status, staying alert.List, err error) {
-	err = m.update(ctx, func(l *shiftback.Ledger, env shiftback.Environment) (bool, error) {
-		if err := l.Start(req, env); err != nil {
-			return false, err
-		}
-		r := l.Find(req.Target)
-		s, staying = Status{*r, r.WaitingFor(env.Now, false)}, env.Staying(l, req.Target)
-		return !dryRun, nil
-	})
-	return s, staying, err
-}
-
-// Restore begins a shift-back, and takes its first step if the target is healthy. Unset parts of
-// schedule take the region's defaults.
-func (m *Manager) Restore(ctx context.Context, target shiftback.Target, schedule shiftback.Schedule, actor string) (s Status, err error) {
-	err = m.update(ctx, func(l *shiftback.Ledger, env shiftback.Environment) (bool, error) {
-		if err := l.Restore(target, schedule.Or(m.cfg.Defaults), actor, env); err != nil {
-			return false, err
-		}
-		r := l.Find(target)
-		l.Advance(target, shiftback.Observation{Problem: env.Problem(*r)}, env.Now)
-		s = Status{*r, r.WaitingFor(env.Now, false)}
-		return true, nil
-	})
-	return s, err
-}
-
-// Confirm completes a shift-back, and returns its target. See [shiftback.Ledger.Confirm].
-func (m *Manager) Confirm(ctx context.Context, target shiftback.Target, actor string) (confirmed shiftback.Target, err error) {
-	err = m.update(ctx, func(l *shiftback.Ledger, env shiftback.Environment) (_ bool, err error) {
-		confirmed, err = l.Confirm(target, actor, env.Now)
-		return true, err
-	})
-	return confirmed, err
 }
 
 // update commits the changes that edit makes to a copy of the ledger, if it returns true.
@@ -182,4 +147,24 @@ func (m *Manager) Alerts() (out alert.List) {
 		out.Add("UnreadableRecord", "The record {record} is corrupt, so earlier evacuations no longer apply. Start any that are still needed.", ledgerKey)
 	}
 	return out
+}
+
+// Collector returns the metrics of the current evacuations. Only the leader exports any.
+func (m *Manager) Collector() prometheus.Collector {
+	c := &telemetry.Collector{}
+	admit := c.Desc("fairlead_evacuation_admit_ratio",
+		"Fraction of its usual traffic that an evacuated zone or region may receive, by phase.", "scope", "target", "phase")
+	age := c.Desc("fairlead_evacuation_age_seconds", "Time since the start of an evacuation whose shift-back is not complete.", "scope", "target")
+	c.Scrape = func(out telemetry.Samples) {
+		report, _ := m.Report() // empty on a standby
+		for _, e := range report.Evacuations {
+			scope, target := "region", e.Region
+			if e.Zone != "" {
+				scope, target = "zone", e.Zone
+			}
+			out.Gauge(admit, float64(e.AdmitPercent)/100, scope, target, string(e.Phase))
+			out.Gauge(age, max(0, time.Since(e.StartedAt).Seconds()), scope, target)
+		}
+	}
+	return c
 }

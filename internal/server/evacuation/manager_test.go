@@ -9,10 +9,14 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/control/leader/leadertest"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/shiftback"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/view"
@@ -109,7 +113,7 @@ func (f *fixture) expectAfter(d time.Duration, percent int) {
 }
 
 func (f *fixture) start(target shiftback.Target, dryRun bool) error {
-	_, _, err := f.Start(f.t.Context(), shiftback.StartRequest{Target: target, Reason: "test"}, dryRun)
+	_, err := f.StartFailover(f.t.Context(), &pb.StartFailoverRequest{Zone: target.Zone, Region: target.Region, Reason: "test", DryRun: dryRun})
 	return err
 }
 
@@ -132,7 +136,7 @@ func TestShiftBack_WaitsForClientsAndHealth(t *testing.T) {
 		f.expectAfter(0, 100)
 		f.must(nil, f.start(zoneA, false))
 		f.slowClient.Store(true)
-		f.must(f.Restore(f.t.Context(), zoneA, shiftback.Schedule{Interval: 3 * time.Second}, "ann"))
+		f.must(f.RestoreFailover(as(f.t.Context(), "ann"), &pb.RestoreFailoverRequest{Zone: zoneA.Zone, StepInterval: durationpb.New(3 * time.Second)}))
 		f.expectAfter(routing.AckGracePeriod-time.Second, 10)
 		f.expectAfter(2*time.Second, 25)
 		f.slowClient.Store(false)
@@ -143,7 +147,7 @@ func TestShiftBack_WaitsForClientsAndHealth(t *testing.T) {
 		}
 		f.failing.Store(false)
 		f.expectAfter(time.Minute, 50)
-		f.must(f.Confirm(f.t.Context(), zoneA, "ann"))
+		f.must(f.ConfirmFailover(as(f.t.Context(), "ann"), &pb.ConfirmFailoverRequest{Zone: zoneA.Zone}))
 		f.expectAfter(time.Second, 100)
 		before := f.censuses.Load()
 		if time.Sleep(time.Hour); f.censuses.Load() != before || len(f.Alerts()) > 0 {
@@ -155,7 +159,7 @@ func TestShiftBack_WaitsForClientsAndHealth(t *testing.T) {
 func TestNewLeader_PublishesFirstAndRepeatsTheInterval(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.must(nil, f.start(zoneA, false))
-		f.must(f.Restore(f.t.Context(), zoneA, shiftback.Schedule{}, "ann"))
+		f.must(f.RestoreFailover(as(f.t.Context(), "ann"), &pb.RestoreFailoverRequest{Zone: zoneA.Zone}))
 		f.expectAfter(50*time.Second, 10)
 		if f.elect(); f.percent() != 10 {
 			f.t.Fatalf("Lead returned with %d%% admitted", f.percent())
@@ -236,4 +240,9 @@ func TestReport_PeerAdmitPercentFollowsTheSignal(t *testing.T) {
 	if us, ap := r.PeerAdmitPercent("us"), r.PeerAdmitPercent("ap"); us != 0 || ap != 25 {
 		t.Errorf("us admits %d%% and ap %d%%, want 0%% and 25%%", us, ap)
 	}
+}
+
+// as returns the context of a call by the named user.
+func as(ctx context.Context, name string) context.Context {
+	return identity.ContextWithPeer(ctx, identity.Peer{ID: identity.ID{Name: name}})
 }

@@ -217,7 +217,8 @@ func instanceFromProto(r *pb.InstanceReport, h fleet.Host) fleet.Instance {
 		Pid: int(r.GetPid()), Restarts: int(r.GetRestarts()), RestartGeneration: r.GetRestartGeneration(),
 		LiveFor: r.GetLiveFor().AsDuration(), Detail: r.GetDetail(), LastLines: r.GetLastLines(), FailedLaunches: int(r.GetFailedLaunches()),
 		HostError: r.GetHostError(), ExitReason: fleet.ExitReason(r.GetExitReason()), EarlyExits: int(r.GetEarlyExits()),
-		ExitStatus: r.GetExitStatus(), Adopted: r.GetAdopted(), PreviousExit: r.GetPreviousExit(), SelfReport: wire.SelfReport(r.GetSelfReport()), UnavailableCredits: strandedCredits(r.GetStrandedCredits()),
+		ExitStatus: r.GetExitStatus(), Adopted: r.GetAdopted(), PreviousExit: r.GetPreviousExit(),
+		SelfReport: wire.SelfReport(r.GetSelfReport()), UnavailableCredits: strandedCredits(r.GetStrandedCredits()),
 	}
 }
 
@@ -323,7 +324,7 @@ func (e *hostEntry) takeSnapshot() *instanceSnapshot {
 func (s *Server) Changed() <-chan struct{} { return s.changed.Wait() }
 
 // CachedLister is a cheaper way to poll a Server's hosts: it caches each host's list of instances.
-type CachedLister struct{ server *Server }
+type CachedLister struct{ *Server }
 
 // instanceSnapshot caches one host's instances and the IDs of those that recently exited.
 type instanceSnapshot struct {
@@ -336,12 +337,4 @@ func (s *Server) CachedLister() CachedLister { return CachedLister{s} }
 
 // States returns every host's state, like [Server.States], but caches a host's instances until its
 // next report. Callers must not modify the slices. Instance uptimes do not advance between reports.
-func (l CachedLister) States() []fleet.HostState { return l.server.ChangesSince(0).Hosts }
-
-// Changed returns a channel that is closed when a host's state next changes.
-func (l CachedLister) Changed() <-chan struct{} { return l.server.Changed() }
-
-// ChangesSince is [Server.ChangesSince].
-func (l CachedLister) ChangesSince(version uint64) fleet.HostChanges {
-	return l.server.ChangesSince(version)
-}
+func (l CachedLister) States() []fleet.HostState { return l.ChangesSince(0).Hosts }

@@ -103,10 +103,10 @@ func (c *change) revisionGroups(revision string, states map[string]override.Stat
 			continue
 		}
 		c.tx.RequireVersion(service.KindRevision, r.Name, doc.Version)
-		g := override.Group{Desired: s.InstanceCount(r), Targets: map[string]override.State{}}
+		g := override.Group{Desired: s.Scaling().InstanceCount(r), Targets: map[string]override.State{}}
 		for _, slot := range r.Slots {
 			g.Targets[slot.ID] = states[slot.ID]
-			if r.SlotHealth(slot, c.cluster, nil) == service.InstanceCrashing {
+			if r.In(c.cluster).SlotHealth(slot, nil) == service.InstanceCrashing {
 				g.Targets[slot.ID] = max(states[slot.ID], override.Unhealthy)
 			}
 		}

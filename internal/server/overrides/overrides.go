@@ -11,14 +11,18 @@ import (
 
 	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/protobuf/types/known/durationpb"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/override"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
@@ -42,7 +46,7 @@ type Deployments interface {
 	Snapshot(ctx context.Context, service string) (*service.Snapshot, *service.ClusterState, error)
 }
 
-// Manager adds, approves and removes overrides. It is safe for concurrent use.
+// Manager serves OverrideAPIService. It is safe for concurrent use.
 type Manager struct {
 	store       store.Store
 	deployments Deployments
@@ -61,125 +65,138 @@ func New(st store.Store, deployments Deployments, discovery Discovery) *Manager 
 // Collector returns the Manager's metrics.
 func (m *Manager) Collector() prometheus.Collector { return m.requests }
 
-// Request asks for an override.
-type Request struct {
-	Service string
-	// Instance is an instance's ID, slot, orchestrator's name or address.
-	Instance      string
-	Duration      time.Duration
-	Reason, Actor string
-	// ExceedBudget stores a pending request if the budget does not allow the override.
-	ExceedBudget bool
-}
-
-func (r Request) validate() error {
+func validate(duration time.Duration, reason string) error {
 	switch {
-	case r.Duration < override.MinDuration || r.Duration > override.MaxDuration:
-		return errcode.New(errcode.Invalid, "use a duration from 1s to 24h, such as --for 30m", "override duration %s is out of range", r.Duration)
-	case strings.TrimSpace(r.Reason) == "":
+	case duration < override.MinDuration || duration > override.MaxDuration:
+		return errcode.New(errcode.Invalid, "use a duration from 1s to 24h, such as --for 30m", "override duration %s is out of range", duration)
+	case strings.TrimSpace(reason) == "":
 		return errcode.New(errcode.Invalid, "add one, such as --reason 'bad disk'", "an override needs a reason")
-	case len(r.Reason) > override.MaxReasonBytes:
-		return errcode.New(errcode.Invalid, "", "the reason has %d bytes: use at most %d", len(r.Reason), override.MaxReasonBytes)
+	case len(reason) > override.MaxReasonBytes:
+		return errcode.New(errcode.Invalid, "", "the reason has %d bytes: use at most %d", len(reason), override.MaxReasonBytes)
 	}
 	return nil
 }
 
-// Result is a stored override, and its effect on the budget once it is active.
-type Result struct {
-	override.Override
-	Budget override.Assessment
-}
-
-// Add stores an override, or a request for one. It replaces an earlier override of the same instance,
-// and is then assessed as if that one did not exist, so that an approval cannot be extended.
-func (m *Manager) Add(ctx context.Context, r Request) (out Result, err error) {
-	defer func() { m.count("add", out.Pending, err) }()
-	if err := r.validate(); err != nil {
-		return out, err
+// AddOverride stores an override or, if req may exceed the budget, a request for one. It replaces an
+// earlier override of the same instance, and is then assessed as if that one did not exist, so that an
+// approval cannot be extended.
+func (m *Manager) AddOverride(ctx context.Context, req *pb.AddOverrideRequest) (out *pb.AddOverrideResponse, err error) {
+	defer func() { m.count("add", out.GetOverride().GetPending(), err) }()
+	duration := req.GetDuration().AsDuration()
+	if err := validate(duration, req.GetReason()); err != nil {
+		return nil, err
 	}
-	err = m.update(ctx, r.Service, r.Actor, func(c *change) error {
+	err = m.update(ctx, req.GetService(), func(c *change) error {
 		if err := c.checkLimits(); err != nil {
 			return err
 		}
-		x, err := c.findInstance(r.Instance)
+		x, err := c.findInstance(req.GetInstance())
 		if err != nil {
 			return err
 		}
-		out.Override = override.Override{
-			ID: ulid.Make().String(), Instance: x.ID, Target: x.StableName(), Reason: r.Reason, Duration: r.Duration,
-			RequestedBy: r.Actor, RequestedAt: c.now, ExpiresAt: c.now.Add(r.Duration),
+		o := override.Override{
+			ID: ulid.Make().String(), Instance: x.ID, Target: x.StableName(), Reason: req.GetReason(), Duration: duration,
+			RequestedBy: c.actor, RequestedAt: c.now, ExpiresAt: c.now.Add(duration),
 		}
-		if out.Budget, err = c.assess(ctx, x); err != nil {
+		budget, err := c.assess(ctx, x)
+		if err != nil {
 			return err
 		}
 		reason := override.ReasonAdded
-		if !out.Budget.Allowed() {
-			if !r.ExceedBudget {
-				return c.budgetError(out.Target, out.Budget)
+		if !budget.Allowed() {
+			if !req.GetExceedBudget() {
+				return c.budgetError(o.Target, budget)
 			}
-			reason, out.Pending, out.ExpiresAt = override.ReasonRequested, true, c.now.Add(override.ApprovalTimeout)
+			reason, o.Pending, o.ExpiresAt = override.ReasonRequested, true, c.now.Add(override.ApprovalTimeout)
 		}
-		c.record.Requests = append(c.record.Requests, override.Request{Actor: r.Actor, At: c.now})
-		c.put(reason, out.Override)
+		c.record.Requests = append(c.record.Requests, override.Request{Actor: c.actor, At: c.now})
+		c.put(reason, o)
+		out = &pb.AddOverrideResponse{Override: overrideProto(req.GetService(), o), Budget: disruptionProto(budget)}
 		return nil
 	})
 	return out, err
 }
 
-// Approve starts a pending override, whatever the budget. Its duration counts from now. name is the
-// override's ID, instance or target.
-func (m *Manager) Approve(ctx context.Context, serviceName, name, actor string) (out Result, err error) {
+// ApproveOverride starts a pending override, whatever the budget. Its duration counts from now. req
+// names the override by its ID, instance or target.
+func (m *Manager) ApproveOverride(ctx context.Context, req *pb.ApproveOverrideRequest) (out *pb.ApproveOverrideResponse, err error) {
 	defer func() { m.count("approve", false, err) }()
-	err = m.update(ctx, serviceName, actor, func(c *change) error {
+	serviceName, name := req.GetService(), req.GetOverride()
+	err = m.update(ctx, serviceName, func(c *change) error {
 		found := c.findOverrides(name)
 		i := slices.IndexFunc(found, func(o override.Override) bool { return o.Pending })
 		if i < 0 {
-			return errcode.New(errcode.NotFound, "it may have expired; run `fairlead override list "+serviceName+"`", "service %s has no pending override %q", serviceName, name)
+			return errcode.New(errcode.NotFound, "it may have expired; run `fairlead get overrides "+serviceName+"`",
+				"service %s has no pending override %q", serviceName, name)
 		}
-		out.Override = found[i]
-		if out.RequestedBy == actor {
+		o := found[i]
+		if o.RequestedBy == c.actor {
 			return refusal(errcode.Forbidden, "ask another user with the operator role for "+serviceName,
-				alert.New(ReasonSelfApproval, "{actor} requested this override, and so cannot approve it", actor))
+				alert.New(ReasonSelfApproval, "{actor} requested this override, and so cannot approve it", c.actor))
 		}
-		x, err := c.findInstance(out.Target)
+		x, err := c.findInstance(o.Target)
 		if err != nil {
 			return err
 		}
-		if out.Budget, err = c.assess(ctx, x); err != nil {
+		budget, err := c.assess(ctx, x)
+		if err != nil {
 			return err
 		}
-		out.Pending, out.ApprovedBy, out.ExpiresAt = false, actor, c.now.Add(out.Duration)
-		c.put(override.ReasonApproved, out.Override)
+		o.Pending, o.ApprovedBy, o.ExpiresAt = false, c.actor, c.now.Add(o.Duration)
+		c.put(override.ReasonApproved, o)
+		out = &pb.ApproveOverrideResponse{Override: overrideProto(serviceName, o), Budget: disruptionProto(budget)}
 		return nil
 	})
 	return out, err
 }
 
-// Remove ends the overrides and requests with the given ID, instance or target, and returns them. It
-// is not rate-limited.
-func (m *Manager) Remove(ctx context.Context, serviceName, name, actor string) (removed []override.Override, err error) {
+// RemoveOverride ends the overrides and requests with the given ID, instance or target, and returns
+// them. It is not rate-limited.
+func (m *Manager) RemoveOverride(ctx context.Context, req *pb.RemoveOverrideRequest) (out *pb.RemoveOverrideResponse, err error) {
 	defer func() { m.count("remove", false, err) }()
-	err = m.update(ctx, serviceName, actor, func(c *change) error {
-		if removed = c.findOverrides(name); len(removed) == 0 {
-			return errcode.New(errcode.NotFound, "it may have expired; run `fairlead override list "+serviceName+"`", "service %s has no override %q", serviceName, name)
+	serviceName, name := req.GetService(), req.GetOverride()
+	err = m.update(ctx, serviceName, func(c *change) error {
+		removed := c.findOverrides(name)
+		if len(removed) == 0 {
+			return errcode.New(errcode.NotFound, "it may have expired; run `fairlead get overrides "+serviceName+"`",
+				"service %s has no override %q", serviceName, name)
 		}
+		out = &pb.RemoveOverrideResponse{}
 		for _, o := range removed {
 			c.record.Overrides = slices.DeleteFunc(c.record.Overrides, func(x override.Override) bool { return x.ID == o.ID })
-			c.addHistory(alert.New(override.ReasonRemoved, "{actor} removed the", actor).AppendIf(o.Pending, " pending").Append(" override of {target}.", o.Target))
+			c.addHistory(alert.New(override.ReasonRemoved, "{actor} removed the", c.actor).AppendIf(o.Pending, " pending").Append(" override of {target}.", o.Target))
+			out.Removed = append(out.Removed, overrideProto(serviceName, o))
 		}
 		return nil
 	})
-	return removed, err
+	return out, err
 }
 
-// List returns the current overrides and requests of one service, or of all if serviceName is empty.
-func (m *Manager) List(ctx context.Context, serviceName string) ([]override.Record, error) {
-	all, err := records.List(ctx, m.store, override.Kind, serviceName)
-	all = slices.DeleteFunc(all, func(r override.Record) bool { return serviceName != "" && r.Service != serviceName })
-	for i, r := range all {
-		all[i].Overrides = r.Current(time.Now())
+// ListOverrides returns the current overrides and requests of one service or of all, sorted by service
+// and then by age.
+func (m *Manager) ListOverrides(ctx context.Context, req *pb.ListOverridesRequest) (*pb.ListOverridesResponse, error) {
+	all, err := records.List(ctx, m.store, override.Kind, req.GetService())
+	out := &pb.ListOverridesResponse{}
+	for _, r := range all {
+		if req.GetService() == "" || r.Service == req.GetService() {
+			for _, o := range r.Current(time.Now()) {
+				out.Overrides = append(out.Overrides, overrideProto(r.Service, o))
+			}
+		}
 	}
-	return all, err
+	return out, err
+}
+
+func overrideProto(service string, o override.Override) *pb.Override {
+	return &pb.Override{
+		Service: service, Id: o.ID, Instance: o.Instance, Target: o.Target, Reason: o.Reason,
+		RequestedBy: o.RequestedBy, ApprovedBy: o.ApprovedBy, Pending: o.Pending, Duration: durationpb.New(o.Duration),
+		RequestedAt: wire.TimestampProto(o.RequestedAt), ExpiresAt: wire.TimestampProto(o.ExpiresAt),
+	}
+}
+
+func disruptionProto(a override.Assessment) *pb.DisruptionStatus {
+	return &pb.DisruptionStatus{Instances: wire.ClampInt32(a.Instances), Unavailable: wire.ClampInt32(a.After), MaxUnavailable: wire.ClampInt32(a.Limit)}
 }
 
 func (m *Manager) count(action string, pending bool, err error) {
@@ -201,9 +218,9 @@ const maxAttempts = 50
 
 // update lets edit change a service's overrides, and commits the result if nothing that it was based on
 // has changed. Otherwise it starts again.
-func (m *Manager) update(ctx context.Context, serviceName, actor string, edit func(*change) error) error {
+func (m *Manager) update(ctx context.Context, serviceName string, edit func(*change) error) error {
 	for range maxAttempts {
-		c := &change{store: m.store, actor: actor, now: time.Now().UTC()}
+		c := &change{store: m.store, actor: identity.PeerFromContext(ctx).ID.Name, now: time.Now().UTC()}
 		record, version, _, err := records.Get(ctx, m.store, override.Kind, serviceName)
 		if err != nil {
 			return err
@@ -264,10 +281,10 @@ func (c *change) checkLimits() error {
 	if delay := c.record.RateLimitDelay(c.actor, c.now); delay > 0 {
 		a := alert.New(ReasonRateLimited, "{actor} has reached the limit of {limit} overrides of {service} in {window}", c.actor, override.RateLimit, name, override.RateWindow)
 		a.Details["retry_after"] = (delay + time.Second - 1).Truncate(time.Second).String()
-		return refusal(errcode.Exhausted, "try again in "+a.Details["retry_after"]+", or use `fairlead hosts drain` or `fairlead rollback` for a wider problem", a)
+		return refusal(errcode.Exhausted, "try again in "+a.Details["retry_after"]+", or use `fairlead cluster hosts drain` or `fairlead rollback` for a wider problem", a)
 	}
 	if len(c.record.Overrides) >= override.MaxPerService {
-		return errcode.New(errcode.Exhausted, "remove some with `fairlead override remove`", "service %s has the maximum of %d overrides", name, override.MaxPerService)
+		return errcode.New(errcode.Exhausted, "remove some with `fairlead discovery override remove`", "service %s has the maximum of %d overrides", name, override.MaxPerService)
 	}
 	return nil
 }

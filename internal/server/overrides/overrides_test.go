@@ -11,6 +11,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
@@ -18,6 +21,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/override"
 	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
@@ -83,7 +87,7 @@ func (f *fixture) Snapshot(_ context.Context, name string) (*service.Snapshot, *
 	return &service.Snapshot{
 		Service: name, Desired: doc(f, service.KindDesired, name), Catalog: doc(f, service.KindCatalog, name),
 		Revisions: []service.Doc[service.Revision]{doc(f, service.KindRevision, "web-00001")},
-	}, &service.ClusterState{}, nil
+	}, &service.ClusterState{Observer: service.ReportsOnly{}}, nil
 }
 
 func doc[T any](f *fixture, k kind.Of[T], name string) service.Doc[T] {
@@ -98,17 +102,17 @@ func doc[T any](f *fixture, k kind.Of[T], name string) service.Doc[T] {
 // returns ok, pending, or the error's reason or code.
 func (f *fixture) run(command string) string {
 	words, m, ctx := strings.Fields(command), New(f, f, f), f.t.Context()
-	var result Result
+	var result *pb.AddOverrideResponse
 	var err error
 	switch actor, verb, instance := words[0], words[1], words[2]; verb {
 	case "approve":
-		result, err = m.Approve(ctx, "web", instance, actor)
+		_, err = m.ApproveOverride(as(ctx, actor), &pb.ApproveOverrideRequest{Service: "web", Override: instance})
 	case "remove":
-		_, err = m.Remove(ctx, "web", instance, actor)
+		_, err = m.RemoveOverride(as(ctx, actor), &pb.RemoveOverrideRequest{Service: "web", Override: instance})
 	default:
-		result, err = m.Add(ctx, Request{"web", instance, time.Hour, "bad disk", actor, verb == "exceed"})
+		result, err = m.AddOverride(as(ctx, actor), request(instance, verb == "exceed"))
 	}
-	return resultLabel(result.Pending, err)
+	return resultLabel(result.GetOverride().GetPending(), err)
 }
 
 func (f *fixture) want(command, want string) {
@@ -168,7 +172,7 @@ func TestApprove_NeedsAnotherUser(t *testing.T) {
 		time.Sleep(time.Minute)
 		f.want("bob approve s1", "ok")
 		f.want("bob approve s1", "not_found")
-		_, err := New(f, f, f).Add(t.Context(), Request{"web", "i1", time.Hour, "bad disk", "ann", false})
+		_, err := New(f, f, f).AddOverride(as(t.Context(), "ann"), request("i1", false))
 		if e, ok := errors.AsType[*errcode.Error](err); !ok || e.Reason != ReasonBudgetExceeded || e.Details["unavailable"] != "2" {
 			t.Errorf("extending the approved override: %v; want a refusal with 2 unavailable instances", err)
 		}
@@ -209,7 +213,7 @@ func TestAdd_WorksForEverySource(t *testing.T) {
 				}
 			}
 			f.instances[2].Verdict = view.Ineligible
-			_, err := New(f, f, f).Add(t.Context(), Request{"web", "i0", time.Hour, "bad disk", "ann", false})
+			_, err := New(f, f, f).AddOverride(as(t.Context(), "ann"), request("i0", false))
 			got, _ := errors.AsType[*errcode.Error](errcode.FromConnect(errcode.ToConnect(err)))
 			if d := got.Details; got.Reason != ReasonBudgetExceeded || d["unavailable"] != "1" || d["instances"] != "3" || d["max_unavailable"] != "1" {
 				t.Errorf("%s: error = %+v, want the budget's numbers", source, *got)
@@ -225,18 +229,18 @@ func TestAdd_RejectsBadInput(t *testing.T) {
 	withService(t, 3, 3, func(f *fixture) {
 		f.instances[1].Terminating, f.instances[1].Slot = true, "leaving"
 		f.instances[2].Revision, f.instances[2].Slot = "web-00002", "deploying"
-		for _, r := range []Request{
+		for _, r := range []*pb.AddOverrideRequest{
 			{Instance: "i0", Reason: "x"},
-			{Instance: "i0", Reason: "x", Duration: 25 * time.Hour},
-			{Instance: "i0", Reason: " ", Duration: time.Hour},
-			{Instance: "i0", Reason: strings.Repeat("x", 501), Duration: time.Hour},
-			{Instance: "", Reason: "x", Duration: time.Hour},
-			{Instance: "i1", Reason: "x", Duration: time.Hour},
-			{Instance: "i2", Reason: "x", Duration: time.Hour},
-			{Instance: "i3", Reason: "x", Duration: time.Hour},
+			{Instance: "i0", Reason: "x", Duration: durationpb.New(25 * time.Hour)},
+			{Instance: "i0", Reason: " ", Duration: durationpb.New(time.Hour)},
+			{Instance: "i0", Reason: strings.Repeat("x", 501), Duration: durationpb.New(time.Hour)},
+			{Instance: "", Reason: "x", Duration: durationpb.New(time.Hour)},
+			{Instance: "i1", Reason: "x", Duration: durationpb.New(time.Hour)},
+			{Instance: "i2", Reason: "x", Duration: durationpb.New(time.Hour)},
+			{Instance: "i3", Reason: "x", Duration: durationpb.New(time.Hour)},
 		} {
 			r.Service, r.ExceedBudget = "web", true
-			if _, err := New(f, f, f).Add(t.Context(), r); !errors.Is(err, errcode.Invalid) && !errors.Is(err, errcode.NotFound) {
+			if _, err := New(f, f, f).AddOverride(t.Context(), r); !errors.Is(err, errcode.Invalid) && !errors.Is(err, errcode.NotFound) {
 				t.Errorf("%+v: error = %v", r, err)
 			}
 		}
@@ -244,4 +248,13 @@ func TestAdd_RejectsBadInput(t *testing.T) {
 			t.Error("a rejected request was stored")
 		}
 	})
+}
+
+// as returns the context of a call by the named user.
+func as(ctx context.Context, name string) context.Context {
+	return identity.ContextWithPeer(ctx, identity.Peer{ID: identity.ID{Name: name}})
+}
+
+func request(instance string, exceedBudget bool) *pb.AddOverrideRequest {
+	return &pb.AddOverrideRequest{Service: "web", Instance: instance, Duration: durationpb.New(time.Hour), Reason: "bad disk", ExceedBudget: exceedBudget}
 }

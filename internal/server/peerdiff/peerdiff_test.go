@@ -6,9 +6,11 @@ import (
 	"slices"
 	"testing"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
@@ -96,6 +98,14 @@ func receive(r *Reconciler, eu, us side, connected bool) {
 	r.State.Update(func(s *federation.State) { *s = *state })
 }
 
+// reconcile makes alice's choice on a difference from the region us.
+func reconcile(t *testing.T, r *Reconciler, editor Editor, id, keep string) error {
+	r.Editor, r.CheckLeading = editor, func(context.Context) error { return nil }
+	ctx := identity.ContextWithPeer(t.Context(), identity.Peer{ID: identity.ID{Name: "alice"}})
+	_, err := r.ReconcilePeer(ctx, &pb.ReconcilePeerRequest{Name: "us", Id: id, Keep: keep, Reason: "test"})
+	return err
+}
+
 func TestReconcile_AdoptsThePeersSide(t *testing.T) {
 	steps := func(p *policy.Policy) { p.Ramp = &policy.Ramp{Seconds: 60, Steps: []float64{0.5, 1}} }
 	seconds := func(p *policy.Policy) { p.Ramp = &policy.Ramp{Seconds: 90} }
@@ -128,7 +138,7 @@ func TestReconcile_AdoptsThePeersSide(t *testing.T) {
 				t.Fatalf("differences = %+v, want %q", all, c.item)
 			}
 			editor := &fakeEditor{policy: c.eu.policy()}
-			if _, err := r.Reconcile(t.Context(), Choice{Peer: "us", ID: all[0].ID(), Reason: "test"}, editor); err != nil || editor.change != c.change {
+			if err := reconcile(t, r, editor, all[0].ID(), "peer"); err != nil || editor.change != c.change {
 				t.Errorf("got change %q and error %v, want %q", editor.change, err, c.change)
 			}
 		})
@@ -147,17 +157,16 @@ func TestReconcile_ChoiceAppliesOnlyToTheValuesShown(t *testing.T) {
 		}
 		return all
 	}
-	choice := Choice{Peer: "us", ID: diff()[0].ID(), KeepLocal: true, Actor: "alice", Reason: "test"}
-	if _, err := r.Reconcile(t.Context(), choice, editor); err != nil || diff()[0].KeptBy != "alice" {
+	id := diff()[0].ID()
+	if err := reconcile(t, r, editor, id, "local"); err != nil || diff()[0].KeptBy != "alice" {
 		t.Fatalf("after keeping the local value: error %v, differences %+v", err, diff())
 	}
-	choice.KeepLocal = false
 	for name, change := range map[string]func(){
 		"disconnected":  func() { receive(r, side{}, ramp(60), false) },
 		"value changed": func() { receive(r, side{}, ramp(120), true) },
 	} {
 		change()
-		if _, err := r.Reconcile(t.Context(), choice, editor); errcode.CodeOf(err) != errcode.Conflict || editor.change != "" {
+		if err := reconcile(t, r, editor, id, "peer"); errcode.CodeOf(err) != errcode.Conflict || editor.change != "" {
 			t.Errorf("%s: got error %v and change %q, want a conflict", name, err, editor.change)
 		}
 	}

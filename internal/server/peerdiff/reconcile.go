@@ -3,18 +3,23 @@ package peerdiff
 import (
 	"context"
 	"encoding/json"
+	"net/http"
 	"reflect"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
+	"connectrpc.com/connect"
 	"github.com/prometheus/client_golang/prometheus"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -68,6 +73,9 @@ type Reconciler struct {
 	Region string
 	Store  store.Store
 	State  *federation.Holder
+	Editor Editor
+	// CheckLeading returns an error if this replica does not know the current state of the peers.
+	CheckLeading func(context.Context) error
 
 	mu sync.Mutex // serializes choices
 }
@@ -99,10 +107,10 @@ func (r *Reconciler) Diff(ctx context.Context, peer string) (out []Status, conne
 	state, _ := r.State.Get()
 	p, found := state.Peers[peer]
 	if !found {
-		return nil, false, errcode.New(errcode.NotFound, "to list peers, run: fairlead peer list", "region %q is not a peer", peer)
+		return nil, false, errcode.New(errcode.NotFound, "to list peers, run: fairlead get peers", "region %q is not a peer", peer)
 	}
 	if p.Declarations == nil {
-		return nil, false, errcode.New(errcode.Conflict, "check the connection with: fairlead peer list", "no declarations have been received from region %s", peer)
+		return nil, false, errcode.New(errcode.Conflict, "check the connection with: fairlead get peers", "no declarations have been received from region %s", peer)
 	}
 	local, err := r.Declarations(ctx, peer)
 	if err != nil {
@@ -115,51 +123,68 @@ func (r *Reconciler) Diff(ctx context.Context, peer string) (out []Status, conne
 	return out, p.Connected, err
 }
 
-// Choice is an operator's decision on one difference.
-type Choice struct {
-	Peer, ID      string
-	KeepLocal     bool
-	Actor, Reason string
+// Routes implements [component.RPCServer].
+func (r *Reconciler) Routes(opts ...connect.HandlerOption) (string, http.Handler) {
+	return fairleadv1connect.NewPeerDiffAPIServiceHandler(r, opts...)
 }
 
-// Reconcile applies a choice to the local region, and adds both values to the call's audit record.
-func (r *Reconciler) Reconcile(ctx context.Context, c Choice, editor Editor) (Status, error) {
+// DiffPeer returns the result of [Reconciler.Diff].
+func (r *Reconciler) DiffPeer(ctx context.Context, req *pb.DiffPeerRequest) (*pb.DiffPeerResponse, error) {
+	if err := r.CheckLeading(ctx); err != nil {
+		return nil, err
+	}
+	all, connected, err := r.Diff(ctx, req.GetName())
+	out := &pb.DiffPeerResponse{Region: r.Region, Connected: connected}
+	for _, s := range all {
+		out.Differences = append(out.Differences, s.proto())
+	}
+	return out, err
+}
+
+func (s Status) proto() *pb.PeerDifference {
+	return &pb.PeerDifference{Id: s.ID(), Item: s.Item(), Local: s.Local, Peer: s.Peer, Action: string(s.Action()), KeptBy: s.KeptBy}
+}
+
+// ReconcilePeer applies a choice to the local region, and adds both values to the call's audit record.
+func (r *Reconciler) ReconcilePeer(ctx context.Context, c *pb.ReconcilePeerRequest) (*pb.ReconcilePeerResponse, error) {
+	if c.Keep != "local" && c.Keep != "peer" {
+		return nil, errcode.New(errcode.Invalid, "use local or peer", "cannot keep %q", c.Keep)
+	}
+	if err := r.CheckLeading(ctx); err != nil {
+		return nil, err
+	}
 	if strings.TrimSpace(c.Reason) == "" {
-		return Status{}, errcode.New(errcode.Invalid, "add --reason; it is recorded in the audit log", "a choice needs a reason")
+		return nil, errcode.New(errcode.Invalid, "add --reason; it is recorded in the audit log", "a choice needs a reason")
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	all, connected, err := r.Diff(ctx, c.Peer)
-	i := slices.IndexFunc(all, func(s Status) bool { return s.ID() == c.ID })
+	all, connected, err := r.Diff(ctx, c.Name)
+	i := slices.IndexFunc(all, func(s Status) bool { return s.ID() == c.Id })
 	switch {
 	case err != nil:
-		return Status{}, err
+		return nil, err
 	case !connected:
-		return Status{}, errcode.New(errcode.Conflict, "wait until `fairlead peer list` shows it as connected",
-			"cannot reconcile with region %s: it is disconnected, so its declarations may have changed", c.Peer)
+		return nil, errcode.New(errcode.Conflict, "wait until `fairlead get peers` shows it as connected",
+			"cannot reconcile with region %s: it is disconnected, so its declarations may have changed", c.Name)
 	case i < 0:
-		return Status{}, errcode.New(errcode.Conflict, "list the current differences with: fairlead peer diff "+c.Peer,
-			"no difference has the ID %q: it was resolved, or one of its values has changed", c.ID)
+		return nil, errcode.New(errcode.Conflict, "list the current differences with: fairlead region peer diff "+c.Name,
+			"no difference has the ID %q: it was resolved, or one of its values has changed", c.Id)
 	}
 	s := all[i]
 	audit.Annotate(ctx, func(record *audit.Record) { describe(record, c, s.Difference) })
-	if !c.KeepLocal {
-		return Status{Difference: s.Difference}, adopt(ctx, editor, c, s.Difference)
+	if c.Keep == "peer" {
+		return &pb.ReconcilePeerResponse{Difference: Status{Difference: s.Difference}.proto()}, adopt(ctx, r.Editor, c, s.Difference)
 	}
-	all[i].KeptBy = c.Actor
-	return all[i], r.storeChoices(ctx, c.Peer, all)
+	all[i].KeptBy = identity.PeerFromContext(ctx).ID.Name
+	return &pb.ReconcilePeerResponse{Difference: all[i].proto()}, r.storeChoices(ctx, c.Name, all)
 }
 
-func describe(record *audit.Record, c Choice, d Difference) {
-	keep := "peer"
-	if c.KeepLocal {
-		keep = "local"
-	}
-	if record.Object = c.Peer + "/" + d.Item(); d.Kind != "failover" {
+func describe(record *audit.Record, c *pb.ReconcilePeerRequest, d Difference) {
+	if record.Object = c.Name + "/" + d.Item(); d.Kind != "failover" {
 		record.Service = d.Name
 	}
 	record.Request, _ = json.Marshal(map[string]string{ // cannot fail
-		"name": c.Peer, "item": d.Item(), "local": d.Local, "peer": d.Peer, "keep": keep, "reason": c.Reason,
+		"name": c.Name, "item": d.Item(), "local": d.Local, "peer": d.Peer, "keep": c.Keep, "reason": c.Reason,
 	})
 }
 
@@ -180,14 +205,14 @@ func (r *Reconciler) storeChoices(ctx context.Context, peer string, all []Status
 	return tx.Commit(ctx, r.Store)
 }
 
-func adopt(ctx context.Context, e Editor, c Choice, d Difference) error {
+func adopt(ctx context.Context, e Editor, c *pb.ReconcilePeerRequest, d Difference) error {
 	switch d.Action() {
 	case Export:
-		return e.Export(ctx, d.Name, c.Peer)
+		return e.Export(ctx, d.Name, c.Name)
 	case RemoveFromFailover:
 		return e.EditPolicy(ctx, d.Name, func(p *policy.Policy) error {
 			if p.Failover != nil {
-				p.Failover.Regions = slices.DeleteFunc(p.Failover.Regions, func(r string) bool { return r == c.Peer })
+				p.Failover.Regions = slices.DeleteFunc(p.Failover.Regions, func(r string) bool { return r == c.Name })
 				if len(p.Failover.Regions) == 0 {
 					p.Failover = nil
 				}
@@ -198,7 +223,7 @@ func adopt(ctx context.Context, e Editor, c Choice, d Difference) error {
 		return e.EditPolicy(ctx, d.Name, func(p *policy.Policy) error {
 			var theirs policy.Policy
 			if err := json.Unmarshal([]byte(d.Peer), policyFields[d.Field](&theirs)); err != nil {
-				return errcode.New(errcode.Invalid, "keep the local value", "cannot read the value of region %s: %w", c.Peer, err)
+				return errcode.New(errcode.Invalid, "keep the local value", "cannot read the value of region %s: %w", c.Name, err)
 			}
 			reflect.ValueOf(policyFields[d.Field](p)).Elem().Set(reflect.ValueOf(policyFields[d.Field](&theirs)).Elem())
 			return nil

@@ -3,15 +3,17 @@ package peering
 import (
 	"cmp"
 	"context"
-	"maps"
 	"slices"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -21,54 +23,53 @@ const DefaultMaxRequests = 512
 
 const maxMaxRequests = 1_000_000
 
-// Export allows other regions to resolve and call a service.
-type Export struct {
-	Service string
-	To      []string
-	// MaxRequests limits the concurrent requests from other regions at each gateway.
-	MaxRequests int
-	UpdatedBy   string
+// KindExport holds the exports, by service. A corrupt one has no regions.
+var KindExport = resource.NewKind[*pb.ExportSpec]()
+
+// Apply implements [resource.Handler] for exports.
+func (m *Manager) Apply(ctx context.Context, c *resource.Change[*pb.ExportSpec]) error {
+	t, err := m.leading()
+	if err = cmp.Or(err, naming.CheckServiceName(c.Name)); err != nil {
+		return err
+	}
+	e := c.New
+	e.To, e.MaxRequests = slices.Compact(slices.Sorted(slices.Values(e.GetTo()))), cmp.Or(e.MaxRequests, new(int32(DefaultMaxRequests)))
+	switch n := e.GetMaxRequests(); {
+	case len(e.To) == 0:
+		return errcode.New(errcode.Invalid, "to end an export, run: fairlead delete export/"+c.Name, "an export needs at least one region in to")
+	case n < 1 || n > maxMaxRequests:
+		return errcode.New(errcode.Invalid, "", "the request limit must be from 1 to %d, not %d", maxMaxRequests, n)
+	case !c.Exists:
+		all, _, err := m.cfg.Store.List(ctx, store.Query{Kind: KindExport.Name}) // with those of this transaction
+		if err != nil || len(all) >= maxServices {
+			return cmp.Or[error](err, errcode.New(errcode.Exhausted, "", "a region can export at most %d services", maxServices))
+		}
+	}
+	var tx records.Tx
+	for _, region := range e.To {
+		if t.config.Load().peers[region] == nil {
+			return errNoPeer(region)
+		}
+		if slices.Contains(c.Old.GetTo(), region) {
+			continue
+		}
+		// The write makes a concurrent removal of the peer start again, so that it ends this export too.
+		p, version, found, err := records.Get(ctx, m.cfg.Store, kindPeer, region)
+		if err != nil || !found {
+			return cmp.Or(err, errNoPeer(region))
+		}
+		records.Put(&tx, kindPeer, region, version, p)
+	}
+	t.leader.Tables().OnCommit(ctx, t.reload)
+	return cmp.Or(t.checkExportable(ctx, &tx, c.Name, c.Exists), tx.Commit(ctx, m.cfg.Store))
 }
 
-// SetExport creates or replaces an export. A dry run stores nothing, and allows a service that does not
-// exist yet.
-func (m *Manager) SetExport(ctx context.Context, e Export, dryRun bool) (_ Export, result Result, _ error) {
-	t, err := m.leading()
-	if err = cmp.Or(err, naming.CheckServiceName(e.Service)); err != nil {
-		return e, "", err
+// Delete implements [resource.Deleter]. It makes the export end before the request does.
+func (m *Manager) Delete(ctx context.Context, _ *resource.Change[*pb.ExportSpec]) error {
+	if t := m.term.Load(); t != nil {
+		t.leader.Tables().OnCommit(ctx, t.reload)
 	}
-	if e.To = slices.Compact(slices.Sorted(slices.Values(e.To))); len(e.To) == 0 {
-		return e, "", errcode.New(errcode.Invalid, "add --to REGION; to end an export, run: fairlead unexport "+e.Service, "an export needs at least one region")
-	}
-	if e.MaxRequests < 1 || e.MaxRequests > maxMaxRequests {
-		return e, "", errcode.New(errcode.Invalid, "", "the request limit must be from 1 to %d, not %d", maxMaxRequests, e.MaxRequests)
-	}
-	err = t.change(ctx, func(c *config, tx *records.Tx) error {
-		for _, region := range e.To {
-			if c.peers[region] == nil {
-				return errNoPeer(region)
-			}
-		}
-		old, exists := c.exports[e.Service]
-		if err := t.checkExportable(ctx, tx, e.Service, dryRun || exists); err != nil {
-			return err
-		}
-		switch {
-		case !exists && len(c.exports) >= maxServices:
-			return errcode.New(errcode.Exhausted, "", "a region can export at most %d services", maxServices)
-		case !exists:
-			result = Created
-		case slices.Equal(old.Value.To, e.To) && old.Value.MaxRequests == e.MaxRequests:
-			result = Unchanged
-		default:
-			result = Updated
-		}
-		if !dryRun && result != Unchanged {
-			records.Put(tx, kindExport, e.Service, old.Version, exportRecord{e.To, e.MaxRequests, e.UpdatedBy})
-		}
-		return nil
-	})
-	return e, result, err
+	return nil
 }
 
 // checkExportable returns an error unless gateways can carry the service's requests. It makes tx fail if
@@ -96,37 +97,4 @@ func (t *term) checkExportable(ctx context.Context, tx *records.Tx, name string,
 			"cannot export %s: requests between regions pass through gateways, which do not carry tcp", name)
 	}
 	return nil
-}
-
-// DeleteExport withdraws a service from all peers.
-func (m *Manager) DeleteExport(ctx context.Context, name string) error {
-	t, err := m.leading()
-	if err != nil {
-		return err
-	}
-	return t.change(ctx, func(c *config, tx *records.Tx) error {
-		e, ok := c.exports[name]
-		if !ok {
-			return errcode.New(errcode.NotFound, "to list exports, run: fairlead export", "service %q is not exported", name)
-		}
-		tx.Delete(kindExport, name, e.Version)
-		return nil
-	})
-}
-
-// Exports returns all exports, sorted by service.
-func (m *Manager) Exports() (out []Export, _ error) {
-	if m.cfg.Region == "" {
-		return nil, nil
-	}
-	t, err := m.leading()
-	if err != nil {
-		return nil, err
-	}
-	exports := t.config.Load().exports
-	for _, name := range slices.Sorted(maps.Keys(exports)) {
-		e := exports[name].Value
-		out = append(out, Export{name, e.To, e.MaxRequests, e.By})
-	}
-	return out, nil
 }

@@ -13,8 +13,12 @@ import (
 
 	"google.golang.org/grpc/test/bufconn"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
+	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
@@ -96,7 +100,7 @@ type node struct {
 	*Manager
 	network         *network
 	region, address string
-	store           store.Store
+	store           *table.DB
 	ca              *identity.CA
 	own             atomic.Pointer[credential.Credential]
 	revoked         identity.RevocationList
@@ -117,7 +121,7 @@ func (n *network) region(name string) *node {
 
 func (n *network) regionAt(name, address, trustDomain string) *node {
 	ca := must(identity.OpenCA(filepath.Join(n.t.TempDir(), "ca"), identity.CAOptions{TrustDomain: trustDomain}))
-	r := &node{network: n, region: name, address: address, store: memory.New(memory.Options{}).Open(), ca: ca}
+	r := &node{network: n, region: name, address: address, store: tabletest.Open(n.t, memory.Open(memory.Options{})), ca: ca}
 	r.reissue(identity.Control)
 	r.health.Store(100)
 	n.t.Cleanup(func() {
@@ -166,7 +170,7 @@ func (r *node) start(lead bool) {
 	running.Go(func() { m.Announce(ctx) })
 	if lead {
 		running.Go(func() {
-			leader.New(leader.Config{Store: r.store, ExclusiveStore: true}).Run(ctx, m, leader.Func(func(_ context.Context, term *leader.Term) {
+			leader.New(leader.Config{Store: r.store, Tables: r.store, ExclusiveStore: true}).Run(ctx, m, leader.Func(func(_ context.Context, term *leader.Term) {
 				r.epoch = term.Epoch()
 				r.views.BeginTerm(r.epoch)
 			}))
@@ -202,20 +206,25 @@ func (r *node) publish(name string, n int) {
 	synctest.Wait()
 }
 
+func (r *node) exports() tabletest.Resources[*pb.ExportSpec] {
+	return tabletest.Register(&resource.Registry{DB: r.store}, KindExport, r.Manager)
+}
+
 func (r *node) export(service string, to ...string) error {
-	_, _, err := r.SetExport(context.Background(), Export{Service: service, To: to, MaxRequests: DefaultMaxRequests}, false)
+	_, err := r.exports().Apply(context.Background(), service, &pb.ExportSpec{To: to}, resource.Options{})
 	synctest.Wait()
 	return err
 }
 
 func (r *node) token(region string) string {
-	text, _, err := r.CreateToken(context.Background(), region, 0, nil)
+	resp, err := r.CreatePeerToken(context.Background(), &pb.CreatePeerTokenRequest{Name: region})
+	text := resp.GetToken()
 	check(r.network.t, err)
 	return text
 }
 
 func (r *node) add(region, token string) error {
-	_, err := r.Add(context.Background(), AddRequest{Region: region, Token: token})
+	_, err := r.storePeer(context.Background(), &pb.AddPeerRequest{Name: region, Token: token})
 	advance(time.Second)
 	return err
 }
@@ -243,7 +252,7 @@ func (r *node) wantEndpoints(when, region, service string, want int) {
 
 func (r *node) wantState(when string, want State) {
 	r.network.t.Helper()
-	if peers := must(r.Peers()); len(peers) != 1 || peers[0].State != want {
+	if peers := must(r.ListPeers(context.Background(), nil)).GetPeers(); len(peers) != 1 || peers[0].State != string(want) {
 		r.network.t.Fatalf("%s: the peers of %s are %+v, want one that is %s", when, r.region, peers, want)
 	}
 }

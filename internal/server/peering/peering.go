@@ -14,7 +14,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
@@ -94,9 +96,7 @@ func (m *Manager) Lead(l *leader.Term) {
 		t.tasks.Go(t.runSaver)
 		// Other components also change these, for example when they delete an exported service.
 		for range l.Tables().Changes(ctx, configKinds...) {
-			t.writeMu.Lock()
-			t.reloadLocked()
-			t.writeMu.Unlock()
+			t.reload()
 		}
 		t.writeMu.Lock() // a reload in progress may start links, and later ones start none
 		t.stopped = true
@@ -105,7 +105,7 @@ func (m *Manager) Lead(l *leader.Term) {
 	})
 }
 
-var configKinds = []kind.Any{kindPeer, kindExport, kindReplica}
+var configKinds = []kind.Any{kindPeer, KindExport, kindReplica}
 
 func (m *Manager) leading() (*term, error) {
 	if m.cfg.Region == "" {
@@ -134,7 +134,7 @@ type term struct {
 // is a newer one.
 type config struct {
 	peers    map[string]*peer // by region
-	exports  map[string]table.Row[exportRecord]
+	exports  map[string]table.Row[resource.Record[*pb.ExportSpec]]
 	replicas []string // the addresses of this region's other replicas
 	replaced chan struct{}
 }
@@ -152,12 +152,18 @@ func (c *config) sortedPeers() []*peer {
 // exportedTo returns the sorted names of the services that are exported to a region.
 func (c *config) exportedTo(region string) (services []string) {
 	for name, e := range c.exports {
-		if slices.Contains(e.Value.To, region) {
+		if slices.Contains(e.Value.Spec.GetTo(), region) {
 			services = append(services, name)
 		}
 	}
 	slices.Sort(services)
 	return services
+}
+
+func (t *term) reload() {
+	t.writeMu.Lock()
+	defer t.writeMu.Unlock()
+	t.reloadLocked()
 }
 
 // reloadLocked makes the links and the State match the stored records.
@@ -167,7 +173,7 @@ func (t *term) reloadLocked() {
 		return
 	}
 	old := cmp.Or(t.config.Load(), &config{})
-	next := &config{peers: map[string]*peer{}, exports: table.Map(s, kindExport), replaced: make(chan struct{})}
+	next := &config{peers: map[string]*peer{}, exports: table.Map(s, KindExport), replaced: make(chan struct{})}
 	if t.cfg.SharedStore {
 		next.replicas = replicaAddresses(s, t.cfg.Address)
 	}
@@ -212,7 +218,7 @@ func (t *term) publish(exports bool) {
 		if exports {
 			s.Exports = make(map[string]federation.Export, len(c.exports))
 			for name, e := range c.exports {
-				s.Exports[name] = federation.Export{To: e.Value.To, MaxRequests: e.Value.MaxRequests}
+				s.Exports[name] = federation.Export{To: e.Value.Spec.GetTo(), MaxRequests: int(e.Value.Spec.GetMaxRequests())}
 			}
 		}
 	})

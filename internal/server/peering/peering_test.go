@@ -11,6 +11,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/fence"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
@@ -60,7 +61,7 @@ func TestReplication_CarriesChangesAndNothingElse(t *testing.T) {
 		if _, now, _ := us.store.List(t.Context(), store.Query{}); now-sequence > 3 {
 			t.Errorf("a minute of heartbeats caused %d commits", now-sequence)
 		}
-		check(t, eu.DeleteExport(t.Context(), "pay"))
+		must(eu.exports().Delete(t.Context(), "pay", resource.Options{}))
 		advance(0)
 		us.wantEndpoints("after unexport", "eu", "pay", -1)
 	})
@@ -178,7 +179,7 @@ func TestRemove_RevokesAtOnce(t *testing.T) {
 		us.publish("shop", 1)
 		check(t, us.export("shop", "eu"))
 		advance(saveInterval)
-		if got := must(eu.Remove(t.Context(), "us")); !slices.Equal(got, []string{"pay"}) {
+		if got := must(eu.RemovePeer(t.Context(), &pb.RemovePeerRequest{Name: "us"})).GetUnexportedServices(); !slices.Equal(got, []string{"pay"}) {
 			t.Errorf("unexported %v", got)
 		}
 		if s, _ := eu.state.Get(); len(s.Peers)+len(s.Exports) > 0 {
@@ -190,11 +191,11 @@ func TestRemove_RevokesAtOnce(t *testing.T) {
 		advance(time.Minute)
 		docs, _, _ := eu.store.List(t.Context(), store.Query{})
 		for _, d := range docs {
-			if strings.HasPrefix(d.Kind, kindPeer.Name) || d.Kind == kindExport.Name {
+			if strings.HasPrefix(d.Kind, kindPeer.Name) || d.Kind == KindExport.Name {
 				t.Errorf("%s is still stored", d.Key)
 			}
 		}
-		must(us.Remove(t.Context(), "eu"))
+		must(us.RemovePeer(t.Context(), &pb.RemovePeerRequest{Name: "eu"}))
 		check(t, us.add("eu", eu.token("us")))
 		us.wantEndpoints("after peering again", "eu", "pay", -1)
 	})
@@ -228,13 +229,14 @@ func TestAdd_RefusesBadInput(t *testing.T) {
 		} {
 			wantCode(t, name, c.err, c.want)
 		}
-		if len(must(eu.Peers()))+len(must(us.Peers()))+len(must(ap.Peers())) > 0 {
+		peers := func(r *node) int { return len(must(r.ListPeers(t.Context(), nil)).GetPeers()) }
+		if peers(eu)+peers(us)+peers(ap) > 0 {
 			t.Fatal("a refused request added a peer")
 		}
 
 		// The response is lost: eu has stored the peering, and us has not.
 		check(t, us.add("eu", valid))
-		must(us.Remove(t.Context(), "eu"))
+		must(us.RemovePeer(t.Context(), &pb.RemovePeerRequest{Name: "eu"}))
 		wantCode(t, "second use", n.regionAt("us", "thief:1", "us.fairlead").add("eu", valid), errcode.Forbidden)
 		check(t, us.add("eu", valid))
 		check(t, us.add("eu", valid))
@@ -242,7 +244,7 @@ func TestAdd_RefusesBadInput(t *testing.T) {
 
 		wantCode(t, "duplicate name", us.add("eu", n.regionAt("eu", "eu-b:1", "other").token("us")), errcode.Exists)
 		wantCode(t, "a peer's domain", n.regionAt("sa", "sa:1", "us.fairlead").add("eu", eu.token("sa")), errcode.Invalid)
-		_, _, err := eu.CreateToken(t.Context(), "us", 0, nil)
+		_, err := eu.CreatePeerToken(t.Context(), &pb.CreatePeerTokenRequest{Name: "us"})
 		wantCode(t, "token for a peer", err, errcode.Exists)
 		unused := eu.token("ap")
 		for _, r := range []*node{eu, us} {
@@ -263,17 +265,17 @@ func TestAdd_AddressOverrides(t *testing.T) {
 			ln, _ := n.listeners.LoadAndDelete(r.address)
 			n.listeners.Store("nat-"+r.address, ln)
 		}
-		req := AddRequest{Region: "eu", Token: eu.token("us")}
-		_, err := us.Add(t.Context(), req)
+		req := &pb.AddPeerRequest{Name: "eu", Token: eu.token("us")}
+		_, err := us.storePeer(t.Context(), req)
 		wantCode(t, "unreachable", err, errcode.Unavailable)
 		req.Addresses, req.Advertise = []string{"nat-eu:7700"}, []string{"nat-us:7700"}
-		must(us.Add(t.Context(), req))
+		must(us.storePeer(t.Context(), req))
 		advance(time.Second)
 		us.restart()
 		advance(maxBackoff)
 		us.wantState("after a restart", Connected)
 		eu.wantState("through the override", Disconnected) // the restart replaced the listener
-		must(eu.Add(t.Context(), AddRequest{Region: "us", Addresses: []string{us.address}}))
+		must(eu.storePeer(t.Context(), &pb.AddPeerRequest{Name: "us", Addresses: []string{us.address}}))
 		advance(dialTimeout + maxBackoff)
 		eu.wantState("with a new override", Connected)
 	})

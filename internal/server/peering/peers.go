@@ -4,12 +4,18 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"net/http"
 	"slices"
 	"time"
 
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
@@ -24,26 +30,47 @@ const (
 	Unchanged Result = "unchanged"
 )
 
-// AddRequest is a request to peer with another region.
-type AddRequest struct {
-	Region string
-	// Token comes from that region. It may be empty in order to change only Addresses.
-	Token string
-	// Addresses and Advertise override the addresses at which this region reaches the peer, and at which
-	// the peer reaches this region. Advertise applies only to a new peering.
-	Addresses, Advertise []string
+const (
+	redeemTimeout = 5 * time.Second
+	// connectTimeout limits how long AddPeer waits for the first update. The peer is stored regardless.
+	connectTimeout = 2 * time.Second
+)
+
+// Routes implements [component.RPCServer].
+func (m *Manager) Routes(opts ...connect.HandlerOption) (string, http.Handler) {
+	return fairleadv1connect.NewPeeringAPIServiceHandler(m, opts...)
 }
 
-const redeemTimeout = 5 * time.Second
+// AddPeer stores a peer, and waits briefly for its first update.
+func (m *Manager) AddPeer(ctx context.Context, req *pb.AddPeerRequest) (*pb.AddPeerResponse, error) {
+	result, err := m.storePeer(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	out := &pb.AddPeerResponse{Result: string(result)}
+	for {
+		list, _ := m.ListPeers(ctx, nil) // the status is optional
+		for _, p := range list.GetPeers() {
+			if p.GetName() == req.GetName() {
+				out.Peer = p
+			}
+		}
+		if out.GetPeer().GetState() == string(Connected) || !retry.Sleep(ctx, 10*time.Millisecond) {
+			return out, nil
+		}
+	}
+}
 
-// Add redeems a token at the region that created it, and stores that region as a peer. After any failure,
-// it can be repeated with the same token.
-func (m *Manager) Add(ctx context.Context, r AddRequest) (Result, error) {
+// storePeer redeems a token at the region that created it, and stores that region. After any failure,
+// it can be repeated with the same token. The token may be empty in order to change only the addresses.
+func (m *Manager) storePeer(ctx context.Context, r *pb.AddPeerRequest) (Result, error) {
 	t, err := m.leading()
-	if err = cmp.Or(err, checkRegion(r.Region), checkAddresses(r.Addresses, maxAddresses), checkAddresses(r.Advertise, maxAddresses)); err != nil {
+	if err = cmp.Or(err, checkRegion(r.Name), checkAddresses(r.Addresses, maxAddresses), checkAddresses(r.Advertise, maxAddresses)); err != nil {
 		return "", err
 	}
-	existing := t.config.Load().peers[r.Region]
+	existing := t.config.Load().peers[r.Name]
 	if r.Token == "" && existing != nil && len(r.Addresses) > 0 {
 		return t.readdress(ctx, r)
 	}
@@ -51,11 +78,11 @@ func (m *Manager) Add(ctx context.Context, r AddRequest) (Result, error) {
 	switch {
 	case err != nil:
 		return "", err
-	case r.Region == t.cfg.Region:
-		return "", t.checkNewRegion(t.config.Load(), r.Region)
-	case tok.From != r.Region || tok.To != t.cfg.Region:
-		return "", errcode.New(errcode.Invalid, "in region "+r.Region+", run: fairlead peer token "+t.cfg.Region,
-			"the token allows region %s to peer with %s, not %s with %s", tok.To, tok.From, t.cfg.Region, r.Region)
+	case r.Name == t.cfg.Region:
+		return "", t.checkNewRegion(t.config.Load(), r.Name)
+	case tok.From != r.Name || tok.To != t.cfg.Region:
+		return "", errcode.New(errcode.Invalid, "in region "+r.Name+", run: fairlead region peer token "+t.cfg.Region,
+			"the token allows region %s to peer with %s, not %s with %s", tok.To, tok.From, t.cfg.Region, r.Name)
 	case existing != nil && existing.Value.TokenID == tok.ID:
 		return t.readdress(ctx, r)
 	}
@@ -63,7 +90,7 @@ func (m *Manager) Add(ctx context.Context, r AddRequest) (Result, error) {
 	if err != nil {
 		return "", err
 	}
-	if err := t.checkNewPeer(t.config.Load(), own, r.Region, tok.TrustDomain); err != nil {
+	if err := t.checkNewPeer(t.config.Load(), own, r.Name, tok.TrustDomain); err != nil {
 		return "", err
 	}
 	rec := peerRecord{TrustDomain: tok.TrustDomain, TokenID: tok.ID, Addresses: r.Addresses}
@@ -79,7 +106,7 @@ func (m *Manager) Add(ctx context.Context, r AddRequest) (Result, error) {
 		return "", err
 	}
 	return Created, t.change(ctx, func(c *config, tx *records.Tx) error {
-		if p := c.peers[r.Region]; p != nil && p.Value.TokenID == tok.ID { // a concurrent request was first
+		if p := c.peers[r.Name]; p != nil && p.Value.TokenID == tok.ID { // a concurrent request was first
 			return nil
 		}
 		return t.stageNewPeer(c, tx, rec, id)
@@ -87,16 +114,16 @@ func (m *Manager) Add(ctx context.Context, r AddRequest) (Result, error) {
 }
 
 // readdress changes the address override of an existing peer, if the request has one.
-func (t *term) readdress(ctx context.Context, r AddRequest) (result Result, _ error) {
+func (t *term) readdress(ctx context.Context, r *pb.AddPeerRequest) (result Result, _ error) {
 	err := t.change(ctx, func(c *config, tx *records.Tx) error {
-		p := c.peers[r.Region]
+		p := c.peers[r.Name]
 		if p == nil {
-			return errNoPeer(r.Region)
+			return errNoPeer(r.Name)
 		}
 		if result = Unchanged; len(r.Addresses) > 0 && !slices.Equal(r.Addresses, p.Value.Addresses) {
 			rec := p.Value
 			rec.Addresses, result = r.Addresses, Updated
-			records.Put(tx, kindPeer, r.Region, p.Version, rec)
+			records.Put(tx, kindPeer, r.Name, p.Version, rec)
 		}
 		return nil
 	})
@@ -145,7 +172,7 @@ func (t *term) checkNewRegion(c *config, region string) error {
 		return errcode.New(errcode.Invalid, "name the other region; each region needs a different --region", "region %s cannot be its own peer", region)
 	}
 	if c.peers[region] != nil {
-		return errcode.New(errcode.Exists, "to replace it, first run in region "+t.cfg.Region+": fairlead peer remove "+region,
+		return errcode.New(errcode.Exists, "to replace it, first run in region "+t.cfg.Region+": fairlead region peer remove "+region,
 			"region %s already has a peer named %s", t.cfg.Region, region)
 	}
 	return nil
@@ -179,9 +206,10 @@ func (t *term) stageNewPeer(c *config, tx *records.Tx, rec peerRecord, id *pb.Pe
 	return t.checkNewPeer(c, own, id.GetRegion(), id.GetTrustDomain())
 }
 
-// Remove ends the trust in a peer, and deletes its views and the exports to it. It does not contact the
-// peer. It returns the services that were exported to it.
-func (m *Manager) Remove(ctx context.Context, region string) (unexported []string, _ error) {
+// RemovePeer ends the trust in a peer, and deletes its views and the exports to it. It does not contact
+// the peer. It returns the services that were exported to it.
+func (m *Manager) RemovePeer(ctx context.Context, req *pb.RemovePeerRequest) (*pb.RemovePeerResponse, error) {
+	region, out := req.GetName(), &pb.RemovePeerResponse{}
 	t, err := m.leading()
 	if err != nil {
 		return nil, err
@@ -194,13 +222,15 @@ func (m *Manager) Remove(ctx context.Context, region string) (unexported []strin
 		tx.Essential = true // a revocation must work on a full disk
 		tx.Delete(kindPeer, region, p.Version)
 		tx.Add(records.Removal(kindState, region))
-		unexported = c.exportedTo(region)
-		for _, name := range unexported {
+		out.UnexportedServices = c.exportedTo(region)
+		for _, name := range out.UnexportedServices {
 			e := c.exports[name]
-			if e.Value.To = slices.DeleteFunc(slices.Clone(e.Value.To), func(to string) bool { return to == region }); len(e.Value.To) > 0 {
-				records.Put(tx, kindExport, name, e.Version, e.Value)
+			spec := proto.CloneOf(e.Value.Spec)
+			spec.To = slices.DeleteFunc(spec.To, func(to string) bool { return to == region })
+			if e.Value.Spec = spec; len(spec.To) > 0 {
+				records.Put(tx, KindExport, name, e.Version, e.Value)
 			} else {
-				tx.Delete(kindExport, name, e.Version)
+				tx.Delete(KindExport, name, e.Version)
 			}
 		}
 		views, _, err := t.cfg.Store.List(ctx, store.Query{Kind: kindView.Name, Prefix: region + "/"})
@@ -210,9 +240,9 @@ func (m *Manager) Remove(ctx context.Context, region string) (unexported []strin
 		t.deleteTokens(tx, region)
 		return err
 	})
-	return unexported, err
+	return out, err
 }
 
 func errNoPeer(region string) error {
-	return errcode.New(errcode.NotFound, "to list the peers, run: fairlead peer list", "region %q is not a peer", region)
+	return errcode.New(errcode.NotFound, "to list the peers, run: fairlead get peers", "region %q is not a peer", region)
 }

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
@@ -16,12 +15,11 @@ import (
 // Kinds of stored records. A corrupt peer or export has the zero value, so it grants nothing and can
 // still be deleted.
 var (
-	kindPeer    = kind.New[peerRecord]("peer")                 // by region
-	kindState   = kind.New[stateRecord]("peer-state")          // by region
-	kindView    = kind.New[viewRecord]("peer-view")            // by REGION/SERVICE
-	kindToken   = kind.New[tokenRecord]("peer-token")          // by ID
-	kindReplica = kind.New[replicaRecord]("replica-address")   // by address
-	kindExport  = kind.New[exportRecord](ownership.ExportKind) // by service
+	kindPeer    = kind.New[peerRecord]("peer")               // by region
+	kindState   = kind.New[stateRecord]("peer-state")        // by region
+	kindView    = kind.New[viewRecord]("peer-view")          // by REGION/SERVICE
+	kindToken   = kind.New[tokenRecord]("peer-token")        // by ID
+	kindReplica = kind.New[replicaRecord]("replica-address") // by address
 )
 
 // peerRecord is the part of a peer that only operators change.
@@ -33,12 +31,6 @@ type peerRecord struct {
 	SecretHash string `json:"secretHash,omitempty"`
 	// Addresses, if set, is used instead of the addresses that the peer reports.
 	Addresses []string `json:"addresses,omitempty"`
-}
-
-type exportRecord struct {
-	To          []string `json:"to"` // sorted
-	MaxRequests int      `json:"maxRequests"`
-	By          string   `json:"by,omitempty"`
 }
 
 // replicaRecord tells peers of a replica before it becomes the leader.

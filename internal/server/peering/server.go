@@ -134,7 +134,7 @@ func (h handler) RedeemPeerToken(ctx context.Context, req *pb.RedeemPeerTokenReq
 // used it.
 func (t *term) checkToken(ctx context.Context, req *pb.RedeemPeerTokenRequest, from caller) error {
 	id := req.GetIdentity()
-	hint := "in region " + t.cfg.Region + ", run: fairlead peer token " + id.GetRegion()
+	hint := "in region " + t.cfg.Region + ", run: fairlead region peer token " + id.GetRegion()
 	invalid := errcode.New(errcode.Forbidden, hint, "the token is not valid, has expired or has already been used")
 	if err := verifyControl(from.chain, id.GetTrustDomain(), id.GetBundle(), nil); err != nil {
 		return errcode.Wrap(errcode.Forbidden, "", err)
@@ -193,7 +193,5 @@ func (t *term) authenticate(chain []*x509.Certificate) (*link, error) {
 			return p.link, errcode.Wrap(errcode.Forbidden, "", p.verify(chain))
 		}
 	}
-	err := errcode.New(errcode.Forbidden, "", "region %s does not list this region as a peer", t.cfg.Region)
-	err.Reason = reasonNotPeered
-	return nil, err
+	return nil, errcode.New(errcode.Forbidden, "", "region %s does not list this region as a peer", t.cfg.Region).WithReason(reasonNotPeered)
 }

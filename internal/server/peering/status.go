@@ -1,14 +1,19 @@
 package peering
 
 import (
+	"context"
 	"maps"
 	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/protobuf/types/known/durationpb"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
 )
@@ -30,10 +35,7 @@ type Status struct {
 	Region    string
 	State     State
 	LastError string
-	Addresses []string
-	// Imported and Exported list the services from and to the peer, sorted.
-	Imported, Exported []string
-	downSince          time.Time
+	downSince time.Time
 }
 
 func (l *link) status() Status {
@@ -52,10 +54,19 @@ func (l *link) status() Status {
 	return s
 }
 
-// Peers returns all peers, sorted by region.
-func (m *Manager) Peers() (out []Status, _ error) {
+// age returns the time since the last update, or nil if there has been none.
+func (s Status) age() *durationpb.Duration {
+	if s.UpdatedAt.IsZero() {
+		return nil
+	}
+	return durationpb.New(max(time.Since(s.UpdatedAt), 0))
+}
+
+// ListPeers returns all peers, sorted by region.
+func (m *Manager) ListPeers(context.Context, *pb.ListPeersRequest) (*pb.ListPeersResponse, error) {
+	out := &pb.ListPeersResponse{}
 	if m.cfg.Region == "" {
-		return nil, nil
+		return out, nil
 	}
 	t, err := m.leading()
 	if err != nil {
@@ -64,34 +75,41 @@ func (m *Manager) Peers() (out []Status, _ error) {
 	c := t.config.Load()
 	for _, p := range c.sortedPeers() {
 		s := p.status()
-		s.Addresses, s.Imported, s.Exported = p.addresses(), slices.Sorted(maps.Keys(s.Services)), c.exportedTo(p.region)
-		out = append(out, s)
+		out.Peers = append(out.Peers, &pb.PeerInfo{
+			Name: s.Region, TrustDomain: s.TrustDomain, State: string(s.State), Age: s.age(), LastError: s.LastError,
+			Addresses: p.addresses(), Gateways: s.Gateways, AdmitPercent: wire.ClampInt32(s.AdmitPercent),
+			ImportedServices: slices.Sorted(maps.Keys(s.Services)), ExportedServices: c.exportedTo(p.region),
+		})
 	}
 	return out, nil
 }
 
-// Resolve returns the status of a peer that exports the service to this region.
-func (m *Manager) Resolve(region, service string) (Status, error) {
+// ResolvePeerService returns the view of a service that a peer exports to this region.
+func (m *Manager) ResolvePeerService(_ context.Context, req *pb.ResolvePeerServiceRequest) (*pb.ResolvePeerServiceResponse, error) {
+	region, service := req.GetRegion(), req.GetService()
 	t, err := m.leading()
 	if err != nil {
-		return Status{}, err
+		return nil, err
 	}
 	p := t.config.Load().peers[region]
 	if p == nil {
-		return Status{}, errNoPeer(region)
+		return nil, errNoPeer(region)
 	}
 	s := p.status()
-	if _, ok := s.Services[service]; ok {
-		return s, nil
+	if imported, ok := s.Services[service]; ok {
+		v := wire.ResolvedProto(imported.View)
+		v.Source, v.Connected, v.Age = "peer", s.Connected, s.age()
+		return &pb.ResolvePeerServiceResponse{View: v}, nil
 	}
 	if s.State != Connected {
-		return s, errcode.New(errcode.NotFound, "for the cause, run: fairlead peer list", "no view of %q from region %s, whose state is %s", service, region, s.State)
+		return nil, errcode.New(errcode.NotFound, "for the cause, run: fairlead get peers",
+			"no view of %q from region %s, whose state is %s", service, region, s.State)
 	}
-	return s, errcode.New(errcode.NotFound, "in region "+region+", run: fairlead export "+service+" --to "+m.cfg.Region,
+	return nil, errcode.New(errcode.NotFound, "in region "+region+", run: fairlead set export/"+service+" to+="+m.cfg.Region,
 		"region %s does not export %q to this region", region, service)
 }
 
-// currentPeers returns nothing unless this replica leads. m may be nil.
+// currentPeers returns nothing unless this replica leads.
 func (m *Manager) currentPeers() []*peer {
 	if m != nil {
 		if t := m.term.Load(); t != nil {
@@ -105,16 +123,16 @@ func (m *Manager) currentPeers() []*peer {
 const alertAfter = 15 * time.Second
 
 // Alerts returns an alert for each peer whose updates do not arrive, and for each export that gateways
-// do not serve. m may be nil.
+// do not serve.
 func (m *Manager) Alerts() (out alert.List) {
-	if m == nil {
+	t := m.term.Load()
+	if t == nil {
 		return nil
 	}
-	exports, _ := m.Exports() // none on a standby
-	for _, e := range exports {
-		if shareable(m.views.get(e.Service)) && m.cfg.Hidden(e.Service) {
+	for e := range table.All(t.leader.Snapshot(), KindExport, "") {
+		if shareable(m.views.get(e.Name)) && m.cfg.Hidden(e.Name) {
 			out.Add("ExportNotExposed", "Service {service} is exported to {regions}, but gateways do not serve it, so no traffic fails over to it. "+
-				"Run `fairlead expose {service} --visibility cluster-local`.", e.Service, e.To)
+				"Run `fairlead expose {service} --visibility cluster-local`.", e.Name, e.Value.Spec.GetTo())
 		}
 	}
 	for _, p := range m.currentPeers() {
@@ -122,11 +140,11 @@ func (m *Manager) Alerts() (out alert.List) {
 		switch s := p.status(); {
 		case s.State == Rejected:
 			a = alert.New("PeerRejected", "Region {peer} has removed this region as a peer, so no traffic fails over to it. "+
-				"Run `fairlead peer remove {peer}`, and peer again if that was a mistake.", s.Region)
+				"Run `fairlead region peer remove {peer}`, and peer again if that was a mistake.", s.Region)
 		case s.State != Connected && time.Since(s.downSince) >= alertAfter:
 			a = alert.New("PeerDisconnected", "Updates from region {peer} are not arriving: {error}.", s.Region, s.LastError).
 				AppendIf(s.State == Disconnected, " Failover uses its state from {age} ago.", max(time.Since(s.UpdatedAt), 0)).
-				Append(" Run `fairlead peer list`.")
+				Append(" Run `fairlead get peers`.")
 			a.Since = s.downSince
 		default:
 			continue

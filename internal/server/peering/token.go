@@ -12,7 +12,9 @@ import (
 	"strings"
 	"time"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -48,7 +50,7 @@ func parseToken(text string) (t token, _ error) {
 	content, err := base64.RawURLEncoding.DecodeString(encoded)
 	if !ok || err != nil || json.Unmarshal(content, &t) != nil || t.ID == "" || t.Secret == "" || t.TrustDomain == "" ||
 		len(t.Addresses) == 0 || cmp.Or(checkRegion(t.From), checkRegion(t.To), checkAddresses(t.Addresses, maxAddresses)) != nil {
-		return token{}, errcode.New(errcode.Invalid, "create one in the other region with: fairlead peer token REGION",
+		return token{}, errcode.New(errcode.Invalid, "create one in the other region with: fairlead region peer token REGION",
 			"the token is not a peering token, or is truncated")
 	}
 	return t, nil
@@ -70,25 +72,26 @@ func secretMatches(secret, hash string) bool {
 	return subtle.ConstantTimeCompare([]byte(hashSecret(secret)), []byte(hash)) == 1
 }
 
-// CreateToken returns a single-use token with which region can peer with this one. A zero ttl selects
-// one hour. addresses, if set, is where that region reaches this control plane.
-func (m *Manager) CreateToken(ctx context.Context, region string, ttl time.Duration, addresses []string) (text string, expiresAt time.Time, _ error) {
+// CreatePeerToken returns a single-use token with which a region can peer with this one. A zero TTL
+// selects one hour. The addresses, if set, are where that region reaches this control plane.
+func (m *Manager) CreatePeerToken(ctx context.Context, req *pb.CreatePeerTokenRequest) (*pb.CreatePeerTokenResponse, error) {
+	region, ttl, addresses := req.GetName(), req.GetTtl().AsDuration(), req.GetAddresses()
 	t, err := m.leading()
 	if err != nil {
-		return "", expiresAt, err
+		return nil, err
 	}
 	if ttl < 0 || ttl > maxTokenTTL {
-		return "", expiresAt, errcode.New(errcode.Invalid, "use a duration of up to 168h", "invalid token lifetime %s", ttl)
+		return nil, errcode.New(errcode.Invalid, "use a duration of up to 168h", "invalid token lifetime %s", ttl)
 	}
 	own, err := t.cfg.Credential.Current()
 	if err = cmp.Or(err, checkRegion(region), checkAddresses(addresses, maxAddresses)); err != nil {
-		return "", expiresAt, err
+		return nil, err
 	}
 	tok := token{
 		ID: rand.Text(), Secret: rand.Text(), From: t.cfg.Region, To: region, Addresses: addresses, Override: len(addresses) > 0,
 		TrustDomain: trustDomainOf(own.Leaf), CAFingerprint: credential.Fingerprint(own.Bundle[0]),
 	}
-	expiresAt = time.Now().Add(cmp.Or(ttl, defaultTokenTTL))
+	expiresAt := time.Now().Add(cmp.Or(ttl, defaultTokenTTL))
 	err = t.change(ctx, func(c *config, tx *records.Tx) error {
 		if !tok.Override {
 			tok.Addresses = t.ownIdentity(own).GetAddresses()
@@ -98,9 +101,9 @@ func (m *Manager) CreateToken(ctx context.Context, region string, ttl time.Durat
 		return t.checkNewRegion(c, region)
 	})
 	if err != nil {
-		return "", time.Time{}, err
+		return nil, err
 	}
-	return tok.encode(), expiresAt, nil
+	return &pb.CreatePeerTokenResponse{Token: tok.encode(), ExpiresAt: wire.TimestampProto(expiresAt)}, nil
 }
 
 // deleteTokens stages the deletion of the expired tokens, and of all tokens for region.

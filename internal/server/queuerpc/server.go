@@ -13,6 +13,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/tasklimit"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -45,7 +46,7 @@ func (s *Server) authorize(ctx context.Context, c *pb.QueueCaller) (fleet.Placem
 	if err != nil {
 		return p, errcode.Wrap(errcode.Forbidden, "", err)
 	}
-	return p, taskqueue.CheckUserQueue(c.GetQueue())
+	return p, tasklimit.CheckUserQueue(c.GetQueue())
 }
 
 var actions = map[pb.LeaseSettlement_Action]taskqueue.Action{
@@ -64,7 +65,7 @@ func (s *Server) SettleAndLease(ctx context.Context, r *pb.SettleAndLeaseRequest
 	ref := taskqueue.Ref{Name: r.GetCaller().GetQueue()}
 	req := taskqueue.LeaseRequest{
 		Holder: r.GetCaller().GetInstance(), Max: int(r.GetMaxTasks()),
-		Duration: r.GetLeaseDuration().AsDuration(), Wait: min(r.GetWait().AsDuration(), taskqueue.MaxWait),
+		Duration: r.GetLeaseDuration().AsDuration(), Wait: min(r.GetWait().AsDuration(), tasklimit.MaxWait),
 		Host: p.Host, HasOtherHosts: func() bool { return s.SpansHosts(p) },
 		Allowed: func() bool {
 			queue, mayLease, err := s.PoolWorker(p)
@@ -75,7 +76,7 @@ func (s *Server) SettleAndLease(ctx context.Context, r *pb.SettleAndLeaseRequest
 		if queue, _, err := s.PoolWorker(p); errors.Is(err, errcode.Unavailable) {
 			return nil, errcode.ToGRPC(err)
 		} else if err == nil && queue != ref.Name {
-			return nil, errcode.ToGRPC(taskqueue.WrongQueueError(p.Service, ref.Name))
+			return nil, errcode.ToGRPC(tasklimit.WrongQueueError(p.Service, ref.Name))
 		} else if err != nil && len(r.GetSettlements()) == 0 {
 			return nil, errcode.ToGRPC(err)
 		}

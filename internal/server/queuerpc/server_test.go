@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/tasklimit"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 )
@@ -62,7 +63,7 @@ func runFixture(t *testing.T, test func(*fixture)) {
 		go elector.Run(t.Context(), f.Queues)
 		synctest.Wait()
 		for _, spec := range []taskqueue.Spec{{Name: "mail"}, {Name: "orders", Publishers: []string{"shop"}}, {Name: jobQueue, Job: "resize"}} {
-			_, err := f.Queues.Create(t.Context(), spec)
+			_, err := f.Queues.Ensure(t.Context(), spec)
 			f.check(err)
 			f.publish(spec.Name)
 		}
@@ -137,9 +138,9 @@ func TestServer_DeniesUnauthorizedCallers(t *testing.T) {
 			{"forged token", forged, all, ""},
 			{"another host's token", f.caller("h2", "mailer-00001", "mail"), all, ""},
 			{"another host's instance", impostor, all, ""},
-			{"another pool's queue", f.caller("h1", "mailer-00001", "orders"), "lease", taskqueue.ReasonWrongQueue},
-			{"a job's queue", f.caller("h1", "mailer-00001", jobQueue), all, taskqueue.ReasonJobQueue},
-			{"a task on its job's queue", f.caller("h1", "resize-00001", jobQueue), all, taskqueue.ReasonJobQueue},
+			{"another pool's queue", f.caller("h1", "mailer-00001", "orders"), "lease", tasklimit.ReasonWrongQueue},
+			{"a job's queue", f.caller("h1", "mailer-00001", jobQueue), all, tasklimit.ReasonJobQueue},
+			{"a task on its job's queue", f.caller("h1", "resize-00001", jobQueue), all, tasklimit.ReasonJobQueue},
 			{"a task on a user's queue", f.caller("h1", "resize-00001", "mail"), "lease", ""},
 			{"a service", f.caller("h1", "shop-00001", "orders"), "lease", ""},
 			{"a missing queue", f.caller("h1", "web-00001", "missing"), "publish", taskqueue.ReasonPublisherDenied},

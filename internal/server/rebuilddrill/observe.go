@@ -7,6 +7,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/rebuild"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
 )
 
 // Reasons of the alerts about rebuild drills.
@@ -39,44 +40,31 @@ func (m *Manager) Alerts() (out alert.List) {
 	return out
 }
 
-func newDesc(name, help string, labels ...string) *prometheus.Desc {
-	return prometheus.NewDesc("fairlead_rebuild_drill_"+name, help, labels, nil)
-}
-
-var (
-	resultDesc      = newDesc("result", "1 for the result of the latest rebuild drill, otherwise 0.", "result")
-	startedDesc     = newDesc("start_timestamp_seconds", "When the latest finished rebuild drill started.")
-	durationDesc    = newDesc("duration_seconds", "Time that the latest drill took to rebuild all verdicts.")
-	comparedDesc    = newDesc("compared_instances", "Instances that the latest rebuild drill compared.")
-	differencesDesc = newDesc("differences", "Instances for which the latest rebuild drill arrived at another verdict.")
-	coverageDesc    = newDesc("evidence_coverage_ratio", "Share of the evidence that the latest rebuild drill could read.")
-)
-
-// Describe implements [prometheus.Collector].
-func (m *Manager) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{resultDesc, startedDesc, durationDesc, comparedDesc, differencesDesc, coverageDesc} {
-		ch <- d
+// Collector returns the metrics of the latest drill. Only the leader reports any.
+func (m *Manager) Collector() prometheus.Collector {
+	c := &telemetry.Collector{Prefix: "fairlead_rebuild_drill_"}
+	result := c.Desc("result", "1 for the result of the latest rebuild drill, otherwise 0.", "result")
+	started := c.Desc("start_timestamp_seconds", "When the latest finished rebuild drill started.")
+	duration := c.Desc("duration_seconds", "Time that the latest drill took to rebuild all verdicts.")
+	compared := c.Desc("compared_instances", "Instances that the latest rebuild drill compared.")
+	differences := c.Desc("differences", "Instances for which the latest rebuild drill arrived at another verdict.")
+	coverage := c.Desc("evidence_coverage_ratio", "Share of the evidence that the latest rebuild drill could read.")
+	c.Scrape = func(out telemetry.Samples) {
+		s := m.loadedState()
+		if s == nil || len(s.Reports) == 0 {
+			return
+		}
+		r := s.Reports[0]
+		results := map[rebuild.Result]float64{rebuild.Passed: 0, rebuild.Failed: 0, rebuild.Inconclusive: 0}
+		results[r.Result] = 1
+		for name, value := range results {
+			out.Gauge(result, value, string(name))
+		}
+		out.Gauge(started, float64(r.StartedAt.Unix()))
+		out.Gauge(duration, r.Duration.Seconds())
+		out.Gauge(compared, float64(r.Compared))
+		out.Gauge(differences, float64(r.DifferenceCount))
+		out.Gauge(coverage, r.Coverage.Fraction())
 	}
-}
-
-// Collect implements [prometheus.Collector]. Only the leader reports metrics.
-func (m *Manager) Collect(ch chan<- prometheus.Metric) {
-	s := m.loadedState()
-	if s == nil || len(s.Reports) == 0 {
-		return
-	}
-	r := s.Reports[0]
-	gauge := func(d *prometheus.Desc, value float64, labels ...string) {
-		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, value, labels...)
-	}
-	results := map[rebuild.Result]float64{rebuild.Passed: 0, rebuild.Failed: 0, rebuild.Inconclusive: 0}
-	results[r.Result] = 1
-	for result, value := range results {
-		gauge(resultDesc, value, string(result))
-	}
-	gauge(startedDesc, float64(r.StartedAt.Unix()))
-	gauge(durationDesc, r.Duration.Seconds())
-	gauge(comparedDesc, float64(r.Compared))
-	gauge(differencesDesc, float64(r.DifferenceCount))
-	gauge(coverageDesc, r.Coverage.Fraction())
+	return c
 }

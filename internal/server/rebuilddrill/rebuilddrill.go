@@ -95,7 +95,9 @@ type Config struct {
 	Store store.Store
 	// Drill performs one drill. See [rebuild.Leader.Drill].
 	Drill func(context.Context) (rebuild.Report, error)
-	Log   *slog.Logger
+	// Recompute rebuilds verdicts from evidence. See [rebuild.Leader.Recompute].
+	Recompute func(context.Context, rebuild.Request) (rebuild.Recomputation, error)
+	Log       *slog.Logger
 }
 
 // Manager runs one drill at a time while this replica leads. It is safe for concurrent use.
@@ -136,6 +138,11 @@ func (m *Manager) Lead(l *leader.Term) {
 	t := &term{Term: l, requests: make(chan request, 1), rescheduled: make(chan struct{}, 1)}
 	m.term.Set(l, t)
 	l.Go(func(ctx context.Context) { m.run(ctx, t) })
+	l.Go(func(ctx context.Context) {
+		for range l.Tables().Changes(ctx, KindSchedule) {
+			notify.Signal(t.rescheduled)
+		}
+	})
 }
 
 func (m *Manager) run(ctx context.Context, t *term) {
@@ -223,7 +230,7 @@ func (m *Manager) update(ctx context.Context, t *term, change func(*State)) (*St
 	if clockWasAhead {
 		s.Since, s.Attempted = slices.MinFunc([]time.Time{s.Since, now}, time.Time.Compare), now
 	}
-	if change != nil || s.Since.IsZero() || clockWasAhead {
+	if s.reschedule(t.Snapshot(), now) || change != nil || s.Since.IsZero() || clockWasAhead {
 		if s.Since = cmp.Or(s.Since, now); change != nil {
 			change(&s)
 		}
@@ -237,58 +244,6 @@ func (m *Manager) update(ctx context.Context, t *term, change func(*State)) (*St
 	}
 	t.state.Store(&s)
 	return &s, nil
-}
-
-// RunNow runs a drill and returns its report. The drill continues if ctx ends.
-func (m *Manager) RunNow(ctx context.Context, requestedBy string) (Report, error) {
-	t := m.term.Load()
-	if t == nil {
-		return Report{}, leader.ErrNotLeading
-	}
-	finished, err := m.start(ctx, t, requestedBy)
-	if err != nil {
-		return Report{}, err
-	}
-	select {
-	case o := <-finished:
-		return o.report, o.err
-	case <-t.Done():
-		return Report{}, leader.ErrNotLeading
-	case <-ctx.Done():
-		return Report{}, ctx.Err()
-	}
-}
-
-// Status returns the schedule and the latest reports, and whether a drill is running.
-func (m *Manager) Status(ctx context.Context) (s *State, running bool, err error) {
-	t := m.term.Load()
-	if t == nil {
-		return nil, false, leader.ErrNotLeading
-	}
-	s, err = m.update(ctx, t, nil)
-	return s, t.running.Load(), err
-}
-
-// SetSchedule sets the time between scheduled drills, or turns them off.
-func (m *Manager) SetSchedule(ctx context.Context, interval time.Duration, off bool) (*State, error) {
-	switch {
-	case off && interval != 0:
-		return nil, errcode.New(errcode.Invalid, "pass either an interval or off", "scheduled drills cannot have an interval and be off")
-	case !off && (interval < MinInterval || interval > MaxInterval):
-		return nil, errcode.New(errcode.Invalid, "use an interval between 10m and 90d, or off", "drill interval %s is out of range", interval)
-	}
-	t := m.term.Load()
-	if t == nil {
-		return nil, leader.ErrNotLeading
-	}
-	defer notify.Signal(t.rescheduled)
-	return m.update(ctx, t, func(s *State) {
-		// A drill that the change makes due runs now, but is not overdue.
-		if earliest := time.Now().UTC().Add(-interval); !off && s.Since.Before(earliest) {
-			s.Since = earliest
-		}
-		s.Interval, s.Off = interval, off
-	})
 }
 
 // loadedState returns the state without reading the store, or nil.

@@ -9,11 +9,18 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/control/leader/leadertest"
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
+	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
 	"github.com/fairlead-platform/fairlead/internal/discovery/rebuild"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/apikind"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 )
 
@@ -21,7 +28,7 @@ import (
 type fixture struct {
 	*Manager
 	t      *testing.T
-	store  store.Store
+	store  *table.DB
 	stop   func()
 	drills atomic.Int32
 	report atomic.Pointer[rebuild.Report]
@@ -31,7 +38,7 @@ func withFixture(t *testing.T, test func(f *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		st := memory.Open(memory.Options{})
 		defer st.Close()
-		f := &fixture{t: t, store: st, stop: func() {}}
+		f := &fixture{t: t, store: tabletest.Open(t, st), stop: func() {}}
 		f.report.Store(&rebuild.Report{Result: rebuild.Passed})
 		f.changeLeader()
 		defer func() { f.stop() }()
@@ -52,6 +59,13 @@ func (f *fixture) changeLeader() {
 	f.Manager = m
 	_, f.stop = leadertest.Start(f.t, f.store, m)
 	synctest.Wait()
+}
+
+func (f *fixture) schedule(interval time.Duration, off bool) error {
+	spec := &pb.DrillScheduleSpec{Interval: durationpb.New(interval), Off: off}
+	schedules := tabletest.Register(&resource.Registry{DB: f.store}, KindSchedule, Schedule{})
+	_, err := schedules.Apply(f.t.Context(), apikind.Singleton, spec, resource.Options{})
+	return err
 }
 
 // after lets d pass, and checks the number of drills started so far and the reasons of the alerts.
@@ -82,17 +96,17 @@ func TestSchedule_SurvivesLeaderChanges(t *testing.T) {
 		f.changeLeader() // interrupts the drill
 		f.after(50*time.Minute, 1)
 		f.after(time.Hour, 2)
-		if _, err := f.SetSchedule(f.t.Context(), 0, true); err != nil {
+		if err := f.schedule(0, true); err != nil {
 			t.Fatal(err)
 		}
 		f.changeLeader()
 		f.after(100*time.Hour, 2)
-		if _, err := f.SetSchedule(f.t.Context(), time.Hour, false); err != nil {
+		if err := f.schedule(time.Hour, false); err != nil {
 			t.Fatal(err)
 		}
 		f.after(time.Second, 3)
 		f.after(20*time.Hour+5*time.Minute, 23)
-		if s, _, err := f.Status(f.t.Context()); err != nil || len(s.Reports) != maxReports {
+		if s, err := f.ListRebuildDrills(f.t.Context(), nil); err != nil || len(s.Reports) != maxReports {
 			t.Errorf("Status = %+v, %v; want %d reports", s, err, maxReports)
 		}
 	})
@@ -113,24 +127,29 @@ func TestAlerts(t *testing.T) {
 	})
 }
 
-func TestRunNow_ContinuesWithoutTheCaller(t *testing.T) {
+func TestRunRebuildDrill_ContinuesWithoutTheCaller(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		ctx, cancel := context.WithTimeout(f.t.Context(), time.Second)
 		defer cancel()
-		if _, err := f.RunNow(ctx, "ann"); errcode.CodeOf(err) != errcode.Timeout {
-			t.Errorf("RunNow = %v, want a timeout", err)
+		if _, err := f.RunRebuildDrill(as(ctx, "ann"), nil); errcode.CodeOf(err) != errcode.Timeout {
+			t.Errorf("RunRebuildDrill = %v, want a timeout", err)
 		}
-		if _, err := f.RunNow(f.t.Context(), "bob"); errcode.CodeOf(err) != errcode.Conflict {
-			t.Errorf("second RunNow = %v, want Conflict", err)
+		if _, err := f.RunRebuildDrill(as(f.t.Context(), "bob"), nil); errcode.CodeOf(err) != errcode.Conflict {
+			t.Errorf("second RunRebuildDrill = %v, want Conflict", err)
 		}
 		f.after(time.Hour, 1)
-		if s, running, err := f.Status(f.t.Context()); err != nil || running || len(s.Reports) != 1 || s.Reports[0].RequestedBy != "ann" {
-			t.Errorf("Status = %+v, %t, %v; want ann's report", s, running, err)
+		if s, err := f.ListRebuildDrills(f.t.Context(), nil); err != nil || s.Schedule.Running || len(s.Reports) != 1 || s.Reports[0].RequestedBy != "ann" {
+			t.Errorf("ListRebuildDrills = %v, %v; want ann's report", s, err)
 		}
 		for _, d := range []time.Duration{0, -time.Hour, time.Minute, 2 * MaxInterval} {
-			if _, err := f.SetSchedule(f.t.Context(), d, false); errcode.CodeOf(err) != errcode.Invalid {
-				t.Errorf("SetSchedule(%s) = %v, want Invalid", d, err)
+			if err := f.schedule(d, false); errcode.CodeOf(err) != errcode.Invalid {
+				t.Errorf("schedule(%s) = %v, want Invalid", d, err)
 			}
 		}
 	})
+}
+
+// as returns the context of a call by the named user.
+func as(ctx context.Context, name string) context.Context {
+	return identity.ContextWithPeer(ctx, identity.Peer{ID: identity.ID{Name: name}})
 }

@@ -7,16 +7,22 @@ import (
 	"encoding/json"
 	"errors"
 	"log/slog"
+	"net/http"
 	"reflect"
 	"slices"
 	"strings"
 
+	"connectrpc.com/connect"
 	"github.com/prometheus/client_golang/prometheus"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/regionsignal"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/apikind"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/kind"
@@ -91,7 +97,7 @@ func (x *index) decode(d store.Document) {
 	}
 	x.pending = &record{}
 	if err := json.Unmarshal(d.Body, x.pending); err != nil && d.Body != nil {
-		x.cfg.Log.Error("cannot read the stored region signal; run `fairlead signal configure` again", "error", err)
+		x.cfg.Log.Error("cannot read the stored region signal; run `fairlead region signal configure` again", "error", err)
 		x.pending = &record{}
 	}
 }
@@ -146,61 +152,66 @@ func (a acceptor) Accept(ctx context.Context, from *federation.State, signal fed
 	return a.m.replace(ctx, a.term, from, record{from.SignalSources, signal})
 }
 
-// Options modify Set and Remove.
-type Options struct{ Force, DryRun bool }
+// Kind holds the metadata of the resource.
+var Kind = resource.NewKind[*pb.SignalSourcesSpec]()
 
-// Result describes a change of sources.
-type Result struct {
-	Result   string // created, updated, unchanged or removed
-	Readings []regionsignal.Reading
+// Names implements [resource.Loader].
+func (*Manager) Names(context.Context) ([]string, error) { return []string{apikind.Singleton}, nil }
+
+// Load implements [resource.Loader].
+func (m *Manager) Load(ctx context.Context, _ string) (*pb.SignalSourcesSpec, error) {
+	r, _, _, err := records.Get(ctx, m.cfg.Store, kindSignal, recordKey.Name)
+	if !r.Sources.Enabled() {
+		return nil, err
+	}
+	return regionsignal.SourcesProto(r.Sources), err
 }
 
-// Set reads the sources, and stores them together with their signal. Unless o.Force is set, they must
-// provide a signal that covers this region and is not older than the accepted one.
-func (m *Manager) Set(ctx context.Context, sources federation.SignalSources, o Options) (Result, error) {
-	if err := regionsignal.Validate(sources); err != nil {
-		return Result{}, err
+// Apply implements [resource.Handler]. It reads the sources, and stores them together with their signal.
+// Unless the change is forced, they must provide a signal that covers this region and is not older than
+// the accepted one.
+func (m *Manager) Apply(ctx context.Context, c *resource.Change[*pb.SignalSourcesSpec]) error {
+	sources := regionsignal.SourcesFromProto(c.New)
+	if err := regionsignal.Validate(sources); err != nil || c.Same() && !c.Force {
+		return err
 	}
 	if !m.cfg.Elector.Leading() {
-		return Result{}, m.cfg.Elector.NotLeaderError()
+		return m.cfg.Elector.NotLeaderError()
 	}
 	readings := regionsignal.Read(ctx, sources)
 	term, state, err := m.current()
 	if err != nil {
-		return Result{}, err
+		return err
 	}
-	r := Result{Result: "updated", Readings: regionsignal.Judge(readings, state.Signal)}
-	next := record{sources, regionsignal.Advance(state.Signal, readings)}
-	if err := m.check(r.Readings, state.Signal); err != nil && !o.Force {
-		return r, err
+	judged, next := regionsignal.Judge(readings, state.Signal), record{sources, regionsignal.Advance(state.Signal, readings)}
+	if err := m.check(judged, state.Signal); err != nil && !c.Force {
+		return err
 	}
-	if d, _ := regionsignal.Newest(readings); o.Force && d.Signal.Sequence > next.Signal.Sequence {
+	for _, r := range judged {
+		if r.Err != nil {
+			c.Note("SignalLocationFailing", "The signal at {location} is not usable: {error}", r.Location, r.Err)
+		}
+	}
+	if d, _ := regionsignal.Newest(readings); c.Force && d.Signal.Sequence > next.Signal.Sequence {
 		next.Signal = d.Signal // however far ahead
 	}
 	if next.Signal.Observed && sources.ARC == nil { // forced, and there is no document yet
 		next.Signal = cleared(next.Signal)
 	}
-	switch {
-	case reflect.DeepEqual(sources, state.SignalSources) && (!o.Force || next.Signal.Equal(state.Signal)):
-		r.Result = "unchanged"
-		return r, nil
-	case !state.SignalSources.Enabled():
-		r.Result = "created"
+	if c.Same() && next.Signal.Equal(state.Signal) {
+		return nil
 	}
-	if o.DryRun {
-		return r, nil
-	}
-	return r, m.replace(ctx, term, state, next)
+	return m.replace(ctx, term, state, next)
 }
 
 func (m *Manager) check(readings []regionsignal.Reading, accepted federation.Signal) error {
 	d, found := regionsignal.Newest(readings)
 	switch {
 	case !found && slices.ContainsFunc(readings, func(r regionsignal.Reading) bool { return r.Document.Signal.Sequence > 0 }):
-		return errcode.New(errcode.Conflict, "run `fairlead signal publish KEY --adopt` first",
+		return errcode.New(errcode.Conflict, "run `fairlead region signal publish KEY --adopt` first",
 			"the documents do not follow sequence %d, which this region has accepted: %s", accepted.Sequence, regionsignal.Describe(readings))
 	case !found:
-		return errcode.New(errcode.Invalid, "run `fairlead signal publish` or turn the routing controls on, and check that the control plane can read them; or add --force",
+		return errcode.New(errcode.Invalid, "run `fairlead region signal publish` or turn the routing controls on, and check that the control plane can read them; or add --force",
 			"the sources provide no usable signal: %s", regionsignal.Describe(readings))
 	case !slices.Contains(d.Regions, m.cfg.Region):
 		return errcode.New(errcode.Invalid, "add this region to the key file and publish it, or give it a routing control",
@@ -209,23 +220,17 @@ func (m *Manager) check(readings []regionsignal.Reading, accepted federation.Sig
 	return nil
 }
 
-// Remove stops reading the signal. Unless o.Force is set, no region may be off.
-func (m *Manager) Remove(ctx context.Context, o Options) (Result, error) {
+// Delete implements [resource.Deleter]. Unless it is forced, no region may be off.
+func (m *Manager) Delete(ctx context.Context, c *resource.Change[*pb.SignalSourcesSpec]) error {
 	term, state, err := m.current()
-	switch {
-	case err != nil:
-		return Result{}, err
-	case !state.SignalSources.Enabled():
-		return Result{Result: "unchanged"}, nil
+	if err != nil {
+		return err
 	}
-	if off := regionsignal.OffRegions(state.Signal); len(off) > 0 && !o.Force {
-		return Result{}, errcode.New(errcode.Conflict, "restore the region first, or add --force to turn it on here",
+	if off := regionsignal.OffRegions(state.Signal); len(off) > 0 && !c.Force {
+		return errcode.New(errcode.Conflict, "restore the region first, or add --force to turn it on here",
 			"cannot remove the signal while it turns off %s", strings.Join(off, ", "))
 	}
-	if !o.DryRun {
-		err = m.replace(ctx, term, state, record{Signal: cleared(state.Signal)})
-	}
-	return Result{Result: "removed"}, err
+	return m.replace(ctx, term, state, record{Signal: cleared(state.Signal)})
 }
 
 // cleared returns a successor of s that evacuates nothing.
@@ -245,10 +250,18 @@ func (m *Manager) current() (*leader.Term, *federation.State, error) {
 	return term, state, nil
 }
 
-// Status returns the leader's state and latest readings.
-func (m *Manager) Status() (*federation.State, []regionsignal.Reading, error) {
+// Routes implements [component.RPCServer].
+func (m *Manager) Routes(opts ...connect.HandlerOption) (string, http.Handler) {
+	return fairleadv1connect.NewSignalAPIServiceHandler(m, opts...)
+}
+
+// GetRegionSignal returns the leader's state and latest readings.
+func (m *Manager) GetRegionSignal(context.Context, *pb.GetRegionSignalRequest) (*pb.GetRegionSignalResponse, error) {
 	_, state, err := m.current()
-	return state, m.Follower.Status().Readings, err
+	if err != nil {
+		return nil, err
+	}
+	return regionsignal.StatusProto(state.SignalSources, state.Signal, m.Follower.Status().Readings), nil
 }
 
 // Alerts reports the locations that the leader ignores.
@@ -259,9 +272,9 @@ func (m *Manager) Alerts() alert.List {
 		switch regionsignal.ProblemOf(r.Err) {
 		case "":
 		case regionsignal.Unreadable, regionsignal.Missing, regionsignal.Stale:
-			out.Add("SignalLocationFailing", "The region signal at {location} is not usable: {error}. Run `fairlead signal show`.", r.Location, r.Err)
+			out.Add("SignalLocationFailing", "The region signal at {location} is not usable: {error}. Run `fairlead region signal show`.", r.Location, r.Err)
 		default:
-			out.Add("SignalRejected", "The region signal at {location} was rejected: {error}. Run `fairlead signal show`.", r.Location, r.Err)
+			out.Add("SignalRejected", "The region signal at {location} was rejected: {error}. Run `fairlead region signal show`.", r.Location, r.Err)
 		}
 	}
 	state, _ := m.cfg.Holder.Get()

@@ -11,25 +11,31 @@ import (
 	"testing/synctest"
 	"time"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
+	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/regionsignal"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/apikind"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 )
 
 type replica struct {
 	*Manager
-	stop func()
+	resources tabletest.Resources[*pb.SignalSourcesSpec]
+	stop      func()
 	// first is the signal that the term's other tasks started with.
 	first federation.Signal
 }
 
-func start(t *testing.T, st store.Store, region string) *replica {
-	holder, elector := &federation.Holder{}, leader.New(leader.Config{Store: st, Name: "a", ExclusiveStore: true})
+func start(t *testing.T, st *table.DB, region string) *replica {
+	holder, elector := &federation.Holder{}, leader.New(leader.Config{Store: st, Tables: st, Name: "a", ExclusiveStore: true})
 	r := &replica{Manager: New(Config{Store: st, Elector: elector, Holder: holder, Region: region, Log: slog.New(slog.DiscardHandler)})}
+	r.resources = tabletest.Register(&resource.Registry{DB: st}, Kind, r.Manager)
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	running.Go(func() {
@@ -49,12 +55,16 @@ func start(t *testing.T, st store.Store, region string) *replica {
 	return r
 }
 
+func (r *replica) set(ctx context.Context, sources federation.SignalSources, o resource.Options) (*pb.ResourceResult, error) {
+	return r.resources.Apply(ctx, apikind.Singleton, regionsignal.SourcesProto(sources), o)
+}
+
 // want checks the leader's signal and alerts after the next poll.
 func (r *replica) want(t *testing.T, sequence uint64, off []string, reasons ...alert.Reason) {
 	t.Helper()
 	time.Sleep(time.Second)
 	synctest.Wait()
-	state, _, err := r.Status()
+	_, state, err := r.current()
 	var got []alert.Reason
 	for _, a := range r.Alerts() {
 		got = append(got, a.Reason)
@@ -90,14 +100,14 @@ func fails(t *testing.T, want errcode.Code) func(any, error) {
 
 func TestSignals_NewLeaderRejectsReplay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		ctx, st, eu := t.Context(), memory.Open(memory.Options{}), []string{"eu"}
+		ctx, st, eu := t.Context(), tabletest.Open(t, memory.Open(memory.Options{})), []string{"eu"}
 		defer st.Close()
 		sources, w := newSignal(t)
 		must(t)(w.Publish(ctx, regionsignal.PublishOptions{}))
 		old, err := os.ReadFile(sources.Locations[0])
 		must(t)(old, err)
 		r := start(t, st, "eu")
-		must(t)(r.Set(ctx, sources, Options{}))
+		must(t)(r.set(ctx, sources, resource.Options{}))
 		must(t)(w.TurnOff(ctx, "eu", federation.RegionSignal{Reason: "test"}))
 		r.want(t, 2, eu)
 		r.stop()
@@ -118,32 +128,32 @@ func TestSignals_NewLeaderRejectsReplay(t *testing.T) {
 
 func TestSignals_ChangeOfSourcesKeepsSequence(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		ctx, st := t.Context(), memory.Open(memory.Options{})
+		ctx, st := t.Context(), tabletest.Open(t, memory.Open(memory.Options{}))
 		defer st.Close()
 		sources, w := newSignal(t)
 		r := start(t, st, "ap")
-		fails(t, errcode.Invalid)(r.Set(ctx, sources, Options{})) // no document
+		fails(t, errcode.Invalid)(r.set(ctx, sources, resource.Options{})) // no document
 		must(t)(w.Publish(ctx, regionsignal.PublishOptions{}))
-		fails(t, errcode.Invalid)(r.Set(ctx, sources, Options{})) // ap is not listed
+		fails(t, errcode.Invalid)(r.set(ctx, sources, resource.Options{})) // ap is not listed
 		r.stop()
 
 		r = start(t, st, "eu")
 		defer r.stop()
-		must(t)(r.Set(ctx, sources, Options{DryRun: true}))
+		must(t)(r.set(ctx, sources, resource.Options{DryRun: true}))
 		r.want(t, 0, nil)
 		must(t)(w.TurnOff(ctx, "us", federation.RegionSignal{Reason: "test"}))
-		must(t)(r.Set(ctx, sources, Options{}))
-		fails(t, errcode.Conflict)(r.Remove(ctx, Options{}))
+		must(t)(r.set(ctx, sources, resource.Options{}))
+		fails(t, errcode.Conflict)(r.resources.Delete(ctx, apikind.Singleton, resource.Options{}))
 		r.want(t, 2, []string{"us"})
-		must(t)(r.Remove(ctx, Options{Force: true}))
+		must(t)(r.resources.Delete(ctx, apikind.Singleton, resource.Options{Force: true}))
 		r.want(t, 3, nil)
 
 		sources, w = newSignal(t)
 		must(t)(w.Publish(ctx, regionsignal.PublishOptions{}))
-		fails(t, errcode.Conflict)(r.Set(ctx, sources, Options{}))
-		state, _, _ := r.Status()
+		fails(t, errcode.Conflict)(r.set(ctx, sources, resource.Options{}))
+		_, state, _ := r.current()
 		must(t)(w.Publish(ctx, regionsignal.PublishOptions{Adopted: &state.Signal}))
-		must(t)(r.Set(ctx, sources, Options{}))
+		must(t)(r.set(ctx, sources, resource.Options{}))
 		r.want(t, 4, nil)
 	})
 }

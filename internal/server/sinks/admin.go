@@ -1,101 +1,76 @@
 package sinks
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
 
-	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/sink"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/apikind"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/remote"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 const (
-	// Together these fit in the time that a standby allows for a forwarded request.
 	previewTimeout = 6 * time.Second
 	removalWait    = 3 * time.Second
 
 	minInterval, maxInterval = 100 * time.Millisecond, time.Hour
 )
 
-// SetOptions modifies [Manager.Set].
-type SetOptions struct {
-	By     string
-	DryRun bool
+// Apply implements [resource.Handler]. It refuses a destination that is known to be wrong, but accepts
+// one that cannot be read at present.
+func (m *Manager) Apply(ctx context.Context, c *resource.Change[*pb.SinkSpec]) error {
+	destination, err := m.validate(c.New)
+	if err = cmp.Or(c.CheckDNSLabel(), err); err != nil {
+		return err
+	}
+	err = cmp.Or(m.checkDestination(ctx, c.Name, destination), m.checkAllowed(ctx, c.Name, c.New.GetService()))
+	if err != nil || c.Same() && !c.DryRun {
+		return err
+	}
+	snapshot, err := m.read(ctx, c.Name, destination)
+	changes, problems := sink.Preview(m.cfg.Feed.Latest(c.New.GetService()), snapshot)
+	if reason, remedy := remote.Describe(err); err != nil {
+		if !c.Same() && slices.Contains([]remote.Reason{remote.NotFound, remote.Misconfigured, remote.NameCollision}, reason) {
+			return errcode.Wrap(errcode.Invalid, remedy, err)
+		}
+		changes, problems = nil, []sink.Problem{sink.ErrorProblem(err)}
+	}
+	noteChanges(c, changes)
+	for _, p := range problems {
+		c.Note(alert.Reason(p.Reason), "{error}. To fix it, {remedy}.", p.Message, p.Remedy)
+	}
+	m.cfg.Store.OnCommit(ctx, m.term.Latest().reload)
+	return nil
 }
 
-// SetResult describes the effect of [Manager.Set].
-type SetResult struct {
-	Result    string // created, updated or unchanged
-	Reachable bool   // the destination could be read, so Changes is complete
-	Changes   []sink.Change
-	Problems  []sink.Problem
-}
-
-// Set creates or updates a sink. It refuses a destination that is known to be wrong, but accepts one
-// that cannot be read at present.
-func (m *Manager) Set(ctx context.Context, name string, spec *pb.SinkSpec, o SetOptions) (out SetResult, err error) {
-	destination, err := m.validate(name, spec)
-	if err != nil {
-		return out, err
-	}
-	t, err := m.term.Get()
-	if err != nil {
-		return out, err
-	}
-	rec, err := getRecord(ctx, m.cfg.Store, name)
-	if err != nil {
-		return out, err
-	}
-	switch old := t.destinationOf(rec); {
-	case rec.version == 0:
-		out.Result = "created"
-	case old.Type != "" && (old.Type != destination.Type || old.ID != destination.ID):
-		return out, errcode.New(errcode.Conflict, "add a sink with another name, and then run `fairlead sink remove "+name+"`",
-			"sink %s writes to %s, and its destination cannot be changed", name, old.ID)
-	case proto.Equal(rec.spec, spec) && !rec.Removing:
-		out.Result = "unchanged"
-	default:
-		out.Result = "updated"
-	}
-	for _, other := range t.runners() {
-		if rec.version == 0 && other.name != name && other.destination.Type == destination.Type && other.destination.ID == destination.ID {
-			return out, errcode.New(errcode.Conflict, "update that sink, or first run `fairlead sink remove "+other.name+"`",
-				"sink %s already writes to %s", other.name, destination.ID)
+func noteChanges(c *resource.Change[*pb.SinkSpec], changes []sink.Change) {
+	for _, x := range changes {
+		if x.Weight == 0 {
+			c.Note("SinkEntry", "{action} {address}", x.Action, sink.FormatAddress(x.Address))
+		} else {
+			c.Note("SinkEntry", "{action} {address} with weight {weight}", x.Action, sink.FormatAddress(x.Address), x.Weight)
 		}
 	}
-	v := m.cfg.Feed.Latest(spec.GetService())
-	if p, ok := sink.CheckAllowed(name, v); !ok {
-		return out, errcode.New(errcode.Forbidden, p.Remedy, "%s", p.Message)
-	}
-	snapshot, err := t.read(ctx, rec, destination)
-	switch reason, remedy := remote.Describe(err); {
-	case err == nil:
-		out.Reachable = true
-		out.Changes, out.Problems = sink.Preview(v, snapshot)
-	case out.Result != "unchanged" && slices.Contains([]remote.Reason{remote.NotFound, remote.Misconfigured, remote.NameCollision}, reason):
-		return out, errcode.Wrap(errcode.Invalid, remedy, err)
-	default:
-		out.Problems = []sink.Problem{sink.ErrorProblem(err)}
-	}
-	if o.DryRun || out.Result == "unchanged" {
-		return out, nil
-	}
-	rec.spec, rec.By, rec.Removing = spec, o.By, false
-	defer t.reload()
-	return out, rec.put(ctx, t.leader)
 }
 
-func (m *Manager) validate(name string, spec *pb.SinkSpec) (Destination, error) {
-	if !naming.IsDNSLabel(name) {
-		return Destination{}, errcode.New(errcode.Invalid, "use up to 63 lower-case letters, digits and dashes", "invalid sink name %q", name)
-	}
+func (m *Manager) validate(spec *pb.SinkSpec) (Destination, error) {
 	if err := naming.CheckServiceName(spec.GetService()); err != nil {
 		return Destination{}, err
 	}
@@ -108,84 +83,109 @@ func (m *Manager) validate(name string, spec *pb.SinkSpec) (Destination, error) 
 	return m.cfg.NewDestination(spec)
 }
 
+// checkDestination returns an error if the named sink has another destination, or another sink has d.
+func (m *Manager) checkDestination(ctx context.Context, name string, d Destination) error {
+	docs, _, err := m.cfg.Store.List(ctx, store.Query{Kind: Kind.Name})
+	for _, doc := range docs {
+		r, _ := Kind.Decode(doc.Body)
+		stored := m.cfg.destinationOf(r.Spec)
+		switch same := stored.Type == d.Type && stored.ID == d.ID; {
+		case doc.Name == name && stored.Type != "" && !same:
+			return errcode.New(errcode.Conflict, "add a sink with another name, and then run `fairlead delete sink/"+name+"`",
+				"the sink writes to %s, and its destination cannot be changed", stored.ID)
+		case doc.Name != name && same:
+			return errcode.New(errcode.Conflict, "update that sink, or first run `fairlead delete sink/"+doc.Name+"`",
+				"sink %s already writes to %s", doc.Name, d.ID)
+		}
+	}
+	return err
+}
+
+// checkAllowed returns an error if the policy of an existing service denies the sink. The policy may have
+// been changed in the same transaction, so its view would not show that yet.
+func (m *Manager) checkAllowed(ctx context.Context, name, service string) error {
+	if _, err := m.term.Get(); err != nil || m.cfg.Feed.Latest(service) == nil {
+		return err
+	}
+	p, _, _, err := records.Get(ctx, m.cfg.Store, policy.Kind, service)
+	mode, _, modeErr := engine.LoadDefaultAccess(ctx, m.cfg.Store)
+	v := *m.cfg.Feed.Latest(service)
+	v.Callers = mode.Publish(p.AllowedCallers)
+	if problem, ok := sink.CheckAllowed(name, &v); !ok && err == nil && modeErr == nil {
+		return errcode.New(errcode.Forbidden, problem.Remedy, "%s", problem.Message)
+	}
+	return cmp.Or(err, modeErr)
+}
+
 // read returns the state of a sink's destination, without any write to it or to the store.
-func (t *term) read(ctx context.Context, rec record, d Destination) (sink.Snapshot, error) {
+func (m *Manager) read(ctx context.Context, name string, d Destination) (sink.Snapshot, error) {
 	ctx, cancel := context.WithTimeout(ctx, previewTimeout)
 	defer cancel()
-	driver, err := d.Open(ctx, sink.NewOwner(t.cfg.Region, rec.name), ledger{store: t.cfg.Store, sink: rec})
+	driver, err := d.Open(ctx, sink.NewOwner(m.cfg.Region, name), ledger{store: m.cfg.Store, sink: record{Name: name}})
 	if err != nil {
 		return sink.Snapshot{}, err
 	}
 	return driver.Read(ctx)
 }
 
-// DeleteOptions modifies [Manager.Delete]; see DeleteSinkRequest.
-type DeleteOptions struct{ KeepEntries, Force, DryRun bool }
-
-// Delete removes a sink's entries and then the sink. It returns the entries to be removed, and whether
-// that has finished. If not, the leader continues.
-func (m *Manager) Delete(ctx context.Context, name string, o DeleteOptions) (changes []sink.Change, deleted bool, err error) {
+// Delete implements [resource.Deleter]. The leader removes the sink's entries before it deletes the sink.
+// Unless that is forced, it must not leave the destination empty.
+func (m *Manager) Delete(ctx context.Context, c *resource.Change[*pb.SinkSpec]) error {
 	t, err := m.term.Get()
 	if err != nil {
-		return nil, false, err
+		return err
 	}
-	rec := record{}
-	if naming.IsDNSLabel(name) {
-		rec, err = getRecord(ctx, m.cfg.Store, name)
+	if m.cfg.Store.OnCommit(ctx, t.reload); c.Orphan || c.Force && c.Old == nil { // a corrupt sink's entries cannot be found
+		var tx records.Tx
+		tx.Add(records.Removal(KindClaims, c.Name))
+		return tx.Commit(ctx, m.cfg.Store)
 	}
-	switch {
-	case err != nil:
-		return nil, false, err
-	case rec.version == 0:
-		return nil, false, errcode.New(errcode.NotFound, "run `fairlead sink list`", "sink %q not found", name)
-	case o.KeepEntries && o.DryRun:
-		return nil, false, nil
-	case o.KeepEntries:
-		defer t.reload()
-		err = rec.delete(ctx, t.leader)
-		return nil, err == nil, err
-	}
-	if changes, err = t.previewRemoval(ctx, rec, o.Force || rec.Removing); err != nil || o.DryRun {
-		return changes, false, err
-	}
-	if !rec.Removing {
-		rec.Removing = true
-		err = rec.put(ctx, t.leader)
-		t.reload()
-	}
-	return changes, err == nil && t.awaitDeletion(ctx, name), err
-}
-
-// previewRemoval lists a sink's entries. Unless force is set, it returns an error if their removal may
-// leave the destination empty.
-func (t *term) previewRemoval(ctx context.Context, rec record, force bool) ([]sink.Change, error) {
-	snapshot, err := t.read(ctx, rec, t.destinationOf(rec))
-	if reason, _ := remote.Describe(err); err != nil && (force || reason == remote.NotFound) {
-		return nil, nil
-	} else if err != nil {
-		return nil, errcode.New(errcode.Unavailable, "use --keep-entries to delete only the sink, or --force to remove its entries when that becomes possible",
-			"cannot read the destination of sink %s: %w", rec.name, err)
-	}
+	snapshot, err := m.read(ctx, c.Name, m.cfg.destinationOf(c.Old))
 	changes, _ := sink.Preview(&view.Service{Empty: true}, snapshot)
-	if len(changes) > 0 && snapshot.Foreign == 0 && !force {
-		return nil, errcode.New(errcode.Conflict, "use --force to remove them, or --keep-entries to leave them in place",
-			"the %d entries of sink %s are the only ones in its destination", len(changes), rec.name)
+	switch reason, _ := remote.Describe(err); {
+	case c.Force || c.Deleting || err != nil && reason == remote.NotFound:
+	case err != nil:
+		return errcode.New(errcode.Unavailable, "use --orphan to delete only the sink, or --force to remove its entries when that becomes possible",
+			"cannot read the destination: %w", err)
+	case len(changes) > 0 && snapshot.Foreign == 0:
+		return errcode.New(errcode.Conflict, "use --force to remove them, or --orphan to leave them in place",
+			"the sink's %d entries are the only ones in its destination", len(changes))
 	}
-	return changes, nil
+	noteChanges(c, changes)
+	c.Finalize = true
+	m.cfg.Store.OnCommit(ctx, func() {
+		ctx, cancel := context.WithTimeout(ctx, removalWait)
+		defer cancel()
+		if _, err := m.cfg.Store.Await(ctx, func(s *table.Snapshot) bool { return !table.Get(s, Kind, c.Name).Exists() }); err == nil {
+			t.reload()
+			c.Finished()
+		}
+	})
+	return nil
 }
 
-func (t *term) awaitDeletion(ctx context.Context, name string) bool {
-	ctx, cancel := context.WithTimeout(ctx, removalWait)
-	defer cancel()
-	for {
-		reloaded := t.reloaded.Wait()
-		if !slices.ContainsFunc(t.runners(), func(r *runner) bool { return r.name == name }) {
-			return true
+// ReportStatus implements [resource.Reporter].
+func (m *Manager) ReportStatus(_ context.Context, spec *pb.SinkSpec, r *pb.Resource) error {
+	r.State = pb.Resource_STATE_PROGRESSING
+	for _, s := range m.statuses(spec.GetService()) {
+		if s.Name != r.GetName() {
+			continue
 		}
-		select {
-		case <-reloaded:
-		case <-ctx.Done():
-			return false
+		status := &pb.SinkStatus{
+			Type: s.Type, Destination: s.Destination, State: pb.SinkState(s.State), Lag: durationpb.New(s.Lag),
+			Entries: wire.ClampInt32(s.Entries), DesiredEntries: wire.ClampInt32(s.Desired),
+		}
+		switch apikind.SetStatus(r, status); status.State {
+		case pb.SinkState_SINK_STATE_SYNCED, pb.SinkState_SINK_STATE_WAITING:
+			r.State = pb.Resource_STATE_READY
+		case pb.SinkState_SINK_STATE_FAILING:
+			r.State = pb.Resource_STATE_FAILING
+		}
+		for _, p := range s.Problems {
+			r.Problems = append(r.Problems, &pb.IntegrationProblem{
+				Reason: string(p.Reason), Message: p.Message, Remedy: p.Remedy, Since: wire.TimestampProto(p.Since),
+			})
 		}
 	}
+	return nil
 }

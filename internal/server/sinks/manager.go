@@ -15,7 +15,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/sink"
-	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/remote"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -23,7 +22,7 @@ import (
 
 // Config configures a Manager.
 type Config struct {
-	Store store.Store
+	Store *table.DB
 	// SharedStore is set if another replica could become the leader.
 	SharedStore bool
 	Region      string
@@ -76,10 +75,9 @@ func (m *Manager) Lead(l *leader.Term) {
 
 // term runs the sinks during one period of leadership.
 type term struct {
-	cfg      Config
-	ctx      context.Context
-	leader   *leader.Term
-	reloaded notify.Broadcast
+	cfg    Config
+	ctx    context.Context
+	leader *leader.Term
 
 	reloadMu sync.Mutex // serializes starting and stopping runners
 	loadedAt uint64     // the sequence of the snapshot that the runners match
@@ -109,7 +107,7 @@ func (t *term) runners() []*runner {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return slices.SortedFunc(maps.Values(t.running), func(a, b *runner) int { return cmp.Compare(a.name, b.name) })
+	return slices.SortedFunc(maps.Values(t.running), func(a, b *runner) int { return cmp.Compare(a.Name, b.Name) })
 }
 
 // reload applies this replica's latest writes, unless the tables lag.
@@ -126,11 +124,10 @@ func (t *term) apply(s *table.Snapshot) {
 	if t.ctx.Err() != nil || s.Sequence() < t.loadedAt {
 		return
 	}
-	docs, _, _ := s.List(t.ctx, store.Query{Kind: Kind.Name})
 	next := map[string]*runner{}
-	for _, d := range docs {
-		if next[d.Name] = t.running[d.Name]; next[d.Name] == nil || next[d.Name].version != d.Version {
-			next[d.Name] = t.startRunner(decode(d), t.running[d.Name])
+	for r := range table.All(s, Kind, "") {
+		if next[r.Name] = t.running[r.Name]; next[r.Name] == nil || next[r.Name].Version != r.Version {
+			next[r.Name] = t.startRunner(r, t.running[r.Name])
 		}
 	}
 	for name, r := range t.running {
@@ -141,22 +138,21 @@ func (t *term) apply(s *table.Snapshot) {
 	t.mu.Lock()
 	t.running, t.loadedAt = next, s.Sequence()
 	t.mu.Unlock()
-	t.reloaded.Notify()
 }
 
 // startRunner starts a sink in place of previous, which may be nil. The new reconciler subscribes
 // before the old one stops, so that no planned stop passes in between.
 func (t *term) startRunner(rec record, previous *runner) *runner {
 	ctx, cancel := context.WithCancel(t.ctx)
-	r := &runner{record: rec, destination: t.destinationOf(rec), cancel: cancel, done: make(chan struct{})}
+	r := &runner{record: rec, destination: t.cfg.destinationOf(rec.Value.Spec), cancel: cancel, done: make(chan struct{})}
 	r.reconciler = sink.New(sink.Config{
-		Name: rec.name, Service: rec.spec.GetService(), Feed: t.cfg.Feed, Acks: t.cfg.Acks, Removing: rec.Removing,
-		Delay:    cmp.Or(rec.spec.GetDelay().AsDuration(), r.destination.Delay),
-		Interval: cmp.Or(rec.spec.GetInterval().AsDuration(), r.destination.Interval),
+		Name: rec.Name, Service: rec.Value.Spec.GetService(), Feed: t.cfg.Feed, Acks: t.cfg.Acks, Removing: rec.Value.Deleting,
+		Delay:    cmp.Or(rec.Value.Spec.GetDelay().AsDuration(), r.destination.Delay),
+		Interval: cmp.Or(rec.Value.Spec.GetInterval().AsDuration(), r.destination.Interval),
 		Open: func(ctx context.Context) (sink.Driver, error) {
-			return r.destination.Open(ctx, sink.NewOwner(t.cfg.Region, rec.name), ledger{t.cfg.Store, t.leader, rec})
+			return r.destination.Open(ctx, sink.NewOwner(t.cfg.Region, rec.Name), ledger{t.cfg.Store, t.leader, rec})
 		},
-		CheckLeader: t.checkLeader, Log: t.cfg.Log.With("sink", rec.name),
+		CheckLeader: t.checkLeader, Log: t.cfg.Log.With("sink", rec.Name),
 	})
 	if previous != nil {
 		previous.stop()
@@ -164,7 +160,7 @@ func (t *term) startRunner(rec record, previous *runner) *runner {
 	go func() {
 		defer close(r.done)
 		if r.reconciler.Run(ctx) {
-			for rec.delete(ctx, t.leader) != nil && retry.Sleep(ctx, deleteRetryDelay) {
+			for deleteRecord(ctx, t.leader, rec) != nil && retry.Sleep(ctx, deleteRetryDelay) {
 			}
 		}
 	}()
@@ -172,13 +168,13 @@ func (t *term) startRunner(rec record, previous *runner) *runner {
 }
 
 // destinationOf returns a stored sink's destination. If the record is invalid, opening it fails.
-func (t *term) destinationOf(rec record) Destination {
-	d, err := t.cfg.NewDestination(rec.spec)
+func (c Config) destinationOf(spec *pb.SinkSpec) Destination {
+	d, err := c.NewDestination(spec)
 	if err == nil {
 		return d
 	}
 	return Destination{Interval: time.Minute, Open: func(context.Context, sink.Owner, sink.Ledger) (sink.Driver, error) {
-		return nil, remote.Errorf(remote.Misconfigured, "add the sink again", "the stored configuration is invalid: %w", err)
+		return nil, remote.Errorf(remote.Misconfigured, "apply the sink again", "the stored configuration is invalid: %w", err)
 	}}
 }
 

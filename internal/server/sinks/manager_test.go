@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -14,12 +15,18 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/control/leader/leadertest"
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
+	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/sink"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/sink/sinktest"
+	"github.com/fairlead-platform/fairlead/internal/model/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
 	"github.com/fairlead-platform/fairlead/internal/platform/remote"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 const first, second = "10.0.0.1:80", "10.0.0.2:80"
@@ -29,7 +36,8 @@ var errDown = errors.New("connection refused")
 type fixture struct {
 	*Manager
 	t       *testing.T
-	store   store.Store
+	store   *table.DB
+	sinks   tabletest.Resources[*pb.SinkSpec]
 	lb      *sinktest.Memory
 	views   *sinktest.Leader
 	resign  func()
@@ -62,7 +70,8 @@ func (f *fixture) elect(addresses ...string) {
 			Open: func(_ context.Context, o sink.Owner, l sink.Ledger) (sink.Driver, error) { return f.lb.Open(o, l), nil },
 		}, nil
 	}})
-	_, f.resign = leadertest.Start(f.t, fencedStore{f.store, &f.deposed}, f.Manager)
+	_, f.resign = leadertest.Start(f.t, f.store, f.Manager)
+	f.sinks = tabletest.Register(&resource.Registry{DB: f.store}, Kind, f.Manager)
 	f.views.Publish(sinktest.View(addresses...))
 }
 
@@ -70,23 +79,29 @@ func specFor(backend string) *pb.SinkSpec {
 	return &pb.SinkSpec{Service: sinktest.Service, Type: &pb.SinkSpec_Haproxy{Haproxy: &pb.HAProxySink{Backend: backend}}}
 }
 
-func (f *fixture) set(spec *pb.SinkSpec, o SetOptions, want string) SetResult {
+// check compares the action of a change or, if it fails, its error code with want.
+func (f *fixture) check(r *pb.ResourceResult, err error, want string) {
 	f.t.Helper()
-	r, err := f.Set(f.t.Context(), "lb", spec, o)
+	got := strings.ToLower(strings.TrimPrefix(r.GetAction().String(), "ACTION_"))
 	if err != nil {
-		r.Result = string(errcode.CodeOf(err))
+		got = string(errcode.CodeOf(err))
 	}
-	if r.Result != want {
-		f.t.Errorf("Set = %+v, %v; want %s", r, err, want)
+	if got != want {
+		f.t.Errorf("got %v, %v; want %s", r, err, want)
 	}
+}
+
+func (f *fixture) set(spec *pb.SinkSpec, o resource.Options, want string) *pb.ResourceResult {
+	f.t.Helper()
+	r, err := f.sinks.Apply(f.t.Context(), "lb", spec, o)
+	f.check(r, err, want)
 	return r
 }
 
-func (f *fixture) delete(o DeleteOptions, wantDeleted bool, want errcode.Code) {
+func (f *fixture) delete(o resource.Options, want string) {
 	f.t.Helper()
-	if _, deleted, err := f.Delete(f.t.Context(), "lb", o); deleted != wantDeleted || errcode.CodeOf(err) != want {
-		f.t.Errorf("Delete(%+v) = %v, %v", o, deleted, err)
-	}
+	r, err := f.sinks.Delete(f.t.Context(), "lb", o)
+	f.check(r, err, want)
 }
 
 // expect checks the number of sinks and the destination's entries, once they have settled.
@@ -98,60 +113,83 @@ func (f *fixture) expect(sinks int, addresses ...string) {
 	}
 }
 
+func (f *fixture) write(k kind.Any, name, body string) {
+	f.t.Helper()
+	var tx records.Tx
+	tx.Add(store.Write{Key: store.Key{Kind: k.String(), Name: name}, Unconditional: true, Body: []byte(body)})
+	if err := tx.Commit(f.t.Context(), f.store); err != nil {
+		f.t.Fatal(err)
+	}
+}
+
+func (f *fixture) denySink() {
+	f.write(policy.Kind, sinktest.Service, `{"allowedCallers": ["service/shop"]}`)
+}
+
 func (f *fixture) fail(err error) { f.lb.Edit(func() { f.lb.ReadErr = err }) }
 
 func TestManager(t *testing.T) {
 	spec := specFor("web")
 	add := func(f *fixture) {
-		f.set(spec, SetOptions{}, "created")
+		f.set(spec, resource.Options{}, "created")
 		f.expect(1, first, second)
 	}
 	for name, script := range map[string]func(f *fixture){
 		"dry run": func(f *fixture) {
-			if r := f.set(spec, SetOptions{DryRun: true}, "created"); len(r.Changes) != 2 || !r.Reachable {
+			if r := f.set(spec, resource.Options{DryRun: true}, "created"); len(r.GetNotes()) != 2 || r.GetNotes()[0].GetReason() != "SinkEntry" {
 				f.t.Errorf("preview = %+v", r)
 			}
 			f.expect(0)
 			add(f)
-			f.delete(DeleteOptions{DryRun: true, Force: true}, false, "")
-			f.delete(DeleteOptions{DryRun: true, KeepEntries: true}, false, "")
+			f.delete(resource.Options{DryRun: true, Force: true}, "deleting")
+			f.delete(resource.Options{DryRun: true, Orphan: true}, "deleted")
 			f.expect(1, first, second)
 		},
 		"bad input": func(f *fixture) {
-			f.set(&pb.SinkSpec{Service: "web"}, SetOptions{}, "invalid")
-			f.set(&pb.SinkSpec{Service: "web", Type: spec.Type, Delay: durationpb.New(time.Hour)}, SetOptions{}, "invalid")
+			f.set(&pb.SinkSpec{Service: "web"}, resource.Options{}, "invalid")
+			f.set(&pb.SinkSpec{Service: "web", Type: spec.Type, Delay: durationpb.New(time.Hour)}, resource.Options{}, "invalid")
 			f.fail(remote.Errorf(remote.NotFound, "", "no such backend"))
-			f.set(spec, SetOptions{}, "invalid")
-			v := sinktest.View(first)
-			v.Callers = []string{"service/shop"}
-			f.views.Publish(v)
-			f.set(spec, SetOptions{}, "forbidden")
-			f.delete(DeleteOptions{}, false, errcode.NotFound)
+			f.set(spec, resource.Options{}, "invalid")
+			f.denySink()
+			f.set(spec, resource.Options{}, "forbidden")
+			f.delete(resource.Options{}, string(errcode.NotFound))
 			f.expect(0)
 		},
 		"update": func(f *fixture) {
 			add(f)
 			f.lb.TakeCalls()
-			f.set(spec, SetOptions{}, "unchanged")
-			f.set(specFor("other"), SetOptions{}, "conflict")
-			f.set(&pb.SinkSpec{Service: "web", Type: spec.Type, Delay: durationpb.New(time.Second)}, SetOptions{}, "updated")
+			f.set(spec, resource.Options{}, "unchanged")
+			f.set(specFor("other"), resource.Options{}, "conflict")
+			f.set(&pb.SinkSpec{Service: "web", Type: spec.Type, Delay: durationpb.New(time.Second)}, resource.Options{}, "updated")
 			if f.expect(1, first, second); f.lb.TakeCalls() != "" {
 				f.t.Error("an update rewrote the entries")
 			}
 		},
+		"unchanged but denied": func(f *fixture) {
+			add(f)
+			f.denySink()
+			f.set(spec, resource.Options{}, "forbidden")
+		},
+		"corrupt": func(f *fixture) {
+			add(f)
+			f.write(Kind, "lb", `{"spec": 1}`)
+			f.delete(resource.Options{}, string(errcode.Unavailable))
+			f.delete(resource.Options{Force: true}, "deleted")
+			f.expect(0, first, second)
+		},
 		"same destination": func(f *fixture) {
 			add(f)
-			if _, err := f.Set(f.t.Context(), "second", spec, SetOptions{}); !errors.Is(err, errcode.Conflict) {
-				f.t.Errorf("Set = %v, want a conflict", err)
+			if _, err := f.sinks.Apply(f.t.Context(), "second", spec, resource.Options{}); !errors.Is(err, errcode.Conflict) {
+				f.t.Errorf("Apply = %v, want a conflict", err)
 			}
-			if _, err := f.Set(f.t.Context(), "second", specFor("other"), SetOptions{DryRun: true}); err != nil {
+			if _, err := f.sinks.Apply(f.t.Context(), "second", specFor("other"), resource.Options{DryRun: true}); err != nil {
 				f.t.Error(err)
 			}
 			f.expect(1, first, second)
 		},
 		"unreachable": func(f *fixture) {
 			f.fail(errDown)
-			f.set(spec, SetOptions{}, "created")
+			f.set(spec, resource.Options{}, "created")
 			synctest.Wait()
 			if len(f.ServiceAlerts("web")) != 0 || len(f.Explain("web")) != 2 {
 				f.t.Errorf("at first: alerts %v, explanation %v", f.ServiceAlerts("web"), f.Explain("web"))
@@ -180,16 +218,16 @@ func TestManager(t *testing.T) {
 		},
 		"remove": func(f *fixture) {
 			add(f)
-			f.delete(DeleteOptions{}, false, errcode.Conflict)
+			f.delete(resource.Options{}, string(errcode.Conflict))
 			f.expect(1, first, second)
-			f.delete(DeleteOptions{Force: true}, true, "")
+			f.delete(resource.Options{Force: true}, "deleted")
 			f.expect(0)
 		},
 		"removal survives the leader": func(f *fixture) {
 			add(f)
 			f.fail(errDown)
-			f.delete(DeleteOptions{}, false, errcode.Unavailable)
-			f.delete(DeleteOptions{Force: true}, false, "")
+			f.delete(resource.Options{}, string(errcode.Unavailable))
+			f.delete(resource.Options{Force: true}, "deleting")
 			f.elect(first, second)
 			f.fail(nil)
 			f.expect(0)
@@ -202,7 +240,7 @@ func TestManager(t *testing.T) {
 			if got, _ := l.Load(ctx); err != nil || !slices.Equal(got, claims) {
 				f.t.Errorf("claims = %v, %v", got, err)
 			}
-			f.delete(DeleteOptions{KeepEntries: true}, true, "")
+			f.delete(resource.Options{Orphan: true}, "deleted")
 			f.views.Publish(sinktest.View(first))
 			f.expect(0, first, second)
 			err = l.Save(ctx, claims)
@@ -213,7 +251,8 @@ func TestManager(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				f := &fixture{t: t, store: memory.New(memory.Options{}).Open(), lb: &sinktest.Memory{}, resign: func() {}}
+				f := &fixture{t: t, lb: &sinktest.Memory{}, resign: func() {}}
+				f.store = tabletest.Open(t, fencedStore{memory.Open(memory.Options{}), &f.deposed})
 				defer f.store.Close()
 				defer func() { f.resign() }()
 				f.elect(first, second)

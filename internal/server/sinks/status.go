@@ -14,7 +14,7 @@ import (
 // Status is a sink's configuration and state.
 type Status struct {
 	sink.Status
-	Name, UpdatedBy   string
+	Name              string
 	Spec              *pb.SinkSpec
 	Type, Destination string
 }
@@ -31,8 +31,8 @@ func (m *Manager) statuses(service string) (out []Status) {
 		return nil
 	}
 	for _, r := range m.term.Load().runners() {
-		if service == "" || r.spec.GetService() == service {
-			out = append(out, Status{r.reconciler.Status(), r.name, r.By, r.spec, r.destination.Type, r.destination.ID})
+		if service == "" || r.Value.Spec.GetService() == service {
+			out = append(out, Status{r.reconciler.Status(), r.Name, r.Value.Spec, r.destination.Type, r.destination.ID})
 		}
 	}
 	return out

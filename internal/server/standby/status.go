@@ -1,17 +1,11 @@
 package standby
 
 import (
-	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 // maxLeaseAge is how long the leader may go without renewing its lease before a standby presumes it
@@ -39,31 +33,4 @@ func Ready(election *leader.Elector) error {
 		return fmt.Errorf("this replica is a standby, and leader %s has not renewed its lease for %s", other.Holder, other.LeaseAge.Round(time.Second))
 	}
 	return errors.New("this replica is a standby, and no leader is known")
-}
-
-// GatewayLister lists the cluster's gateways: from memory on the leader, and from the store on a standby.
-type GatewayLister struct {
-	Leading    func() bool
-	LiveStates func() []routing.GatewayState
-	Store      store.Store
-	Log        *slog.Logger
-}
-
-// States returns each gateway's live state if this replica is the leader. Otherwise it reads the
-// gateways from the store and reports them as disconnected.
-func (g GatewayLister) States() []routing.GatewayState {
-	if g.Leading() {
-		return g.LiveStates()
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
-	defer cancel()
-	stored, err := records.List(ctx, g.Store, service.KindGateway, "")
-	if err != nil {
-		g.Log.Warn("cannot list the gateways", "error", err)
-	}
-	out := make([]routing.GatewayState, 0, len(stored))
-	for _, known := range stored {
-		out = append(out, routing.GatewayState{Name: known.Name, HostAddress: known.HostAddress, PublicAddress: known.Public, Serving: known.Serving, Persisted: known.Persisted})
-	}
-	return out
 }

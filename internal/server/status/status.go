@@ -2,17 +2,22 @@
 package status
 
 import (
+	"context"
+	"log/slog"
 	"slices"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/control/component"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/explain"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/standby"
 )
@@ -55,6 +60,33 @@ func (r Reader) replicaAlerts() []alert.Alert {
 		if err := st.Health(); err != nil {
 			out.Add("StoreUnhealthy", "The store is unhealthy: {error}", err)
 		}
+	}
+	return out
+}
+
+// GatewayLister lists the cluster's gateways: from memory on the leader, and from the store on a standby.
+type GatewayLister struct {
+	Leading    func() bool
+	LiveStates func() []routing.GatewayState
+	Store      store.Store
+	Log        *slog.Logger
+}
+
+// States returns each gateway's live state if this replica is the leader. Otherwise it reads the
+// gateways from the store and reports them as disconnected.
+func (g GatewayLister) States() []routing.GatewayState {
+	if g.Leading() {
+		return g.LiveStates()
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+	defer cancel()
+	stored, err := records.List(ctx, g.Store, service.KindGateway, "")
+	if err != nil {
+		g.Log.Warn("cannot list the gateways", "error", err)
+	}
+	out := make([]routing.GatewayState, 0, len(stored))
+	for _, known := range stored {
+		out = append(out, routing.GatewayState{Name: known.Name, HostAddress: known.HostAddress, PublicAddress: known.Public, Serving: known.Serving, Persisted: known.Persisted})
 	}
 	return out
 }

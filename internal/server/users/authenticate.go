@@ -32,8 +32,8 @@ const (
 )
 
 const (
-	newTokenHint = "ask an admin for a new token (`fairlead user token create`), then run `fairlead login` or set FAIRLEAD_TOKEN"
-	loginHint    = "run `fairlead login` again"
+	newTokenHint = "ask an admin for a new token (`fairlead auth token create`), then run `fairlead auth login` or set FAIRLEAD_TOKEN"
+	loginHint    = "run `fairlead auth login` again"
 )
 
 func withReason(reason string, err *errcode.Error) error {
@@ -101,7 +101,7 @@ func (a *Authenticator) Authenticate(ctx context.Context, bearer string) (_ cont
 	defer func() { a.count("token", err) }()
 	presented, err := identity.ParseUserToken(bearer)
 	if err != nil {
-		return nil, identity.Peer{}, deny(ReasonTokenInvalid, "copy the whole token that `fairlead user add` printed", "invalid token: %w", err)
+		return nil, identity.Peer{}, deny(ReasonTokenInvalid, "copy the whole token that `fairlead auth add-user` printed", "invalid token: %w", err)
 	}
 	if u, _ := a.cache.lookup(presented.ID()); u == nil {
 		// Another replica may have just created the token.
@@ -116,7 +116,7 @@ func (a *Authenticator) Authenticate(ctx context.Context, bearer string) (_ cont
 	u, config := a.cache.lookup(presented.ID())
 	switch {
 	case u == nil && presented.CAFingerprint() != identity.ShortFingerprint(a.ca.Fingerprint()):
-		return nil, identity.Peer{}, deny(ReasonWrongAudience, "check --api and `fairlead context list`; if they are correct, the user was removed", "the token is unknown here, and was issued under another CA")
+		return nil, identity.Peer{}, deny(ReasonWrongAudience, "check --api and `fairlead auth context list`; if they are correct, the user was removed", "the token is unknown here, and was issued under another CA")
 	case u == nil || !presented.Matches(u.token(presented.ID()).SecretHash):
 		return nil, identity.Peer{}, deny(ReasonTokenInvalid, newTokenHint, "the token is not valid, or its user was removed")
 	}
@@ -200,7 +200,7 @@ func (a *Authenticator) recheck(name string, c *call) error {
 	}
 	grants, err := currentGrants(u, *u.token(c.tokenID), config)
 	if err == nil && !slices.EqualFunc(grants, c.grants, equalGrant) {
-		return deny(ReasonGrantsChanged, "run the command again; `fairlead whoami` shows the new roles", "the roles of user %s have changed", name)
+		return deny(ReasonGrantsChanged, "run the command again; `fairlead auth whoami` shows the new roles", "the roles of user %s have changed", name)
 	}
 	return err
 }

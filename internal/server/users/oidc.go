@@ -3,7 +3,6 @@ package users
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
 	"maps"
 	"regexp"
@@ -52,7 +51,7 @@ func (o *OIDC) grantsOf(u *User) rbac.Grants {
 	var grants rbac.Grants
 	for _, group := range u.Groups {
 		if mapped := o.Groups[group]; mapped != nil {
-			grants = mergeGrants(grants, mapped, true)
+			grants = mergeGrants(grants, mapped)
 		}
 	}
 	return grants
@@ -64,84 +63,12 @@ func (o *OIDC) revoked(t Token) bool {
 }
 
 func oidcNotConfigured() error {
-	return errcode.New(errcode.NotFound, "log in with `fairlead login URL --token-stdin`, or ask an admin to run `fairlead user oidc set`",
+	return errcode.New(errcode.NotFound, "log in with `fairlead auth login URL --token-stdin`, or ask an admin to run `fairlead set oidc-provider`",
 		"this cluster has no OIDC provider")
 }
 
-// SetOIDC stores a provider after checking that it responds. It ignores config's ID and Groups.
-func (s *Service) SetOIDC(ctx context.Context, config OIDC) error {
-	config.UsernameClaim = cmp.Or(config.UsernameClaim, "email")
-	config.GroupsClaim = cmp.Or(config.GroupsClaim, "groups")
-	config.SessionTTL = cmp.Or(config.SessionTTL, defaultSessionTTL)
-	if config.SessionTTL < 0 || config.SessionTTL > maxSessionTTL {
-		return errcode.New(errcode.Invalid, "use a value such as --session-ttl 8h", "a session's lifetime must be positive and at most 24 hours")
-	}
-	if err := config.Check(ctx); err != nil {
-		return errcode.Wrap(errcode.Invalid, "check --issuer, --client-id and --ca-file; the control plane must be able to reach the provider", err)
-	}
-	return update(ctx, s, kindOIDC, oidcRecord, func(old *OIDC) (*OIDC, error) {
-		config.ID, config.Groups = rand.Text(), nil
-		if old == nil {
-			return &config, nil
-		}
-		config.Groups = old.Groups
-		if old.Issuer == config.Issuer && old.ClientID == config.ClientID && old.UsernameClaim == config.UsernameClaim && old.GroupsClaim == config.GroupsClaim {
-			config.ID = old.ID
-		}
-		return &config, nil
-	})
-}
-
-// GetOIDC reads the configuration from the store.
-func (s *Service) GetOIDC(ctx context.Context) (*OIDC, error) {
-	config, _, _, err := records.Get(ctx, s.store, kindOIDC, oidcRecord)
-	if err == nil && config == nil {
-		err = oidcNotConfigured()
-	}
-	return config, err
-}
-
-// DeleteOIDC deletes the configuration, which ends all sessions.
-func (s *Service) DeleteOIDC(ctx context.Context) error {
-	return update(ctx, s, kindOIDC, oidcRecord, func(old *OIDC) (*OIDC, error) {
-		if old == nil {
-			return nil, oidcNotConfigured()
-		}
-		return nil, nil
-	})
-}
-
-// SetGroup replaces or adds to a group's grants, and returns the result. A mapping without grants is
-// deleted.
-func (s *Service) SetGroup(ctx context.Context, group string, grants rbac.Grants, add bool) (result rbac.Grants, err error) {
-	if group == "" {
-		return nil, errcode.New(errcode.Invalid, "use a value of the provider's groups claim", "a group is required")
-	}
-	err = update(ctx, s, kindOIDC, oidcRecord, func(config *OIDC) (*OIDC, error) {
-		if config == nil {
-			return nil, oidcNotConfigured()
-		}
-		old := config.Groups[group]
-		result = mergeGrants(old, grants, add)
-		switch {
-		case old == nil && result == nil:
-			return nil, errcode.New(errcode.NotFound, "run `fairlead user oidc show` to see the mappings", "group %q is not mapped", group)
-		case old == nil && len(config.Groups) >= maxGroups:
-			return nil, errcode.New(errcode.Exhausted, "remove one with `fairlead user oidc unmap`", "%d groups are mapped, which is the limit", maxGroups)
-		case result == nil:
-			delete(config.Groups, group)
-			return config, nil
-		case config.Groups == nil:
-			config.Groups = map[string]rbac.Grants{}
-		}
-		config.Groups[group] = result
-		return config, checkGrants(result)
-	})
-	return result, err
-}
-
-// CachedOIDC returns the configuration for anonymous clients, which must not be able to load the store.
-func (s *Service) CachedOIDC(ctx context.Context) (*OIDC, error) {
+// cachedOIDC returns the configuration for anonymous clients, which must not be able to load the store.
+func (s *Service) cachedOIDC(ctx context.Context) (*OIDC, error) {
 	cache := s.Authenticator.cache
 	if _, config := cache.lookup(""); config != nil {
 		return config, nil
@@ -176,7 +103,7 @@ type verifiedLogin struct {
 
 // verifyLogin checks an ID token without reading the store.
 func (s *Service) verifyLogin(ctx context.Context, rawIDToken string) (login verifiedLogin, err error) {
-	if login.config, err = s.CachedOIDC(ctx); err != nil {
+	if login.config, err = s.cachedOIDC(ctx); err != nil {
 		return verifiedLogin{}, err
 	}
 	login.idToken, err = s.verifier.Verify(ctx, login.config.Provider, rawIDToken)
@@ -223,7 +150,7 @@ func (s *Service) startSession(ctx context.Context, login verifiedLogin) (Issued
 		// Sessions share the user's groups, so a second account must not get the same name.
 		subject, _ := login.idToken.Claims["sub"].(string)
 		if u.Subject != subject && slices.ContainsFunc(u.Tokens, func(t Token) bool { return t.Provider == login.config.ID }) {
-			return nil, deny(ReasonClaimInvalid, "if the account was replaced, ask an admin to run `fairlead user remove "+u.Name+"`",
+			return nil, deny(ReasonClaimInvalid, "if the account was replaced, ask an admin to run `fairlead delete user/"+u.Name+"`",
 				"the name %s belongs to another account of the provider", u.Name)
 		}
 		u.Subject = subject
@@ -268,7 +195,7 @@ var oidcNamePattern = regexp.MustCompile(`^[!-~]{1,255}$`)
 func (o *OIDC) userName(claims map[string]any) (string, error) {
 	name, _ := claims[o.UsernameClaim].(string)
 	if !oidcNamePattern.MatchString(name) {
-		return "", deny(ReasonClaimInvalid, "ask an admin to check --username-claim and --scope of `fairlead user oidc set`",
+		return "", deny(ReasonClaimInvalid, "ask an admin to check usernameClaim and scopes in `fairlead status oidc-provider`",
 			"the ID token's claim %q is missing, or is not 1 to 255 ASCII characters without spaces", o.UsernameClaim)
 	}
 	if o.UsernameClaim == "email" {
@@ -297,7 +224,7 @@ func stringsOf(claim any) (values []string) {
 }
 
 func noGrantsError(u *User) error {
-	return deny(ReasonNoGrants, "ask an admin to run `fairlead user oidc map GROUP --role ROLE`",
+	return deny(ReasonNoGrants, "ask an admin to run `fairlead set group/GROUP grants+={role: ROLE}`",
 		"%s has no role: none of the groups %q is mapped", u.Name, u.Groups[:min(len(u.Groups), 20)])
 }
 

@@ -20,10 +20,14 @@ import (
 	"time"
 
 	"github.com/go-jose/go-jose/v4"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
+	"github.com/fairlead-platform/fairlead/internal/model/apikind"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity/openid"
 )
 
 type claims = map[string]any
@@ -33,7 +37,7 @@ type oidcFixture struct {
 	*replicas
 	server   *httptest.Server
 	key      *ecdsa.PrivateKey
-	config   OIDC
+	config   *pb.OIDCProvider
 	requests atomic.Int64
 }
 
@@ -53,10 +57,9 @@ func newOIDCFixture(t *testing.T) *oidcFixture {
 	}))
 	t.Cleanup(f.server.Close)
 	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: f.server.Certificate().Raw})
-	f.config = OIDC{Provider: openid.Provider{Issuer: f.server.URL, ClientID: "fairlead", CA: string(ca)}}
-	f.must(f.a.SetOIDC(t.Context(), f.config))
-	_, err := f.a.SetGroup(t.Context(), "dev", viewer, false)
-	f.must(err)
+	f.config = &pb.OIDCProvider{Issuer: f.server.URL, ClientId: "fairlead", CaPem: string(ca)}
+	f.must(apply(t.Context(), f.a, apikind.Singleton, f.config))
+	f.must(apply(t.Context(), f.a, "dev", &pb.OIDCGroupSpec{Grants: GrantsProto(viewer)}))
 	f.must(f.b.Authenticator.cache.catchUp(t.Context()))
 	return f
 }
@@ -144,7 +147,7 @@ func TestLogin_AcceptsIDTokenOnce(t *testing.T) {
 	dot := strings.LastIndex(token, ".")
 	signature, _ := base64.RawURLEncoding.DecodeString(token[dot+1:])
 	new(big.Int).Sub(elliptic.P256().Params().N, new(big.Int).SetBytes(signature[32:])).FillBytes(signature[32:])
-	f.must(f.a.Delete(t.Context(), "oidc:ann@example.com"))
+	f.must(remove[*pb.UserSpec](t.Context(), f.a, "oidc:ann@example.com"))
 	_, err := f.a.Login(t.Context(), token[:dot+1]+base64.RawURLEncoding.EncodeToString(signature))
 	wantDenied(t, "altered signature after the user's removal", err, ReasonTokenReplayed)
 }
@@ -161,18 +164,17 @@ func TestLogin_SessionsFollowTheConfiguration(t *testing.T) {
 	if name := identity.PeerFromContext(call).ID.Name; name != "oidc:ann@example.com" {
 		t.Errorf("name = %s", name)
 	}
-	_, err := f.a.SetGroup(ctx, "ops", admin, false)
-	f.must(err)
+	f.must(apply(ctx, f.a, "ops", &pb.OIDCGroupSpec{Grants: GrantsProto(admin)}))
 	ended(call, ReasonGrantsChanged)
 	if call = f.open(f.b, session); len(identity.PeerFromContext(call).Grants()) != 2 {
 		t.Errorf("grants = %v, want those of both groups", identity.PeerFromContext(call).Grants())
 	}
 
-	f.config.SessionTTL = time.Hour
-	f.must(f.a.SetOIDC(ctx, f.config))
+	f.config.SessionTtl = durationpb.New(time.Hour)
+	f.must(apply(ctx, f.a, apikind.Singleton, f.config))
 	f.open(f.a, session)
 	f.config.UsernameClaim = "sub"
-	f.must(f.a.SetOIDC(ctx, f.config))
+	f.must(apply(ctx, f.a, apikind.Singleton, f.config))
 	ended(call, ReasonTokenRevoked)
 
 	session = f.login()
@@ -182,11 +184,10 @@ func TestLogin_SessionsFollowTheConfiguration(t *testing.T) {
 		t.Errorf("login while the provider is down: error %v, want Unavailable", err)
 	}
 	for _, group := range []string{"dev", "ops"} {
-		_, err = f.a.SetGroup(ctx, group, nil, false)
-		f.must(err)
+		f.must(remove[*pb.OIDCGroupSpec](ctx, f.a, group))
 	}
 	wantDenied(t, "unmapped", f.authenticate(f.a, session.Secret.Reveal()), ReasonNoGrants)
-	f.must(f.a.DeleteOIDC(ctx))
+	f.must(remove[*pb.OIDCProvider](ctx, f.a, apikind.Singleton))
 	wantDenied(t, "provider removed", f.authenticate(f.a, session.Secret.Reveal()), ReasonTokenRevoked)
 }
 
@@ -216,7 +217,7 @@ func TestLogin_BoundsSessions(t *testing.T) {
 	f.create("ci", viewer, time.Nanosecond)
 	for _, want := range []int{2, 1} {
 		f.must(f.a.Maintain(t.Context()))
-		if all, err := f.a.List(t.Context(), ""); len(all) != want {
+		if all, err := resourcesOf[*pb.UserSpec](f.a).List(t.Context()); len(all) != want {
 			t.Fatalf("%d users remain, want %d; error %v", len(all), want, err)
 		}
 		_ = f.a.updateUser(t.Context(), first.User, func(u *User) error {
@@ -230,19 +231,29 @@ func TestLogin_BoundsSessions(t *testing.T) {
 
 func TestSetOIDC_RejectsBadProviders(t *testing.T) {
 	f := newOIDCFixture(t)
-	for name, change := range map[string]func(*OIDC){
-		"unencrypted":  func(c *OIDC) { c.Issuer = "http://id.invalid" },
-		"untrusted":    func(c *OIDC) { c.CA = "" },
-		"other issuer": func(c *OIDC) { c.Issuer += "/tenant" },
-		"no client":    func(c *OIDC) { c.ClientID = "" },
-		"long session": func(c *OIDC) { c.SessionTTL = 25 * time.Hour },
+	for name, change := range map[string]func(*pb.OIDCProvider){
+		"unencrypted":  func(c *pb.OIDCProvider) { c.Issuer = "http://id.invalid" },
+		"untrusted":    func(c *pb.OIDCProvider) { c.CaPem = "" },
+		"other issuer": func(c *pb.OIDCProvider) { c.Issuer += "/tenant" },
+		"no client":    func(c *pb.OIDCProvider) { c.ClientId = "" },
+		"long session": func(c *pb.OIDCProvider) { c.SessionTtl = durationpb.New(25 * time.Hour) },
 	} {
-		config := f.config
-		change(&config)
-		if err := f.a.SetOIDC(t.Context(), config); !errors.Is(err, errcode.Invalid) {
+		config := proto.CloneOf(f.config)
+		change(config)
+		if err := apply(t.Context(), f.a, apikind.Singleton, config); !errors.Is(err, errcode.Invalid) {
 			t.Errorf("%s: error %v, want Invalid", name, err)
 		}
 	}
+	f.login()
+}
+
+func TestGroup_CanBeCreatedAgainAfterItsProviderWasDeleted(t *testing.T) {
+	f := newOIDCFixture(t)
+	f.must(remove[*pb.OIDCProvider](t.Context(), f.a, apikind.Singleton))
+	f.must(apply(t.Context(), f.a, apikind.Singleton, f.config))
+	spec := &pb.OIDCGroupSpec{Grants: GrantsProto(viewer)}
+	_, err := resourcesOf[*pb.OIDCGroupSpec](f.a).Apply(t.Context(), "dev", spec, resource.Options{Version: new(uint64)})
+	f.must(err)
 	f.login()
 }
 

@@ -26,7 +26,7 @@ import (
 
 // Kinds of stored records.
 var (
-	kindUser     = kind.New[*User]("user")             // by name
+	kindUser     = kind.New[*User]("account")          // by name
 	kindOIDC     = kind.New[*OIDC]("oidc")             // one record
 	kindOperator = kind.New[struct{}]("operator-name") // the names that operator credentials use
 )
@@ -132,88 +132,6 @@ func (s *Service) ReserveOperatorName(ctx context.Context, name string) error {
 	return nil // another replica reserved it
 }
 
-// Create creates a local user and its first token. A zero ttl selects the default.
-func (s *Service) Create(ctx context.Context, name string, grants rbac.Grants, ttl time.Duration) (Issued, error) {
-	if !namePattern.MatchString(name) {
-		return Issued{}, errcode.New(errcode.Invalid, "use 1 to 63 lowercase letters, digits, dots, dashes or underscores, starting with a letter or digit",
-			"invalid user name %q", name)
-	}
-	if err := cmp.Or(checkGrants(grants), checkTTL(ttl)); err != nil {
-		return Issued{}, err
-	}
-	issued := s.newToken(ctx, name, cmp.Or(ttl, defaultTokenTTL))
-	audit.Annotate(ctx, func(r *audit.Record) { r.Object = name + "/" + issued.ID })
-	var tx records.Tx
-	records.Put(&tx, kindUser, name, 0, &User{Name: name, Grants: grants, Tokens: []Token{issued.Token}})
-	for _, operator := range slices.Compact([]string{name, replacementSuffix.ReplaceAllString(name, "")}) {
-		tx.RequireVersion(kindOperator, operator, 0)
-	}
-	err := s.commit(ctx, &tx)
-	switch conflict := store.AsConflict(err); {
-	case conflict == nil:
-		return issued, err
-	case conflict.Key.Kind == kindUser.Name:
-		return Issued{}, errcode.New(errcode.Exists,
-			fmt.Sprintf("change its role with `fairlead user update %s`, or create a token with `fairlead user token create %[1]s`", name),
-			"user %s already exists", name)
-	}
-	return Issued{}, errcode.New(errcode.Exists, "choose another name, so that the audit log distinguishes the two",
-		"the name %s is reserved for the operator credential, which is named after the account that runs the control plane", name)
-}
-
-// SetGrants replaces or adds to a local user's grants, and returns the result.
-func (s *Service) SetGrants(ctx context.Context, name string, grants rbac.Grants, add bool) (result rbac.Grants, err error) {
-	if IsOIDC(name) {
-		return nil, errcode.New(errcode.Invalid, "use `fairlead user oidc map GROUP`", "the roles of %s come from its groups", name)
-	}
-	err = s.updateUser(ctx, name, func(u *User) error {
-		u.Grants = mergeGrants(u.Grants, grants, add)
-		result = u.Grants
-		return checkGrants(result)
-	})
-	return result, err
-}
-
-// Delete deletes a local user. For an OIDC user it revokes all sessions, and keeps the record so that
-// used ID tokens still cannot be replayed.
-func (s *Service) Delete(ctx context.Context, name string) error {
-	if IsOIDC(name) {
-		return s.updateUser(ctx, name, func(u *User) error {
-			for i := range u.Tokens {
-				u.Tokens[i].Revoked = true
-			}
-			return nil
-		})
-	}
-	return update(ctx, s, kindUser, name, func(u *User) (*User, error) {
-		if u == nil {
-			return nil, userNotFound(name)
-		}
-		return nil, nil
-	})
-}
-
-// List returns all users, or only the named one, with the grants that they currently have.
-func (s *Service) List(ctx context.Context, name string) ([]*User, error) {
-	all, err := records.List(ctx, s.store, kindUser, name)
-	if err != nil {
-		return nil, err
-	}
-	if name != "" {
-		if all = slices.DeleteFunc(all, func(u *User) bool { return u.Name != name }); len(all) == 0 {
-			return nil, userNotFound(name)
-		}
-	}
-	config, _, _, err := records.Get(ctx, s.store, kindOIDC, oidcRecord)
-	for _, u := range all {
-		u.Grants = config.grantsOf(u)
-		for j, t := range u.Tokens {
-			u.Tokens[j].Revoked = config.revoked(t)
-		}
-	}
-	return all, err
-}
-
 // ReservedDomains returns the domains in the grants of all users and OIDC groups, in no order.
 func ReservedDomains(ctx context.Context, st store.Store) (domains []string, _ error) {
 	all, err := records.List(ctx, st, kindUser, "")
@@ -237,7 +155,7 @@ func ReservedDomains(ctx context.Context, st store.Store) (domains []string, _ e
 // CreateToken creates another token for a local user. A zero ttl selects the default.
 func (s *Service) CreateToken(ctx context.Context, name, description string, ttl time.Duration) (Issued, error) {
 	if IsOIDC(name) {
-		return Issued{}, errcode.New(errcode.Invalid, "create a user for the automated system with `fairlead user add`",
+		return Issued{}, errcode.New(errcode.Invalid, "create a user for the automated system with `fairlead auth add-user`",
 			"%s logs in with OIDC and cannot have other tokens", name)
 	}
 	if err := checkTTL(ttl); err != nil {
@@ -252,7 +170,7 @@ func (s *Service) CreateToken(ctx context.Context, name, description string, ttl
 	}
 	return issued, s.updateUser(ctx, name, func(u *User) error {
 		if len(u.activeTokens(issued.CreatedAt)) >= maxActiveTokens {
-			return errcode.New(errcode.Exhausted, "revoke one; see `fairlead user token list "+name+"`",
+			return errcode.New(errcode.Exhausted, "revoke one; see `fairlead auth token list "+name+"`",
 				"user %s has %d active tokens, which is the limit", name, maxActiveTokens)
 		}
 		u.addToken(issued.Token)
@@ -265,7 +183,7 @@ func (s *Service) RevokeToken(ctx context.Context, name, id string) error {
 	return s.updateUser(ctx, name, func(u *User) error {
 		t := u.token(id)
 		if t == nil {
-			return errcode.New(errcode.NotFound, "run `fairlead user token list "+name+"` to see the IDs", "user %s has no token with that ID", name)
+			return errcode.New(errcode.NotFound, "run `fairlead auth token list "+name+"` to see the IDs", "user %s has no token with that ID", name)
 		}
 		t.Revoked = true
 		return nil
@@ -321,7 +239,7 @@ func (s *Service) updateUser(ctx context.Context, name string, change func(*User
 func update[T any](ctx context.Context, s *Service, k kind.Of[*T], name string, change func(*T) (*T, error)) error {
 	for attempt := 1; ; attempt++ {
 		value, version, _, err := records.Get(ctx, s.store, k, name)
-		if err != nil {
+		if err := records.IgnoreCorrupt(err); err != nil { // a corrupt record can be replaced or deleted
 			return err
 		}
 		if value, err = change(value); err != nil {
@@ -352,15 +270,13 @@ func (s *Service) commit(ctx context.Context, tx *records.Tx) error {
 		return err
 	}
 	_, _ = s.store.Sync(ctx) // the commit has succeeded even if the watch is stalled
-	s.Authenticator.endInvalidCalls()
+	s.store.OnCommit(ctx, s.Authenticator.endInvalidCalls)
 	return nil
 }
 
-func mergeGrants(old, grants rbac.Grants, add bool) rbac.Grants {
-	var merged rbac.Grants
-	if add {
-		merged = slices.Clone(old)
-	}
+// mergeGrants returns the distinct grants of both lists.
+func mergeGrants(old, grants rbac.Grants) rbac.Grants {
+	merged := slices.Clone(old)
 	for _, g := range grants {
 		if !slices.ContainsFunc(merged, func(other rbac.Grant) bool { return equalGrant(g, other) }) {
 			merged = append(merged, g)
@@ -375,7 +291,7 @@ func equalGrant(a, b rbac.Grant) bool {
 
 func checkGrants(grants rbac.Grants) error {
 	if len(grants) == 0 {
-		return errcode.Wrap(errcode.Invalid, "use --role", errors.New("at least one role is required"))
+		return errcode.Wrap(errcode.Invalid, "set grants", errors.New("at least one role is required"))
 	}
 	scopes := 0
 	for _, g := range grants {
@@ -398,7 +314,7 @@ func checkTTL(ttl time.Duration) error {
 }
 
 func userNotFound(name string) error {
-	return errcode.New(errcode.NotFound, "run `fairlead user list` to see all users", "user %s not found", name)
+	return errcode.New(errcode.NotFound, "run `fairlead get users` to see all users", "user %s not found", name)
 }
 
 func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }

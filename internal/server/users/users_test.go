@@ -12,6 +12,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -96,9 +100,35 @@ func (r *replicas) must(err error) {
 	}
 }
 
+// resourcesOf returns the resources of s whose spec is an S.
+func resourcesOf[S proto.Message](s *Service) tabletest.Resources[S] {
+	r := &resource.Registry{DB: s.store}
+	s.Register(r, "https://fairlead.invalid")
+	return tabletest.Resources[S]{Registry: r}
+}
+
+func apply[S proto.Message](ctx context.Context, s *Service, name string, spec S) error {
+	_, err := resourcesOf[S](s).Apply(ctx, name, spec, resource.Options{})
+	return err
+}
+
+func remove[S proto.Message](ctx context.Context, s *Service, name string) error {
+	_, err := resourcesOf[S](s).Delete(ctx, name, resource.Options{})
+	return err
+}
+
+// add creates a user that must not exist yet.
+func (r *replicas) add(name string, grants rbac.Grants) error {
+	spec := &pb.UserSpec{Grants: GrantsProto(grants)}
+	_, err := resourcesOf[*pb.UserSpec](r.a).Apply(r.t.Context(), name, spec, resource.Options{Version: new(uint64)})
+	return err
+}
+
+// create adds a user and returns its first token.
 func (r *replicas) create(name string, grants rbac.Grants, ttl time.Duration) Issued {
 	r.t.Helper()
-	issued, err := r.a.Create(r.t.Context(), name, grants, ttl)
+	r.must(r.add(name, grants))
+	issued, err := r.a.CreateToken(r.t.Context(), name, "", ttl)
 	r.must(err)
 	return issued
 }
@@ -130,7 +160,7 @@ func TestAuthenticate_DeniesBadTokens(t *testing.T) {
 		r := newReplicas(t, 0)
 		valid, expired, revoked, removed := r.create("ann", viewer, 0), r.create("bob", viewer, time.Hour), r.create("cy", viewer, 0), r.create("di", viewer, 0)
 		r.must(r.a.RevokeToken(t.Context(), "cy", revoked.ID))
-		r.must(r.a.Delete(t.Context(), "di"))
+		r.must(remove[*pb.UserSpec](t.Context(), r.a, "di"))
 		r.create("di", admin, 0)
 		time.Sleep(time.Hour)
 		unknown := identity.NewUserToken(fakeCA{}.Fingerprint())
@@ -171,11 +201,10 @@ func TestAuthenticate_EndsCallsOnEveryReplica(t *testing.T) {
 		reason string // empty if the call must continue
 	}{
 		"revoke": {func(ctx context.Context, s *Service, i Issued) error { return s.RevokeToken(ctx, i.User, i.ID) }, ReasonTokenRevoked},
-		"remove": {func(ctx context.Context, s *Service, i Issued) error { return s.Delete(ctx, i.User) }, ReasonTokenRevoked},
+		"remove": {func(ctx context.Context, s *Service, i Issued) error { return remove[*pb.UserSpec](ctx, s, i.User) }, ReasonTokenRevoked},
 		"expire": {func(context.Context, *Service, Issued) error { time.Sleep(time.Hour); return nil }, ReasonTokenExpired},
 		"change grants": {func(ctx context.Context, s *Service, i Issued) error {
-			_, err := s.SetGrants(ctx, i.User, viewer, false)
-			return err
+			return apply(ctx, s, i.User, &pb.UserSpec{Grants: GrantsProto(viewer)})
 		}, ReasonGrantsChanged},
 		"revoke another token": {func(ctx context.Context, s *Service, i Issued) error {
 			other, err := s.CreateToken(ctx, i.User, "", 0)
@@ -288,26 +317,28 @@ func TestCreate_RejectsConfusableNamesAndBadInput(t *testing.T) {
 	for _, tc := range []struct {
 		name   string
 		grants rbac.Grants
-		ttl    time.Duration
 		want   errcode.Code
 	}{
-		{"fairlead", viewer, 0, errcode.Exists},
-		{"fairlead-2", viewer, 0, errcode.Exists},
-		{"ann", viewer, 0, errcode.Exists},
-		{"Ann", viewer, 0, errcode.Invalid},
-		{"\u0430nn", viewer, 0, errcode.Invalid},
-		{"oidc:ann", viewer, 0, errcode.Invalid},
-		{"operator/root", viewer, 0, errcode.Invalid},
-		{"bob", nil, 0, errcode.Invalid},
-		{"bob", rbac.Grants{{Role: "owner"}}, 0, errcode.Invalid},
-		{"bob", viewer, -1, errcode.Invalid},
-		{"bob", viewer, maxTokenTTL + 1, errcode.Invalid},
+		{"fairlead", viewer, errcode.Exists},
+		{"fairlead-2", viewer, errcode.Exists},
+		{"ann", viewer, errcode.Conflict},
+		{"Ann", viewer, errcode.Invalid},
+		{"\u0430nn", viewer, errcode.Invalid},
+		{"oidc:ann", viewer, errcode.Invalid},
+		{"operator/root", viewer, errcode.Invalid},
+		{"bob", nil, errcode.Invalid},
+		{"bob", rbac.Grants{{Role: "owner"}}, errcode.Invalid},
 	} {
-		if _, err := r.a.Create(t.Context(), tc.name, tc.grants, tc.ttl); !errors.Is(err, tc.want) {
+		if err := r.add(tc.name, tc.grants); !errors.Is(err, tc.want) {
 			t.Errorf("%+v: error %v", tc, err)
 		}
 	}
-	if all, err := r.a.List(t.Context(), ""); err != nil || len(all) != 1 {
+	for _, ttl := range []time.Duration{-1, maxTokenTTL + 1} {
+		if _, err := r.a.CreateToken(t.Context(), "ann", "", ttl); !errors.Is(err, errcode.Invalid) {
+			t.Errorf("lifetime %s: error %v", ttl, err)
+		}
+	}
+	if all, err := resourcesOf[*pb.UserSpec](r.a).List(t.Context()); err != nil || len(all) != 1 {
 		t.Errorf("users = %v, %v; want only ann", all, err)
 	}
 	if r.b.ReserveOperatorName(t.Context(), "ann") == nil {

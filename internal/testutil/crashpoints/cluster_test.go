@@ -15,6 +15,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
@@ -24,6 +26,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	hostsource "github.com/fairlead-platform/fairlead/internal/discovery/source/host"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
@@ -163,7 +166,12 @@ func (w *cluster) start() {
 	cfg := controller.Config{
 		Store: docs, Hosts: hosts, Gateways: l.process.Gateways(l.routes),
 		RollbackWindow: rollbackWindow, Requests: &w.demand, Analyzer: analyzer{w, time.Now()},
-		Logger: slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelInfo})),
+		Logger:  slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelInfo})),
+		Callers: noCallers{}, Verdicts: allReady{}, Federation: &federation.Holder{}, Metrics: prometheus.NewRegistry(),
+		SetGateways:   func(view.Epoch, []service.Gateway) {},
+		Backlog:       func(string) (int, bool) { return 0, false },
+		BusyInstances: func(string) []string { return nil },
+		BusyWorkers:   func(string) []string { return nil },
 	}
 	if w.sleeps {
 		cfg.Requests = &w.traffic
@@ -381,3 +389,20 @@ type hostLister struct{ hosts controller.Hosts }
 
 func (l hostLister) States() []fleet.HostState { return l.hosts.ChangesSince(0).Hosts }
 func (l hostLister) Changed() <-chan struct{}  { return l.hosts.Changed() }
+
+// allReady stands in for discovery's verdicts.
+type allReady struct{}
+
+func (allReady) Lookup(_, _ string) controller.Verdict {
+	return controller.Verdict{Ready: true, WasReady: true}
+}
+func (allReady) Changed() <-chan struct{} { return nil }
+
+// noCallers describes a cluster in which all requests go through gateways.
+type noCallers struct{}
+
+func (noCallers) ViewReflects(string, uint64) (string, bool)         { return "", true }
+func (noCallers) Withdraw(string, []string)                          {}
+func (noCallers) Reinstate(_, _ string)                              {}
+func (noCallers) StaleCallers(string, []string) routing.StaleCallers { return routing.StaleCallers{} }
+func (noCallers) Changed() <-chan struct{}                           { return nil }

@@ -100,7 +100,7 @@ func (c *jobCluster) hostStates() (states []fleet.HostState) {
 }
 
 func (c *jobCluster) Place(_ context.Context, place func(*service.ClusterState) error) error {
-	cs := &service.ClusterState{Now: time.Now(), Hosts: map[string]fleet.HostState{}, Failures: &c.failures}
+	cs := &service.ClusterState{Observer: service.ReportsOnly{}, Now: time.Now(), Hosts: map[string]fleet.HostState{}, Failures: &c.failures}
 	for _, h := range c.hostStates() {
 		cs.Hosts[h.Name] = h
 	}

@@ -71,7 +71,7 @@ func (w *world) startClients() {
 		&client{name: "resolver", informedBy: relays, avoids: true, send: w.resolverClient()},
 		&client{name: "dns", needs: agentB[:1], informedBy: agentB, dials: true, send: dnsClient()},
 		&client{name: "grpc-xds", informedBy: agentB, grpcOnly: true, dials: true, send: grpcClient("xds:///")})
-	w.must("bootstrap", "grpc", "--data", w.path("agent-b"), "--xds", xdsAddressB, "--workload", "grpc", "--out", w.path(XDSBootstrapFile))
+	w.must("discovery", "bootstrap", "grpc", "--data", w.path("agent-b"), "--xds", xdsAddressB, "--workload", "grpc", "--out", w.path(XDSBootstrapFile))
 }
 
 // generateLoad sends requests at random times, whether or not earlier ones have been answered.
@@ -180,7 +180,7 @@ func proxyClient(address string) func(context.Context, request) (string, error) 
 }
 
 func (w *world) startEnvoy() func(context.Context, request) (string, error) {
-	w.must("bootstrap", "envoy", "--data", w.path("agent-a"), "--xds", xdsAddressA, "--workload", "envoy", "--listen", envoyAddress,
+	w.must("discovery", "bootstrap", "envoy", "--data", w.path("agent-a"), "--xds", xdsAddressA, "--workload", "envoy", "--listen", envoyAddress,
 		"--service", strings.Join(w.Plan.services(), ","), "--out", w.path("envoy.yaml"))
 	log, err := os.Create(w.path("envoy.log"))
 	w.check(err)

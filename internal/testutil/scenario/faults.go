@@ -223,7 +223,7 @@ func (c call) fillDisk() {
 
 // victim returns the process that answered the service's latest request, or nil.
 func (c call) victim() *process {
-	for _, r := range c.sample(c.service) {
+	for _, r := range (inspection{c.world, c.service}).sample() {
 		if r.by != nil && r.by.service == c.name && c.modes[r.by] != nil {
 			c.logf("the victim is %s", r.by)
 			return r.by
@@ -286,7 +286,7 @@ func (w *world) repairHosts() {
 					w.violate(RuleStatus, a.GetDetails()["workload"], "no host was bad, but: %s", a.GetMessage())
 				}
 				w.logf("repairing a host: %s", a.GetMessage())
-				w.must("hosts", "undrain", a.GetDetails()["host"])
+				w.must("cluster", "hosts", "undrain", a.GetDetails()["host"])
 				w.sleep(2 * time.Second)
 				return
 			}

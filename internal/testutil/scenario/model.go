@@ -146,8 +146,15 @@ var backgroundAlerts = []string{"ReleaseRolledBack", "SlowPropagation", "SourceP
 // sampleTime is the period whose responses show a service's current state.
 const sampleTime = 4 * time.Second
 
+// inspection compares one service's current state with the user's intent.
+type inspection struct {
+	world   *world
+	service *service
+}
+
 // sample returns the responses to a service that ended in the last sampleTime.
-func (w *world) sample(s *service) (sample []response) {
+func (in inspection) sample() (sample []response) {
+	w, s := in.world, in.service
 	for _, r := range slices.Backward(w.responses) {
 		if r.to < w.now()-sampleTime {
 			break
@@ -160,25 +167,26 @@ func (w *world) sample(s *service) (sample []response) {
 }
 
 // unsettled returns the first way in which a service differs from the user's intent, or nil.
-func (w *world) unsettled(s *service) *Violation {
-	for _, check := range []func(*service) (Rule, string){w.checkRelease, w.checkProgress, w.checkTraffic, w.checkProcesses, w.checkStatus} {
-		if rule, problem := check(s); problem != "" {
-			return &Violation{rule, s.name, problem}
+func (in inspection) unsettled() *Violation {
+	for _, check := range []func() (Rule, string){in.checkRelease, in.checkProgress, in.checkTraffic, in.checkProcesses, in.checkStatus} {
+		if rule, problem := check(); problem != "" {
+			return &Violation{rule, in.service.name, problem}
 		}
 	}
 	return nil
 }
 
-func (w *world) checkRelease(s *service) (Rule, string) {
-	for _, r := range w.sample(s) {
+func (in inspection) checkRelease() (Rule, string) {
+	for _, r := range in.sample() {
 		if r.by != nil && r.by.release.bad() {
-			return RuleBad, r.String() + "; " + describe(s.status)
+			return RuleBad, r.String() + "; " + describe(in.service.status)
 		}
 	}
 	return "", ""
 }
 
-func (w *world) checkProgress(s *service) (Rule, string) {
+func (in inspection) checkProgress() (Rule, string) {
+	s := in.service
 	switch d := s.status.GetDeployment(); {
 	case s.status == nil:
 		return RuleProgress, "its status cannot be read"
@@ -192,8 +200,9 @@ func (w *world) checkProgress(s *service) (Rule, string) {
 }
 
 // checkTraffic checks that every client succeeds, and is served by the intended releases.
-func (w *world) checkTraffic(s *service) (Rule, string) {
-	sample := w.sample(s)
+func (in inspection) checkTraffic() (Rule, string) {
+	w, s := in.world, in.service
+	sample := in.sample()
 	shares := map[release]float64{}
 	for _, r := range sample {
 		switch {
@@ -210,7 +219,7 @@ func (w *world) checkTraffic(s *service) (Rule, string) {
 	}
 	served := slices.Collect(maps.Keys(shares))
 	if s.split && len(served) == 2 && min(shares[s.want[0]], shares[s.want[1]]) > 0.3 ||
-		!s.split && len(served) == 1 && slices.Contains(w.possibleReleases(s), served[0]) {
+		!s.split && len(served) == 1 && slices.Contains(in.possibleReleases(), served[0]) {
 		return "", ""
 	}
 	problem := fmt.Sprintf("clients are served by %v, but want %v", served, s.want)
@@ -221,7 +230,8 @@ func (w *world) checkTraffic(s *service) (Rule, string) {
 }
 
 // possibleReleases returns the releases that may serve. A good release may fail if a fault made it look bad.
-func (w *world) possibleReleases(s *service) []release {
+func (in inspection) possibleReleases() []release {
+	w, s := in.world, in.service
 	for _, p := range w.processesOf(s.name, span{w.roundStart, forever}) {
 		if slices.Contains(s.want, p.release) && (w.during(p.running, 0, impaired, s.name) ||
 			slices.ContainsFunc(w.harm(p), span{w.roundStart, forever}.overlaps)) {
@@ -239,13 +249,15 @@ func (s *service) staged(revision string) bool {
 }
 
 // serving returns the running processes, except those of a staged revision.
-func (w *world) serving(s *service) []*process {
+func (in inspection) serving() []*process {
+	w, s := in.world, in.service
 	return slices.DeleteFunc(w.running(s.name), func(p *process) bool { return s.staged(p.revision) })
 }
 
 // checkProcesses checks that the serving releases have the intended processes, and that no others run.
-func (w *world) checkProcesses(s *service) (Rule, string) {
-	running, sample := w.serving(s), w.sample(s)
+func (in inspection) checkProcesses() (Rule, string) {
+	s := in.service
+	running, sample := in.serving(), in.sample()
 	for _, p := range running {
 		switch {
 		case !slices.ContainsFunc(sample, func(r response) bool { return r.by.revision == p.revision }):
@@ -261,7 +273,8 @@ func (w *world) checkProcesses(s *service) (Rule, string) {
 }
 
 // checkStatus compares the status with the processes and the responses.
-func (w *world) checkStatus(s *service) (Rule, string) {
+func (in inspection) checkStatus() (Rule, string) {
+	w, s := in.world, in.service
 	for _, a := range s.status.GetAlerts() {
 		if !slices.Contains(backgroundAlerts, a.GetReason()) {
 			return RuleStatus, fmt.Sprintf("the alert %s does not clear: %s", a.GetReason(), a.GetMessage())
@@ -282,7 +295,7 @@ func (w *world) checkStatus(s *service) (Rule, string) {
 			reported = append(reported, fmt.Sprint(i.GetId(), " ", i.GetRevision(), " ", i.GetHost(), " ", i.GetState(), " ", verdict))
 		}
 	}
-	for _, p := range w.serving(s) {
+	for _, p := range in.serving() {
 		actual = append(actual, fmt.Sprint(p.instance, " ", p.revision, " ", p.host, " live eligible"))
 	}
 	slices.Sort(reported)
@@ -290,7 +303,7 @@ func (w *world) checkStatus(s *service) (Rule, string) {
 		return RuleStatus, fmt.Sprintf("status lists %q, but the processes are %q", reported, actual)
 	}
 	for _, t := range s.status.GetTraffic() {
-		if served := slices.ContainsFunc(w.sample(s), func(r response) bool { return r.by.revision == t.GetRevision() }); served != (t.GetPercent() > 0) {
+		if served := slices.ContainsFunc(in.sample(), func(r response) bool { return r.by.revision == t.GetRevision() }); served != (t.GetPercent() > 0) {
 			return RuleStatus, fmt.Sprintf("status gives %s %d%% of the traffic, which clients do not confirm", t.GetRevision(), t.GetPercent())
 		}
 	}
@@ -298,9 +311,10 @@ func (w *world) checkStatus(s *service) (Rule, string) {
 }
 
 // checkNoReturn reports traffic that returned to an older release after the intended one had all of it.
-func (w *world) checkNoReturn(s *service) {
+func (in inspection) checkNoReturn() {
+	w, s := in.world, in.service
 	const established = 150 // consecutive responses, which no step of a rollout makes likely
-	possible, streak := w.possibleReleases(s), 0
+	possible, streak := in.possibleReleases(), 0
 	for _, r := range w.responses {
 		switch {
 		case len(possible) != 1 || r.service != s.name || r.by == nil || r.by.service != s.name || r.from < s.lastCommand:
@@ -318,8 +332,9 @@ func (w *world) checkNoReturn(s *service) {
 }
 
 // commit makes a settled service's state the only possible one.
-func (w *world) commit(s *service) {
-	running := w.serving(s)
+func (in inspection) commit() {
+	s := in.service
+	running := in.serving()
 	s.want, s.approval, s.mayPause, s.restarted = nil, false, false, 0
 	for _, p := range running {
 		s.want = union(s.want, []release{p.release})

@@ -2,8 +2,10 @@ package scenario
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -68,6 +70,7 @@ var operations = []action{
 	{name: "drain", targets: wholeRegion, variants: []string{"host-1", "host-2"}, run: call.drain},
 	{name: "evacuate", targets: wholeRegion, variants: []string{"a", "b"}, run: call.evacuate},
 	{name: "job", targets: wholeRegion, run: call.runJob},
+	{name: "apply", targets: wholeRegion, run: call.applyAndPrune},
 	{name: "restore", targets: wholeRegion, run: func(call) {}}, // undoes the whole round; see runRound
 }
 
@@ -103,7 +106,7 @@ func (c call) fixBadly() {
 	c.Variant = "default"
 	deploy(erroring)(c)
 	c.await(15*time.Second, func() bool {
-		return slices.ContainsFunc(c.sample(c.service), func(r response) bool { return r.by != nil && r.by.release.number == c.releases })
+		return slices.ContainsFunc((inspection{c.world, c.service}).sample(), func(r response) bool { return r.by != nil && r.by.release.number == c.releases })
 	})
 	deploy(erroring)(c)
 }
@@ -295,7 +298,7 @@ func (c call) override() {
 	p, start := running[len(running)-1], c.now()
 	instance, _, _ := strings.Cut(p.instance, "@")
 	// The disruption budget may refuse it.
-	if c.try("override", "add", c.name+"/"+instance, "--for", length.String(), "--reason", "scenario").accepted {
+	if c.try("discovery", "override", "add", c.name+"/"+instance, "--for", length.String(), "--reason", "scenario").accepted {
 		c.conditions = append(c.conditions, &condition{span{c.now(), start + length}, withdrawn, p.id})
 	}
 }
@@ -312,7 +315,7 @@ func (c call) setContract() {
 		c.check(os.WriteFile(file, []byte(contracts[c.Variant]), 0o600))
 	}
 	// A fault may try this while the service is deleted.
-	c.try("contract", "set", c.name, "-f", file)
+	c.try("set", c.name, "health=@"+file)
 }
 
 // createPods creates a Kubernetes Service with its pods, and the same in another namespace.
@@ -365,30 +368,30 @@ func (c call) replaceKubernetesService() {
 }
 
 func (c call) drain() {
-	c.must("hosts", "drain", c.Variant)
+	c.must("cluster", "hosts", "drain", c.Variant)
 	c.afterRound(func() string {
 		for p := range c.modes {
 			if p.host == c.Variant {
 				return fmt.Sprintf("%s has not left the drained host", p)
 			}
 		}
-		c.must("hosts", "undrain", c.Variant)
+		c.must("cluster", "hosts", "undrain", c.Variant)
 		return ""
 	})
 }
 
 func (c call) evacuate() {
 	// It is refused if no other zone is healthy.
-	if r := c.try("failover", "start", "--zone", c.Variant, "--reason", "scenario"); !r.accepted && !r.uncertain {
+	if r := c.try("region", "failover", "start", "--zone", c.Variant, "--reason", "scenario"); !r.accepted && !r.uncertain {
 		return
 	}
 	end := c.begin(withdrawn, c.Variant)
 	c.sleep(25 * time.Second)
 	end()
-	if c.try("failover", "restore", "--zone", c.Variant, "--steps", "50", "--step-interval", "5s").accepted && !c.busy[c.Variant] {
+	if c.try("region", "failover", "restore", "--zone", c.Variant, "--steps", "50", "--step-interval", "5s").accepted && !c.busy[c.Variant] {
 		c.busy[c.Variant] = true // one confirmation is enough
 		c.afterRound(func() string {
-			if r := c.try("failover", "confirm", "--zone", c.Variant); !r.accepted && !r.uncertain {
+			if r := c.try("region", "failover", "confirm", "--zone", c.Variant); !r.accepted && !r.uncertain {
 				c.sleep(3 * time.Second)
 				return "the shift-back cannot be confirmed: " + r.output
 			}
@@ -428,12 +431,53 @@ func (c call) runJob() {
 	})
 }
 
+const (
+	manifestFormat = "{apiVersion: fairlead.dev/v1, kind: %s, metadata: {name: %s}, %s}\n"
+	appliedOwner   = "applied-owner"
+)
+
+// applyAndPrune applies a directory with a queue, a service that has no instances, and the owner of a service
+// that is in use. It then removes all three from the directory, and applies it again.
+func (c call) applyAndPrune() {
+	names, dir, start := c.Plan.services(), c.path("manifests"), c.now()
+	name := names[int(c.At/time.Second)%len(names)]
+	recreated := func() bool { return c.during(span{start, c.now()}, 0, absent, name) }
+	c.check(os.MkdirAll(dir, 0o700))
+	write := func(file, kind, name, body string) {
+		c.check(os.WriteFile(filepath.Join(dir, file), fmt.Appendf(nil, manifestFormat, kind, name, body), 0o600))
+	}
+	apply := func(declared bool) {
+		if r := c.try("apply", "-f", dir, "--prune"); !r.accepted {
+			if !r.uncertain && !recreated() { // a service has no settings while it is being deleted
+				c.violate(RuleProgress, region, "fairlead apply was refused: %s", r.output)
+			}
+			return
+		}
+		for _, ref := range []string{"queue/applied", "service/planned"} {
+			if r := c.try("get", ref); r.accepted != declared {
+				c.violate(RuleCommands, region, "%s is declared: %t, but get prints: %s", ref, declared, r.output)
+			}
+		}
+		if r := c.try("get", name, "--settings"); strings.Contains(r.output, appliedOwner) != declared && !recreated() {
+			c.violate(RuleCommands, name, "its owner is declared: %t, but its settings are: %s", declared, r.output)
+		}
+	}
+	write("queue.yaml", "Queue", "applied", "spec: {maxAttempts: 3}")
+	write("planned.yaml", "Service", "planned", "fairlead: {health: {recoveryPeriod: 30}}")
+	write("service.yaml", "Service", name, "fairlead: {policy: {owner: "+appliedOwner+"}}")
+	apply(true)
+	c.sleep(10 * time.Second)
+	c.check(errors.Join(os.Remove(filepath.Join(dir, "queue.yaml")), os.Remove(filepath.Join(dir, "planned.yaml"))))
+	write("service.yaml", "Service", name, "fairlead: {}")
+	apply(false)
+}
+
 // backUp writes a backup, and returns a function that restores it and the models of deployed services.
 func (w *world) backUp() (restore func()) {
 	key, err := age.GenerateX25519Identity() // a passphrase takes seconds of CPU time
 	w.check(err)
 	w.check(os.WriteFile(w.path("backup.key"), []byte(key.String()), 0o600))
-	w.must("backup", w.path("backup"), "--recipient", key.Recipient().String())
+	w.must("cluster", "backup", w.path("backup"), "--recipient", key.Recipient().String())
 	saved := map[*service]service{}
 	for _, s := range w.services {
 		saved[s] = *s

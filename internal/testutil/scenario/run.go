@@ -203,8 +203,8 @@ func (w *world) settle() {
 		}
 	}
 	for _, s := range w.services {
-		if w.checkNoReturn(s); len(problems) == 0 {
-			w.commit(s)
+		if (inspection{w, s}).checkNoReturn(); len(problems) == 0 {
+			inspection{w, s}.commit()
 		}
 	}
 	w.violations = append(w.violations, problems...)
@@ -226,7 +226,7 @@ func (w *world) findProblems() (problems []Violation) {
 		}
 	}
 	for _, name := range w.Plan.services() {
-		if v := w.unsettled(w.services[name]); v != nil {
+		if v := (inspection{w, w.services[name]}).unsettled(); v != nil {
 			problems = append(problems, *v)
 		}
 	}
@@ -244,7 +244,7 @@ var runName = regexp.MustCompile(`batch-\w+`)
 func (w *world) saveEvidence() {
 	for _, v := range w.violations {
 		var text []byte
-		for _, args := range [][]string{{"status"}, {"explain"}, {"instances"}, {"events", "--limit", "200"}, {"health", "history"}} {
+		for _, args := range [][]string{{"status"}, {"explain"}, {"instances"}, {"events", "--limit", "200"}, {"discovery", "history"}} {
 			if v.Target != region {
 				text = fmt.Appendf(text, "$ fairlead %s\n%s\n", args[0], w.try(append(args, v.Target)...).output)
 			}

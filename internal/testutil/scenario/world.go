@@ -211,7 +211,7 @@ func (w *world) startRegion() {
 	join("agent", "agent-b", "--zone", "b", "--xds", xdsAddressB, "--dns", dnsAddress)
 	if kube.Wait(); w.kube != nil {
 		w.kube.AddNamespace(staging)
-		w.must("source", "add", "kubernetes", "prod", "--kubeconfig", w.kube.Kubeconfig)
+		w.must("set", "source/prod", "kubernetes.kubeconfig=@"+w.kube.Kubeconfig)
 	}
 }
 

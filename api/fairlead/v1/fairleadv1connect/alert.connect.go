@@ -36,15 +36,6 @@ const (
 	// AlertAPIServiceListAlertsProcedure is the fully-qualified name of the AlertAPIService's
 	// ListAlerts RPC.
 	AlertAPIServiceListAlertsProcedure = "/fairlead.v1.AlertAPIService/ListAlerts"
-	// AlertAPIServiceSetAlertReceiverProcedure is the fully-qualified name of the AlertAPIService's
-	// SetAlertReceiver RPC.
-	AlertAPIServiceSetAlertReceiverProcedure = "/fairlead.v1.AlertAPIService/SetAlertReceiver"
-	// AlertAPIServiceDeleteAlertReceiverProcedure is the fully-qualified name of the AlertAPIService's
-	// DeleteAlertReceiver RPC.
-	AlertAPIServiceDeleteAlertReceiverProcedure = "/fairlead.v1.AlertAPIService/DeleteAlertReceiver"
-	// AlertAPIServiceListAlertReceiversProcedure is the fully-qualified name of the AlertAPIService's
-	// ListAlertReceivers RPC.
-	AlertAPIServiceListAlertReceiversProcedure = "/fairlead.v1.AlertAPIService/ListAlertReceivers"
 	// AlertAPIServiceTestAlertReceiverProcedure is the fully-qualified name of the AlertAPIService's
 	// TestAlertReceiver RPC.
 	AlertAPIServiceTestAlertReceiverProcedure = "/fairlead.v1.AlertAPIService/TestAlertReceiver"
@@ -54,12 +45,6 @@ const (
 type AlertAPIServiceClient interface {
 	// ListAlerts returns the current alerts, most severe first.
 	ListAlerts(context.Context, *v1.ListAlertsRequest) (*v1.ListAlertsResponse, error)
-	// SetAlertReceiver creates or updates a receiver.
-	SetAlertReceiver(context.Context, *v1.SetAlertReceiverRequest) (*v1.SetAlertReceiverResponse, error)
-	// DeleteAlertReceiver deletes a receiver. It gets no further notifications.
-	DeleteAlertReceiver(context.Context, *v1.DeleteAlertReceiverRequest) (*v1.DeleteAlertReceiverResponse, error)
-	// ListAlertReceivers returns all receivers without their credentials, sorted by name.
-	ListAlertReceivers(context.Context, *v1.ListAlertReceiversRequest) (*v1.ListAlertReceiversResponse, error)
 	// TestAlertReceiver sends a test alert to each of a receiver's URLs.
 	TestAlertReceiver(context.Context, *v1.TestAlertReceiverRequest) (*v1.TestAlertReceiverResponse, error)
 }
@@ -81,24 +66,6 @@ func NewAlertAPIServiceClient(httpClient connect.HTTPClient, baseURL string, opt
 			connect.WithSchema(alertAPIServiceMethods.ByName("ListAlerts")),
 			connect.WithClientOptions(opts...),
 		),
-		setAlertReceiver: connect.NewClient[v1.SetAlertReceiverRequest, v1.SetAlertReceiverResponse](
-			httpClient,
-			baseURL+AlertAPIServiceSetAlertReceiverProcedure,
-			connect.WithSchema(alertAPIServiceMethods.ByName("SetAlertReceiver")),
-			connect.WithClientOptions(opts...),
-		),
-		deleteAlertReceiver: connect.NewClient[v1.DeleteAlertReceiverRequest, v1.DeleteAlertReceiverResponse](
-			httpClient,
-			baseURL+AlertAPIServiceDeleteAlertReceiverProcedure,
-			connect.WithSchema(alertAPIServiceMethods.ByName("DeleteAlertReceiver")),
-			connect.WithClientOptions(opts...),
-		),
-		listAlertReceivers: connect.NewClient[v1.ListAlertReceiversRequest, v1.ListAlertReceiversResponse](
-			httpClient,
-			baseURL+AlertAPIServiceListAlertReceiversProcedure,
-			connect.WithSchema(alertAPIServiceMethods.ByName("ListAlertReceivers")),
-			connect.WithClientOptions(opts...),
-		),
 		testAlertReceiver: connect.NewClient[v1.TestAlertReceiverRequest, v1.TestAlertReceiverResponse](
 			httpClient,
 			baseURL+AlertAPIServiceTestAlertReceiverProcedure,
@@ -110,43 +77,13 @@ func NewAlertAPIServiceClient(httpClient connect.HTTPClient, baseURL string, opt
 
 // alertAPIServiceClient implements AlertAPIServiceClient.
 type alertAPIServiceClient struct {
-	listAlerts          *connect.Client[v1.ListAlertsRequest, v1.ListAlertsResponse]
-	setAlertReceiver    *connect.Client[v1.SetAlertReceiverRequest, v1.SetAlertReceiverResponse]
-	deleteAlertReceiver *connect.Client[v1.DeleteAlertReceiverRequest, v1.DeleteAlertReceiverResponse]
-	listAlertReceivers  *connect.Client[v1.ListAlertReceiversRequest, v1.ListAlertReceiversResponse]
-	testAlertReceiver   *connect.Client[v1.TestAlertReceiverRequest, v1.TestAlertReceiverResponse]
+	listAlerts        *connect.Client[v1.ListAlertsRequest, v1.ListAlertsResponse]
+	testAlertReceiver *connect.Client[v1.TestAlertReceiverRequest, v1.TestAlertReceiverResponse]
 }
 
 // ListAlerts calls fairlead.v1.AlertAPIService.ListAlerts.
 func (c *alertAPIServiceClient) ListAlerts(ctx context.Context, req *v1.ListAlertsRequest) (*v1.ListAlertsResponse, error) {
 	response, err := c.listAlerts.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// SetAlertReceiver calls fairlead.v1.AlertAPIService.SetAlertReceiver.
-func (c *alertAPIServiceClient) SetAlertReceiver(ctx context.Context, req *v1.SetAlertReceiverRequest) (*v1.SetAlertReceiverResponse, error) {
-	response, err := c.setAlertReceiver.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// DeleteAlertReceiver calls fairlead.v1.AlertAPIService.DeleteAlertReceiver.
-func (c *alertAPIServiceClient) DeleteAlertReceiver(ctx context.Context, req *v1.DeleteAlertReceiverRequest) (*v1.DeleteAlertReceiverResponse, error) {
-	response, err := c.deleteAlertReceiver.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// ListAlertReceivers calls fairlead.v1.AlertAPIService.ListAlertReceivers.
-func (c *alertAPIServiceClient) ListAlertReceivers(ctx context.Context, req *v1.ListAlertReceiversRequest) (*v1.ListAlertReceiversResponse, error) {
-	response, err := c.listAlertReceivers.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -166,12 +103,6 @@ func (c *alertAPIServiceClient) TestAlertReceiver(ctx context.Context, req *v1.T
 type AlertAPIServiceHandler interface {
 	// ListAlerts returns the current alerts, most severe first.
 	ListAlerts(context.Context, *v1.ListAlertsRequest) (*v1.ListAlertsResponse, error)
-	// SetAlertReceiver creates or updates a receiver.
-	SetAlertReceiver(context.Context, *v1.SetAlertReceiverRequest) (*v1.SetAlertReceiverResponse, error)
-	// DeleteAlertReceiver deletes a receiver. It gets no further notifications.
-	DeleteAlertReceiver(context.Context, *v1.DeleteAlertReceiverRequest) (*v1.DeleteAlertReceiverResponse, error)
-	// ListAlertReceivers returns all receivers without their credentials, sorted by name.
-	ListAlertReceivers(context.Context, *v1.ListAlertReceiversRequest) (*v1.ListAlertReceiversResponse, error)
 	// TestAlertReceiver sends a test alert to each of a receiver's URLs.
 	TestAlertReceiver(context.Context, *v1.TestAlertReceiverRequest) (*v1.TestAlertReceiverResponse, error)
 }
@@ -189,24 +120,6 @@ func NewAlertAPIServiceHandler(svc AlertAPIServiceHandler, opts ...connect.Handl
 		connect.WithSchema(alertAPIServiceMethods.ByName("ListAlerts")),
 		connect.WithHandlerOptions(opts...),
 	)
-	alertAPIServiceSetAlertReceiverHandler := connect.NewUnaryHandlerSimple(
-		AlertAPIServiceSetAlertReceiverProcedure,
-		svc.SetAlertReceiver,
-		connect.WithSchema(alertAPIServiceMethods.ByName("SetAlertReceiver")),
-		connect.WithHandlerOptions(opts...),
-	)
-	alertAPIServiceDeleteAlertReceiverHandler := connect.NewUnaryHandlerSimple(
-		AlertAPIServiceDeleteAlertReceiverProcedure,
-		svc.DeleteAlertReceiver,
-		connect.WithSchema(alertAPIServiceMethods.ByName("DeleteAlertReceiver")),
-		connect.WithHandlerOptions(opts...),
-	)
-	alertAPIServiceListAlertReceiversHandler := connect.NewUnaryHandlerSimple(
-		AlertAPIServiceListAlertReceiversProcedure,
-		svc.ListAlertReceivers,
-		connect.WithSchema(alertAPIServiceMethods.ByName("ListAlertReceivers")),
-		connect.WithHandlerOptions(opts...),
-	)
 	alertAPIServiceTestAlertReceiverHandler := connect.NewUnaryHandlerSimple(
 		AlertAPIServiceTestAlertReceiverProcedure,
 		svc.TestAlertReceiver,
@@ -217,12 +130,6 @@ func NewAlertAPIServiceHandler(svc AlertAPIServiceHandler, opts ...connect.Handl
 		switch r.URL.Path {
 		case AlertAPIServiceListAlertsProcedure:
 			alertAPIServiceListAlertsHandler.ServeHTTP(w, r)
-		case AlertAPIServiceSetAlertReceiverProcedure:
-			alertAPIServiceSetAlertReceiverHandler.ServeHTTP(w, r)
-		case AlertAPIServiceDeleteAlertReceiverProcedure:
-			alertAPIServiceDeleteAlertReceiverHandler.ServeHTTP(w, r)
-		case AlertAPIServiceListAlertReceiversProcedure:
-			alertAPIServiceListAlertReceiversHandler.ServeHTTP(w, r)
 		case AlertAPIServiceTestAlertReceiverProcedure:
 			alertAPIServiceTestAlertReceiverHandler.ServeHTTP(w, r)
 		default:
@@ -236,18 +143,6 @@ type UnimplementedAlertAPIServiceHandler struct{}
 
 func (UnimplementedAlertAPIServiceHandler) ListAlerts(context.Context, *v1.ListAlertsRequest) (*v1.ListAlertsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.AlertAPIService.ListAlerts is not implemented"))
-}
-
-func (UnimplementedAlertAPIServiceHandler) SetAlertReceiver(context.Context, *v1.SetAlertReceiverRequest) (*v1.SetAlertReceiverResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.AlertAPIService.SetAlertReceiver is not implemented"))
-}
-
-func (UnimplementedAlertAPIServiceHandler) DeleteAlertReceiver(context.Context, *v1.DeleteAlertReceiverRequest) (*v1.DeleteAlertReceiverResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.AlertAPIService.DeleteAlertReceiver is not implemented"))
-}
-
-func (UnimplementedAlertAPIServiceHandler) ListAlertReceivers(context.Context, *v1.ListAlertReceiversRequest) (*v1.ListAlertReceiversResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.AlertAPIService.ListAlertReceivers is not implemented"))
 }
 
 func (UnimplementedAlertAPIServiceHandler) TestAlertReceiver(context.Context, *v1.TestAlertReceiverRequest) (*v1.TestAlertReceiverResponse, error) {

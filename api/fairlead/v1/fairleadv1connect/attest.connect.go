@@ -21,8 +21,6 @@ import (
 const _ = connect.IsAtLeastVersion1_13_0
 
 const (
-	// BindingAPIServiceName is the fully-qualified name of the BindingAPIService service.
-	BindingAPIServiceName = "fairlead.v1.BindingAPIService"
 	// AttestationServiceName is the fully-qualified name of the AttestationService service.
 	AttestationServiceName = "fairlead.v1.AttestationService"
 	// WorkloadServiceName is the fully-qualified name of the WorkloadService service.
@@ -37,15 +35,6 @@ const (
 // reflection-formatted method names, remove the leading slash and convert the remaining slash to a
 // period.
 const (
-	// BindingAPIServiceSetBindingProcedure is the fully-qualified name of the BindingAPIService's
-	// SetBinding RPC.
-	BindingAPIServiceSetBindingProcedure = "/fairlead.v1.BindingAPIService/SetBinding"
-	// BindingAPIServiceDeleteBindingProcedure is the fully-qualified name of the BindingAPIService's
-	// DeleteBinding RPC.
-	BindingAPIServiceDeleteBindingProcedure = "/fairlead.v1.BindingAPIService/DeleteBinding"
-	// BindingAPIServiceListBindingsProcedure is the fully-qualified name of the BindingAPIService's
-	// ListBindings RPC.
-	BindingAPIServiceListBindingsProcedure = "/fairlead.v1.BindingAPIService/ListBindings"
 	// AttestationServiceAttestProcedure is the fully-qualified name of the AttestationService's Attest
 	// RPC.
 	AttestationServiceAttestProcedure = "/fairlead.v1.AttestationService/Attest"
@@ -59,146 +48,6 @@ const (
 	// WithdrawSelf RPC.
 	WorkloadServiceWithdrawSelfProcedure = "/fairlead.v1.WorkloadService/WithdrawSelf"
 )
-
-// BindingAPIServiceClient is a client for the fairlead.v1.BindingAPIService service.
-type BindingAPIServiceClient interface {
-	// SetBinding creates or updates a binding. An update revokes the certificates issued under it.
-	SetBinding(context.Context, *v1.SetBindingRequest) (*v1.SetBindingResponse, error)
-	// DeleteBinding deletes a binding and revokes the certificates issued under it.
-	DeleteBinding(context.Context, *v1.DeleteBindingRequest) (*v1.DeleteBindingResponse, error)
-	// ListBindings returns all bindings, sorted by name.
-	ListBindings(context.Context, *v1.ListBindingsRequest) (*v1.ListBindingsResponse, error)
-}
-
-// NewBindingAPIServiceClient constructs a client for the fairlead.v1.BindingAPIService service. By
-// default, it uses the Connect protocol with the binary Protobuf Codec, asks for gzipped responses,
-// and sends uncompressed requests. To use the gRPC or gRPC-Web protocols, supply the
-// connect.WithGRPC() or connect.WithGRPCWeb() options.
-//
-// The URL supplied here should be the base URL for the Connect or gRPC server (for example,
-// http://api.acme.com or https://acme.com/grpc).
-func NewBindingAPIServiceClient(httpClient connect.HTTPClient, baseURL string, opts ...connect.ClientOption) BindingAPIServiceClient {
-	baseURL = strings.TrimRight(baseURL, "/")
-	bindingAPIServiceMethods := v1.File_fairlead_v1_attest_proto.Services().ByName("BindingAPIService").Methods()
-	return &bindingAPIServiceClient{
-		setBinding: connect.NewClient[v1.SetBindingRequest, v1.SetBindingResponse](
-			httpClient,
-			baseURL+BindingAPIServiceSetBindingProcedure,
-			connect.WithSchema(bindingAPIServiceMethods.ByName("SetBinding")),
-			connect.WithClientOptions(opts...),
-		),
-		deleteBinding: connect.NewClient[v1.DeleteBindingRequest, v1.DeleteBindingResponse](
-			httpClient,
-			baseURL+BindingAPIServiceDeleteBindingProcedure,
-			connect.WithSchema(bindingAPIServiceMethods.ByName("DeleteBinding")),
-			connect.WithClientOptions(opts...),
-		),
-		listBindings: connect.NewClient[v1.ListBindingsRequest, v1.ListBindingsResponse](
-			httpClient,
-			baseURL+BindingAPIServiceListBindingsProcedure,
-			connect.WithSchema(bindingAPIServiceMethods.ByName("ListBindings")),
-			connect.WithClientOptions(opts...),
-		),
-	}
-}
-
-// bindingAPIServiceClient implements BindingAPIServiceClient.
-type bindingAPIServiceClient struct {
-	setBinding    *connect.Client[v1.SetBindingRequest, v1.SetBindingResponse]
-	deleteBinding *connect.Client[v1.DeleteBindingRequest, v1.DeleteBindingResponse]
-	listBindings  *connect.Client[v1.ListBindingsRequest, v1.ListBindingsResponse]
-}
-
-// SetBinding calls fairlead.v1.BindingAPIService.SetBinding.
-func (c *bindingAPIServiceClient) SetBinding(ctx context.Context, req *v1.SetBindingRequest) (*v1.SetBindingResponse, error) {
-	response, err := c.setBinding.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// DeleteBinding calls fairlead.v1.BindingAPIService.DeleteBinding.
-func (c *bindingAPIServiceClient) DeleteBinding(ctx context.Context, req *v1.DeleteBindingRequest) (*v1.DeleteBindingResponse, error) {
-	response, err := c.deleteBinding.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// ListBindings calls fairlead.v1.BindingAPIService.ListBindings.
-func (c *bindingAPIServiceClient) ListBindings(ctx context.Context, req *v1.ListBindingsRequest) (*v1.ListBindingsResponse, error) {
-	response, err := c.listBindings.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// BindingAPIServiceHandler is an implementation of the fairlead.v1.BindingAPIService service.
-type BindingAPIServiceHandler interface {
-	// SetBinding creates or updates a binding. An update revokes the certificates issued under it.
-	SetBinding(context.Context, *v1.SetBindingRequest) (*v1.SetBindingResponse, error)
-	// DeleteBinding deletes a binding and revokes the certificates issued under it.
-	DeleteBinding(context.Context, *v1.DeleteBindingRequest) (*v1.DeleteBindingResponse, error)
-	// ListBindings returns all bindings, sorted by name.
-	ListBindings(context.Context, *v1.ListBindingsRequest) (*v1.ListBindingsResponse, error)
-}
-
-// NewBindingAPIServiceHandler builds an HTTP handler from the service implementation. It returns
-// the path on which to mount the handler and the handler itself.
-//
-// By default, handlers support the Connect, gRPC, and gRPC-Web protocols with the binary Protobuf
-// and JSON codecs. They also support gzip compression.
-func NewBindingAPIServiceHandler(svc BindingAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
-	bindingAPIServiceMethods := v1.File_fairlead_v1_attest_proto.Services().ByName("BindingAPIService").Methods()
-	bindingAPIServiceSetBindingHandler := connect.NewUnaryHandlerSimple(
-		BindingAPIServiceSetBindingProcedure,
-		svc.SetBinding,
-		connect.WithSchema(bindingAPIServiceMethods.ByName("SetBinding")),
-		connect.WithHandlerOptions(opts...),
-	)
-	bindingAPIServiceDeleteBindingHandler := connect.NewUnaryHandlerSimple(
-		BindingAPIServiceDeleteBindingProcedure,
-		svc.DeleteBinding,
-		connect.WithSchema(bindingAPIServiceMethods.ByName("DeleteBinding")),
-		connect.WithHandlerOptions(opts...),
-	)
-	bindingAPIServiceListBindingsHandler := connect.NewUnaryHandlerSimple(
-		BindingAPIServiceListBindingsProcedure,
-		svc.ListBindings,
-		connect.WithSchema(bindingAPIServiceMethods.ByName("ListBindings")),
-		connect.WithHandlerOptions(opts...),
-	)
-	return "/fairlead.v1.BindingAPIService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		switch r.URL.Path {
-		case BindingAPIServiceSetBindingProcedure:
-			bindingAPIServiceSetBindingHandler.ServeHTTP(w, r)
-		case BindingAPIServiceDeleteBindingProcedure:
-			bindingAPIServiceDeleteBindingHandler.ServeHTTP(w, r)
-		case BindingAPIServiceListBindingsProcedure:
-			bindingAPIServiceListBindingsHandler.ServeHTTP(w, r)
-		default:
-			http.NotFound(w, r)
-		}
-	})
-}
-
-// UnimplementedBindingAPIServiceHandler returns CodeUnimplemented from all methods.
-type UnimplementedBindingAPIServiceHandler struct{}
-
-func (UnimplementedBindingAPIServiceHandler) SetBinding(context.Context, *v1.SetBindingRequest) (*v1.SetBindingResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.BindingAPIService.SetBinding is not implemented"))
-}
-
-func (UnimplementedBindingAPIServiceHandler) DeleteBinding(context.Context, *v1.DeleteBindingRequest) (*v1.DeleteBindingResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.BindingAPIService.DeleteBinding is not implemented"))
-}
-
-func (UnimplementedBindingAPIServiceHandler) ListBindings(context.Context, *v1.ListBindingsRequest) (*v1.ListBindingsResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.BindingAPIService.ListBindings is not implemented"))
-}
 
 // AttestationServiceClient is a client for the fairlead.v1.AttestationService service.
 type AttestationServiceClient interface {

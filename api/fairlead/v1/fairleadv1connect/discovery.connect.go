@@ -48,12 +48,6 @@ const (
 	// DiscoveryAPIServiceListTransitionsProcedure is the fully-qualified name of the
 	// DiscoveryAPIService's ListTransitions RPC.
 	DiscoveryAPIServiceListTransitionsProcedure = "/fairlead.v1.DiscoveryAPIService/ListTransitions"
-	// DiscoveryAPIServiceGetContractProcedure is the fully-qualified name of the DiscoveryAPIService's
-	// GetContract RPC.
-	DiscoveryAPIServiceGetContractProcedure = "/fairlead.v1.DiscoveryAPIService/GetContract"
-	// DiscoveryAPIServiceSetContractProcedure is the fully-qualified name of the DiscoveryAPIService's
-	// SetContract RPC.
-	DiscoveryAPIServiceSetContractProcedure = "/fairlead.v1.DiscoveryAPIService/SetContract"
 	// DiscoveryAPIServiceListProbersProcedure is the fully-qualified name of the DiscoveryAPIService's
 	// ListProbers RPC.
 	DiscoveryAPIServiceListProbersProcedure = "/fairlead.v1.DiscoveryAPIService/ListProbers"
@@ -66,24 +60,6 @@ const (
 	// DiscoveryAPIServiceTestContractProcedure is the fully-qualified name of the DiscoveryAPIService's
 	// TestContract RPC.
 	DiscoveryAPIServiceTestContractProcedure = "/fairlead.v1.DiscoveryAPIService/TestContract"
-	// DiscoveryAPIServiceSetStaticServiceProcedure is the fully-qualified name of the
-	// DiscoveryAPIService's SetStaticService RPC.
-	DiscoveryAPIServiceSetStaticServiceProcedure = "/fairlead.v1.DiscoveryAPIService/SetStaticService"
-	// DiscoveryAPIServiceListStaticServicesProcedure is the fully-qualified name of the
-	// DiscoveryAPIService's ListStaticServices RPC.
-	DiscoveryAPIServiceListStaticServicesProcedure = "/fairlead.v1.DiscoveryAPIService/ListStaticServices"
-	// DiscoveryAPIServiceGetPolicyProcedure is the fully-qualified name of the DiscoveryAPIService's
-	// GetPolicy RPC.
-	DiscoveryAPIServiceGetPolicyProcedure = "/fairlead.v1.DiscoveryAPIService/GetPolicy"
-	// DiscoveryAPIServiceSetPolicyProcedure is the fully-qualified name of the DiscoveryAPIService's
-	// SetPolicy RPC.
-	DiscoveryAPIServiceSetPolicyProcedure = "/fairlead.v1.DiscoveryAPIService/SetPolicy"
-	// DiscoveryAPIServiceSetDisruptionBudgetProcedure is the fully-qualified name of the
-	// DiscoveryAPIService's SetDisruptionBudget RPC.
-	DiscoveryAPIServiceSetDisruptionBudgetProcedure = "/fairlead.v1.DiscoveryAPIService/SetDisruptionBudget"
-	// DiscoveryAPIServiceSetFailoverProcedure is the fully-qualified name of the DiscoveryAPIService's
-	// SetFailover RPC.
-	DiscoveryAPIServiceSetFailoverProcedure = "/fairlead.v1.DiscoveryAPIService/SetFailover"
 	// DiscoveryAPIServiceDecideGuardProcedure is the fully-qualified name of the DiscoveryAPIService's
 	// DecideGuard RPC.
 	DiscoveryAPIServiceDecideGuardProcedure = "/fairlead.v1.DiscoveryAPIService/DecideGuard"
@@ -124,11 +100,6 @@ type DiscoveryAPIServiceClient interface {
 	GetTrafficHistory(context.Context, *v1.GetTrafficHistoryRequest) (*v1.GetTrafficHistoryResponse, error)
 	// ListTransitions returns the history of verdict changes, oldest first.
 	ListTransitions(context.Context, *v1.ListTransitionsRequest) (*v1.ListTransitionsResponse, error)
-	// GetContract returns a service's effective health contract.
-	GetContract(context.Context, *v1.GetContractRequest) (*v1.GetContractResponse, error)
-	// SetContract replaces a health contract. Unset fields use the defaults. An unsafe contract is
-	// rejected.
-	SetContract(context.Context, *v1.SetContractRequest) (*v1.SetContractResponse, error)
 	// ListProbers returns the status of every prober.
 	ListProbers(context.Context, *v1.ListProbersRequest) (*v1.ListProbersResponse, error)
 	// ListFlaps returns the instances quarantined for flapping and the transitions that caused it.
@@ -137,19 +108,6 @@ type DiscoveryAPIServiceClient interface {
 	DiffRuntime(context.Context, *v1.DiffRuntimeRequest) (*v1.DiffRuntimeResponse, error)
 	// TestContract replays retained evidence against a proposed contract, without applying it.
 	TestContract(context.Context, *v1.TestContractRequest) (*v1.TestContractResponse, error)
-	// SetStaticService replaces the endpoints of a static service. An empty list deletes the service.
-	SetStaticService(context.Context, *v1.SetStaticServiceRequest) (*v1.SetStaticServiceResponse, error)
-	ListStaticServices(context.Context, *v1.ListStaticServicesRequest) (*v1.ListStaticServicesResponse, error)
-	// GetPolicy returns a service's effective policy.
-	GetPolicy(context.Context, *v1.GetPolicyRequest) (*v1.GetPolicyResponse, error)
-	// SetPolicy replaces a policy. Unset fields use the defaults. An unsafe policy is rejected unless
-	// force is set.
-	SetPolicy(context.Context, *v1.SetPolicyRequest) (*v1.SetPolicyResponse, error)
-	// SetDisruptionBudget changes one field of a service's policy, and keeps the others.
-	SetDisruptionBudget(context.Context, *v1.SetDisruptionBudgetRequest) (*v1.SetDisruptionBudgetResponse, error)
-	// SetFailover changes the failover field of a service's policy, and keeps the others. The service
-	// need not run in this region.
-	SetFailover(context.Context, *v1.SetFailoverRequest) (*v1.SetFailoverResponse, error)
 	// DecideGuard records an operator's decision on fraction guards that are active in hold mode.
 	DecideGuard(context.Context, *v1.DecideGuardRequest) (*v1.DecideGuardResponse, error)
 	// ListSubscribers returns a service's subscribers and the view version that each uses.
@@ -211,18 +169,6 @@ func NewDiscoveryAPIServiceClient(httpClient connect.HTTPClient, baseURL string,
 			connect.WithSchema(discoveryAPIServiceMethods.ByName("ListTransitions")),
 			connect.WithClientOptions(opts...),
 		),
-		getContract: connect.NewClient[v1.GetContractRequest, v1.GetContractResponse](
-			httpClient,
-			baseURL+DiscoveryAPIServiceGetContractProcedure,
-			connect.WithSchema(discoveryAPIServiceMethods.ByName("GetContract")),
-			connect.WithClientOptions(opts...),
-		),
-		setContract: connect.NewClient[v1.SetContractRequest, v1.SetContractResponse](
-			httpClient,
-			baseURL+DiscoveryAPIServiceSetContractProcedure,
-			connect.WithSchema(discoveryAPIServiceMethods.ByName("SetContract")),
-			connect.WithClientOptions(opts...),
-		),
 		listProbers: connect.NewClient[v1.ListProbersRequest, v1.ListProbersResponse](
 			httpClient,
 			baseURL+DiscoveryAPIServiceListProbersProcedure,
@@ -245,42 +191,6 @@ func NewDiscoveryAPIServiceClient(httpClient connect.HTTPClient, baseURL string,
 			httpClient,
 			baseURL+DiscoveryAPIServiceTestContractProcedure,
 			connect.WithSchema(discoveryAPIServiceMethods.ByName("TestContract")),
-			connect.WithClientOptions(opts...),
-		),
-		setStaticService: connect.NewClient[v1.SetStaticServiceRequest, v1.SetStaticServiceResponse](
-			httpClient,
-			baseURL+DiscoveryAPIServiceSetStaticServiceProcedure,
-			connect.WithSchema(discoveryAPIServiceMethods.ByName("SetStaticService")),
-			connect.WithClientOptions(opts...),
-		),
-		listStaticServices: connect.NewClient[v1.ListStaticServicesRequest, v1.ListStaticServicesResponse](
-			httpClient,
-			baseURL+DiscoveryAPIServiceListStaticServicesProcedure,
-			connect.WithSchema(discoveryAPIServiceMethods.ByName("ListStaticServices")),
-			connect.WithClientOptions(opts...),
-		),
-		getPolicy: connect.NewClient[v1.GetPolicyRequest, v1.GetPolicyResponse](
-			httpClient,
-			baseURL+DiscoveryAPIServiceGetPolicyProcedure,
-			connect.WithSchema(discoveryAPIServiceMethods.ByName("GetPolicy")),
-			connect.WithClientOptions(opts...),
-		),
-		setPolicy: connect.NewClient[v1.SetPolicyRequest, v1.SetPolicyResponse](
-			httpClient,
-			baseURL+DiscoveryAPIServiceSetPolicyProcedure,
-			connect.WithSchema(discoveryAPIServiceMethods.ByName("SetPolicy")),
-			connect.WithClientOptions(opts...),
-		),
-		setDisruptionBudget: connect.NewClient[v1.SetDisruptionBudgetRequest, v1.SetDisruptionBudgetResponse](
-			httpClient,
-			baseURL+DiscoveryAPIServiceSetDisruptionBudgetProcedure,
-			connect.WithSchema(discoveryAPIServiceMethods.ByName("SetDisruptionBudget")),
-			connect.WithClientOptions(opts...),
-		),
-		setFailover: connect.NewClient[v1.SetFailoverRequest, v1.SetFailoverResponse](
-			httpClient,
-			baseURL+DiscoveryAPIServiceSetFailoverProcedure,
-			connect.WithSchema(discoveryAPIServiceMethods.ByName("SetFailover")),
 			connect.WithClientOptions(opts...),
 		),
 		decideGuard: connect.NewClient[v1.DecideGuardRequest, v1.DecideGuardResponse](
@@ -336,31 +246,23 @@ func NewDiscoveryAPIServiceClient(httpClient connect.HTTPClient, baseURL string,
 
 // discoveryAPIServiceClient implements DiscoveryAPIServiceClient.
 type discoveryAPIServiceClient struct {
-	listInstances       *connect.Client[v1.ListInstancesRequest, v1.ListInstancesResponse]
-	explainInstance     *connect.Client[v1.ExplainInstanceRequest, v1.ExplainInstanceResponse]
-	getEvidenceHistory  *connect.Client[v1.GetEvidenceHistoryRequest, v1.GetEvidenceHistoryResponse]
-	getTrafficHistory   *connect.Client[v1.GetTrafficHistoryRequest, v1.GetTrafficHistoryResponse]
-	listTransitions     *connect.Client[v1.ListTransitionsRequest, v1.ListTransitionsResponse]
-	getContract         *connect.Client[v1.GetContractRequest, v1.GetContractResponse]
-	setContract         *connect.Client[v1.SetContractRequest, v1.SetContractResponse]
-	listProbers         *connect.Client[v1.ListProbersRequest, v1.ListProbersResponse]
-	listFlaps           *connect.Client[v1.ListFlapsRequest, v1.ListFlapsResponse]
-	diffRuntime         *connect.Client[v1.DiffRuntimeRequest, v1.DiffRuntimeResponse]
-	testContract        *connect.Client[v1.TestContractRequest, v1.TestContractResponse]
-	setStaticService    *connect.Client[v1.SetStaticServiceRequest, v1.SetStaticServiceResponse]
-	listStaticServices  *connect.Client[v1.ListStaticServicesRequest, v1.ListStaticServicesResponse]
-	getPolicy           *connect.Client[v1.GetPolicyRequest, v1.GetPolicyResponse]
-	setPolicy           *connect.Client[v1.SetPolicyRequest, v1.SetPolicyResponse]
-	setDisruptionBudget *connect.Client[v1.SetDisruptionBudgetRequest, v1.SetDisruptionBudgetResponse]
-	setFailover         *connect.Client[v1.SetFailoverRequest, v1.SetFailoverResponse]
-	decideGuard         *connect.Client[v1.DecideGuardRequest, v1.DecideGuardResponse]
-	listSubscribers     *connect.Client[v1.ListSubscribersRequest, v1.ListSubscribersResponse]
-	listRouters         *connect.Client[v1.ListRoutersRequest, v1.ListRoutersResponse]
-	getPropagation      *connect.Client[v1.GetPropagationRequest, v1.GetPropagationResponse]
-	prepareDrill        *connect.Client[v1.PrepareDrillRequest, v1.PrepareDrillResponse]
-	startDrill          *connect.Client[v1.StartDrillRequest, v1.StartDrillResponse]
-	getDrill            *connect.Client[v1.GetDrillRequest, v1.GetDrillResponse]
-	stopDrill           *connect.Client[v1.StopDrillRequest, v1.StopDrillResponse]
+	listInstances      *connect.Client[v1.ListInstancesRequest, v1.ListInstancesResponse]
+	explainInstance    *connect.Client[v1.ExplainInstanceRequest, v1.ExplainInstanceResponse]
+	getEvidenceHistory *connect.Client[v1.GetEvidenceHistoryRequest, v1.GetEvidenceHistoryResponse]
+	getTrafficHistory  *connect.Client[v1.GetTrafficHistoryRequest, v1.GetTrafficHistoryResponse]
+	listTransitions    *connect.Client[v1.ListTransitionsRequest, v1.ListTransitionsResponse]
+	listProbers        *connect.Client[v1.ListProbersRequest, v1.ListProbersResponse]
+	listFlaps          *connect.Client[v1.ListFlapsRequest, v1.ListFlapsResponse]
+	diffRuntime        *connect.Client[v1.DiffRuntimeRequest, v1.DiffRuntimeResponse]
+	testContract       *connect.Client[v1.TestContractRequest, v1.TestContractResponse]
+	decideGuard        *connect.Client[v1.DecideGuardRequest, v1.DecideGuardResponse]
+	listSubscribers    *connect.Client[v1.ListSubscribersRequest, v1.ListSubscribersResponse]
+	listRouters        *connect.Client[v1.ListRoutersRequest, v1.ListRoutersResponse]
+	getPropagation     *connect.Client[v1.GetPropagationRequest, v1.GetPropagationResponse]
+	prepareDrill       *connect.Client[v1.PrepareDrillRequest, v1.PrepareDrillResponse]
+	startDrill         *connect.Client[v1.StartDrillRequest, v1.StartDrillResponse]
+	getDrill           *connect.Client[v1.GetDrillRequest, v1.GetDrillResponse]
+	stopDrill          *connect.Client[v1.StopDrillRequest, v1.StopDrillResponse]
 }
 
 // ListInstances calls fairlead.v1.DiscoveryAPIService.ListInstances.
@@ -408,24 +310,6 @@ func (c *discoveryAPIServiceClient) ListTransitions(ctx context.Context, req *v1
 	return nil, err
 }
 
-// GetContract calls fairlead.v1.DiscoveryAPIService.GetContract.
-func (c *discoveryAPIServiceClient) GetContract(ctx context.Context, req *v1.GetContractRequest) (*v1.GetContractResponse, error) {
-	response, err := c.getContract.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// SetContract calls fairlead.v1.DiscoveryAPIService.SetContract.
-func (c *discoveryAPIServiceClient) SetContract(ctx context.Context, req *v1.SetContractRequest) (*v1.SetContractResponse, error) {
-	response, err := c.setContract.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
 // ListProbers calls fairlead.v1.DiscoveryAPIService.ListProbers.
 func (c *discoveryAPIServiceClient) ListProbers(ctx context.Context, req *v1.ListProbersRequest) (*v1.ListProbersResponse, error) {
 	response, err := c.listProbers.CallUnary(ctx, connect.NewRequest(req))
@@ -456,60 +340,6 @@ func (c *discoveryAPIServiceClient) DiffRuntime(ctx context.Context, req *v1.Dif
 // TestContract calls fairlead.v1.DiscoveryAPIService.TestContract.
 func (c *discoveryAPIServiceClient) TestContract(ctx context.Context, req *v1.TestContractRequest) (*v1.TestContractResponse, error) {
 	response, err := c.testContract.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// SetStaticService calls fairlead.v1.DiscoveryAPIService.SetStaticService.
-func (c *discoveryAPIServiceClient) SetStaticService(ctx context.Context, req *v1.SetStaticServiceRequest) (*v1.SetStaticServiceResponse, error) {
-	response, err := c.setStaticService.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// ListStaticServices calls fairlead.v1.DiscoveryAPIService.ListStaticServices.
-func (c *discoveryAPIServiceClient) ListStaticServices(ctx context.Context, req *v1.ListStaticServicesRequest) (*v1.ListStaticServicesResponse, error) {
-	response, err := c.listStaticServices.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// GetPolicy calls fairlead.v1.DiscoveryAPIService.GetPolicy.
-func (c *discoveryAPIServiceClient) GetPolicy(ctx context.Context, req *v1.GetPolicyRequest) (*v1.GetPolicyResponse, error) {
-	response, err := c.getPolicy.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// SetPolicy calls fairlead.v1.DiscoveryAPIService.SetPolicy.
-func (c *discoveryAPIServiceClient) SetPolicy(ctx context.Context, req *v1.SetPolicyRequest) (*v1.SetPolicyResponse, error) {
-	response, err := c.setPolicy.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// SetDisruptionBudget calls fairlead.v1.DiscoveryAPIService.SetDisruptionBudget.
-func (c *discoveryAPIServiceClient) SetDisruptionBudget(ctx context.Context, req *v1.SetDisruptionBudgetRequest) (*v1.SetDisruptionBudgetResponse, error) {
-	response, err := c.setDisruptionBudget.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// SetFailover calls fairlead.v1.DiscoveryAPIService.SetFailover.
-func (c *discoveryAPIServiceClient) SetFailover(ctx context.Context, req *v1.SetFailoverRequest) (*v1.SetFailoverResponse, error) {
-	response, err := c.setFailover.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -602,11 +432,6 @@ type DiscoveryAPIServiceHandler interface {
 	GetTrafficHistory(context.Context, *v1.GetTrafficHistoryRequest) (*v1.GetTrafficHistoryResponse, error)
 	// ListTransitions returns the history of verdict changes, oldest first.
 	ListTransitions(context.Context, *v1.ListTransitionsRequest) (*v1.ListTransitionsResponse, error)
-	// GetContract returns a service's effective health contract.
-	GetContract(context.Context, *v1.GetContractRequest) (*v1.GetContractResponse, error)
-	// SetContract replaces a health contract. Unset fields use the defaults. An unsafe contract is
-	// rejected.
-	SetContract(context.Context, *v1.SetContractRequest) (*v1.SetContractResponse, error)
 	// ListProbers returns the status of every prober.
 	ListProbers(context.Context, *v1.ListProbersRequest) (*v1.ListProbersResponse, error)
 	// ListFlaps returns the instances quarantined for flapping and the transitions that caused it.
@@ -615,19 +440,6 @@ type DiscoveryAPIServiceHandler interface {
 	DiffRuntime(context.Context, *v1.DiffRuntimeRequest) (*v1.DiffRuntimeResponse, error)
 	// TestContract replays retained evidence against a proposed contract, without applying it.
 	TestContract(context.Context, *v1.TestContractRequest) (*v1.TestContractResponse, error)
-	// SetStaticService replaces the endpoints of a static service. An empty list deletes the service.
-	SetStaticService(context.Context, *v1.SetStaticServiceRequest) (*v1.SetStaticServiceResponse, error)
-	ListStaticServices(context.Context, *v1.ListStaticServicesRequest) (*v1.ListStaticServicesResponse, error)
-	// GetPolicy returns a service's effective policy.
-	GetPolicy(context.Context, *v1.GetPolicyRequest) (*v1.GetPolicyResponse, error)
-	// SetPolicy replaces a policy. Unset fields use the defaults. An unsafe policy is rejected unless
-	// force is set.
-	SetPolicy(context.Context, *v1.SetPolicyRequest) (*v1.SetPolicyResponse, error)
-	// SetDisruptionBudget changes one field of a service's policy, and keeps the others.
-	SetDisruptionBudget(context.Context, *v1.SetDisruptionBudgetRequest) (*v1.SetDisruptionBudgetResponse, error)
-	// SetFailover changes the failover field of a service's policy, and keeps the others. The service
-	// need not run in this region.
-	SetFailover(context.Context, *v1.SetFailoverRequest) (*v1.SetFailoverResponse, error)
 	// DecideGuard records an operator's decision on fraction guards that are active in hold mode.
 	DecideGuard(context.Context, *v1.DecideGuardRequest) (*v1.DecideGuardResponse, error)
 	// ListSubscribers returns a service's subscribers and the view version that each uses.
@@ -685,18 +497,6 @@ func NewDiscoveryAPIServiceHandler(svc DiscoveryAPIServiceHandler, opts ...conne
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("ListTransitions")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServiceGetContractHandler := connect.NewUnaryHandlerSimple(
-		DiscoveryAPIServiceGetContractProcedure,
-		svc.GetContract,
-		connect.WithSchema(discoveryAPIServiceMethods.ByName("GetContract")),
-		connect.WithHandlerOptions(opts...),
-	)
-	discoveryAPIServiceSetContractHandler := connect.NewUnaryHandlerSimple(
-		DiscoveryAPIServiceSetContractProcedure,
-		svc.SetContract,
-		connect.WithSchema(discoveryAPIServiceMethods.ByName("SetContract")),
-		connect.WithHandlerOptions(opts...),
-	)
 	discoveryAPIServiceListProbersHandler := connect.NewUnaryHandlerSimple(
 		DiscoveryAPIServiceListProbersProcedure,
 		svc.ListProbers,
@@ -719,42 +519,6 @@ func NewDiscoveryAPIServiceHandler(svc DiscoveryAPIServiceHandler, opts ...conne
 		DiscoveryAPIServiceTestContractProcedure,
 		svc.TestContract,
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("TestContract")),
-		connect.WithHandlerOptions(opts...),
-	)
-	discoveryAPIServiceSetStaticServiceHandler := connect.NewUnaryHandlerSimple(
-		DiscoveryAPIServiceSetStaticServiceProcedure,
-		svc.SetStaticService,
-		connect.WithSchema(discoveryAPIServiceMethods.ByName("SetStaticService")),
-		connect.WithHandlerOptions(opts...),
-	)
-	discoveryAPIServiceListStaticServicesHandler := connect.NewUnaryHandlerSimple(
-		DiscoveryAPIServiceListStaticServicesProcedure,
-		svc.ListStaticServices,
-		connect.WithSchema(discoveryAPIServiceMethods.ByName("ListStaticServices")),
-		connect.WithHandlerOptions(opts...),
-	)
-	discoveryAPIServiceGetPolicyHandler := connect.NewUnaryHandlerSimple(
-		DiscoveryAPIServiceGetPolicyProcedure,
-		svc.GetPolicy,
-		connect.WithSchema(discoveryAPIServiceMethods.ByName("GetPolicy")),
-		connect.WithHandlerOptions(opts...),
-	)
-	discoveryAPIServiceSetPolicyHandler := connect.NewUnaryHandlerSimple(
-		DiscoveryAPIServiceSetPolicyProcedure,
-		svc.SetPolicy,
-		connect.WithSchema(discoveryAPIServiceMethods.ByName("SetPolicy")),
-		connect.WithHandlerOptions(opts...),
-	)
-	discoveryAPIServiceSetDisruptionBudgetHandler := connect.NewUnaryHandlerSimple(
-		DiscoveryAPIServiceSetDisruptionBudgetProcedure,
-		svc.SetDisruptionBudget,
-		connect.WithSchema(discoveryAPIServiceMethods.ByName("SetDisruptionBudget")),
-		connect.WithHandlerOptions(opts...),
-	)
-	discoveryAPIServiceSetFailoverHandler := connect.NewUnaryHandlerSimple(
-		DiscoveryAPIServiceSetFailoverProcedure,
-		svc.SetFailover,
-		connect.WithSchema(discoveryAPIServiceMethods.ByName("SetFailover")),
 		connect.WithHandlerOptions(opts...),
 	)
 	discoveryAPIServiceDecideGuardHandler := connect.NewUnaryHandlerSimple(
@@ -817,10 +581,6 @@ func NewDiscoveryAPIServiceHandler(svc DiscoveryAPIServiceHandler, opts ...conne
 			discoveryAPIServiceGetTrafficHistoryHandler.ServeHTTP(w, r)
 		case DiscoveryAPIServiceListTransitionsProcedure:
 			discoveryAPIServiceListTransitionsHandler.ServeHTTP(w, r)
-		case DiscoveryAPIServiceGetContractProcedure:
-			discoveryAPIServiceGetContractHandler.ServeHTTP(w, r)
-		case DiscoveryAPIServiceSetContractProcedure:
-			discoveryAPIServiceSetContractHandler.ServeHTTP(w, r)
 		case DiscoveryAPIServiceListProbersProcedure:
 			discoveryAPIServiceListProbersHandler.ServeHTTP(w, r)
 		case DiscoveryAPIServiceListFlapsProcedure:
@@ -829,18 +589,6 @@ func NewDiscoveryAPIServiceHandler(svc DiscoveryAPIServiceHandler, opts ...conne
 			discoveryAPIServiceDiffRuntimeHandler.ServeHTTP(w, r)
 		case DiscoveryAPIServiceTestContractProcedure:
 			discoveryAPIServiceTestContractHandler.ServeHTTP(w, r)
-		case DiscoveryAPIServiceSetStaticServiceProcedure:
-			discoveryAPIServiceSetStaticServiceHandler.ServeHTTP(w, r)
-		case DiscoveryAPIServiceListStaticServicesProcedure:
-			discoveryAPIServiceListStaticServicesHandler.ServeHTTP(w, r)
-		case DiscoveryAPIServiceGetPolicyProcedure:
-			discoveryAPIServiceGetPolicyHandler.ServeHTTP(w, r)
-		case DiscoveryAPIServiceSetPolicyProcedure:
-			discoveryAPIServiceSetPolicyHandler.ServeHTTP(w, r)
-		case DiscoveryAPIServiceSetDisruptionBudgetProcedure:
-			discoveryAPIServiceSetDisruptionBudgetHandler.ServeHTTP(w, r)
-		case DiscoveryAPIServiceSetFailoverProcedure:
-			discoveryAPIServiceSetFailoverHandler.ServeHTTP(w, r)
 		case DiscoveryAPIServiceDecideGuardProcedure:
 			discoveryAPIServiceDecideGuardHandler.ServeHTTP(w, r)
 		case DiscoveryAPIServiceListSubscribersProcedure:
@@ -886,14 +634,6 @@ func (UnimplementedDiscoveryAPIServiceHandler) ListTransitions(context.Context, 
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.ListTransitions is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) GetContract(context.Context, *v1.GetContractRequest) (*v1.GetContractResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.GetContract is not implemented"))
-}
-
-func (UnimplementedDiscoveryAPIServiceHandler) SetContract(context.Context, *v1.SetContractRequest) (*v1.SetContractResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.SetContract is not implemented"))
-}
-
 func (UnimplementedDiscoveryAPIServiceHandler) ListProbers(context.Context, *v1.ListProbersRequest) (*v1.ListProbersResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.ListProbers is not implemented"))
 }
@@ -908,30 +648,6 @@ func (UnimplementedDiscoveryAPIServiceHandler) DiffRuntime(context.Context, *v1.
 
 func (UnimplementedDiscoveryAPIServiceHandler) TestContract(context.Context, *v1.TestContractRequest) (*v1.TestContractResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.TestContract is not implemented"))
-}
-
-func (UnimplementedDiscoveryAPIServiceHandler) SetStaticService(context.Context, *v1.SetStaticServiceRequest) (*v1.SetStaticServiceResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.SetStaticService is not implemented"))
-}
-
-func (UnimplementedDiscoveryAPIServiceHandler) ListStaticServices(context.Context, *v1.ListStaticServicesRequest) (*v1.ListStaticServicesResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.ListStaticServices is not implemented"))
-}
-
-func (UnimplementedDiscoveryAPIServiceHandler) GetPolicy(context.Context, *v1.GetPolicyRequest) (*v1.GetPolicyResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.GetPolicy is not implemented"))
-}
-
-func (UnimplementedDiscoveryAPIServiceHandler) SetPolicy(context.Context, *v1.SetPolicyRequest) (*v1.SetPolicyResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.SetPolicy is not implemented"))
-}
-
-func (UnimplementedDiscoveryAPIServiceHandler) SetDisruptionBudget(context.Context, *v1.SetDisruptionBudgetRequest) (*v1.SetDisruptionBudgetResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.SetDisruptionBudget is not implemented"))
-}
-
-func (UnimplementedDiscoveryAPIServiceHandler) SetFailover(context.Context, *v1.SetFailoverRequest) (*v1.SetFailoverResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.SetFailover is not implemented"))
 }
 
 func (UnimplementedDiscoveryAPIServiceHandler) DecideGuard(context.Context, *v1.DecideGuardRequest) (*v1.DecideGuardResponse, error) {

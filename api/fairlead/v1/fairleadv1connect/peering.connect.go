@@ -47,15 +47,6 @@ const (
 	// PeeringAPIServiceRemovePeerProcedure is the fully-qualified name of the PeeringAPIService's
 	// RemovePeer RPC.
 	PeeringAPIServiceRemovePeerProcedure = "/fairlead.v1.PeeringAPIService/RemovePeer"
-	// PeeringAPIServiceSetExportProcedure is the fully-qualified name of the PeeringAPIService's
-	// SetExport RPC.
-	PeeringAPIServiceSetExportProcedure = "/fairlead.v1.PeeringAPIService/SetExport"
-	// PeeringAPIServiceDeleteExportProcedure is the fully-qualified name of the PeeringAPIService's
-	// DeleteExport RPC.
-	PeeringAPIServiceDeleteExportProcedure = "/fairlead.v1.PeeringAPIService/DeleteExport"
-	// PeeringAPIServiceListExportsProcedure is the fully-qualified name of the PeeringAPIService's
-	// ListExports RPC.
-	PeeringAPIServiceListExportsProcedure = "/fairlead.v1.PeeringAPIService/ListExports"
 	// PeeringAPIServiceResolvePeerServiceProcedure is the fully-qualified name of the
 	// PeeringAPIService's ResolvePeerService RPC.
 	PeeringAPIServiceResolvePeerServiceProcedure = "/fairlead.v1.PeeringAPIService/ResolvePeerService"
@@ -77,10 +68,6 @@ type PeeringAPIServiceClient interface {
 	ListPeers(context.Context, *v1.ListPeersRequest) (*v1.ListPeersResponse, error)
 	// RemovePeer ends the trust in a region, and deletes its views and the exports to it.
 	RemovePeer(context.Context, *v1.RemovePeerRequest) (*v1.RemovePeerResponse, error)
-	// SetExport creates or replaces a service's export.
-	SetExport(context.Context, *v1.SetExportRequest) (*v1.SetExportResponse, error)
-	DeleteExport(context.Context, *v1.DeleteExportRequest) (*v1.DeleteExportResponse, error)
-	ListExports(context.Context, *v1.ListExportsRequest) (*v1.ListExportsResponse, error)
 	// ResolvePeerService returns the last view that was received from a peer. It does not contact the peer.
 	ResolvePeerService(context.Context, *v1.ResolvePeerServiceRequest) (*v1.ResolvePeerServiceResponse, error)
 }
@@ -120,24 +107,6 @@ func NewPeeringAPIServiceClient(httpClient connect.HTTPClient, baseURL string, o
 			connect.WithSchema(peeringAPIServiceMethods.ByName("RemovePeer")),
 			connect.WithClientOptions(opts...),
 		),
-		setExport: connect.NewClient[v1.SetExportRequest, v1.SetExportResponse](
-			httpClient,
-			baseURL+PeeringAPIServiceSetExportProcedure,
-			connect.WithSchema(peeringAPIServiceMethods.ByName("SetExport")),
-			connect.WithClientOptions(opts...),
-		),
-		deleteExport: connect.NewClient[v1.DeleteExportRequest, v1.DeleteExportResponse](
-			httpClient,
-			baseURL+PeeringAPIServiceDeleteExportProcedure,
-			connect.WithSchema(peeringAPIServiceMethods.ByName("DeleteExport")),
-			connect.WithClientOptions(opts...),
-		),
-		listExports: connect.NewClient[v1.ListExportsRequest, v1.ListExportsResponse](
-			httpClient,
-			baseURL+PeeringAPIServiceListExportsProcedure,
-			connect.WithSchema(peeringAPIServiceMethods.ByName("ListExports")),
-			connect.WithClientOptions(opts...),
-		),
 		resolvePeerService: connect.NewClient[v1.ResolvePeerServiceRequest, v1.ResolvePeerServiceResponse](
 			httpClient,
 			baseURL+PeeringAPIServiceResolvePeerServiceProcedure,
@@ -153,9 +122,6 @@ type peeringAPIServiceClient struct {
 	addPeer            *connect.Client[v1.AddPeerRequest, v1.AddPeerResponse]
 	listPeers          *connect.Client[v1.ListPeersRequest, v1.ListPeersResponse]
 	removePeer         *connect.Client[v1.RemovePeerRequest, v1.RemovePeerResponse]
-	setExport          *connect.Client[v1.SetExportRequest, v1.SetExportResponse]
-	deleteExport       *connect.Client[v1.DeleteExportRequest, v1.DeleteExportResponse]
-	listExports        *connect.Client[v1.ListExportsRequest, v1.ListExportsResponse]
 	resolvePeerService *connect.Client[v1.ResolvePeerServiceRequest, v1.ResolvePeerServiceResponse]
 }
 
@@ -195,33 +161,6 @@ func (c *peeringAPIServiceClient) RemovePeer(ctx context.Context, req *v1.Remove
 	return nil, err
 }
 
-// SetExport calls fairlead.v1.PeeringAPIService.SetExport.
-func (c *peeringAPIServiceClient) SetExport(ctx context.Context, req *v1.SetExportRequest) (*v1.SetExportResponse, error) {
-	response, err := c.setExport.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// DeleteExport calls fairlead.v1.PeeringAPIService.DeleteExport.
-func (c *peeringAPIServiceClient) DeleteExport(ctx context.Context, req *v1.DeleteExportRequest) (*v1.DeleteExportResponse, error) {
-	response, err := c.deleteExport.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// ListExports calls fairlead.v1.PeeringAPIService.ListExports.
-func (c *peeringAPIServiceClient) ListExports(ctx context.Context, req *v1.ListExportsRequest) (*v1.ListExportsResponse, error) {
-	response, err := c.listExports.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
 // ResolvePeerService calls fairlead.v1.PeeringAPIService.ResolvePeerService.
 func (c *peeringAPIServiceClient) ResolvePeerService(ctx context.Context, req *v1.ResolvePeerServiceRequest) (*v1.ResolvePeerServiceResponse, error) {
 	response, err := c.resolvePeerService.CallUnary(ctx, connect.NewRequest(req))
@@ -241,10 +180,6 @@ type PeeringAPIServiceHandler interface {
 	ListPeers(context.Context, *v1.ListPeersRequest) (*v1.ListPeersResponse, error)
 	// RemovePeer ends the trust in a region, and deletes its views and the exports to it.
 	RemovePeer(context.Context, *v1.RemovePeerRequest) (*v1.RemovePeerResponse, error)
-	// SetExport creates or replaces a service's export.
-	SetExport(context.Context, *v1.SetExportRequest) (*v1.SetExportResponse, error)
-	DeleteExport(context.Context, *v1.DeleteExportRequest) (*v1.DeleteExportResponse, error)
-	ListExports(context.Context, *v1.ListExportsRequest) (*v1.ListExportsResponse, error)
 	// ResolvePeerService returns the last view that was received from a peer. It does not contact the peer.
 	ResolvePeerService(context.Context, *v1.ResolvePeerServiceRequest) (*v1.ResolvePeerServiceResponse, error)
 }
@@ -280,24 +215,6 @@ func NewPeeringAPIServiceHandler(svc PeeringAPIServiceHandler, opts ...connect.H
 		connect.WithSchema(peeringAPIServiceMethods.ByName("RemovePeer")),
 		connect.WithHandlerOptions(opts...),
 	)
-	peeringAPIServiceSetExportHandler := connect.NewUnaryHandlerSimple(
-		PeeringAPIServiceSetExportProcedure,
-		svc.SetExport,
-		connect.WithSchema(peeringAPIServiceMethods.ByName("SetExport")),
-		connect.WithHandlerOptions(opts...),
-	)
-	peeringAPIServiceDeleteExportHandler := connect.NewUnaryHandlerSimple(
-		PeeringAPIServiceDeleteExportProcedure,
-		svc.DeleteExport,
-		connect.WithSchema(peeringAPIServiceMethods.ByName("DeleteExport")),
-		connect.WithHandlerOptions(opts...),
-	)
-	peeringAPIServiceListExportsHandler := connect.NewUnaryHandlerSimple(
-		PeeringAPIServiceListExportsProcedure,
-		svc.ListExports,
-		connect.WithSchema(peeringAPIServiceMethods.ByName("ListExports")),
-		connect.WithHandlerOptions(opts...),
-	)
 	peeringAPIServiceResolvePeerServiceHandler := connect.NewUnaryHandlerSimple(
 		PeeringAPIServiceResolvePeerServiceProcedure,
 		svc.ResolvePeerService,
@@ -314,12 +231,6 @@ func NewPeeringAPIServiceHandler(svc PeeringAPIServiceHandler, opts ...connect.H
 			peeringAPIServiceListPeersHandler.ServeHTTP(w, r)
 		case PeeringAPIServiceRemovePeerProcedure:
 			peeringAPIServiceRemovePeerHandler.ServeHTTP(w, r)
-		case PeeringAPIServiceSetExportProcedure:
-			peeringAPIServiceSetExportHandler.ServeHTTP(w, r)
-		case PeeringAPIServiceDeleteExportProcedure:
-			peeringAPIServiceDeleteExportHandler.ServeHTTP(w, r)
-		case PeeringAPIServiceListExportsProcedure:
-			peeringAPIServiceListExportsHandler.ServeHTTP(w, r)
 		case PeeringAPIServiceResolvePeerServiceProcedure:
 			peeringAPIServiceResolvePeerServiceHandler.ServeHTTP(w, r)
 		default:
@@ -345,18 +256,6 @@ func (UnimplementedPeeringAPIServiceHandler) ListPeers(context.Context, *v1.List
 
 func (UnimplementedPeeringAPIServiceHandler) RemovePeer(context.Context, *v1.RemovePeerRequest) (*v1.RemovePeerResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.PeeringAPIService.RemovePeer is not implemented"))
-}
-
-func (UnimplementedPeeringAPIServiceHandler) SetExport(context.Context, *v1.SetExportRequest) (*v1.SetExportResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.PeeringAPIService.SetExport is not implemented"))
-}
-
-func (UnimplementedPeeringAPIServiceHandler) DeleteExport(context.Context, *v1.DeleteExportRequest) (*v1.DeleteExportResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.PeeringAPIService.DeleteExport is not implemented"))
-}
-
-func (UnimplementedPeeringAPIServiceHandler) ListExports(context.Context, *v1.ListExportsRequest) (*v1.ListExportsResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.PeeringAPIService.ListExports is not implemented"))
 }
 
 func (UnimplementedPeeringAPIServiceHandler) ResolvePeerService(context.Context, *v1.ResolvePeerServiceRequest) (*v1.ResolvePeerServiceResponse, error) {

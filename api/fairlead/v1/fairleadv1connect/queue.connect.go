@@ -33,21 +33,6 @@ const (
 // reflection-formatted method names, remove the leading slash and convert the remaining slash to a
 // period.
 const (
-	// QueueAPIServiceCreateQueueProcedure is the fully-qualified name of the QueueAPIService's
-	// CreateQueue RPC.
-	QueueAPIServiceCreateQueueProcedure = "/fairlead.v1.QueueAPIService/CreateQueue"
-	// QueueAPIServiceUpdateQueueProcedure is the fully-qualified name of the QueueAPIService's
-	// UpdateQueue RPC.
-	QueueAPIServiceUpdateQueueProcedure = "/fairlead.v1.QueueAPIService/UpdateQueue"
-	// QueueAPIServiceGetQueueProcedure is the fully-qualified name of the QueueAPIService's GetQueue
-	// RPC.
-	QueueAPIServiceGetQueueProcedure = "/fairlead.v1.QueueAPIService/GetQueue"
-	// QueueAPIServiceListQueuesProcedure is the fully-qualified name of the QueueAPIService's
-	// ListQueues RPC.
-	QueueAPIServiceListQueuesProcedure = "/fairlead.v1.QueueAPIService/ListQueues"
-	// QueueAPIServiceDeleteQueueProcedure is the fully-qualified name of the QueueAPIService's
-	// DeleteQueue RPC.
-	QueueAPIServiceDeleteQueueProcedure = "/fairlead.v1.QueueAPIService/DeleteQueue"
 	// QueueAPIServicePublishTasksProcedure is the fully-qualified name of the QueueAPIService's
 	// PublishTasks RPC.
 	QueueAPIServicePublishTasksProcedure = "/fairlead.v1.QueueAPIService/PublishTasks"
@@ -64,11 +49,6 @@ const (
 
 // QueueAPIServiceClient is a client for the fairlead.v1.QueueAPIService service.
 type QueueAPIServiceClient interface {
-	CreateQueue(context.Context, *v1.CreateQueueRequest) (*v1.CreateQueueResponse, error)
-	UpdateQueue(context.Context, *v1.UpdateQueueRequest) (*v1.UpdateQueueResponse, error)
-	GetQueue(context.Context, *v1.GetQueueRequest) (*v1.GetQueueResponse, error)
-	ListQueues(context.Context, *v1.ListQueuesRequest) (*v1.ListQueuesResponse, error)
-	DeleteQueue(context.Context, *v1.DeleteQueueRequest) (*v1.DeleteQueueResponse, error)
 	// PublishTasks stores all of the tasks or none.
 	PublishTasks(context.Context, *v1.PublishTasksRequest) (*v1.PublishTasksResponse, error)
 	// ListQueueTasks lists the tasks that have not completed, in order.
@@ -89,36 +69,6 @@ func NewQueueAPIServiceClient(httpClient connect.HTTPClient, baseURL string, opt
 	baseURL = strings.TrimRight(baseURL, "/")
 	queueAPIServiceMethods := v1.File_fairlead_v1_queue_proto.Services().ByName("QueueAPIService").Methods()
 	return &queueAPIServiceClient{
-		createQueue: connect.NewClient[v1.CreateQueueRequest, v1.CreateQueueResponse](
-			httpClient,
-			baseURL+QueueAPIServiceCreateQueueProcedure,
-			connect.WithSchema(queueAPIServiceMethods.ByName("CreateQueue")),
-			connect.WithClientOptions(opts...),
-		),
-		updateQueue: connect.NewClient[v1.UpdateQueueRequest, v1.UpdateQueueResponse](
-			httpClient,
-			baseURL+QueueAPIServiceUpdateQueueProcedure,
-			connect.WithSchema(queueAPIServiceMethods.ByName("UpdateQueue")),
-			connect.WithClientOptions(opts...),
-		),
-		getQueue: connect.NewClient[v1.GetQueueRequest, v1.GetQueueResponse](
-			httpClient,
-			baseURL+QueueAPIServiceGetQueueProcedure,
-			connect.WithSchema(queueAPIServiceMethods.ByName("GetQueue")),
-			connect.WithClientOptions(opts...),
-		),
-		listQueues: connect.NewClient[v1.ListQueuesRequest, v1.ListQueuesResponse](
-			httpClient,
-			baseURL+QueueAPIServiceListQueuesProcedure,
-			connect.WithSchema(queueAPIServiceMethods.ByName("ListQueues")),
-			connect.WithClientOptions(opts...),
-		),
-		deleteQueue: connect.NewClient[v1.DeleteQueueRequest, v1.DeleteQueueResponse](
-			httpClient,
-			baseURL+QueueAPIServiceDeleteQueueProcedure,
-			connect.WithSchema(queueAPIServiceMethods.ByName("DeleteQueue")),
-			connect.WithClientOptions(opts...),
-		),
 		publishTasks: connect.NewClient[v1.PublishTasksRequest, v1.PublishTasksResponse](
 			httpClient,
 			baseURL+QueueAPIServicePublishTasksProcedure,
@@ -148,60 +98,10 @@ func NewQueueAPIServiceClient(httpClient connect.HTTPClient, baseURL string, opt
 
 // queueAPIServiceClient implements QueueAPIServiceClient.
 type queueAPIServiceClient struct {
-	createQueue    *connect.Client[v1.CreateQueueRequest, v1.CreateQueueResponse]
-	updateQueue    *connect.Client[v1.UpdateQueueRequest, v1.UpdateQueueResponse]
-	getQueue       *connect.Client[v1.GetQueueRequest, v1.GetQueueResponse]
-	listQueues     *connect.Client[v1.ListQueuesRequest, v1.ListQueuesResponse]
-	deleteQueue    *connect.Client[v1.DeleteQueueRequest, v1.DeleteQueueResponse]
 	publishTasks   *connect.Client[v1.PublishTasksRequest, v1.PublishTasksResponse]
 	listQueueTasks *connect.Client[v1.ListQueueTasksRequest, v1.ListQueueTasksResponse]
 	requeueTasks   *connect.Client[v1.RequeueTasksRequest, v1.RequeueTasksResponse]
 	purgeQueue     *connect.Client[v1.PurgeQueueRequest, v1.PurgeQueueResponse]
-}
-
-// CreateQueue calls fairlead.v1.QueueAPIService.CreateQueue.
-func (c *queueAPIServiceClient) CreateQueue(ctx context.Context, req *v1.CreateQueueRequest) (*v1.CreateQueueResponse, error) {
-	response, err := c.createQueue.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// UpdateQueue calls fairlead.v1.QueueAPIService.UpdateQueue.
-func (c *queueAPIServiceClient) UpdateQueue(ctx context.Context, req *v1.UpdateQueueRequest) (*v1.UpdateQueueResponse, error) {
-	response, err := c.updateQueue.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// GetQueue calls fairlead.v1.QueueAPIService.GetQueue.
-func (c *queueAPIServiceClient) GetQueue(ctx context.Context, req *v1.GetQueueRequest) (*v1.GetQueueResponse, error) {
-	response, err := c.getQueue.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// ListQueues calls fairlead.v1.QueueAPIService.ListQueues.
-func (c *queueAPIServiceClient) ListQueues(ctx context.Context, req *v1.ListQueuesRequest) (*v1.ListQueuesResponse, error) {
-	response, err := c.listQueues.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// DeleteQueue calls fairlead.v1.QueueAPIService.DeleteQueue.
-func (c *queueAPIServiceClient) DeleteQueue(ctx context.Context, req *v1.DeleteQueueRequest) (*v1.DeleteQueueResponse, error) {
-	response, err := c.deleteQueue.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
 }
 
 // PublishTasks calls fairlead.v1.QueueAPIService.PublishTasks.
@@ -242,11 +142,6 @@ func (c *queueAPIServiceClient) PurgeQueue(ctx context.Context, req *v1.PurgeQue
 
 // QueueAPIServiceHandler is an implementation of the fairlead.v1.QueueAPIService service.
 type QueueAPIServiceHandler interface {
-	CreateQueue(context.Context, *v1.CreateQueueRequest) (*v1.CreateQueueResponse, error)
-	UpdateQueue(context.Context, *v1.UpdateQueueRequest) (*v1.UpdateQueueResponse, error)
-	GetQueue(context.Context, *v1.GetQueueRequest) (*v1.GetQueueResponse, error)
-	ListQueues(context.Context, *v1.ListQueuesRequest) (*v1.ListQueuesResponse, error)
-	DeleteQueue(context.Context, *v1.DeleteQueueRequest) (*v1.DeleteQueueResponse, error)
 	// PublishTasks stores all of the tasks or none.
 	PublishTasks(context.Context, *v1.PublishTasksRequest) (*v1.PublishTasksResponse, error)
 	// ListQueueTasks lists the tasks that have not completed, in order.
@@ -263,36 +158,6 @@ type QueueAPIServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewQueueAPIServiceHandler(svc QueueAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	queueAPIServiceMethods := v1.File_fairlead_v1_queue_proto.Services().ByName("QueueAPIService").Methods()
-	queueAPIServiceCreateQueueHandler := connect.NewUnaryHandlerSimple(
-		QueueAPIServiceCreateQueueProcedure,
-		svc.CreateQueue,
-		connect.WithSchema(queueAPIServiceMethods.ByName("CreateQueue")),
-		connect.WithHandlerOptions(opts...),
-	)
-	queueAPIServiceUpdateQueueHandler := connect.NewUnaryHandlerSimple(
-		QueueAPIServiceUpdateQueueProcedure,
-		svc.UpdateQueue,
-		connect.WithSchema(queueAPIServiceMethods.ByName("UpdateQueue")),
-		connect.WithHandlerOptions(opts...),
-	)
-	queueAPIServiceGetQueueHandler := connect.NewUnaryHandlerSimple(
-		QueueAPIServiceGetQueueProcedure,
-		svc.GetQueue,
-		connect.WithSchema(queueAPIServiceMethods.ByName("GetQueue")),
-		connect.WithHandlerOptions(opts...),
-	)
-	queueAPIServiceListQueuesHandler := connect.NewUnaryHandlerSimple(
-		QueueAPIServiceListQueuesProcedure,
-		svc.ListQueues,
-		connect.WithSchema(queueAPIServiceMethods.ByName("ListQueues")),
-		connect.WithHandlerOptions(opts...),
-	)
-	queueAPIServiceDeleteQueueHandler := connect.NewUnaryHandlerSimple(
-		QueueAPIServiceDeleteQueueProcedure,
-		svc.DeleteQueue,
-		connect.WithSchema(queueAPIServiceMethods.ByName("DeleteQueue")),
-		connect.WithHandlerOptions(opts...),
-	)
 	queueAPIServicePublishTasksHandler := connect.NewUnaryHandlerSimple(
 		QueueAPIServicePublishTasksProcedure,
 		svc.PublishTasks,
@@ -319,16 +184,6 @@ func NewQueueAPIServiceHandler(svc QueueAPIServiceHandler, opts ...connect.Handl
 	)
 	return "/fairlead.v1.QueueAPIService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
-		case QueueAPIServiceCreateQueueProcedure:
-			queueAPIServiceCreateQueueHandler.ServeHTTP(w, r)
-		case QueueAPIServiceUpdateQueueProcedure:
-			queueAPIServiceUpdateQueueHandler.ServeHTTP(w, r)
-		case QueueAPIServiceGetQueueProcedure:
-			queueAPIServiceGetQueueHandler.ServeHTTP(w, r)
-		case QueueAPIServiceListQueuesProcedure:
-			queueAPIServiceListQueuesHandler.ServeHTTP(w, r)
-		case QueueAPIServiceDeleteQueueProcedure:
-			queueAPIServiceDeleteQueueHandler.ServeHTTP(w, r)
 		case QueueAPIServicePublishTasksProcedure:
 			queueAPIServicePublishTasksHandler.ServeHTTP(w, r)
 		case QueueAPIServiceListQueueTasksProcedure:
@@ -345,26 +200,6 @@ func NewQueueAPIServiceHandler(svc QueueAPIServiceHandler, opts ...connect.Handl
 
 // UnimplementedQueueAPIServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedQueueAPIServiceHandler struct{}
-
-func (UnimplementedQueueAPIServiceHandler) CreateQueue(context.Context, *v1.CreateQueueRequest) (*v1.CreateQueueResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.QueueAPIService.CreateQueue is not implemented"))
-}
-
-func (UnimplementedQueueAPIServiceHandler) UpdateQueue(context.Context, *v1.UpdateQueueRequest) (*v1.UpdateQueueResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.QueueAPIService.UpdateQueue is not implemented"))
-}
-
-func (UnimplementedQueueAPIServiceHandler) GetQueue(context.Context, *v1.GetQueueRequest) (*v1.GetQueueResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.QueueAPIService.GetQueue is not implemented"))
-}
-
-func (UnimplementedQueueAPIServiceHandler) ListQueues(context.Context, *v1.ListQueuesRequest) (*v1.ListQueuesResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.QueueAPIService.ListQueues is not implemented"))
-}
-
-func (UnimplementedQueueAPIServiceHandler) DeleteQueue(context.Context, *v1.DeleteQueueRequest) (*v1.DeleteQueueResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.QueueAPIService.DeleteQueue is not implemented"))
-}
 
 func (UnimplementedQueueAPIServiceHandler) PublishTasks(context.Context, *v1.PublishTasksRequest) (*v1.PublishTasksResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.QueueAPIService.PublishTasks is not implemented"))

@@ -45,9 +45,6 @@ const (
 	// RebuildAPIServiceListRebuildDrillsProcedure is the fully-qualified name of the
 	// RebuildAPIService's ListRebuildDrills RPC.
 	RebuildAPIServiceListRebuildDrillsProcedure = "/fairlead.v1.RebuildAPIService/ListRebuildDrills"
-	// RebuildAPIServiceSetRebuildDrillScheduleProcedure is the fully-qualified name of the
-	// RebuildAPIService's SetRebuildDrillSchedule RPC.
-	RebuildAPIServiceSetRebuildDrillScheduleProcedure = "/fairlead.v1.RebuildAPIService/SetRebuildDrillSchedule"
 )
 
 // RebuildAPIServiceClient is a client for the fairlead.v1.RebuildAPIService service.
@@ -61,7 +58,6 @@ type RebuildAPIServiceClient interface {
 	RunRebuildDrill(context.Context, *v1.RunRebuildDrillRequest) (*v1.RunRebuildDrillResponse, error)
 	// ListRebuildDrills returns the schedule and the latest reports.
 	ListRebuildDrills(context.Context, *v1.ListRebuildDrillsRequest) (*v1.ListRebuildDrillsResponse, error)
-	SetRebuildDrillSchedule(context.Context, *v1.SetRebuildDrillScheduleRequest) (*v1.SetRebuildDrillScheduleResponse, error)
 }
 
 // NewRebuildAPIServiceClient constructs a client for the fairlead.v1.RebuildAPIService service. By
@@ -99,22 +95,15 @@ func NewRebuildAPIServiceClient(httpClient connect.HTTPClient, baseURL string, o
 			connect.WithSchema(rebuildAPIServiceMethods.ByName("ListRebuildDrills")),
 			connect.WithClientOptions(opts...),
 		),
-		setRebuildDrillSchedule: connect.NewClient[v1.SetRebuildDrillScheduleRequest, v1.SetRebuildDrillScheduleResponse](
-			httpClient,
-			baseURL+RebuildAPIServiceSetRebuildDrillScheduleProcedure,
-			connect.WithSchema(rebuildAPIServiceMethods.ByName("SetRebuildDrillSchedule")),
-			connect.WithClientOptions(opts...),
-		),
 	}
 }
 
 // rebuildAPIServiceClient implements RebuildAPIServiceClient.
 type rebuildAPIServiceClient struct {
-	prepareRecompute        *connect.Client[v1.PrepareRecomputeRequest, v1.PrepareRecomputeResponse]
-	recompute               *connect.Client[v1.RecomputeRequest, v1.RecomputeResponse]
-	runRebuildDrill         *connect.Client[v1.RunRebuildDrillRequest, v1.RunRebuildDrillResponse]
-	listRebuildDrills       *connect.Client[v1.ListRebuildDrillsRequest, v1.ListRebuildDrillsResponse]
-	setRebuildDrillSchedule *connect.Client[v1.SetRebuildDrillScheduleRequest, v1.SetRebuildDrillScheduleResponse]
+	prepareRecompute  *connect.Client[v1.PrepareRecomputeRequest, v1.PrepareRecomputeResponse]
+	recompute         *connect.Client[v1.RecomputeRequest, v1.RecomputeResponse]
+	runRebuildDrill   *connect.Client[v1.RunRebuildDrillRequest, v1.RunRebuildDrillResponse]
+	listRebuildDrills *connect.Client[v1.ListRebuildDrillsRequest, v1.ListRebuildDrillsResponse]
 }
 
 // PrepareRecompute calls fairlead.v1.RebuildAPIService.PrepareRecompute.
@@ -153,15 +142,6 @@ func (c *rebuildAPIServiceClient) ListRebuildDrills(ctx context.Context, req *v1
 	return nil, err
 }
 
-// SetRebuildDrillSchedule calls fairlead.v1.RebuildAPIService.SetRebuildDrillSchedule.
-func (c *rebuildAPIServiceClient) SetRebuildDrillSchedule(ctx context.Context, req *v1.SetRebuildDrillScheduleRequest) (*v1.SetRebuildDrillScheduleResponse, error) {
-	response, err := c.setRebuildDrillSchedule.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
 // RebuildAPIServiceHandler is an implementation of the fairlead.v1.RebuildAPIService service.
 type RebuildAPIServiceHandler interface {
 	// PrepareRecompute reports the verdicts that Recompute would change. It changes nothing.
@@ -173,7 +153,6 @@ type RebuildAPIServiceHandler interface {
 	RunRebuildDrill(context.Context, *v1.RunRebuildDrillRequest) (*v1.RunRebuildDrillResponse, error)
 	// ListRebuildDrills returns the schedule and the latest reports.
 	ListRebuildDrills(context.Context, *v1.ListRebuildDrillsRequest) (*v1.ListRebuildDrillsResponse, error)
-	SetRebuildDrillSchedule(context.Context, *v1.SetRebuildDrillScheduleRequest) (*v1.SetRebuildDrillScheduleResponse, error)
 }
 
 // NewRebuildAPIServiceHandler builds an HTTP handler from the service implementation. It returns
@@ -207,12 +186,6 @@ func NewRebuildAPIServiceHandler(svc RebuildAPIServiceHandler, opts ...connect.H
 		connect.WithSchema(rebuildAPIServiceMethods.ByName("ListRebuildDrills")),
 		connect.WithHandlerOptions(opts...),
 	)
-	rebuildAPIServiceSetRebuildDrillScheduleHandler := connect.NewUnaryHandlerSimple(
-		RebuildAPIServiceSetRebuildDrillScheduleProcedure,
-		svc.SetRebuildDrillSchedule,
-		connect.WithSchema(rebuildAPIServiceMethods.ByName("SetRebuildDrillSchedule")),
-		connect.WithHandlerOptions(opts...),
-	)
 	return "/fairlead.v1.RebuildAPIService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case RebuildAPIServicePrepareRecomputeProcedure:
@@ -223,8 +196,6 @@ func NewRebuildAPIServiceHandler(svc RebuildAPIServiceHandler, opts ...connect.H
 			rebuildAPIServiceRunRebuildDrillHandler.ServeHTTP(w, r)
 		case RebuildAPIServiceListRebuildDrillsProcedure:
 			rebuildAPIServiceListRebuildDrillsHandler.ServeHTTP(w, r)
-		case RebuildAPIServiceSetRebuildDrillScheduleProcedure:
-			rebuildAPIServiceSetRebuildDrillScheduleHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -248,8 +219,4 @@ func (UnimplementedRebuildAPIServiceHandler) RunRebuildDrill(context.Context, *v
 
 func (UnimplementedRebuildAPIServiceHandler) ListRebuildDrills(context.Context, *v1.ListRebuildDrillsRequest) (*v1.ListRebuildDrillsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.RebuildAPIService.ListRebuildDrills is not implemented"))
-}
-
-func (UnimplementedRebuildAPIServiceHandler) SetRebuildDrillSchedule(context.Context, *v1.SetRebuildDrillScheduleRequest) (*v1.SetRebuildDrillScheduleResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.RebuildAPIService.SetRebuildDrillSchedule is not implemented"))
 }

@@ -33,9 +33,6 @@ const (
 // reflection-formatted method names, remove the leading slash and convert the remaining slash to a
 // period.
 const (
-	// SignalAPIServiceSetSignalSourcesProcedure is the fully-qualified name of the SignalAPIService's
-	// SetSignalSources RPC.
-	SignalAPIServiceSetSignalSourcesProcedure = "/fairlead.v1.SignalAPIService/SetSignalSources"
 	// SignalAPIServiceGetRegionSignalProcedure is the fully-qualified name of the SignalAPIService's
 	// GetRegionSignal RPC.
 	SignalAPIServiceGetRegionSignalProcedure = "/fairlead.v1.SignalAPIService/GetRegionSignal"
@@ -43,8 +40,6 @@ const (
 
 // SignalAPIServiceClient is a client for the fairlead.v1.SignalAPIService service.
 type SignalAPIServiceClient interface {
-	// SetSignalSources checks and stores the sources, or removes them.
-	SetSignalSources(context.Context, *v1.SetSignalSourcesRequest) (*v1.SetSignalSourcesResponse, error)
 	// GetRegionSignal returns the sources, the leader's latest reads and the signal that it has accepted.
 	GetRegionSignal(context.Context, *v1.GetRegionSignalRequest) (*v1.GetRegionSignalResponse, error)
 }
@@ -60,12 +55,6 @@ func NewSignalAPIServiceClient(httpClient connect.HTTPClient, baseURL string, op
 	baseURL = strings.TrimRight(baseURL, "/")
 	signalAPIServiceMethods := v1.File_fairlead_v1_signal_proto.Services().ByName("SignalAPIService").Methods()
 	return &signalAPIServiceClient{
-		setSignalSources: connect.NewClient[v1.SetSignalSourcesRequest, v1.SetSignalSourcesResponse](
-			httpClient,
-			baseURL+SignalAPIServiceSetSignalSourcesProcedure,
-			connect.WithSchema(signalAPIServiceMethods.ByName("SetSignalSources")),
-			connect.WithClientOptions(opts...),
-		),
 		getRegionSignal: connect.NewClient[v1.GetRegionSignalRequest, v1.GetRegionSignalResponse](
 			httpClient,
 			baseURL+SignalAPIServiceGetRegionSignalProcedure,
@@ -77,17 +66,7 @@ func NewSignalAPIServiceClient(httpClient connect.HTTPClient, baseURL string, op
 
 // signalAPIServiceClient implements SignalAPIServiceClient.
 type signalAPIServiceClient struct {
-	setSignalSources *connect.Client[v1.SetSignalSourcesRequest, v1.SetSignalSourcesResponse]
-	getRegionSignal  *connect.Client[v1.GetRegionSignalRequest, v1.GetRegionSignalResponse]
-}
-
-// SetSignalSources calls fairlead.v1.SignalAPIService.SetSignalSources.
-func (c *signalAPIServiceClient) SetSignalSources(ctx context.Context, req *v1.SetSignalSourcesRequest) (*v1.SetSignalSourcesResponse, error) {
-	response, err := c.setSignalSources.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
+	getRegionSignal *connect.Client[v1.GetRegionSignalRequest, v1.GetRegionSignalResponse]
 }
 
 // GetRegionSignal calls fairlead.v1.SignalAPIService.GetRegionSignal.
@@ -101,8 +80,6 @@ func (c *signalAPIServiceClient) GetRegionSignal(ctx context.Context, req *v1.Ge
 
 // SignalAPIServiceHandler is an implementation of the fairlead.v1.SignalAPIService service.
 type SignalAPIServiceHandler interface {
-	// SetSignalSources checks and stores the sources, or removes them.
-	SetSignalSources(context.Context, *v1.SetSignalSourcesRequest) (*v1.SetSignalSourcesResponse, error)
 	// GetRegionSignal returns the sources, the leader's latest reads and the signal that it has accepted.
 	GetRegionSignal(context.Context, *v1.GetRegionSignalRequest) (*v1.GetRegionSignalResponse, error)
 }
@@ -114,12 +91,6 @@ type SignalAPIServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewSignalAPIServiceHandler(svc SignalAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	signalAPIServiceMethods := v1.File_fairlead_v1_signal_proto.Services().ByName("SignalAPIService").Methods()
-	signalAPIServiceSetSignalSourcesHandler := connect.NewUnaryHandlerSimple(
-		SignalAPIServiceSetSignalSourcesProcedure,
-		svc.SetSignalSources,
-		connect.WithSchema(signalAPIServiceMethods.ByName("SetSignalSources")),
-		connect.WithHandlerOptions(opts...),
-	)
 	signalAPIServiceGetRegionSignalHandler := connect.NewUnaryHandlerSimple(
 		SignalAPIServiceGetRegionSignalProcedure,
 		svc.GetRegionSignal,
@@ -128,8 +99,6 @@ func NewSignalAPIServiceHandler(svc SignalAPIServiceHandler, opts ...connect.Han
 	)
 	return "/fairlead.v1.SignalAPIService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
-		case SignalAPIServiceSetSignalSourcesProcedure:
-			signalAPIServiceSetSignalSourcesHandler.ServeHTTP(w, r)
 		case SignalAPIServiceGetRegionSignalProcedure:
 			signalAPIServiceGetRegionSignalHandler.ServeHTTP(w, r)
 		default:
@@ -140,10 +109,6 @@ func NewSignalAPIServiceHandler(svc SignalAPIServiceHandler, opts ...connect.Han
 
 // UnimplementedSignalAPIServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedSignalAPIServiceHandler struct{}
-
-func (UnimplementedSignalAPIServiceHandler) SetSignalSources(context.Context, *v1.SetSignalSourcesRequest) (*v1.SetSignalSourcesResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.SignalAPIService.SetSignalSources is not implemented"))
-}
 
 func (UnimplementedSignalAPIServiceHandler) GetRegionSignal(context.Context, *v1.GetRegionSignalRequest) (*v1.GetRegionSignalResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.SignalAPIService.GetRegionSignal is not implemented"))

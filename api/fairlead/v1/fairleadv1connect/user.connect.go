@@ -35,36 +35,12 @@ const (
 // reflection-formatted method names, remove the leading slash and convert the remaining slash to a
 // period.
 const (
-	// UserAPIServiceCreateUserProcedure is the fully-qualified name of the UserAPIService's CreateUser
-	// RPC.
-	UserAPIServiceCreateUserProcedure = "/fairlead.v1.UserAPIService/CreateUser"
-	// UserAPIServiceUpdateUserProcedure is the fully-qualified name of the UserAPIService's UpdateUser
-	// RPC.
-	UserAPIServiceUpdateUserProcedure = "/fairlead.v1.UserAPIService/UpdateUser"
-	// UserAPIServiceDeleteUserProcedure is the fully-qualified name of the UserAPIService's DeleteUser
-	// RPC.
-	UserAPIServiceDeleteUserProcedure = "/fairlead.v1.UserAPIService/DeleteUser"
-	// UserAPIServiceListUsersProcedure is the fully-qualified name of the UserAPIService's ListUsers
-	// RPC.
-	UserAPIServiceListUsersProcedure = "/fairlead.v1.UserAPIService/ListUsers"
 	// UserAPIServiceCreateUserTokenProcedure is the fully-qualified name of the UserAPIService's
 	// CreateUserToken RPC.
 	UserAPIServiceCreateUserTokenProcedure = "/fairlead.v1.UserAPIService/CreateUserToken"
 	// UserAPIServiceRevokeUserTokenProcedure is the fully-qualified name of the UserAPIService's
 	// RevokeUserToken RPC.
 	UserAPIServiceRevokeUserTokenProcedure = "/fairlead.v1.UserAPIService/RevokeUserToken"
-	// UserAPIServiceSetOIDCProviderProcedure is the fully-qualified name of the UserAPIService's
-	// SetOIDCProvider RPC.
-	UserAPIServiceSetOIDCProviderProcedure = "/fairlead.v1.UserAPIService/SetOIDCProvider"
-	// UserAPIServiceGetOIDCProviderProcedure is the fully-qualified name of the UserAPIService's
-	// GetOIDCProvider RPC.
-	UserAPIServiceGetOIDCProviderProcedure = "/fairlead.v1.UserAPIService/GetOIDCProvider"
-	// UserAPIServiceDeleteOIDCProviderProcedure is the fully-qualified name of the UserAPIService's
-	// DeleteOIDCProvider RPC.
-	UserAPIServiceDeleteOIDCProviderProcedure = "/fairlead.v1.UserAPIService/DeleteOIDCProvider"
-	// UserAPIServiceSetOIDCGroupProcedure is the fully-qualified name of the UserAPIService's
-	// SetOIDCGroup RPC.
-	UserAPIServiceSetOIDCGroupProcedure = "/fairlead.v1.UserAPIService/SetOIDCGroup"
 	// UserAPIServiceWhoAmIProcedure is the fully-qualified name of the UserAPIService's WhoAmI RPC.
 	UserAPIServiceWhoAmIProcedure = "/fairlead.v1.UserAPIService/WhoAmI"
 	// UserAPIServiceLogoutProcedure is the fully-qualified name of the UserAPIService's Logout RPC.
@@ -81,27 +57,10 @@ const (
 
 // UserAPIServiceClient is a client for the fairlead.v1.UserAPIService service.
 type UserAPIServiceClient interface {
-	// CreateUser creates a user and its first token.
-	CreateUser(context.Context, *v1.CreateUserRequest) (*v1.CreateUserResponse, error)
-	// UpdateUser changes a user's grants and closes the user's open streams.
-	UpdateUser(context.Context, *v1.UpdateUserRequest) (*v1.UpdateUserResponse, error)
-	// DeleteUser deletes a user and its tokens. For an OIDC user, it revokes all sessions.
-	DeleteUser(context.Context, *v1.DeleteUserRequest) (*v1.DeleteUserResponse, error)
-	// ListUsers returns local users and recently logged-in OIDC users, sorted by name.
-	ListUsers(context.Context, *v1.ListUsersRequest) (*v1.ListUsersResponse, error)
 	// CreateUserToken creates another token for a local user.
 	CreateUserToken(context.Context, *v1.CreateUserTokenRequest) (*v1.CreateUserTokenResponse, error)
 	// RevokeUserToken revokes a token or an OIDC session.
 	RevokeUserToken(context.Context, *v1.RevokeUserTokenRequest) (*v1.RevokeUserTokenResponse, error)
-	// SetOIDCProvider sets the provider and keeps the group mappings. Changing the issuer, the client
-	// ID or a claim ends all sessions.
-	SetOIDCProvider(context.Context, *v1.SetOIDCProviderRequest) (*v1.SetOIDCProviderResponse, error)
-	// GetOIDCProvider returns the provider and the group mappings.
-	GetOIDCProvider(context.Context, *v1.GetOIDCProviderRequest) (*v1.GetOIDCProviderResponse, error)
-	// DeleteOIDCProvider deletes the provider and the group mappings, and ends all sessions.
-	DeleteOIDCProvider(context.Context, *v1.DeleteOIDCProviderRequest) (*v1.DeleteOIDCProviderResponse, error)
-	// SetOIDCGroup sets the grants of a group's members, including those who are logged in.
-	SetOIDCGroup(context.Context, *v1.SetOIDCGroupRequest) (*v1.SetOIDCGroupResponse, error)
 	// WhoAmI describes the caller.
 	WhoAmI(context.Context, *v1.WhoAmIRequest) (*v1.WhoAmIResponse, error)
 	// Logout revokes the token with which it is called.
@@ -122,30 +81,6 @@ func NewUserAPIServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 	baseURL = strings.TrimRight(baseURL, "/")
 	userAPIServiceMethods := v1.File_fairlead_v1_user_proto.Services().ByName("UserAPIService").Methods()
 	return &userAPIServiceClient{
-		createUser: connect.NewClient[v1.CreateUserRequest, v1.CreateUserResponse](
-			httpClient,
-			baseURL+UserAPIServiceCreateUserProcedure,
-			connect.WithSchema(userAPIServiceMethods.ByName("CreateUser")),
-			connect.WithClientOptions(opts...),
-		),
-		updateUser: connect.NewClient[v1.UpdateUserRequest, v1.UpdateUserResponse](
-			httpClient,
-			baseURL+UserAPIServiceUpdateUserProcedure,
-			connect.WithSchema(userAPIServiceMethods.ByName("UpdateUser")),
-			connect.WithClientOptions(opts...),
-		),
-		deleteUser: connect.NewClient[v1.DeleteUserRequest, v1.DeleteUserResponse](
-			httpClient,
-			baseURL+UserAPIServiceDeleteUserProcedure,
-			connect.WithSchema(userAPIServiceMethods.ByName("DeleteUser")),
-			connect.WithClientOptions(opts...),
-		),
-		listUsers: connect.NewClient[v1.ListUsersRequest, v1.ListUsersResponse](
-			httpClient,
-			baseURL+UserAPIServiceListUsersProcedure,
-			connect.WithSchema(userAPIServiceMethods.ByName("ListUsers")),
-			connect.WithClientOptions(opts...),
-		),
 		createUserToken: connect.NewClient[v1.CreateUserTokenRequest, v1.CreateUserTokenResponse](
 			httpClient,
 			baseURL+UserAPIServiceCreateUserTokenProcedure,
@@ -156,30 +91,6 @@ func NewUserAPIServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			httpClient,
 			baseURL+UserAPIServiceRevokeUserTokenProcedure,
 			connect.WithSchema(userAPIServiceMethods.ByName("RevokeUserToken")),
-			connect.WithClientOptions(opts...),
-		),
-		setOIDCProvider: connect.NewClient[v1.SetOIDCProviderRequest, v1.SetOIDCProviderResponse](
-			httpClient,
-			baseURL+UserAPIServiceSetOIDCProviderProcedure,
-			connect.WithSchema(userAPIServiceMethods.ByName("SetOIDCProvider")),
-			connect.WithClientOptions(opts...),
-		),
-		getOIDCProvider: connect.NewClient[v1.GetOIDCProviderRequest, v1.GetOIDCProviderResponse](
-			httpClient,
-			baseURL+UserAPIServiceGetOIDCProviderProcedure,
-			connect.WithSchema(userAPIServiceMethods.ByName("GetOIDCProvider")),
-			connect.WithClientOptions(opts...),
-		),
-		deleteOIDCProvider: connect.NewClient[v1.DeleteOIDCProviderRequest, v1.DeleteOIDCProviderResponse](
-			httpClient,
-			baseURL+UserAPIServiceDeleteOIDCProviderProcedure,
-			connect.WithSchema(userAPIServiceMethods.ByName("DeleteOIDCProvider")),
-			connect.WithClientOptions(opts...),
-		),
-		setOIDCGroup: connect.NewClient[v1.SetOIDCGroupRequest, v1.SetOIDCGroupResponse](
-			httpClient,
-			baseURL+UserAPIServiceSetOIDCGroupProcedure,
-			connect.WithSchema(userAPIServiceMethods.ByName("SetOIDCGroup")),
 			connect.WithClientOptions(opts...),
 		),
 		whoAmI: connect.NewClient[v1.WhoAmIRequest, v1.WhoAmIResponse](
@@ -205,55 +116,11 @@ func NewUserAPIServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 
 // userAPIServiceClient implements UserAPIServiceClient.
 type userAPIServiceClient struct {
-	createUser         *connect.Client[v1.CreateUserRequest, v1.CreateUserResponse]
-	updateUser         *connect.Client[v1.UpdateUserRequest, v1.UpdateUserResponse]
-	deleteUser         *connect.Client[v1.DeleteUserRequest, v1.DeleteUserResponse]
-	listUsers          *connect.Client[v1.ListUsersRequest, v1.ListUsersResponse]
-	createUserToken    *connect.Client[v1.CreateUserTokenRequest, v1.CreateUserTokenResponse]
-	revokeUserToken    *connect.Client[v1.RevokeUserTokenRequest, v1.RevokeUserTokenResponse]
-	setOIDCProvider    *connect.Client[v1.SetOIDCProviderRequest, v1.SetOIDCProviderResponse]
-	getOIDCProvider    *connect.Client[v1.GetOIDCProviderRequest, v1.GetOIDCProviderResponse]
-	deleteOIDCProvider *connect.Client[v1.DeleteOIDCProviderRequest, v1.DeleteOIDCProviderResponse]
-	setOIDCGroup       *connect.Client[v1.SetOIDCGroupRequest, v1.SetOIDCGroupResponse]
-	whoAmI             *connect.Client[v1.WhoAmIRequest, v1.WhoAmIResponse]
-	logout             *connect.Client[v1.LogoutRequest, v1.LogoutResponse]
-	createConsoleLink  *connect.Client[v1.CreateConsoleLinkRequest, v1.CreateConsoleLinkResponse]
-}
-
-// CreateUser calls fairlead.v1.UserAPIService.CreateUser.
-func (c *userAPIServiceClient) CreateUser(ctx context.Context, req *v1.CreateUserRequest) (*v1.CreateUserResponse, error) {
-	response, err := c.createUser.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// UpdateUser calls fairlead.v1.UserAPIService.UpdateUser.
-func (c *userAPIServiceClient) UpdateUser(ctx context.Context, req *v1.UpdateUserRequest) (*v1.UpdateUserResponse, error) {
-	response, err := c.updateUser.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// DeleteUser calls fairlead.v1.UserAPIService.DeleteUser.
-func (c *userAPIServiceClient) DeleteUser(ctx context.Context, req *v1.DeleteUserRequest) (*v1.DeleteUserResponse, error) {
-	response, err := c.deleteUser.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// ListUsers calls fairlead.v1.UserAPIService.ListUsers.
-func (c *userAPIServiceClient) ListUsers(ctx context.Context, req *v1.ListUsersRequest) (*v1.ListUsersResponse, error) {
-	response, err := c.listUsers.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
+	createUserToken   *connect.Client[v1.CreateUserTokenRequest, v1.CreateUserTokenResponse]
+	revokeUserToken   *connect.Client[v1.RevokeUserTokenRequest, v1.RevokeUserTokenResponse]
+	whoAmI            *connect.Client[v1.WhoAmIRequest, v1.WhoAmIResponse]
+	logout            *connect.Client[v1.LogoutRequest, v1.LogoutResponse]
+	createConsoleLink *connect.Client[v1.CreateConsoleLinkRequest, v1.CreateConsoleLinkResponse]
 }
 
 // CreateUserToken calls fairlead.v1.UserAPIService.CreateUserToken.
@@ -268,42 +135,6 @@ func (c *userAPIServiceClient) CreateUserToken(ctx context.Context, req *v1.Crea
 // RevokeUserToken calls fairlead.v1.UserAPIService.RevokeUserToken.
 func (c *userAPIServiceClient) RevokeUserToken(ctx context.Context, req *v1.RevokeUserTokenRequest) (*v1.RevokeUserTokenResponse, error) {
 	response, err := c.revokeUserToken.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// SetOIDCProvider calls fairlead.v1.UserAPIService.SetOIDCProvider.
-func (c *userAPIServiceClient) SetOIDCProvider(ctx context.Context, req *v1.SetOIDCProviderRequest) (*v1.SetOIDCProviderResponse, error) {
-	response, err := c.setOIDCProvider.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// GetOIDCProvider calls fairlead.v1.UserAPIService.GetOIDCProvider.
-func (c *userAPIServiceClient) GetOIDCProvider(ctx context.Context, req *v1.GetOIDCProviderRequest) (*v1.GetOIDCProviderResponse, error) {
-	response, err := c.getOIDCProvider.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// DeleteOIDCProvider calls fairlead.v1.UserAPIService.DeleteOIDCProvider.
-func (c *userAPIServiceClient) DeleteOIDCProvider(ctx context.Context, req *v1.DeleteOIDCProviderRequest) (*v1.DeleteOIDCProviderResponse, error) {
-	response, err := c.deleteOIDCProvider.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// SetOIDCGroup calls fairlead.v1.UserAPIService.SetOIDCGroup.
-func (c *userAPIServiceClient) SetOIDCGroup(ctx context.Context, req *v1.SetOIDCGroupRequest) (*v1.SetOIDCGroupResponse, error) {
-	response, err := c.setOIDCGroup.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -339,27 +170,10 @@ func (c *userAPIServiceClient) CreateConsoleLink(ctx context.Context, req *v1.Cr
 
 // UserAPIServiceHandler is an implementation of the fairlead.v1.UserAPIService service.
 type UserAPIServiceHandler interface {
-	// CreateUser creates a user and its first token.
-	CreateUser(context.Context, *v1.CreateUserRequest) (*v1.CreateUserResponse, error)
-	// UpdateUser changes a user's grants and closes the user's open streams.
-	UpdateUser(context.Context, *v1.UpdateUserRequest) (*v1.UpdateUserResponse, error)
-	// DeleteUser deletes a user and its tokens. For an OIDC user, it revokes all sessions.
-	DeleteUser(context.Context, *v1.DeleteUserRequest) (*v1.DeleteUserResponse, error)
-	// ListUsers returns local users and recently logged-in OIDC users, sorted by name.
-	ListUsers(context.Context, *v1.ListUsersRequest) (*v1.ListUsersResponse, error)
 	// CreateUserToken creates another token for a local user.
 	CreateUserToken(context.Context, *v1.CreateUserTokenRequest) (*v1.CreateUserTokenResponse, error)
 	// RevokeUserToken revokes a token or an OIDC session.
 	RevokeUserToken(context.Context, *v1.RevokeUserTokenRequest) (*v1.RevokeUserTokenResponse, error)
-	// SetOIDCProvider sets the provider and keeps the group mappings. Changing the issuer, the client
-	// ID or a claim ends all sessions.
-	SetOIDCProvider(context.Context, *v1.SetOIDCProviderRequest) (*v1.SetOIDCProviderResponse, error)
-	// GetOIDCProvider returns the provider and the group mappings.
-	GetOIDCProvider(context.Context, *v1.GetOIDCProviderRequest) (*v1.GetOIDCProviderResponse, error)
-	// DeleteOIDCProvider deletes the provider and the group mappings, and ends all sessions.
-	DeleteOIDCProvider(context.Context, *v1.DeleteOIDCProviderRequest) (*v1.DeleteOIDCProviderResponse, error)
-	// SetOIDCGroup sets the grants of a group's members, including those who are logged in.
-	SetOIDCGroup(context.Context, *v1.SetOIDCGroupRequest) (*v1.SetOIDCGroupResponse, error)
 	// WhoAmI describes the caller.
 	WhoAmI(context.Context, *v1.WhoAmIRequest) (*v1.WhoAmIResponse, error)
 	// Logout revokes the token with which it is called.
@@ -376,30 +190,6 @@ type UserAPIServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewUserAPIServiceHandler(svc UserAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	userAPIServiceMethods := v1.File_fairlead_v1_user_proto.Services().ByName("UserAPIService").Methods()
-	userAPIServiceCreateUserHandler := connect.NewUnaryHandlerSimple(
-		UserAPIServiceCreateUserProcedure,
-		svc.CreateUser,
-		connect.WithSchema(userAPIServiceMethods.ByName("CreateUser")),
-		connect.WithHandlerOptions(opts...),
-	)
-	userAPIServiceUpdateUserHandler := connect.NewUnaryHandlerSimple(
-		UserAPIServiceUpdateUserProcedure,
-		svc.UpdateUser,
-		connect.WithSchema(userAPIServiceMethods.ByName("UpdateUser")),
-		connect.WithHandlerOptions(opts...),
-	)
-	userAPIServiceDeleteUserHandler := connect.NewUnaryHandlerSimple(
-		UserAPIServiceDeleteUserProcedure,
-		svc.DeleteUser,
-		connect.WithSchema(userAPIServiceMethods.ByName("DeleteUser")),
-		connect.WithHandlerOptions(opts...),
-	)
-	userAPIServiceListUsersHandler := connect.NewUnaryHandlerSimple(
-		UserAPIServiceListUsersProcedure,
-		svc.ListUsers,
-		connect.WithSchema(userAPIServiceMethods.ByName("ListUsers")),
-		connect.WithHandlerOptions(opts...),
-	)
 	userAPIServiceCreateUserTokenHandler := connect.NewUnaryHandlerSimple(
 		UserAPIServiceCreateUserTokenProcedure,
 		svc.CreateUserToken,
@@ -410,30 +200,6 @@ func NewUserAPIServiceHandler(svc UserAPIServiceHandler, opts ...connect.Handler
 		UserAPIServiceRevokeUserTokenProcedure,
 		svc.RevokeUserToken,
 		connect.WithSchema(userAPIServiceMethods.ByName("RevokeUserToken")),
-		connect.WithHandlerOptions(opts...),
-	)
-	userAPIServiceSetOIDCProviderHandler := connect.NewUnaryHandlerSimple(
-		UserAPIServiceSetOIDCProviderProcedure,
-		svc.SetOIDCProvider,
-		connect.WithSchema(userAPIServiceMethods.ByName("SetOIDCProvider")),
-		connect.WithHandlerOptions(opts...),
-	)
-	userAPIServiceGetOIDCProviderHandler := connect.NewUnaryHandlerSimple(
-		UserAPIServiceGetOIDCProviderProcedure,
-		svc.GetOIDCProvider,
-		connect.WithSchema(userAPIServiceMethods.ByName("GetOIDCProvider")),
-		connect.WithHandlerOptions(opts...),
-	)
-	userAPIServiceDeleteOIDCProviderHandler := connect.NewUnaryHandlerSimple(
-		UserAPIServiceDeleteOIDCProviderProcedure,
-		svc.DeleteOIDCProvider,
-		connect.WithSchema(userAPIServiceMethods.ByName("DeleteOIDCProvider")),
-		connect.WithHandlerOptions(opts...),
-	)
-	userAPIServiceSetOIDCGroupHandler := connect.NewUnaryHandlerSimple(
-		UserAPIServiceSetOIDCGroupProcedure,
-		svc.SetOIDCGroup,
-		connect.WithSchema(userAPIServiceMethods.ByName("SetOIDCGroup")),
 		connect.WithHandlerOptions(opts...),
 	)
 	userAPIServiceWhoAmIHandler := connect.NewUnaryHandlerSimple(
@@ -456,26 +222,10 @@ func NewUserAPIServiceHandler(svc UserAPIServiceHandler, opts ...connect.Handler
 	)
 	return "/fairlead.v1.UserAPIService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
-		case UserAPIServiceCreateUserProcedure:
-			userAPIServiceCreateUserHandler.ServeHTTP(w, r)
-		case UserAPIServiceUpdateUserProcedure:
-			userAPIServiceUpdateUserHandler.ServeHTTP(w, r)
-		case UserAPIServiceDeleteUserProcedure:
-			userAPIServiceDeleteUserHandler.ServeHTTP(w, r)
-		case UserAPIServiceListUsersProcedure:
-			userAPIServiceListUsersHandler.ServeHTTP(w, r)
 		case UserAPIServiceCreateUserTokenProcedure:
 			userAPIServiceCreateUserTokenHandler.ServeHTTP(w, r)
 		case UserAPIServiceRevokeUserTokenProcedure:
 			userAPIServiceRevokeUserTokenHandler.ServeHTTP(w, r)
-		case UserAPIServiceSetOIDCProviderProcedure:
-			userAPIServiceSetOIDCProviderHandler.ServeHTTP(w, r)
-		case UserAPIServiceGetOIDCProviderProcedure:
-			userAPIServiceGetOIDCProviderHandler.ServeHTTP(w, r)
-		case UserAPIServiceDeleteOIDCProviderProcedure:
-			userAPIServiceDeleteOIDCProviderHandler.ServeHTTP(w, r)
-		case UserAPIServiceSetOIDCGroupProcedure:
-			userAPIServiceSetOIDCGroupHandler.ServeHTTP(w, r)
 		case UserAPIServiceWhoAmIProcedure:
 			userAPIServiceWhoAmIHandler.ServeHTTP(w, r)
 		case UserAPIServiceLogoutProcedure:
@@ -491,44 +241,12 @@ func NewUserAPIServiceHandler(svc UserAPIServiceHandler, opts ...connect.Handler
 // UnimplementedUserAPIServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedUserAPIServiceHandler struct{}
 
-func (UnimplementedUserAPIServiceHandler) CreateUser(context.Context, *v1.CreateUserRequest) (*v1.CreateUserResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.UserAPIService.CreateUser is not implemented"))
-}
-
-func (UnimplementedUserAPIServiceHandler) UpdateUser(context.Context, *v1.UpdateUserRequest) (*v1.UpdateUserResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.UserAPIService.UpdateUser is not implemented"))
-}
-
-func (UnimplementedUserAPIServiceHandler) DeleteUser(context.Context, *v1.DeleteUserRequest) (*v1.DeleteUserResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.UserAPIService.DeleteUser is not implemented"))
-}
-
-func (UnimplementedUserAPIServiceHandler) ListUsers(context.Context, *v1.ListUsersRequest) (*v1.ListUsersResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.UserAPIService.ListUsers is not implemented"))
-}
-
 func (UnimplementedUserAPIServiceHandler) CreateUserToken(context.Context, *v1.CreateUserTokenRequest) (*v1.CreateUserTokenResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.UserAPIService.CreateUserToken is not implemented"))
 }
 
 func (UnimplementedUserAPIServiceHandler) RevokeUserToken(context.Context, *v1.RevokeUserTokenRequest) (*v1.RevokeUserTokenResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.UserAPIService.RevokeUserToken is not implemented"))
-}
-
-func (UnimplementedUserAPIServiceHandler) SetOIDCProvider(context.Context, *v1.SetOIDCProviderRequest) (*v1.SetOIDCProviderResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.UserAPIService.SetOIDCProvider is not implemented"))
-}
-
-func (UnimplementedUserAPIServiceHandler) GetOIDCProvider(context.Context, *v1.GetOIDCProviderRequest) (*v1.GetOIDCProviderResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.UserAPIService.GetOIDCProvider is not implemented"))
-}
-
-func (UnimplementedUserAPIServiceHandler) DeleteOIDCProvider(context.Context, *v1.DeleteOIDCProviderRequest) (*v1.DeleteOIDCProviderResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.UserAPIService.DeleteOIDCProvider is not implemented"))
-}
-
-func (UnimplementedUserAPIServiceHandler) SetOIDCGroup(context.Context, *v1.SetOIDCGroupRequest) (*v1.SetOIDCGroupResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.UserAPIService.SetOIDCGroup is not implemented"))
 }
 
 func (UnimplementedUserAPIServiceHandler) WhoAmI(context.Context, *v1.WhoAmIRequest) (*v1.WhoAmIResponse, error) {

@@ -22,8 +22,10 @@ const groups = {
 };
 const scales = { "%": 100, ms: 1000 };
 
+const valueAt = (contract, path) => path.split(".").reduce((object, key) => object?.[key], contract);
+
 function read(contract, [path, , unit]) {
-  const value = path.split(".").reduce((object, key) => object?.[key], contract);
+  const value = valueAt(contract, path);
   return unit ? +((value ?? 0) * (scales[unit] ?? 1)).toFixed(3) : !!value;
 }
 
@@ -37,17 +39,24 @@ function withEdits(contract, edits) {
   return out;
 }
 
+// setCommand returns the command that stores the fields at paths. A profile is stored as a whole.
+function setCommand(service, contract, paths) {
+  const fields = new Set(paths.flatMap((path) => (path.startsWith("profile.") ? ["profile.probe", "profile.self", "profile.outcomes"] : path)));
+  return fmt.command("set", service, ...[...fields].map((path) => `health.${path}=${valueAt(contract, path) ?? false}`));
+}
+
 export function Contract({ service }) {
-  const stored = useQuery("DiscoveryAPIService/GetContract", { service }, { interval: 15 });
+  const stored = useQuery("ResourceService/GetResource", { kind: "Service", name: service }, { interval: 15 });
   const [edits, setEdits] = useState({});
   const [since, setSince] = useParam("since", "3600s");
   const [replay, setReplay] = useState(null);
   const form = useRef();
-  return loaded(stored, ({ contract, declared }) => {
+  return loaded(stored, ({ resource }) => {
+    const contract = resource.serviceStatus?.health ?? {};
     const proposed = withEdits(contract, edits);
     const request = { service, contract: proposed, since };
     const isChanged = (field) => read(proposed, field) !== read(contract, field);
-    const changed = Object.values(groups).flat().some(isChanged);
+    const changed = Object.values(groups).flat().filter(isChanged).map(([path]) => path);
     function submit(event) {
       event.preventDefault();
       const key = JSON.stringify(request);
@@ -69,11 +78,11 @@ export function Contract({ service }) {
           <span class="muted">${unit !== "count" && unit}</span>
         </label>`;
     }
-    const apply = () => (form.current.reportValidity() ? setContract(service, proposed) : null);
+    const apply = () => (form.current.reportValidity() ? setContract(service, proposed, setCommand(service, proposed, changed)) : null);
     const periods = [["600s", "Last 10 minutes"], ["3600s", "Last hour"], ["21600s", "Last 6 hours"], ["86400s", "Last day"]];
     return html`
-      <${Card} title="Health contract" note="${declared ? "Configured for this service." : "This service uses the defaults."} Edit it, and replay recorded evidence before you apply it."
-        tools=${changed && html`<button onClick=${() => setEdits({})}>Reset</button><${Action} action=${apply}>Apply<//>`}>
+      <${Card} title="Health contract" note="${resource.service?.health ? "Configured for this service." : "This service uses the defaults."} Edit it, and replay recorded evidence before you apply it."
+        tools=${changed.length > 0 && html`<button onClick=${() => setEdits({})}>Reset</button><${Action} action=${apply}>Apply<//>`}>
         <form ref=${form} class="pad" onSubmit=${submit}>
           <div class="settings">${Object.entries(groups).map(([name, fields]) => html`<fieldset><legend>${name}</legend>${fields.map(input)}</fieldset>`)}</div>
           <div class="row end"><${Select} label="Period" value=${since} onChange=${setSince} options=${periods} /><button class="primary">Replay</button></div>

@@ -9,7 +9,7 @@ const lastSeen = ["Last seen", (x) => (x.connected ? "now" : x.lastSeenAge && fm
 const problems = ["Problems", (x) => x.problems?.map((p) => html`<p><b>${p.reason}</b> ${p.subject} <${Prose} text=${fmt.sentence(p.message) + " " + (p.remedy ?? "")} /></p>`), "text"];
 const serviceLink = (name) => html`<a href=${href("services", name)}>${name}</a> `;
 
-// Each kind is named after the list in its procedure's response.
+// Each kind is named after the list in its procedure's response, unless it is a kind of resource.
 const kinds = {
   hosts: {
     title: "Hosts", procedure: "AdminAPIService/ListHosts", purpose: "Hosts run instances.", command: "fairlead token create --role host",
@@ -39,11 +39,11 @@ const kinds = {
     columns: [["Zone", (p) => p.zone], ["Targets", (p) => fmt.count(p.targets), "number"], lastSeen, ["Detail", (p) => p.suspectReason, "text wide"]],
   },
   sources: {
-    title: "Sources", procedure: "SourceAPIService/ListSources", purpose: "Sources report instances that run on Kubernetes or AWS.",
-    command: "fairlead source add kubernetes prod --kubeconfig prod.yaml",
+    title: "Sources", resource: "Source", purpose: "Sources report instances that run on Kubernetes or AWS.",
+    command: "fairlead set source/prod kubernetes.kubeconfig=@prod.yaml",
     state: (s) => (s.synced ? "synced" : s.problems ? "failing" : "syncing"),
     columns: [
-      ["Type", (s) => Object.keys(s.spec ?? {})[0], "wide"],
+      ["Type", (s) => s.type, "wide"],
       ["Instances", (s) => fmt.count(s.instances), "number"],
       ["Lag", (s) => fmt.duration(s.lag), "number wide"],
       ["Services", (s) => (s.services?.length > 5 ? fmt.plural(s.services.length, "service") : s.services?.map(serviceLink)), "wide"],
@@ -51,12 +51,12 @@ const kinds = {
     ],
   },
   sinks: {
-    title: "Sinks", procedure: "SinkAPIService/ListSinks", purpose: "Sinks keep a load balancer or DNS records in step with a service.",
-    command: "fairlead sink add haproxy edge --service web --address 127.0.0.1:9999 --backend web",
+    title: "Sinks", resource: "Sink", purpose: "Sinks keep a load balancer or DNS records in step with a service.",
+    command: "fairlead set sink/edge service=web haproxy.address=127.0.0.1:9999 haproxy.backend=web",
     state: (s) => fmt.enumName(s.state),
     columns: [
-      ["Service", (s) => serviceLink(s.spec.service)],
-      ["Destination", (s) => `${s.type} ${s.destination}`, "wide"],
+      ["Service", (s) => s.sink.service && serviceLink(s.sink.service)],
+      ["Destination", (s) => s.type && `${s.type} ${s.destination}`, "wide"],
       ["Entries", (s) => `${s.entries ?? 0} / ${s.desiredEntries ?? 0}`, "number"],
       ["Lag", (s) => fmt.duration(s.lag), "number wide"],
       problems,
@@ -67,11 +67,11 @@ const kinds = {
 export function Infrastructure({ tab }) {
   const id = Object.hasOwn(kinds, tab) ? tab : "hosts";
   const kind = kinds[id];
-  const list = useQuery(kind.procedure, {}, { interval: 3, maxInterval: 60 });
+  const list = useQuery(kind.procedure ?? "ResourceService/ListResources", { kind: kind.resource }, { interval: 3, maxInterval: 60 });
   const info = useQuery("AdminAPIService/GetInfo", {}, { interval: 15 }).data;
   const [search] = useParam("q");
   const isGood = (x) => toneOf(kind.state(x)) === "good";
-  const all = list.data?.[id] ?? [];
+  const all = list.data?.[id] ?? list.data?.resources?.map((r) => ({ ...r, ...r.sourceStatus, ...r.sinkStatus })) ?? [];
   const rows = all.filter((x) => fmt.matches(search, x.name, x.zone, kind.state(x))).sort((a, b) => isGood(a) - isGood(b));
   const empty = all.length ? html`<${Empty} text="Nothing matches the filter." />` : html`<${Empty} text="There are no ${id}. To add one, start with:" command=${kind.command} />`;
   return html`

@@ -64,7 +64,7 @@ const Verdict = ({ instance, explanation, next, evidence = [], requestStats: sta
 function Timeline({ service, instance, transitions, current }) {
   const [period, setPeriod] = useParam("period", "300s");
   const history = useQuery("DiscoveryAPIService/GetEvidenceHistory", { service, instance, since: period }, { maxInterval: 300, timeout: 120 });
-  const contract = useQuery("DiscoveryAPIService/GetContract", { service }, { interval: 15 }).data?.contract;
+  const contract = useQuery("ResourceService/GetResource", { kind: "Service", name: service }, { interval: 15 }).data?.resource.serviceStatus?.health;
   const charts = ({ samples }) => {
     if (!samples) return html`<${Empty} text="No evidence was recorded in this period." />`;
     const times = samples.map((s) => fmt.unixTime(s.at));

@@ -1,4 +1,5 @@
 // Is anything wrong?
+import { Suggestions } from "../actions.js";
 import { useQuery } from "../api.js";
 import { href, useParam } from "../state.js";
 import { Ago, Badge, Bar, Card, Empty, Filter, Page, Prose, Stat, Table, html, loaded } from "../ui.js";
@@ -17,7 +18,8 @@ export const AlertList = ({ alerts, showService }) => html`
     ["Alert", (a) => html`
       <b class=${{ critical: "bad", warning: "warn" }[a.severity]}>${a.reason}</b>
       ${showService && a.service && html` <a href=${href("services", a.service)}>${a.service}</a>`}
-      <p><${Prose} text=${a.message} /></p>`, "text"],
+      <p><${Prose} text=${a.message} /></p>
+      <${Suggestions} alert=${a} />`, "text"],
     ["Since", (a) => html`<${Ago} time=${a.since} />`, "number"],
   ]} />`;
 

@@ -16,7 +16,7 @@ export function Regions() {
     <${Page} title="Regions" subtitle="${region ? `This is region ${region}. ` : ""}Each region has its own control plane and console." actions=${confirmations}>
       <${Card} title="Evacuations" note="Zones and regions that get less than their usual traffic.">
         ${loaded(failover, () => html`
-          <${Table} label="Evacuations" rows=${evacuations} empty=${html`<${Empty} text="Nothing is evacuated. To move traffic away from a zone:" command="fairlead failover start --zone a --reason maintenance" />`} columns=${[
+          <${Table} label="Evacuations" rows=${evacuations} empty=${html`<${Empty} text="Nothing is evacuated. To move traffic away from a zone:" command="fairlead region failover start --zone a --reason maintenance" />`} columns=${[
             ["Scope", (e) => (e.zone ? "zone " + e.zone : "region " + e.region)],
             ["Phase", (e) => html`<${Badge} state=${e.phase} />`],
             ["Traffic", (e) => html`<${Admitted} percent=${e.admitPercent} />`],
@@ -25,7 +25,7 @@ export function Regions() {
       <//>
       <${Card} title="Peers" note="Regions that can serve this region's requests, or call its services.">
         ${loaded(peering, ({ peers }) => html`
-          <${Table} label="Peers" rows=${peers} empty=${html`<${Empty} text="This region has no peers. To connect another region, start with:" command="fairlead peer token REGION" />`} columns=${[
+          <${Table} label="Peers" rows=${peers} empty=${html`<${Empty} text="This region has no peers. To connect another region, start with:" command="fairlead region peer token REGION" />`} columns=${[
             ["Region", (p) => p.name],
             ["State", (p) => html`<${Badge} state=${p.state} />`],
             ["Admits", (p) => html`<${Admitted} percent=${p.admitPercent} />`],

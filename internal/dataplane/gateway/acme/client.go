@@ -13,6 +13,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
 	"net/http"
 	"net/mail"
@@ -28,6 +29,7 @@ import (
 	"github.com/mholt/acmez/v3"
 	rfc8555 "github.com/mholt/acmez/v3/acme"
 	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
 	"golang.org/x/sync/semaphore"
 
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
@@ -211,4 +213,38 @@ func (c *Client) issue(ctx context.Context, host string) ([]byte, error) {
 		return nil, err
 	}
 	return append(keyPEM, issued.Certificate...), nil
+}
+
+// slogCore writes certmagic's zap logs to slog at debug level. The failures that matter are also
+// returned as errors, and anonymous clients can provoke the others.
+type slogCore struct{ log *slog.Logger }
+
+func (c slogCore) Enabled(zapcore.Level) bool {
+	return c.log.Enabled(context.Background(), slog.LevelDebug)
+}
+
+func (c slogCore) With(fields []zapcore.Field) zapcore.Core {
+	return slogCore{c.log.With(slogArgs(fields)...)}
+}
+
+func (c slogCore) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.CheckedEntry {
+	return checked.AddCore(e, c)
+}
+
+func (c slogCore) Write(e zapcore.Entry, fields []zapcore.Field) error {
+	c.log.Debug(e.Message, slogArgs(fields)...)
+	return nil
+}
+
+func (slogCore) Sync() error { return nil }
+
+func slogArgs(fields []zapcore.Field) (args []any) {
+	enc := zapcore.NewMapObjectEncoder()
+	for _, f := range fields {
+		f.AddTo(enc)
+	}
+	for _, key := range slices.Sorted(maps.Keys(enc.Fields)) {
+		args = append(args, key, enc.Fields[key])
+	}
+	return args
 }

@@ -31,7 +31,7 @@ const (
 
 var explanations = map[Refusal]string{
 	RefusedUnknownPeer: "it does not accept this region as a peer",
-	RefusedNotExported: "it does not export the service to this region; run `fairlead export` there",
+	RefusedNotExported: "it does not export the service to this region; run `fairlead set export/SERVICE to+=REGION` there",
 	RefusedNotExposed:  "its gateways do not serve the service; run `fairlead expose` there",
 	RefusedOverLimit:   "the export's limit of concurrent requests is reached",
 	RefusedNoInstances: "it has no available instance",

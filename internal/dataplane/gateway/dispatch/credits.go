@@ -40,7 +40,7 @@ func (q *Queue) AddCredits(id, revision, revisionUID string, n int) (*Instance, 
 	inst.creditsToReturn = max(0, inst.creditsToReturn-n)
 	if inst.state == Live && inst.selectable && !q.failingOpen {
 		q.freeCredits += n
-		q.reindex(inst)
+		q.picker.reindex(inst)
 	} else {
 		inst.state = Live
 		q.updateSelectable()
@@ -80,7 +80,7 @@ func (q *Queue) ReturnCredits(id string, n int) []Command {
 		if inst.selectable {
 			q.freeCredits -= give
 		}
-		q.reindex(inst)
+		q.picker.reindex(inst)
 		q.appendCommand(Command{Verb: ReturnCredits, Instance: inst, N: give})
 	}
 	inst.creditsToReturn = min(max(inst.creditsToReturn, n), inst.credits) // repeated calls do not add up
@@ -121,4 +121,34 @@ func (q *Queue) Remove(id string) []Command {
 	q.updateSelectable()
 	q.appendCommand(Command{Verb: Close, Instance: inst})
 	return q.dispatch()
+}
+
+// SetLimit supplies the credits of the instances that have no host. Those for which listed returns
+// true get n credits, which also ends a suspension. The others get no further requests. Requests in
+// flight are unaffected. The caller must execute the returned commands.
+func (q *Queue) SetLimit(n int, listed func(id string) bool) []Command {
+	q.resetCommands()
+	for _, inst := range q.ordered {
+		switch {
+		case !inst.FromView:
+		case listed(inst.ID):
+			inst.state, inst.credits = Live, max(n, inst.inFlight)
+			inst.creditsToReturn = inst.credits - n
+		default:
+			inst.state, inst.credits, inst.creditsToReturn = Terminating, inst.inFlight, 0
+		}
+	}
+	q.updateSelectable()
+	return q.dispatch()
+}
+
+// rejectIfNoInstances fails the queued requests if no instance is usable. Nothing restarts instances
+// that have no host, so waiting would only delay the error.
+func (q *Queue) rejectIfNoInstances() []Command {
+	for len(q.picker.members) == 0 && q.waiting.n > 0 {
+		r := q.waiting.head
+		q.waiting.remove(r)
+		q.appendCommand(Command{Verb: Reject, Reason: NoInstances, Request: r})
+	}
+	return q.commands
 }

@@ -45,13 +45,6 @@ type priority uint8
 // numPriorities is the number of load-balancing tiers into which instances are ranked.
 const numPriorities = 4
 
-// EndpointStatuses returns the statuses of a view's endpoints by instance ID, for the given request
-// group. It returns nil if the view is nil or lists gateways. An empty gatewayZone disables zone
-// preference.
-func EndpointStatuses(s *view.Service, group, gatewayZone string) map[string]EndpointStatus {
-	return newViewContext(s, group, gatewayZone).statuses()
-}
-
 // viewContext is a view, with what else decides the statuses of its endpoints.
 type viewContext struct {
 	view          *view.Service // nil if there are no statuses
@@ -144,8 +137,9 @@ func (q *Queue) SetStatuses(statuses map[string]EndpointStatus) []Command {
 	return q.dispatch()
 }
 
-// SetView is [Queue.SetStatuses] with the result of [EndpointStatuses], but usually converts only the
-// endpoints that differ from the previous view. s must not be modified afterwards.
+// SetView is [Queue.SetStatuses] with the statuses of s's endpoints for a request group. There are none if s
+// is nil or lists gateways. An empty gatewayZone disables zone preference. It usually converts only the
+// endpoints that differ from the previous view, so s must not be modified afterwards.
 func (q *Queue) SetView(s *view.Service, group, gatewayZone string) []Command {
 	old, next := q.viewed, newViewContext(s, group, gatewayZone)
 	if !next.agreesWith(old) {
@@ -238,10 +232,8 @@ func (q *Queue) updateWithdrawnSlots() {
 // allows. Unhealthy (ejected) instances are included only if there is no alternative. It takes linear
 // time, so it must not run for every request.
 func (q *Queue) updateSelectable() {
-	q.selectable, q.freeCredits, q.uneven = q.selectable[:0], 0, false
-	for i := range q.tiers {
-		q.tiers[i].reset()
-	}
+	q.picker.reset()
+	q.freeCredits = 0
 	q.updateWithdrawnSlots()
 	healthy, credits := 0, 0
 	for _, inst := range q.ordered {
@@ -269,10 +261,8 @@ func (q *Queue) updateSelectable() {
 		}
 		inst.selectable = inst.selectable && inst.weight > 0
 		if inst.selectable {
-			q.selectable = append(q.selectable, inst)
-			q.tiers[inst.priority].add(inst)
+			q.picker.add(inst)
 			q.freeCredits += inst.idleCredits()
-			q.uneven = q.uneven || inst.weight != q.selectable[0].weight || inst.priority != q.selectable[0].priority
 		}
 	}
 }

@@ -5,12 +5,31 @@ import (
 	"math/rand/v2"
 )
 
-// SetRandom replaces the source of the queue's random choices, to make a simulation repeatable.
-func (q *Queue) SetRandom(source rand.Source) { q.random = rand.New(source) }
+// picker holds a queue's selectable instances, and chooses among them.
+type picker struct {
+	members      []*Instance         // sorted by ID
+	tiers        [numPriorities]tier // the members by priority
+	uneven       bool                // the members differ in weight or priority
+	random       *rand.Rand          // nil means the runtime's unpredictable generator
+	ties, sample []*Instance         // scratch space for leastBusy and compared
+}
 
-func (q *Queue) randomBelow(n uint64) uint64 {
-	if q.random != nil {
-		return q.random.Uint64N(n)
+func (p *picker) reset() {
+	p.members, p.uneven = p.members[:0], false
+	for i := range p.tiers {
+		p.tiers[i].reset()
+	}
+}
+
+func (p *picker) add(inst *Instance) {
+	p.members = append(p.members, inst)
+	p.tiers[inst.priority].add(inst)
+	p.uneven = p.uneven || inst.weight != p.members[0].weight || inst.priority != p.members[0].priority
+}
+
+func (p *picker) randomBelow(n uint64) uint64 {
+	if p.random != nil {
+		return p.random.Uint64N(n)
 	}
 	return rand.Uint64N(n)
 }
@@ -18,14 +37,14 @@ func (q *Queue) randomBelow(n uint64) uint64 {
 // pick chooses an instance with a free credit, preferring healthy and local ones. Apart from their
 // trickle, penalized instances are chosen only if no other has a free credit. lastResort comes after
 // them.
-func (q *Queue) pick(lastResort *Instance) *Instance {
+func (p *picker) pick(lastResort *Instance) *Instance {
 	for prio := range priority(numPriorities) {
-		if inst := q.pickAtPriority(prio, lastResort); inst != nil {
+		if inst := p.pickAtPriority(prio, lastResort); inst != nil {
 			return inst
 		}
 	}
 	for prio := range priority(numPriorities) {
-		if inst := q.weightedRandom(q.compared(prio), func(inst *Instance) bool { return inst.isFree(prio, lastResort) }); inst != nil {
+		if inst := p.weightedRandom(p.compared(prio), func(inst *Instance) bool { return inst.isFree(prio, lastResort) }); inst != nil {
 			return inst
 		}
 	}
@@ -34,10 +53,10 @@ func (q *Queue) pick(lastResort *Instance) *Instance {
 
 // pickAtPriority chooses an instance with the given priority and a free credit, by weight and load.
 // It never chooses the excluded instance, and returns nil if there is no other without a penalty.
-func (q *Queue) pickAtPriority(prio priority, excluded *Instance) *Instance {
+func (p *picker) pickAtPriority(prio priority, excluded *Instance) *Instance {
 	// Start at random. With a fixed order, a periodic pattern of failing requests would reach the
 	// same instance every time and make it look unhealthy.
-	drawn, maxWeight := q.randomCandidate(prio)
+	drawn, maxWeight := p.randomCandidate(prio)
 	if drawn == nil {
 		return nil
 	}
@@ -45,20 +64,20 @@ func (q *Queue) pickAtPriority(prio priority, excluded *Instance) *Instance {
 		if drawn.isFree(prio, excluded) && drawn.History.Admit() {
 			return drawn
 		}
-		drawn = q.substitute(drawn)
+		drawn = p.substitute(drawn)
 	}
 	reduced := drawn.weight < maxWeight // if so, it gets only its share, however idle it is
 	usable := drawn.isCandidate(prio, excluded) && (!reduced || drawn.inFlight < drawn.softLimit())
 	if usable && (reduced || drawn.inFlight == 0) {
 		return drawn
 	}
-	compared := q.compared(prio)
-	best := q.leastBusy(compared, prio, maxWeight, excluded)
+	compared := p.compared(prio)
+	best := p.leastBusy(compared, prio, maxWeight, excluded)
 	if usable && (best == nil || drawn.lessBusy(best)) { // a sample may omit it
 		return drawn
 	}
 	if best == nil {
-		return q.leastBusy(compared, prio, 0, excluded)
+		return p.leastBusy(compared, prio, 0, excluded)
 	}
 	if !best.History.FailedRecently() {
 		return best
@@ -68,32 +87,32 @@ func (q *Queue) pickAtPriority(prio priority, excluded *Instance) *Instance {
 	if usable {
 		return drawn
 	}
-	return q.weightedRandom(compared, func(inst *Instance) bool { return inst.weight == maxWeight && inst.isCandidate(prio, excluded) })
+	return p.weightedRandom(compared, func(inst *Instance) bool { return inst.weight == maxWeight && inst.isCandidate(prio, excluded) })
 }
 
 // substitute draws an instance of the same revision and priority to take a penalized instance's place.
 // It returns penalized if there is none.
-func (q *Queue) substitute(penalized *Instance) *Instance {
-	return cmp.Or(q.weightedRandom(q.compared(penalized.priority), func(inst *Instance) bool {
+func (p *picker) substitute(penalized *Instance) *Instance {
+	return cmp.Or(p.weightedRandom(p.compared(penalized.priority), func(inst *Instance) bool {
 		return inst.Revision == penalized.Revision && !inst.History.Penalized()
 	}), penalized)
 }
 
 // randomCandidate returns a random instance with the given priority, regardless of load, or nil. It
 // also returns the highest weight at that priority.
-func (q *Queue) randomCandidate(prio priority) (drawn *Instance, maxWeight int) {
-	if !q.uneven {
-		drawn = q.selectable[q.randomBelow(uint64(len(q.selectable)))]
+func (p *picker) randomCandidate(prio priority) (drawn *Instance, maxWeight int) {
+	if !p.uneven {
+		drawn = p.members[p.randomBelow(uint64(len(p.members)))]
 		return drawn, drawn.weight
 	}
-	t := &q.tiers[prio]
-	return t.at(q.randomBelow(max(t.total, 1))), t.maxWeight
+	t := &p.tiers[prio]
+	return t.at(p.randomBelow(max(t.total, 1))), t.maxWeight
 }
 
 // leastBusy returns the least loaded of the instances with the given priority, a free credit and at
 // least minWeight, or nil. It skips the excluded instance and breaks ties at random.
-func (q *Queue) leastBusy(instances []*Instance, prio priority, minWeight int, excluded *Instance) *Instance {
-	ties := q.ties[:0]
+func (p *picker) leastBusy(instances []*Instance, prio priority, minWeight int, excluded *Instance) *Instance {
+	ties := p.ties[:0]
 	for _, inst := range instances {
 		switch {
 		case !inst.isCandidate(prio, excluded) || inst.weight < minWeight:
@@ -103,22 +122,22 @@ func (q *Queue) leastBusy(instances []*Instance, prio priority, minWeight int, e
 			ties = append(ties, inst)
 		}
 	}
-	if q.ties = ties; len(ties) == 0 {
+	if p.ties = ties; len(ties) == 0 {
 		return nil
 	}
-	return ties[q.randomBelow(uint64(len(ties)))]
+	return ties[p.randomBelow(uint64(len(ties)))]
 }
 
 // weightedRandom picks one of the instances that satisfies matches, or returns nil if there is none.
 // Each instance's probability is proportional to its credits multiplied by its weight.
-func (q *Queue) weightedRandom(instances []*Instance, matches func(*Instance) bool) *Instance {
+func (p *picker) weightedRandom(instances []*Instance, matches func(*Instance) bool) *Instance {
 	var total uint64
 	for _, inst := range instances {
 		if matches(inst) {
 			total += inst.weightedCredits()
 		}
 	}
-	at := q.randomBelow(max(total, 1))
+	at := p.randomBelow(max(total, 1))
 	for _, inst := range instances {
 		if !matches(inst) {
 			continue
@@ -139,4 +158,31 @@ func (inst *Instance) isFree(prio priority, excluded *Instance) bool {
 // isCandidate reports whether inst is free and has no penalty.
 func (inst *Instance) isCandidate(prio priority, excluded *Instance) bool {
 	return inst.isFree(prio, excluded) && !inst.History.Penalized()
+}
+
+// reindex records a change in inst's credits or requests in flight.
+func (p *picker) reindex(inst *Instance) {
+	if inst.selectable {
+		p.tiers[inst.priority].update(inst)
+	}
+}
+
+// compared returns the instances of a priority among which a pick chooses: all of a small tier, and
+// otherwise up to maxCompared of those with a free credit. The result is valid until the next call.
+func (p *picker) compared(prio priority) []*Instance {
+	t := &p.tiers[prio]
+	if len(t.members) <= maxCompared {
+		return t.members
+	}
+	n := len(t.free)
+	if n <= maxCompared {
+		return t.free
+	}
+	// The sample is evenly spaced, because neighbors often started together and have the same weight.
+	start := int(p.randomBelow(uint64(n)))
+	p.sample = p.sample[:0]
+	for i := range maxCompared {
+		p.sample = append(p.sample, t.free[(start+i*n/maxCompared)%n])
+	}
+	return p.sample
 }

@@ -13,17 +13,13 @@ type Queue struct {
 	rules          *Rules // nil if the group has no route
 	instances      map[string]*Instance
 	ordered        []*Instance // all instances, sorted by ID
-	selectable     []*Instance
-	tiers          [numPriorities]tier        // the selectable instances by priority
-	freeCredits    int                        // summed over the selectable instances
-	random         *rand.Rand                 // nil means the runtime's unpredictable generator
-	ties, sample   []*Instance                // scratch space for leastBusy and compared
-	viewed         viewContext                // the source of statuses
-	statuses       map[string]EndpointStatus  // keyed by instance ID; empty without a view
-	uneven         bool                       // selectable instances differ in weight or priority
-	failingOpen    bool                       // unhealthy instances are used as a last resort
-	histories      map[string]*requestHistory // keyed by instance ID
-	withdrawnSlots map[string]EndpointStatus  // the status of unlisted instances, by slot
+	picker         picker
+	freeCredits    int                       // summed over the selectable instances
+	viewed         viewContext               // the source of statuses
+	statuses       map[string]EndpointStatus // keyed by instance ID; empty without a view
+	failingOpen    bool                      // unhealthy instances are used as a last resort
+	histories      histories
+	withdrawnSlots map[string]EndpointStatus // the status of unlisted instances, by slot
 	waiting        fifo
 	reportedDemand int       // queue length last reported to hosts
 	commands       []Command // result of the current call
@@ -32,10 +28,13 @@ type Queue struct {
 // NewQueue returns an empty queue with no rules.
 func NewQueue() *Queue {
 	return &Queue{
-		instances: map[string]*Instance{}, histories: map[string]*requestHistory{}, withdrawnSlots: map[string]EndpointStatus{},
+		instances: map[string]*Instance{}, histories: histories{}, withdrawnSlots: map[string]EndpointStatus{},
 		statuses: map[string]EndpointStatus{},
 	}
 }
+
+// SetRandom replaces the source of the queue's random choices, to make a simulation repeatable.
+func (q *Queue) SetRandom(source rand.Source) { q.picker.random = rand.New(source) }
 
 // Waiting returns the number of queued requests.
 func (q *Queue) Waiting() int { return q.waiting.n }
@@ -45,7 +44,7 @@ func (q *Queue) FreeCredits() int { return q.freeCredits }
 
 // SelectableExcept returns how many instances may receive requests, apart from those with the given IDs.
 func (q *Queue) SelectableExcept(ids []string) int {
-	n := len(q.selectable)
+	n := len(q.picker.members)
 	for _, id := range ids {
 		if inst := q.instances[id]; inst != nil && inst.selectable {
 			n--
@@ -59,9 +58,6 @@ func (q *Queue) ReportedDemand() int { return q.reportedDemand }
 
 // Rules returns the queue's routing rules, or nil if the route table does not use this queue.
 func (q *Queue) Rules() *Rules { return q.rules }
-
-// Instance returns the instance with the given ID, or nil.
-func (q *Queue) Instance(id string) *Instance { return q.instances[id] }
 
 // Instances returns all instances, sorted by ID.
 func (q *Queue) Instances() []*Instance { return slices.Clone(q.ordered) }
@@ -160,11 +156,11 @@ func (q *Queue) Release(inst *Instance) []Command {
 	case inst.selectable:
 		q.freeCredits++
 		if q.waiting.n == 0 {
-			q.reindex(inst)
+			q.picker.reindex(inst)
 			return nil
 		}
 	}
-	q.reindex(inst)
+	q.picker.reindex(inst)
 	return q.dispatch()
 }
 
@@ -198,9 +194,95 @@ func (q *Queue) dispatch() []Command {
 
 // assign gives r to an instance. At least one selectable instance must have a free credit.
 func (q *Queue) assign(r *Request) {
-	inst := q.pick(r.Avoid)
+	inst := q.picker.pick(r.Avoid)
 	inst.inFlight++
 	q.freeCredits--
-	q.reindex(inst)
+	q.picker.reindex(inst)
 	q.appendCommand(Command{Verb: Grant, Request: r, Instance: inst, Rules: q.rules})
+}
+
+// Supply is a queue's ability to serve requests, regardless of its load.
+type Supply uint8
+
+const (
+	// NoSupply means that no instance is usable, or known to be about to become so.
+	NoSupply Supply = iota
+	// Expected means that the view lists a healthy instance that its host has not offered.
+	Expected
+	// Available means that an instance is usable, or that the route holds requests for a deploy.
+	Available
+)
+
+// Supply reports whether waiting in the queue can succeed. It ignores the instances for which reachable
+// returns false.
+func (q *Queue) Supply(reachable func(*Instance) bool) Supply {
+	for _, inst := range q.picker.members {
+		if reachable(inst) {
+			return Available
+		}
+	}
+	switch {
+	case q.rules != nil && q.rules.Hold:
+		return Available
+	case q.expectsHealthyInstance():
+		return Expected
+	}
+	return NoSupply
+}
+
+// Request is a queue entry. The caller allocates it and sets the exported fields. It may be reused
+// once it has left the queue.
+type Request struct {
+	// Arrived and Deadline are times since the gateway started. The queue is ordered by Arrived.
+	Arrived, Deadline time.Duration
+	// Tag is the traffic tag in the host name (TAG---HOST), or empty if routed by percentage.
+	Tag string
+	// Avoid is the instance that failed the previous attempt. It is used only if no other is free.
+	Avoid *Instance
+	// UserData is for the caller's use. The queue ignores it.
+	UserData any
+
+	waiting    bool
+	prev, next *Request
+}
+
+// fifo is a doubly linked list in order of arrival.
+type fifo struct {
+	head, tail *Request
+	n          int
+}
+
+// insert adds r in arrival order. The usual case, the newest request, takes constant time.
+func (f *fifo) insert(r *Request) {
+	after := f.tail
+	for after != nil && after.Arrived > r.Arrived {
+		after = after.prev
+	}
+	r.waiting, r.prev = true, after
+	if after == nil {
+		r.next, f.head = f.head, r
+	} else {
+		r.next, after.next = after.next, r
+	}
+	if r.next == nil {
+		f.tail = r
+	} else {
+		r.next.prev = r
+	}
+	f.n++
+}
+
+func (f *fifo) remove(r *Request) {
+	if r.prev == nil {
+		f.head = r.next
+	} else {
+		r.prev.next = r.next
+	}
+	if r.next == nil {
+		f.tail = r.prev
+	} else {
+		r.next.prev = r.prev
+	}
+	r.waiting, r.prev, r.next = false, nil, nil
+	f.n--
 }

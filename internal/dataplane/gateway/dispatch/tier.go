@@ -77,30 +77,3 @@ func (t *tier) at(offset uint64) *Instance {
 	}
 	return t.members[n]
 }
-
-// reindex records a change in inst's credits or requests in flight.
-func (q *Queue) reindex(inst *Instance) {
-	if inst.selectable {
-		q.tiers[inst.priority].update(inst)
-	}
-}
-
-// compared returns the instances of a priority among which a pick chooses: all of a small tier, and
-// otherwise up to maxCompared of those with a free credit. The result is valid until the next call.
-func (q *Queue) compared(prio priority) []*Instance {
-	t := &q.tiers[prio]
-	if len(t.members) <= maxCompared {
-		return t.members
-	}
-	n := len(t.free)
-	if n <= maxCompared {
-		return t.free
-	}
-	// The sample is evenly spaced, because neighbors often started together and have the same weight.
-	start := int(q.randomBelow(uint64(n)))
-	q.sample = q.sample[:0]
-	for i := range maxCompared {
-		q.sample = append(q.sample, t.free[(start+i*n/maxCompared)%n])
-	}
-	return q.sample
-}

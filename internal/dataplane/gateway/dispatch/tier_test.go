@@ -28,8 +28,8 @@ func instanceName(i int) string { return fmt.Sprintf("i%04d", i) }
 func checkTiers(t *testing.T, q *Queue) {
 	t.Helper()
 	for prio := range priority(numPriorities) {
-		tier, offset, free := &q.tiers[prio], uint64(0), 0
-		for _, inst := range q.selectable {
+		tier, offset, free := &q.picker.tiers[prio], uint64(0), 0
+		for _, inst := range q.picker.members {
 			if inst.priority != prio {
 				continue
 			}
@@ -142,7 +142,7 @@ func TestPick_LargeGroupFollowsWeights(t *testing.T) {
 			if want := requests * ramping / (ramping + 10*(instances-ramping)); got < want*8/10 || got > want*12/10 {
 				t.Errorf("%d ramping instances at concurrency %d: %d requests, want about %d", ramping, concurrency, got, want)
 			}
-			if n := len(q.compared(0)); n != maxCompared {
+			if n := len(q.picker.compared(0)); n != maxCompared {
 				t.Errorf("a pick compares %d instances, want %d", n, maxCompared)
 			}
 		}

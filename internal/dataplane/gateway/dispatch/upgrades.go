@@ -58,7 +58,7 @@ func (q *Queue) BusyInstances(limit int) (ids []string) {
 // UpgradesSaturated reports whether there are usable instances, and all have limit upgrades.
 func (q *Queue) UpgradesSaturated(limit int) bool {
 	hasRoom := func(inst *Instance) bool { return inst.upgrades < limit }
-	return len(q.selectable) > 0 && !slices.ContainsFunc(q.selectable, hasRoom)
+	return len(q.picker.members) > 0 && !slices.ContainsFunc(q.picker.members, hasRoom)
 }
 
 // saturationDelay is the time in the queue that distinguishes saturation from a burst.
@@ -68,6 +68,6 @@ const saturationDelay = 500 * time.Millisecond
 // opposed to missing.
 func (q *Queue) RequestsSaturated(uptime time.Duration) bool {
 	busy := func(inst *Instance) bool { return inst.inFlight > 0 }
-	return q.waiting.n > 0 && slices.ContainsFunc(q.selectable, busy) &&
+	return q.waiting.n > 0 && slices.ContainsFunc(q.picker.members, busy) &&
 		(uptime-q.waiting.head.Arrived >= saturationDelay || q.waiting.n >= q.rules.MaxWaiting)
 }

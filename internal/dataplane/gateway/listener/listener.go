@@ -10,6 +10,15 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pires/go-proxyproto"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/headers"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
 // Kind identifies one of a gateway's listeners. It is used as a metric label.
@@ -151,3 +160,74 @@ func IsLocal(r *http.Request) bool {
 }
 
 var loopback = networks{netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128")}
+
+type networks []netip.Prefix
+
+// contain reports whether the IP:PORT address is in one of the networks.
+func (n networks) contain(address string) bool {
+	addr, err := netip.ParseAddrPort(address)
+	ip := addr.Addr().Unmap().WithZone("")
+	return err == nil && slices.ContainsFunc(n, func(p netip.Prefix) bool { return p.Contains(ip) })
+}
+
+// proxyListener accepts an optional PROXY header from trusted peers. A header from any other peer
+// reaches the HTTP or TLS parser, which rejects it.
+type proxyListener struct {
+	net.Listener
+	trusted networks
+}
+
+// Accept does not wait for the header, which is read on the connection's first use.
+func (l proxyListener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	if err != nil || !l.trusted.contain(c.RemoteAddr().String()) {
+		return c, err
+	}
+	return proxyConn{proxyproto.NewConn(c, proxyproto.WithPolicy(proxyproto.USE))}, nil
+}
+
+type proxyConn struct{ *proxyproto.Conn }
+
+// CloseWrite half-closes the connection, which net/http and upgraded connections rely on.
+func (c proxyConn) CloseWrite() error {
+	if tcp, ok := c.Raw().(interface{ CloseWrite() error }); ok {
+		return tcp.CloseWrite()
+	}
+	return errors.ErrUnsupported
+}
+
+// interceptPlainHTTP answers ACME challenges and sends redirects on the public HTTP listener.
+func (s *Set) interceptPlainHTTP(next http.Handler, httpsPort int) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if listenerOf(r).kind == HTTP {
+			if headers.AmbiguousFraming(r) {
+				w.Header().Set("Connection", "close")
+			}
+			if s.cfg.Certificates.ServeChallenge(w, r) || s.redirect(w, r, httpsPort) {
+				return
+			}
+			w.Header().Del("Connection") // next may send informational responses first
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+// redirect responds with r's HTTPS URL and returns true, unless r should be served as it is.
+func (s *Set) redirect(w http.ResponseWriter, r *http.Request, port int) bool {
+	if !s.cfg.Redirect {
+		return false
+	}
+	if r.Header.Get("X-Forwarded-Proto") == "https" && s.trusted.contain(r.RemoteAddr) {
+		return false // the proxy terminated TLS, so a redirect would loop
+	}
+	host, target := (&url.URL{Host: r.Host}).Hostname(), r.URL.RequestURI()
+	if !strings.HasPrefix(target, "/") || !s.cfg.Certificates.Covers(host) {
+		return false
+	}
+	if naming.IsInternalHost(strings.TrimSuffix(strings.ToLower(host), ".")) {
+		return false // clients inside the cluster use these names, and may not trust the certificate
+	}
+	authority := strings.TrimSuffix(net.JoinHostPort(host, strconv.Itoa(port)), ":443")
+	http.Redirect(w, r, "https://"+authority+target, http.StatusPermanentRedirect)
+	return true
+}

@@ -1,12 +1,17 @@
 package upstream
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"io"
 	"net"
 	"net/http"
+	"net/url"
+	"path"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -192,4 +197,95 @@ func (c *conn) quiet() (ok bool) {
 		ok = errors.Is(err, syscall.EAGAIN)
 	})
 	return err == nil && ok
+}
+
+// Handshaker establishes mutual TLS with an instance, and verifies that it belongs to service. The
+// caller calls release after closing the connection. See identity.ServiceClient.
+type Handshaker interface {
+	Handshake(ctx context.Context, socket net.Conn, service, protocol string) (_ *tls.Conn, release func(), _ error)
+}
+
+// MTLS holds the mutual TLS settings for one service's instances.
+type MTLS struct {
+	Service    string
+	Handshaker Handshaker // if nil, every connection fails
+}
+
+// HandshakeError means that mutual TLS could not be established. The instance processed no request.
+type HandshakeError struct{ Err error }
+
+func (e *HandshakeError) Error() string { return "mTLS handshake failed: " + e.Err.Error() }
+
+// Unwrap returns e.Err.
+func (e *HandshakeError) Unwrap() error { return e.Err }
+
+// SetMTLS makes later requests use mutual TLS, or stop using it if m is nil. Connections that were
+// opened with a different pointer are not used again.
+func (p *Pool) SetMTLS(m *MTLS) { p.mtls.Store(m) }
+
+// secure performs the handshake on c's socket, and closes the socket if that fails.
+func (m *MTLS) secure(ctx context.Context, c *conn) (err error) {
+	if m.Handshaker == nil {
+		err = errors.New("the gateway has no certificate")
+	} else {
+		c.Conn, c.releaseTLS, err = m.Handshaker.Handshake(ctx, c.socket, m.Service, alpn(c.http2))
+	}
+	if err != nil {
+		c.socket.Close()
+		return &HandshakeError{err}
+	}
+	return nil
+}
+
+func alpn(http2 bool) string {
+	if http2 {
+		return "h2"
+	}
+	return "http/1.1"
+}
+
+// origin is an instance whose address is a URL, such as a third party's API.
+type origin struct {
+	url   *url.URL
+	roots *x509.CertPool // nil means the system's
+}
+
+// parseAddress returns the HOST:PORT to dial. The origin is nil unless address is an HTTP(S) URL.
+func parseAddress(address string) (string, *origin) {
+	u, err := url.Parse(address)
+	if err != nil || u.Host == "" {
+		return address, nil
+	}
+	port := "80"
+	if u.Scheme == "https" {
+		port = "443"
+	}
+	return net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), port)), &origin{url: u}
+}
+
+// secure performs a TLS handshake if o is an https URL, and closes socket if that fails. o may be nil.
+func (o *origin) secure(ctx context.Context, socket net.Conn, http2 bool) (net.Conn, error) {
+	if o == nil || o.url.Scheme != "https" {
+		return socket, nil
+	}
+	c := tls.Client(socket, &tls.Config{ServerName: o.url.Hostname(), RootCAs: o.roots, NextProtos: []string{alpn(http2)}})
+	if err := c.HandshakeContext(ctx); err != nil {
+		socket.Close()
+		return nil, err
+	}
+	return c, nil
+}
+
+// resolve returns u with the origin's scheme, host and path prefix. Dot segments, even escaped ones,
+// cannot leave the prefix.
+func (o *origin) resolve(u url.URL) *url.URL {
+	u.Scheme, u.Host = o.url.Scheme, o.url.Host
+	if prefix := strings.TrimSuffix(o.url.Path, "/"); prefix != "" {
+		if strings.Contains(u.Path, "/..") || !strings.HasPrefix(u.Path, "/") {
+			u.Path, u.RawPath = path.Clean("/"+u.Path), ""
+		}
+		u.RawPath = strings.TrimSuffix(o.url.EscapedPath(), "/") + u.EscapedPath()
+		u.Path, u.Opaque = prefix+u.Path, ""
+	}
+	return &u
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
@@ -76,7 +77,10 @@ func New(cfg Config) (*Agent, error) {
 	if cfg.Identity == nil {
 		cfg.Identity = func() string { return "" }
 	}
-	a := &Agent{cfg: cfg, subscribed: map[string]bool{}, retained: map[string]bool{}, limiter: limiter{limit: cmp.Or(cfg.MaxConcurrent, defaultMaxConcurrent), active: map[string]int{}}}
+	a := &Agent{
+		cfg: cfg, subscribed: map[string]bool{},
+		retained: map[string]bool{}, limiter: limiter{limit: cmp.Or(cfg.MaxConcurrent, defaultMaxConcurrent), active: map[string]int{}},
+	}
 	a.internals = viewclient.ResolverInternals(cfg.Resolver)
 	a.picks = newInFlightRequests(cfg.Now)
 	a.metrics = newMetrics(a, cfg.Metrics)
@@ -235,13 +239,54 @@ func (a *Agent) noViewError(service string) error {
 		switch {
 		case v.Service != service || v.RejectReason == "" || v.Concealed:
 		case v.LimitExceeded:
-			return errcode.New(errcode.Unavailable, "retry later; the agent resubscribes automatically", "no cached endpoints for %s: %s", service, v.RejectReason)
+			return errcode.New(errcode.Unavailable, "retry later; the agent resubscribes automatically",
+				"no cached endpoints for %s: %s", service, v.RejectReason)
 		default:
 			return a.recordDenial(service, v.RejectReason)
 		}
 	}
 	if !s.Connected {
-		return errcode.New(errcode.Unavailable, "check the control plane and the network, then retry", "no cached endpoints for %s, and the control plane is unreachable", service)
+		return errcode.New(errcode.Unavailable, "check the control plane and the network, then retry",
+			"no cached endpoints for %s, and the control plane is unreachable", service)
 	}
-	return errcode.New(errcode.Unavailable, "check the service name with `fairlead get` and its callers with `fairlead policy default`; if both are correct, retry (the wait parameter waits for endpoints)", "no cached endpoints for service %q: the control plane has not sent any", service)
+	return errcode.New(errcode.Unavailable,
+		"check the service name with `fairlead get` and its callers with `fairlead status default-access`; "+
+			"if both are correct, retry (the wait parameter waits for endpoints)",
+		"no cached endpoints for service %q: the control plane has not sent any", service)
+}
+
+type metrics struct {
+	requests *prometheus.CounterVec
+	outcomes *prometheus.CounterVec
+}
+
+func newMetrics(a *Agent, r *prometheus.Registry) metrics {
+	m := metrics{
+		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "fairlead_agent_requests_total", Help: "Requests to the local API, by method and result code.",
+		}, []string{"method", "code"}),
+		outcomes: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "fairlead_agent_outcomes_total",
+			Help: "Request results reported by local programs: accepted, or discarded because they match no endpoint pick by that program.",
+		}, []string{"result"}),
+	}
+	for _, result := range []string{"accepted", "discarded"} {
+		m.outcomes.WithLabelValues(result)
+	}
+	if r == nil {
+		return m
+	}
+	r.MustRegister(m.requests, m.outcomes,
+		telemetry.GaugeFunc(prometheus.GaugeOpts{
+			Name: "fairlead_agent_picks_open", Help: "Endpoints handed to local programs for which no request result has been reported yet.",
+		}, func() float64 { return float64(a.picks.len()) }),
+		telemetry.CounterFunc(prometheus.CounterOpts{
+			Name: "fairlead_authz_denied_total", Help: "Requests denied by a service's caller policy.",
+			ConstLabels: prometheus.Labels{"operation": "query"},
+		}, func() float64 { return float64(a.denied.Load()) }),
+		telemetry.GaugeFunc(prometheus.GaugeOpts{
+			Name: "fairlead_agent_age_seconds",
+			Help: "Seconds since the last message from the control plane or, before the first, since endpoints were last saved to disk.",
+		}, func() float64 { return a.cfg.Resolver.Status().Age.Seconds() }))
+	return m
 }

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"strings"
+	"sync"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/encoding/protojson"
@@ -61,7 +62,8 @@ func (a *Agent) peerWorkload(c net.Conn) (string, error) {
 	if w, found := a.cfg.Workloads[uid]; found {
 		return w, nil
 	}
-	return "", errcode.New(errcode.Unauthenticated, fmt.Sprintf("add --workload NAME=%d to the agent's flags", uid), "user %d is not mapped to a workload on this agent", uid)
+	return "", errcode.New(errcode.Unauthenticated, fmt.Sprintf("add --workload NAME=%d to the agent's flags", uid),
+		"user %d is not mapped to a workload on this agent", uid)
 }
 
 // SocketHandler returns the API handler for a Unix socket. The server must use [Agent.SocketContext].
@@ -99,11 +101,11 @@ func (a *Agent) handler(authenticate func(*http.Request) (string, error)) http.H
 	}
 	mux.Handle(fairleadv1connect.NewAgentServiceHandler(a, opts...))
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(a, opts...))
-	mux.HandleFunc("GET /v1/resolve/{service}", a.getResolve)
-	mux.HandleFunc("GET /v1/pick/{service}", a.getPick)
-	mux.HandleFunc("POST /v1/outcomes", a.postOutcomes)
+	mux.HandleFunc("GET /v1/resolve/{service}", a.serveJSON("Resolve", a.getResolve))
+	mux.HandleFunc("GET /v1/pick/{service}", a.serveJSON("Pick", a.getPick))
+	mux.HandleFunc("POST /v1/outcomes", a.serveJSON("Report", a.postOutcomes))
 	mux.HandleFunc("GET /v1/prometheus/{service}", a.getPrometheusTargets)
-	mux.HandleFunc("GET /v1/status", a.getStatus)
+	mux.HandleFunc("GET /v1/status", a.serveJSON("GetAgent", a.getStatus))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		workload, err := authenticate(r)
 		if err != nil {
@@ -150,20 +152,21 @@ func (a *Agent) countRequest(method string, err error) {
 	a.metrics.requests.WithLabelValues(method, code).Inc()
 }
 
-// reply counts a /v1/ request and writes its JSON response.
-func (a *Agent) reply(w http.ResponseWriter, method string, m proto.Message, err error) {
-	a.countRequest(method, err)
-	if err != nil {
-		writeJSONError(w, err)
-		return
+// serveJSON returns the handler of a /v1/ request, which counts it and writes the result of call.
+func (a *Agent) serveJSON(method string, call func(*http.Request) (proto.Message, error)) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		m, err := call(r)
+		var body []byte
+		if a.countRequest(method, err); err == nil {
+			body, err = protojson.MarshalOptions{EmitUnpopulated: true}.Marshal(m)
+		}
+		if err != nil {
+			writeJSONError(w, err)
+			return
+		}
+		w.Header().Set("Content-Type", "application/json")
+		_, _ = w.Write(append(body, '\n')) // the client may have disconnected
 	}
-	body, err := protojson.MarshalOptions{EmitUnpopulated: true}.Marshal(m)
-	if err != nil {
-		writeJSONError(w, err)
-		return
-	}
-	w.Header().Set("Content-Type", "application/json")
-	_, _ = w.Write(append(body, '\n')) // the client may have disconnected
 }
 
 // writeJSONError writes err as a JSON object with code, error and hint fields.
@@ -196,4 +199,34 @@ func readLimitedBody(r *http.Request) ([]byte, error) {
 		return nil, errcode.New(errcode.Invalid, "split the report into smaller batches", "the report is longer than %d bytes", maxBodyBytes)
 	}
 	return body, nil
+}
+
+const defaultMaxConcurrent = 256
+
+// limiter caps each local program's concurrent requests, so that none can monopolize the agent.
+type limiter struct {
+	limit int
+
+	mu     sync.Mutex
+	active map[string]int // requests in progress, keyed by workload
+}
+
+// acquire admits a request. On success, the caller must call release.
+func (l *limiter) acquire(workload string) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.active[workload] >= l.limit {
+		return errcode.New(errcode.Exhausted, "reduce concurrency, or briefly cache the result of /v1/resolve",
+			"workload %[2]s has reached the limit of %[1]d concurrent requests", l.limit, workload)
+	}
+	l.active[workload]++
+	return nil
+}
+
+func (l *limiter) release(workload string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.active[workload]--; l.active[workload] == 0 {
+		delete(l.active, workload)
+	}
 }

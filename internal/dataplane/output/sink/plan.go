@@ -53,7 +53,7 @@ func CheckAllowed(name string, v *view.Service) (p Problem, ok bool) {
 	}
 	return Problem{
 		Reason: CallerDenied, Message: fmt.Sprintf("this sink is not an allowed caller of %s", v.Name),
-		Remedy: fmt.Sprintf("run `fairlead policy allow %s %s/%s`", v.Name, authz.RoleSink, name),
+		Remedy: fmt.Sprintf("run `fairlead set %s policy.allowedCallers+=%s/%s`", v.Name, authz.RoleSink, name),
 	}, false
 }
 

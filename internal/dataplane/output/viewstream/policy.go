@@ -1,6 +1,8 @@
 package viewstream
 
 import (
+	"slices"
+
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 )
@@ -85,7 +87,7 @@ func (s *subscription) rejectLocked(err error, concealed bool) {
 // reauthorizeLocked rechecks all of t's subscribers after the service's allowed callers change.
 func (s *Server) reauthorizeLocked(t *topic) {
 	service := t.newest.Name
-	for h := range t.subscriptions.all() {
+	for _, h := range slices.Backward(t.subscriptions.items) {
 		s.authorizeLocked(h.sub, t, service)
 	}
 	for sub := range t.denied {

@@ -48,11 +48,18 @@ func (in *Inspector) Subscriptions(ctx context.Context, service string, limit in
 		in.index.mu.Unlock()
 		slices.Sort(out.UnreachableRelays)
 	}
-	slices.SortFunc(out.Subscribers, compareByLag)
-	if over := len(out.Subscribers) - limit; over > 0 {
-		out.Subscribers, out.Omitted = out.Subscribers[:limit], out.Omitted+over
+	return mostOutdated(out, limit)
+}
+
+// mostOutdated sorts the subscribers in s by lag, and omits those beyond limit.
+func mostOutdated(s routing.Subscriptions, limit int) routing.Subscriptions {
+	slices.SortFunc(s.Subscribers, func(a, b routing.Subscription) int {
+		return cmp.Or(cmp.Compare(b.Behind, a.Behind), cmp.Compare(a.Role, b.Role), cmp.Compare(a.Name, b.Name))
+	})
+	if over := len(s.Subscribers) - limit; over > 0 {
+		s.Subscribers, s.Omitted = s.Subscribers[:limit], s.Omitted+over
 	}
-	return out
+	return s
 }
 
 // startQuery returns up to limit of this server's subscriptions to a service, and asks relays for
@@ -67,7 +74,7 @@ func (in *Inspector) startQuery(service string, limit int) (local routing.Subscr
 	}
 	query = &rosterQuery{pending: map[*subscriber]bool{}, done: make(chan struct{})}
 	in.lastQueryID++
-	for h := range t.subscriptions.all() {
+	for _, h := range slices.Backward(t.subscriptions.items) {
 		if sub := h.sub; sub.IsRelay() && h.progress.RelayedCounts().Subscribers+int(h.deniedAtRelay) > 0 {
 			query.pending[sub] = true
 			sub.rosterRequests = append(sub.rosterRequests, &pb.RosterRequest{RequestId: in.lastQueryID, Service: service, Limit: uint32(limit)})
@@ -106,11 +113,7 @@ func (in *Inspector) directSubscriptionsLocked(service string, maxResults int) r
 		}
 	}
 	out.Subscribers = slices.AppendSeq(out.Subscribers, in.downstreamLocked(service, at))
-	slices.SortFunc(out.Subscribers, compareByLag)
-	if over := len(out.Subscribers) - maxResults; over > 0 {
-		out.Subscribers, out.Omitted = out.Subscribers[:maxResults], over
-	}
-	return out
+	return mostOutdated(out, maxResults)
 }
 
 func (in *Inspector) subscriptionStatusLocked(sub *subscriber, t *topic, h *subscription, now time.Time) routing.Subscription {
@@ -130,11 +133,6 @@ func (in *Inspector) setLag(s *routing.Subscription, t *topic) {
 			s.Behind = in.acks.Lag(t.name, slo.VersionKeyOf(s.Version))
 		}
 	}
-}
-
-// compareByLag orders subscriptions by descending lag, then by role and name.
-func compareByLag(a, b routing.Subscription) int {
-	return cmp.Or(cmp.Compare(b.Behind, a.Behind), cmp.Compare(a.Role, b.Role), cmp.Compare(a.Name, b.Name))
 }
 
 // Roster returns a relay's response to a request for its subscriber list.

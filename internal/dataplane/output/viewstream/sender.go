@@ -14,11 +14,10 @@ import (
 
 // sender chooses the next message for each stream. Its scheduler decides when the message is sent.
 type sender struct {
-	index             *index
-	acks              *acks.Tracker
-	heartbeatInterval time.Duration
-	viewAge           func() time.Duration // time since a relay lost the control plane; nil on the leader
-	scheduler         scheduler
+	index     *index
+	acks      *acks.Tracker
+	viewAge   func() time.Duration // time since a relay lost the control plane; nil on the leader
+	scheduler scheduler
 
 	// queueMu guards every stream's queues. With a lock for each stream, a publication would wait for one
 	// cache miss after another.
@@ -80,7 +79,7 @@ func (sub *subscriber) wakeSender() { sub.server.sender.scheduler.schedule(ready
 func (sub *subscriber) startSending() {
 	s := sub.server.sender
 	var repeated atomic.Bool
-	sub.out.heartbeatTimer = time.AfterFunc(s.heartbeatInterval, func() {
+	sub.out.heartbeatTimer = time.AfterFunc(minHeartbeatInterval, func() {
 		if sub.out.heartbeatDue.Store(true); repeated.Swap(true) {
 			s.scheduler.schedule(deferred, sub)
 		} else { // the client's timeout is short until the first heartbeat announces the interval
@@ -168,8 +167,9 @@ func (sub *subscriber) sendHeartbeat(w *worker) error {
 }
 
 const (
-	// heartbeatsPerSecond is the target rate across all streams, subject to maxHeartbeatInterval.
+	// heartbeatsPerSecond is the target rate across all streams, within the limits on each interval.
 	heartbeatsPerSecond  = 1000
+	minHeartbeatInterval = time.Second
 	maxHeartbeatInterval = 30 * time.Second
 )
 
@@ -178,9 +178,8 @@ func (s *sender) nextHeartbeat() (m *pb.Heartbeat, next time.Duration) {
 	s.index.mu.RLock()
 	defer s.index.mu.RUnlock()
 	shed, _ := s.acks.ShedDelay()
-	next = s.heartbeatInterval
 	m = &pb.Heartbeat{ShedMs: uint32(shed.Milliseconds()), Age: s.disconnectedFor()}
-	next = min(max(next, time.Duration(s.index.open)*time.Second/heartbeatsPerSecond), max(next, maxHeartbeatInterval))
+	next = min(max(minHeartbeatInterval, time.Duration(s.index.open)*time.Second/heartbeatsPerSecond), maxHeartbeatInterval)
 	m.NextMs = uint32(next.Milliseconds())
 	return m, next
 }

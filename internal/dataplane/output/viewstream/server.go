@@ -62,8 +62,6 @@ type Config struct {
 	MinRateLimit admission.MinLimit
 	// Unlimited disables admission rate limiting.
 	Unlimited bool
-	// HeartbeatInterval defaults to 1s. It is lengthened when there are many subscribers.
-	HeartbeatInterval time.Duration
 	// Log may be nil.
 	Log *slog.Logger
 }
@@ -110,7 +108,6 @@ func New(cfg Config) *Server {
 	if cfg.Clock == nil {
 		cfg.Clock = time.Now
 	}
-	cfg.HeartbeatInterval = cmp.Or(cfg.HeartbeatInterval, time.Second)
 	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	if cfg.Views == nil {
 		cfg.Views = &viewwatch.Watch{AllowEarlierEpochs: cfg.Relay, Log: cfg.Log}
@@ -121,7 +118,7 @@ func New(cfg Config) *Server {
 		cfg: cfg, index: ix, Views: cfg.Views, Acks: cfg.Acks,
 		Admission: &Admission{index: ix, acks: cfg.Acks, isRelay: cfg.Relay, minRateLimit: cfg.MinRateLimit, relays: map[string]*subscriber{}},
 		Inspector: &Inspector{index: ix, acks: cfg.Acks, clock: cfg.Clock, queries: map[uint64]*rosterQuery{}},
-		sender:    &sender{index: ix, acks: cfg.Acks, heartbeatInterval: cfg.HeartbeatInterval, viewAge: cfg.DisconnectedFor},
+		sender:    &sender{index: ix, acks: cfg.Acks, viewAge: cfg.DisconnectedFor},
 	}
 	s.sender.scheduler.send = (*subscriber).sendNext
 	if !cfg.Unlimited {
@@ -213,7 +210,7 @@ func (s *Server) stopServing() {
 	s.index.open, s.index.relaysOpen = 0, 0
 	s.sender.scheduler.setStreams(0)
 	for _, t := range s.index.topics {
-		for h := range t.subscriptions.all() {
+		for _, h := range slices.Backward(t.subscriptions.items) {
 			s.Acks.Leave(&h.progress, false) // it may have joined after the tracker ended
 		}
 	}

@@ -1,7 +1,6 @@
 package viewstream
 
 import (
-	"iter"
 	"slices"
 	"sync"
 	"time"
@@ -82,7 +81,8 @@ func (t *topic) newFrameLocked(key frameKey, sent *view.Service, epoch view.Epoc
 // maxCachedUpdates limits a topic's cache, because subscribers can claim to have any version.
 const maxCachedUpdates = 256
 
-// subscriptionList holds a service's subscriptions in no particular order.
+// subscriptionList holds a service's subscriptions in no particular order. A loop that runs backward
+// may remove its current element.
 type subscriptionList struct {
 	items          []*subscription
 	deniedAtRelays int // the sum of the items' deniedAtRelay
@@ -114,15 +114,4 @@ func (l *subscriptionList) setDeniedAtRelay(h *subscription, n int32) {
 		l.deniedAtRelays += int(n - h.deniedAtRelay)
 	}
 	h.deniedAtRelay = n
-}
-
-// all iterates over the list. The current element may be removed during iteration.
-func (l *subscriptionList) all() iter.Seq[*subscription] {
-	return func(yield func(*subscription) bool) {
-		for i := len(l.items) - 1; i >= 0; i-- {
-			if !yield(l.items[i]) {
-				return
-			}
-		}
-	}
 }

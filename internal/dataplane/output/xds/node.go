@@ -38,7 +38,7 @@ func (n *node) reportsFromLog(service string) bool { return n.logged[service] &&
 
 // identify authenticates the client that sent n in its first request.
 func (s *Server) identify(ctx context.Context, n *corev3.Node) (*node, error) {
-	const hint = "create the client's configuration with `fairlead bootstrap`"
+	const hint = "create the client's configuration with `fairlead discovery bootstrap`"
 	if n == nil {
 		return nil, errcode.New(errcode.Invalid, hint, "the first request has no node")
 	}
@@ -52,7 +52,7 @@ func (s *Server) identify(ctx context.Context, n *corev3.Node) (*node, error) {
 		zone: cmp.Or(n.GetLocality().GetZone(), s.cfg.Zone), logged: map[string]bool{},
 	}
 	if _, ok := outcome.ParseLabel(out.zone); !ok {
-		return nil, errcode.New(errcode.Invalid, "use the zone's name, as shown by `fairlead hosts`", "invalid node.locality.zone")
+		return nil, errcode.New(errcode.Invalid, "use the zone's name, as shown by `fairlead get hosts`", "invalid node.locality.zone")
 	}
 	if out.identity, err = s.cfg.Authenticate(ctx, metadata.Token); err != nil {
 		return nil, err

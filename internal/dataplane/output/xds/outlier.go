@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
+	"github.com/fairlead-platform/fairlead/internal/dataplane/outlier"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -19,9 +20,8 @@ import (
 // enabled rule is omitted.
 func outlierDetection() *clusterv3.OutlierDetection {
 	return &clusterv3.OutlierDetection{
-		// The times and the cap are those of package resolver.
-		Interval: durationpb.New(5 * time.Second), BaseEjectionTime: durationpb.New(5 * time.Second),
-		MaxEjectionTime: durationpb.New(5 * time.Minute), MaxEjectionPercent: wrapperspb.UInt32(50),
+		Interval: durationpb.New(5 * time.Second), BaseEjectionTime: durationpb.New(outlier.BaseEjectionTime),
+		MaxEjectionTime: durationpb.New(outlier.MaxEjectionTime), MaxEjectionPercent: wrapperspb.UInt32(100 * outlier.EjectMaxFraction),
 		// These are the documented defaults.
 		EnforcingSuccessRate: wrapperspb.UInt32(100), SuccessRateStdevFactor: wrapperspb.UInt32(1900),
 		SuccessRateMinimumHosts: wrapperspb.UInt32(5), SuccessRateRequestVolume: wrapperspb.UInt32(100),

@@ -139,7 +139,7 @@ func (s *snapshot) virtualHosts(l proxyListener) (hosts []*routev3.VirtualHost) 
 		if i == 0 && len(l.targets) == 1 { // clients can simply connect to the port
 			aliases = []string{"localhost", "127.0.0.1", "[::1]", l.address.Addr().String()}
 		} else if s.services[t.service].protocol() == view.TCP {
-			routes = reject(http.StatusBadGateway, "%s is a TCP service and needs its own port; use `fairlead bootstrap envoy --service %s=IP:PORT`", t.service, t)
+			routes = reject(http.StatusBadGateway, "%s is a TCP service and needs its own port; use `fairlead discovery bootstrap envoy --service %s=IP:PORT`", t.service, t)
 		}
 		hosts = append(hosts, virtualHost(t, routes, aliases...))
 	}
@@ -152,7 +152,7 @@ func (s *snapshot) proxyRoutes(t target, loop string) []*routev3.Route {
 	svc := s.services[t.service]
 	switch {
 	case svc.state == downstream.Denied:
-		return reject(http.StatusForbidden, "service %s does not allow %s; run `fairlead policy get %s` to see the allowed callers", t.service, s.node.identity, t.service)
+		return reject(http.StatusForbidden, "service %s does not allow %s; run `fairlead get %s --settings` to see the allowed callers", t.service, s.node.identity, t.service)
 	case svc.view != nil && svc.view.Deleted:
 		return reject(http.StatusNotFound, "service %s was deleted", t.service)
 	}

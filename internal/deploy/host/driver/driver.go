@@ -4,7 +4,9 @@ package driver
 
 import (
 	"context"
+	"fmt"
 	"net/netip"
+	"strings"
 	"syscall"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -111,4 +113,69 @@ type SocketState struct {
 type ExecResult struct {
 	Code   int    // the exit code, or 128 plus the number of the fatal signal
 	Output []byte // the first 4 KiB of standard output and standard error
+}
+
+// Exit describes how an instance ended.
+type Exit struct {
+	Code   int            // the main process's exit code, if Signal is zero
+	Signal syscall.Signal // the signal that ended the main process
+	// GraceExpired is set if processes were killed because they outlasted the grace period.
+	GraceExpired bool
+	// OutOfMemory is set by the owner of the instance's cgroups if it exceeded its memory limit.
+	OutOfMemory bool
+	// Unknown is set if no status was recorded, because the shim was killed or the machine restarted.
+	Unknown bool
+	// Detail optionally explains the exit, for display.
+	Detail string
+}
+
+// String returns a short status such as "exit status 7".
+func (e Exit) String() string {
+	switch {
+	case e.OutOfMemory:
+		return "out of memory"
+	case e.Unknown:
+		return "unknown (the shim was killed)"
+	case e.GraceExpired:
+		return "killed after the grace period"
+	case e.Signal != 0:
+		return "signal: " + e.Signal.String()
+	default:
+		return fmt.Sprintf("exit status %d", e.Code)
+	}
+}
+
+// ExpandVars replaces $(VAR) with values from env, following the Kubernetes rules for container commands:
+// unknown variables are left unchanged, and $$ is a literal $.
+func ExpandVars(s string, env map[string]string) string {
+	var out strings.Builder
+	for i := 0; i < len(s); i++ {
+		if s[i] != '$' || i+1 == len(s) {
+			out.WriteByte(s[i])
+			continue
+		}
+		text, used := expandAfterDollar(s[i+1:], env)
+		out.WriteString(text)
+		i += used
+	}
+	return out.String()
+}
+
+// expandAfterDollar expands the text after a $ and returns the result and the number of bytes consumed.
+func expandAfterDollar(rest string, env map[string]string) (string, int) {
+	switch rest[0] {
+	case '$':
+		return "$", 1
+	case '(':
+		end := strings.IndexByte(rest, ')')
+		if end < 0 {
+			return "$(", 1
+		}
+		if value, ok := env[rest[1:end]]; ok {
+			return value, end + 1
+		}
+		return "$" + rest[:end+1], end + 1
+	default:
+		return "$" + rest[:1], 1
+	}
 }

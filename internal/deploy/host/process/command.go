@@ -63,10 +63,8 @@ func FindCommand(name, workDir, searchPath string, user *syscall.Credential) (st
 	if firstErr != nil {
 		return "", firstErr
 	}
-	err := errcode.New(errcode.Invalid, "to run a file that is not in PATH, use a path such as ./NAME",
-		"cannot find %q in PATH (%s)", name, strings.Join(filepath.SplitList(searchPath), ", "))
-	err.Reason = ReasonCommandNotFound
-	return "", err
+	return "", errcode.New(errcode.Invalid, "to run a file that is not in PATH, use a path such as ./NAME",
+		"cannot find %q in PATH (%s)", name, strings.Join(filepath.SplitList(searchPath), ", ")).WithReason(ReasonCommandNotFound)
 }
 
 func checkExecutable(file string) error {

@@ -12,9 +12,8 @@ import (
 
 // Handle refers to a process by pidfd, which is safe against PID reuse.
 type Handle struct {
-	pid       int
-	startTime uint64   // in clock ticks since boot
-	file      *os.File // the pidfd
+	pid  int
+	file *os.File // the pidfd
 }
 
 // openHandle opens a pidfd for a process. A nonzero startTime guards against PID reuse: the call
@@ -24,7 +23,7 @@ func openHandle(pid int, startTime uint64) (*Handle, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot open process %d: %w", pid, err)
 	}
-	h := &Handle{pid: pid, startTime: startTime, file: os.NewFile(uintptr(fd), "pidfd")}
+	h := &Handle{pid: pid, file: os.NewFile(uintptr(fd), "pidfd")}
 	p, err := Stat(pid) // after opening the pidfd, to detect PID reuse
 	if err == nil && (startTime != 0 && p.Start != startTime || p.Exited() && startTime != 0) {
 		err = os.ErrNotExist
@@ -33,7 +32,6 @@ func openHandle(pid int, startTime uint64) (*Handle, error) {
 		h.Close()
 		return nil, fmt.Errorf("cannot open process %d: %w", pid, err)
 	}
-	h.startTime = p.Start
 	return h, nil
 }
 

@@ -19,7 +19,6 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/model/tasklimit"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -88,7 +87,7 @@ func (p *Proxy) serve(rw http.ResponseWriter, r *http.Request, instance string) 
 	queue, name := path.Split(strings.TrimPrefix(r.URL.Path, Path+"/"))
 	req := &request{Proxy: p, rw: rw, http: r, worker: w, queue: strings.TrimSuffix(queue, "/"), query: r.URL.Query()}
 	op, ok := operations[name]
-	switch err := taskqueue.CheckUserQueue(req.queue); {
+	switch err := tasklimit.CheckUserQueue(req.queue); {
 	case !ok || req.queue == "":
 		return errcode.New(errcode.NotFound, "use "+Path+"/QUEUE/ and one of lease, extend, complete, fail, batch, publish and publish-batch", "unknown path %q", r.URL.Path)
 	case r.Method != http.MethodPost:
@@ -110,12 +109,12 @@ func (p *Proxy) serve(rw http.ResponseWriter, r *http.Request, instance string) 
 	} else if len(req.body) > maxBodyBytes {
 		_, _ = io.CopyN(io.Discard, r.Body, maxDiscardBytes)
 		if name != "fail" { // a long message is only truncated
-			return &errcode.Error{Code: errcode.Invalid, Reason: taskqueue.ReasonPayloadTooLarge, Message: fmt.Sprintf(
+			return &errcode.Error{Code: errcode.Invalid, Reason: tasklimit.ReasonPayloadTooLarge, Message: fmt.Sprintf(
 				"the request is too large: a payload may have %d bytes, and a batch %d", tasklimit.PayloadBytes, tasklimit.BatchBytes)}
 		}
 	}
 	// The server's deadline is too short for a long poll.
-	_ = http.NewResponseController(rw).SetWriteDeadline(time.Now().Add(taskqueue.MaxWait + 2*callTimeout))
+	_ = http.NewResponseController(rw).SetWriteDeadline(time.Now().Add(tasklimit.MaxWait + 2*callTimeout))
 	return op.handle(req)
 }
 
@@ -164,8 +163,8 @@ func (s seconds) parse(name string, fallback, least, most time.Duration) (time.D
 
 // build validates b. It returns the request for the leader, and the results in it.
 func (b batchRequest) build() (*pb.SettleAndLeaseRequest, []result, error) {
-	wait, waitErr := b.Wait.parse("wait", defaultWait, 0, taskqueue.MaxWait)
-	duration, err := b.Duration.parse("duration", 0, time.Second, taskqueue.MaxLeaseDuration)
+	wait, waitErr := b.Wait.parse("wait", defaultWait, 0, tasklimit.MaxWait)
+	duration, err := b.Duration.parse("duration", 0, time.Second, tasklimit.MaxLeaseDuration)
 	if err := cmp.Or(waitErr, err); err != nil {
 		return nil, nil, err
 	}
@@ -186,7 +185,7 @@ func (b batchRequest) build() (*pb.SettleAndLeaseRequest, []result, error) {
 		req.Settlements = append(req.Settlements, &pb.LeaseSettlement{Action: pb.LeaseSettlement_ACTION_EXTEND, Lease: lease})
 	}
 	for _, s := range req.GetSettlements() {
-		if err := taskqueue.CheckLease(s.GetLease()); err != nil {
+		if _, _, _, err := tasklimit.ParseLease(s.GetLease()); err != nil {
 			return nil, nil, err
 		}
 	}
@@ -196,7 +195,7 @@ func (b batchRequest) build() (*pb.SettleAndLeaseRequest, []result, error) {
 // exchange forwards b. If the leader does not answer, it keeps b's results for later delivery.
 func (r *request) exchange(b batchRequest) (resp *pb.SettleAndLeaseResponse, deferred bool, err error) {
 	if r.queue != r.worker.Queue {
-		return nil, false, taskqueue.WrongQueueError(r.worker.Workload, r.queue)
+		return nil, false, tasklimit.WrongQueueError(r.worker.Workload, r.queue)
 	}
 	for i, f := range b.Fail {
 		b.Fail[i].Error = r.worker.Redact(f.Error[:min(len(f.Error), 2*tasklimit.ErrorBytes)])
@@ -411,7 +410,7 @@ func writeError(rw http.ResponseWriter, err error) {
 	switch {
 	case mayRetry(err):
 		s.status, body.Reason = http.StatusServiceUnavailable, reasonUnavailable
-	case body.Reason == taskqueue.ReasonPayloadTooLarge:
+	case body.Reason == tasklimit.ReasonPayloadTooLarge:
 		s.status = http.StatusRequestEntityTooLarge
 	case body.Reason == reasonMethod:
 		s.status = http.StatusMethodNotAllowed

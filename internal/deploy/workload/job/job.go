@@ -58,7 +58,7 @@ type Job struct {
 // CheckNotDeleted returns an errcode.Conflict error if the job is being deleted.
 func (j Job) CheckNotDeleted() error {
 	if j.Deleted {
-		return errcode.New(errcode.Conflict, "wait until `fairlead job list` no longer shows it", "job %s is being deleted", j.Name)
+		return errcode.New(errcode.Conflict, "wait until `fairlead get jobs` no longer shows it", "job %s is being deleted", j.Name)
 	}
 	return nil
 }

@@ -234,7 +234,7 @@ func (r Run) Assignment(slot string) service.Assignment {
 
 // Outcome returns the result that a run with this progress has reached, or "" if it continues.
 func (r Run) Outcome(p Progress) (Result, alert.Alert) {
-	logs := fmt.Sprintf(" To see their output, run `fairlead job logs %s`.", r.Name)
+	logs := fmt.Sprintf(" To see their output, run `fairlead logs %s`.", r.Name)
 	switch {
 	case p.Succeeded == r.Spec.Tasks:
 		return Succeeded, alert.Alert{}

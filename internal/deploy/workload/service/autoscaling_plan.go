@@ -54,20 +54,26 @@ func (a Autoscaling) spec(t Template, percent int) autoscale.Spec {
 	return spec
 }
 
+// Scaling has the rules about how many instances each revision needs, and whether the service sleeps.
+type Scaling struct{ *Snapshot }
+
+// Scaling applies the [Scaling] rules to s.
+func (s *Snapshot) Scaling() Scaling { return Scaling{s} }
+
 // Autoscaled reports whether the instance count of the serving revisions follows demand.
-func (s *Snapshot) Autoscaled() bool {
+func (s Scaling) Autoscaled() bool {
 	d := s.Desired.Value
 	possible := d.Autoscaling.Enabled() || d.PreviousSettings != nil && d.PreviousSettings.Autoscaling.Enabled()
 	return possible && !d.Deleted && s.EffectiveDesired().Autoscaling.Enabled()
 }
 
 // ScalingSpec returns the autoscaling settings of an active revision.
-func (s *Snapshot) ScalingSpec(r Revision) autoscale.Spec {
+func (s Scaling) ScalingSpec(r Revision) autoscale.Spec {
 	return s.EffectiveDesired().Autoscaling.spec(r.Template, PercentOf(s.Catalog.Value.Traffic, r.Name))
 }
 
 // InstanceCount returns how many instances an active revision should have.
-func (s *Snapshot) InstanceCount(r Revision) int {
+func (s Scaling) InstanceCount(r Revision) int {
 	if !s.Autoscaled() {
 		return s.FixedCount(r.Name, 0)
 	}
@@ -77,7 +83,7 @@ func (s *Snapshot) InstanceCount(r Revision) int {
 // StartingCount returns how many instances r needs before it gets the given percentage of the traffic
 // under the settings of d. With autoscaling, that is its share of the current demand or of the
 // instances that serve now, whichever is more, and at least one.
-func (s *Snapshot) StartingCount(d Desired, r Revision, percent int, cs *ClusterState) int {
+func (s Scaling) StartingCount(d Desired, r Revision, percent int, cs *ClusterState) int {
 	if !d.Autoscaling.Enabled() {
 		if n, ok := s.RolloutOf(r.Name).count(r.Name); ok {
 			return n
@@ -95,8 +101,8 @@ func (s *Snapshot) StartingCount(d Desired, r Revision, percent int, cs *Cluster
 	isServing := func(i fleet.Instance) bool {
 		return i.State == fleet.InstanceLive && s.Catalog.Value.Serves(i.Revision)
 	}
-	if cs.Demand != nil && slices.ContainsFunc(cs.InstancesOf(s.Service), isServing) {
-		n = max(n, spec.Instances(cs.Demand(s).Total()*float64(percent)/100))
+	if slices.ContainsFunc(cs.InstancesOf(s.Service), isServing) {
+		n = max(n, spec.Instances(cs.Demand(s.Snapshot).Total()*float64(percent)/100))
 	}
 	return spec.Clamp(n)
 }
@@ -121,8 +127,8 @@ func (r Revision) ResizeToFit(n int, cs *ClusterState) (_ Revision, count int, s
 const crashLoopLimit = 3
 
 // GrowthLimit returns the highest count that r may be scaled up to, given the state of its instances.
-func (r Revision) GrowthLimit(cs *ClusterState) int {
-	crashing := len(filter(r.Slots, func(s Slot) bool { return r.SlotHealth(s, cs, nil) == InstanceCrashing }))
+func (r RunningRevision) GrowthLimit() int {
+	crashing := len(filter(r.Slots, func(s Slot) bool { return r.SlotHealth(s, nil) == InstanceCrashing }))
 	if crashing > 0 && 2*crashing >= len(r.Slots) {
 		return crashLoopLimit
 	}
@@ -130,37 +136,34 @@ func (r Revision) GrowthLimit(cs *ClusterState) int {
 }
 
 // AwaitsFirstInstance reports whether all of r's instances, if any, have yet to start.
-func (r Revision) AwaitsFirstInstance(cs *ClusterState) bool {
+func (r RunningRevision) AwaitsFirstInstance() bool {
 	started := func(i fleet.Instance) bool {
 		return i.State == fleet.InstanceLive || i.State == fleet.InstanceUnhealthy || i.CrashLooping()
 	}
-	return !slices.ContainsFunc(r.Slots, func(s Slot) bool { return slices.ContainsFunc(r.Processes(s.ID, cs), started) })
+	return !slices.ContainsFunc(r.Slots, func(s Slot) bool { return slices.ContainsFunc(r.Processes(s.ID, r.cluster), started) })
 }
 
 // BusySlots returns the slots of r whose instances are working on a request or a task.
-func (r Revision) BusySlots(cs *ClusterState) []Slot {
-	if cs.Busy == nil {
-		return nil
-	}
+func (r RunningRevision) BusySlots() []Slot {
 	busy := map[string]bool{}
-	for _, id := range cs.Busy(r) {
+	for _, id := range r.cluster.Busy(r.Revision) {
 		busy[id] = true
 	}
 	return filter(r.Slots, func(s Slot) bool {
-		return slices.ContainsFunc(r.Processes(s.ID, cs), func(i fleet.Instance) bool { return busy[i.ID] && i.State.HasProcess() })
+		return slices.ContainsFunc(r.Processes(s.ID, r.cluster), func(i fleet.Instance) bool { return busy[i.ID] && i.State.HasProcess() })
 	})
 }
 
 // AutoscalerPlaces reports whether the autoscaler starts and stops r's instances itself. Nothing may
 // start during an exclusive handover, so only the service's worker starts an exclusive revision, or one
 // that an exclusive revision may be replacing.
-func (s *Snapshot) AutoscalerPlaces(r Revision) bool {
+func (s Scaling) AutoscalerPlaces(r Revision) bool {
 	return s.Autoscaled() && s.Catalog.Value.Referenced(r.Name) && !r.Exclusive() && !s.mustStayStopped(r) && !s.mayHandOverToExclusive()
 }
 
 // mayHandOverToExclusive reports whether an unfinished saga may stop the serving revisions to start an
 // exclusive one. A traffic saga does not record its targets, so any exclusive revision counts for it.
-func (s *Snapshot) mayHandOverToExclusive() bool {
+func (s Scaling) mayHandOverToExclusive() bool {
 	return slices.ContainsFunc(s.Sagas, func(d Doc[saga.Record]) bool {
 		r := d.Value
 		return r.Open() && slices.ContainsFunc(s.Revisions, func(rev Doc[Revision]) bool {
@@ -170,33 +173,32 @@ func (s *Snapshot) mayHandOverToExclusive() bool {
 }
 
 // AutoscalerStops reports whether the autoscaler stops r's leaving slots, instead of a cleanup saga.
-func (s *Snapshot) AutoscalerStops(r Revision) bool {
+func (s Scaling) AutoscalerStops(r Revision) bool {
 	return len(r.Leaving) > 0 && len(r.AwaitingReplacement) == 0 && s.AutoscalerPlaces(r)
 }
 
 // AutoscalingSuspended reports whether the service's records are unreadable, being deleted, or possibly
 // outdated after a restore from backup. Its instances must then be left alone.
-func (s *Snapshot) AutoscalingSuspended(cs *ClusterState) bool {
-	deleting := func(d Doc[saga.Record]) bool { return d.Value.Open() && d.Value.Kind == WorkDelete }
-	return len(s.Corrupt) > 0 || s.Routes.Value.Withheld || slices.ContainsFunc(s.Sagas, deleting) || len(s.UnrecordedInstances(cs)) > 0
+func (s Scaling) AutoscalingSuspended(cs *ClusterState) bool {
+	return len(s.Corrupt) > 0 || s.Routes.Value.Withheld || s.Operations().HasOpenSaga(WorkDelete) || len(s.Restoration().UnrecordedInstances(cs)) > 0
 }
 
 // RolloutRunning reports whether a deploy or traffic change occupies the service's worker, which then
 // cannot repair the serving revisions.
-func (s *Snapshot) RolloutRunning() bool {
+func (s Operations) RolloutRunning() bool {
 	return s.anySagaRunning(func(r saga.Record) bool { return r.Kind == WorkDeploy || r.Kind == WorkTraffic })
 }
 
 // InstancesInUseBySaga reports whether a running saga may be waiting for, or replacing, the instances
 // of the serving revisions. None of them may be scaled away meanwhile.
-func (s *Snapshot) InstancesInUseBySaga() bool {
+func (s Operations) InstancesInUseBySaga() bool {
 	return s.anySagaRunning(func(r saga.Record) bool {
 		preparing := r.Kind == WorkDeploy && r.CurrentStep() != "routes" && r.CurrentStep() != "finalize"
 		return !preparing && r.Kind != WorkCollect
 	})
 }
 
-func (s *Snapshot) anySagaRunning(match func(saga.Record) bool) bool {
+func (s Operations) anySagaRunning(match func(saga.Record) bool) bool {
 	return slices.ContainsFunc(s.Sagas, func(d Doc[saga.Record]) bool {
 		r := d.Value
 		return r.Open() && r.State != saga.Waiting && r.PauseReason == "" && match(r)

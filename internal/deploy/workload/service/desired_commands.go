@@ -22,16 +22,13 @@ const LatestRevision = "LATEST"
 // revision name must be in revs or be [LatestRevision]. Unlike the other commands, it returns d itself if
 // nothing would change.
 func SetTraffic(d Desired, split []Target, tags map[string]string, revs []Revision) (Desired, error) {
-	if err := d.checkExists(); err != nil {
-		return Desired{}, err
-	}
-	if err := d.RequirePort("traffic"); err != nil {
+	if err := cmp.Or(d.checkExists(), d.RequirePort("traffic")); err != nil {
 		return Desired{}, err
 	}
 	if len(split)+len(tags) == 0 {
 		return Desired{}, naming.Invalidf("use REVISION=PERCENT, e.g. "+LatestRevision+"=100", "no traffic percentages or tags specified")
 	}
-	list, err := d.editedTraffic(split, tags, revs)
+	list, err := d.trafficEditor(revs).editedTraffic(split, tags)
 	if err != nil {
 		return Desired{}, err
 	}
@@ -47,7 +44,7 @@ func SetTraffic(d Desired, split []Target, tags map[string]string, revs []Revisi
 	if d.PreviousSettings != nil {
 		before := *d.PreviousSettings
 		// Removing a tag that only the pending deploy adds fails here, which is harmless.
-		if list, err := d.withSettings(&before).editedTraffic(split, tags, revs); err == nil {
+		if list, err := d.withSettings(&before).trafficEditor(revs).editedTraffic(split, tags); err == nil {
 			changes = changes || !slices.Equal(list, before.Traffic)
 			before.Traffic = list
 		}
@@ -59,14 +56,25 @@ func SetTraffic(d Desired, split []Target, tags map[string]string, revs []Revisi
 	return next, next.Validate()
 }
 
-// editedTraffic returns d.Traffic with the new split and the tag changes applied.
-func (d Desired) editedTraffic(split []Target, tags map[string]string, revs []Revision) ([]Target, error) {
-	list, err := d.resolveTargets(split, revs)
+// trafficEditor computes the traffic targets that result from a command.
+type trafficEditor struct {
+	service   string
+	current   []Target
+	revisions []Revision
+}
+
+func (d Desired) trafficEditor(revs []Revision) trafficEditor {
+	return trafficEditor{d.Service, d.Traffic, revs}
+}
+
+// editedTraffic returns the current targets with the new split and the tag changes applied.
+func (e trafficEditor) editedTraffic(split []Target, tags map[string]string) ([]Target, error) {
+	list, err := e.resolveTargets(split)
 	if err != nil {
 		return nil, err
 	}
 	for _, tag := range slices.Sorted(maps.Keys(tags)) {
-		if list, err = d.moveTag(list, tag, tags[tag], revs); err != nil {
+		if list, err = e.moveTag(list, tag, tags[tag]); err != nil {
 			return nil, err
 		}
 	}
@@ -83,8 +91,8 @@ func (d Desired) checkExists() error {
 
 // resolveTargets validates split against the service's revisions, and returns it with d's existing
 // tags added. If split is empty, it returns the current one.
-func (d Desired) resolveTargets(split []Target, revs []Revision) ([]Target, error) {
-	current := pinAliases(d.Traffic, revs)
+func (e trafficEditor) resolveTargets(split []Target) ([]Target, error) {
+	current := pinAliases(e.current, e.revisions)
 	if len(current) == 0 {
 		current = []Target{{Percent: 100}}
 	}
@@ -94,7 +102,7 @@ func (d Desired) resolveTargets(split []Target, revs []Revision) ([]Target, erro
 	var out []Target
 	sum := 0
 	for _, p := range split {
-		name, err := d.resolveTargetName(p.Revision, revs)
+		name, err := e.resolveTargetName(p.Revision)
 		if err != nil {
 			return nil, err
 		}
@@ -105,7 +113,8 @@ func (d Desired) resolveTargets(split []Target, revs []Revision) ([]Target, erro
 		out = append(out, Target{Revision: name, Percent: p.Percent, Tag: p.Tag})
 	}
 	if sum != 100 {
-		return nil, naming.Invalidf("list every revision that should receive traffic, including unchanged ones", "traffic percentages add up to %d, not 100", sum)
+		return nil, naming.Invalidf("list every revision that should receive traffic, including unchanged ones",
+			"traffic percentages add up to %d, not 100", sum)
 	}
 	for _, t := range current {
 		if t.Tag != "" {
@@ -117,20 +126,22 @@ func (d Desired) resolveTargets(split []Target, revs []Revision) ([]Target, erro
 
 // resolveTargetName checks that a revision can receive traffic and returns its Target.Revision value,
 // which is "" for the latest revision.
-func (d Desired) resolveTargetName(name string, revs []Revision) (string, error) {
+func (e trafficEditor) resolveTargetName(name string) (string, error) {
 	if name == "" || name == LatestRevision {
 		return "", nil
 	}
-	name = ResolveAlias(revs, name)
-	r, ok := findRevision(revs, name)
+	name = ResolveAlias(e.revisions, name)
+	r, ok := findRevision(e.revisions, name)
 	if !ok {
-		return "", naming.Invalidf("to list revisions, run: fairlead rollout history "+d.Service, "revision %q not found", name)
+		return "", naming.Invalidf("to list revisions, run: fairlead rollout history "+e.service, "revision %q not found", name)
 	}
 	switch r.State {
 	case RevisionFailed:
-		return "", naming.Invalidf("deploy again, or choose another revision", "cannot send traffic to failed revision %s: %s", name, cmp.Or(r.Reason, "its deploy did not finish"))
+		return "", naming.Invalidf("deploy again, or choose another revision",
+			"cannot send traffic to failed revision %s: %s", name, cmp.Or(r.Reason, "its deploy did not finish"))
 	case RevisionRetired:
-		return "", naming.Invalidf("to restore the revision and its configuration, run: fairlead rollback "+r.Service+" --to "+name, "revision %s is retired (%s)", name, cmp.Or(r.Reason, "no longer in use"))
+		return "", naming.Invalidf("to restore the revision and its configuration, run: fairlead rollback "+r.Service+" --to "+name,
+			"revision %s is retired (%s)", name, cmp.Or(r.Reason, "no longer in use"))
 	case RevisionPending:
 		return "", naming.Invalidf("wait for the deploy to finish, or use "+LatestRevision, "revision %s is still being deployed", name)
 	}
@@ -160,13 +171,13 @@ func addTag(list []Target, tag, revision string) []Target {
 }
 
 // moveTag returns list with tag moved to revision, or removed if revision is "".
-func (d Desired) moveTag(list []Target, tag, revision string, revs []Revision) ([]Target, error) {
-	if err := naming.CheckTag(d.Service, tag); err != nil {
+func (e trafficEditor) moveTag(list []Target, tag, revision string) ([]Target, error) {
+	if err := naming.CheckTag(e.service, tag); err != nil {
 		return nil, err
 	}
 	exists := slices.ContainsFunc(list, func(t Target) bool { return t.Tag == tag })
 	if revision == "" && !exists {
-		return nil, naming.Invalidf("", "service %s has no tag %q to remove", d.Service, tag)
+		return nil, naming.Invalidf("", "service %s has no tag %q to remove", e.service, tag)
 	}
 	list = slices.Clone(list)
 	for i := range list {
@@ -177,7 +188,7 @@ func (d Desired) moveTag(list []Target, tag, revision string, revs []Revision) (
 	if revision == "" {
 		return list, nil
 	}
-	name, err := d.resolveTargetName(revision, revs)
+	name, err := e.resolveTargetName(revision)
 	if err != nil {
 		return nil, err
 	}
@@ -305,7 +316,8 @@ func chooseNamedRollback(d Desired, c Catalog, revs []Revision, target string) (
 	case !ok:
 		return RollbackChoice{}, naming.Invalidf("to list revisions, run: fairlead rollout history "+d.Service, "revision %q not found", target)
 	case r.State == RevisionPending:
-		return RollbackChoice{}, naming.Invalidf("wait for the deploy to finish, or run: fairlead abort "+d.Service, "revision %s is still being deployed", target)
+		return RollbackChoice{}, naming.Invalidf("wait for the deploy to finish, or run: fairlead abort "+d.Service,
+			"revision %s is still being deployed", target)
 	case c.sendsAllTrafficTo(target) && d.pinsAllTrafficTo(target):
 		return RollbackChoice{}, naming.Invalidf("", "all traffic is already pinned to revision %s", target)
 	}
@@ -445,7 +457,8 @@ func Abort(d Desired, c Catalog, revs []Revision, sagas []saga.Record) (Desired,
 		if aborting {
 			return Desired{}, naming.Invalidf("", "the operation on service %s is already being aborted", d.Service)
 		}
-		return Desired{}, naming.Invalidf("to see whether there is a revision to roll back to, run: fairlead rollout history "+d.Service, "service %s has no operation in progress to abort", d.Service)
+		return Desired{}, naming.Invalidf("to see whether there is a revision to roll back to, run: "+
+			"fairlead rollout history "+d.Service, "service %s has no operation in progress to abort", d.Service)
 	}
 	hadCount := c.Instances > 0 || d.IsPool() && c.Latest != ""
 	if kinds[WorkScale] && len(kinds) == 1 && (!hadCount || c.Instances == d.Instances && c.Autoscaling == d.Autoscaling) {

@@ -79,11 +79,9 @@ func (r Revision) SlotsOnDrainingHosts(cs *ClusterState) []Slot {
 	return out
 }
 
-func (r Revision) slotsExcept(slots []Slot) []Slot { return SlotsExcept(r.Slots, slots) }
-
 // SlotsStayingInPlace returns r's slots, except those that must move off draining hosts.
 func (r Revision) SlotsStayingInPlace(cs *ClusterState) []Slot {
-	return r.slotsExcept(r.SlotsOnDrainingHosts(cs))
+	return SlotsExcept(r.Slots, r.SlotsOnDrainingHosts(cs))
 }
 
 // Resize returns the revision scaled to n instances. Those on lost hosts are marked to stop. Those on
@@ -91,7 +89,7 @@ func (r Revision) SlotsStayingInPlace(cs *ClusterState) []Slot {
 func (r Revision) Resize(n int, cs *ClusterState) (Revision, error) {
 	r = r.EvictLost(cs)
 	drains := r.SlotsOnDrainingHosts(cs)
-	r.Slots = r.slotsExcept(drains)
+	r.Slots = SlotsExcept(r.Slots, drains)
 	r, err := r.ShrinkUnhealthyFirst(n, cs).Grow(n, cs)
 	r.Slots = append(r.Slots, drains...)
 	return r, err
@@ -100,21 +98,21 @@ func (r Revision) Resize(n int, cs *ClusterState) (Revision, error) {
 // SlotsToAwait returns the slots of r that must be ready before scaling finishes. It omits those on
 // hosts that are draining or cut off from the control plane. It also omits failing slots that scaling
 // did not add, because they may never recover, unless a live instance is being scaled away.
-func (s *Snapshot) SlotsToAwait(r Revision, cs *ClusterState) []Slot {
+func (s Scaling) SlotsToAwait(r Revision, cs *ClusterState) []Slot {
 	if s.CurrentRollout().surrenders(r.Name) && len(r.SlotsOnDrainingHosts(cs)) == 0 {
 		return nil
 	}
 	failing := func(slot Slot) bool {
-		return r.slotDown(slot, cs) && slices.ContainsFunc(r.Processes(slot.ID, cs), func(i fleet.Instance) bool {
+		return r.In(cs).slotDown(slot) && slices.ContainsFunc(r.Processes(slot.ID, cs), func(i fleet.Instance) bool {
 			return i.State == fleet.InstanceUnhealthy || i.Restarts > 0
 		})
 	}
-	if !s.Catalog.Value.Serves(r.Name) && !r.hasLiveInstance(cs) && slices.ContainsFunc(r.Slots, failing) {
+	if !s.Catalog.Value.Serves(r.Name) && !r.In(cs).hasLiveInstance() && slices.ContainsFunc(r.Slots, failing) {
 		return nil // a dead revision without a share must not hold up the others
 	}
 	staying, skip := r.SlotsStayingInPlace(cs), r.SlotsOnPartitionedHosts(cs)
 	losesCapacity := slices.ContainsFunc(r.slotsAwaitingReplacement(), func(slot Slot) bool {
-		return cs.Hosts[slot.Host].Reachable() && !r.slotDown(slot, cs)
+		return cs.Hosts[slot.Host].Reachable() && !r.In(cs).slotDown(slot)
 	})
 	if !losesCapacity && !r.Exclusive() {
 		// Added slots come last. This count may be too high, which only waits for more.
@@ -127,7 +125,7 @@ func (s *Snapshot) SlotsToAwait(r Revision, cs *ClusterState) []Slot {
 // EvictDraining marks instances on draining hosts to be stopped, if at least n others remain.
 func (r Revision) EvictDraining(n int, cs *ClusterState) Revision {
 	drains := r.SlotsOnDrainingHosts(cs)
-	if stay := r.slotsExcept(drains); len(stay) >= n {
+	if stay := SlotsExcept(r.Slots, drains); len(stay) >= n {
 		r.Slots, r.Leaving = stay, append(slices.Clone(r.Leaving), drains...)
 	}
 	return r
@@ -140,7 +138,8 @@ func (cs *ClusterState) DrainStatus(host string) alert.Alert {
 		return alert.Alert{}
 	}
 	running := map[string]int{} // process count by service
-	for _, i := range slices.Concat(cs.InstancesOn(host)) {
+	h := cs.LatestReport(host)
+	for _, i := range slices.Concat(h.Instances, h.Tasks) {
 		if i.State != fleet.InstanceExited {
 			running[i.Service]++
 		}
@@ -152,7 +151,7 @@ func (cs *ClusterState) DrainStatus(host string) alert.Alert {
 	err := cs.CheckCapacity()
 	for _, name := range slices.Sorted(maps.Keys(running)) {
 		counts = append(counts, fmt.Sprintf("%s=%d", name, running[name]))
-		if err == nil && cs.Shortage != nil {
+		if err == nil {
 			err = cs.Shortage(name)
 		}
 	}

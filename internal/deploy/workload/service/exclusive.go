@@ -20,15 +20,15 @@ func (s *Snapshot) mustStayStopped(r Revision) bool {
 
 // Predecessors returns the service's running processes that are not in r's current slots. With
 // [HandoverExclusive], they must exit before r starts. It omits processes on retired hosts.
-func (r Revision) Predecessors(cs *ClusterState) []fleet.Instance {
-	return filter(r.Outgoing(cs), func(i fleet.Instance) bool { return i.State != fleet.InstanceExited })
+func (r RunningRevision) Predecessors() []fleet.Instance {
+	return filter(r.Outgoing(), func(i fleet.Instance) bool { return i.State != fleet.InstanceExited })
 }
 
-// Outgoing is like [Revision.Predecessors], but includes exited processes, whose slots may have a port to
+// Outgoing is like [RunningRevision.Predecessors], but includes exited processes, whose slots may have a port to
 // pass on.
-func (r Revision) Outgoing(cs *ClusterState) []fleet.Instance {
-	slots := NewSlotFinder(r)
-	return filter(cs.InstancesOf(r.Service), func(i fleet.Instance) bool { return !slots.IsCurrent(i) && !cs.IsRetired(i.Host) })
+func (r RunningRevision) Outgoing() []fleet.Instance {
+	slots := NewSlotFinder(r.Revision)
+	return filter(r.cluster.InstancesOf(r.Service), func(i fleet.Instance) bool { return !slots.IsCurrent(i) && !r.cluster.IsRetired(i.Host) })
 }
 
 // exclusiveStrayGracePeriod is the delay before stopping a process that has no slot, in a service
@@ -39,13 +39,13 @@ const exclusiveStrayGracePeriod = 2 * time.Second
 // gracePeriod returns how long process i, which has no slot, may run before it is stopped.
 func (f strayFinder) gracePeriod(i fleet.Instance) time.Duration {
 	switch primary := f.snapshot.Revision(Primary(f.snapshot.Catalog.Value.Traffic)).Value; {
-	case f.snapshot.startBlockedByRestore(primary, f.cluster):
+	case f.snapshot.Restoration().startBlockedByRestore(primary, f.cluster):
 		return 0 // requests are queued until the strays have stopped
 	case f.snapshot.Desired.Value.Deleted && f.cluster.LostPeriod.Created(i.RevisionUID):
 		return 0 // it would count as orphaned once the deletion has finished
 	case i.State != fleet.InstanceDraining && (primary.Exclusive() || primary.Name == "" && f.snapshot.Desired.Value.Template.Exclusive()):
 		return exclusiveStrayGracePeriod
-	case i.State == fleet.InstanceDraining && f.snapshot.Autoscaled(): // it may have been scaled down
+	case i.State == fleet.InstanceDraining && f.snapshot.Scaling().Autoscaled(): // it may have been scaled down
 		t := f.snapshot.Revision(i.Revision).Value.Template
 		return max(StrayGracePeriod, t.ScaleDownDrainTime()+t.GracePeriodOrDefault())
 	}
@@ -85,7 +85,7 @@ func (s *Snapshot) HandingOver() bool {
 
 // HandoverRoute returns route with its requests queued. It also allows the revisions that have traffic
 // now, so that a gateway without a leader can use whichever side of the handover is running.
-func (s *Snapshot) HandoverRoute(route routetable.Route) routetable.Route {
+func (s Routing) HandoverRoute(route routetable.Route) routetable.Route {
 	route = WithQueueing(route)
 	for i := range route.Splits {
 		split := &route.Splits[i]
@@ -130,7 +130,7 @@ func (s *Snapshot) GrowBesidePredecessor(r Revision, n int, cs *ClusterState) (R
 // them by itself. It prefers a host on which one is live. It returns the zero Slot if no host has both.
 func (r Revision) HandoverSlot(slots []Slot, cs *ClusterState) (slot Slot) {
 	live := map[string]bool{} // by host with predecessors
-	for _, i := range r.Outgoing(cs) {
+	for _, i := range r.In(cs).Outgoing() {
 		if cs.Hosts[i.Host].Reachable() {
 			live[i.Host] = live[i.Host] || i.State == fleet.InstanceLive
 		}
@@ -226,7 +226,7 @@ func (p planner) planLostExclusive() Work {
 		if p.cluster.Expired[slot.Host] && !p.cluster.IsRetired(slot.Host) {
 			return Work{NeedsOperator: fmt.Sprintf(
 				"host %s is unreachable and may still run the exclusive instance %s, so it is not "+
-					"replaced. Restore the host, or shut it down and run `fairlead hosts retire %[1]s`",
+					"replaced. Restore the host, or shut it down and run `fairlead cluster hosts retire %[1]s`",
 				slot.Host, slot.ID)}
 		}
 	}

@@ -74,12 +74,12 @@ func latestProcess(list []fleet.Instance, host string) (last fleet.Instance, exi
 
 // SlotExits returns a slot's unexpected exits since the last requested restart, how long its current process has
 // been live, and a description of the last exit. Launches that failed because of the host are not exits.
-func (r Revision) SlotExits(slot Slot, cs *ClusterState) (exits int, liveFor time.Duration, last string) {
-	i, exits, _ := latestProcess(r.Processes(slot.ID, cs), slot.Host)
+func (r RunningRevision) SlotExits(slot Slot) (exits int, liveFor time.Duration, last string) {
+	i, exits, _ := latestProcess(r.Processes(slot.ID, r.cluster), slot.Host)
 	if exits -= i.FailedLaunches; i.HostError {
 		exits--
 	}
-	return exits, cs.LiveFor(i), lastExitText(i)
+	return exits, r.cluster.LiveFor(i), lastExitText(i)
 }
 
 func lastExitText(i fleet.Instance) string {
@@ -94,7 +94,7 @@ func lastExitText(i fleet.Instance) string {
 func (p planner) planExitEvents() Work {
 	instances := p.cluster.InstancesOf(p.snapshot.Service)
 	period := min(time.Duration(len(instances)/10)*10*time.Second, ExitEventInterval)
-	if p.cluster.RecentExitEvents != nil && p.cluster.RecentExitEvents(p.snapshot.Service, period) {
+	if p.cluster.RecentExitEvents(p.snapshot.Service, period) {
 		return Work{}
 	}
 	if !slices.ContainsFunc(instances, func(i fleet.Instance) bool { return i.Restarts > 0 || i.State == fleet.InstanceExited }) {

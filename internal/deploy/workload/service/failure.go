@@ -67,8 +67,14 @@ func (d Desired) BlockedBy(r saga.Record) bool {
 	return d.failedAndNotRetried(r) && (r.Kind == WorkDeploy || r.Generation >= d.TrafficGeneration)
 }
 
+// Operations has the rules about the service's sagas: which are running, have failed, or must stop.
+type Operations struct{ *Snapshot }
+
+// Operations applies the [Operations] rules to s.
+func (s *Snapshot) Operations() Operations { return Operations{s} }
+
 // FailedRelease returns the failed deploy or traffic change that awaits an operator, if any.
-func (s *Snapshot) FailedRelease() (saga.Record, bool) {
+func (s Operations) FailedRelease() (saga.Record, bool) {
 	for _, r := range s.Sagas {
 		if s.Desired.Value.BlockedBy(r.Value) {
 			return r.Value, true
@@ -78,7 +84,7 @@ func (s *Snapshot) FailedRelease() (saga.Record, bool) {
 }
 
 // IsFailedRelease reports whether the named revision's deploy failed and awaits an operator.
-func (s *Snapshot) IsFailedRelease(revision string) bool {
+func (s Operations) IsFailedRelease(revision string) bool {
 	return slices.ContainsFunc(s.Sagas, func(r Doc[saga.Record]) bool {
 		return r.Value.Subject == revision && s.Desired.Value.BlockedBy(r.Value)
 	})
@@ -86,7 +92,7 @@ func (s *Snapshot) IsFailedRelease(revision string) bool {
 
 // failedGeneration returns the newest generation that failed because of the program or its settings,
 // or zero. It ignores failures from before the last deploy, rollback, retry or abort.
-func (s *Snapshot) failedGeneration() (generation int32) {
+func (s Operations) failedGeneration() (generation int32) {
 	for _, r := range s.Sagas {
 		if s.Desired.Value.failedAndNotRetried(r.Value) && !(r.Value.Kind == WorkTraffic && s.CurrentRollout().yieldsToFix()) {
 			generation = max(generation, r.Value.Generation)
@@ -96,7 +102,7 @@ func (s *Snapshot) failedGeneration() (generation int32) {
 }
 
 // FailedTrafficChange returns the failed traffic change that awaits an operator, if any.
-func (s *Snapshot) FailedTrafficChange() (Doc[saga.Record], bool) {
+func (s Operations) FailedTrafficChange() (Doc[saga.Record], bool) {
 	for _, r := range s.Sagas {
 		if r.Value.Kind == WorkTraffic && s.Desired.Value.BlockedBy(r.Value) {
 			return r, true
@@ -106,15 +112,15 @@ func (s *Snapshot) FailedTrafficChange() (Doc[saga.Record], bool) {
 }
 
 // FailedTrafficCommand returns the saga of an operator's rollback or traffic command that has failed, if any.
-func (s *Snapshot) FailedTrafficCommand() (saga.Record, bool) {
+func (s Operations) FailedTrafficCommand() (saga.Record, bool) {
 	failed, ok := s.FailedTrafficChange()
 	return failed.Value, ok && !s.CurrentRollout().startedTrafficChange()
 }
 
-// WithoutFailedCommand returns the snapshot that results from withdrawing a [Snapshot.FailedTrafficCommand]: its
+// WithoutFailedCommand returns the snapshot that results from withdrawing a [Operations.FailedTrafficCommand]: its
 // desired state asks for the traffic split that is in effect. If there is no such command, it returns s.
 func (s *Snapshot) WithoutFailedCommand() *Snapshot {
-	if _, failed := s.FailedTrafficCommand(); !failed {
+	if _, failed := s.Operations().FailedTrafficCommand(); !failed {
 		return s
 	}
 	out, c := *s, s.Catalog.Value
@@ -149,15 +155,15 @@ func (d Desired) withAppliedTraffic(c Catalog) Desired {
 }
 
 // RolloutIncomplete reports whether r was started by a deploy or traffic change that has not succeeded.
-func (s *Snapshot) RolloutIncomplete(r Revision) bool {
+func (s Releases) RolloutIncomplete(r Revision) bool {
 	return r.State == RevisionPending || r.State == RevisionFailed ||
 		s.Desired.Value.TargetsRevision(r.Name) && !s.Catalog.Value.KeepsRunning(r.Name)
 }
 
 // CrashingSlots returns the slots of r that have been restarted and have no live process.
-func (r Revision) CrashingSlots(cs *ClusterState) []Slot {
+func (r RunningRevision) CrashingSlots() []Slot {
 	return slices.DeleteFunc(slices.Clone(r.Slots), func(s Slot) bool {
-		all := r.Processes(s.ID, cs)
+		all := r.Processes(s.ID, r.cluster)
 		return slices.ContainsFunc(all, func(i fleet.Instance) bool { return i.State == fleet.InstanceLive }) ||
 			!slices.ContainsFunc(all, func(i fleet.Instance) bool { return i.Restarts > 0 })
 	})

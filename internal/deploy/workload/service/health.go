@@ -194,7 +194,7 @@ func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts 
 				h.UnreachableHosts = append(h.UnreachableHosts, slot.Host)
 				continue
 			}
-			if health := r.SlotHealth(slot, cs, verdicts); health <= InstanceStarting && c.Sleep.Asleep() && len(r.Processes(slot.ID, cs)) > 0 {
+			if health := r.In(cs).SlotHealth(slot, verdicts); health <= InstanceStarting && c.Sleep.Asleep() && len(r.Processes(slot.ID, cs)) > 0 {
 				h.Dormant++
 			} else if health <= InstanceStarting && cs.ReachableOnlyVia(slot.Host) != "" {
 				h.addUnreported(slot)
@@ -233,14 +233,14 @@ func (h *Health) addUnreported(slot Slot) {
 
 // SlotHealth returns the health of one instance, given health check results by instance ID. During a
 // restart the slot has two processes, and the healthier one counts.
-func (r Revision) SlotHealth(slot Slot, cs *ClusterState, verdicts map[string]InstanceHealth) InstanceHealth {
+func (r RunningRevision) SlotHealth(slot Slot, verdicts map[string]InstanceHealth) InstanceHealth {
 	best := InstancePending
-	for _, i := range r.Processes(slot.ID, cs) {
+	for _, i := range r.Processes(slot.ID, r.cluster) {
 		verdict, evaluated := verdicts[i.ID]
 		if !evaluated {
 			verdict = InstanceHealthy
 		}
-		switch cs.ProcessState(i, verdict) {
+		switch r.cluster.ProcessState(i, verdict) {
 		case fleet.InstanceLive:
 			best = max(best, verdict, InstanceStarting)
 		case fleet.InstanceStarting:

@@ -20,12 +20,15 @@ const (
 // Noun returns "service", "pool" or "job".
 func (k WorkloadKind) Noun() string { return cmp.Or(string(k), "service") }
 
-// Command returns the CLI command that applies verb to this kind, such as "fairlead pool deploy".
+// Command returns the CLI command that applies verb to this kind, such as "fairlead job deploy".
 func (k WorkloadKind) Command(verb string) string {
-	if k == ServiceWorkload {
-		return "fairlead " + verb
+	switch {
+	case verb == "deploy" && k == PoolWorkload:
+		return "fairlead deploy --pool"
+	case verb == "deploy" && k == JobWorkload:
+		return "fairlead job deploy"
 	}
-	return "fairlead " + string(k) + " " + verb
+	return "fairlead " + verb
 }
 
 // HasPort reports whether instances listen on a port and receive requests.
@@ -37,7 +40,7 @@ func (t Template) checkKind() error {
 	case t.Kind != ServiceWorkload && t.Kind != PoolWorkload && t.Kind != JobWorkload:
 		return naming.Invalidf("use pool or job, or omit the kind for a service", "unknown workload kind %q", t.Kind)
 	case t.Queue != "" && t.Kind != PoolWorkload:
-		return naming.Invalidf("deploy a worker pool with `fairlead pool deploy`", "a %s cannot lease from queue %q", t.Kind.Noun(), t.Queue)
+		return naming.Invalidf("deploy a worker pool with `fairlead deploy --pool`", "a %s cannot lease from queue %q", t.Kind.Noun(), t.Queue)
 	case t.Queue != "" && !naming.IsDNSLabel(t.Queue):
 		return naming.Invalidf("use lower-case letters, digits and single dashes, e.g. mail", "invalid queue name %q", t.Queue)
 	case t.Kind == JobWorkload && (t.Handover != "" || t.ReadyTimeout != 0):

@@ -21,7 +21,7 @@ type massOutageError struct{}
 func (massOutageError) Unwrap() error { return ErrNoHost }
 
 func (massOutageError) Error() string {
-	return "less than a quarter of the hosts are connected; waiting up to five minutes for the others (see `fairlead hosts`)"
+	return "less than a quarter of the hosts are connected; waiting up to five minutes for the others (see `fairlead get hosts`)"
 }
 
 // ZoneLimits maps each evacuated zone to the percentage of its usual traffic that it admits.
@@ -75,7 +75,7 @@ func (r Revision) shrink(n int, limits ZoneLimits) Revision {
 
 // evict returns a copy of r in which the slots are marked to stop.
 func (r Revision) evict(slots []Slot) Revision {
-	r.Slots, r.Leaving = slices.Clone(r.slotsExcept(slots)), append(slices.Clone(r.Leaving), slots...)
+	r.Slots, r.Leaving = slices.Clone(SlotsExcept(r.Slots, slots)), append(slices.Clone(r.Leaving), slots...)
 	return r
 }
 
@@ -120,7 +120,7 @@ func (cs *ClusterState) Lost(host string) bool { return cs.Expired[host] || cs.I
 
 // IsRetired reports whether an operator removed the host from the cluster and it has not reconnected.
 func (cs *ClusterState) IsRetired(host string) bool {
-	return cs.Retired != nil && cs.Retired(host) && !cs.Hosts[host].Connected
+	return cs.Retired[host] && !cs.Hosts[host].Connected
 }
 
 // SlotsOnLostHosts returns the slots to move off hosts that are considered gone, or nil if no host is
@@ -173,7 +173,7 @@ func (cs *ClusterState) ExpireRevokedHosts() {
 // RevokedHostAdvice returns the message for a host that is revoked but not retired.
 func RevokedHostAdvice(host string) string {
 	return fmt.Sprintf(
-		"host %s is revoked. Stop its processes, then run `fairlead hosts retire %[1]s`.", host)
+		"host %s is revoked. Stop its processes, then run `fairlead cluster hosts retire %[1]s`.", host)
 }
 
 // NextMove returns the next slot to move to spread r evenly over zones and hosts, and its new host. ok is
@@ -245,7 +245,7 @@ func (r Revision) slotsAwaitingReplacement() []Slot {
 
 // RevokedSlots returns the slots that route must no longer use, because they were removed or their
 // host is banned. bannedHostInUse is true if a slot on a banned host would otherwise get traffic.
-func (s *Snapshot) RevokedSlots(
+func (s Routing) RevokedSlots(
 	route routetable.Route, isBanned func(host string) bool,
 ) (revoked []routetable.SlotRange, bannedHostInUse bool) {
 	for _, doc := range s.Revisions {

@@ -9,18 +9,24 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
+// RunningRevision answers questions about the processes in the slots of a revision.
+type RunningRevision struct {
+	Revision
+	cluster *ClusterState
+}
+
+// In returns r with its processes as the cluster reports them.
+func (r Revision) In(cs *ClusterState) RunningRevision { return RunningRevision{r, cs} }
+
 // slotEjected reports whether the slot has running processes and all of them were taken out of
 // rotation, as unhealthy or by an override.
-func (r Revision) slotEjected(s Slot, cs *ClusterState) bool {
-	if cs == nil || cs.Ejected == nil {
-		return false
-	}
+func (r RunningRevision) slotEjected(s Slot) bool {
 	some := false
-	for _, i := range r.Processes(s.ID, cs) {
+	for _, i := range r.Processes(s.ID, r.cluster) {
 		if !i.State.HasProcess() {
 			continue
 		}
-		if some = true; !cs.Ejected(i.Service, i.ID) {
+		if some = true; !r.cluster.Ejected(i.Service, i.ID) {
 			return false
 		}
 	}
@@ -28,9 +34,9 @@ func (r Revision) slotEjected(s Slot, cs *ClusterState) bool {
 }
 
 // slotDown reports whether the slot's host is reachable and reports no live process in it.
-func (r Revision) slotDown(s Slot, cs *ClusterState) bool {
+func (r RunningRevision) slotDown(s Slot) bool {
 	isLive := func(i fleet.Instance) bool { return i.State == fleet.InstanceLive }
-	return cs != nil && cs.Hosts[s.Host].Reachable() && !slices.ContainsFunc(r.Processes(s.ID, cs), isLive)
+	return r.cluster.Hosts[s.Host].Reachable() && !slices.ContainsFunc(r.Processes(s.ID, r.cluster), isLive)
 }
 
 // isSilent reports whether the leader has lost contact with the host, and no gateway is connected to it.
@@ -48,12 +54,12 @@ func (r Revision) ShrinkUnhealthyFirst(n int, cs *ClusterState) Revision {
 		return r.Shrink(n)
 	}
 	limits := cs.ZoneLimits
-	unhealthy := filter(r.Slots, func(s Slot) bool { return r.slotDown(s, cs) || r.slotEjected(s, cs) || cs.isSilent(s.Host) })
+	unhealthy := filter(r.Slots, func(s Slot) bool { return r.In(cs).slotDown(s) || r.In(cs).slotEjected(s) || cs.isSilent(s.Host) })
 	slices.Reverse(unhealthy)
 	slices.SortStableFunc(unhealthy, func(a, b Slot) int { return limits.withheld(b.Zone) - limits.withheld(a.Zone) })
 	unhealthy = unhealthy[:min(len(unhealthy), len(r.Slots)-n)]
-	r.Slots, r.Leaving = r.slotsExcept(unhealthy), append(slices.Clip(r.Leaving), unhealthy...)
-	if busy := r.BusySlots(cs); len(busy) > 0 && len(r.Slots) > n {
+	r.Slots, r.Leaving = SlotsExcept(r.Slots, unhealthy), append(slices.Clip(r.Leaving), unhealthy...)
+	if busy := r.In(cs).BusySlots(); len(busy) > 0 && len(r.Slots) > n {
 		idle := SlotsExcept(surplusSlots(r.Slots, len(r.Slots), limits), busy)
 		r = r.evict(idle[:min(len(idle), len(r.Slots)-n)])
 	}
@@ -62,22 +68,22 @@ func (r Revision) ShrinkUnhealthyFirst(n int, cs *ClusterState) Revision {
 
 // WorstFirst returns the slots in restart order: those with no process or an unhealthy one, then
 // those whose health is unconfirmed, then healthy ones. The sort is stable.
-func (r Revision) WorstFirst(slots []Slot, cs *ClusterState) []Slot {
+func (r RunningRevision) WorstFirst(slots []Slot) []Slot {
 	var byRank [3][]Slot
 	for _, s := range slots {
-		rank := r.healthRank(s, cs)
+		rank := r.healthRank(s)
 		byRank[rank] = append(byRank[rank], s)
 	}
 	return slices.Concat(byRank[:]...)
 }
 
 // healthRank returns 0 for an empty or unhealthy slot, 1 if health is unconfirmed, or else 2.
-func (r Revision) healthRank(s Slot, cs *ClusterState) int {
-	running := slices.DeleteFunc(slices.Clone(r.Processes(s.ID, cs)), func(i fleet.Instance) bool { return i.State == fleet.InstanceExited })
+func (r RunningRevision) healthRank(s Slot) int {
+	running := slices.DeleteFunc(slices.Clone(r.Processes(s.ID, r.cluster)), func(i fleet.Instance) bool { return i.State == fleet.InstanceExited })
 	switch {
-	case len(running) == 0 || r.slotEjected(s, cs):
+	case len(running) == 0 || r.slotEjected(s):
 		return 0
-	case cs.Unverified != nil && slices.ContainsFunc(running, func(i fleet.Instance) bool { return cs.Unverified(i.Service, i.ID) }):
+	case slices.ContainsFunc(running, func(i fleet.Instance) bool { return r.cluster.Unverified(i.Service, i.ID) }):
 		return 1
 	}
 	return 2
@@ -90,9 +96,6 @@ const minEjectedPerHost = 2
 // all of its live instances are ejected, although one of their services is healthy elsewhere.
 func (cs *ClusterState) UnhealthyHosts() map[string]string {
 	unhealthy := map[string]string{}
-	if cs.Ejected == nil {
-		return unhealthy
-	}
 	hasVerdict := func(i fleet.Instance) bool { return i.State == fleet.InstanceLive && i.Address != "" }
 	healthy := func(i fleet.Instance) bool { return hasVerdict(i) && !cs.Ejected(i.Service, i.ID) }
 	healthyServices := map[string]bool{}
@@ -108,14 +111,14 @@ func (cs *ClusterState) UnhealthyHosts() map[string]string {
 		}
 		var services []string // of each ejected instance
 		for _, i := range h.Instances {
-			if hasVerdict(i) && (cs.Overridden == nil || !cs.Overridden(i.Service, i.ID)) {
+			if hasVerdict(i) && !cs.Overridden(i.Service, i.ID) {
 				services = append(services, i.Service)
 			}
 		}
 		slices.Sort(services)
 		if elsewhere := slices.Compact(filter(services, isServiceHealthy)); len(services) >= minEjectedPerHost && len(elsewhere) > 0 {
 			unhealthy[host] = fmt.Sprintf("Host %s has no healthy instances (0/%d), although its services (%s) are "+
-				"healthy elsewhere. New instances avoid it. Run `fairlead hosts drain %[1]s`.",
+				"healthy elsewhere. New instances avoid it. Run `fairlead cluster hosts drain %[1]s`.",
 				host, len(services), strings.Join(elsewhere, ", "))
 		}
 	}
@@ -179,7 +182,7 @@ func (r Revision) MoveFailing(cs *ClusterState) (_ Revision, moved []Slot) {
 		return r, nil // the common case, which must be cheap
 	}
 	return r.MoveFailed(filter(r.Slots, func(s Slot) bool {
-		return r.slotDown(s, cs) && slices.ContainsFunc(r.Processes(s.ID, cs), func(i fleet.Instance) bool { return !i.Sleep.Asleep() })
+		return r.In(cs).slotDown(s) && slices.ContainsFunc(r.Processes(s.ID, cs), func(i fleet.Instance) bool { return !i.Sleep.Asleep() })
 	}), cs)
 }
 

@@ -14,7 +14,8 @@ import (
 // "host:service-" is ejected. "host:service?" has not started to listen.
 func parseCluster(text string) *ClusterState {
 	byService := map[string][]fleet.Instance{}
-	w := &ClusterState{Hosts: map[string]fleet.HostState{}, Reports: func(name string) *Reports { return NewReports(byService[name]) }}
+	w := &ClusterState{Observer: ReportsOnly{}, Hosts: map[string]fleet.HostState{}}
+	fake(w).reports = func(name string) *Reports { return NewReports(byService[name]) }
 	out := map[string]bool{} // by instance
 	for i, x := range strings.Fields(text) {
 		host, name, _ := strings.Cut(x, ":")
@@ -34,9 +35,9 @@ func parseCluster(text string) *ClusterState {
 		}
 		w.Hosts[host] = h
 	}
-	w.Ejected = func(_, instance string) bool { return out[instance] }
+	fake(w).ejected = func(_, instance string) bool { return out[instance] }
 	unhealthy := w.UnhealthyHosts()
-	w.UnhealthyReason = func(host string) string { return unhealthy[host] }
+	fake(w).unhealthyReason = func(host string) string { return unhealthy[host] }
 	return w
 }
 
@@ -75,7 +76,7 @@ func TestShrink_RemovesUnhealthyFirst(t *testing.T) {
 			t.Errorf("%s to %d: left %s, want %s", x.world, x.n, got, x.left)
 		}
 	}
-	if r := parseCluster("a:s- b:s+").revision("s").ShrinkUnhealthyFirst(1, &ClusterState{}); len(r.Slots) != 1 {
+	if r := parseCluster("a:s- b:s+").revision("s").ShrinkUnhealthyFirst(1, &ClusterState{Observer: ReportsOnly{}}); len(r.Slots) != 1 {
 		t.Errorf("without verdicts %d slots are left", len(r.Slots))
 	}
 }
@@ -88,10 +89,10 @@ func TestWorstFirst_OrdersByHealth(t *testing.T) {
 		{"a:s+ b:s+ c:s+", "", "0 1 2"},
 	} {
 		w := parseCluster(x.world)
-		w.Unverified = func(_, instance string) bool { return slices.Contains(strings.Fields(x.unverified), instance) }
+		fake(w).unverified = func(_, instance string) bool { return slices.Contains(strings.Fields(x.unverified), instance) }
 		r := w.revision("s")
 		var got []string
-		for _, s := range r.WorstFirst(r.Slots, w) {
+		for _, s := range r.In(w).WorstFirst(r.Slots) {
 			got = append(got, strings.TrimPrefix(s.ID, "s-00001."))
 		}
 		if strings.Join(got, " ") != x.want {
@@ -101,7 +102,7 @@ func TestWorstFirst_OrdersByHealth(t *testing.T) {
 	w := parseCluster("a:s+ b:s+")
 	r := w.revision("s")
 	r.Processes(r.Slots[1].ID, w)[0].State = fleet.InstanceExited
-	if got := r.WorstFirst(r.Slots, w); got[0].ID != "s-00001.1" {
+	if got := r.In(w).WorstFirst(r.Slots); got[0].ID != "s-00001.1" {
 		t.Errorf("first slot = %s, want the one whose instance exited", got[0].ID)
 	}
 }
@@ -145,7 +146,7 @@ func TestPlacement_AvoidsUnhealthyHosts(t *testing.T) {
 
 func TestGrowBesidePredecessor_StaysOnAHostThatIsOnlySuspect(t *testing.T) {
 	cs := parseCluster("a:solo+ b:")
-	cs.UnhealthyReason = func(host string) string { return map[string]string{"a": "its instances are ejected"}[host] }
+	fake(cs).unhealthyReason = func(host string) string { return map[string]string{"a": "its instances are ejected"}[host] }
 	s := &Snapshot{Revisions: []Doc[Revision]{{Value: Revision{Name: "solo-00001", Slots: []Slot{{ID: "solo-00001.0", Host: "a"}}}}}}
 	placed, err := s.GrowBesidePredecessor(Revision{Name: "solo-00002", Service: "solo"}, 1, cs)
 	if err != nil || placed.Slots[0].Host != "a" {
@@ -167,7 +168,7 @@ func TestDeployedHealth_AfterACrashLoop(t *testing.T) {
 
 func TestDeployedHealth_HandoverOnAnUnreachableHost(t *testing.T) {
 	for connected, want := range map[bool]HealthState{true: HealthDown, false: HealthUnknown} {
-		cs := &ClusterState{Hosts: map[string]fleet.HostState{"a1": {Connected: connected, Reported: true}}}
+		cs := &ClusterState{Observer: ReportsOnly{}, Hosts: map[string]fleet.HostState{"a1": {Connected: connected, Reported: true}}}
 		revisions := []Revision{{Name: "web-00001"}, {Name: "web-00002", Slots: []Slot{{ID: "web-00002.0", Host: "a1"}}}}
 		h := DeployedHealth(Catalog{Traffic: []TrafficShare{{Revision: "web-00001", Percent: 100}}}, revisions, cs, nil, false)
 		if got, _ := h.State(); got != want {
@@ -179,10 +180,9 @@ func TestDeployedHealth_HandoverOnAnUnreachableHost(t *testing.T) {
 func TestDeployedHealth_PartitionedHostMayHaveStartedAnInstance(t *testing.T) {
 	for connected, want := range map[bool]HealthState{true: HealthDown, false: HealthUnknown} {
 		cs := &ClusterState{
-			Hosts:         map[string]fleet.HostState{"a1": {Connected: connected, Reported: true}},
-			GatewayByHost: map[string]string{"a1": "gw"},
-			Reports:       func(string) *Reports { return NewReports(nil) },
+			Observer: ReportsOnly{}, Hosts: map[string]fleet.HostState{"a1": {Connected: connected, Reported: true}}, GatewayByHost: map[string]string{"a1": "gw"},
 		}
+		fake(cs).reports = func(string) *Reports { return NewReports(nil) }
 		revisions := []Revision{{Name: "web-00001", Slots: []Slot{{ID: "web-00001.0", Host: "a1"}}}}
 		verdicts := map[string]InstanceHealth{"its successor": InstanceStarting}
 		h := DeployedHealth(Catalog{Traffic: []TrafficShare{{Revision: "web-00001", Percent: 100}}}, revisions, cs, verdicts, false)

@@ -26,7 +26,7 @@ func TestNextMove_FindsUnevenPlacement(t *testing.T) {
 		"three in the fuller zone": {"a1 a2 b1", "a1 a1 a2", "a1"},
 		"empty third host":         {"a1 b1 c1", "a1 b1 a1", "a1"},
 	} {
-		w := &ClusterState{Hosts: map[string]fleet.HostState{}}
+		w := &ClusterState{Observer: ReportsOnly{}, Hosts: map[string]fleet.HostState{}}
 		for _, h := range strings.Fields(c.hosts) {
 			w.Hosts[h] = fleet.HostState{Host: fleet.Host{Name: h, Zone: h[:1]}, Connected: true, Reported: true}
 		}
@@ -37,7 +37,7 @@ func TestNextMove_FindsUnevenPlacement(t *testing.T) {
 		var from []string
 		for s, to, ok := r.NextMove(w); ok; s, to, ok = r.NextMove(w) {
 			from = append(from, s.Host)
-			r.Slots = append(r.slotsExcept([]Slot{s}), Slot{ID: s.ID, Host: to.Name, Zone: to.Zone})
+			r.Slots = append(SlotsExcept(r.Slots, []Slot{s}), Slot{ID: s.ID, Host: to.Name, Zone: to.Zone})
 		}
 		if got := strings.Join(from, " "); got != c.moves {
 			t.Errorf("%s: moved slots from %q, want %q", name, got, c.moves)

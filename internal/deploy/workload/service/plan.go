@@ -8,6 +8,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
 // Values of Work.Kind. Work that runs as a saga uses the saga's kind.
@@ -105,8 +107,10 @@ func (p planner) nextWork() Work {
 	}
 	needs := ""
 	for _, next := range []func() Work{
-		p.planLostExclusive, p.planRollout, p.planDeployAfterCleanup, p.planTrafficChange, p.planScaleIfPossible, p.planReplaceLost, p.planRestart, p.planMarkApplied,
-		p.planRepairRoutes, p.planRejectedRoute, p.planExpireWarm, p.planMoveFailing, p.planRepairSlots, p.planEndRestart, p.planExitEvents, p.planMoveWarm, p.planRevisionCleanup, p.planStopStrays, p.planReleaseHostNames, p.planHistoryCleanup,
+		p.planLostExclusive, p.planRollout, p.planDeployAfterCleanup, p.planTrafficChange, p.planScaleIfPossible,
+		p.planReplaceLost, p.planRestart, p.planMarkApplied, p.planRepairRoutes, p.planRejectedRoute,
+		p.planExpireWarm, p.planMoveFailing, p.planRepairSlots, p.planEndRestart, p.planExitEvents,
+		p.planMoveWarm, p.planRevisionCleanup, p.planStopStrays, p.planReleaseHostNames, p.planHistoryCleanup,
 	} {
 		work := next()
 		needs = cmp.Or(work.NeedsOperator, needs)
@@ -184,15 +188,15 @@ func (p planner) planResumeSaga() (work Work, blocking bool) {
 		if reason := p.cluster.CannotResumeReason(r); reason != "" {
 			return Work{NeedsOperator: reason}, true
 		}
-		cancelReason := cmp.Or(p.snapshot.AbortReason(r), p.snapshot.SupersededReason(r))
+		cancelReason := cmp.Or(p.snapshot.Operations().AbortReason(r), p.snapshot.Operations().SupersededReason(r))
 		switch {
 		case cancelReason != "" && r.State != saga.Compensating:
 			return newResumeSagaWork(doc, cancelReason), true
-		case r.State != saga.Compensating && p.snapshot.PauseReason(r) != "" && p.snapshot.Routes.Value.Saga != r.ID:
+		case r.State != saga.Compensating && p.snapshot.Operations().PauseReason(r) != "" && p.snapshot.Routes.Value.Saga != r.ID:
 			continue // paused; maintenance of the serving revisions continues
-		case r.State != saga.Compensating && p.snapshot.PauseReason(r) != "":
+		case r.State != saga.Compensating && p.snapshot.Operations().PauseReason(r) != "":
 			return Work{}, true // paused after publishing routes, which must not be repaired
-		case p.snapshot.YieldsToRollout(r, p.cluster):
+		case p.snapshot.Operations().YieldsToRollout(r, p.cluster):
 			continue
 		case r.State == saga.Running:
 			return newResumeSagaWork(doc, "the operation is in progress"), true
@@ -221,7 +225,7 @@ func newResumeSagaWork(doc Doc[saga.Record], reason string) Work {
 }
 
 // AbortReason returns a message if an operator aborted the saga, or "" otherwise.
-func (s *Snapshot) AbortReason(r saga.Record) string {
+func (s Operations) AbortReason(r saga.Record) string {
 	switch r.Kind {
 	case WorkDeploy, WorkTraffic, WorkScale, WorkRestart:
 		if d := s.Desired.Value; d.AbortedGeneration > 0 && r.Generation <= d.AbortedGeneration {
@@ -232,7 +236,7 @@ func (s *Snapshot) AbortReason(r saga.Record) string {
 }
 
 // PauseReason returns a message if saga r must wait because an operator paused the rollout, or "".
-func (s *Snapshot) PauseReason(r saga.Record) string {
+func (s Operations) PauseReason(r saga.Record) string {
 	if !s.Desired.Value.Paused || r.Kind != WorkDeploy && r.Kind != WorkTraffic {
 		return ""
 	}
@@ -248,7 +252,7 @@ func (s *Snapshot) PauseReason(r saga.Record) string {
 }
 
 // SupersededReason describes the newer request that replaces an open saga, or returns "".
-func (s *Snapshot) SupersededReason(r saga.Record) string {
+func (s Operations) SupersededReason(r saga.Record) string {
 	if r.Kind == WorkDelete || !s.Desired.Exists() {
 		return ""
 	}
@@ -264,7 +268,7 @@ func (s *Snapshot) SupersededReason(r saga.Record) string {
 		}
 	case WorkTraffic:
 		// A newer generation with the same traffic does not supersede the saga.
-		if recorded := r.Effects[EffectDesiredTraffic]; recorded != "" && recorded != s.DesiredTrafficKey() {
+		if recorded := r.Effects[EffectDesiredTraffic]; recorded != "" && recorded != s.Routing().DesiredTrafficKey() {
 			return fmt.Sprintf("generation %d requests different traffic settings", d.Generation)
 		}
 		if s.CurrentRollout().overtakes(r) {
@@ -288,10 +292,10 @@ func (p planner) planDeploy() Work {
 	if latest := p.snapshot.Revision(p.snapshot.EffectiveLatestRevision()); latest.Exists() && p.snapshot.matchesDesired(latest.Value) {
 		return Work{}
 	}
-	if p.snapshot.failedGeneration() > 0 {
+	if p.snapshot.Operations().failedGeneration() > 0 {
 		return Work{}
 	}
-	if r := p.snapshot.Catalog.Value.Rollout; p.snapshot.rollingBack() && p.snapshot.matchesDesired(p.snapshot.Revision(r.Baseline).Value) {
+	if r := p.snapshot.Catalog.Value.Rollout; p.snapshot.Releases().rollingBack() && p.snapshot.matchesDesired(p.snapshot.Revision(r.Baseline).Value) {
 		return Work{} // the rollback restores the requested release
 	}
 	for _, doc := range p.snapshot.Sagas {
@@ -313,18 +317,19 @@ func (p planner) planDeploy() Work {
 // current generation.
 func (p planner) hasWaitingSaga(kind string) bool {
 	return slices.ContainsFunc(p.snapshot.Sagas, func(d Doc[saga.Record]) bool {
-		return d.Value.Kind == kind && d.Value.Open() && (d.Value.Generation >= p.snapshot.Desired.Value.Generation || p.snapshot.PauseReason(d.Value) != "")
+		return d.Value.Kind == kind && d.Value.Open() && (d.Value.Generation >= p.snapshot.Desired.Value.Generation ||
+			p.snapshot.Operations().PauseReason(d.Value) != "")
 	})
 }
 
 // planTrafficChange plans a saga to apply a changed traffic split, latest revision or list of host names.
 func (p planner) planTrafficChange() Work {
 	c := p.snapshot.Catalog.Value
-	if _, failed := p.snapshot.FailedTrafficChange(); failed || c.Latest == "" {
+	if _, failed := p.snapshot.Operations().FailedTrafficChange(); failed || c.Latest == "" {
 		return Work{}
 	}
 	latest := p.snapshot.EffectiveLatestRevision()
-	parts, err := p.snapshot.DesiredShares(latest)
+	parts, err := p.snapshot.Routing().DesiredShares(latest)
 	if err != nil {
 		return Work{NeedsOperator: err.Error()}
 	}
@@ -364,9 +369,10 @@ func (p planner) planScale() Work {
 			return Work{Kind: WorkScale, Reason: fmt.Sprintf("host %s, which ran instance %s, is lost", gone[0].Host, gone[0].ID)}
 		}
 		if drains := r.Value.SlotsOnDrainingHosts(p.cluster); len(drains) > 0 && !p.hasWaitingSaga(WorkScale) {
-			return Work{Kind: WorkScale, Reason: fmt.Sprintf("instance %s must move off host %s (%s)", drains[0].ID, drains[0].Host, p.cluster.DrainReason(drains[0].Host))}
+			return Work{Kind: WorkScale, Reason: fmt.Sprintf("instance %s must move off host %s (%s)",
+				drains[0].ID, drains[0].Host, p.cluster.DrainReason(drains[0].Host))}
 		}
-		if n := p.snapshot.InstanceCount(r.Value); len(r.Value.Slots) != n && !p.hasWaitingSaga(WorkScale) {
+		if n := p.snapshot.Scaling().InstanceCount(r.Value); len(r.Value.Slots) != n && !p.hasWaitingSaga(WorkScale) {
 			return Work{Kind: WorkScale, Reason: fmt.Sprintf("%s has %d instances, but %d are desired", r.Value.Name, len(r.Value.Slots), n)}
 		}
 	}
@@ -375,7 +381,7 @@ func (p planner) planScale() Work {
 
 // PendingRestart returns the generation of the restart that has yet to finish, or 0. A finished restart
 // does not apply to a revision that gets traffic later.
-func (s *Snapshot) PendingRestart() int32 {
+func (s Operations) PendingRestart() int32 {
 	if requested := s.Desired.Value.RestartGeneration; requested > s.Catalog.Value.FinishedRestart {
 		return requested
 	}
@@ -390,7 +396,7 @@ func (p planner) planRestart() Work {
 		}
 	}
 	for _, r := range p.snapshot.ActiveRevisions() {
-		if r.Value.RestartGeneration < p.snapshot.PendingRestart() && !p.hasWaitingSaga(WorkRestart) {
+		if r.Value.RestartGeneration < p.snapshot.Operations().PendingRestart() && !p.hasWaitingSaga(WorkRestart) {
 			return Work{Kind: WorkRestart, Reason: "a restart was requested"}
 		}
 	}
@@ -405,7 +411,7 @@ func (p planner) planMarkApplied() Work {
 	}
 	latest := p.snapshot.Revision(c.Latest)
 	met := latest.Exists() && p.snapshot.matchesDesired(latest.Value)
-	if failed := p.snapshot.failedGeneration(); failed > 0 {
+	if failed := p.snapshot.Operations().failedGeneration(); failed > 0 {
 		met = d.Generation > failed // later edits apply to the serving revision
 	}
 	if !met || p.hasUnfinishedSaga() {
@@ -417,4 +423,43 @@ func (p planner) planMarkApplied() Work {
 // hasUnfinishedSaga reports whether any saga other than revision cleanup is unfinished.
 func (p planner) hasUnfinishedSaga() bool {
 	return slices.ContainsFunc(p.snapshot.Sagas, func(d Doc[saga.Record]) bool { return d.Value.Open() && d.Value.Kind != WorkCollect })
+}
+
+// AtRest reports whether the service runs exactly its slots and waits for nothing. If [Plan] has no work
+// for such a service, the passage of time creates none, and restarts only add exits to record.
+func (s *Snapshot) AtRest(cs *ClusterState) bool {
+	c := &s.Catalog.Value
+	isOpen := func(d Doc[saga.Record]) bool { return d.Value.Open() }
+	if !s.Desired.Exists() || c.Warm != "" || c.Rollout.Active() || s.Scaling().MaySleep() || slices.ContainsFunc(s.Sagas, isOpen) {
+		return false
+	}
+	if !s.IsPool() && !routetable.SameRouting(s.Routes.Value.Current, s.Routing().AppliedRoute()) {
+		return false
+	}
+	inSlots := 0
+	for i := range s.Revisions {
+		r := &s.Revisions[i].Value
+		unused := len(r.Slots) == 0 && (r.State == RevisionRetired || s.Operations().IsFailedRelease(r.Name))
+		if !unused && !c.Referenced(r.Name) || r.HasStoppableSlots(cs) {
+			return false
+		}
+		for k, slot := range slices.Concat(r.Slots, r.Leaving) {
+			processes := r.Processes(slot.ID, cs)
+			if k < len(r.Slots) && (len(processes) == 0 || cs.Lost(slot.Host) || cs.DrainReason(slot.Host) != "") {
+				return false
+			}
+			if slices.ContainsFunc(processes, func(i fleet.Instance) bool { return i.RestartGeneration != processes[0].RestartGeneration }) {
+				return false // an interrupted restart is ended once the host is reachable
+			}
+			for p := range processes {
+				if processes[p].State != fleet.InstanceLive && cs.Failures.Blames(*r, slot.Host) {
+					return false // it moves as soon as another host has room
+				}
+				if processes[p].Host == slot.Host {
+					inSlots++
+				}
+			}
+		}
+	}
+	return inSlots == len(cs.InstancesOf(s.Service))
 }

@@ -52,19 +52,22 @@ func steadySnapshot() *Snapshot {
 			Slots: []Slot{{ID: "s-00001.0", Host: "a", Zone: "z1"}},
 		}, Version: 9}},
 	}
-	s.Routes = Doc[Routes]{Value: Routes{Service: "s", Current: s.AppliedRoute()}, Version: 8}
+	s.Routes = Doc[Routes]{Value: Routes{Service: "s", Current: s.Routing().AppliedRoute()}, Version: 8}
 	return s
 }
 
 func healthyCluster(s *Snapshot) *ClusterState {
 	reports := NewReports(nil)
 	w := &ClusterState{
-		Hosts:   map[string]fleet.HostState{"a": {Host: fleet.Host{Name: "a", Zone: "z1"}, Connected: true, Reported: true}, "b": {Host: fleet.Host{Name: "b", Zone: "z2"}, Connected: true, Reported: true}},
-		Reports: func(string) *Reports { return reports }, Expired: map[string]bool{},
-		Gateways: []KnownGateway{gatewayAt("g1", 8, 8)}, Incarnation: "i", Sequence: 100,
-		RetryDue: func(saga.Record) bool { return false }, CannotResumeReason: func(saga.Record) string { return "" },
-		UnusedDuration: func(string) time.Duration { return time.Hour }, StrayDuration: func(string) time.Duration { return time.Hour }, ExitsToRecord: func(_ string, all int) int { return all }, WarmExpired: func(string) bool { return false },
+		Observer: ReportsOnly{}, Hosts: map[string]fleet.HostState{"a": {Host: fleet.Host{Name: "a", Zone: "z1"}, Connected: true, Reported: true}, "b": {Host: fleet.Host{Name: "b", Zone: "z2"}, Connected: true, Reported: true}}, Expired: map[string]bool{}, Gateways: []KnownGateway{gatewayAt("g1", 8, 8)}, Incarnation: "i", Sequence: 100,
 	}
+	fake(w).reports = func(string) *Reports { return reports }
+	fake(w).retryDue = func(saga.Record) bool { return false }
+	fake(w).cannotResumeReason = func(saga.Record) string { return "" }
+	fake(w).unusedDuration = func(string) time.Duration { return time.Hour }
+	fake(w).strayDuration = func(string) time.Duration { return time.Hour }
+	fake(w).exitsToRecord = func(_ string, all int) int { return all }
+	fake(w).warmExpired = func(string) bool { return false }
 	for _, r := range s.Revisions {
 		for _, slot := range r.Value.Slots {
 			i := fleet.Instance{ID: "i" + slot.ID, Slot: slot.ID, Service: "s", Revision: r.Value.Name, Host: slot.Host, State: fleet.InstanceLive}
@@ -79,7 +82,7 @@ func healthyCluster(s *Snapshot) *ClusterState {
 func setRevisionUID(s *Snapshot, w *ClusterState, uid string) {
 	w.Reports("s").BySlot["s-00001.0"][0].RevisionUID, w.Reports("s").All[0].RevisionUID = uid, uid
 	s.Revisions[0].Value.UID = uid
-	s.Routes.Value.Current = s.AppliedRoute()
+	s.Routes.Value.Current = s.Routing().AppliedRoute()
 }
 
 // addSecondRevision adds a revision that is not in the catalog and, optionally, its deploy saga.
@@ -145,7 +148,7 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 		"deploy due for retry": {edit: func(s *Snapshot, w *ClusterState) {
 			desireSecond(s)
 			addSecondRevision(s, RevisionFailed, saga.Waiting)
-			w.RetryDue = func(saga.Record) bool { return true }
+			fake(w).retryDue = func(saga.Record) bool { return true }
 		}, kind: WorkDeploy, revision: "s-00002"},
 		"deploy in backoff is requested again": {edit: func(s *Snapshot, _ *ClusterState) {
 			desireSecond(s)
@@ -222,7 +225,7 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 		"rollback window expired": {edit: func(s *Snapshot, w *ClusterState) {
 			addSecondRevision(s, RevisionServing, saga.Done)
 			s.Catalog.Value.Warm = "s-00002"
-			w.WarmExpired = func(string) bool { return true }
+			fake(w).warmExpired = func(string) bool { return true }
 			w.Reports("s").BySlot["s-00002.0"] = []fleet.Instance{{Slot: "s-00002.0", Host: "b", State: fleet.InstanceLive}}
 		}, kind: WorkExpireWarm, revision: "s-00002"},
 		"deploying A, B, A creates a third revision": {edit: func(s *Snapshot, _ *ClusterState) {
@@ -303,7 +306,7 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 		}, kind: WorkTraffic},
 		"unreferenced revision in its grace period": {edit: func(s *Snapshot, w *ClusterState) {
 			addSecondRevision(s, RevisionServing, saga.Done)
-			w.UnusedDuration = func(string) time.Duration { return 9 * time.Second }
+			fake(w).unusedDuration = func(string) time.Duration { return 9 * time.Second }
 		}},
 		"old revision still routable": {edit: func(s *Snapshot, w *ClusterState) {
 			addSecondRevision(s, RevisionServing, saga.Done)
@@ -357,7 +360,7 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 		"saga from a newer version": {edit: func(s *Snapshot, w *ClusterState) {
 			desireSecond(s)
 			addSecondRevision(s, RevisionPending, saga.Running)
-			w.CannotResumeReason = func(saga.Record) string { return "version 9" }
+			fake(w).cannotResumeReason = func(saga.Record) string { return "version 9" }
 		}, kind: WorkNeedsOperator, needs: "version 9"},
 		"route deletion persisted by all gateways": {edit: func(s *Snapshot, _ *ClusterState) {
 			*s = Snapshot{Service: "s", Routes: Doc[Routes]{Value: Routes{Current: routetable.Route{Service: "s", Deleted: true}}, Version: 8}}
@@ -428,7 +431,7 @@ func TestReachability_CoversAllGatewayTables(t *testing.T) {
 		s := &Snapshot{Service: "s"}
 		sequence := uint64(0)
 		world := func() *ClusterState {
-			w := &ClusterState{Incarnation: "i", Sequence: sequence + 2}
+			w := &ClusterState{Observer: ReportsOnly{}, Incarnation: "i", Sequence: sequence + 2}
 			for k, g := range gateways {
 				m := gatewayAt(fmt.Sprintf("g%d", k), 0, 0)
 				if g.serves > 0 {
@@ -445,7 +448,7 @@ func TestReachability_CoversAllGatewayTables(t *testing.T) {
 			if rapid.Bool().Draw(t, "publish") || len(plans) == 0 {
 				sequence += 3
 				plan := routeTo(fmt.Sprintf("s-%05d", rapid.IntRange(1, 4).Draw(t, "revision")))
-				s.Routes = Doc[Routes]{Value: s.NextRoutesRecord(plan, "", "", world()), Version: sequence}
+				s.Routes = Doc[Routes]{Value: s.Routing().NextRoutesRecord(plan, "", "", world()), Version: sequence}
 				plans, since = append(plans, plan), append(since, sequence)
 				continue
 			}
@@ -455,7 +458,7 @@ func TestReachability_CoversAllGatewayTables(t *testing.T) {
 				g.persisted = rapid.IntRange(max(g.persisted, 1), g.serves).Draw(t, "keeps")
 			}
 		}
-		reach := s.Reachability(world())
+		reach := s.Routing().Reachability(world())
 		must := []routetable.Route{s.Routes.Value.Current}
 		for _, g := range gateways {
 			for _, i := range []int{g.serves, g.persisted} {
@@ -473,7 +476,7 @@ func TestReachability_CoversAllGatewayTables(t *testing.T) {
 		for k := range gateways {
 			gateways[k] = truth{serves: len(plans), persisted: len(plans)}
 		}
-		next := s.NextRoutesRecord(s.Routes.Value.Current, "", "", world())
+		next := s.Routing().NextRoutesRecord(s.Routes.Value.Current, "", "", world())
 		if len(next.Earlier) != 1 {
 			t.Fatalf("%d earlier plans retained, want 1", len(next.Earlier))
 		}
@@ -486,7 +489,7 @@ func TestReachability_UnknownTableReachesEverything(t *testing.T) {
 		"another incarnation":        {Gateway: Gateway{Name: "g", Serving: view.Version{Incarnation: "other", Epoch: 1, Counter: 1}}},
 		"counter ahead of the store": {Gateway: Gateway{Name: "g", Persisted: versionAt(1, 101), Serving: versionAt(1, 8)}},
 	} {
-		if _, reached := s.Reachability(&ClusterState{Incarnation: "i", Sequence: 100, Gateways: []KnownGateway{g}}).MayRouteToRevision("s-00077"); !reached {
+		if _, reached := s.Routing().Reachability(&ClusterState{Observer: ReportsOnly{}, Incarnation: "i", Sequence: 100, Gateways: []KnownGateway{g}}).MayRouteToRevision("s-00077"); !reached {
 			t.Errorf("%s: the revision is reported unreachable", name)
 		}
 	}
@@ -495,7 +498,8 @@ func TestReachability_UnknownTableReachesEverything(t *testing.T) {
 func TestPlacement_SpreadsAcrossZonesThenHosts(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		load := map[string]int{}
-		w := &ClusterState{Hosts: map[string]fleet.HostState{}, AssignedSlots: func() map[string]int { return load }}
+		w := &ClusterState{Observer: ReportsOnly{}, Hosts: map[string]fleet.HostState{}}
+		fake(w).assignedSlots = func() map[string]int { return load }
 		for i := range rapid.IntRange(1, 6).Draw(t, "hosts") {
 			name := fmt.Sprintf("h%d", i)
 			w.Hosts[name] = fleet.HostState{Host: fleet.Host{Name: name, Zone: fmt.Sprintf("z%d", rapid.IntRange(0, 2).Draw(t, "zone"))}, Connected: i == 0 || rapid.Bool().Draw(t, "connected")}
@@ -539,7 +543,7 @@ func TestPlacement_SpreadsAcrossZonesThenHosts(t *testing.T) {
 			t.Fatalf("Shrink: %+v", less)
 		}
 	})
-	if _, err := (Revision{Name: "r"}).Grow(1, &ClusterState{}); err == nil {
+	if _, err := (Revision{Name: "r"}).Grow(1, &ClusterState{Observer: ReportsOnly{}}); err == nil {
 		t.Error("placed without a host")
 	}
 }
@@ -559,12 +563,12 @@ func TestDesiredShares_ResolvesLatest(t *testing.T) {
 		"a split":            {[]Target{{Revision: "s-00001", Percent: 90}, {Percent: 10}}, "[{s-00001 90  s-00001} {s-00002 10  s-00002}]", false},
 	} {
 		s.Desired.Value.Traffic = c.traffic
-		parts, err := s.DesiredShares("s-00002")
+		parts, err := s.Routing().DesiredShares("s-00002")
 		if fmt.Sprint(parts) != c.want || (err != nil) != c.fails {
 			t.Errorf("%s: %v, %v", name, parts, err)
 		}
 		if err == nil {
-			if err := s.BuildRoute(parts, s.Desired.Value.AllHostNames()).Validate(); err != nil {
+			if err := s.Routing().BuildRoute(parts, s.Desired.Value.AllHostNames()).Validate(); err != nil {
 				t.Errorf("%s: invalid route: %v", name, err)
 			}
 		}

@@ -30,7 +30,7 @@ func (d Desired) checkPool() error {
 	case len(d.HostNames) > 0 || d.ClusterLocal:
 		return naming.Invalidf("remove the setting", "a pool has no port, so it cannot have host names or a visibility")
 	case split:
-		return naming.Invalidf("to return to an earlier revision, run: fairlead pool rollback "+d.Service,
+		return naming.Invalidf("to return to an earlier revision, run: fairlead rollback "+d.Service,
 			"a pool runs one revision at a time, so it cannot have a traffic split or tags")
 	}
 	return nil
@@ -58,7 +58,7 @@ func (d Desired) RequirePort(missing string) error {
 	if !d.IsPool() {
 		return nil
 	}
-	return naming.Invalidf(fmt.Sprintf("run `fairlead pool status %s`, or see `fairlead pool --help`", d.Service),
+	return naming.Invalidf(fmt.Sprintf("run `fairlead status %s`", d.Service),
 		"%s is a pool, so it has no %s", d.Service, missing)
 }
 
@@ -100,9 +100,9 @@ func (s *Snapshot) PoolAlerts(cs *ClusterState) (out alert.List) {
 		return nil
 	}
 	r := s.Revision(Primary(s.Catalog.Value.Traffic)).Value
-	crashing := filter(r.Slots, func(slot Slot) bool { return r.SlotHealth(slot, cs, nil) == InstanceCrashing })
+	crashing := filter(r.Slots, func(slot Slot) bool { return r.In(cs).SlotHealth(slot, nil) == InstanceCrashing })
 	if len(crashing) > 0 {
-		out.Add("CrashLoop", "{count} of {total} instances of {revision} keep exiting. Run `fairlead pool logs {service} --previous`.",
+		out.Add("CrashLoop", "{count} of {total} instances of {revision} keep exiting. Run `fairlead logs {service} --previous`.",
 			len(crashing), len(r.Slots), r.Name, s.Service)
 	}
 	return out

@@ -129,24 +129,24 @@ func (r Reachability) MayRouteToProcess(i fleet.Instance) (reason string, mayRou
 // Reachability determines which revisions may still receive requests. It considers the current
 // routes, older routes that gateways may have in memory or on disk, and clients' cached endpoints. It
 // may include too many revisions, because acknowledgements lag.
-func (s *Snapshot) Reachability(cs *ClusterState) Reachability {
+func (s Routing) Reachability(cs *ClusterState) Reachability {
 	if s.IsPool() {
 		return Reachability{}
 	}
-	reach := Reachability{gatewayByRevision: map[string]string{}, callers: cachedRouteFinder{s, cs}.staleCallersFunc()}
+	reach := Reachability{gatewayByRevision: map[string]string{}, callers: cachedRouteFinder{s.Snapshot, cs}.staleCallersFunc()}
 	reach.addRoute(s.Routes.Value.Current, "")
 	if r, known := s.FallbackRoute(); known {
 		reach.addRoute(r, "")
 	}
 	if s.Routes.Value.Withheld {
-		reach.addRoute(cachedRouteFinder{s, cs}.guessCachedRoute(), "")
+		reach.addRoute(cachedRouteFinder{s.Snapshot, cs}.guessCachedRoute(), "")
 	}
 	for _, g := range cs.Gateways {
 		floor, unknown := g.oldestTableFor(s.Service, cs)
 		if unknown {
-			return Reachability{All: true, unknownGateway: g.Name, callers: cachedRouteFinder{s, cs}.staleCallersFunc()}
+			return Reachability{All: true, unknownGateway: g.Name, callers: cachedRouteFinder{s.Snapshot, cs}.staleCallersFunc()}
 		}
-		for _, p := range (cachedRouteFinder{s, cs}).routesSince(floor) {
+		for _, p := range (cachedRouteFinder{s.Snapshot, cs}).routesSince(floor) {
 			reach.addRoute(p, g.Name)
 		}
 	}
@@ -155,19 +155,19 @@ func (s *Snapshot) Reachability(cs *ClusterState) Reachability {
 
 // CheckRoutesSaved returns an error if a gateway cannot save its routes, and those on its disk may lead to
 // the revision. The gateway would use them after a restart, so queueing requests cannot free the revision.
-func (s *Snapshot) CheckRoutesSaved(revision string, cs *ClusterState) error {
+func (s Routing) CheckRoutesSaved(revision string, cs *ClusterState) error {
 	for _, g := range s.Revision(revision).Value.IgnoreUnsavedRoutesIfDead(cs).Gateways {
 		if g.State == nil || g.State.PersistError == "" || s.IsPool() {
 			continue
 		}
 		reach := Reachability{gatewayByRevision: map[string]string{}}
 		floor, unknown := g.oldestTableFor(s.Service, cs)
-		for _, route := range append(cachedRouteFinder{s, cs}.routesSince(floor), s.Routes.Value.Current) {
+		for _, route := range append(cachedRouteFinder{s.Snapshot, cs}.routesSince(floor), s.Routes.Value.Current) {
 			reach.addRoute(route, g.Name)
 		}
 		if _, reached := reach.MayRouteToRevision(revision); reached || unknown {
 			return fmt.Errorf("gateway %s cannot save its routes (%s) and would route to %s after a restart; "+
-				"repair its disk, or stop it and run `fairlead gateways retire %[1]s`", g.Name, g.State.PersistError, revision)
+				"repair its disk, or stop it and run `fairlead cluster gateways retire %[1]s`", g.Name, g.State.PersistError, revision)
 		}
 	}
 	return nil
@@ -177,7 +177,7 @@ func (s *Snapshot) CheckRoutesSaved(revision string, cs *ClusterState) error {
 // no live instance. Stopping r then takes nothing from a gateway that restarts with older routes.
 func (r Revision) IgnoreUnsavedRoutesIfDead(cs *ClusterState) *ClusterState {
 	isLive := func(i fleet.Instance) bool { return r.Owns(i) && (i.State == fleet.InstanceLive || i.Sleep.Asleep()) }
-	if r.awaitingReports(cs) || slices.ContainsFunc(cs.InstancesOf(r.Service), isLive) {
+	if r.In(cs).awaitingReports() || slices.ContainsFunc(cs.InstancesOf(r.Service), isLive) {
 		return cs
 	}
 	out := *cs
@@ -200,9 +200,6 @@ type cachedRouteFinder struct {
 
 // staleCallersFunc returns a lookup for the clients that may still use a revision's instances.
 func (f cachedRouteFinder) staleCallersFunc() func(string) routing.StaleCallers {
-	if f.cluster.StaleCallers == nil {
-		return nil
-	}
 	return func(revision string) routing.StaleCallers {
 		var ids []string
 		for _, i := range f.cluster.InstancesOf(f.snapshot.Service) {
@@ -252,22 +249,22 @@ func (f cachedRouteFinder) routesSince(minVersion uint64) []routetable.Route {
 
 // NextRoutesRecord returns the service's Routes record with route as the current route. The record
 // keeps the replaced route, and older ones that gateways may still use. Store it to publish route.
-func (s *Snapshot) NextRoutesRecord(route routetable.Route, sagaID, reason string, cs *ClusterState) Routes {
+func (s Routing) NextRoutesRecord(route routetable.Route, sagaID, reason string, cs *ClusterState) Routes {
 	route.Sequence = 0
 	next := Routes{Service: s.Service, Current: route, Saga: sagaID, Reason: reason}
 	if next.Queueing() {
 		next.QueuedAt = s.Routes.Value.QueuedAt
 	}
 	if !s.Routes.Exists() {
-		next.Earlier = cachedRouteFinder{s, cs}.worstCaseRoutes()
+		next.Earlier = cachedRouteFinder{s.Snapshot, cs}.worstCaseRoutes()
 		return next
 	}
 	current := PublishedRoute{Sequence: s.Routes.Version, Route: s.Routes.Value.Current}
 	if s.Routes.Value.Withheld {
-		current.Route = cachedRouteFinder{s, cs}.guessCachedRoute()
+		current.Route = cachedRouteFinder{s.Snapshot, cs}.guessCachedRoute()
 		next.Withheld = sagaID == "" // a saga has checked readiness; a repair has not
 	}
-	next.Earlier = append([]PublishedRoute{current}, cachedRouteFinder{s, cs}.formerRoutesInUse()...)
+	next.Earlier = append([]PublishedRoute{current}, cachedRouteFinder{s.Snapshot, cs}.formerRoutesInUse()...)
 	return next
 }
 

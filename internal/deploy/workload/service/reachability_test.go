@@ -14,14 +14,14 @@ func TestReachability_RejectedRouteKeepsOldRevision(t *testing.T) {
 	old := routetable.Route{Service: "s", Splits: []routetable.Split{{Revision: "s-00002", Percent: 100, Group: "s-00002", Allowed: []string{"s-00002"}}}}
 	s.Routes.Value.Earlier = []PublishedRoute{{Sequence: 5, Route: old}}
 	w := healthyCluster(s)
-	if _, reached := s.Reachability(w).MayRouteToRevision("s-00002"); reached {
+	if _, reached := s.Routing().Reachability(w).MayRouteToRevision("s-00002"); reached {
 		t.Fatal("the old revision is reachable through an up-to-date gateway")
 	}
 	w.Gateways[0].State.Rejected = map[string]string{"s": "invalid route"}
-	if reason, reached := s.Reachability(w).MayRouteToRevision("s-00002"); !reached || reason != "gateway g1 may still route to it" {
+	if reason, reached := s.Routing().Reachability(w).MayRouteToRevision("s-00002"); !reached || reason != "gateway g1 may still route to it" {
 		t.Errorf("%v %q", reached, reason)
 	}
-	if n := len(s.NextRoutesRecord(old, "", "", w).Earlier); n != 2 {
+	if n := len(s.Routing().NextRoutesRecord(old, "", "", w).Earlier); n != 2 {
 		t.Errorf("%d earlier plans retained, want 2", n)
 	}
 }
@@ -29,7 +29,7 @@ func TestReachability_RejectedRouteKeepsOldRevision(t *testing.T) {
 func TestReachability_IgnoresQueueingRoutes(t *testing.T) {
 	s := steadySnapshot()
 	s.Routes.Value.Current = WithQueueing(s.Routes.Value.Current)
-	if _, reached := s.Reachability(healthyCluster(s)).MayRouteToRevision("s-00001"); reached {
+	if _, reached := s.Routing().Reachability(healthyCluster(s)).MayRouteToRevision("s-00001"); reached {
 		t.Error("the revision is reachable although its requests are queued")
 	}
 }
@@ -39,7 +39,7 @@ func TestAlerts_NoShortageForTheOldSideOfAHandover(t *testing.T) {
 		s := steadySnapshot()
 		s.Routes.Value.Current = WithQueueing(routetable.Route{Service: "s", Splits: []routetable.Split{{Revision: target, Percent: 100}}})
 		cs := healthyCluster(s)
-		cs.Shortage = func(string) error { return ErrNoCapacity }
+		fake(cs).shortage = func(string) error { return ErrNoCapacity }
 		if got := slices.ContainsFunc(s.Alerts(cs), func(a alert.Alert) bool { return a.Reason == "PlacementBlocked" }); got != want {
 			t.Errorf("requests wait for %s: PlacementBlocked = %v, want %v", target, got, want)
 		}

@@ -16,14 +16,15 @@ import (
 // planRepairRoutes plans to restore the last applied route if the published one differs. It alerts
 // the operator instead when that would replace a working route with one that has no live instances.
 func (p planner) planRepairRoutes() Work {
-	want, published := p.snapshot.AppliedRoute(), p.snapshot.Routes.Value.Current
+	want, published := p.snapshot.Routing().AppliedRoute(), p.snapshot.Routes.Value.Current
 	switch routeCheck(p).comparePublishedToApplied() {
 	case routesKeepPublished:
 		return Work{NeedsOperator: p.routeMismatchMessage(published, want)}
 	case routesUnknown: // change nothing until the hosts report
 		return Work{NeedsOperator: p.snapshot.Catalog.Value.NeedsOperator}
 	case routesRepublish:
-		return Work{Kind: WorkRepairRoutes, Reason: fmt.Sprintf("the routes (%s) differ from the last successful rollout (%s)", RouteText(published), RouteText(want))}
+		return Work{Kind: WorkRepairRoutes, Reason: fmt.Sprintf("the routes (%s) differ from the last successful rollout (%s)",
+			RouteText(published), RouteText(want))}
 	}
 	return Work{}
 }
@@ -48,12 +49,12 @@ func (c routeCheck) comparePublishedToApplied() routeComparison {
 	if !c.snapshot.Catalog.Exists() || c.snapshot.IsPool() {
 		return routesAgree
 	}
-	want := c.snapshot.AppliedRoute()
+	want := c.snapshot.Routing().AppliedRoute()
 	published := c.snapshot.Routes.Value.Current
 	if c.snapshot.Routes.Exists() && routetable.SameRouting(published, want) {
 		return routesAgree
 	}
-	if len(want.Splits) == 0 && (!c.snapshot.Routes.Exists() || len(published.Splits) == 0) && !c.snapshot.routesCorrupt() {
+	if len(want.Splits) == 0 && (!c.snapshot.Routes.Exists() || len(published.Splits) == 0) && !c.snapshot.Routing().routesCorrupt() {
 		return routesAgree // never deployed
 	}
 	switch canServe := c.canServe(want); {
@@ -62,7 +63,7 @@ func (c routeCheck) comparePublishedToApplied() routeComparison {
 	case !canServe && (c.canServe(published) || c.awaitingReports(published)):
 		return routesUnknown
 	}
-	if c.snapshot.Routes.Exists() && routetable.SameRouting(published, c.snapshot.RepairedRoutes(c.cluster)) {
+	if c.snapshot.Routes.Exists() && routetable.SameRouting(published, c.snapshot.Routing().RepairedRoutes(c.cluster)) {
 		return routesAgree // requests are queued until an instance is live
 	}
 	return routesRepublish
@@ -70,7 +71,7 @@ func (c routeCheck) comparePublishedToApplied() routeComparison {
 
 // RoutesMayBeCorrupt reports whether the stored routes differ from the last applied ones, with no
 // running saga to explain it. It is also true if they are unreadable and have no fallback.
-func (s *Snapshot) RoutesMayBeCorrupt(cs *ClusterState) bool {
+func (s Routing) RoutesMayBeCorrupt(cs *ClusterState) bool {
 	if !s.Desired.Exists() || s.Desired.Value.Deleted || s.corruptRecordMessage() != "" {
 		return false
 	}
@@ -83,13 +84,13 @@ func (s *Snapshot) RoutesMayBeCorrupt(cs *ClusterState) bool {
 	if slices.ContainsFunc(s.Sagas, inFlight) {
 		return false
 	}
-	c := routeCheck{s, cs}.comparePublishedToApplied()
+	c := routeCheck{s.Snapshot, cs}.comparePublishedToApplied()
 	return c == routesUnknown || c == routesRepublish
 }
 
 // RepairedRoutes returns the last successfully applied routes, set to queue requests if one of their
 // revisions has a share of the traffic and no live instance.
-func (s *Snapshot) RepairedRoutes(cs *ClusterState) routetable.Route {
+func (s Routing) RepairedRoutes(cs *ClusterState) routetable.Route {
 	want := s.AppliedRoute()
 	if s.UnavailableRevision(want, cs, s.Catalog.Value.Serves) != "" {
 		return WithQueueing(want)
@@ -99,14 +100,15 @@ func (s *Snapshot) RepairedRoutes(cs *ClusterState) routetable.Route {
 
 // UnavailableRevision returns a revision that r dispatches to but that has no live instance. It
 // considers those for which matters is true, and returns "" if there is none or if no instances are desired.
-func (s *Snapshot) UnavailableRevision(r routetable.Route, cs *ClusterState, matters func(revision string) bool) string {
+func (s Routing) UnavailableRevision(r routetable.Route, cs *ClusterState, matters func(revision string) bool) string {
 	if r.Deleted || s.Desired.Value.Instances == 0 {
 		return ""
 	}
 	for _, split := range r.Splits {
 		rev := s.Revision(split.Revision).Value
 		// Instances in an unknown state may be serving, so do not queue their requests.
-		if !split.Hold && matters(split.Revision) && !rev.hasLiveInstance(cs) && len(rev.SlotsOnPartitionedHosts(cs)) == 0 && !rev.awaitingReports(cs) {
+		if !split.Hold && matters(split.Revision) && !rev.In(cs).hasLiveInstance() &&
+			len(rev.SlotsOnPartitionedHosts(cs)) == 0 && !rev.In(cs).awaitingReports() {
 			return split.Revision
 		}
 	}
@@ -122,21 +124,23 @@ func (p planner) routeMismatchMessage(published, applied routetable.Route) strin
 			move += fmt.Sprintf(" %s=%d", split.Revision, split.Percent)
 		}
 	}
-	return fmt.Sprintf("the routes (%s) differ from the last successful rollout (%s) and were left unchanged because that rollout's revision has no live instances. Run `%s` to accept these routes, deploy a new release, or fix that revision",
+	return fmt.Sprintf("the routes (%s) differ from the last successful rollout (%s) and were left unchanged "+
+		"because that rollout's revision has no live instances. "+
+		"Run `%s` to accept these routes, deploy a new release, or fix that revision",
 		RouteText(published), RouteText(applied), move)
 }
 
 // awaitingReports reports whether a host that route r relies on has yet to list its instances.
 func (c routeCheck) awaitingReports(r routetable.Route) bool {
 	return slices.ContainsFunc(r.Splits, func(split routetable.Split) bool {
-		return split.Percent > 0 && c.snapshot.Revision(split.Revision).Value.awaitingReports(c.cluster)
+		return split.Percent > 0 && c.snapshot.Revision(split.Revision).Value.In(c.cluster).awaitingReports()
 	})
 }
 
 // awaitingReports reports whether any of the revision's hosts has yet to list its instances to this
 // leader. It ignores hosts that have been unreachable long enough to count as lost.
-func (r Revision) awaitingReports(cs *ClusterState) bool {
-	return slices.ContainsFunc(r.Slots, func(s Slot) bool { return !cs.Hosts[s.Host].Reported && !cs.Expired[s.Host] })
+func (r RunningRevision) awaitingReports() bool {
+	return slices.ContainsFunc(r.Slots, func(s Slot) bool { return !r.cluster.Hosts[s.Host].Reported && !r.cluster.Expired[s.Host] })
 }
 
 // planRejectedRoute raises an alert if a gateway rejected the route. Republishing would not help.
@@ -145,7 +149,8 @@ func (p planner) planRejectedRoute() Work {
 		if g.State == nil || g.State.Rejected[p.snapshot.Service] == "" || g.HasOrphanedRoute(p.snapshot.Service) {
 			continue
 		}
-		return Work{NeedsOperator: fmt.Sprintf("gateway %s rejected the published route (%s) and still uses the previous one: %s; fix the error and deploy again",
+		return Work{NeedsOperator: fmt.Sprintf("gateway %s rejected the published route (%s) and still uses the previous one: "+
+			"%s; fix the error and deploy again",
 			g.Name, RouteText(p.snapshot.Routes.Value.Current), g.State.Rejected[p.snapshot.Service])}
 	}
 	return Work{}
@@ -153,7 +158,7 @@ func (p planner) planRejectedRoute() Work {
 
 // FallbackRoute returns the route to use while the routes record is corrupt: the last readable one,
 // or else the last applied one. ok is false if the record is intact or neither exists.
-func (s *Snapshot) FallbackRoute() (r routetable.Route, ok bool) {
+func (s Routing) FallbackRoute() (r routetable.Route, ok bool) {
 	switch {
 	case !s.routesCorrupt():
 		return routetable.Route{}, false
@@ -165,7 +170,7 @@ func (s *Snapshot) FallbackRoute() (r routetable.Route, ok bool) {
 }
 
 // CorruptRoutesMessage describes a corrupt routes record and its fallback, or returns "".
-func (s *Snapshot) CorruptRoutesMessage() string {
+func (s Routing) CorruptRoutesMessage() string {
 	for _, b := range s.Corrupt {
 		if b.Kind != KindRoutes.Name {
 			continue
@@ -180,7 +185,7 @@ func (s *Snapshot) CorruptRoutesMessage() string {
 	return ""
 }
 
-func (s *Snapshot) routesCorrupt() bool {
+func (s Routing) routesCorrupt() bool {
 	return slices.ContainsFunc(s.Corrupt, func(b CorruptRecord) bool { return b.Kind == KindRoutes.Name })
 }
 
@@ -191,7 +196,7 @@ func (c routeCheck) canServe(r routetable.Route) bool {
 		if split.Percent == 0 {
 			continue
 		}
-		if live = c.snapshot.Revision(split.Revision).Value.hasLiveInstance(c.cluster); !live {
+		if live = c.snapshot.Revision(split.Revision).Value.In(c.cluster).hasLiveInstance(); !live {
 			return false
 		}
 	}
@@ -199,13 +204,9 @@ func (c routeCheck) canServe(r routetable.Route) bool {
 }
 
 // hasLiveInstance reports whether the revision can answer requests, if necessary by waking up.
-func (r Revision) hasLiveInstance(cs *ClusterState) bool {
-	for _, slot := range r.Slots {
-		if slices.ContainsFunc(r.Processes(slot.ID, cs), func(i fleet.Instance) bool { return i.State == fleet.InstanceLive || i.Sleep.Asleep() }) {
-			return true
-		}
-	}
-	return false
+func (r RunningRevision) hasLiveInstance() bool {
+	isLive := func(i fleet.Instance) bool { return i.State == fleet.InstanceLive || i.Sleep.Asleep() }
+	return slices.ContainsFunc(r.Slots, func(s Slot) bool { return slices.ContainsFunc(r.Processes(s.ID, r.cluster), isLive) })
 }
 
 // planRepairSlots plans to restart instances that should run but are missing on their hosts.
@@ -214,19 +215,22 @@ func (p planner) planRepairSlots() Work {
 		if !p.snapshot.Catalog.Value.KeepsRunning(r.Value.Name) || p.snapshot.mustStayStopped(r.Value) {
 			continue
 		}
-		if p.snapshot.UsesOldVolume(r.Value.Name, p.cluster) || p.snapshot.startBlockedByRestore(r.Value, p.cluster) {
+		if p.snapshot.Restoration().UsesOldVolume(r.Value.Name, p.cluster) || p.snapshot.Restoration().startBlockedByRestore(r.Value, p.cluster) {
 			continue
 		}
-		if p.cluster.RecentlyScaled != nil && p.cluster.RecentlyScaled(r.Value.Name) {
+		if p.cluster.RecentlyScaled(r.Value.Name) {
 			continue
 		}
-		if lost := r.Value.MissingSlots(p.cluster); len(lost) > 0 {
+		if lost := r.Value.In(p.cluster).MissingSlots(); len(lost) > 0 {
 			if err := p.snapshot.CheckVolumes(r.Value.Template, "", p.cluster); errors.Is(err, ErrHostsReconnecting) {
 				continue
 			} else if err != nil {
 				return Work{NeedsOperator: fmt.Sprintf("instance %s is not started: %v", lost[0].ID, err)}
 			}
-			return Work{Kind: WorkRepairSlots, Revision: r.Value.Name, Reason: fmt.Sprintf("%s is assigned to host %s but is not running there", lost[0].ID, lost[0].Host)}
+			return Work{
+				Kind: WorkRepairSlots, Revision: r.Value.Name,
+				Reason: fmt.Sprintf("%s is assigned to host %s but is not running there", lost[0].ID, lost[0].Host),
+			}
 		}
 	}
 	return Work{}
@@ -234,21 +238,21 @@ func (p planner) planRepairSlots() Work {
 
 // MissingSlots returns the slots in which r should have an instance, but whose connected host reports
 // none. It ignores slots that are moving off draining hosts.
-func (r Revision) MissingSlots(cs *ClusterState) []Slot {
-	return filter(r.SlotsStayingInPlace(cs), func(slot Slot) bool {
-		h := cs.Hosts[slot.Host]
-		return h.Connected && h.Reported && len(r.Processes(slot.ID, cs)) == 0
+func (r RunningRevision) MissingSlots() []Slot {
+	return filter(r.SlotsStayingInPlace(r.cluster), func(slot Slot) bool {
+		h := r.cluster.Hosts[slot.Host]
+		return h.Connected && h.Reported && len(r.Processes(slot.ID, r.cluster)) == 0
 	})
 }
 
 // planEndRestart plans to stop the extra processes that an aborted or superseded restart left behind.
 func (p planner) planEndRestart() Work {
-	if slices.ContainsFunc(p.snapshot.Sagas, func(d Doc[saga.Record]) bool { return d.Value.Kind == WorkRestart && d.Value.Open() }) {
+	if p.snapshot.Operations().HasOpenSaga(WorkRestart) {
 		return Work{}
 	}
 	for _, r := range p.snapshot.Revisions {
 		for _, slot := range r.Value.Slots {
-			if _, _, ok := r.Value.RestartingProcesses(slot, p.cluster); ok {
+			if _, _, ok := r.Value.In(p.cluster).RestartingProcesses(slot); ok {
 				return Work{Kind: WorkEndRestart, Revision: r.Value.Name, Reason: "the restart of " + slot.ID + " was interrupted"}
 			}
 		}
@@ -258,9 +262,9 @@ func (p planner) planEndRestart() Work {
 
 // RestartingProcesses returns a slot's running process and its replacement, which may have exited and be
 // waiting to start again. ok is false unless the slot has both, and its host is reachable.
-func (r Revision) RestartingProcesses(slot Slot, cs *ClusterState) (old, next fleet.Instance, ok bool) {
-	all := r.Processes(slot.ID, cs)
-	if len(all) < 2 || !cs.Hosts[slot.Host].Reachable() {
+func (r RunningRevision) RestartingProcesses(slot Slot) (old, next fleet.Instance, ok bool) {
+	all := r.Processes(slot.ID, r.cluster)
+	if len(all) < 2 || !r.cluster.Hosts[slot.Host].Reachable() {
 		return old, next, false
 	}
 	all = filter(all, func(i fleet.Instance) bool { return i.Host == slot.Host && i.State != fleet.InstanceDraining })
@@ -310,7 +314,7 @@ func (p planner) pendingCleanups(limit int) (cleanups []Work) {
 		}
 		r := doc.Value
 		if p.snapshot.Catalog.Value.KeepsRunning(r.Name) {
-			if !p.hasUnfinishedSaga() && r.HasStoppableSlots(p.cluster) && !p.snapshot.AutoscalerStops(r) {
+			if !p.hasUnfinishedSaga() && r.HasStoppableSlots(p.cluster) && !p.snapshot.Scaling().AutoscalerStops(r) {
 				cleanups = append(cleanups, Work{Kind: WorkCollect, Revision: r.Name, Reason: "surplus instances are still running"})
 			}
 			continue
@@ -319,11 +323,11 @@ func (p planner) pendingCleanups(limit int) (cleanups []Work) {
 		if done || p.snapshot.RetentionReason(r) != "" || p.cluster.UnusedDuration(r.Name) < p.snapshot.CollectDelay() {
 			continue
 		}
-		if (r.State == RevisionRetired || p.snapshot.IsFailedRelease(r.Name)) && !r.HasStoppableSlots(p.cluster) && len(r.Slots) == 0 {
+		if (r.State == RevisionRetired || p.snapshot.Operations().IsFailedRelease(r.Name)) && !r.HasStoppableSlots(p.cluster) && len(r.Slots) == 0 {
 			continue // its hosts are disconnected
 		}
 		if reach == nil {
-			reach = new(p.snapshot.Reachability(p.cluster))
+			reach = new(p.snapshot.Routing().Reachability(p.cluster))
 		}
 		if _, reached := reach.MayRouteToRevision(r.Name); reached {
 			continue
@@ -369,7 +373,7 @@ func (s *Snapshot) RetentionReason(r Revision) string {
 			return "traffic is being moved to it"
 		}
 	}
-	if len(r.Slots)+len(r.Leaving) == 0 && s.IsFailedRelease(r.Name) {
+	if len(r.Slots)+len(r.Leaving) == 0 && s.Operations().IsFailedRelease(r.Name) {
 		return "its deploy failed and can be retried"
 	}
 	pending := r.State == RevisionPending || r.State == RevisionFailed
@@ -410,14 +414,15 @@ func (s *Snapshot) StraysToStop(cs *ClusterState) []fleet.Instance {
 	var reach *Reachability
 	slots := s.SlotFinder()
 	for _, i := range cs.InstancesOf(s.Service) {
-		if i.Ended() || slots.HasSlot(i) || !cs.Hosts[i.Host].Connected || cs.StrayDuration(SlotKey(i.Slot, i.RevisionUID)) < (strayFinder{s, cs}).gracePeriod(i) {
+		if i.Ended() || slots.HasSlot(i) || !cs.Hosts[i.Host].Connected ||
+			cs.StrayDuration(SlotKey(i.Slot, i.RevisionUID)) < (strayFinder{s, cs}).gracePeriod(i) {
 			continue
 		}
-		if s.Orphaned(i, cs) {
+		if s.Restoration().Orphaned(i, cs) {
 			continue
 		}
 		if reach == nil {
-			reach = new(s.Reachability(cs))
+			reach = new(s.Routing().Reachability(cs))
 		}
 		// A surplus slot of a routed revision can stop. A process of an unrecorded revision must keep
 		// running while a gateway may route to it.

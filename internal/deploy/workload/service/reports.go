@@ -28,19 +28,7 @@ func NewReports(all []fleet.Instance) *Reports {
 
 // InstancesOf returns the reported processes of a service. The result must not be modified.
 func (cs *ClusterState) InstancesOf(service string) []fleet.Instance {
-	if cs.Reports == nil {
-		return nil
-	}
 	return cs.Reports(service).All
-}
-
-// InstancesOn returns the processes that a host last reported.
-func (cs *ClusterState) InstancesOn(host string) (instances, tasks []fleet.Instance) {
-	h := cs.Hosts[host]
-	if cs.LatestReport != nil {
-		h = cs.LatestReport(host)
-	}
-	return h.Instances, h.Tasks
 }
 
 // LiveFor returns how long i has been live by now.

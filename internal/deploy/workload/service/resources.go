@@ -131,7 +131,7 @@ func (f hostFilter) avoids(host string) bool { return f.failing[host] || f.clust
 
 func newHostFilter(r Revision, cs *ClusterState) hostFilter {
 	f := hostFilter{cluster: cs, template: r.Template, serving: r.State == RevisionServing, failing: cs.Failures.Avoided(r)}
-	if r.Template.Resources.ReservedMemory() == 0 || cs.Reservations == nil {
+	if r.Template.Resources.ReservedMemory() == 0 {
 		return f
 	}
 	all, exclusive := cs.Reservations(), r.Exclusive()
@@ -186,7 +186,7 @@ func (f hostFilter) penalty(host string) int {
 		return math.MaxInt - 2
 	case f.template.Resources.Limited() && h.NoLimitsReason != "":
 		return zone + 2
-	case f.cluster.UnhealthyReason != nil && f.cluster.UnhealthyReason(host) != "":
+	case f.cluster.UnhealthyReason(host) != "":
 		return zone + 1
 	}
 	return zone
@@ -208,7 +208,7 @@ func FitsInMemory(before, placed Revision, cs *ClusterState) bool {
 
 // onOvercommittedHost reports whether r reserves memory on a host whose reservations exceed its memory.
 func onOvercommittedHost(r Revision, cs *ClusterState) bool {
-	if r.Template.Resources.ReservedMemory() == 0 || cs.Reservations == nil {
+	if r.Template.Resources.ReservedMemory() == 0 {
 		return false
 	}
 	reserved := cs.Reservations()

@@ -54,7 +54,7 @@ func TestResources_RejectsInvalidLimits(t *testing.T) {
 func TestGrow_ServingContainerNeedsRuntime(t *testing.T) {
 	h := fleet.HostState{Connected: true, Reported: true}
 	h.Name, h.NoContainerRuntime = "a", true
-	cs := &ClusterState{Hosts: map[string]fleet.HostState{"a": h}}
+	cs := &ClusterState{Observer: ReportsOnly{}, Hosts: map[string]fleet.HostState{"a": h}}
 	r := Revision{State: RevisionServing, Template: Template{Container: Container{Image: "web"}}}
 	if _, err := r.Grow(1, cs); !errors.Is(err, ErrNoCapacity) {
 		t.Errorf("Grow = %v, want ErrNoCapacity", err)

@@ -27,15 +27,22 @@ type LostPeriod struct {
 // Created reports whether the revision or run with the given UID was created in the period.
 func (p LostPeriod) Created(uid string) bool { return p.From <= uid && uid < p.To }
 
+// Restoration has the rules about the differences between records that were restored from a backup and what
+// runs.
+type Restoration struct{ *Snapshot }
+
+// Restoration applies the [Restoration] rules to s.
+func (s *Snapshot) Restoration() Restoration { return Restoration{s} }
+
 // Orphaned reports whether instance i belongs to a workload that the store lacks only because it was
 // created after the restored backup. Such an instance runs until an operator decides otherwise.
-func (s *Snapshot) Orphaned(i fleet.Instance, cs *ClusterState) bool {
+func (s Restoration) Orphaned(i fleet.Instance, cs *ClusterState) bool {
 	return !s.Desired.Exists() && !i.Ended() && cs.LostPeriod.Created(i.RevisionUID)
 }
 
 // ObsoleteSlot reports whether a host that has just started must give up a slot from its disk. i has
 // the slot's identity, and a state that tells whether it has a process. In doubt, the slot is kept.
-func (s *Snapshot) ObsoleteSlot(i fleet.Instance, cs *ClusterState) bool {
+func (s Restoration) ObsoleteSlot(i fleet.Instance, cs *ClusterState) bool {
 	wanted := s.Desired.Exists() && !s.Desired.Value.Deleted
 	if len(s.Corrupt) > 0 || s.Routes.Value.Withheld || s.Orphaned(i, cs) {
 		return false
@@ -45,7 +52,7 @@ func (s *Snapshot) ObsoleteSlot(i fleet.Instance, cs *ClusterState) bool {
 	}
 	r := s.Revision(i.Revision).Value
 	if !r.Owns(i) { // deleted, or missing from a store that was replaced
-		_, routed := s.Reachability(cs).MayRouteToProcess(i)
+		_, routed := s.Routing().Reachability(cs).MayRouteToProcess(i)
 		return !routed
 	}
 	unused := !s.Catalog.Value.KeepsRunning(r.Name) && s.RetentionReason(r) == ""
@@ -54,8 +61,8 @@ func (s *Snapshot) ObsoleteSlot(i fleet.Instance, cs *ClusterState) bool {
 
 // UnrecordedInstances returns the running instances whose revision is not in the store. After a backup is
 // restored, these are the instances that were deployed since the backup.
-func (s *Snapshot) UnrecordedInstances(cs *ClusterState) []fleet.Instance {
-	return slices.DeleteFunc(strayFinder{s, cs}.unroutedInstances(), func(i fleet.Instance) bool {
+func (s Restoration) UnrecordedInstances(cs *ClusterState) []fleet.Instance {
+	return slices.DeleteFunc(strayFinder{s.Snapshot, cs}.unroutedInstances(), func(i fleet.Instance) bool {
 		return s.Revision(i.Revision).Value.Owns(i)
 	})
 }
@@ -80,7 +87,7 @@ func (r *Revision) yieldsSlotTo(i *fleet.Instance) bool {
 // SlotTaken reports whether assigning the slot would stop an instance that was deployed after the
 // restored backup. See [Revision.RenumberSlots].
 func (r Revision) SlotTaken(slot Slot, cs *ClusterState) bool {
-	return cs.Reports != nil && slices.ContainsFunc(cs.Reports(r.Service).BySlot[slot.ID], func(i fleet.Instance) bool {
+	return slices.ContainsFunc(cs.Reports(r.Service).BySlot[slot.ID], func(i fleet.Instance) bool {
 		return i.Host == slot.Host && r.yieldsSlotTo(&i)
 	})
 }
@@ -129,7 +136,7 @@ type RestoreProgress struct {
 // RestorePending reports whether routes restored from a backup must still be held back, so that
 // clients keep using their cached ones. It waits for all instances of each routed revision to be
 // ready. After the revision's ready timeout, one ready instance is enough.
-func (s *Snapshot) RestorePending(cs *ClusterState, p RestoreProgress) bool {
+func (s Restoration) RestorePending(cs *ClusterState, p RestoreProgress) bool {
 	for _, split := range s.Routes.Value.Current.Splits {
 		rev, ready := s.Revision(split.Revision).Value, 0
 		if s.UsesOldVolume(rev.Name, cs) {
@@ -147,7 +154,7 @@ func (s *Snapshot) RestorePending(cs *ClusterState, p RestoreProgress) bool {
 			return true // any of these hosts may run an instance that the backup does not record
 		}
 		// An exclusive revision cannot become ready until the running one has stopped.
-		if !p.HostsReported || !rev.Exclusive() && len((strayFinder{s, cs}).unroutedInstances()) > 0 {
+		if !p.HostsReported || !rev.Exclusive() && len((strayFinder{s.Snapshot, cs}).unroutedInstances()) > 0 {
 			return true
 		}
 	}
@@ -183,7 +190,7 @@ func (m VolumeMove) Advice(service string) string {
 }
 
 // VolumeMove returns the recorded move, or else one that a running instance reveals.
-func (s *Snapshot) VolumeMove(cs *ClusterState) VolumeMove {
+func (s Restoration) VolumeMove(cs *ClusterState) VolumeMove {
 	if m := s.Catalog.Value.VolumeMove; m.From != "" {
 		return m
 	}
@@ -209,9 +216,9 @@ func (s *Snapshot) VolumeMove(cs *ClusterState) VolumeMove {
 	return VolumeMove{dropped[0].Name, slices.Min(slices.Collect(maps.Keys(added))), dropped[0].Path, s.Desired.Value.Force}
 }
 
-// VolumeMoveToRecord returns the move that the catalog must hold: [Snapshot.VolumeMove], or none if a revision
+// VolumeMoveToRecord returns the move that the catalog must hold: [Restoration.VolumeMove], or none if a revision
 // that was deployed after the restore uses the old volume again.
-func (s *Snapshot) VolumeMoveToRecord(cs *ClusterState) VolumeMove {
+func (s Restoration) VolumeMoveToRecord(cs *ClusterState) VolumeMove {
 	m, latest := s.VolumeMove(cs), s.Revision(s.Catalog.Value.Latest).Value
 	if latest.UID >= cs.LostPeriod.From && m.reversedBy(latest.Template) {
 		return VolumeMove{}
@@ -221,7 +228,7 @@ func (s *Snapshot) VolumeMoveToRecord(cs *ClusterState) VolumeMove {
 
 // UsesOldVolume reports whether the named revision is from the restored backup and must not start, because
 // it would reverse the service's [VolumeMove].
-func (s *Snapshot) UsesOldVolume(revision string, cs *ClusterState) bool {
+func (s Restoration) UsesOldVolume(revision string, cs *ClusterState) bool {
 	r := s.Revision(revision).Value
 	return r.UID < cs.LostPeriod.From && s.VolumeMove(cs).reversedBy(r.Template)
 }
@@ -230,16 +237,16 @@ func (s *Snapshot) UsesOldVolume(revision string, cs *ClusterState) bool {
 // start. It records the move first, because the deploy stops the instance that reveals it.
 func (p planner) planOldVolume() (work Work, blocking bool) {
 	s := p.snapshot
-	if !s.UsesOldVolume(s.Catalog.Value.Latest, p.cluster) {
+	if !s.Restoration().UsesOldVolume(s.Catalog.Value.Latest, p.cluster) {
 		return Work{}, false
 	}
-	switch m := s.VolumeMove(p.cluster); {
+	switch m := s.Restoration().VolumeMove(p.cluster); {
 	case m != s.Catalog.Value.VolumeMove:
 		work = Work{Kind: WorkNeedsOperator, Reason: "the service has moved to another volume"}
 	case !m.Forbids(s.Desired.Value):
 		work = p.planDeployAfterCleanup()
 	}
-	work.NeedsOperator = s.VolumeMove(p.cluster).Advice(s.Service)
+	work.NeedsOperator = s.Restoration().VolumeMove(p.cluster).Advice(s.Service)
 	return work, true
 }
 
@@ -257,6 +264,6 @@ func (f cachedRouteFinder) guessCachedRoute() routetable.Route {
 
 // startBlockedByRestore reports whether r's missing instances must wait after a restore from backup.
 // They wait if r is configured to run alone and a revision newer than the backup may be running.
-func (s *Snapshot) startBlockedByRestore(r Revision, cs *ClusterState) bool {
-	return r.Exclusive() && len(r.MissingSlots(cs)) > 0 && (s.Routes.Value.Withheld || len(s.UnrecordedInstances(cs)) > 0)
+func (s Restoration) startBlockedByRestore(r Revision, cs *ClusterState) bool {
+	return r.Exclusive() && len(r.In(cs).MissingSlots()) > 0 && (s.Routes.Value.Withheld || len(s.UnrecordedInstances(cs)) > 0)
 }

@@ -40,13 +40,13 @@ func TestObsoleteSlot(t *testing.T) {
 			cs.Gateways = []KnownGateway{{State: &routing.GatewayState{Orphaned: []string{"web"}, Rejected: map[string]string{"web": "orphaned"}}}}
 		}, false, false},
 	} {
-		s, cs := &Snapshot{Service: "web"}, &ClusterState{}
+		s, cs := &Snapshot{Service: "web"}, &ClusterState{Observer: ReportsOnly{}}
 		s.Desired.Version, s.Catalog = 1, Doc[Catalog]{Version: 1, Value: Catalog{Latest: "web-00001"}}
 		s.Revisions = []Doc[Revision]{{Version: 1, Value: Revision{Name: "web-00001", Service: "web", UID: uid, Slots: []Slot{{ID: "web-00001.0", Host: "h1"}}}}}
 		tc.edit(s, cs)
 		for state, want := range map[fleet.InstanceState]bool{fleet.InstanceDormant: tc.stopped, fleet.InstanceLive: tc.running} {
 			i := fleet.Instance{Service: "web", Revision: "web-00001", RevisionUID: uid, Slot: "web-00001.0", Host: "h1", State: state}
-			if got := s.ObsoleteSlot(i, cs); got != want {
+			if got := s.Restoration().ObsoleteSlot(i, cs); got != want {
 				t.Errorf("%s, %s: obsolete = %v, want %v", name, state, got, want)
 			}
 		}

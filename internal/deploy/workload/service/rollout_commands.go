@@ -14,7 +14,8 @@ const cannotShift = "cannot use a canary, slow start or surge limit"
 // ValidateFor is like [Strategy.Validate], and also checks that a revision with template t can use s.
 func (s Strategy) ValidateFor(t Template) error {
 	if s.gradual() && t.Exclusive() {
-		return naming.Invalidf("remove these flags, or the rollout settings in the service's manifest", "%s: an exclusive handover stops the old revision before the new one starts%s", cannotShift, t.exclusiveCause())
+		return naming.Invalidf("remove these flags, or the rollout settings in the service's manifest",
+			"%s: an exclusive handover stops the old revision before the new one starts%s", cannotShift, t.exclusiveCause())
 	}
 	return s.Validate()
 }
@@ -32,7 +33,6 @@ func (d *Desired) applyStrategy(e DeployEdit, c Catalog, revs []Revision) error 
 	}
 	baseline, replaces := findRevision(revs, c.baseline())
 	replaces = replaces && d.rolloutPending(c, revs)
-	const what = cannotShift
 	switch {
 	case d.IsPool() && !s.IsZero():
 		return naming.Invalidf("remove the rollout settings", "%s is a pool, which has no requests to compare or divide", d.Service)
@@ -45,16 +45,16 @@ func (d *Desired) applyStrategy(e DeployEdit, c Catalog, revs []Revision) error 
 		return s.ValidateFor(baseline.Template)
 	case replaces && d.Template.Group != "" && d.Template.Group == baseline.Template.Group:
 		return naming.Invalidf("give the new revision its own request group, or deploy without these settings",
-			"%s: the new revision shares request group %q with %s, so their requests cannot be told apart", what, d.Template.Group, baseline.Name)
+			"%s: the new revision shares request group %q with %s, so their requests cannot be told apart", cannotShift, d.Template.Group, baseline.Name)
 	case !e.StrategyOverride.gradual() || !replaces:
 		return nil
 	case e.NoTraffic:
-		return naming.Invalidf("use only one of them", "%s with --no-traffic", what)
+		return naming.Invalidf("use only one of them", "%s with --no-traffic", cannotShift)
 	}
 	// Asking for a rollout releases the pin that a manual rollback left.
 	d.Traffic = unpinned(d.Traffic, baseline.Name)
 	if len(d.Traffic) > 0 && !slices.ContainsFunc(d.Traffic, func(t Target) bool { return t.Revision == "" && t.Percent == 100 }) {
-		return naming.Invalidf("first run: fairlead traffic "+d.Service+" "+baseline.Name+"=100", "%s while traffic is split between revisions", what)
+		return naming.Invalidf("first run: fairlead traffic "+d.Service+" "+baseline.Name+"=100", "%s while traffic is split between revisions", cannotShift)
 	}
 	return nil
 }
@@ -96,10 +96,12 @@ func Promote(d Desired, c Catalog, revs []Revision, sagas []saga.Record, full bo
 		return next, 100, nil
 	}
 	if r.Phase != PhaseProgressing || d.AbortedRollout == r.Revision {
-		return Desired{}, 0, naming.Invalidf("run `fairlead status "+d.Service+"` to see its rollout", "service %s has no canary in progress to promote", d.Service)
+		return Desired{}, 0, naming.Invalidf("run `fairlead status "+d.Service+"` to see its rollout",
+			"service %s has no canary in progress to promote", d.Service)
 	}
 	if r.Step >= len(r.Strategy.Canary) {
-		return Desired{}, 0, naming.Invalidf("to follow it, run: fairlead rollout status "+d.Service, "%s has no steps left, and is being rolled out to 100%%", r.Revision)
+		return Desired{}, 0, naming.Invalidf("to follow it, run: fairlead rollout status "+d.Service,
+			"%s has no steps left, and is being rolled out to 100%%", r.Revision)
 	}
 	// Repeating the command before the controller has acted approves the same step again.
 	next := d.nextGenerationSameRollout(Author{})
@@ -136,7 +138,9 @@ func (d Desired) abortRollout(c Catalog, revs []Revision) (_ Desired, ok bool, _
 // finished. Otherwise the baseline's template, which the abort restored, would be deployed as a new revision.
 func (d *Desired) withdrawAbort(revs []Revision) {
 	aborted, ok := findRevision(revs, d.AbortedRollout)
-	kept := len(d.Traffic) == 0 || slices.ContainsFunc(d.Traffic, func(t Target) bool { return t.Percent > 0 && cmp.Or(t.Revision, aborted.Name) == aborted.Name })
+	kept := len(d.Traffic) == 0 || slices.ContainsFunc(d.Traffic, func(t Target) bool {
+		return t.Percent > 0 && cmp.Or(t.Revision, aborted.Name) == aborted.Name
+	})
 	if ok && kept && aborted.Name == newestRevisionInState(revs, RevisionServing).Name && slices.ContainsFunc(revs, func(r Revision) bool {
 		return r.Number < aborted.Number && r.Force == d.Force && r.Template.Equal(d.Template)
 	}) {
@@ -154,7 +158,7 @@ type RollbackRecords struct {
 }
 
 // FinishRollback returns the records for r, a rollout that has reached [PhaseRolledBack].
-func (s *Snapshot) FinishRollback(r Rollout, now time.Time) RollbackRecords {
+func (s Releases) FinishRollback(r Rollout, now time.Time) RollbackRecords {
 	out := RollbackRecords{Catalog: s.Catalog.Value, Revision: s.Revision(r.Revision)}
 	c, d := &out.Catalog, s.Desired.Value
 	r.EndGeneration = d.Generation

@@ -79,7 +79,7 @@ func (s *Snapshot) RolloutOf(revision string) RolloutView {
 	}
 	old := s.Revision(baseline).Value
 	v := s.ViewRollout(Rollout{
-		Revision: revision, Baseline: s.Fallback(), Generation: rev.Generation, Phase: PhaseWatching,
+		Revision: revision, Baseline: s.Releases().Fallback(), Generation: rev.Generation, Phase: PhaseWatching,
 		Strategy: rev.Strategy.withDefaults(rev.Exclusive() || old.Exclusive()),
 	})
 	if v.Strategy.gradual() && v.Requested() == 100 && rev.CanShareTraffic(old) {
@@ -89,8 +89,14 @@ func (s *Snapshot) RolloutOf(revision string) RolloutView {
 	return v
 }
 
+// Releases has the rules about the service's releases: which are verified, and what a rollback restores.
+type Releases struct{ *Snapshot }
+
+// Releases applies the [Releases] rules to s.
+func (s *Snapshot) Releases() Releases { return Releases{s} }
+
 // NewWatch returns a rollout that watches a deployed revision, with the last verified one as its baseline.
-func (s *Snapshot) NewWatch(revision string) Rollout {
+func (s Releases) NewWatch(revision string) Rollout {
 	rev, verified := s.Revision(revision).Value, s.Revision(s.Catalog.Value.Verified).Value
 	r := Rollout{
 		Revision: revision, Baseline: verified.Name, Generation: rev.Generation, Phase: PhaseWatching, Percent: 100,
@@ -104,7 +110,7 @@ func (s *Snapshot) NewWatch(revision string) Rollout {
 
 // AwaitsVerification reports whether the revision is newer than the last verified one, and may be rolled back
 // to it. One that was rolled back before has traffic only because an operator insisted, and is left alone.
-func (s *Snapshot) AwaitsVerification(revision string) bool {
+func (s Releases) AwaitsVerification(revision string) bool {
 	verified := s.Revision(s.Catalog.Value.Verified)
 	if !verified.Exists() || verified.Value.State == RevisionFailed || s.Revision(revision).Value.Number <= verified.Value.Number {
 		return false
@@ -117,7 +123,7 @@ func (s *Snapshot) AwaitsVerification(revision string) bool {
 // Fallback returns the revision that a new one would be rolled back to: the last verified one while the serving
 // revision awaits verification. Otherwise it is the serving revision, which is verified, is the service's first,
 // or was chosen by an operator. A later release never brings back an account that the serving one gave up.
-func (s *Snapshot) Fallback() string {
+func (s Releases) Fallback() string {
 	c := s.Catalog.Value
 	account := s.Revision(c.Verified).Value.Template.Account()
 	if s.AwaitsVerification(c.baseline()) && (account == "" || account == s.Revision(c.baseline()).Value.Template.Account()) {
@@ -128,7 +134,7 @@ func (s *Snapshot) Fallback() string {
 
 // WorkingPredecessor returns the newest of the candidates, a value of [Catalog.Working], that is between the verified
 // revision and the named one, or "". It may have endpoints and migrations that the verified revision lacks.
-func (s *Snapshot) WorkingPredecessor(revision, verified string, candidates []string) string {
+func (s Releases) WorkingPredecessor(revision, verified string, candidates []string) string {
 	r := s.Revision(revision).Value
 	for _, name := range slices.Backward(candidates) {
 		old := s.Revision(name).Value
@@ -346,9 +352,9 @@ func (v RolloutView) NextPercent() int {
 
 // Resized reports whether both revisions have their instance counts, so that more may be started.
 func (v RolloutView) Resized(cs *ClusterState) bool {
-	return v.Strategy.MaxSurge == "" || !v.s.awaitsExit(cs) && !slices.ContainsFunc(v.s.ActiveRevisions(), func(doc Doc[Revision]) bool {
+	return v.Strategy.MaxSurge == "" || !v.s.Releases().awaitsExit(cs) && !slices.ContainsFunc(v.s.ActiveRevisions(), func(doc Doc[Revision]) bool {
 		r := doc.Value
-		return v.includes(r.Name) && (len(r.Slots) > v.s.InstanceCount(r) || r.HasStoppableSlots(cs))
+		return v.includes(r.Name) && (len(r.Slots) > v.s.Scaling().InstanceCount(r) || r.HasStoppableSlots(cs))
 	})
 }
 
@@ -356,8 +362,8 @@ func (v RolloutView) Resized(cs *ClusterState) bool {
 // its host accepts the stop, but it runs until it has drained. A process that is overdue or on a
 // disconnected host does not count, so that it cannot block a rollback. Nor does one of an autoscaled
 // service, whose limit is approximate.
-func (s *Snapshot) awaitsExit(cs *ClusterState) bool {
-	if s.Autoscaled() {
+func (s Releases) awaitsExit(cs *ClusterState) bool {
+	if s.Scaling().Autoscaled() {
 		return false
 	}
 	slots := s.SlotFinder()
@@ -375,7 +381,7 @@ func (v RolloutView) surrenders(revision string) bool {
 }
 
 // FixedCount returns how many instances a revision without autoscaling needs for percent of the traffic.
-func (s *Snapshot) FixedCount(revision string, percent int) int {
+func (s Scaling) FixedCount(revision string, percent int) int {
 	v := s.CurrentRollout()
 	if n, ok := v.count(revision); ok && v.IsCurrent() {
 		return max(n, v.countAt(revision, percent))
@@ -394,7 +400,7 @@ const (
 
 // CapacityFor returns the rule for giving percent of the traffic, which needs n instances, to a revision
 // that is already serving.
-func (s *Snapshot) CapacityFor(revision string, percent, n int) CapacityRule {
+func (s Scaling) CapacityFor(revision string, percent, n int) CapacityRule {
 	v, d := s.CurrentRollout(), s.Desired.Value
 	if percent < v.Serving(revision) && (v.SetsTraffic() || d.Strategy.With(d.StrategyOverride).gradual()) {
 		return NeedsNone

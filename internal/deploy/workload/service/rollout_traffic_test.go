@@ -19,7 +19,7 @@ func halfwaySnapshot(phase Phase) *Snapshot {
 	c.Latest, c.ObservedGeneration, c.Instances = "s-00002", 2, 2
 	c.Traffic = []TrafficShare{{Revision: "s-00001", Percent: 50, Group: "s-00001"}, {Revision: "s-00002", Percent: 50, Group: "s-00002"}}
 	c.Rollout = Rollout{Revision: "s-00002", Baseline: "s-00001", Generation: 2, Phase: phase, Percent: 50, Strategy: Strategy{MaxSurge: "1"}.withDefaults(false)}
-	s.Routes.Value.Current = s.AppliedRoute()
+	s.Routes.Value.Current = s.Routing().AppliedRoute()
 	return s
 }
 
@@ -50,7 +50,7 @@ func TestSurge_WaitsForStoppedProcessesToExit(t *testing.T) {
 		} {
 			t.Run(fmt.Sprint(step.name, tc), func(t *testing.T) {
 				cs := healthyCluster(step.s)
-				cs.StrayDuration = func(string) time.Duration { return tc.since }
+				fake(cs).strayDuration = func(string) time.Duration { return tc.since }
 				reports := cs.Reports("s")
 				reports.All = append(reports.All, fleet.Instance{ID: "x", Slot: step.stopped + ".9", Service: "s", Revision: step.stopped, Host: tc.host, State: tc.state})
 				proceeds := Plan(step.s, cs).Kind == WorkDeploy

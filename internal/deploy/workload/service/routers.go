@@ -3,6 +3,7 @@ package service
 import (
 	"cmp"
 	"fmt"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -14,7 +15,7 @@ const roleGateway = "gateway"
 
 // Routers returns the status of everything that routes the service's requests: the gateways sorted by
 // name, then the other subscribed clients.
-func (s *Snapshot) Routers(cs *ClusterState, subs routing.Subscriptions) []routing.Router {
+func (s Routing) Routers(cs *ClusterState, subs routing.Subscriptions) []routing.Router {
 	views := map[string]routing.Subscription{} // by gateway
 	for _, r := range subs.Subscribers {
 		if _, known := views[r.Name]; r.Role == roleGateway && (r.Connected || !known) { // a gateway that moved to a relay also has a disconnected entry
@@ -23,7 +24,7 @@ func (s *Snapshot) Routers(cs *ClusterState, subs routing.Subscriptions) []routi
 	}
 	out := make([]routing.Router, 0, len(cs.Gateways)+len(subs.Subscribers))
 	for _, g := range cs.Gateways {
-		r := cachedRouteFinder{s, cs}.gatewayStatus(g)
+		r := cachedRouteFinder{s.Snapshot, cs}.gatewayStatus(g)
 		r.View, r.Outage = views[g.Name].Version, views[g.Name].Outage
 		out = append(out, r)
 	}
@@ -31,7 +32,10 @@ func (s *Snapshot) Routers(cs *ClusterState, subs routing.Subscriptions) []routi
 		if r.Role == roleGateway {
 			continue
 		}
-		x := routing.Router{Role: r.Role, Name: r.Name, Via: r.Via, View: r.Version, Connected: r.Connected, SinceLastSeen: r.SinceLastSeen, Outage: r.Outage, State: r.State()}
+		x := routing.Router{
+			Role: r.Role, Name: r.Name, Via: r.Via, View: r.Version,
+			Connected: r.Connected, SinceLastSeen: r.SinceLastSeen, Outage: r.Outage, State: r.State(),
+		}
 		x.StatusText, x.WaitCondition = r.Describe()
 		out = append(out, x)
 	}
@@ -39,9 +43,10 @@ func (s *Snapshot) Routers(cs *ClusterState, subs routing.Subscriptions) []routi
 }
 
 // RoutingStatus describes how up to date the service's gateways and subscribed clients are.
-func (s *Snapshot) RoutingStatus(cs *ClusterState, subs routing.Subscriptions) routing.Status {
+func (s Routing) RoutingStatus(cs *ClusterState, subs routing.Subscriptions) routing.Status {
 	return routing.Status{
-		Service: s.Service, Published: subs.Published, Routers: s.Routers(cs, subs), Callers: subs.Callers, Omitted: subs.Omitted, UnreachableRelays: subs.UnreachableRelays,
+		Service: s.Service, Published: subs.Published, Routers: s.Routers(cs, subs),
+		Callers: subs.Callers, Omitted: subs.Omitted, UnreachableRelays: subs.UnreachableRelays,
 		Deleting: s.Desired.Value.Deleted,
 	}
 }
@@ -147,4 +152,45 @@ func (stop PendingStop) Text() string {
 		subject = fmt.Sprintf("stopping %d instances", n)
 	}
 	return fmt.Sprintf("%s (%s): waiting for %s, until %s at the latest", subject, stop.Reason, stop.Callers.Text(), stop.Until.UTC().Format(time.TimeOnly))
+}
+
+// GatewayListeners returns the listeners of the reachable gateways. If no listener of a kind is
+// reachable, it returns all of that kind: the leader may be new or partitioned, and gateways serve
+// without it.
+func GatewayListeners(gateways []KnownGateway) routing.GatewayListeners {
+	return routing.GatewayListeners{
+		Public:   listenerAddresses(gateways, func(g KnownGateway) string { return g.Public }),
+		Internal: listenerAddresses(gateways, func(g KnownGateway) string { return g.Internal }),
+		Peer:     listenerAddresses(gateways, func(g KnownGateway) string { return g.PeerListener }),
+	}
+}
+
+func listenerAddresses(gateways []KnownGateway, listener func(KnownGateway) string) []string {
+	var reachable, all []string
+	for _, g := range gateways {
+		if address, ok := g.dialable(listener(g)); ok {
+			if all = append(all, address); !g.Stale() {
+				reachable = append(reachable, address)
+			}
+		}
+	}
+	if len(reachable) == 0 {
+		reachable = all
+	}
+	slices.Sort(reachable)
+	return slices.Compact(reachable)
+}
+
+// dialable replaces a wildcard in one of the gateway's listen addresses with the gateway's IP address.
+func (g Gateway) dialable(listen string) (address string, ok bool) {
+	a, err := netip.ParseAddrPort(listen)
+	if err != nil || !a.Addr().IsUnspecified() {
+		return listen, err == nil || listen != "" && listen == g.PeerListener // which may have a host name
+	}
+	ip, _ := netip.ParseAddr(g.PeerIP)
+	// A gateway on the leader's machine connects over loopback, which other machines cannot use.
+	if hosts, err := netip.ParseAddrPort(g.HostAddress); err == nil && ip.IsLoopback() && !hosts.Addr().IsUnspecified() {
+		ip = hosts.Addr()
+	}
+	return netip.AddrPortFrom(ip, a.Port()).String(), ip.IsValid()
 }

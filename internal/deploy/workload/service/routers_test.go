@@ -23,7 +23,7 @@ func TestRouters_SyncStateComparesIncarnationAndCounter(t *testing.T) {
 		{Incarnation: "other", Epoch: 1, Counter: published + 1}: routing.SyncBehind,
 	} {
 		w.Gateways[0].State.Serving = serving
-		if got := s.Routers(w, routing.Subscriptions{})[0].State; got != want {
+		if got := s.Routing().Routers(w, routing.Subscriptions{})[0].State; got != want {
 			t.Errorf("serving %v: state = %v, want %v", serving, got, want)
 		}
 	}
@@ -40,12 +40,14 @@ func TestRouters_ReportsGatewayAndClientStatus(t *testing.T) {
 	serves := func(serves, persisted uint64, sinceLastSeen time.Duration) *routing.GatewayState {
 		return &routing.GatewayState{Connected: sinceLastSeen == 0, Serving: at(serves), Persisted: at(persisted), SinceLastSeen: sinceLastSeen}
 	}
-	w := &ClusterState{Incarnation: "i", Sequence: 30, Gateways: []KnownGateway{
-		{Gateway: Gateway{Name: "g1"}, State: serves(20, 20, 0)},
-		{Gateway: Gateway{Name: "g2"}, State: serves(20, 10, 0)},
-		{Gateway: Gateway{Name: "g3"}, State: serves(10, 10, time.Minute), SinceLastSeen: time.Minute},
-		{Gateway: Gateway{Name: "g4"}, State: &routing.GatewayState{Connected: true, Serving: view.Version{Incarnation: "other", Epoch: 1, Counter: 9}, Persisted: at(20)}},
-	}}
+	w := &ClusterState{
+		Observer: ReportsOnly{}, Incarnation: "i", Sequence: 30, Gateways: []KnownGateway{
+			{Gateway: Gateway{Name: "g1"}, State: serves(20, 20, 0)},
+			{Gateway: Gateway{Name: "g2"}, State: serves(20, 10, 0)},
+			{Gateway: Gateway{Name: "g3"}, State: serves(10, 10, time.Minute), SinceLastSeen: time.Minute},
+			{Gateway: Gateway{Name: "g4"}, State: &routing.GatewayState{Connected: true, Serving: view.Version{Incarnation: "other", Epoch: 1, Counter: 9}, Persisted: at(20)}},
+		},
+	}
 	h := routing.Subscriptions{Subscribers: []routing.Subscription{
 		{Role: "gateway", Name: "g1", Connected: true, Version: at(7), Current: true},
 		{Role: "service", Name: "web", Connected: true, Version: at(6), Behind: 5 * time.Second},
@@ -73,20 +75,20 @@ func TestRouters_ReportsGatewayAndClientStatus(t *testing.T) {
 		{Role: "caller", Name: "own", Via: "r1", View: at(7), Connected: true, State: routing.SyncRejected, StatusText: "endpoint update not fully applied: no instances"},
 		{Role: "caller", Name: "job", Via: "r1", View: at(7), Connected: true, State: routing.SyncCurrent, StatusText: "current"},
 	}
-	if d := cmp.Diff(want, s.Routers(w, h)); d != "" {
+	if d := cmp.Diff(want, s.Routing().Routers(w, h)); d != "" {
 		t.Error(d)
 	}
 	// The gateways listed as stale are the ones that block stopping the first revision.
-	reason, reached := s.Reachability(w).MayRouteToRevision("s-00001")
+	reason, reached := s.Routing().Reachability(w).MayRouteToRevision("s-00001")
 	if !reached || reason != "gateway g4 has routes that are not in the store" {
 		t.Errorf("reason = %q, want g4's unknown routes", reason)
 	}
 	w.Gateways = w.Gateways[:3]
-	if reason, reached := s.Reachability(w).MayRouteToRevision("s-00001"); !reached || reason != "gateway g2 may still route to it" {
+	if reason, reached := s.Routing().Reachability(w).MayRouteToRevision("s-00001"); !reached || reason != "gateway g2 may still route to it" {
 		t.Errorf("reason = %q, want g2's stale routes", reason)
 	}
 	w.Gateways = w.Gateways[:1]
-	if reason, reached := s.Reachability(w).MayRouteToRevision("s-00001"); reached {
+	if reason, reached := s.Routing().Reachability(w).MayRouteToRevision("s-00001"); reached {
 		t.Errorf("the revision is still reachable: %q", reason)
 	}
 }

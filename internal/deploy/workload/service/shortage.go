@@ -11,7 +11,7 @@ import (
 
 // ResizeActive applies [Revision.Resize] to all active revisions, so that no two use the same memory.
 // The result is in the order of [Snapshot.ActiveRevisions].
-func (s *Snapshot) ResizeActive(cs *ClusterState) ([]Revision, error) {
+func (s Scaling) ResizeActive(cs *ClusterState) ([]Revision, error) {
 	var out []Revision
 	for _, doc := range s.ActiveRevisions() {
 		placed, err := doc.Value.Resize(s.InstanceCount(doc.Value), cs)
@@ -25,18 +25,25 @@ func (s *Snapshot) ResizeActive(cs *ClusterState) ([]Revision, error) {
 
 // withReservation returns cs as it will be once r's placement is stored.
 func (cs *ClusterState) withReservation(r Revision) *ClusterState {
-	if r.Template.Resources.ReservedMemory() == 0 || cs.Reservations == nil {
+	if r.Template.Resources.ReservedMemory() == 0 {
 		return cs
 	}
 	next, reservations := *cs, cs.Reservations().Clone()
 	reservations.Set(r, false)
-	next.Reservations = func() *Reservations { return reservations }
+	next.Observer = reserving{cs.Observer, reservations}
 	return &next
 }
 
+type reserving struct {
+	Observer
+	reservations *Reservations
+}
+
+func (o reserving) Reservations() *Reservations { return o.reservations }
+
 // Shortage returns an [ErrNoCapacity] error if the hosts cannot take all of the instances that the
 // service must add or move.
-func (s *Snapshot) Shortage(cs *ClusterState) error {
+func (s Scaling) Shortage(cs *ClusterState) error {
 	mustPlace := func(r Doc[Revision]) bool {
 		return len(r.Value.SlotsStayingInPlace(cs))-len(r.Value.SlotsOnLostHosts(cs)) < s.InstanceCount(r.Value)
 	}
@@ -49,11 +56,8 @@ func (s *Snapshot) Shortage(cs *ClusterState) error {
 	return nil
 }
 
-// ShortageAlerts returns an alert if the named service has a [Snapshot.Shortage].
+// ShortageAlerts returns an alert if the named service has a [Scaling.Shortage].
 func (cs *ClusterState) ShortageAlerts(service string) (out alert.List) {
-	if cs.Shortage == nil {
-		return nil
-	}
 	if err := cs.Shortage(service); err != nil {
 		out.Add("PlacementBlocked", "Instances are waiting for a host: {error}. Add a host, or scale a service down.", err)
 	}
@@ -65,7 +69,7 @@ func (cs *ClusterState) ShortageAlerts(service string) (out alert.List) {
 func (p planner) planScaleIfPossible() Work {
 	work := p.planScale()
 	requested := p.snapshot.Catalog.Value.ObservedGeneration < p.snapshot.Desired.Value.Generation
-	if work.Kind != WorkNone && !requested && p.snapshot.Shortage(p.cluster) != nil {
+	if work.Kind != WorkNone && !requested && p.snapshot.Scaling().Shortage(p.cluster) != nil {
 		return Work{}
 	}
 	return work
@@ -77,7 +81,7 @@ func (p planner) planReplaceLost() Work {
 		if !slices.ContainsFunc(doc.Value.Slots, func(s Slot) bool { return p.cluster.Lost(s.Host) }) {
 			continue // the common case, which must be cheap
 		}
-		if _, n := doc.Value.ReplaceLost(p.cluster); n > 0 && p.snapshot.Shortage(p.cluster) != nil {
+		if _, n := doc.Value.ReplaceLost(p.cluster); n > 0 && p.snapshot.Scaling().Shortage(p.cluster) != nil {
 			reason := fmt.Sprintf("hosts have room for %d of the lost instances of %s", n, doc.Value.Name)
 			return Work{Kind: WorkReplaceLost, Revision: doc.Value.Name, Reason: reason}
 		}

@@ -24,14 +24,14 @@ const (
 )
 
 // MaySleep reports whether the service's settings let it scale to zero.
-func (s *Snapshot) MaySleep() bool { return s.EffectiveDesired().maySleep() }
+func (s Scaling) MaySleep() bool { return s.EffectiveDesired().maySleep() }
 
 func (d Desired) maySleep() bool {
 	return d.Autoscaling.ScalesToZero() && d.Template.HasPort() && !d.Deleted
 }
 
 // SleepingInstances returns the instances that go to sleep and wake up with the service.
-func (s *Snapshot) SleepingInstances(cs *ClusterState) []fleet.Instance {
+func (s Scaling) SleepingInstances(cs *ClusterState) []fleet.Instance {
 	slots := s.SlotFinder()
 	return filter(cs.InstancesOf(s.Service), func(i fleet.Instance) bool {
 		return s.Catalog.Value.Referenced(i.Revision) && slots.IsCurrent(i)
@@ -39,7 +39,7 @@ func (s *Snapshot) SleepingInstances(cs *ClusterState) []fleet.Instance {
 }
 
 // LatestSleepGeneration returns the highest generation that the leader or a host has reached.
-func (s *Snapshot) LatestSleepGeneration(cs *ClusterState) fleet.SleepGeneration {
+func (s Scaling) LatestSleepGeneration(cs *ClusterState) fleet.SleepGeneration {
 	latest := s.Catalog.Value.Sleep
 	for _, i := range s.SleepingInstances(cs) {
 		latest = max(latest, i.Sleep)
@@ -57,7 +57,7 @@ func (p planner) planSleep(next Work) Work {
 	if cause, ok := p.wakeCause(next); ok {
 		return Work{Kind: WorkWake, Reason: cause.Message, Cause: cause, NeedsOperator: next.NeedsOperator}
 	}
-	if next.Kind != WorkNone || !s.MaySleep() {
+	if next.Kind != WorkNone || !s.Scaling().MaySleep() {
 		return next
 	}
 	due := p.awaitsSleepCommand()
@@ -82,60 +82,46 @@ func (p planner) wakeCause(next Work) (alert.Alert, bool) {
 	s, cs := p.snapshot, p.cluster
 	if !s.Catalog.Value.Sleep.Asleep() {
 		dormant := func(i fleet.Instance) bool { return i.Sleep.Asleep() && cs.Hosts[i.Host].Reachable() }
-		if slices.ContainsFunc(cs.InstancesOf(s.Service), dormant) && slices.ContainsFunc(s.SleepingInstances(cs), dormant) {
+		if slices.ContainsFunc(cs.InstancesOf(s.Service), dormant) && slices.ContainsFunc(s.Scaling().SleepingInstances(cs), dormant) {
 			return alert.New(ReasonStillDormant, "a host missed the last wake-up"), true
 		}
 		return alert.Alert{}, false
 	}
 	switch {
-	case s.LatestSleepGeneration(cs) > s.Catalog.Value.Sleep, p.awaitsSleepCommand() && p.idleFor() < p.idleTimeout():
+	case s.Scaling().LatestSleepGeneration(cs) > s.Catalog.Value.Sleep, p.awaitsSleepCommand() && p.cluster.IdleFor(p.snapshot.Service) < p.idleTimeout():
 		return alert.New(ReasonRequestArrived, "a request arrived"), true
-	case !s.MaySleep():
+	case !s.Scaling().MaySleep():
 		return alert.New(ReasonMinimumRaised, "its minimum is no longer zero"), true
 	case s.Routes.Value.Withheld:
 		return alert.New(ReasonChangePending, "it was restored from a backup"), true
 	case !slices.Contains(compatibleWithSleep, next.Kind):
 		return alert.New(ReasonChangePending, "{cause}", next.Reason), true
 	}
-	return p.activatorProblem()
+	return p.cluster.ActivatorProblem(p.snapshot.Service)
 }
 
 // awaitsSleepCommand reports whether a reachable host has yet to be told that the service sleeps.
 func (p planner) awaitsSleepCommand() bool {
-	return slices.ContainsFunc(p.snapshot.SleepingInstances(p.cluster), func(i fleet.Instance) bool {
+	return slices.ContainsFunc(p.snapshot.Scaling().SleepingInstances(p.cluster), func(i fleet.Instance) bool {
 		return i.Sleep < p.snapshot.Catalog.Value.Sleep && p.cluster.Hosts[i.Host].Reachable()
 	})
-}
-
-func (p planner) activatorProblem() (alert.Alert, bool) {
-	if p.cluster.ActivatorProblem == nil {
-		return alert.Alert{}, false
-	}
-	return p.cluster.ActivatorProblem(p.snapshot.Service)
 }
 
 func (p planner) idleTimeout() time.Duration {
 	return p.snapshot.EffectiveDesired().Autoscaling.EffectiveIdleTimeout()
 }
 
-func (p planner) idleFor() time.Duration {
-	if p.cluster.IdleFor == nil {
-		return 0
-	}
-	return p.cluster.IdleFor(p.snapshot.Service)
-}
-
 // sleepBlocker returns why an awake service cannot go to sleep now. All revisions sleep together, so
 // that the traffic split holds.
 func (p planner) sleepBlocker() (alert.Alert, bool) {
 	s, cs := p.snapshot, p.cluster
-	if problem, ok := p.activatorProblem(); ok {
+	if problem, ok := p.cluster.ActivatorProblem(p.snapshot.Service); ok {
 		return problem, true
 	}
 	if s.Catalog.Value.Latest == "" || p.hasUnfinishedSaga() || s.Routes.Value.Withheld || s.Routes.Value.Queueing() {
 		return alert.New(ReasonChangePending, "an operation is in progress"), true
 	}
-	idle, most := p.idleFor(), 0
+	idle, most := p.cluster.IdleFor(p.snapshot.Service), 0
 	for _, r := range s.ActiveRevisions() {
 		most = max(most, len(r.Value.Slots))
 		for _, slot := range r.Value.Slots {
@@ -151,7 +137,7 @@ func (p planner) sleepBlocker() (alert.Alert, bool) {
 		}
 	}
 	var missing []string
-	if idle < p.idleTimeout() && cs.Demand != nil {
+	if idle < p.idleTimeout() {
 		missing = cs.Demand(s).Missing
 	}
 	switch {
@@ -166,8 +152,8 @@ func (p planner) sleepBlocker() (alert.Alert, bool) {
 }
 
 // SleepCondition describes why the service is asleep or awake. ok is false if it never sleeps.
-func (s *Snapshot) SleepCondition(cs *ClusterState) (condition alert.Alert, ok bool) {
-	p := planner{s, cs}
+func (s Scaling) SleepCondition(cs *ClusterState) (condition alert.Alert, ok bool) {
+	p := planner{s.Snapshot, cs}
 	because := func(format string, cause alert.Alert) alert.Alert {
 		return alert.New(cause.Reason, format, cause.Message)
 	}
@@ -189,7 +175,7 @@ func (s *Snapshot) SleepCondition(cs *ClusterState) (condition alert.Alert, ok b
 
 // SleepWarnings returns a warning if the service should scale to zero, but no gateway could wake it.
 func (d Desired) SleepWarnings(cs *ClusterState) (warnings alert.List) {
-	if !d.maySleep() || cs.ActivatorProblem == nil {
+	if !d.maySleep() {
 		return nil
 	}
 	if problem, ok := cs.ActivatorProblem(d.Service); ok {

@@ -96,10 +96,7 @@ type placer struct {
 func newPlacer(r Revision, cs *ClusterState) *placer {
 	zones, hosts := countSlots(r.Slots)
 	p := &placer{filter: newHostFilter(r, cs), slotsByHost: hosts}
-	var assigned map[string]int
-	if cs.AssignedSlots != nil {
-		assigned = cs.AssignedSlots()
-	}
+	assigned := cs.AssignedSlots()
 	ranks := make([]hostRank, 0, len(cs.Hosts))
 	for name, h := range cs.Hosts {
 		if h.Reachable() && !cs.MassOutage && p.filter.rejection(name, hosts[name]) == "" {

@@ -44,9 +44,9 @@ func TestSpread_MatchesFullScan(t *testing.T) {
 		upTo := func(n int, label string) int { return rapid.IntRange(0, n).Draw(t, label) }
 		load := map[string]int{}
 		cs := &ClusterState{
-			Hosts: map[string]fleet.HostState{}, AssignedSlots: func() map[string]int { return load },
-			ZoneLimits: ZoneLimits{"z0": 50 * upTo(2, "admitted")},
+			Observer: ReportsOnly{}, Hosts: map[string]fleet.HostState{}, ZoneLimits: ZoneLimits{"z0": 50 * upTo(2, "admitted")},
 		}
+		fake(cs).assignedSlots = func() map[string]int { return load }
 		r := Revision{Name: "s-00001", Template: Template{Resources: Resources{MemoryBytes: 1}}}
 		for i := range 1 + upTo(8, "hosts") {
 			h := fleet.Host{Name: fmt.Sprint("h", i), Zone: fmt.Sprint("z", upTo(2, "zone"))}

@@ -2,15 +2,22 @@ package service
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/hmac"
 	"crypto/sha256"
 	"encoding/hex"
+	"fmt"
 	"maps"
+	"path"
+	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/canonical"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -196,4 +203,156 @@ func encodeProbe(p fleet.Probe) canonical.Message {
 func (t Template) clone() Template {
 	t.Command, t.Env, t.Secrets = slices.Clone(t.Command), maps.Clone(t.Env), slices.Clone(t.Secrets)
 	return t
+}
+
+// EffectiveReadyTimeout returns how long instances may take to become ready. Unless ReadyTimeout is
+// set, that is a minute, or longer if the probes allow a slower start.
+func (t Template) EffectiveReadyTimeout() time.Duration {
+	const margin = 30 * time.Second // to launch the instance, and for it to stay live
+	return cmp.Or(max(t.ReadyTimeout, 0), max(time.Minute, t.Probes.timeToReady()+margin))
+}
+
+// MaxConcurrency returns Concurrency or its default.
+func (t Template) MaxConcurrency() int {
+	return cmp.Or(max(t.Concurrency, 0), DefaultConcurrency)
+}
+
+// DrainTime returns how long a stopping instance may take to finish its in-flight requests.
+func (t Template) DrainTime() time.Duration {
+	return cmp.Or(max(t.Drain, 0), routetable.DefaultDrainTimeout)
+}
+
+// DefaultGracePeriod is the default time from SIGTERM to SIGKILL.
+const DefaultGracePeriod = 10 * time.Second
+
+// GracePeriodOrDefault returns the time that an instance has to exit after SIGTERM.
+func (t Template) GracePeriodOrDefault() time.Duration {
+	return cmp.Or(max(t.GracePeriod, 0), DefaultGracePeriod)
+}
+
+// StopTime returns the longest time that an instance may take to drain and then exit.
+func (t Template) StopTime() time.Duration { return t.DrainTime() + t.GracePeriodOrDefault() }
+
+// ScaleDownDrainTime returns the drain time of an instance that is stopped for lack of demand. Nothing
+// waits for such a stop, so it allows a request its whole timeout.
+func (t Template) ScaleDownDrainTime() time.Duration {
+	if !t.HasPort() {
+		return t.DrainTime()
+	}
+	return max(t.DrainTime(), t.EffectiveRequestTimeout())
+}
+
+// EffectiveRequestTimeout returns how long a request may wait for the first byte of its response.
+func (t Template) EffectiveRequestTimeout() time.Duration {
+	return cmp.Or(max(t.RequestTimeout, 0), routetable.DefaultFirstByteTimeout)
+}
+
+// Attachment is an object outside a workload to which a template gives its instances access.
+type Attachment struct {
+	Kind string `json:"kind"`
+	Name string `json:"name"`
+	// Part describes the selected keys, version or path.
+	Part string `json:"part,omitempty"`
+}
+
+// Kinds of attachments.
+const (
+	AttachedSecret     = "secret"
+	AttachedPullSecret = "pull secret"
+	AttachedVolume     = "volume"
+	AttachedQueue      = "queue"
+)
+
+// Attachments lists the secrets, volumes and queue that t uses.
+func (t Template) Attachments() []Attachment {
+	var all []Attachment
+	for _, s := range t.Secrets {
+		all = append(all, Attachment{AttachedSecret, s.Name, fmt.Sprintf("key=%q allKeys=%t version=%d", s.Key, s.AllKeys, s.Version)})
+	}
+	if name := t.Container.PullSecret; name != "" {
+		all = append(all, Attachment{Kind: AttachedPullSecret, Name: name})
+	}
+	for _, v := range t.Container.Volumes {
+		all = append(all, Attachment{AttachedVolume, v.Name, fmt.Sprintf("subPath=%q readOnly=%t shared=%t", v.SubPath, v.ReadOnly, v.Shared)})
+	}
+	if t.Queue != "" {
+		all = append(all, Attachment{Kind: AttachedQueue, Name: t.Queue})
+	}
+	return all
+}
+
+// Artifacts returns the digests of the uploads that t needs: its executable and its source directory.
+func (t Template) Artifacts() []string {
+	return slices.DeleteFunc([]string{t.Artifact, t.Source}, func(d string) bool { return d == "" })
+}
+
+// SourceCommand returns the path of the program within the source directory, or "" if the program
+// comes from elsewhere.
+func (t Template) SourceCommand() string {
+	if t.Source == "" || t.Artifact != "" || len(t.Command) == 0 {
+		return ""
+	}
+	if program := t.Command[0]; strings.Contains(program, "/") && !path.IsAbs(program) {
+		return path.Join(t.Dir, program)
+	}
+	return ""
+}
+
+func (t Template) checkSource() error {
+	switch program := t.SourceCommand(); {
+	case t.Source == "":
+		return nil
+	case t.IsContainer():
+		return naming.Invalidf("use either --source or --image",
+			"a revision cannot have both a source directory and an image")
+	case t.Dir != "" && !filepath.IsLocal(t.Dir):
+		return naming.Invalidf("use a path relative to the source directory, or clear it with --dir ''",
+			"working directory %q is outside the source directory", t.Dir)
+	case program != "" && !filepath.IsLocal(program):
+		return naming.Invalidf("", "command %q is outside the source directory", t.Command[0])
+	}
+	return CheckDigest(t.Source)
+}
+
+// EffectiveProtocol returns Protocol or its default.
+func (t Template) EffectiveProtocol() view.Protocol { return cmp.Or(t.Protocol, view.HTTP) }
+
+// nonDefaultProtocol returns "" for HTTP/1.1, so that naming the default creates no revision.
+func (t Template) nonDefaultProtocol() view.Protocol {
+	if t.Protocol == view.HTTP {
+		return ""
+	}
+	return t.Protocol
+}
+
+func (t Template) checkProtocol() error {
+	switch t.EffectiveProtocol() {
+	case view.HTTP, view.HTTP2, view.GRPC, view.TCP:
+		return nil
+	}
+	return naming.Invalidf("use http, http2, grpc or tcp", "unknown protocol %q", t.Protocol)
+}
+
+// Protocol returns the protocol of the revision with the most published traffic, or else the
+// requested protocol.
+func (s *Snapshot) Protocol() view.Protocol {
+	t, highest := s.Desired.Value.Template, -1
+	for _, split := range s.Routes.Value.Current.Splits {
+		if r := s.Revision(split.Revision); r.Exists() && split.Percent > highest {
+			t, highest = r.Value.Template, split.Percent
+		}
+	}
+	return t.EffectiveProtocol()
+}
+
+// UsesMTLS reports whether the requested revision, or any that is routed, serves mutual TLS.
+func (s *Snapshot) UsesMTLS() bool {
+	for _, split := range s.Routes.Value.Current.Splits {
+		for _, name := range split.Allowed {
+			if s.Revision(name).Value.Template.MTLS {
+				return true
+			}
+		}
+	}
+	return s.Desired.Value.Template.MTLS
 }

@@ -10,9 +10,15 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
+// Routing has the rules about the routes that the service needs, and those that clients may still use.
+type Routing struct{ *Snapshot }
+
+// Routing applies the [Routing] rules to s.
+func (s *Snapshot) Routing() Routing { return Routing{s} }
+
 // DesiredShares returns the requested traffic split, with the "latest" alias resolved to
 // latestRevision and its rollout applied. Every other revision in the split must exist, but may be retired.
-func (s *Snapshot) DesiredShares(latestRevision string) ([]TrafficShare, error) {
+func (s Routing) DesiredShares(latestRevision string) ([]TrafficShare, error) {
 	targets := s.DesiredFor(latestRevision).Traffic
 	if len(targets) == 0 {
 		targets = []Target{{Percent: 100}}
@@ -73,7 +79,7 @@ func (s *Snapshot) EffectiveLatestRevision() string {
 const EffectDesiredTraffic = "desired traffic"
 
 // DesiredTrafficKey returns a string that changes with the desired traffic, host names or visibility.
-func (s *Snapshot) DesiredTrafficKey() string {
+func (s Routing) DesiredTrafficKey() string {
 	shares, err := s.DesiredShares(s.EffectiveLatestRevision())
 	if err != nil {
 		return err.Error()
@@ -110,7 +116,7 @@ func (s *Snapshot) UpdatedCatalog(shares []TrafficShare, latest string, now time
 
 // GainsTraffic reports whether route sends the revision requests that it does not get now: a larger share, or
 // its first ones by a tag. An operation waits only for such revisions, since it makes the others no worse off.
-func (s *Snapshot) GainsTraffic(route routetable.Route, revision string) bool {
+func (s Routing) GainsTraffic(route routetable.Route, revision string) bool {
 	applied := s.AppliedRoute()
 	if RoutesTo(route, revision) && !RoutesTo(applied, revision) {
 		return true
@@ -163,7 +169,7 @@ func addShare(shares []TrafficShare, p TrafficShare) []TrafficShare {
 
 // BuildRoute returns the route that divides requests for hostNames according to shares. Request
 // limits come from the revision with the largest share.
-func (s *Snapshot) BuildRoute(shares []TrafficShare, hostNames []string) routetable.Route {
+func (s Routing) BuildRoute(shares []TrafficShare, hostNames []string) routetable.Route {
 	r := routetable.Route{Service: s.Service, Hosts: slices.Clone(hostNames)}
 	primary := TrafficShare{Percent: -1}
 	for _, p := range shares {
@@ -186,13 +192,13 @@ func (s *Snapshot) BuildRoute(shares []TrafficShare, hostNames []string) routeta
 }
 
 // AppliedRoute builds the route for the last successfully applied traffic split and host names.
-func (s *Snapshot) AppliedRoute() routetable.Route {
+func (s Routing) AppliedRoute() routetable.Route {
 	c := s.Catalog.Value
 	return WithClusterLocal(s.BuildRoute(c.Traffic, c.HostNames), c.ClusterLocal)
 }
 
 // Publishes reports whether route is the published one. A pool publishes nothing, so any route matches.
-func (s *Snapshot) Publishes(route routetable.Route) bool {
+func (s Routing) Publishes(route routetable.Route) bool {
 	return s.IsPool() || s.Routes.Exists() && routetable.SameRouting(s.Routes.Value.Current, route)
 }
 

@@ -36,10 +36,10 @@ func (s *Snapshot) ExcessHistory() ExcessHistory {
 		}
 	}
 	// The record of a release failure is what prevents its retry.
-	newest, failed := s.newestDeploy(), s.failedGeneration()
+	newest, failed := s.Operations().newestDeploy(), s.Operations().failedGeneration()
 	for _, r := range s.Sagas {
 		watched := r.Value.Kind == WorkDeploy && (c.Rollout.Active() && r.Value.Subject == c.Rollout.Revision ||
-			c.Serves(r.Value.Subject) && s.AwaitsVerification(r.Value.Subject))
+			c.Serves(r.Value.Subject) && s.Releases().AwaitsVerification(r.Value.Subject))
 		if !r.Value.Open() && !watched && r.Value.ID != newest && !(r.Value.State == saga.Failed && r.Value.Generation == failed) {
 			e.Sagas = append(e.Sagas, r)
 		}
@@ -58,7 +58,7 @@ func (s *Snapshot) ExcessHistory() ExcessHistory {
 }
 
 // newestDeploy returns the ID of the last deploy saga. Status shows it, so it is never trimmed.
-func (s *Snapshot) newestDeploy() string {
+func (s Operations) newestDeploy() string {
 	var newest saga.Record
 	for _, r := range s.Sagas {
 		if r.Value.Kind == WorkDeploy && r.Value.Compare(newest) > 0 {

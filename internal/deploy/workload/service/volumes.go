@@ -205,28 +205,17 @@ func (f hostFilter) missingVolume(host string) string {
 	return ""
 }
 
-// HostOfVolume returns the host that has the volume's data, or "" if any that declares it will do.
-func (cs *ClusterState) HostOfVolume(name string) string {
-	if cs.VolumeHost == nil {
-		return ""
-	}
-	return cs.VolumeHost(name)
-}
-
 // ErrHostsReconnecting is the error of a check that must wait until hosts have had time to connect.
 var ErrHostsReconnecting = errors.New("hosts are still reconnecting")
 
 // checkVolumeKnown returns an error if v needs a single writer, and a host that has not reported may
 // write to the volume or have its data.
 func (cs *ClusterState) checkVolumeKnown(v VolumeMount) error {
-	if cs.CheckReconciled == nil || !v.SingleWriter() || !v.OnNetwork() && cs.HostOfVolume(v.Name) != "" {
+	if !v.SingleWriter() || !v.OnNetwork() && cs.HostOfVolume(v.Name) != "" {
 		return nil // the host that has the data admits one writer
 	}
 	if err := cs.CheckReconciled(); err != nil {
 		return fmt.Errorf("cannot write to volume %s yet: %w", v.Name, err)
-	}
-	if cs.DoubtfulVolumes == nil {
-		return nil
 	}
 	if host := cs.DoubtfulVolumes()[v.Name]; host != "" {
 		return fmt.Errorf("volume %s may have been written on the retired host %s after the restored backup: %s", v.Name, host, RetiredVolumeHint)
@@ -276,7 +265,7 @@ func (cs *ClusterState) CheckVolumes(t Template, isOwn func(host string, w fleet
 func (cs *ClusterState) volumeInUseError(host string, w fleet.VolumeWriter) error {
 	advice := fmt.Sprintf("run `fairlead delete %s`, or keep it and delete this workload", w.Service)
 	if !cs.Hosts[host].Connected {
-		advice = fmt.Sprintf("reconnect the host, or shut it down and run `fairlead hosts retire %s`", host)
+		advice = fmt.Sprintf("reconnect the host, or shut it down and run `fairlead cluster hosts retire %s`", host)
 	} else if w.Task {
 		advice = "wait for its task to finish"
 	}

@@ -35,7 +35,10 @@ func (p planner) planMoveWarm() Work {
 		return Work{Kind: WorkExpireWarm, Revision: r.Name, Reason: "no other host has room for " + r.Name}
 	}
 	reason := cmp.Or(p.cluster.DrainReason(gone[0].Host), "host lost")
-	return Work{Kind: WorkMoveWarm, Revision: r.Name, Reason: fmt.Sprintf("instance %s, kept warm for rollback, must move off host %s (%s)", gone[0].ID, gone[0].Host, reason)}
+	return Work{
+		Kind: WorkMoveWarm, Revision: r.Name,
+		Reason: fmt.Sprintf("instance %s, kept warm for rollback, must move off host %s (%s)", gone[0].ID, gone[0].Host, reason),
+	}
 }
 
 // drainableSlots returns r's slots to move off draining hosts, or nil while a gateway may route to r.
@@ -44,7 +47,7 @@ func (s *Snapshot) drainableSlots(r Revision, cs *ClusterState) []Slot {
 	if len(slots) == 0 {
 		return nil
 	}
-	if _, reached := s.Reachability(cs).MayRouteToRevision(r.Name); reached {
+	if _, reached := s.Routing().Reachability(cs).MayRouteToRevision(r.Name); reached {
 		return nil
 	}
 	return slots
@@ -57,6 +60,6 @@ func (s *Snapshot) RelocateWarm(cs *ClusterState) (Revision, error) {
 	n := len(r.Slots)
 	r = r.EvictLost(cs)
 	drains := s.drainableSlots(r, cs)
-	r.Slots, r.Leaving = r.slotsExcept(drains), append(slices.Clone(r.Leaving), drains...)
+	r.Slots, r.Leaving = SlotsExcept(r.Slots, drains), append(slices.Clone(r.Leaving), drains...)
 	return r.Grow(n, cs)
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 // plan is a change to the set of probers.
@@ -123,10 +124,10 @@ func (sc *Scheduler) newPlan() *plan {
 
 func (p *plan) writes() (writes []store.Write) {
 	for _, name := range p.deletedRecords {
-		writes = append(writes, store.Write{Key: ProberRecord{Name: name}.key(), Unconditional: true, Delete: true})
+		writes = append(writes, records.Removal(KindProber, name))
 	}
 	for _, r := range p.changedRecords {
-		writes = append(writes, r.toStoreWrite())
+		writes = append(writes, records.Replacement(KindProber, r.Name, r))
 	}
 	return writes
 }

@@ -50,16 +50,6 @@ type ProberRecord struct {
 	Expired bool `json:"expired,omitempty"`
 }
 
-func (r ProberRecord) key() store.Key { return store.Key{Kind: KindProber.Name, Name: r.Name} }
-
-func (r ProberRecord) toStoreWrite() store.Write {
-	b, err := json.Marshal(r)
-	if err != nil { // unreachable
-		panic("discovery: cannot encode a prober: " + err.Error())
-	}
-	return store.Write{Key: r.key(), Unconditional: true, Body: b}
-}
-
 // KindProber holds the registered probers, by name.
 var KindProber = kind.Define(kind.Of[ProberRecord]{Name: "prober", Uncached: true})
 
@@ -188,7 +178,8 @@ func (sc *Scheduler) CheckProbers() {
 			if sc.reassignPendingSince.IsZero() {
 				sc.reassignPendingSince = now
 			}
-			sc.cfg.Log.Warn("alert: prober is unreachable; reassigning its targets", "prober", m.Name, "zone", m.Zone, "for", now.Sub(m.lastSeen).Round(time.Second))
+			sc.cfg.Log.Warn("alert: prober is unreachable; reassigning its targets", "prober", m.Name, "zone", m.Zone, "for",
+				now.Sub(m.lastSeen).Round(time.Second))
 		case !timedOut && m.unreachable:
 			m.unreachable = false
 			sc.scheduleFullPlan()
@@ -238,7 +229,8 @@ func (sc *Scheduler) updateAllUnreachable(numReachable int) {
 	switch none := numReachable == 0 && sc.hasProbers; {
 	case none && !sc.noProberReachable:
 		sc.noProberReachable = true
-		sc.cfg.Log.Error("alert: all probers are unreachable; missing probe results do not eject instances", "probers", slices.Sorted(maps.Keys(sc.probers)), "instances", len(sc.targets))
+		sc.cfg.Log.Error("alert: all probers are unreachable; missing probe results do not eject instances", "probers",
+			slices.Sorted(maps.Keys(sc.probers)), "instances", len(sc.targets))
 	case !none && sc.noProberReachable:
 		sc.noProberReachable = false
 		sc.cfg.Log.Info("a prober is reachable again; probing has resumed")
@@ -252,7 +244,8 @@ func (sc *Scheduler) updateSuspects() {
 		switch suspect := slices.Contains(suspects, m.NumericID); {
 		case suspect && m.suspectSince.IsZero():
 			m.suspectSince = sc.cfg.Now()
-			sc.cfg.Log.Error("alert: prober is suspect because most of its probes fail; its failures now require confirmation", "prober", m.Name, "zone", m.Zone, "reason", sc.describeProbeFailures(m))
+			sc.cfg.Log.Error("alert: prober is suspect because most of its probes fail; its failures now require confirmation",
+				"prober", m.Name, "zone", m.Zone, "reason", sc.describeProbeFailures(m))
 		case !suspect && !m.suspectSince.IsZero():
 			sc.cfg.Log.Info("prober is no longer suspect", "prober", m.Name, "for", sc.cfg.Now().Sub(m.suspectSince).Round(time.Second))
 			m.suspectSince = time.Time{}

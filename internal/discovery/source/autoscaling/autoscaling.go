@@ -40,7 +40,7 @@ type provider struct {
 func New(spec *pb.AutoScalingSource, log *slog.Logger) (orchestrator.Provider, error) {
 	for _, name := range spec.GetGroups() {
 		if name == "" || len(name) > maxNameLength || strings.Contains(name, ":") {
-			return nil, errcode.New(errcode.Invalid, "set --group to the name of a group, not its ARN", "invalid Auto Scaling group %q", name)
+			return nil, errcode.New(errcode.Invalid, "list names in autoscaling.groups, not ARNs", "invalid Auto Scaling group %q", name)
 		}
 	}
 	poller, err := awspoll.New(spec, log)

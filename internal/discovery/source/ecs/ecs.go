@@ -31,7 +31,7 @@ type provider struct {
 
 // New validates spec and returns its provider. It does not contact AWS.
 func New(spec *pb.ECSSource, log *slog.Logger) (orchestrator.Provider, error) {
-	const hint = "set --cluster to the name or ARN of an ECS cluster"
+	const hint = "set ecs.cluster to the name or ARN of an ECS cluster"
 	if spec.GetCluster() == "" {
 		return nil, errcode.New(errcode.Invalid, hint, "an ECS cluster is required")
 	}

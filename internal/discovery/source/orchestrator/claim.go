@@ -78,7 +78,7 @@ func originsOf(name string, namespaces []string) (out []string) {
 func sortedSet(s []string) []string { return slices.Compact(slices.Sorted(slices.Values(s))) }
 
 // redeclare returns the claim that replaces old. providers are the origins that have instances now.
-func redeclare(old claim, service string, origins, providers []string) (claim, Result, error) {
+func redeclare(old claim, service string, origins, providers []string) (_ claim, changed bool, _ error) {
 	next := claim{Service: service, Sources: sortedSet(origins), Namespaces: old.Namespaces, Declared: len(origins) > 0}
 	if !next.Declared {
 		next.Sources = providers
@@ -99,21 +99,19 @@ func redeclare(old claim, service string, origins, providers []string) (claim, R
 	remains := func(origin string) bool { return slices.Contains(bound, origin) }
 	switch {
 	case next.Declared && old.Declared && slices.Equal(old.Sources, next.Sources):
-		return old, Unchanged, nil
+		return old, false, nil
 	case !next.Declared && !old.Declared && (len(providers) > 0 || old.Service == "" || old.isReleased()):
-		return old, Unchanged, nil
+		return old, false, nil
 	case !next.Declared && len(providers) > 1:
-		return old, "", errcode.New(errcode.Invalid, "first keep only one, with: fairlead source share "+service+" SOURCE",
+		return old, false, errcode.New(errcode.Invalid, "first keep only one, with: fairlead set "+service+" sources=SOURCE",
 			"%s has instances from several sources: %s", service, strings.Join(providers, ", "))
 	case !next.Declared:
-		return next, Deleted, nil
+		return next, true, nil
 	case len(providers) > 0 && !slices.ContainsFunc(providers, remains):
-		return old, "", errcode.New(errcode.Invalid, "list both the old and the new sources until the new instances are healthy",
+		return old, false, errcode.New(errcode.Invalid, "list both the old and the new sources until the new instances are healthy",
 			"cannot remove all instances of %s, which come from %s", service, strings.Join(providers, ", "))
-	case old.Declared:
-		return next, Updated, nil
 	}
-	return next, Created, nil
+	return next, true, nil
 }
 
 // updateClaims binds the free names that sources report, and deletes the claims that operators have

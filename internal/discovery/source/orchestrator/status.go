@@ -10,11 +10,13 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/model/apikind"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/remote"
 )
 
@@ -31,11 +33,10 @@ const slowListing = time.Minute
 type Status struct {
 	Name      string
 	Spec      *pb.SourceSpec // without credentials
-	UpdatedBy string
-	Synced    bool          // the source's data is current
-	Listed    bool          // the source has been listed since this replica became the leader
-	Lag       time.Duration // the age of the data, if Listed
-	Services  []string      // sorted
+	Synced    bool           // the source's data is current
+	Listed    bool           // the source has been listed since this replica became the leader
+	Lag       time.Duration  // the age of the data, if Listed
+	Services  []string       // sorted
 	Instances int
 	Problems  []Problem // sorted by subject
 }
@@ -48,26 +49,34 @@ type Problem struct {
 	Since           time.Time // zero if unknown
 }
 
-// List returns the sources, sorted by name, and the origins of the services that are declared or that
-// no bound origin reports.
-func (m *Manager) List(ctx context.Context) (sources []Status, declarations map[string][]string, _ error) {
-	t, err := m.leading()
-	if err != nil {
-		return nil, nil, err
+// Status returns the state of the named source. It is zero if this replica has not loaded the source.
+func (m *Manager) Status(name string) Status {
+	all := m.statuses()
+	if i := slices.IndexFunc(all, func(s Status) bool { return s.Name == name }); i >= 0 {
+		return all[i]
 	}
-	t.reload(ctx, false)
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if !t.loaded {
-		return nil, nil, errcode.New(errcode.Unavailable, "retry in a few seconds", "cannot read the sources from the store")
+	return Status{}
+}
+
+// ReportStatus implements [resource.Reporter].
+func (m *Manager) ReportStatus(_ context.Context, spec *pb.SourceSpec, r *pb.Resource) error {
+	s := m.Status(r.GetName())
+	status := &pb.SourceStatus{Type: TypeOf(spec), Synced: s.Synced, Services: s.Services, Instances: wire.ClampInt32(s.Instances)}
+	if apikind.SetStatus(r, status); s.Listed {
+		status.Lag = durationpb.New(s.Lag)
 	}
-	declarations = map[string][]string{}
-	for service, c := range t.claims {
-		if len(c.Value.Sources) > 0 && (c.Value.Declared || !t.isReported(service)) {
-			declarations[service] = c.Value.origins()
+	if !s.Synced {
+		r.State = pb.Resource_STATE_PROGRESSING
+	}
+	for _, p := range s.Problems {
+		if p.Subject == "" && !s.Synced {
+			r.State = pb.Resource_STATE_FAILING
 		}
+		r.Problems = append(r.Problems, &pb.IntegrationProblem{
+			Reason: string(p.Reason), Subject: p.Subject, Message: p.Message, Remedy: p.Remedy, Since: wire.TimestampProto(p.Since),
+		})
 	}
-	return t.statuses(), declarations, nil
+	return nil
 }
 
 func (m *Manager) statuses() []Status {
@@ -86,8 +95,7 @@ func (t *term) statuses() (out []Status) {
 		if w.record.Version == 0 {
 			continue
 		}
-		s := Status{Name: name, UpdatedBy: w.record.Value.UpdatedBy, Synced: w.isCurrent(), Listed: w.synced, Lag: w.lag()}
-		s.Spec, _ = w.record.Value.publicSpec() // the error is among the problems
+		s := Status{Name: name, Spec: w.record.Value.Spec, Synced: w.isCurrent(), Listed: w.synced, Lag: w.lag()}
 		s.Problems = slices.Collect(maps.Values(w.problems))
 		if _, failing := w.problems[""]; !failing && (w.synced && s.Lag > w.maxLag || time.Since(w.started) > slowListing && !s.Synced) {
 			reason, remedy := remote.Describe(nil)
@@ -139,8 +147,8 @@ func (t *term) isReported(service string) bool {
 // collision describes why some origins may not provide a service. It cannot know which one is meant to
 // have the name, so its remedy leads with the way to rebind it.
 func (t *term) collision(service string, ignored []string) Problem {
-	c, share := t.claims[service].Value, "fairlead source share "+service+" "
-	bound, move := strings.Join(c.origins(), " "), "`"+share+ignored[0]+"`"
+	c, share := t.claims[service].Value, "fairlead set "+service+" sources="
+	bound, move := strings.Join(c.origins(), ","), "`"+share+ignored[0]+"`"
 	cause, remedy := "belongs to "+strings.Join(c.origins(), ", "), "run "+move
 	switch owner, owned := t.owners[service]; {
 	case !owned:
@@ -148,7 +156,7 @@ func (t *term) collision(service string, ignored []string) Problem {
 	case owner.Value.Source != ownership.Orchestrator:
 		cause, remedy = "belongs to a "+ownership.DescribeSource(owner.Value.Source)+" workload", "remove that workload and run "+move
 	case t.isReported(service):
-		remedy = "run `" + share + bound + " " + ignored[0] + "` to use both, and then " + move + " to use only it"
+		remedy = "run `" + share + bound + "," + ignored[0] + "` to use both, and then " + move + " to use only it"
 	default:
 		cause += ", which does not report it now"
 	}
@@ -168,10 +176,10 @@ func (m *Manager) ServiceAlerts(service string) (out []alert.Alert) {
 			switch {
 			case p.Subject == "" && (service == "" || slices.Contains(s.Services, service)):
 				a = alert.New(ReasonSourceFailing, "Source {source} cannot be read ({cause}), so its instances stay as they were. "+
-					"Run `fairlead source list`.", s.Name, string(p.Reason))
+					"Run `fairlead get sources`.", s.Name, string(p.Reason))
 			case p.Subject != "" && (service == "" || service == p.Subject):
 				a = alert.New(ReasonSourceProblem, "Source {source} has a problem with {subject} ({cause}): {error}. "+
-					"Run `fairlead source list`.", s.Name, p.Subject, string(p.Reason), p.Message)
+					"Run `fairlead get sources`.", s.Name, p.Subject, string(p.Reason), p.Message)
 			default:
 				continue
 			}

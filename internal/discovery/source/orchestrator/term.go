@@ -80,11 +80,11 @@ func (t *term) reload(ctx context.Context, ownWrites bool) {
 	t.storeMu.Lock()
 	defer t.storeMu.Unlock()
 	s := t.leader.Snapshot()
-	changed := s.ChangedSince(t.snapshot, kindSource, kindClaim, ownership.Kind)
+	changed := s.ChangedSince(t.snapshot, Kind, kindClaim, ownership.Kind)
 	if t.snapshot = s; !changed {
 		return
 	}
-	sources := table.Map(s, kindSource) // a corrupt record does not count as deleted
+	sources := table.Map(s, Kind) // a corrupt record does not count as deleted
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.ctx.Err() != nil {

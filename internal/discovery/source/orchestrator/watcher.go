@@ -75,11 +75,11 @@ func (w *watcher) configure(t *term, record table.Row[sourceRecord]) {
 		}
 		return
 	}
-	spec, _ := record.Value.publicSpec() // the reporter reports the error
+	spec := record.Value.Spec // nil if the record is corrupt, which the reporter reports
 	w.typ = TypeOf(spec)
 	r := &reporter{term: t, watcher: w, log: t.cfg.Log.With("source", w.name)}
 	r.ctx, w.stop = context.WithCancel(t.ctx)
-	t.running.Go(func() { r.run(record.Value) })
+	t.running.Go(func() { r.run(record) })
 }
 
 // reporter implements Reporter for one run of a provider. It ignores reports after that run has ended.
@@ -91,10 +91,10 @@ type reporter struct {
 	listed  bool // Replace has been called
 }
 
-func (r *reporter) run(record sourceRecord) {
+func (r *reporter) run(record table.Row[sourceRecord]) {
 	for {
 		var p Provider
-		spec, err := r.term.cfg.decrypt(record)
+		spec, err := record.Value.Open(r.term.cfg.Keyring, record.Name)
 		if err == nil {
 			p, err = r.term.cfg.NewProvider(spec, r.log)
 		}

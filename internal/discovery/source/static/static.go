@@ -5,7 +5,6 @@ package static
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"net/netip"
 	"net/url"
@@ -106,8 +105,6 @@ func readEndpoints(s *table.Snapshot) (map[string][]source.Instance, error) {
 // maxEndpoints limits the size of a static service.
 const maxEndpoints = 1000
 
-const listHint = "to list static services, run: fairlead source static list"
-
 // Declare replaces the endpoints of a static service; an empty list deletes the service. Unchanged
 // endpoints keep their IDs.
 func Declare(ctx context.Context, st store.Store, name string, endpoints []Endpoint) (Service, error) {
@@ -117,9 +114,6 @@ func Declare(ctx context.Context, st store.Store, name string, endpoints []Endpo
 	}
 	var tx records.Tx
 	err := ownership.Claim(ctx, st, &tx, name, ownership.Static)
-	if len(endpoints) == 0 && errors.Is(err, ownership.ErrTaken) {
-		return next, errcode.New(errcode.Invalid, listHint, "%s is not a static service", name)
-	}
 	if err != nil {
 		return next, err
 	}
@@ -146,6 +140,8 @@ func Declare(ctx context.Context, st store.Store, name string, endpoints []Endpo
 		next.Endpoints = append(next.Endpoints, x)
 	}
 	switch {
+	case slices.Equal(next.Endpoints, old.Endpoints):
+		return next, nil
 	case len(endpoints) > 0:
 		records.Put(&tx, Kind, name, version, next)
 	case found:
@@ -157,8 +153,6 @@ func Declare(ctx context.Context, st store.Store, name string, endpoints []Endpo
 		tx.Delete(Kind, name, version)
 		tx.Add(disown...)
 		tx.Add(ownership.Release(name), ownership.DeleteExport(name), ownership.DeleteOverrides(name))
-	default:
-		return next, errcode.New(errcode.NotFound, listHint, "static service %s does not exist", name)
 	}
 	return next, tx.Commit(ctx, st)
 }

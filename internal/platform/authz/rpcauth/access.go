@@ -118,7 +118,7 @@ func (e *ForbiddenError) Unwrap() error { return ErrForbidden }
 func (e *ForbiddenError) Hint() string {
 	switch e.Subject {
 	case Anonymous:
-		return "a token or client certificate is required: run `fairlead login`, set FAIRLEAD_TOKEN, or join with a join token"
+		return "a token or client certificate is required: run `fairlead auth login`, set FAIRLEAD_TOKEN, or join with a join token"
 	case Expired:
 		return "the identity has expired or is not yet valid: check the clocks, then renew it or join again with a new token"
 	default:

@@ -26,7 +26,7 @@ func procedures() map[string][]string {
 	out := map[string][]string{}
 	for _, f := range []protoreflect.FileDescriptor{
 		fairleadv1.File_fairlead_v1_evidence_proto, fairleadv1.File_fairlead_v1_host_proto, fairleadv1.File_fairlead_v1_identity_proto,
-		fairleadv1.File_fairlead_v1_operator_proto, fairleadv1.File_fairlead_v1_exposure_proto, fairleadv1.File_fairlead_v1_credit_proto,
+		fairleadv1.File_fairlead_v1_operator_proto, fairleadv1.File_fairlead_v1_resource_proto, fairleadv1.File_fairlead_v1_credit_proto,
 		fairleadv1.File_fairlead_v1_user_proto,
 		fairleadv1.File_fairlead_v1_acme_proto, fairleadv1.File_fairlead_v1_secret_proto,
 		fairleadv1.File_fairlead_v1_job_proto, fairleadv1.File_fairlead_v1_queue_proto, fairleadv1.File_fairlead_v1_queue_worker_proto,
@@ -66,7 +66,7 @@ var allowed = map[Socket]map[Subject]string{
 		Subject(identity.Service):  "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService WorkloadService",
 		Subject(identity.Gateway):  "RouteService ACMEStorageService IdentityService/WatchRevocations SubscriptionService EvidenceService/ReportOutcomes IdentityService/Renew",
 		Subject(identity.Host):     "HostControlService QueueWorkerService IdentityService/WatchRevocations IdentityService/IssueService IdentityService/RenewAssignments IdentityService/Renew",
-		Subject(identity.Operator): "ServiceAPIService JobAPIService SecretAPIService QueueAPIService AdminAPIService DiscoveryAPIService ExposureAPIService OverrideAPIService SourceAPIService SinkAPIService AlertAPIService RegistryService ResolveService BindingAPIService UserAPIService IdentityService/IssueCaller IdentityService/RevokeIdentity IdentityService/ListIdentities IdentityService/Renew",
+		Subject(identity.Operator): "ServiceAPIService JobAPIService SecretAPIService QueueAPIService AdminAPIService DiscoveryAPIService ResourceService OverrideAPIService AlertAPIService RegistryService ResolveService UserAPIService IdentityService/IssueCaller IdentityService/RevokeIdentity IdentityService/ListIdentities IdentityService/Renew",
 	},
 	SocketGatewayHost: {
 		Anonymous: "", Expired: "", Subject(identity.Control): "", Subject(identity.Relay): "", Subject(identity.Prober): "", Subject(identity.Agent): "",

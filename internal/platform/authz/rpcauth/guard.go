@@ -244,16 +244,14 @@ func (g Guard) grpcPeer(ctx context.Context) (identity.Peer, error) {
 func (g Guard) authorize(procedure string, p identity.Peer) error {
 	for _, id := range p.RevocableIDs() {
 		if g.Revoked.Contains(id) {
-			hint := "a revoked identity cannot be restored: create one with a new name; see `fairlead identity list`"
+			hint := "a revoked identity cannot be restored: create one with a new name; see `fairlead get identities`"
 			switch id.Role {
 			case identity.Binding:
-				hint = "the binding was changed or deleted: attest again; see `fairlead identity bindings`"
+				hint = "the binding was changed or deleted: attest again; see `fairlead get bindings`"
 			case identity.Deleted:
 				id, hint = p.ID, "the workload that this certificate was issued for has been deleted; a new one with its name has other certificates"
 			}
-			err := errcode.New(errcode.Forbidden, hint, "%w: %s", identity.ErrRevoked, id)
-			err.Reason = errcode.ReasonRevoked
-			return err
+			return errcode.New(errcode.Forbidden, hint, "%w: %s", identity.ErrRevoked, id).WithReason(errcode.ReasonRevoked)
 		}
 	}
 	err := Authorize(g.Socket, procedure, p)

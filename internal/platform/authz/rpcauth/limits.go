@@ -44,7 +44,7 @@ const (
 )
 
 // bulkMethods are the methods of the user API that carry templates, secrets, tasks or files.
-var bulkMethods = []string{"Deploy", "DeployJob", "RunJob", "SetSecret", "PublishTasks", "UploadArtifact"}
+var bulkMethods = []string{"ApplyResources", "Deploy", "DeployJob", "RunJob", "SetSecret", "PublishTasks", "UploadArtifact"}
 
 // smallProcedures are the unary calls of workloads and of clients without a valid identity.
 var smallProcedures = Rule{Procedures: []string{procJoin, procRenew, procAttest, procLogin, procRegister, procResolve, procWorkload}}
@@ -68,9 +68,7 @@ func MaxRequestBytes(procedure string) int {
 func decodedSize(n, elements int) int64 { return int64(n + elementBytes*min(n/2, elements)) }
 
 func refusal(code errcode.Code, reason, hint, format string, args ...any) error {
-	err := errcode.New(code, hint, format, args...)
-	err.Reason = reason
-	return err
+	return errcode.New(code, hint, format, args...).WithReason(reason)
 }
 
 func errTooLarge(procedure string) error {

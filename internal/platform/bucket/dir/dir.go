@@ -215,7 +215,6 @@ func wrapDiskFull(err error) error {
 
 // List returns the blobs with the prefix. It skips directories that cannot contain a match.
 func (b *Bucket) List(ctx context.Context, prefix, after string) ([]bucket.Info, error) {
-	l := blobCollector{ctx: ctx, prefix: prefix, after: after}
 	start := blobsDir
 	for _, part := range parentDirs(prefix) {
 		start = path.Join(start, dirPrefix+part)
@@ -224,12 +223,40 @@ func (b *Bucket) List(ctx context.Context, prefix, after string) ([]bucket.Info,
 	if err != nil {
 		return nil, fmt.Errorf("cannot list blobs %q: %w", prefix, err)
 	}
-	err = fs.WalkDir(root.FS(), start, l.visit)
+	var found []bucket.Info
+	err = fs.WalkDir(root.FS(), start, func(filePath string, d fs.DirEntry, err error) error {
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+		if err := cmp.Or(err, ctx.Err()); err != nil {
+			return err
+		}
+		if d.IsDir() {
+			dir := namePrefix(filePath)
+			if !strings.HasPrefix(dir, prefix) && !strings.HasPrefix(prefix, dir) {
+				return fs.SkipDir
+			}
+			return nil
+		}
+		n, ok := blobName(filePath)
+		if !ok || !strings.HasPrefix(n, prefix) || n <= after {
+			return nil
+		}
+		st, err := d.Info()
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil // deleted concurrently
+		}
+		if err != nil {
+			return err
+		}
+		found = append(found, blobInfo(n, st))
+		return nil
+	})
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("cannot list blobs %q: %w", prefix, err)
 	}
-	slices.SortFunc(l.found, func(x, y bucket.Info) int { return cmp.Compare(x.Name, y.Name) })
-	return l.found, nil
+	slices.SortFunc(found, func(x, y bucket.Info) int { return cmp.Compare(x.Name, y.Name) })
+	return found, nil
 }
 
 // parentDirs returns the directories in a blob name prefix (a and b for "a/b/c"), or nil if invalid.
@@ -239,41 +266,4 @@ func parentDirs(prefix string) []string {
 		return nil
 	}
 	return strings.Split(prefix[:i], "/")
-}
-
-// blobCollector collects the blobs whose names start with prefix during a directory walk.
-type blobCollector struct {
-	ctx    context.Context
-	prefix string
-	after  string
-	found  []bucket.Info
-}
-
-func (c *blobCollector) visit(filePath string, d fs.DirEntry, err error) error {
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if err := cmp.Or(err, c.ctx.Err()); err != nil {
-		return err
-	}
-	if d.IsDir() {
-		dir := namePrefix(filePath)
-		if !strings.HasPrefix(dir, c.prefix) && !strings.HasPrefix(c.prefix, dir) {
-			return fs.SkipDir
-		}
-		return nil
-	}
-	n, ok := blobName(filePath)
-	if !ok || !strings.HasPrefix(n, c.prefix) || n <= c.after {
-		return nil
-	}
-	st, err := d.Info()
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil // deleted concurrently
-	}
-	if err != nil {
-		return err
-	}
-	c.found = append(c.found, blobInfo(n, st))
-	return nil
 }

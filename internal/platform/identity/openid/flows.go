@@ -85,7 +85,7 @@ func callbackHandler(state string, redirects chan<- url.Values) http.Handler {
 			http.Error(w, "This request does not belong to the login in progress.", http.StatusBadRequest)
 			return
 		}
-		const page = "Return to the terminal to see the result of `fairlead login`. You can close this page.\n"
+		const page = "Return to the terminal to see the result of `fairlead auth login`. You can close this page.\n"
 		w.Header().Set("Content-Length", strconv.Itoa(len(page)))
 		fmt.Fprint(w, page)
 		_ = http.NewResponseController(w).Flush() // the server is about to be closed

@@ -123,3 +123,22 @@ func ScanCommits(rows Rows, afterSequence uint64, byteLimit int) (commits []stor
 	}
 	return commits, newestSequence, rows.Err()
 }
+
+// ScanDocuments decodes the result of a list query. Each row has the newest commit's sequence number, and a
+// document's kind, name, version and body.
+func ScanDocuments(rows Rows) (list []store.Document, commitSequence uint64, _ error) {
+	for rows.Next() {
+		// If no document matches, all columns except the sequence are NULL.
+		var kind, name sql.NullString
+		var version sql.NullInt64
+		var body []byte
+		if err := rows.Scan(&commitSequence, &kind, &name, &version, &body); err != nil {
+			return nil, 0, err
+		}
+		if version.Valid {
+			key := store.Key{Kind: kind.String, Name: name.String}
+			list = append(list, store.Document{Key: key, Version: uint64(version.Int64), Body: body})
+		}
+	}
+	return list, commitSequence, rows.Err()
+}

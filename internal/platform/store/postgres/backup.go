@@ -12,7 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-var errRestoring = fmt.Errorf("%w by `fairlead restore`", store.ErrInUse)
+var errRestoring = fmt.Errorf("%w by `fairlead cluster restore`", store.ErrInUse)
 
 // holdOpen takes a shared lock for the life of the session, which excludes a Restorer.
 func (db *database) holdOpen(ctx context.Context, conn *pgx.Conn) error {

@@ -87,7 +87,7 @@ func TestOpen_RejectsNewerFormat(t *testing.T) {
 	conn := rawConn(t, o.URL)
 	rawExec(t, conn, "UPDATE "+o.Schema+".head SET schema_version = 99")
 	_, err := Open(testContext(t), o)
-	if !errors.Is(err, dataformat.ErrIncompatible) || !strings.Contains(err.Error(), "version 99") || !strings.Contains(err.Error(), "requires version 2") {
+	if !errors.Is(err, dataformat.ErrIncompatible) || !strings.Contains(err.Error(), "version 99") || !strings.Contains(err.Error(), "requires version 3") {
 		t.Fatalf("got %v", err)
 	}
 	// A store that was opened before the upgrade must stop writing.

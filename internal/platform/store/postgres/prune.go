@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -14,16 +15,17 @@ const (
 	prunesPerRetention = 64
 )
 
-func (w *writer) now() time.Time {
-	if w.db.options.Now != nil {
-		return w.db.options.Now()
+// customTime returns the time of Options.Now, or nil if the server's clock applies.
+func (w *writer) customTime() *time.Time {
+	if w.db.options.Now == nil {
+		return nil
 	}
-	return time.Now()
+	return new(w.db.options.Now())
 }
 
 // pruneIfDue deletes a batch of old commits if it is time to, and reports whether more remain.
 func (w *writer) pruneIfDue() bool {
-	now := w.now()
+	now := *cmp.Or(w.customTime(), new(time.Now()))
 	if w.conn == nil || w.db.isClosed() || now.Sub(w.prunedAt) < w.db.options.Retention/prunesPerRetention {
 		return false
 	}
@@ -47,17 +49,13 @@ func (w *writer) pruneIfDue() bool {
 // whether more remain.
 func (w *writer) prune(ctx context.Context) (more bool, _ error) {
 	q, conn := &w.db.queries, w.conn
-	var at *time.Time
-	if w.db.options.Now != nil {
-		now := w.db.options.Now()
-		at = &now
-	}
 	var locked bool
 	var expired, expiredCount, excess int64
 	var b pgx.Batch
 	b.Queue(q.begin)
 	b.Queue(q.tryLock, q.pruneLockKey).QueryRow(func(row pgx.Row) error { return row.Scan(&locked) })
-	b.Queue(q.findPrunableByAge, at, w.db.options.Retention, pruneLimit).QueryRow(func(row pgx.Row) error { return row.Scan(&expired, &expiredCount) })
+	b.Queue(q.findPrunableByAge, w.customTime(), w.db.options.Retention, pruneLimit).
+		QueryRow(func(row pgx.Row) error { return row.Scan(&expired, &expiredCount) })
 	b.Queue(q.findPrunableBySize, w.db.options.MaxLogRows, pruneLimit).QueryRow(func(row pgx.Row) error { return row.Scan(&excess) })
 	if err := conn.SendBatch(ctx, &b).Close(); err != nil {
 		return false, err

@@ -48,8 +48,10 @@ func (s *Store) tailUntilError(onCaughtUp func()) error {
 				return err
 			}
 		}
-		if err := s.catchUp(conn); err != nil {
-			return err
+		for more := true; more; {
+			if more, err = s.readNextPage(conn); err != nil {
+				return err
+			}
 		}
 		onCaughtUp()
 		if err := s.awaitCommit(conn); err != nil { // also polls, in case a notification is lost
@@ -99,16 +101,6 @@ func (s *Store) refreshSettings(conn *pgx.Conn) error {
 	return s.db.checkSettings(ctx, conn)
 }
 
-// catchUp reads the commit log on conn until every commit is available to watchers.
-func (s *Store) catchUp(conn *pgx.Conn) error {
-	for {
-		more, err := s.readNextPage(conn)
-		if err != nil || !more {
-			return err
-		}
-	}
-}
-
 // readNextPage passes the next page of the commit log to watchers and reports whether more remain.
 func (s *Store) readNextPage(conn *pgx.Conn) (more bool, _ error) {
 	ctx, cancel := context.WithTimeout(s.db.storeCtx, s.db.options.timeouts.read)
@@ -122,7 +114,8 @@ func (s *Store) readNextPage(conn *pgx.Conn) (more bool, _ error) {
 	case err != nil:
 		return false, err
 	case newest < feedSequence:
-		s.db.options.Log.Error("the PostgreSQL server has lost commits; restarting all watches", "store", s.db.location(), "expected_sequence", feedSequence, "sequence", newest)
+		s.db.options.Log.Error("the PostgreSQL server has lost commits; restarting all watches", "store", s.db.location(),
+			"expected_sequence", feedSequence, "sequence", newest)
 		s.feed.Invalidate(newest, fmt.Errorf("the PostgreSQL server has lost commits: %w (the latest is %d)", store.ErrFuture, newest))
 		return false, nil
 	case len(commits) == 0:

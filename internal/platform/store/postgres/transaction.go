@@ -24,11 +24,6 @@ type committedTxn struct {
 	digest   []byte
 }
 
-type requestResult struct {
-	result store.Result
-	err    error
-}
-
 // changeIndex locates one document change: batchTx.commits[commit].Changes[position].
 type changeIndex struct{ commit, position int }
 
@@ -40,7 +35,7 @@ type batchTx struct {
 	committed     map[string]committedTxn      // by transaction ID, to detect retries
 	documents     map[store.Key]store.Document // current versions; Body is set only if this batch wrote it
 
-	responses  []requestResult // one per request in batch
+	responses  []queue.Response // one per request in batch
 	commits    []store.Commit
 	digests    [][]byte                  // request hashes, one per commit
 	lastChange map[store.Key]changeIndex // the batch's last change to each key
@@ -111,10 +106,9 @@ func (t *batchTx) scanDocumentVersions(rows pgx.Rows) error {
 
 // evaluateAll applies each request of the batch in memory and records its response.
 func (t *batchTx) evaluateAll() {
-	t.responses = make([]requestResult, len(t.batch))
+	t.responses = make([]queue.Response, len(t.batch))
 	for i, r := range t.batch {
-		result, err := t.evaluate(r)
-		t.responses[i] = requestResult{result: result, err: err}
+		t.responses[i].Result, t.responses[i].Err = t.evaluate(r)
 	}
 }
 
@@ -127,7 +121,8 @@ func (t *batchTx) evaluate(r *queue.Request) (store.Result, error) {
 		return store.Result{}, err
 	}
 	if len(t.freeSequences) == 0 {
-		return store.Result{}, fmt.Errorf("cannot apply %s: %w: %w: the PostgreSQL server is a standby or is configured as read-only", r.Txn.ID, errNothingWritten, store.ErrReadOnly)
+		return store.Result{}, fmt.Errorf("cannot apply %s: %w: %w: the PostgreSQL server is a standby or is configured as read-only",
+			r.Txn.ID, errNothingWritten, store.ErrReadOnly)
 	}
 	c := store.Commit{Sequence: t.freeSequences[0], TransactionID: r.Txn.ID}
 	t.freeSequences = t.freeSequences[1:]
@@ -174,18 +169,12 @@ func checkCommitted(tag pgconn.CommandTag) error {
 	return nil
 }
 
-// queueLogInserts adds to b the INSERTs that append t's commits to the commit log. If now is nil, the
+// queueLogInserts adds to b the INSERTs that append t's commits to the commit log. If at is nil, the
 // server's clock supplies the timestamps.
-func (t *batchTx) queueLogInserts(q *queries, b *pgx.Batch, now func() time.Time) (changeCount int64) {
-	var at *time.Time
-	if now != nil {
-		n := now()
-		at = &n
-	}
+func (t *batchTx) queueLogInserts(q *queries, b *pgx.Batch, at *time.Time) (changeCount int64) {
 	var sequences []int64
 	var ids []string
 	var columns changeColumns
-	rows := 0
 	for _, c := range t.commits {
 		sequences, ids = append(sequences, int64(c.Sequence)), append(ids, escapeTxnID(c.TransactionID))
 		for i, x := range c.Changes {
@@ -193,12 +182,12 @@ func (t *batchTx) queueLogInserts(q *queries, b *pgx.Batch, now func() time.Time
 				columns.flush(q, b)
 			}
 			columns.add(c.Sequence, i, x)
-			rows++
+			changeCount++
 		}
 	}
 	b.Queue(q.insertCommits, sequences, ids, t.digests, at)
 	columns.flush(q, b)
-	return int64(rows)
+	return changeCount
 }
 
 // changeColumns accumulates rows of the changes table as column arrays.
@@ -254,25 +243,20 @@ func (t *batchTx) queueDocuments(q *queries, b *pgx.Batch) {
 }
 
 // escapeTxnID escapes NUL, which is valid in a transaction ID but not in a text column.
-func escapeTxnID(id string) string {
-	if !strings.ContainsAny(id, "\\\x00") {
-		return id
-	}
-	return strings.NewReplacer(`\`, `\\`, "\x00", `\0`).Replace(id)
-}
+func escapeTxnID(id string) string { return idEscaper.Replace(id) }
 
-func unescapeTxnID(id string) string {
-	if !strings.Contains(id, `\`) {
-		return id
-	}
-	return strings.NewReplacer(`\\`, `\`, `\0`, "\x00").Replace(id)
-}
+func unescapeTxnID(id string) string { return idUnescaper.Replace(id) }
+
+var (
+	idEscaper   = strings.NewReplacer(`\`, `\\`, "\x00", `\0`)
+	idUnescaper = strings.NewReplacer(`\\`, `\`, `\0`, "\x00")
+)
 
 // conflictsWithoutBody returns the conflict errors whose Current.Body has yet to be loaded.
 func (t *batchTx) conflictsWithoutBody() []*store.ConflictError {
 	var all []*store.ConflictError
 	for _, a := range t.responses {
-		if c := store.AsConflict(a.err); c != nil && c.Current.Version != 0 && c.Current.Body == nil {
+		if c := store.AsConflict(a.Err); c != nil && c.Current.Version != 0 && c.Current.Body == nil {
 			all = append(all, c)
 		}
 	}

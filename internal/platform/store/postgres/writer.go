@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/feed"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/queue"
@@ -96,7 +97,7 @@ var (
 type inDoubtError struct {
 	cause     error
 	commits   []store.Commit
-	responses []requestResult // valid if the commit succeeded
+	responses []queue.Response // valid if the commit succeeded
 }
 
 func (e *inDoubtError) Error() string { return "the commit was not acknowledged: " + e.cause.Error() }
@@ -129,7 +130,7 @@ func (w *writer) tryBatch(batch []*queue.Request) error {
 	}
 	for i, r := range batch {
 		delete(w.inDoubt, r.Txn.ID)
-		r.Complete(t.responses[i].result, t.responses[i].err)
+		r.Complete(t.responses[i].Result, t.responses[i].Err)
 	}
 	return nil
 }
@@ -260,7 +261,7 @@ func (w *writer) loadConflictBodies(ctx context.Context, t *batchTx) error {
 // writeQueries returns the statements that write t's changes, notify listeners and commit.
 func (w *writer) writeQueries(t *batchTx) *pgx.Batch {
 	q, b := &w.db.queries, &pgx.Batch{}
-	rows := t.queueLogInserts(q, b, w.db.options.Now)
+	rows := t.queueLogInserts(q, b, w.customTime())
 	t.queueDocuments(q, b)
 	newest := t.commits[len(t.commits)-1].Sequence
 	b.Queue(q.setNewestSequence, int64(newest), rows)
@@ -269,4 +270,84 @@ func (w *writer) writeQueries(t *batchTx) *pgx.Batch {
 	}
 	b.Queue("COMMIT").Exec(checkCommitted)
 	return b
+}
+
+// resolveInDoubt finds out whether an unacknowledged COMMIT succeeded, and completes the batch's
+// requests accordingly. If it cannot find out, the requests fail with store.ErrUnknown.
+func (w *writer) resolveInDoubt(batch []*queue.Request, commitErr *inDoubtError) {
+	w.db.options.Log.Warn("a commit was not acknowledged; checking whether it succeeded", "store", w.db.location(), "applies",
+		len(batch), "error", commitErr.cause)
+	ctx, cancel := context.WithTimeout(context.Background(), w.db.options.timeouts.resolve)
+	defer cancel()
+	found, err := w.findCommittedWithRetry(ctx, batch)
+	if err != nil {
+		w.db.options.Log.Error("cannot determine whether a commit succeeded", "store", w.db.location(), "error", err)
+	}
+	committed := commitErr.wasCommitted(found)
+	for i, r := range batch {
+		switch d, applied := found[r.Txn.ID]; {
+		case err != nil:
+			w.inDoubt.Add(r.Txn.ID)
+			r.Complete(store.Result{}, fmt.Errorf("cannot apply %s: %w: %w (recovery failed: %w)", r.Txn.ID, store.ErrUnknown, commitErr.cause, err))
+		case committed:
+			r.Complete(commitErr.responses[i].Result, commitErr.responses[i].Err)
+		case applied:
+			r.Complete(d.resultForRetry(r))
+		default:
+			r.Complete(store.Result{}, fmt.Errorf("cannot apply %s: %w: %w", r.Txn.ID, errNothingWritten, classifyError(commitErr.cause)))
+		}
+	}
+}
+
+// wasCommitted reports whether the COMMIT took effect, given the transactions in the database.
+func (e *inDoubtError) wasCommitted(storedByID map[string]committedTxn) bool {
+	for _, c := range e.commits {
+		if storedByID[c.TransactionID].sequence == c.Sequence {
+			return true
+		}
+	}
+	return false
+}
+
+// findCommittedWithRetry calls findCommitted until it succeeds, ctx is done or the store is closed.
+func (w *writer) findCommittedWithRetry(ctx context.Context, batch []*queue.Request) (map[string]committedTxn, error) {
+	backoff := newBackoff()
+	for {
+		found, err := w.findCommitted(ctx, batch)
+		if err == nil {
+			return found, nil
+		}
+		w.dropConnection()
+		if w.db.isClosed() || !backoff.Sleep(ctx) {
+			return nil, err
+		}
+	}
+}
+
+// findCommitted reconnects and returns the batch's committed transactions, keyed by ID.
+func (w *writer) findCommitted(ctx context.Context, batch []*queue.Request) (map[string]committedTxn, error) {
+	conn, err := w.db.connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	w.conn = conn
+	q, t := &w.db.queries, newBatchTx(batch)
+	var b pgx.Batch
+	b.Queue(q.begin)
+	b.Queue(q.lock, q.writeLockKey) // waits for the unacknowledged transaction to end
+	b.Queue(q.findCommitted, t.escapedTxnIDs()).Query(t.scanCommittedTxns)
+	b.Queue(q.incrementRecoveries) // committing a write makes the rows just read durable and replicated
+	b.Queue("COMMIT").Exec(checkCommitted)
+	w.db.warned.Store(false)
+	if err := conn.SendBatch(ctx, &b).Close(); err != nil {
+		return nil, err
+	}
+	if w.db.warned.Swap(false) {
+		return nil, errUnreplicated
+	}
+	return t.committed, nil
+}
+
+func newBackoff() retry.Backoff {
+	return retry.Backoff{Initial: 20 * time.Millisecond, Max: time.Second}
 }

@@ -38,6 +38,12 @@ type Request struct {
 	err    error
 }
 
+// Response is the outcome of a request, which the writer holds until its batch is committed.
+type Response struct {
+	Result store.Result
+	Err    error
+}
+
 // NewRequest returns a request without enqueuing it.
 func NewRequest(txn store.Transaction) *Request {
 	return &Request{Txn: txn, Digest: txn.Digest(), done: make(chan struct{})}

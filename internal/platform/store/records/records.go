@@ -92,6 +92,16 @@ func Overwrite[T any](tx *Tx, k kind.Of[T], name string, value T) {
 	tx.Writes[len(tx.Writes)-1].Unconditional = true
 }
 
+// Replacement returns a write that stores value, whatever the record's version is. It is for types that
+// can always be encoded, and panics otherwise.
+func Replacement[T any](k kind.Of[T], name string, value T) store.Write {
+	var tx Tx
+	if Overwrite(&tx, k, name, value); tx.err != nil {
+		panic(tx.err)
+	}
+	return tx.Writes[0]
+}
+
 // Removal returns a write that deletes a record if it exists.
 func Removal(k kind.Any, name string) store.Write {
 	return store.Write{Key: Key(k, name), Unconditional: true, Delete: true}

@@ -128,7 +128,7 @@ func checkVersion(ctx context.Context, path string) error {
 	if st, err := os.Stat(path); err != nil || st.Size() == 0 {
 		return nil // a new database; any problem with the path is reported later
 	}
-	db, err := sql.Open("sqlite", dsn(path, "mode", "ro", "_pragma", "busy_timeout(5000)"))
+	db, err := openReadOnly(path)
 	if err != nil {
 		return err
 	}
@@ -247,7 +247,8 @@ func (c *connections) prepare(ctx context.Context, p preparer, targets map[strin
 
 func (c *connections) readLogState(ctx context.Context) (logState, error) {
 	var p logState
-	err := c.writer.QueryRowContext(ctx, "SELECT incarnation, sequence, floor, log_bytes FROM head").Scan(&p.incarnation, &p.sequence, &p.prunedThrough, &p.logBytes)
+	err := c.writer.QueryRowContext(ctx, "SELECT incarnation, sequence, floor, log_bytes FROM head").
+		Scan(&p.incarnation, &p.sequence, &p.prunedThrough, &p.logBytes)
 	if err != nil {
 		return p, err
 	}

@@ -22,10 +22,6 @@ type diskReserve struct {
 	usedUp   atomic.Bool // there is no space even for essential writes; set only by the writer goroutine
 }
 
-func newDiskReserve(o Options) *diskReserve {
-	return &diskReserve{path: o.Path + ".ballast", size: o.ReserveBytes}
-}
-
 // transferStepBytes is the most space that another program can take from a diskReserve at once.
 const transferStepBytes = 256 << 10
 

@@ -186,7 +186,7 @@ func TestOpen_RejectsNewerFormat(t *testing.T) {
 			t.Fatalf("%s: WAL exists = %t", name, logged)
 		}
 		_, err := Open(Options{Path: p, ReserveBytes: 1 << 20})
-		if !errors.Is(err, dataformat.ErrIncompatible) || !strings.Contains(err.Error(), "version 99") || !strings.Contains(err.Error(), "requires version 2") {
+		if !errors.Is(err, dataformat.ErrIncompatible) || !strings.Contains(err.Error(), "version 99") || !strings.Contains(err.Error(), "requires version 3") {
 			t.Fatalf("%s: got %v", name, err)
 		}
 		after := files(t, p)

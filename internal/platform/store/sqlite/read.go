@@ -44,36 +44,18 @@ func (s *Store) List(ctx context.Context, q store.Query) (_ []store.Document, co
 	}
 	var list []store.Document
 	var sequence uint64
-	err := s.runRead(ctx, func(conns *connections) (err error) {
-		list, sequence, err = conns.listDocuments(ctx, q)
-		return err
+	err := s.runRead(ctx, func(conns *connections) error {
+		rows, err := conns.queryList(ctx, q)
+		if err != nil {
+			return err
+		}
+		list, sequence, err = feed.ScanDocuments(rows)
+		return errors.Join(err, rows.Close())
 	})
 	if err != nil {
 		return nil, 0, fmt.Errorf("cannot list %q: %w", q.Kind, err)
 	}
 	return list, sequence, nil
-}
-
-func (c *connections) listDocuments(ctx context.Context, q store.Query) (_ []store.Document, commitSequence uint64, err error) {
-	rows, err := c.queryList(ctx, q)
-	if err != nil {
-		return nil, 0, err
-	}
-	defer func() { err = errors.Join(err, rows.Close()) }()
-	var list []store.Document
-	for rows.Next() {
-		// If no document matches, all columns except the sequence are NULL.
-		var k, name sql.NullString
-		var version sql.NullInt64
-		var body []byte
-		if err := rows.Scan(&commitSequence, &k, &name, &version, &body); err != nil {
-			return nil, 0, err
-		}
-		if version.Valid {
-			list = append(list, store.Document{Key: store.Key{Kind: k.String, Name: name.String}, Version: uint64(version.Int64), Body: body})
-		}
-	}
-	return list, commitSequence, rows.Err()
 }
 
 func (c *connections) queryList(ctx context.Context, q store.Query) (*sql.Rows, error) {

@@ -120,7 +120,7 @@ func open(o Options) (_ *Store, err error) {
 	}
 	s := &Store{
 		options: o, files: &openFiles{path: o.Path, lock: lock},
-		reserve: newDiskReserve(o),
+		reserve: &diskReserve{path: o.Path + ".ballast", size: o.ReserveBytes},
 		queue:   queue.New("the disk"), inDoubt: queue.InDoubtSet{},
 		gone:          make(chan struct{}),
 		checkpointDue: make(chan struct{}, 1),

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/queue"
 )
@@ -122,18 +123,18 @@ func (s *Store) tryBatch(batch []*queue.Request) error {
 	}
 	lost := s.filesGoneError()
 	for i, r := range batch {
-		if responses[i].err == nil && lost != nil {
+		if responses[i].Err == nil && lost != nil {
 			s.failInDoubt(r, lost)
 			continue
 		}
 		delete(s.inDoubt, r.Txn.ID) // the outcome is now known
-		r.Complete(responses[i].result, responses[i].err)
+		r.Complete(responses[i].Result, responses[i].Err)
 	}
 	return nil
 }
 
 // transact runs the batch in one SQL transaction and returns one response per request.
-func (s *Store) transact(batch []*queue.Request) ([]requestResult, error) {
+func (s *Store) transact(batch []*queue.Request) ([]queue.Response, error) {
 	ctx := context.Background() // one caller must not cancel the whole batch
 	conns := s.conns
 	if err := conns.exec(ctx, "BEGIN IMMEDIATE"); err != nil {
@@ -176,15 +177,10 @@ func (s *Store) commit(ctx context.Context, conns *connections) error {
 	return &commitError{cause: err}
 }
 
-type requestResult struct {
-	result store.Result
-	err    error
-}
-
 // applyAll applies each request within t. A conflict fails only its own request, but a database error
 // fails the batch.
-func (s *Store) applyAll(t *batchTx, batch []*queue.Request) ([]requestResult, error) {
-	responses := make([]requestResult, len(batch))
+func (s *Store) applyAll(t *batchTx, batch []*queue.Request) ([]queue.Response, error) {
+	responses := make([]queue.Response, len(batch))
 	for i, r := range batch {
 		result, err := t.apply(r, s.reserve.diskFull.Load())
 		if errors.Is(err, errSpaceReserved) {
@@ -192,7 +188,7 @@ func (s *Store) applyAll(t *batchTx, batch []*queue.Request) ([]requestResult, e
 		} else if err != nil && store.AsConflict(err) == nil && !errors.Is(err, store.ErrInvalid) {
 			return nil, err
 		}
-		responses[i] = requestResult{result: result, err: err}
+		responses[i] = queue.Response{Result: result, Err: err}
 	}
 	return responses, nil
 }
@@ -272,4 +268,50 @@ func (s *Store) reopen() error {
 	s.conns, s.state, s.needsReopen = conns, p, false
 	s.feed.Reset(p.sequence)
 	return nil
+}
+
+const (
+	// SQLite checkpoints during a commit if the WAL reaches this multiple of Options.checkpointPages.
+	autoCheckpointFactor = 4
+	pageBytes            = 4096
+	pagesPerCommit       = 8 // estimated pages of metadata and indexes that a commit writes
+)
+
+// trackWALGrowth estimates the pages that commits added to the write-ahead log, and requests a
+// background checkpoint once Options.checkpointPages have accumulated.
+func (s *Store) trackWALGrowth(commits []store.Commit) {
+	for _, c := range commits {
+		s.walPages += pagesPerCommit
+		for _, ch := range c.Changes {
+			s.walPages += 2 * len(ch.Body) / pageBytes // stored in both documents and changes
+		}
+	}
+	if s.walPages < s.options.checkpointPages {
+		return
+	}
+	s.walPages = 0
+	notify.Signal(s.checkpointDue)
+}
+
+// runCheckpoints checkpoints the WAL on request until the store is closed. It runs in the background,
+// because a commit that checkpoints is several times slower.
+func (s *Store) runCheckpoints() {
+	for {
+		select {
+		case <-s.checkpointDue:
+		case <-s.done:
+			return
+		}
+		if err := s.checkpoint(); err != nil && !errors.Is(err, store.ErrClosed) {
+			// The data is safe in the WAL until a later checkpoint.
+			s.options.Log.Warn("cannot checkpoint the SQLite write-ahead log", "path", s.options.Path, "error", err)
+		}
+	}
+}
+
+func (s *Store) checkpoint() error {
+	return s.runRead(context.Background(), func(conns *connections) error {
+		_, err := conns.checkpointer.ExecContext(context.Background(), "PRAGMA wal_checkpoint(PASSIVE)")
+		return err
+	})
 }

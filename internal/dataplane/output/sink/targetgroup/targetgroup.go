@@ -161,7 +161,7 @@ func (d *Driver) registerValid(ctx context.Context, targets []types.TargetDescri
 	}
 	return &remote.Error{
 		Reason: remote.Misconfigured, Err: fmt.Errorf("cannot register %s: %w", *targets[0].Id, err),
-		Remedy: "use private addresses, and set --all-zones if they are outside the target group's VPC",
+		Remedy: "use private addresses, and set allZones if they are outside the target group's VPC",
 	}
 }
 

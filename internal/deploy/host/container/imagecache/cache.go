@@ -15,6 +15,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -25,6 +26,7 @@ import (
 	"time"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/singleflight"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/container/userns"
@@ -215,4 +217,31 @@ func readJSON[T any](path string) (v T, err error) {
 
 func writeJSON(path string, v any) error {
 	return fsutil.Write(path, func(f *os.File) error { return json.NewEncoder(f).Encode(v) })
+}
+
+type metrics struct {
+	pulls     *prometheus.HistogramVec
+	bytes     prometheus.Gauge
+	evictions prometheus.Counter
+}
+
+func newMetrics() metrics {
+	return metrics{
+		pulls: prometheus.NewHistogramVec(prometheus.HistogramOpts{
+			Name:    "fairlead_host_image_pull_seconds",
+			Help:    "Time to download and unpack an image, by result: ok or an error code.",
+			Buckets: prometheus.ExponentialBuckets(0.25, 4, 7),
+		}, []string{"result"}),
+		bytes: prometheus.NewGauge(prometheus.GaugeOpts{
+			Name: "fairlead_host_image_cache_bytes", Help: "Disk space used by unpacked image layers.",
+		}),
+		evictions: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "fairlead_host_image_evictions_total", Help: "Unused images that were deleted to free disk space.",
+		}),
+	}
+}
+
+// Register adds the cache's metrics to r.
+func (c *Cache) Register(r prometheus.Registerer) error {
+	return errors.Join(r.Register(c.metrics.pulls), r.Register(c.metrics.bytes), r.Register(c.metrics.evictions))
 }

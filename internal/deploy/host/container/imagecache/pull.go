@@ -55,10 +55,8 @@ func (c *Cache) tooLargeError(cause error) error {
 	if free, err := c.freeBytes(); err == nil {
 		space = fmt.Sprintf("the %d MiB of free disk space", free>>20)
 	}
-	err := errcode.New(errcode.Exhausted, "free up disk space for "+c.cfg.Dir,
-		"the unpacked image does not fit in %s: %s", space, cause.Error())
-	err.Reason = image.ReasonTooLarge
-	return err
+	return errcode.New(errcode.Exhausted, "free up disk space for "+c.cfg.Dir,
+		"the unpacked image does not fit in %s: %s", space, cause.Error()).WithReason(image.ReasonTooLarge)
 }
 
 func isDiskFull(err error) bool { return errors.Is(err, errcode.Exhausted) || statedir.IsDiskFull(err) }

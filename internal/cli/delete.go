@@ -1,0 +1,92 @@
+package cli
+
+import (
+	"errors"
+	"time"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+type deleteCmd struct {
+	Name     string `arg:"" name:"name|kind/name" noun:"service" help:"Name of a service, pool or job, or KIND/NAME. A pool's queue is kept."`
+	Revision string `name:"revision" placeholder:"REV" help:"Delete only this revision. Fails if it is still in use."`
+	DryRun   bool   `name:"dry-run" help:"For a resource other than a workload or secret, show the effect but change nothing."`
+	Force    bool   `name:"force" help:"Allow a deletion that loses instances, entries or tasks."`
+	Orphan   bool   `name:"orphan" help:"Leave a sink's entries in its destination."`
+	waitFlags
+}
+
+func (cmd *deleteCmd) Run(c *invocation, cl *client) error {
+	secret, isSecret := cutKind(cmd.Name, "secret")
+	r, bare, err := parseRef(cmd.Name)
+	switch {
+	case isSecret:
+	case err != nil:
+		return err
+	case !bare, (cmd.DryRun || cmd.Orphan) && identify(c, cl, cmd.Name) == "discovered service":
+		return cmd.deleteResource(c, cl, r)
+	}
+	switch {
+	case cmd.DryRun || cmd.Orphan:
+		return errcode.New(errcode.Invalid, "", "--dry-run and --orphan do not apply to workloads and secrets")
+	case isSecret && cmd.Revision != "":
+		return errNoRevisions
+	case isSecret:
+		return (&secretDeleteCmd{Name: secret}).Run(c, cl)
+	}
+	if cmd.Revision != "" {
+		req := &pb.DeleteRevisionRequest{Service: cmd.Name, Revision: cmd.Revision}
+		return callAndPrint(c, cl.DeleteRevision, req, func(*pb.DeleteRevisionResponse) { c.out.line("%s deleted", cmd.Revision) })
+	}
+	resp, err := cl.DeleteService(c.ctx, &pb.DeleteServiceRequest{Service: cmd.Name})
+	if err = apiError(err); err == nil {
+		return c.waitFor(cl, operation{service: cmd.Name, verb: "delete", wait: cmd.waitFlags, generation: resp.GetGeneration()})
+	}
+	switch identify(c, cl, cmd.Name) {
+	case "job":
+		return cmd.deleteJob(c, cl)
+	case "discovered service":
+		return cmd.deleteResource(c, cl, r)
+	}
+	return err
+}
+
+var errNoRevisions = errcode.New(errcode.Invalid, "omit --revision", "only a deployed service or pool has revisions")
+
+// deleteResource waits for a deletion that continues in the background only with --wait, because that
+// depends on another system.
+func (cmd *deleteCmd) deleteResource(c *invocation, cl *client, r ref) error {
+	if cmd.Revision != "" {
+		return errNoRevisions
+	}
+	req := &pb.DeleteResourceRequest{Kind: r.kind.GetName(), Name: r.name, DryRun: cmd.DryRun, Force: cmd.Force, Orphan: cmd.Orphan}
+	resp, err := cl.DeleteResource(c.ctx, req)
+	if err = apiError(err); resp.GetResult().GetAction() == pb.ResourceResult_ACTION_DELETING && cmd.Wait.set && !cmd.DryRun {
+		resp.Result.Action = pb.ResourceResult_ACTION_DELETED
+		err = cmd.awaitDeletion(c, func() (bool, error) {
+			current, err := c.getResource(cl, r)
+			if errors.Is(err, errcode.NotFound) {
+				return true, nil
+			}
+			return current.GetState() != pb.Resource_STATE_DELETING, err
+		})
+	}
+	if err != nil {
+		return err
+	}
+	return printMessage(c.out, resp, func(m *pb.DeleteResourceResponse) { printResult(c.out, m.GetResult(), cmd.DryRun) })
+}
+
+// awaitDeletion polls until deleted returns true, or the limit of --wait is reached.
+func (cmd *deleteCmd) awaitDeletion(c *invocation, deleted func() (bool, error)) error {
+	start := time.Now()
+	return c.pollJobAPI("the deletion", cmd.Name, func() (bool, error) {
+		done, err := deleted()
+		if (!done || err != nil) && cmd.Wait.expired(start) {
+			return false, errcode.New(errcode.Timeout, "it continues in the background; run `fairlead status "+cmd.Name+"`",
+				"the deletion of %s did not finish within %s", cmd.Name, shortDuration(cmd.Wait.limit))
+		}
+		return done, err
+	})
+}

@@ -1,0 +1,117 @@
+package cli
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/kubeconfig"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+)
+
+type setCmd struct {
+	Name        string   `arg:"" name:"service|kind/name" noun:"service" help:"Name of a service, or KIND/NAME. A resource is created if it does not exist."`
+	Assignments []string `arg:"" optional:"" name:"field=value" sep:"none" help:"Fields as in a manifest, such as policy.owner=payments. Use += and -= for the elements of a list, FIELD- to unset, and =@FILE or =@- to read the value."`
+	changeFlags
+	Wait   waitFlag `name:"wait" xor:"wait" help:"Wait for a source or sink to be ready, as by default; exit 1 if it is not. A duration after the flag limits the wait. Default: 15s."`
+	NoWait bool     `name:"no-wait" xor:"wait" help:"Return without waiting."`
+}
+
+func (cmd *setCmd) Run(c *invocation, cl *client) error {
+	r, bare, err := parseRef(cmd.Name)
+	if err != nil {
+		return err
+	}
+	if bare && len(cmd.Assignments) == 0 {
+		return errcode.New(errcode.Invalid, "give one such as policy.owner=payments", "no field to set")
+	}
+	assignments, err := cmd.parse(c)
+	if err != nil {
+		return err
+	}
+	// A misspelled name must not declare a new service, unless the fields say where its instances are.
+	create := !bare || slices.ContainsFunc(assignments, func(a manifest.Assignment) bool {
+		return a.Path == "endpoints" || a.Path == "sources" || strings.HasPrefix(a.Path, "policy.failover")
+	})
+	_, err = cmd.edit(c, cl, r, create, func(spec proto.Message) (err error) {
+		for _, a := range assignments {
+			err = cmp.Or(err, a.Apply(spec))
+		}
+		return err
+	})
+	if bare && !create && errors.Is(err, errcode.NotFound) {
+		return errcode.New(errcode.NotFound, "to declare it before it has instances, use service/"+r.name, "service %q not found", r.name)
+	}
+	if name := r.kind.GetName(); err != nil || cmd.DryRun || cmd.NoWait || name != "Source" && name != "Sink" {
+		return err
+	}
+	return awaitReady(c, cl, r, cmp.Or(cmd.Wait.limit, 15*time.Second))
+}
+
+// parse parses the assignments, and reads the files that they name.
+func (cmd *setCmd) parse(c *invocation) (all []manifest.Assignment, _ error) {
+	var kubeContext string
+	for _, text := range cmd.Assignments {
+		a, err := manifest.ParseAssignment(text)
+		if all = append(all, a); err != nil {
+			return nil, err
+		}
+		if a.Path == "kubernetes.context" {
+			kubeContext = a.Value
+		}
+	}
+	for i, a := range all {
+		if file, ok := strings.CutPrefix(a.Value, "@"); ok {
+			var err error
+			if all[i].Value, err = c.readValue(a.Path, file, kubeContext); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return all, nil
+}
+
+// readValue returns the value that a file gives to a field. A kubeconfig is reduced to one context, with the
+// files that it names embedded.
+func (inv *invocation) readValue(field, file, kubeContext string) (string, error) {
+	if field == "kubernetes.kubeconfig" && file != "-" {
+		return kubeconfig.Embed(file, kubeContext)
+	}
+	text, err := inv.readInput(file)
+	if err == nil && len(bytes.TrimSpace(text)) == 0 {
+		err = errcode.New(errcode.Invalid, "", "the file for %s is empty", field)
+	}
+	return strings.TrimRight(string(text), " \r\n"), err
+}
+
+// awaitReady prints a resource once it is ready or failing. It exits with ExitFailed unless it is ready.
+func awaitReady(c *invocation, cl *client, name ref, limit time.Duration) (err error) {
+	var r *pb.Resource
+	settled := 0 // one more poll lets a source claim its service names
+	for start := time.Now(); settled < 2 && time.Since(start) < limit && retry.Sleep(c.ctx, 100*time.Millisecond); {
+		if r, err = c.getResource(cl, name); err != nil {
+			return err
+		}
+		if r.GetState() != pb.Resource_STATE_PROGRESSING {
+			settled++
+		}
+	}
+	if c.out.isTable() && r != nil {
+		sanitizeFields(r)
+		printResources(c.out, name.kind, []*pb.Resource{r})
+	}
+	if r.GetState() == pb.Resource_STATE_READY {
+		return nil
+	}
+	fmt.Fprintf(c.env.Stderr, "%s is stored, but is not ready. Fairlead keeps trying; to check, run: fairlead status %[1]s\n", name)
+	return exitError{ExitFailed}
+}

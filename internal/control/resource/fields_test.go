@@ -1,0 +1,25 @@
+package resource
+
+import (
+	"errors"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+func TestKeepOtherFields(t *testing.T) {
+	old := &pb.ServiceSettings{Policy: &pb.ServicePolicy{}, Sources: []string{"old"}, Exposure: &pb.Exposure{}}
+	spec := &pb.ServiceSettings{Health: &pb.HealthContract{}, Sources: []string{"new"}}
+	err := keepOtherFields(spec.ProtoReflect(), old.ProtoReflect(), Options{Fields: []string{"health", "exposure"}})
+	if want := (&pb.ServiceSettings{Health: &pb.HealthContract{}, Policy: old.Policy, Sources: old.Sources}); err != nil || !proto.Equal(spec, want) {
+		t.Errorf("got %v, %v; want %v", spec, err, want)
+	}
+	for _, opts := range []Options{{Fields: []string{"helth"}}, {Fields: []string{"health"}, Merge: true}} {
+		if err := keepOtherFields(spec.ProtoReflect(), old.ProtoReflect(), opts); !errors.Is(err, errcode.Invalid) {
+			t.Errorf("%+v: error = %v, want Invalid", opts, err)
+		}
+	}
+}

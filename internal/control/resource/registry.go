@@ -1,0 +1,318 @@
+package resource
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
+	"github.com/fairlead-platform/fairlead/internal/model/apikind"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/keyring"
+	"github.com/fairlead-platform/fairlead/internal/platform/kind"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+// Registry holds the handlers of all kinds. It is safe for concurrent use once they are registered.
+type Registry struct {
+	DB      *table.DB
+	Keyring *keyring.Keyring
+
+	kinds map[*apikind.Kind]Kind
+}
+
+// Kind gives access to the resources of one kind. Apply and Delete need a context with a [table.Txn].
+type Kind interface {
+	// Names returns the sorted names of the resources.
+	Names(ctx context.Context) ([]string, error)
+	// Get returns a resource with its credentials hidden, or an errcode.NotFound error.
+	Get(ctx context.Context, name string, withStatus bool) (*pb.Resource, error)
+	Apply(ctx context.Context, name string, spec proto.Message, o Options) (*pb.ResourceResult, error)
+	Delete(ctx context.Context, name string, o Options) (*pb.ResourceResult, error)
+	// Members returns the names of the resources that a set of manifests has created.
+	Members(ctx context.Context, set string) ([]string, error)
+}
+
+// Register adds the handler of a kind that [NewKind] has declared.
+func Register[S proto.Message](r *Registry, stored kind.Of[Record[S]], h Handler[S]) {
+	if r.kinds == nil {
+		r.kinds = map[*apikind.Kind]Kind{}
+	}
+	k := &typedKind[S]{Registry: r, info: apikind.For(newSpec[S]()), stored: stored, handler: h}
+	k.loader, _ = h.(Loader[S])
+	r.kinds[k.info] = k
+}
+
+// Kind returns nil if the kind has no handler.
+func (r *Registry) Kind(k *apikind.Kind) Kind { return r.kinds[k] }
+
+type typedKind[S proto.Message] struct {
+	*Registry
+	info    *apikind.Kind
+	stored  kind.Of[Record[S]]
+	handler Handler[S]
+	loader  Loader[S] // nil if the spec is in the record
+}
+
+// object is a resource as it was read.
+type object[S proto.Message] struct {
+	Record[S]
+	version uint64
+	exists  bool
+	corrupt error
+}
+
+func (k *typedKind[S]) read(ctx context.Context, name string) (o object[S], err error) {
+	if records.Key(k.stored, name).Validate() != nil || k.info.GetSingleton() && name != apikind.Singleton {
+		return o, errcode.New(errcode.Invalid, "", "invalid name %.80q for the kind %s", name, k.info.GetName())
+	}
+	o.Record, o.version, _, o.corrupt = records.Get(ctx, k.DB, k.stored, name)
+	if o.exists, err = o.version != 0, records.IgnoreCorrupt(o.corrupt); err != nil || k.loader == nil {
+		return o, err
+	}
+	o.Spec, o.corrupt = k.loader.Load(ctx, name)
+	if o.exists = o.corrupt != nil || o.Spec.ProtoReflect().IsValid(); !o.exists {
+		o.Meta = Meta{}
+	}
+	return o, records.IgnoreCorrupt(o.corrupt)
+}
+
+func (k *typedKind[S]) Names(ctx context.Context) (names []string, err error) {
+	if k.loader != nil {
+		names, err = k.loader.Names(ctx)
+		return slices.Compact(slices.Sorted(slices.Values(names))), err
+	}
+	docs, _, err := k.DB.List(ctx, store.Query{Kind: k.stored.Name})
+	for _, d := range docs {
+		names = append(names, d.Name)
+	}
+	return names, err
+}
+
+func (k *typedKind[S]) Members(ctx context.Context, set string) (names []string, _ error) {
+	docs, _, err := k.DB.List(ctx, store.Query{Kind: k.stored.Name})
+	for _, d := range docs {
+		if r, _ := k.stored.Decode(d.Body); InSet(r.Set, set) && !r.Deleting {
+			names = append(names, d.Name)
+		}
+	}
+	return names, err
+}
+
+func (k *typedKind[S]) Get(ctx context.Context, name string, withStatus bool) (*pb.Resource, error) {
+	o, err := k.read(ctx, name)
+	if err != nil || !o.exists {
+		return nil, cmp.Or(err, NotFound[S](name))
+	}
+	if o.corrupt != nil {
+		o.Spec = newSpec[S]()
+	}
+	r := apikind.New(name, o.Spec)
+	r.Version, r.UpdatedBy, r.UpdatedAt, r.Set = &o.version, o.By, wire.TimestampProto(o.At), o.Set
+	switch d, reports := k.handler.(Reporter[S]); {
+	case o.corrupt != nil:
+		r.State = pb.Resource_STATE_FAILING
+		r.Problems = []*pb.IntegrationProblem{{Reason: ReasonCorrupt, Message: o.corrupt.Error(), Remedy: "apply it again, or delete it"}}
+	case withStatus:
+		if r.State = pb.Resource_STATE_READY; reports {
+			err = d.ReportStatus(ctx, o.Spec, r)
+		}
+	}
+	if o.Deleting {
+		r.State = pb.Resource_STATE_DELETING
+	}
+	return r, err
+}
+
+// ReasonCorrupt is the reason of the problem of a resource whose record cannot be read.
+const ReasonCorrupt = "UnreadableRecord"
+
+// begin reads a resource for a change, and makes the transaction depend on its version.
+func (k *typedKind[S]) begin(ctx context.Context, name string, opts Options) (*Change[S], object[S], error) {
+	o, err := k.read(ctx, name)
+	if err != nil {
+		return nil, o, err
+	}
+	version := o.version
+	if !o.exists { // its metadata may remain if it was deleted as part of another record
+		version = 0
+	}
+	if opts.Version != nil && *opts.Version != version {
+		by := "deleted"
+		if !o.At.IsZero() {
+			by = fmt.Sprintf("changed by %s at %s", cmp.Or(o.By, "unknown"), o.At.Format(time.RFC3339))
+		} else if o.exists {
+			by = "changed"
+		}
+		return nil, o, &errcode.Error{
+			Code: errcode.Conflict, Reason: apikind.ReasonStaleVersion, Hint: "get it again, and repeat the change",
+			Message: fmt.Sprintf("it was %s, so its version is %d and not %d", by, version, *opts.Version),
+		}
+	}
+	c := &Change[S]{Options: opts, Name: name, Exists: o.exists, Deleting: o.Deleting}
+	c.result = &pb.ResourceResult{Kind: k.info.GetName(), Name: name}
+	if old, err := o.Open(k.Keyring, name); err == nil && o.corrupt == nil { // an unreadable spec is replaced
+		c.Old = old
+	}
+	var tx records.Tx
+	tx.RequireVersion(k.stored, name, o.version)
+	return c, o, tx.Commit(ctx, k.DB)
+}
+
+func (c *Change[S]) authorize(ctx context.Context) error {
+	if c.Authorize == nil {
+		return nil
+	}
+	return c.Authorize(ctx, c.Name, c.Old, c.New)
+}
+
+func (k *typedKind[S]) Apply(ctx context.Context, name string, spec proto.Message, opts Options) (*pb.ResourceResult, error) {
+	c, o, err := k.begin(ctx, name, opts)
+	if err != nil {
+		return nil, err
+	}
+	next := Record[S]{Meta: Meta{By: opts.By, At: time.Now().UTC(), Merged: o.Merged}, Spec: newSpec[S]()}
+	if c.New = proto.Clone(spec).(S); len(opts.Fields) > 0 {
+		if err := keepOtherFields(c.New.ProtoReflect(), c.Old.ProtoReflect(), opts); err != nil {
+			return nil, err
+		}
+	} else if opts.Merge {
+		next.Merged = merge(c.New.ProtoReflect(), c.Old.ProtoReflect(), o.Merged)
+	}
+	if err := cmp.Or(restoreCredentials(c.New, c.Old), c.authorize(ctx)); err != nil {
+		return nil, err
+	}
+	commits := k.DB.Staged(ctx)
+	if err := k.handler.Apply(ctx, c); err != nil {
+		return nil, err
+	}
+	// A service that exists has settings, even if nobody has made any.
+	created := !o.exists || o.version == 0 && o.corrupt == nil && proto.Size(c.Old) == 0
+	switch c.result.Changes = diff(c.Old, c.New); {
+	case c.Same() && commits == k.DB.Staged(ctx):
+		c.result.Action, c.result.Version, created = pb.ResourceResult_ACTION_UNCHANGED, o.version, false
+		next.By, next.At = cmp.Or(o.By, next.By), cmp.Or(o.At, next.At)
+	case o.exists:
+		c.result.Action = pb.ResourceResult_ACTION_UPDATED
+	default:
+		c.result.Action = pb.ResourceResult_ACTION_CREATED
+	}
+	next.Set = NextSet(o.Set, opts.Set, created)
+	if c.result.Action == pb.ResourceResult_ACTION_UNCHANGED && next.Set == o.Set && slices.Equal(next.Merged, o.Merged) {
+		return c.result, nil
+	}
+	if c.result.Version = 0; k.loader == nil {
+		err = next.seal(ctx, k.Keyring, name, c.New)
+	}
+	return c.result, cmp.Or(err, k.write(ctx, name, &next))
+}
+
+func (k *typedKind[S]) Delete(ctx context.Context, name string, opts Options) (*pb.ResourceResult, error) {
+	c, o, err := k.begin(ctx, name, opts)
+	if err != nil || !o.exists {
+		return nil, cmp.Or(err, NotFound[S](name))
+	}
+	if err := c.authorize(ctx); err != nil {
+		return nil, err
+	}
+	if d, ok := k.handler.(Deleter[S]); ok {
+		if err := d.Delete(ctx, c); err != nil {
+			return nil, err
+		}
+	}
+	if c.result.Action = pb.ResourceResult_ACTION_DELETED; !c.Finalize {
+		return c.result, k.write(ctx, name, nil)
+	}
+	c.result.Action, o.By, o.At, o.Deleting = pb.ResourceResult_ACTION_DELETING, opts.By, time.Now().UTC(), true
+	return c.result, k.write(ctx, name, &o.Record)
+}
+
+// write stores or deletes a record whose version begin has checked.
+func (k *typedKind[S]) write(ctx context.Context, name string, r *Record[S]) error {
+	var tx records.Tx
+	// The metadata of a spec that is stored elsewhere must not keep that from using the disk's reserve.
+	if tx.Essential = k.loader != nil; r == nil {
+		tx.Add(records.Removal(k.stored, name))
+	} else {
+		records.Overwrite(&tx, k.stored, name, *r)
+	}
+	return tx.Commit(ctx, k.DB)
+}
+
+// keepOtherFields gives the top-level fields of spec that opts does not list their values in old.
+func keepOtherFields(spec, old protoreflect.Message, opts Options) error {
+	fields := spec.Descriptor().Fields()
+	if opts.Merge || slices.ContainsFunc(opts.Fields, func(name string) bool { return fields.ByJSONName(name) == nil }) {
+		return errcode.New(errcode.Invalid, "list top-level fields of the spec, and do not set merge", "invalid fields %q", opts.Fields)
+	}
+	given := proto.Clone(spec.Interface()).ProtoReflect()
+	proto.Reset(spec.Interface())
+	proto.Merge(spec.Interface(), old.Interface())
+	for _, name := range opts.Fields {
+		if f := fields.ByJSONName(name); given.Has(f) {
+			spec.Set(f, given.Get(f))
+		} else {
+			spec.Clear(f)
+		}
+	}
+	return nil
+}
+
+// merge copies to spec the top-level fields of old that it omits, except those that an earlier merge set.
+// It returns the fields that spec had.
+func merge(spec, old protoreflect.Message, earlier []string) (merged []string) {
+	for f := range spec.Range {
+		merged = append(merged, f.JSONName())
+	}
+	for f, v := range proto.Clone(old.Interface()).ProtoReflect().Range {
+		replaced := spec.Has(f) || f.ContainingOneof() != nil && spec.WhichOneof(f.ContainingOneof()) != nil
+		if !replaced && !slices.Contains(earlier, f.JSONName()) {
+			spec.Set(f, v)
+		}
+	}
+	slices.Sort(merged)
+	return merged
+}
+
+// ReasonCredentialMissing is the reason of the error for a hidden credential that has no stored value.
+const ReasonCredentialMissing = "CredentialMissing"
+
+// restoreCredentials replaces the hidden credentials in spec with those of old.
+func restoreCredentials(spec, old proto.Message) (err error) {
+	stored := apikind.Credentials(old)
+	apikind.EditCredentials(spec, func(path, value string) string {
+		if value == apikind.Hidden && stored[path] == "" {
+			err = &errcode.Error{
+				Code: errcode.Invalid, Reason: ReasonCredentialMissing, Hint: "give its value, or set the variable that the manifest names",
+				Message: "the credential " + path + " has no stored value to keep",
+			}
+		} else if value == apikind.Hidden {
+			return stored[path]
+		}
+		return value
+	})
+	return err
+}
+
+// diff returns the fields that differ, with credentials hidden.
+func diff(old, spec proto.Message) (changes []*pb.FieldChange) {
+	before, after := apikind.Fields(old), apikind.Fields(spec)
+	shownBefore, shownAfter := apikind.Fields(hide(old)), apikind.Fields(hide(spec))
+	paths := maps.Clone(before)
+	maps.Copy(paths, after)
+	for _, path := range slices.Sorted(maps.Keys(paths)) {
+		if before[path] != after[path] {
+			changes = append(changes, &pb.FieldChange{Field: path, Old: shownBefore[path], New: shownAfter[path]})
+		}
+	}
+	return changes
+}

@@ -1,0 +1,203 @@
+package manifest
+
+import (
+	"cmp"
+	"io"
+	"reflect"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+	"google.golang.org/protobuf/proto"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/apikind"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+)
+
+// documentType returns the format type of a kind's documents.
+func documentType(k *apikind.Kind) reflect.Type {
+	text := reflect.TypeFor[string]()
+	return reflect.StructOf([]reflect.StructField{
+		{Name: "APIVersion", Type: text, Tag: `yaml:"apiVersion" required:"true" enum:"` + nativeAPIVersion + `"`},
+		{Name: "Kind", Type: text, Tag: `yaml:"kind" required:"true"`},
+		{Name: "Metadata", Type: reflect.TypeFor[resourceMeta](), Tag: `yaml:"metadata"`},
+		{Name: "Spec", Type: reflect.TypeOf(k.NewSpec()), Tag: `yaml:"spec"`},
+	})
+}
+
+type resourceMeta struct {
+	Name    string `yaml:"name"`
+	Version string `yaml:"resourceVersion" doc:"If set, the resource must still have this version."`
+}
+
+func (resourceMeta) foreign() foreignFields {
+	return foreignFields{descriptive: "annotations labels", ignored: "namespace"}
+}
+
+// resourceKinds returns the kinds whose documents have a spec. That of a Service is under fairlead.
+func resourceKinds() []*apikind.Kind {
+	return slices.DeleteFunc(slices.Clone(apikind.All()), func(k *apikind.Kind) bool { return k.GetName() == "Service" })
+}
+
+func (f *File) addResourceDocument(r *report, n *yaml.Node, k *apikind.Kind) {
+	doc := reflect.New(documentType(k)).Elem()
+	if r.decode("", n, doc); r.failed() {
+		return
+	}
+	meta, spec := doc.FieldByName("Metadata").Interface().(resourceMeta), k.NewSpec()
+	proto.Merge(spec, doc.FieldByName("Spec").Interface().(proto.Message))
+	if k.GetSingleton() {
+		meta.Name = cmp.Or(meta.Name, apikind.Singleton)
+	}
+	f.addResource(r, meta, spec)
+}
+
+func (f *File) addResource(r *report, meta resourceMeta, spec proto.Message) {
+	x := apikind.New(meta.Name, spec)
+	if version, err := strconv.ParseUint(meta.Version, 10, 64); err == nil {
+		x.Version = &version
+	} else if meta.Version != "" {
+		r.add(Invalid, "metadata.resourceVersion", "must be a whole number")
+	}
+	switch k := apikind.For(spec); {
+	case meta.Name == "":
+		r.add(Invalid, "metadata.name", "is required")
+	case slices.ContainsFunc(f.Resources, func(y *pb.Resource) bool { other, _ := apikind.SpecOf(y); return other == k && y.Name == x.Name }):
+		r.add(Invalid, "metadata.name", "duplicate %s %s", k.GetName(), meta.Name)
+	}
+	f.Resources = append(f.Resources, x)
+}
+
+// settingsSpec holds the fields of a Service that apply with or without a template.
+type settingsSpec struct {
+	Health           *pb.HealthContract   `yaml:"health" doc:"How the instances' health is judged. See health-contract.md."`
+	Policy           *pb.ServicePolicy    `yaml:"policy" doc:"The owner, allowed callers, routing and failover. See service-policy.md."`
+	Exposure         *pb.Exposure         `yaml:"exposure" doc:"Lets gateways serve a service that is not deployed, or whose policy restricts callers."`
+	DisruptionBudget *pb.DisruptionBudget `yaml:"disruptionBudget" doc:"How many instances overrides may leave unavailable."`
+	Endpoints        []*pb.StaticEndpoint `yaml:"endpoints" doc:"The instances of a static service."`
+	Sources          []string             `yaml:"sources" doc:"The sources that provide the instances, each as SOURCE or SOURCE/NAMESPACE."`
+}
+
+func (s settingsSpec) proto() *pb.ServiceSettings {
+	return &pb.ServiceSettings{
+		Health: s.Health, Policy: s.Policy, Exposure: s.Exposure, DisruptionBudget: s.DisruptionBudget, Endpoints: s.Endpoints, Sources: s.Sources,
+	}
+}
+
+func exportSettings(s *pb.ServiceSettings) settingsSpec {
+	return settingsSpec{s.GetHealth(), s.GetPolicy(), s.GetExposure(), s.GetDisruptionBudget(), s.GetEndpoints(), s.GetSources()}
+}
+
+// addSettings adds a Service that has no template.
+func (f *File) addSettings(r *report, doc serviceDocument) {
+	for path := range r.lines {
+		name, inExtensions := strings.CutPrefix(path, "fairlead.")
+		isSetting := slices.ContainsFunc(fieldsOf(reflect.TypeFor[settingsSpec]()), func(f reflect.StructField) bool { return f.Tag.Get("yaml") == name })
+		if inExtensions && !isSetting && !strings.ContainsAny(name, ".[") || path == "spec.traffic" {
+			r.add(Invalid, path, "needs spec.template, because it applies only to a deployed service")
+		}
+	}
+	if len(doc.Metadata.Labels) > 0 {
+		r.add(NoEffect, "metadata.labels", "has no effect without spec.template; use fairlead.policy.labels")
+	}
+	if doc.APIVersion != nativeAPIVersion {
+		r.add(Invalid, "spec.template", "is required")
+	}
+	r.check("metadata.name", naming.CheckServiceName(doc.Metadata.Name))
+	f.addResource(r, resourceMeta{Name: doc.Metadata.Name}, doc.Fairlead.settingsSpec.proto())
+}
+
+var (
+	reference         = regexp.MustCompile(`^\$\{(env|file):(.+)\}$`)
+	notInVariableName = regexp.MustCompile(`[^A-Z0-9]+`)
+)
+
+// ParseReference splits a value of the form ${env:NAME} or ${file:PATH}, which stands for a credential or
+// a secret's value. scheme is empty for any other value.
+func ParseReference(value string) (scheme, name string) {
+	if m := reference.FindStringSubmatch(value); m != nil {
+		return m[1], m[2]
+	}
+	return "", ""
+}
+
+// variableFor returns a reference to the environment variable that is named after the given parts.
+func variableFor(parts ...string) string {
+	return "${env:FAIRLEAD_" + notInVariableName.ReplaceAllString(strings.ToUpper(strings.Join(parts, "_")), "_") + "}"
+}
+
+// ExportResource writes a manifest for r, with its version if it has one. Credentials appear as references
+// to environment variables.
+func ExportResource(w io.Writer, r *pb.Resource) error {
+	k, spec := apikind.SpecOf(proto.CloneOf(r))
+	if settings, ok := spec.(*pb.ServiceSettings); ok {
+		return writeDocument(w, serviceDocument{
+			APIVersion: nativeAPIVersion, Kind: k.GetName(), Metadata: objectMeta{Name: r.GetName()},
+			Fairlead: fairleadSpec{settingsSpec: exportSettings(settings)},
+		})
+	}
+	apikind.EditCredentials(spec, func(path, _ string) string {
+		return variableFor(k.String(), r.GetName(), path[strings.LastIndex(path, ".")+1:])
+	})
+	meta := resourceMeta{Name: r.GetName()}
+	if r.Version != nil {
+		meta.Version = strconv.FormatUint(r.GetVersion(), 10)
+	}
+	doc := reflect.New(documentType(k)).Elem()
+	for i, value := range []any{nativeAPIVersion, k.GetName(), meta, spec} {
+		doc.Field(i).Set(reflect.ValueOf(value))
+	}
+	return writeDocument(w, doc.Interface())
+}
+
+// ExportSecret writes a manifest that names s and the keys of its newest version. Their values appear as
+// references to environment variables.
+func ExportSecret(w io.Writer, s *pb.Secret) error {
+	doc := struct {
+		APIVersion string `yaml:"apiVersion"`
+		Kind       string `yaml:"kind"`
+		dataDocument
+	}{"v1", "Secret", dataDocument{Metadata: objectMeta{Name: s.GetName()}, StringData: map[string]string{}}}
+	if s.GetNamespace() != service.DefaultNamespace {
+		doc.Metadata.Namespace = s.GetNamespace()
+	}
+	if versions := s.GetVersions(); len(versions) > 0 {
+		for _, key := range versions[len(versions)-1].GetKeys() {
+			doc.StringData[key] = variableFor("secret", s.GetName(), key)
+		}
+	}
+	return writeDocument(w, doc)
+}
+
+// WriteMessage writes m as YAML, as it would appear in a manifest.
+func WriteMessage(w io.Writer, m proto.Message) error { return writeDocument(w, m) }
+
+// ParseMessage reads a YAML mapping into m. The error is a [*naming.InputError].
+func ParseMessage(text []byte, m proto.Message) error {
+	documents, err := splitDocuments(text)
+	if err != nil {
+		return naming.Invalidf("", "%s", describeSyntaxError(err, text))
+	}
+	if len(documents) != 1 {
+		return naming.Invalidf("", "expected one YAML mapping")
+	}
+	r := &report{lines: map[string]int{}}
+	r.decodeMessage("", documents[0], m.ProtoReflect())
+	return r.err()
+}
+
+// err returns the problems as a [*naming.InputError], or nil.
+func (r *report) err() error {
+	var all []string
+	for _, p := range r.problems {
+		all = append(all, strings.TrimPrefix(p.Path+": "+p.Message, ": "))
+	}
+	if slices.Sort(all); all == nil {
+		return nil
+	}
+	return naming.Invalidf("", "%s", strings.Join(all, "; "))
+}

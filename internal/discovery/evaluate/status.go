@@ -1,0 +1,201 @@
+package evaluate
+
+import (
+	"cmp"
+	"iter"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/shiftback"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// InstanceStatus is an instance's health as shown to operators.
+type InstanceStatus struct {
+	registry.Instance
+	Verdict          view.Verdict
+	Rule             eligibility.Rule
+	Weight           int // traffic weight, 0 to 1000, not counting slow start
+	Ramp             int // fraction of Weight that slow start allows, in thousandths
+	Explanation      eligibility.Explanation
+	Flaps            int // times its health moved it in or out of rotation in the last ten minutes
+	Freshness        eligibility.Freshness
+	QuarantinedUntil int64 // tick at which quarantine ends; 0 if not quarantined
+	HealthUnknown    bool  // it is in rotation, but no recent evidence shows that it can serve
+}
+
+// Status returns an instance's status, and whether the instance exists.
+func (e *Evaluator) Status(numericID uint32) (InstanceStatus, bool) {
+	x := e.instances.Get(numericID)
+	if x == nil {
+		return InstanceStatus{}, false
+	}
+	return x.status(e.now, true), true
+}
+
+func (inst *instance) status(now int64, explain bool) InstanceStatus {
+	s := inst.service
+	st := InstanceStatus{
+		Instance: inst.record, Verdict: viewVerdicts[inst.state.Verdict], Rule: inst.state.Rule,
+		Weight: int(inst.state.Weight), Ramp: int(inst.state.SlowStartWeight(s.params)), Flaps: inst.state.Flaps.Recent(now),
+		Freshness: inst.state.Freshness(s.params, now), HealthUnknown: inst.state.HealthUnknown(s.params, now),
+	}
+	if explain {
+		st.Explanation = inst.state.Explain(s.params, now)
+	}
+	if inst.state.Quarantine.Until > now {
+		st.QuarantinedUntil = inst.state.Quarantine.Until
+	}
+	return st
+}
+
+// ServiceHealth gives read-only access to a service's instances, until the evaluator is next changed.
+type ServiceHealth struct {
+	service *service
+	now     int64
+}
+
+var unknownService service
+
+// Health returns the health of a service. An unknown service has no instances.
+func (e *Evaluator) Health(name string) ServiceHealth {
+	return ServiceHealth{cmp.Or(e.services[name], &unknownService), e.now}
+}
+
+// InstanceState gives read-only access to an instance, until the evaluator is next changed.
+type InstanceState struct {
+	Record     *registry.Instance
+	State      *eligibility.State
+	Overridden bool
+}
+
+// Instances returns the service's instances, in no particular order.
+func (h ServiceHealth) Instances() iter.Seq[InstanceState] {
+	return func(yield func(InstanceState) bool) {
+		for _, x := range h.service.instances {
+			if !yield(InstanceState{&x.record, &x.state, x.overridden}) {
+				return
+			}
+		}
+	}
+}
+
+// Statuses iterates over the status of the service's instances, sorted by ID. Explanations take most of the
+// time, and are included only if explain is set.
+func (h ServiceHealth) Statuses(explain bool) iter.Seq[InstanceStatus] {
+	return func(yield func(InstanceStatus) bool) {
+		all := slices.Clone(h.service.instances)
+		slices.SortFunc(all, func(a, b *instance) int { return cmp.Compare(a.record.ID, b.record.ID) })
+		for _, x := range all {
+			if !yield(x.status(h.now, explain)) {
+				return
+			}
+		}
+	}
+}
+
+// FirstUnhealthy returns the status of an instance that should be serving but is not in rotation. It
+// prefers one that has a verdict. ok is false if there is none.
+func (h ServiceHealth) FirstUnhealthy() (_ InstanceStatus, ok bool) {
+	var first *instance
+	for _, x := range h.service.instances {
+		if !x.record.Gone && !x.record.Terminating && !x.state.InRotation() && (first == nil || first.state.Rule == eligibility.Starting) {
+			first = x
+		}
+	}
+	if first == nil {
+		return InstanceStatus{}, false
+	}
+	return first.status(h.now, true), true
+}
+
+// ActiveGuards returns the fraction guard's state for each of the service's request groups and zones
+// that has too few healthy instances.
+func (h ServiceHealth) ActiveGuards() []assemble.ActiveGuard {
+	return h.service.assembler.ActiveGuards()
+}
+
+// VerdictCounts returns the number of the service's instances with each verdict.
+func (h ServiceHealth) VerdictCounts() map[view.Verdict]int {
+	out := map[view.Verdict]int{}
+	for _, x := range h.service.instances {
+		out[viewVerdicts[x.state.Verdict]]++
+	}
+	return out
+}
+
+// ByZone counts the service's instances and healthy instances in each zone that has any.
+func (h ServiceHealth) ByZone() map[string]shiftback.Health {
+	out := map[string]shiftback.Health{}
+	for _, x := range h.service.instances {
+		if x.record.Gone {
+			continue
+		}
+		zone := out[x.record.Zone]
+		if in := x.service.viewInput(x); (in.EverReady || in.Unproven) && !in.Terminating && !in.Overridden && !in.Standby {
+			if zone.Instances++; in.Verdict != view.Ineligible {
+				zone.Healthy++
+			}
+		}
+		out[x.record.Zone] = zone
+	}
+	return out
+}
+
+// BlockedEjections counts the service's failing instances by the rule that keeps them in rotation.
+func (h ServiceHealth) BlockedEjections() map[eligibility.EjectionBlocker]int {
+	out := map[eligibility.EjectionBlocker]int{}
+	for _, x := range h.service.instances {
+		if b := x.state.EjectionBlocker(x.service.params, h.now); b != eligibility.NotBlocked {
+			out[b]++
+		}
+	}
+	return out
+}
+
+// SlowInstances returns the sorted numeric IDs of the service's instances that were found to be slow and
+// have not recovered.
+func (h ServiceHealth) SlowInstances() (numericIDs []uint32) {
+	if h.service.counts.slow == 0 {
+		return nil
+	}
+	for _, x := range h.service.instances {
+		if x.healthCounts().slow > 0 {
+			numericIDs = append(numericIDs, x.record.NumericID)
+		}
+	}
+	slices.Sort(numericIDs)
+	return numericIDs
+}
+
+// StaleCounts returns how many of the service's instances in rotation lack recent evidence, and the
+// total in rotation.
+func (h ServiceHealth) StaleCounts() (stale, inRotation int) {
+	return int(h.service.counts.stale), int(h.service.counts.inRotation)
+}
+
+// ReceivedSignals returns the health signals ever received for the service's instances. conclusive is
+// true if an instance has run long enough for every enabled signal to arrive.
+func (h ServiceHealth) ReceivedSignals() (p eligibility.SignalSet, conclusive bool) {
+	s := h.service
+	for _, x := range s.instances {
+		p = p.With(x.state.ReceivedSignals())
+		from := max(x.state.RegisteredAt, s.signalsChangedAt)
+		conclusive = conclusive || x.record.Listening && !x.record.Terminating && !x.record.Gone && h.now-from > int64(s.params.StaleAfter)
+	}
+	return p, conclusive
+}
+
+// Flapping returns how often health signals moved the service's instances in or out of rotation in the
+// last ten minutes, and how many instances are quarantined for doing so too often.
+func (h ServiceHealth) Flapping() (changes, quarantined int) {
+	for _, x := range h.service.instances {
+		changes += x.state.Flaps.Recent(h.now)
+		if x.state.Quarantine.Until > h.now {
+			quarantined++
+		}
+	}
+	return changes, quarantined
+}
